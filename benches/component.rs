@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use quorate_dispatch::{Candidate, Guarded};
+use quorate_dispatch::{Candidate, GuardedPolicy};
 use quorate_policy::{Balancer, Snapshot};
-use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
 use quorate_wasm::{GuardedBalancer, PolicyComponent};
 
 /// A policy component, wrapped as a node wraps it for its routers.
@@ -29,14 +29,14 @@ impl Component {
     }
 }
 
-impl Guarded for Component {
+impl GuardedPolicy for Component {
     fn balancer(&mut self) -> &mut dyn Balancer {
         &mut self.guarded
     }
     fn fell_back(&self) -> bool {
         self.guarded.last_was_fallback()
     }
-    fn goes_on(&self) -> bool {
+    fn restored_state(&self) -> bool {
         self.restored
     }
 }
@@ -49,7 +49,7 @@ pub(crate) fn candidates(count: u64) -> Vec<Candidate> {
         node: NodeId(1 + agent % 3),
         capacity: 16,
         weight: 1,
-        reading: LoadReading {
+        reading: LoadSample {
             in_flight: 0,
             load: 0,
             latency_us: 500 + 13 * agent,

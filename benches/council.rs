@@ -30,9 +30,9 @@ use std::time::{Duration, Instant};
 use args::runs_once;
 use bytes::Bytes;
 use percentile::percentile;
-use quorate_bft::{Config, Effect, Faults, Members, Message, Pace, Replica};
+use quorate_bft::{Config, Effect, Faults, Members, Message, Replica, Timeouts};
 use quorate_signing::council::{
-    Council, Seat, Signed, Signer, Statement, Step, VoteKey, liars_max,
+    Council, Signed, Signer, Statement, Step, ValidatorIndex, VoteKey, byzantine_max,
 };
 use quorate_types::{Digest, Time, cbor};
 use serde::Serialize;
@@ -79,8 +79,8 @@ impl InProcessCouncil {
             let config = Config {
                 members: members.clone(),
                 signer: signer.clone(),
-                guard: None,
-                pace: Pace::default(),
+                last_signed: None,
+                timeouts: Timeouts::default(),
                 window: 1024,
                 faults: Faults::default(),
             };
@@ -116,7 +116,7 @@ impl InProcessCouncil {
         while let Some(effect) = self.replicas[at].poll_effect() {
             match effect {
                 Effect::Send { to, message, .. } => {
-                    let to = self.members.seat_of(to).expect("a member");
+                    let to = self.members.index_of(to).expect("a member");
                     if let Some([messages, bytes]) = &mut self.sent {
                         *messages += 1;
                         *bytes += cbor::encode(&message).len() as u64;
@@ -139,8 +139,14 @@ fn cryptography_ns(group: &InProcessCouncil, body: &Bytes) -> usize {
     let quorum = u8::try_from(council.quorum()).expect("the quorum fits in u8");
     let value = Some(Digest::of(body));
     let sign = |member: u8, step| {
-        let statement =
-            Statement { seat: Seat(member), height: 1, round: 0, step, value, lock: None };
+        let statement = Statement {
+            validator: ValidatorIndex(member),
+            height: 1,
+            round: 0,
+            step,
+            value,
+            lock: None,
+        };
         council.sign(&group.signers[usize::from(member)], statement)
     };
     // The other members' votes are signed outside the timed section.
@@ -157,7 +163,7 @@ fn cryptography_ns(group: &InProcessCouncil, body: &Bytes) -> usize {
     for _round in 0..rounds {
         std::hint::black_box(Digest::of(body));
         std::hint::black_box([sign(0, Step::Prevote), sign(0, Step::Precommit)]);
-        assert!(others.iter().all(|votes| council.are_true(votes)));
+        assert!(others.iter().all(|votes| council.verify_batch(votes)));
     }
     usize::try_from((started.elapsed() / rounds).as_nanos()).expect("the duration fits")
 }
@@ -209,7 +215,7 @@ fn count_messages(sizes: &[u8]) {
         let signatures = (checked(&group) - before) / DECISIONS;
         table.row([
             (*members).into(),
-            liars_max(usize::from(*members)).into(),
+            byzantine_max(usize::from(*members)).into(),
             messages.into(),
             (bytes / 1_000).into(),
             signatures.into(),

@@ -17,9 +17,9 @@ use component::{Component, candidates};
 use futures::FutureExt as _;
 use quorate_benches::usage::{Usage, mebibytes};
 use quorate_benches::{Table, percentile, runs_once};
-use quorate_dispatch::{Guarded, PolicyRef, Pool, Versions};
+use quorate_dispatch::{GuardedPolicy, PolicyRef, Pool, Versions};
 use quorate_policy::{Outcome, Snapshot};
-use quorate_types::service::Pending;
+use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, Payload, TraceId};
 use quorate_wasm::{
     AgentComponent, AgentEnv, AgentHost, AgentLimits, CompileCache, Grants, PolicyHost,
@@ -42,7 +42,7 @@ impl AgentEnv for EmptyEnv {
     }
 
     /// No deadline expires in this benchmark.
-    fn sleep(&self, _ms: u64) -> Pending<()> {
+    fn sleep(&self, _ms: u64) -> ReplyFuture<()> {
         Box::pin(std::future::pending())
     }
 }
@@ -64,7 +64,7 @@ fn work() -> Work {
 fn start_agent(agent: &Arc<AgentComponent>) -> quorate_wasm::AgentInstance {
     let mut instance = agent.start(Arc::new(EmptyEnv), SEED);
     let ended = instance.handle(work()).now_or_never().expect("the call does not block");
-    assert!(ended.is_err() && instance.lives() == 1, "{ended:?}");
+    assert!(ended.is_err() && instance.instantiations() == 1, "{ended:?}");
     instance
 }
 
@@ -73,7 +73,7 @@ fn start_agent(agent: &Arc<AgentComponent>) -> quorate_wasm::AgentInstance {
 fn pauses(rounds: u64) -> Vec<Duration> {
     let host = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
     let component = host.admit(builtin::find("q-learning").unwrap().bytes).unwrap();
-    let open = |_policy: &PolicyRef, state: Option<&Snapshot>| -> Box<dyn Guarded> {
+    let open = |_policy: &PolicyRef, state: Option<&Snapshot>| -> Box<dyn GuardedPolicy> {
         Box::new(Component::open(&component, SEED, state))
     };
     let version = |round: u64| {
@@ -91,7 +91,7 @@ fn pauses(rounds: u64) -> Vec<Duration> {
             }
         }
         let started = Instant::now();
-        pool.follow(&version(round), open);
+        pool.set_versions(&version(round), open);
         let choice = black_box(pool.choose(Some(round), 0).unwrap());
         let pause = started.elapsed();
         assert!(!choice.fallback, "the pool fell back to the native policy");

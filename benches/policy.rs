@@ -16,7 +16,7 @@ use component::{Component, candidates};
 use criterion::Criterion;
 use quorate_benches::{Case, Report};
 use quorate_dispatch::{
-    Endpoints, Guarded, NativeSource, PolicyRef, PolicySource as _, Router, SlotTable,
+    Endpoints, GuardedPolicy, NativeSource, PolicyRef, PolicySource as _, Router, SlotTable,
 };
 use quorate_policy::native::NAMES;
 use quorate_policy::{Balancer, Feature, Outcome, Slot, by_name};
@@ -118,7 +118,7 @@ struct LoadedRouter {
 }
 
 impl LoadedRouter {
-    fn new(policy: Box<dyn Guarded>, batch: u32) -> Self {
+    fn new(policy: Box<dyn GuardedPolicy>, batch: u32) -> Self {
         Self {
             router: Router::new(policy, batch),
             table: Arc::new(SlotTable::default().table(candidates(100))),

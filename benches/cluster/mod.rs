@@ -17,7 +17,7 @@ pub mod usage;
 use std::time::Duration;
 
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::{Client, ClientOptions};
 use tempfile::TempDir;
 
@@ -38,7 +38,7 @@ impl BenchCluster {
         // The system's temporary directory may be in memory.
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let dir = folder.path().to_owned();
-        let layout = Layout {
+        let layout = LocalClusterSpec {
             nodes,
             shards,
             dir: Some(dir.clone()),
@@ -47,8 +47,9 @@ impl BenchCluster {
             signed: false,
         };
         let binary = std::env::var("QUORATE_PROGRAM");
-        let launch = Launch::of(binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_quorate")));
-        let mut local = LocalCluster::lay_out(&layout, launch).unwrap();
+        let launch =
+            Launch::with_binary(binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_quorate")));
+        let mut local = LocalCluster::create(&layout, launch).unwrap();
         for node in 1..=nodes {
             let file = dir.join(format!("node-{node}/node.toml"));
             let text = std::fs::read_to_string(&file).unwrap();

@@ -7,11 +7,11 @@ use std::time::{Duration, Instant};
 use futures::future::join_all;
 use quorate_api::{ApiOptions, ServeError, serve};
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_node::{Node, NodeConfig};
-use quorate_types::council::{CouncilReply, CouncilRequest, Decided, Motion, Standing};
+use quorate_types::council::{CouncilReply, CouncilRequest, CouncilStatus, Decided, Proposal};
 use quorate_types::kv::Value;
-use quorate_types::{Door, Faults};
+use quorate_types::{Faults, NodeService};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -27,7 +27,7 @@ const VALUE_BYTES: usize = 256;
 pub(crate) struct CouncilCluster {
     local: LocalCluster,
     node: Node,
-    service: Arc<dyn Door>,
+    service: Arc<dyn NodeService>,
     server: JoinHandle<Result<(), ServeError>>,
     _closing: oneshot::Sender<()>,
     next_batch: u64,
@@ -35,16 +35,16 @@ pub(crate) struct CouncilCluster {
     _folder: TempDir,
 }
 
-async fn send(service: &Arc<dyn Door>, request: CouncilRequest) -> CouncilReply {
+async fn send(service: &Arc<dyn NodeService>, request: CouncilRequest) -> CouncilReply {
     let timeout_ms = u64::try_from(TIMEOUT.as_millis()).unwrap();
     service.council(request, timeout_ms).await.expect("a quorum is available")
 }
 
-async fn decide(service: &Arc<dyn Door>, number: u64) -> Decided {
+async fn decide(service: &Arc<dyn NodeService>, number: u64) -> Decided {
     let mut value = vec![7; VALUE_BYTES];
     value[..8].copy_from_slice(&number.to_be_bytes());
     let motion =
-        Motion { topic: "bench".to_owned(), value: Value(value.into()), key: number.to_string() };
+        Proposal { topic: "bench".to_owned(), value: Value(value.into()), key: number.to_string() };
     let CouncilReply::Decided(decided) = send(service, CouncilRequest::Decide(motion)).await else {
         panic!("unexpected reply")
     };
@@ -54,7 +54,7 @@ async fn decide(service: &Arc<dyn Door>, number: u64) -> Decided {
 impl CouncilCluster {
     pub(crate) async fn start(members: u8) -> Self {
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-        let layout = Layout {
+        let layout = LocalClusterSpec {
             nodes: members,
             shards: 1,
             dir: Some(folder.path().to_owned()),
@@ -62,8 +62,8 @@ impl CouncilCluster {
             agents: Vec::new(),
             signed: false,
         };
-        let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-        let mut local = LocalCluster::lay_out(&layout, launch).unwrap();
+        let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
+        let mut local = LocalCluster::create(&layout, launch).unwrap();
         for at in 1..usize::from(members) {
             local.start_node(at).unwrap();
         }
@@ -75,9 +75,9 @@ impl CouncilCluster {
             closed.await.ok();
         });
         let options = ApiOptions::new(local.token());
-        let server = tokio::spawn(serve(listener, node.door(), options, shutdown));
+        let server = tokio::spawn(serve(listener, node.service(), options, shutdown));
         local.wait_all_ready(TIMEOUT).await.unwrap();
-        let (service, last) = (node.door(), usize::from(members) - 1);
+        let (service, last) = (node.service(), usize::from(members) - 1);
         Self {
             local,
             node,
@@ -90,9 +90,8 @@ impl CouncilCluster {
         }
     }
 
-    async fn status(&self) -> Standing {
-        let CouncilReply::Standing(status) = send(&self.service, CouncilRequest::Standing).await
-        else {
+    async fn status(&self) -> CouncilStatus {
+        let CouncilReply::Status(status) = send(&self.service, CouncilRequest::Status).await else {
             panic!("unexpected reply")
         };
         *status

@@ -24,7 +24,7 @@ use cluster::args::{list, number, runs_once};
 use cluster::percentile::percentile;
 use cluster::table::{Table, digits, note};
 use council_cluster::CouncilCluster;
-use quorate_signing::council::{Council, Seat, Signer, Statement, Step};
+use quorate_signing::council::{Council, Signer, Statement, Step, ValidatorIndex};
 use quorate_types::Digest;
 use tokio::runtime::Builder;
 
@@ -113,14 +113,14 @@ fn verifications_per_second() -> f64 {
     let council = Council { id: Digest::of(b"bench"), epoch: 0, members };
     let quorum = council.quorum();
     let sign = |(seat, signer): (u8, &Signer)| {
-        let (seat, step, value) = (Seat(seat), Step::Prevote, Some(council.id));
-        let statement = Statement { seat, height: 1, round: 0, step, value, lock: None };
+        let (seat, step, value) = (ValidatorIndex(seat), Step::Prevote, Some(council.id));
+        let statement = Statement { validator: seat, height: 1, round: 0, step, value, lock: None };
         council.sign(signer, statement)
     };
     let votes: Vec<_> = (0..).zip(&signers).take(quorum).map(sign).collect();
     let started = Instant::now();
     for _time in 0..TIMES {
-        assert!(council.are_true(&votes));
+        assert!(council.verify_batch(&votes));
     }
     f64::from(TIMES) * votes.len() as f64 / started.elapsed().as_secs_f64()
 }

@@ -26,7 +26,7 @@ use cluster::args::{list, number, runs_once, value};
 use cluster::percentile::percentile;
 use cluster::table::Table;
 use cluster::{BenchCluster, TIMEOUT};
-use quorate_client::Link;
+use quorate_client::StreamSession;
 use quorate_types::GroupId;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
@@ -112,7 +112,7 @@ async fn measure(profile: &str, disruptions: &[Disruption], rounds: u64, table: 
 type Acks = Arc<Mutex<Vec<(Instant, Instant)>>>;
 
 /// Sends puts until the task is aborted.
-async fn put(link: Link, acks: Acks) {
+async fn put(link: StreamSession, acks: Acks) {
     let mut ticks = interval(PUT_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut running = JoinSet::new();
@@ -165,7 +165,7 @@ async fn round(cluster: &mut BenchCluster, disruption: Disruption) -> (Duration,
         }
         Disruption::Kill => cluster.local.start_node(leader).unwrap(),
         Disruption::Stop => {
-            while cluster.local.ended(leader).is_none() {
+            while cluster.local.exit_status(leader).is_none() {
                 sleep(PUT_INTERVAL).await;
             }
             cluster.local.start_node(leader).unwrap();

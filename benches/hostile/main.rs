@@ -19,7 +19,7 @@ use cluster::BenchCluster;
 use cluster::args::runs_once;
 use cluster::percentile::percentile;
 use cluster::table::Table;
-use quorate_client::{Client, ClientError, Link, PolicySource, PolicyTerms};
+use quorate_client::{Client, ClientError, PolicyOptions, PolicySource, StreamSession};
 use quorate_types::kv::{Op, Value};
 use quorate_types::rollout::Plan;
 
@@ -68,7 +68,7 @@ async fn attack(client: &Client, components: &[(&str, Vec<u8>)]) {
         let source = PolicySource::Component(component.clone().into(), "hostile".to_owned());
         let plan = Plan { soak_ms: 0, ..Plan::default() };
         // Force activation, so that components that fail the pre-activation check also run.
-        let terms = PolicyTerms { force: true, plan, ..PolicyTerms::default() };
+        let terms = PolicyOptions { force: true, plan, ..PolicyOptions::default() };
         match client.apply_policy("balancer", source, terms).await {
             Ok(_) | Err(ClientError::Refused(_)) => {}
             Err(error) => panic!("applying the component that {behaviour}: {error}"),
@@ -93,7 +93,7 @@ async fn during(client: &Client, activity: impl Future<Output = ()>) -> Vec<Dura
     latencies
 }
 
-async fn put(link: Link, number: usize, done: Arc<AtomicBool>) -> Vec<Duration> {
+async fn put(link: StreamSession, number: usize, done: Arc<AtomicBool>) -> Vec<Duration> {
     let mut latencies = Vec::new();
     while !done.load(Ordering::Relaxed) {
         let (key, value) = (format!("bench/{number}"), Value::from("value"));

@@ -19,8 +19,8 @@ use bytes::Bytes;
 use code_index_format::{Input, encode_task};
 use criterion::Criterion;
 use quorate_benches::{Case, Report, runs_once};
-use quorate_types::service::Pending;
-use quorate_types::{Digest, Payload, Refusal, TraceId};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{Digest, Payload, RequestError, TraceId};
 use quorate_wasm::{
     AgentEnv, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Work, WorkKind, builtin,
 };
@@ -54,12 +54,14 @@ impl AgentEnv for Store {
         0
     }
 
-    fn read_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let found = self.0.lock().unwrap().get(&digest).cloned();
-        Box::pin(async move { found.ok_or_else(|| Refusal::NotFound(format!("blob {digest}"))) })
+        Box::pin(
+            async move { found.ok_or_else(|| RequestError::NotFound(format!("blob {digest}"))) },
+        )
     }
 
-    fn write_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = self.put(content);
         Box::pin(async move { Ok(digest) })
     }
@@ -140,7 +142,7 @@ fn main() {
         }
     });
     group.finish();
-    assert_eq!(component.agent.lives(), 1, "the component was restarted");
+    assert_eq!(component.agent.instantiations(), 1, "the component was restarted");
     criterion.final_summary();
     report.print();
 }

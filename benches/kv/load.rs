@@ -9,8 +9,8 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{AUTHORIZATION, HOST};
 use hyper_util::rt::TokioIo;
-use quorate_client::{Client, ClientOptions, Link};
-use quorate_types::kv::{Act, Op, Value};
+use quorate_client::{Client, ClientOptions, StreamSession};
+use quorate_types::kv::{KvOperation, Op, Value};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
@@ -76,9 +76,9 @@ impl Shared {
         format!("bench/{:08}", self.next.fetch_add(1, Ordering::Relaxed) % KEYS)
     }
 
-    fn put(&self) -> Act {
+    fn put(&self) -> KvOperation {
         let (key, value) = (self.key(), self.value.clone());
-        Act::Op(Op::Put { key, value, lease: None, expect: None })
+        KvOperation::Op(Op::Put { key, value, lease: None, expect: None })
     }
 }
 
@@ -131,7 +131,7 @@ pub(crate) async fn measure(
     measured
 }
 
-async fn over_stream(link: Link, shared: Arc<Shared>, operations: usize) -> Measurements {
+async fn over_stream(link: StreamSession, shared: Arc<Shared>, operations: usize) -> Measurements {
     let mut measured = Measurements::default();
     while Instant::now() < shared.until {
         let batch = (0..operations).map(|_| shared.put()).collect();

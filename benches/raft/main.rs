@@ -22,7 +22,7 @@ use quorate_benches::load::{Budget, Measurements};
 use quorate_benches::{Table, note, runs_once};
 use quorate_node::FileDisk;
 use quorate_storage::MemoryDisk;
-use quorate_types::{Disk, DiskFile as _, Open};
+use quorate_types::{Disk, DiskFile as _, OpenMode};
 use serde_json::Value;
 use tempfile::TempDir;
 use tokio::runtime::Builder;
@@ -78,7 +78,7 @@ async fn fsync_rate(writers: usize, duration: Duration) -> f64 {
 }
 
 async fn write_pages(disk: &FileDisk, duration: Duration) -> f64 {
-    let file = disk.open("pages", Open::New).await.unwrap();
+    let file = disk.open("pages", OpenMode::New).await.unwrap();
     file.set_len(PAGES * PAGE as u64).await.unwrap();
     file.sync().await.unwrap();
     let page = Bytes::from(vec![7; PAGE]);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_raft::Raft;
-use quorate_types::{Disk, Lane, NodeId, SendError, Wire};
+use quorate_types::{Disk, Lane, Network, NodeId, SendError};
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::JoinHandle;
@@ -69,7 +69,7 @@ pub(crate) struct MeshNetwork {
     senders: Arc<BTreeMap<Key, Sender<Bytes>>>,
 }
 
-impl Wire for MeshNetwork {
+impl Network for MeshNetwork {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let sender = self.senders.get(&(self.from, to, lane)).ok_or(SendError::Unconnected)?;
         sender.try_send(frame).map_err(|error| match error {

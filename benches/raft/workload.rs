@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Outcome, ShardCommand};
-use quorate_types::kv::{Act, ClientId, KvRequest, Nonce, Op, Value};
+use quorate_types::kv::{ClientId, KvOperation, KvRequest, Op, RequestId, Value};
 use quorate_types::{Payload, Submission, TaskId, TaskSpec, Time, Token};
 
 const VALUE_BYTES: usize = 256;
@@ -34,11 +34,12 @@ impl Workload {
             Self::Put => {
                 let key = format!("bench/{:08}", (nth * 31 + u64::from(client) * 977) % KEYS);
                 let put = Op::Put { key, value: Value(value()), lease: None, expect: None };
-                let nonce = Nonce { client: ClientId(client.into()), seq: nth, below: nth };
+                let nonce =
+                    RequestId { client: ClientId(client.into()), seq: nth, acked_below: nth };
                 ShardCommand::Kv(vec![KvRequest {
                     namespace: "default".to_owned(),
-                    nonce: Some(nonce),
-                    acts: vec![Act::Op(put)],
+                    request_id: Some(nonce),
+                    operations: vec![KvOperation::Op(put)],
                 }])
             }
             Self::NoOp => {
@@ -54,7 +55,7 @@ impl Workload {
         let expected = match (self, outcome) {
             (Self::Submit, Outcome::Submitted(each)) => each.iter().all(Result::is_ok),
             (Self::Put, Outcome::Kv(results)) => results.iter().flatten().all(Result::is_ok),
-            (Self::NoOp, Outcome::Refused(_not_found)) => true,
+            (Self::NoOp, Outcome::Rejected(_not_found)) => true,
             (_, _other) => false,
         };
         assert!(expected, "unexpected outcome of {self:?}: {outcome:?}");

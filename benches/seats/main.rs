@@ -21,8 +21,8 @@ use cluster::args::{list, number, runs_once, value};
 use cluster::percentile::percentile;
 use cluster::table::{Table, line};
 use cluster::{BenchCluster, TIMEOUT};
-use quorate_client::{Client, ClientOptions, Link};
-use quorate_types::kv::{SeatKind, Value};
+use quorate_client::{Client, ClientOptions, StreamSession};
+use quorate_types::kv::{LockKind, Value};
 use tokio::runtime::Builder;
 use tokio::time::sleep;
 
@@ -84,7 +84,7 @@ async fn measure(nodes: u8, rounds: u64, table: &Table) {
 }
 
 /// Queues behind a holder, kills the holder, and returns the time until the lock is acquired.
-async fn take_over(link: &Link, url: &str, token: &str) -> Duration {
+async fn take_over(link: &StreamSession, url: &str, token: &str) -> Duration {
     let mut holder = Holder::start(url, token);
     let waiter = link.clone();
     let waiting = tokio::spawn(async move {
@@ -92,7 +92,7 @@ async fn take_over(link: &Link, url: &str, token: &str) -> Duration {
         (Instant::now(), guard)
     });
     let until = Instant::now() + TIMEOUT;
-    while link.seat(NAMESPACE, SeatKind::Lock, NAME).await.unwrap().0.waiting.is_empty() {
+    while link.lock_info(NAMESPACE, LockKind::Lock, NAME).await.unwrap().0.waiting.is_empty() {
         assert!(Instant::now() < until, "the waiter never queued for the lock");
         sleep(POLL_INTERVAL).await;
     }

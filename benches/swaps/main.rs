@@ -20,7 +20,7 @@ use cluster::percentile::percentile;
 use cluster::table::Table;
 use quorate_client::PolicySource;
 use quorate_types::rollout::Plan;
-use quorate_types::service::Steer;
+use quorate_types::service::RolloutAction;
 
 fn main() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -55,7 +55,7 @@ async fn measure(nodes: u8, rounds: u64, table: &Table) {
         let view = client.apply_policy("balancer", source, plan).await.unwrap();
         applied.push(started.elapsed());
         let started = Instant::now();
-        client.steer_policy("balancer", view.epoch, Steer::RollBack).await.unwrap();
+        client.control_rollout("balancer", view.epoch, RolloutAction::RollBack).await.unwrap();
         rolled_back.push(started.elapsed());
     }
     for (operation, mut latencies) in [("apply", applied), ("roll back", rolled_back)] {

@@ -9,7 +9,7 @@ use crate::harness::{
     TIMEOUT, advances, agent, checks_timing, client, create_cluster, quorate, terms,
 };
 use quorate_cli::local::LocalCluster;
-use quorate_client::{CallRequest, Client, PolicySource, PolicyTerms};
+use quorate_client::{CallRequest, Client, PolicyOptions, PolicySource};
 use quorate_types::service::Consistency;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState};
 
@@ -214,7 +214,7 @@ async fn hostile_agents_cost_no_requests_or_leadership() {
     });
     let apply = async |component: Vec<u8>| {
         let source = PolicySource::Component(component.into(), "digger".to_owned());
-        let terms = PolicyTerms { allow_slow: true, ..PolicyTerms::default() };
+        let terms = PolicyOptions { allow_slow: true, ..PolicyOptions::default() };
         env.client.apply_policy("agent:digger", source, terms).await.expect("applied");
     };
     let before = terms(&env.client).await;

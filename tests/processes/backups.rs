@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use crate::harness::{TIMEOUT, client, create_sharded_cluster, quorate, until};
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
-use quorate_node::storage::look_at_backup;
-use quorate_types::kv::{KvWatch, Revision, Subject};
+use quorate_node::storage::inspect_backup;
+use quorate_types::kv::{KvWatch, Revision, WatchTarget};
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::Consistency;
 use quorate_types::{Payload, TaskId, TaskSpec, Token};
@@ -225,7 +225,7 @@ async fn restore_in_place_never_reuses_tokens_or_revisions() {
     client.get_blob(stored.sha256).await.expect("restored with its task");
     // Tokens and revisions issued after the backup are not issued again.
     let link = client.connect_stream().await.expect("connected");
-    let subject = Subject::Prefix("app/".to_owned());
+    let subject = WatchTarget::Prefix("app/".to_owned());
     let watch = KvWatch { namespace: NAMESPACE.to_owned(), subject, after: Some(seen) };
     let mut changes = link.watch(watch).await.expect("a reply");
     let lost = changes.next().await.expect("a response").expect_err("the watch reports a gap");
@@ -268,7 +268,7 @@ async fn running_cluster_rejects_restored_node() {
         ["must not overwrite a live cluster", "quorate cluster member replace 3 NEW@ADDRESS"];
     env.refused(&env.restore(3, &file, ""), 4, &advice);
     // The restore trusts a generation that matches the backup, but the running cluster does not.
-    let digest = look_at_backup(&file).expect("a backup").digest.to_string();
+    let digest = inspect_backup(&file).expect("a backup").digest.to_string();
     let generation = format!("1:{}00000000000000ab", &digest[..16]);
     env.done(&env.restore(3, &file, &format!("--era {generation}")));
 

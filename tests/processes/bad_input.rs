@@ -8,7 +8,7 @@ use crate::guests::corpus::LOOP;
 use crate::guests::{self, PolicyGuest};
 use crate::harness::{self, QUORATE, TIMEOUT, agent, client, create_cluster};
 use quorate_cli::local::{LocalAgent, LocalCluster};
-use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
+use quorate_client::{CallRequest, Client, ClientError, PolicyOptions, PolicySource};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
@@ -302,7 +302,7 @@ async fn failing_policy_uses_native_fallback() {
         let refused = env.client.apply_policy("balancer", source.clone(), plan.clone()).await;
         let refused = refused.expect_err("the policy fails admission").to_string();
         assert!(refused.contains("--force"), "{refused}");
-        let terms = PolicyTerms { force: true, plan, ..PolicyTerms::default() };
+        let terms = PolicyOptions { force: true, plan, ..PolicyOptions::default() };
         env.client
             .apply_policy("balancer", source, terms)
             .await

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_types::Character;
+use quorate_types::ByzantineBehaviour;
 
 use crate::council::{FAULTY, decided, motion, sorted};
 use crate::harness::{Program, QUORATE, TIMEOUT, client, create_cluster, quorate, until_async};
@@ -60,7 +60,7 @@ async fn council_decides_under_every_byzantine_behavior() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_cluster(dir.path(), 5, Vec::new());
     begin(dir.path());
-    let start = |at: usize, byzantine: Option<Character>| {
+    let start = |at: usize, byzantine: Option<ByzantineBehaviour>| {
         let folder = dir.path().join(format!("node-{}", at + 1));
         let file = folder.join("node.toml").display().to_string();
         let (program, flags) = byzantine
@@ -74,9 +74,9 @@ async fn council_decides_under_every_byzantine_behavior() {
 
     let (mut requested, mut last) = (Vec::new(), 0);
     // Twins run first, because bootstrapping needs every node.
-    for (number, behavior_kind) in (0..).zip(Character::ALL.into_iter().rev()) {
+    for (number, behavior_kind) in (0..).zip(ByzantineBehaviour::ALL.into_iter().rev()) {
         // Two honest nodes with one key act as one Byzantine member.
-        let (last_node, behavior) = if behavior_kind == Character::Twin {
+        let (last_node, behavior) = if behavior_kind == ByzantineBehaviour::Twin {
             (TWIN, None)
         } else {
             (BYZANTINE, Some(behavior_kind))
@@ -111,7 +111,7 @@ async fn council_decides_under_every_byzantine_behavior() {
                 requested.push(motion);
             }
         }
-        if behavior_kind == Character::Equivocator {
+        if behavior_kind == ByzantineBehaviour::Equivocator {
             // Some member sees both conflicting votes, at this height or a later one, and reports
             // them.
             let mut nth = EACH;

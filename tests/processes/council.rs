@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use quorate_client::Client;
 use quorate_signing::decision::{Batch, Decision};
 use quorate_signing::members::Change;
-use quorate_types::council::{Decided, Heed, Motion};
+use quorate_types::council::{ApplyDecision, Decided, Proposal};
 use quorate_types::kv::Value;
-use quorate_types::plugin::LibraryChange;
+use quorate_types::plugin::RegistryChange;
 use quorate_types::{Digest, cbor};
 
 use crate::harness::{
@@ -35,14 +35,14 @@ struct Scenario {
 /// Minimum decisions per second in the timing suite.
 const RATE_MIN: f64 = 100.0;
 
-pub(crate) fn motion(client: u64, number: u64) -> Motion {
+pub(crate) fn motion(client: u64, number: u64) -> Proposal {
     let value = Value::from(format!("{client} wants {number}").as_str());
-    Motion { topic: format!("of-{client}"), value, key: number.to_string() }
+    Proposal { topic: format!("of-{client}"), value, key: number.to_string() }
 }
 
 /// Sorts proposals by subject, to ignore the order of decision.
-pub(crate) fn sorted(proposals: impl IntoIterator<Item = Motion>) -> Vec<Motion> {
-    let mut proposals: Vec<Motion> = proposals.into_iter().collect();
+pub(crate) fn sorted(proposals: impl IntoIterator<Item = Proposal>) -> Vec<Proposal> {
+    let mut proposals: Vec<Proposal> = proposals.into_iter().collect();
     proposals.sort_by(|one, other| (&one.topic, &one.key).cmp(&(&other.topic, &other.key)));
     proposals
 }
@@ -105,19 +105,18 @@ async fn slot_accepts_council_decision_and_rejects_forgery() {
     // Forge a decision for another policy.
     let chain = client.council_chain().await.expect("replies");
     let mut forged: Decision = cbor::decode(&chain, chain.len()).expect("one decision");
-    let mut batch = Batch::read(&forged.body).expect("a batch");
-    let reconfiguration = batch.amendment.as_mut().expect("a change");
-    let Change::Mandate(mandate) = &mut reconfiguration.change else {
-        panic!("{reconfiguration:?}")
-    };
+    let mut batch = Batch::decode(&forged.body).expect("a batch");
+    let reconfiguration = batch.reconfiguration.as_mut().expect("a change");
+    let Change::Pin(mandate) = &mut reconfiguration.change else { panic!("{reconfiguration:?}") };
     mandate.component = Some(Digest::of(b"another"));
     forged.body = cbor::encode(&batch).into();
     forged.certificate.value = Digest::of(&forged.body);
     forged.certificate.epoch += 1;
     let decision = Value(cbor::encode(&forged).into());
-    let apply_decision = LibraryChange::Heed(Heed { genesis: Value::default(), decision });
+    let apply_decision =
+        RegistryChange::Heed(ApplyDecision { genesis: Value::default(), decision });
     let refused =
-        client.change_library(&apply_decision).await.expect_err("a forged decision is rejected");
+        client.change_registry(&apply_decision).await.expect_err("a forged decision is rejected");
     assert!(refused.to_string().contains("the council did not decide this"), "{refused}");
     let audit = done("audit ls --limit 1");
     assert!(audit.contains("follow decision") && audit.contains("did not decide"), "{audit}");

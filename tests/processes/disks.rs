@@ -15,9 +15,9 @@ use crate::harness::{
 };
 use crate::mounts::{FaultyBinary, Mount, need, signal};
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
-use quorate_client::{Client, ClientError, Link};
-use quorate_types::council::Motion;
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use quorate_client::{Client, ClientError, StreamSession};
+use quorate_types::council::Proposal;
 use quorate_types::kv::Value;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::Consistency;
@@ -31,8 +31,9 @@ const WRITERS: usize = 8;
 fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
     let dir = Some(dir.to_owned());
     let agents = Vec::new();
-    let layout = Layout { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::lay_out(&layout, Launch::of(program)).expect("a config")
+    let layout =
+        LocalClusterSpec { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
+    LocalCluster::create(&layout, Launch::with_binary(program)).expect("a config")
 }
 
 fn client(cluster: &LocalCluster) -> Client {
@@ -79,7 +80,7 @@ async fn replicated(client: &Client) {
 type Puts = Arc<Mutex<BTreeMap<String, (u64, String)>>>;
 
 /// Writes this writer's keys repeatedly until the task is aborted.
-async fn put(link: Link, writer: usize, boot: u64, puts: Puts) {
+async fn put(link: StreamSession, writer: usize, boot: u64, puts: Puts) {
     for nth in 0.. {
         let (key, value) = (format!("power/{writer}.{}", nth % 16), format!("{boot}.{nth}"));
         // A failed put may have been applied, but was not acknowledged.
@@ -199,7 +200,7 @@ async fn failed_sync_stops_node_without_data_loss() {
     let mut acked = Vec::new();
     until_async("the node's exit", async || {
         acked.extend(client.submit(spec(100)).await.map(|submitted| submitted.id));
-        cluster.has_ended().then_some(())
+        cluster.all_exited().then_some(())
     })
     .await;
     assert!(!acked.is_empty(), "the node served before the sync failed");
@@ -267,7 +268,8 @@ async fn council_resumes_when_full_disks_are_freed() {
     let mut cluster = cluster(&mount.point, 4, Path::new(QUORATE));
     cluster.start().expect("started");
     ready(&mut cluster).await;
-    let large = |number| Motion { value: "x".repeat(50_000).as_str().into(), ..motion(1, number) };
+    let large =
+        |number| Proposal { value: "x".repeat(50_000).as_str().into(), ..motion(1, number) };
     let members: Vec<Client> =
         cluster.urls().into_iter().map(|url| harness::client([url], cluster.token())).collect();
     let before = members[0].decide(&large(0)).await.expect("the disk has space").height;
@@ -414,7 +416,7 @@ async fn corruption_is_detected_at_startup_and_by_verify() {
     assert!(output.contains("log/00000000000000000001.wal` is corrupt at byte"), "{output}");
     let before = fs::read(&segment).expect("present");
     cluster.start().expect("started");
-    until("it refuses", || cluster.has_ended().then_some(()));
+    until("it refuses", || cluster.all_exited().then_some(()));
     let log = cluster.log_file(0).to_owned();
     assert!(logged_error(&log, &["is corrupt at byte", "quorate cluster member replace"]));
     assert_eq!(fs::read(&segment).expect("present"), before, "the file is unchanged");

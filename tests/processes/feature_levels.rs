@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::harness::{Program, TIMEOUT, client, create_cluster, quorate, until};
 use quorate_client::Client;
-use quorate_ledger::FEATURE_LEVEL_KNOWN as NEWEST;
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED as NEWEST;
 use quorate_types::service::Consistency;
 use quorate_types::{TaskId, TaskSpec};
 

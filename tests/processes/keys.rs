@@ -16,7 +16,7 @@ use crate::mounts::signal;
 use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_types::Time;
-use quorate_types::history::{Asked, End, History};
+use quorate_types::history::{Completion, History, Invocation};
 use quorate_types::service::Consistency;
 use serde_json::Value;
 
@@ -253,27 +253,40 @@ async fn check_history_under(fault: LeaderFault) {
 }
 
 /// Checks a sequential history of these operations.
-fn check_sequence(answers: &[(Asked, End)]) -> CheckResult {
+fn check_sequence(answers: &[(Invocation, Completion)]) -> CheckResult {
     let mut history = History::default();
     for (at, (requested, end)) in (0..).zip(answers) {
-        let index = history.call(1, "app/a", requested.clone(), Time(2 * at));
-        history.end(index, end.clone(), Time(2 * at + 1));
+        let index = history.invoke(1, "app/a", requested.clone(), Time(2 * at));
+        history.complete(index, end.clone(), Time(2 * at + 1));
     }
     check_history(&history)
 }
 
 #[test]
 fn checker_detects_lost_write_stale_read_and_duplicate_put() {
-    let put = |value: &str, version| (Asked::Put(value.to_owned()), End::Put(version));
-    let read = |value: &str, version| (Asked::Get, End::Found(Some((value.to_owned(), version))));
-    let cas = |version, end| (Asked::PutIf { version, value: "c".to_owned() }, end);
-    let unknown = (Asked::Put("u".to_owned()), End::Unknown);
-    let nothing = (Asked::Get, End::Found(None));
+    let put = |value: &str, version| (Invocation::Put(value.to_owned()), Completion::Put(version));
+    let read = |value: &str, version| {
+        (Invocation::Get, Completion::Found(Some((value.to_owned(), version))))
+    };
+    let cas = |version, end| (Invocation::PutIf { version, value: "c".to_owned() }, end);
+    let unknown = (Invocation::Put("u".to_owned()), Completion::Unknown);
+    let nothing = (Invocation::Get, Completion::Found(None));
     let valid = [
-        vec![put("a", 1), put("b", 2), read("b", 2), cas(2, End::Put(3)), cas(2, End::Mismatch)],
-        vec![unknown.clone(), put("a", 2), cas(0, End::Unknown), read("a", 2)],
+        vec![
+            put("a", 1),
+            put("b", 2),
+            read("b", 2),
+            cas(2, Completion::Put(3)),
+            cas(2, Completion::Mismatch),
+        ],
+        vec![unknown.clone(), put("a", 2), cas(0, Completion::Unknown), read("a", 2)],
         vec![unknown.clone(), put("a", 1), read("u", 2)],
-        vec![put("a", 1), (Asked::Delete, End::Deleted(true)), nothing.clone(), put("b", 1)],
+        vec![
+            put("a", 1),
+            (Invocation::Delete, Completion::Deleted(true)),
+            nothing.clone(),
+            put("b", 1),
+        ],
     ];
     for history in valid {
         assert_eq!(check_sequence(&history).violations, Vec::<String>::new());
@@ -282,9 +295,9 @@ fn checker_detects_lost_write_stale_read_and_duplicate_put() {
         vec![put("a", 1), nothing],
         vec![put("a", 1), put("b", 2), read("a", 1)],
         vec![put("a", 1), put("b", 3)],
-        vec![put("a", 1), cas(2, End::Put(3))],
-        vec![put("a", 1), cas(1, End::Mismatch)],
-        vec![put("a", 1), (Asked::Delete, End::Deleted(false))],
+        vec![put("a", 1), cas(2, Completion::Put(3))],
+        vec![put("a", 1), cas(1, Completion::Mismatch)],
+        vec![put("a", 1), (Invocation::Delete, Completion::Deleted(false))],
         vec![put("a", 1), unknown, read("u", 3)],
     ];
     for history in broken {

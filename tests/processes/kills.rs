@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::{Client, ClientOptions};
 use quorate_types::http::Register;
 use quorate_types::rng::Rng;
@@ -110,10 +110,16 @@ async fn leader(client: &Client) -> Option<NodeId> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
     let agents = Vec::new();
-    let layout =
-        Layout { nodes: 3, shards: 1, dir: None, first_api_port: None, agents, signed: false };
-    let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
+    let layout = LocalClusterSpec {
+        nodes: 3,
+        shards: 1,
+        dir: None,
+        first_api_port: None,
+        agents,
+        signed: false,
+    };
+    let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
+    let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     let client = client(&cluster);

@@ -348,7 +348,7 @@ async fn cluster_recovers_from_one_survivor() {
     // A node of the previous generation returns and is rejected.
     env.cluster.start_node(2).expect("spawned");
     let log = env.cluster.log_file(2).to_owned();
-    until("it ends", || env.cluster.ended(2));
+    until("it ends", || env.cluster.exit_status(2));
     let output = std::fs::read_to_string(&log).expect("a log");
     for reported in
         ["error: ", "belongs to generation 0", "recovered as generation 1:", "cluster member add"]

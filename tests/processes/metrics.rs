@@ -47,7 +47,7 @@ async fn start(dir: &Path) -> Node {
     let config = NodeConfig::read(&file).expect("a backup");
     let node = Node::start(&config, &Faults::none(), None).await.expect("started");
     let ready = async {
-        while node.door().ready().is_err() {
+        while node.service().ready().is_err() {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -85,15 +85,15 @@ fn samples(page: &str) -> BTreeMap<String, f64> {
 async fn every_subsystem_exports_well_formed_metrics() {
     let dir = tempfile::tempdir().expect("a folder");
     let node = start(dir.path()).await;
-    let api = node.door();
+    let api = node.service();
     let before = samples(&api.metrics());
     let spec = TaskSpec { capabilities: vec!["nobody".to_owned()], ..TaskSpec::default() };
     let submit = Request::Submit(vec![Submission { spec, nonce: (1, 1, 1) }]);
-    let Ok(Reply::Submitted(answers)) = api.ask(submit, 60_000).await else {
+    let Ok(Reply::Submitted(answers)) = api.request(submit, 60_000).await else {
         panic!("it leads by itself")
     };
     let id = answers[0].as_ref().expect("the task is valid").id;
-    api.ask(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("present");
+    api.request(Request::Task(id, Consistency::Linearizable), 60_000).await.expect("present");
     let call = CallSpec {
         namespace: "default".to_owned(),
         capabilities: vec!["code-search".to_owned()],
@@ -140,7 +140,7 @@ async fn every_subsystem_exports_well_formed_metrics() {
     node.stop().await;
 
     let again = start(dir.path()).await;
-    let warm = samples(&again.door().metrics());
+    let warm = samples(&again.service().metrics());
     for engine in ["policy", "agent"] {
         assert_eq!(compiled(&warm, engine, "disk"), 1.0, "{engine}: cached by the previous run");
         assert_eq!(compiled(&warm, engine, "compiler"), 0.0, "{engine}");

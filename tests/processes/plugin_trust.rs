@@ -6,9 +6,9 @@ use std::path::Path;
 use crate::guests::PolicyGuest;
 use crate::harness::{QUORATE, TIMEOUT, client, quorate};
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
-use quorate_client::{Client, ClientError, PolicySource, PolicyTerms};
-use quorate_types::plugin::{LibraryChange, Manifest, Publisher, PublisherKey};
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use quorate_client::{Client, ClientError, PolicyOptions, PolicySource};
+use quorate_types::plugin::{Manifest, Publisher, PublisherKey, RegistryChange};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::Plan;
 
@@ -16,7 +16,7 @@ const SEED: [u8; 32] = [5; 32];
 
 /// Three nodes that require signed plugins.
 async fn strict(dir: &Path) -> (LocalCluster, Client) {
-    let layout = Layout {
+    let layout = LocalClusterSpec {
         nodes: 3,
         shards: 1,
         dir: Some(dir.to_owned()),
@@ -24,7 +24,8 @@ async fn strict(dir: &Path) -> (LocalCluster, Client) {
         agents: Vec::new(),
         signed: true,
     };
-    let mut cluster = LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("a config");
+    let mut cluster =
+        LocalCluster::create(&layout, Launch::with_binary(QUORATE)).expect("a config");
     cluster.start().expect("the nodes start");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
     let client = client(cluster.urls(), cluster.token());
@@ -45,7 +46,7 @@ async fn apply(client: &Client, component: Vec<u8>) -> Result<(), ClientError> {
     let source = PolicySource::Component(component.into(), "guest".to_owned());
     // `force` overrides an unready node, but never a trust check.
     let plan = Plan { soak_ms: 0, ..Plan::default() };
-    let terms = PolicyTerms { force: true, plan, ..PolicyTerms::default() };
+    let terms = PolicyOptions { force: true, plan, ..PolicyOptions::default() };
     client.apply_policy("balancer", source, terms).await.map(drop)
 }
 
@@ -66,13 +67,13 @@ async fn untrusted_plugins_are_denied_and_audited() {
 
     let component = PolicyGuest::named("guest").component();
     let signed = |version, grants: &[&str]| {
-        quorate_signing::seal(&component, manifest(version, grants), &SEED)
+        quorate_signing::sign_plugin(&component, manifest(version, grants), &SEED)
     };
     denied(&client, component.clone(), "is not signed").await;
     denied(&client, signed("1.1.0", &[]), "does not trust").await;
     let key = quorate_signing::publisher_of(&SEED);
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
-    client.change_library(&LibraryChange::Trust(publisher)).await.expect("trusted");
+    client.change_registry(&RegistryChange::Trust(publisher)).await.expect("trusted");
     apply(&client, signed("1.1.0", &[])).await.expect("a trusted plugin is accepted");
 
     let mut tampered = signed("1.2.0", &[]);

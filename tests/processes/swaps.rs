@@ -11,8 +11,8 @@ use crate::harness::{
     TIMEOUT, advances, agent, checks_timing, client, create_cluster, quorate, scale, terms,
 };
 use quorate_cli::local::LocalCluster;
-use quorate_client::{CallRequest, Client, ClientError, PolicySource, PolicyTerms};
-use quorate_types::rollout::{Plan, Stage, Turn};
+use quorate_client::{CallRequest, Client, ClientError, PolicyOptions, PolicySource};
+use quorate_types::rollout::{Plan, RolloutEvent, Stage};
 use quorate_types::service::Consistency;
 use quorate_types::view::PolicyView;
 use quorate_types::{PolicyEpoch, TaskId, TaskSpec, TaskState};
@@ -286,7 +286,7 @@ async fn hostile_policies_cost_no_requests_or_leadership() {
             Err(ClientError::Refused(_)) if attack.contains("compile") => refused += 1,
             Err(ClientError::Refused(_)) => {
                 refused += 1;
-                let terms = PolicyTerms { force: true, plan, ..PolicyTerms::default() };
+                let terms = PolicyOptions { force: true, plan, ..PolicyOptions::default() };
                 let came = env.client.apply_policy("balancer", source, terms).await;
                 came.unwrap_or_else(|error| panic!("one that {attack} is not forced: {error}"));
                 forced += 1;
@@ -328,7 +328,7 @@ async fn slower_policy_fails_its_canary() {
         if slot.rollout.is_none() {
             break slot;
         }
-        let trial = env.client.policy_trial("balancer").await.expect("replies");
+        let trial = env.client.canary_report("balancer").await.expect("replies");
         assert!(Instant::now() < deadline, "{slot:?}: {trial:?}");
     };
     seen.over.store(true, Ordering::Relaxed);
@@ -337,7 +337,7 @@ async fn slower_policy_fails_its_canary() {
     }
     let last = slot.history.last().expect("the event is recorded");
     eprintln!("{}: {}", last.name, last.note);
-    assert_eq!((slot.name.as_str(), last.turn), ("peak-ewma", Turn::RolledBack));
+    assert_eq!((slot.name.as_str(), last.turn), ("peak-ewma", RolloutEvent::RolledBack));
     assert!(last.note.contains("p99"), "{last:?}");
 }
 
@@ -375,7 +375,7 @@ async fn trapping_policy_is_rolled_back() {
             assert!(Instant::now() < deadline, "{slot:?}");
         };
         assert_eq!((slot.name.as_str(), slot.epoch), ("round-robin", epoch));
-        let back = slot.history.iter().rfind(|step| step.turn == Turn::RolledBack);
+        let back = slot.history.iter().rfind(|step| step.turn == RolloutEvent::RolledBack);
         let back = back.expect("the event is recorded");
         let requested = slot
             .history

@@ -73,7 +73,7 @@ fn ours(profile: Profile, store_only: bool, seeds: u64) -> (f64, f64) {
     let (started, mut simulated, mut faults) = (Instant::now(), Duration::ZERO, 0);
     for seed in 1..=seeds {
         let outcome = run_seed(seed, &plan);
-        assert_eq!(outcome.complaints, [], "seed {seed}");
+        assert_eq!(outcome.violations, [], "seed {seed}");
         simulated += outcome.lasted;
         faults += outcome.faults;
     }

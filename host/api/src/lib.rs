@@ -1,5 +1,5 @@
 //! The HTTP API: `/v1` in JSON, with server-sent events and `problem+json` errors, over any
-//! [`Door`](quorate_types::Door). This crate validates and translates requests, and makes no
+//! [`NodeService`](quorate_types::Door). This crate validates and translates requests, and makes no
 //! decisions about tasks, agents or policies. `routes` has the endpoints; `server` has what they
 //! share.
 //!

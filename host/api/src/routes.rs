@@ -26,7 +26,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{delete, get, post, put};
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::metrics::Page;
 use quorate_types::problem::{Problem, ProblemKind};
 use serde::Serialize;
@@ -244,8 +244,8 @@ async fn healthz() -> Response {
 async fn readyz(State(api): State<Shared>, headers: HeaderMap) -> ApiResult {
     // The reason may name files and nodes, so only authenticated clients see it.
     api.node.ready().map_err(|why| match is_trusted(&api, &headers) {
-        true => Refusal::Unavailable(why),
-        false => Refusal::Unavailable("this node is not ready to serve".to_owned()),
+        true => RequestError::Unavailable(why),
+        false => RequestError::Unavailable("this node is not ready to serve".to_owned()),
     })?;
     Ok(axum::Json(serde_json::json!({ "status": "ready" })).into_response())
 }

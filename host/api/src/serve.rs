@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::Router;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use quorate_types::Door;
-use quorate_types::service::Pending;
+use quorate_types::NodeService;
+use quorate_types::service::ReplyFuture;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -46,18 +46,18 @@ pub enum ServeError {
 /// The future is boxed, so that the calling crate does not compile every route again.
 pub fn serve(
     listener: TcpListener,
-    node: Arc<dyn Door>,
+    node: Arc<dyn NodeService>,
     options: ApiOptions,
-    shutdown: Pending<()>,
-) -> Pending<Result<(), ServeError>> {
+    shutdown: ReplyFuture<()>,
+) -> ReplyFuture<Result<(), ServeError>> {
     Box::pin(accept_loop(listener, node, options, shutdown))
 }
 
 async fn accept_loop(
     listener: TcpListener,
-    node: Arc<dyn Door>,
+    node: Arc<dyn NodeService>,
     options: ApiOptions,
-    mut shutdown: Pending<()>,
+    mut shutdown: ReplyFuture<()>,
 ) -> Result<(), ServeError> {
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (close, closing) = watch::channel(false);

@@ -60,7 +60,7 @@ fn run(cli: Cli, launch: &Launch) -> anyhow::Result<()> {
         Command::Node(NodeCommand::Run(args)) => node::run(args, launch, output),
         Command::Node(NodeCommand::Key { file }) => cluster::membership::key(file, output),
         Command::Node(NodeCommand::Compile { order }) => {
-            quorate_node::compile_order(order).map_err(anyhow::Error::msg)
+            quorate_node::run_compile_subprocess(order).map_err(anyhow::Error::msg)
         }
         Command::Node(NodeCommand::Answer { config }) => plugin::answer(config, launch),
         Command::Dev(args) => dev::run(args, launch, output),

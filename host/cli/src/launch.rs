@@ -6,9 +6,9 @@ use std::io;
 use std::path::PathBuf;
 use std::process::Command;
 
-use quorate_node::CompilerProgram;
-use quorate_sim::{UnknownFault, plant};
-use quorate_types::{Character, Faults};
+use quorate_node::CompilerCommand;
+use quorate_sim::{UnknownBug, inject_bug};
+use quorate_types::{ByzantineBehaviour, Faults};
 
 /// The flag that must come first on the `quorate-faulty` command line.
 const FAULT_FLAG: &str = "--fault";
@@ -37,7 +37,7 @@ pub enum FaultArgError {
          `feature-level=N`, `forge` and these Byzantine behaviours: {names}",
         names = Character::ALL.map(Character::name).join(", ")
     )]
-    Unknown(String, #[source] UnknownFault),
+    Unknown(String, #[source] UnknownBug),
 }
 
 impl Launch {
@@ -47,8 +47,7 @@ impl Launch {
     }
 
     /// Runs another binary. Tests use this because their own executable is not a node.
-    // RENAME: with_binary
-    pub fn of(binary: impl Into<PathBuf>) -> Self {
+    pub fn with_binary(binary: impl Into<PathBuf>) -> Self {
         Self { binary: Some(binary.into()), ..Self::default() }
     }
 
@@ -61,14 +60,15 @@ impl Launch {
         }
         let mut faults = Faults::none();
         let level = text.strip_prefix("feature-level=").and_then(|level| level.parse().ok());
-        if let Some(character) = Character::named(&text) {
-            faults.character = Some(character);
+        if let Some(character) = ByzantineBehaviour::from_name(&text) {
+            faults.byzantine = Some(character);
         } else if text == "forge" {
-            faults.forges = true;
+            faults.forges_results = true;
         } else if level.is_some_and(|level: u32| level > 0) {
             faults.feature_level_known = level;
         } else {
-            plant(&mut faults, &text).map_err(|unknown| FaultArgError::Unknown(text, unknown))?;
+            inject_bug(&mut faults, &text)
+                .map_err(|unknown| FaultArgError::Unknown(text, unknown))?;
         }
         Ok(Self { binary: None, faults, flags: vec![flag, fault] })
     }
@@ -79,7 +79,7 @@ impl Launch {
     }
 
     /// The subprocess in which a node compiles components: this binary's `node compile`.
-    pub fn compiler(&self) -> io::Result<CompilerProgram> {
+    pub fn compiler(&self) -> io::Result<CompilerCommand> {
         let command = self.command()?;
         let arguments = command.get_args().map(OsStr::to_owned);
         let arguments = arguments.chain(["node", "compile"].map(OsString::from)).collect();
@@ -87,7 +87,7 @@ impl Launch {
         let is_linux_self = cfg!(target_os = "linux") && self.binary.is_none();
         let path =
             if is_linux_self { "/proc/self/exe".into() } else { command.get_program().into() };
-        Ok(CompilerProgram { path, arguments })
+        Ok(CompilerCommand { path, arguments })
     }
 
     /// A command that runs the binary with the same faults. The caller adds the subcommand.

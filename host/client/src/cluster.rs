@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::http::{
-    ApplyPolicy, Cluster, DEADLINE_MS_MAX, Decisions, Members, Policies, Stored, Trial,
+    ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
-use quorate_types::replay::Recorded;
+use quorate_types::replay::RecordedDecision;
 use quorate_types::rollout::Plan;
-use quorate_types::service::{Consistency, Steer};
+use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;
@@ -36,8 +36,7 @@ pub enum PolicySource {
 
 /// Options for applying a policy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME: PolicyOptions
-pub struct PolicyTerms {
+pub struct PolicyOptions {
     /// Apply even if a live member is not ready. That member runs the native fallback.
     pub force: bool,
     /// Apply even if the component embeds a language runtime and is slow.
@@ -48,7 +47,7 @@ pub struct PolicyTerms {
     pub config: String,
 }
 
-impl From<Plan> for PolicyTerms {
+impl From<Plan> for PolicyOptions {
     fn from(plan: Plan) -> Self {
         Self { plan, ..Self::default() }
     }
@@ -116,9 +115,9 @@ impl Client {
         &self,
         slot: &str,
         source: PolicySource,
-        options: impl Into<PolicyTerms>,
+        options: impl Into<PolicyOptions>,
     ) -> Result<PolicyView, ClientError> {
-        let PolicyTerms { force, allow_slow, plan, config } = options.into();
+        let PolicyOptions { force, allow_slow, plan, config } = options.into();
         let request = HttpRequest::post(&["v1", "policies", slot])
             .timeout(Duration::from_millis(DEADLINE_MS_MAX))
             .retry(crate::retry::RetryMode::IfNotAccepted);
@@ -151,17 +150,16 @@ impl Client {
     }
 
     /// Promotes, keeps or rolls back the policy version with this epoch. Idempotent.
-    // RENAME: control_rollout
-    pub async fn steer_policy(
+    pub async fn control_rollout(
         &self,
         slot: &str,
         epoch: PolicyEpoch,
-        action: Steer,
+        action: RolloutAction,
     ) -> Result<(), ClientError> {
         let verb = match action {
-            Steer::Promote => "promote",
-            Steer::Keep => "keep",
-            Steer::RollBack => "rollback",
+            RolloutAction::Promote => "promote",
+            RolloutAction::Keep => "keep",
+            RolloutAction::RollBack => "rollback",
         };
         self.send_discarding(
             HttpRequest::post(&["v1", "policies", slot, verb]).query("epoch", epoch),
@@ -170,16 +168,19 @@ impl Client {
     }
 
     /// Returns the call statistics of each version of a slot's policy, over all nodes.
-    // RENAME: canary_report
-    pub async fn policy_trial(&self, slot: &str) -> Result<Trial, ClientError> {
+    pub async fn canary_report(&self, slot: &str) -> Result<CanaryReport, ClientError> {
         self.send(HttpRequest::get(&["v1", "policies", slot, "trial"])).await
     }
 
     /// Lists up to `limit` of the responding node's latest routing decisions, oldest first.
-    pub async fn decisions(&self, slot: &str, limit: u32) -> Result<Vec<Recorded>, ClientError> {
+    pub async fn decisions(
+        &self,
+        slot: &str,
+        limit: u32,
+    ) -> Result<Vec<RecordedDecision>, ClientError> {
         let request =
             HttpRequest::get(&["v1", "policies", slot, "decisions"]).query("limit", limit);
-        Ok(self.send::<Decisions>(request).await?.decisions)
+        Ok(self.send::<PolicyDecisions>(request).await?.decisions)
     }
 
     /// Succeeds if any node is ready. Otherwise, the error gives the reason.

@@ -1,7 +1,7 @@
 //! Client methods for the BFT council: proposals, decisions, proofs and reconfiguration.
 
 use bytes::Bytes;
-use quorate_types::council::{Amend, Decided, Decisions, Motion, Standing};
+use quorate_types::council::{CouncilStatus, Decided, Decisions, Proposal, ReconfigureRequest};
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -9,7 +9,7 @@ use crate::retry::HttpRequest;
 
 impl Client {
     /// Submits a proposal and waits for its decision. A repeated proposal is decided once.
-    pub async fn decide(&self, proposal: &Motion) -> Result<Decided, ClientError> {
+    pub async fn decide(&self, proposal: &Proposal) -> Result<Decided, ClientError> {
         self.send(HttpRequest::post(&["v1", "decisions"]).json(proposal)?).await
     }
 
@@ -40,13 +40,15 @@ impl Client {
     }
 
     /// Returns the council's status as the responding node sees it.
-    pub async fn council(&self) -> Result<Standing, ClientError> {
+    pub async fn council(&self) -> Result<CouncilStatus, ClientError> {
         self.send(HttpRequest::get(&["v1", "council"])).await
     }
 
     /// Reconfigures the council and returns its new status.
-    // RENAME: reconfigure_council
-    pub async fn amend_council(&self, change: &Amend) -> Result<Standing, ClientError> {
+    pub async fn reconfigure_council(
+        &self,
+        change: &ReconfigureRequest,
+    ) -> Result<CouncilStatus, ClientError> {
         self.send(HttpRequest::post(&["v1", "council", "members"]).json(change)?).await
     }
 }

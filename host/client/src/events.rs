@@ -9,8 +9,7 @@ use crate::retry::HttpRequest;
 
 /// An event with its revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: StreamEvent
-pub struct Seen {
+pub struct StreamEvent {
     /// An opaque position, from which [`Client::events`] can resume.
     pub revision: String,
     /// The event.
@@ -55,7 +54,7 @@ impl EventStream {
     }
 
     /// The next event. An error is always the last item.
-    pub async fn next(&mut self) -> Option<Result<Seen, ClientError>> {
+    pub async fn next(&mut self) -> Option<Result<StreamEvent, ClientError>> {
         if self.ended {
             return None;
         }
@@ -64,12 +63,12 @@ impl EventStream {
         Some(next)
     }
 
-    async fn advance(&mut self) -> Result<Seen, ClientError> {
+    async fn advance(&mut self) -> Result<StreamEvent, ClientError> {
         let after = self.after.as_deref();
         let frame = self.reader.next(|| after.map(events_after)).await?;
         let kind = self.reader.json(&frame)?;
         self.after = Some(frame.id.clone());
-        Ok(Seen { revision: frame.id, kind })
+        Ok(StreamEvent { revision: frame.id, kind })
     }
 }
 

@@ -13,6 +13,7 @@ mod calls;
 mod client;
 mod cluster;
 mod council;
+mod deprecated;
 mod error;
 mod events;
 mod membership;
@@ -28,8 +29,11 @@ mod worker;
 pub use backup::BackupStream;
 pub use calls::{CallReply, CallRequest, CallStream};
 pub use client::{Client, ClientOptions};
-pub use cluster::{PolicySource, PolicyTerms};
+pub use cluster::{PolicyOptions, PolicySource};
+pub use deprecated::*;
 pub use error::ClientError;
-pub use events::{EventStream, Seen};
-pub use stream::{Campaign, Hold, KvStream, Link, LinkLease, LockGuard, Observed};
+pub use events::{EventStream, StreamEvent};
+pub use stream::{
+    Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
+};
 pub use watch::TaskStream;

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use quorate_types::member::{NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::problem::Problem;
 use quorate_types::view::{GroupView, NodeView};
-use quorate_types::{GroupId, NodeId, Refusal};
+use quorate_types::{GroupId, NodeId, RequestError};
 use reqwest::Method;
 
 use crate::client::Client;
@@ -74,7 +74,7 @@ impl Client {
                 None => return Ok(led),
                 Some(group) if Instant::now() > deadline => {
                     let message = format!("the leader of group {group} did not respond");
-                    return Err(Problem::from(Refusal::Unavailable(message)).into());
+                    return Err(Problem::from(RequestError::Unavailable(message)).into());
                 }
                 Some(_waits) => tokio::time::sleep(POLL_INTERVAL).await,
             }

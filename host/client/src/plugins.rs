@@ -1,7 +1,7 @@
 //! Client methods for the plugin registry and the audit log.
 
 use quorate_types::http::Audit;
-use quorate_types::plugin::{AuditEntry, Library, LibraryChange};
+use quorate_types::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use quorate_types::service::Consistency;
 
 use crate::client::Client;
@@ -11,21 +11,21 @@ use crate::tasks::consistency_name;
 
 impl Client {
     /// Reads the trusted publishers and stored plugins.
-    // RENAME: registry
-    pub async fn library(&self) -> Result<Library, ClientError> {
-        self.library_as(Consistency::Linearizable).await
+    pub async fn registry(&self) -> Result<PluginRegistry, ClientError> {
+        self.registry_with(Consistency::Linearizable).await
     }
 
     /// Reads the plugin registry at this consistency level.
-    // RENAME: registry_with
-    pub async fn library_as(&self, consistency: Consistency) -> Result<Library, ClientError> {
+    pub async fn registry_with(
+        &self,
+        consistency: Consistency,
+    ) -> Result<PluginRegistry, ClientError> {
         let request = HttpRequest::get(&["v1", "plugins"]);
         self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
     /// Changes the plugin registry. Idempotent.
-    // RENAME: change_registry
-    pub async fn change_library(&self, change: &LibraryChange) -> Result<(), ClientError> {
+    pub async fn change_registry(&self, change: &RegistryChange) -> Result<(), ClientError> {
         self.send_discarding(HttpRequest::post(&["v1", "plugins"]).json(change)?).await
     }
 

@@ -17,19 +17,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{Change, Changes, KvWatch, Revision};
-use quorate_types::limits::KV_OPEN_MAX;
+use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::problem::Problem;
-use quorate_types::stream_protocol::{Asked, Said};
+use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::GRACE;
 
-pub use lease::{Campaign, Hold, LinkLease, LockGuard, Observed};
+pub use lease::{Campaign, HolderStream, LeaseOptions, LockGuard, SessionLease};
 use session::{Command, SessionTask};
 
 /// Maximum requests waiting to be sent. Further callers wait.
@@ -38,7 +38,7 @@ const COMMANDS_MAX: usize = 4096;
 /// per client, so that the client id can stay the same while some requests are slow.
 const KV_IN_FLIGHT_MAX: usize = 2048;
 const _: () = assert!(
-    2 * KV_IN_FLIGHT_MAX as u64 == KV_OPEN_MAX,
+    2 * KV_IN_FLIGHT_MAX as u64 == KV_UNACKED_MAX,
     "the other half is for requests that overtake"
 );
 /// Change batches that a watch buffers for a slow reader.
@@ -48,8 +48,7 @@ const CHANGES_MAX: usize = 1024;
 ///
 /// A request fails if it is invalid, the node rejects it, or no response arrives in time.
 #[derive(Clone, Debug)]
-// RENAME: StreamSession
-pub struct Link(Arc<SessionShared>);
+pub struct StreamSession(Arc<SessionShared>);
 
 #[derive(Debug)]
 struct SessionShared {
@@ -76,7 +75,7 @@ impl Client {
     /// let (record, _revision) = session.get("default", "app/colour", Default::default()).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn connect_stream(&self) -> Result<Link, ClientError> {
+    pub async fn connect_stream(&self) -> Result<StreamSession, ClientError> {
         let (socket, url) = self.dial_any(self.0.timeout).await?;
         let (commands, waiting) = mpsc::channel(COMMANDS_MAX);
         let (disconnects, disconnected) = watch::channel(());
@@ -85,7 +84,7 @@ impl Client {
         let timeout = self.0.timeout.min(Duration::from_millis(DEADLINE_MS_MAX));
         let (kv_permits, next) = (Semaphore::new(KV_IN_FLIGHT_MAX), AtomicU64::new(1));
         let client = self.clone();
-        Ok(Link(Arc::new(SessionShared {
+        Ok(StreamSession(Arc::new(SessionShared {
             commands,
             kv_permits,
             next,
@@ -97,27 +96,30 @@ impl Client {
     }
 }
 
-impl Link {
+impl StreamSession {
     fn next_id(&self) -> u64 {
         self.0.next.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Sends a request and waits for its response until the session's timeout.
-    async fn send(&self, make: impl FnOnce((u64, u64)) -> Asked) -> Result<Said, ClientError> {
+    async fn send(
+        &self,
+        make: impl FnOnce((u64, u64)) -> ClientFrame,
+    ) -> Result<ServerFrame, ClientError> {
         self.send_with_timeout(self.0.timeout, make).await
     }
 
     async fn send_with_timeout(
         &self,
         timeout: Duration,
-        make: impl FnOnce((u64, u64)) -> Asked,
-    ) -> Result<Said, ClientError> {
+        make: impl FnOnce((u64, u64)) -> ClientFrame,
+    ) -> Result<ServerFrame, ClientError> {
         let id = self.next_id();
         let (sender, receiver) = oneshot::channel();
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX).max(1);
         let frame = make((id, timeout_ms));
         let responded = async {
-            let is_kv = matches!(frame, Asked::Kv { .. });
+            let is_kv = matches!(frame, ClientFrame::Kv { .. });
             let _permit = if is_kv { Some(self.0.kv_permits.acquire().await.ok()?) } else { None };
             self.0.commands.send(Command::Request { id, frame, reply: sender }).await.ok()?;
             receiver.await.ok()
@@ -135,7 +137,7 @@ impl Link {
     }
 
     /// Sends a frame that has no response.
-    async fn notify(&self, frame: Asked) {
+    async fn notify(&self, frame: ClientFrame) {
         // An error means that the task has ended, which the next request reports.
         self.0.commands.send(Command::Notify(frame)).await.ok();
     }
@@ -149,8 +151,8 @@ impl Link {
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
-    /// use quorate_types::kv::{KvWatch, Subject};
-    /// let subject = Subject::Prefix("app/".to_owned());
+    /// use quorate_types::kv::{KvWatch, WatchTarget};
+    /// let subject = WatchTarget::Prefix("app/".to_owned());
     /// let watch = KvWatch { namespace: "default".to_owned(), subject, after: None };
     /// let mut changes = client.connect_stream().await?.watch(watch).await?;
     /// println!("{:?}", changes.next().await.transpose()?);
@@ -176,10 +178,10 @@ impl Link {
 #[derive(Debug)]
 pub struct KvStream {
     id: u64,
-    changes: mpsc::Receiver<Result<Changes, Refusal>>,
+    changes: mpsc::Receiver<Result<Changes, RequestError>>,
     ready: VecDeque<Change>,
     after: Option<Revision>,
-    session: Link,
+    session: StreamSession,
 }
 
 impl KvStream {

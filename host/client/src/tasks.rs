@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use quorate_types::http::{
-    ProgressAnswer, SubmitMany, SubmitOutcome, SubmittedMany, TaskAnswer, WhyAnswer,
+    ProgressResponse, SubmitMany, SubmitOutcome, SubmittedMany, TaskResponse, WhyResponse,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
@@ -99,7 +99,7 @@ impl Client {
         &self,
         id: TaskId,
         consistency: Consistency,
-    ) -> Result<TaskAnswer, ClientError> {
+    ) -> Result<TaskResponse, ClientError> {
         let request = HttpRequest::get(&["v1", "tasks", &id.to_string()]);
         self.send(request.query("consistency", consistency_name(consistency))).await
     }
@@ -131,7 +131,7 @@ impl Client {
         &self,
         id: TaskId,
         consistency: Consistency,
-    ) -> Result<WhyAnswer, ClientError> {
+    ) -> Result<WhyResponse, ClientError> {
         let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "why"]);
         self.send(request.query("consistency", consistency_name(consistency))).await
     }
@@ -139,7 +139,7 @@ impl Client {
     /// Reads the progress that a task's agent last reported, if any.
     pub async fn progress(&self, id: TaskId) -> Result<Option<Progress>, ClientError> {
         let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "progress"]);
-        Ok(self.send::<ProgressAnswer>(request).await?.progress)
+        Ok(self.send::<ProgressResponse>(request).await?.progress)
     }
 
     /// Cancels a task.

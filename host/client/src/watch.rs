@@ -1,7 +1,7 @@
 //! Watching a task's state until it finishes.
 
 use quorate_types::TaskId;
-use quorate_types::http::TaskAnswer;
+use quorate_types::http::TaskResponse;
 use quorate_types::view::TaskView;
 
 use crate::client::Client;
@@ -55,7 +55,7 @@ impl TaskStream {
         let id = self.id;
         loop {
             let frame = self.reader.next(|| Some(watch_request(id))).await?;
-            let task = self.reader.json::<TaskAnswer>(&frame)?.task;
+            let task = self.reader.json::<TaskResponse>(&frame)?.task;
             // After a reconnection, the first state may repeat the last one delivered.
             if self.last.as_ref() != Some(&task) {
                 self.last = Some(task.clone());

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quorate_types::http::{
-    Agents, Beat, Complete, Fail, Leases, Register, Registered, Renew, Renewed, Take,
+    Agents, Complete, Fail, Heartbeat, Leases, Register, Registered, Renew, Renewed, Take,
 };
 use quorate_types::service::Consistency;
 use quorate_types::view::{AgentView, LeaseGrant};
-use quorate_types::{AgentId, Incarnation, LoadReading, Payload, TaskId, Token};
+use quorate_types::{AgentId, Incarnation, LoadSample, Payload, TaskId, Token};
 use reqwest::Method;
 
 use crate::client::Client;
@@ -40,10 +40,10 @@ impl Client {
         &self,
         agent: AgentId,
         incarnation: Incarnation,
-        load_sample: Option<LoadReading>,
+        load_sample: Option<LoadSample>,
     ) -> Result<(), ClientError> {
         let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "heartbeat"]);
-        self.send_discarding(request.json(&Beat { incarnation, reading: load_sample })?).await
+        self.send_discarding(request.json(&Heartbeat { incarnation, reading: load_sample })?).await
     }
 
     /// Retires an agent.

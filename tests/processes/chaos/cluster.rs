@@ -8,7 +8,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::{Client, ClientOptions};
 use quorate_node::NodeConfig;
 use quorate_types::NodeId;
@@ -49,8 +49,8 @@ impl ChaosCluster {
         let nodes = plan.nodes;
         let network = Network::new(usize::from(nodes), plan.seed)?;
         let (image, small) = (Mount::ext4(IMAGE_MEBIBYTES)?, Mount::tmpfs(SMALL_MEBIBYTES)?);
-        let launch = Launch::of(inside(dir, plan.fault.as_deref()));
-        let layout = Layout {
+        let launch = Launch::with_binary(inside(dir, plan.fault.as_deref()));
+        let layout = LocalClusterSpec {
             nodes,
             shards: 1,
             dir: Some(dir.to_owned()),
@@ -58,7 +58,7 @@ impl ChaosCluster {
             agents: Vec::new(),
             signed: false,
         };
-        let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
+        let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
         let nodes = usize::from(nodes);
         let files: Vec<PathBuf> =
             (1..=nodes).map(|id| dir.join(format!("node-{id}/node.toml"))).collect();
@@ -93,7 +93,7 @@ impl ChaosCluster {
 
     /// A node's exit status, if it has exited.
     pub(crate) fn ended(&mut self, at: usize) -> Option<ExitStatus> {
-        self.cluster.ended(at)
+        self.cluster.exit_status(at)
     }
 
     pub(crate) fn pid(&self, at: usize) -> u32 {

@@ -4,7 +4,7 @@
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use quorate_types::history::{Asked, End};
+use quorate_types::history::{Completion, Invocation};
 use quorate_types::rng::Rng;
 use tokio::time::sleep;
 
@@ -300,14 +300,14 @@ async fn disk_full(chaos: &mut ChaosCluster, hold: Duration) -> Injected {
         assert_eq!(full.kind(), std::io::ErrorKind::StorageFull);
     };
     let (urls, token) = (chaos.cluster.urls(), chaos.cluster.token());
-    let large = Asked::Put("x".repeat(LARGE_BYTES));
+    let large = Invocation::Put("x".repeat(LARGE_BYTES));
     let fill = async |number| {
         let mut caller = Caller::new(&urls, token, number, USE_UP_MAX);
         while noticed() == before && at.elapsed() < USE_UP_MAX {
             fill_up();
             for _put in 0..8 {
                 // The result is irrelevant: the node's log shows when the disk is full.
-                let _end: End = caller.send("filler/large", &large).await;
+                let _end: Completion = caller.send("filler/large", &large).await;
             }
         }
     };

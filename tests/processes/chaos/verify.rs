@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use quorate_types::history::{Asked, End, History};
+use quorate_types::history::{Completion, History, Invocation};
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{Digest, Index, Payload, TaskId, TaskState, Time};
 use tokio::task::JoinSet;
@@ -131,8 +131,12 @@ pub(crate) async fn read_all(chaos: &ChaosCluster, started_at: Instant, history:
             let mut read = Vec::new();
             for key in part {
                 let called = Time::ZERO + started_at.elapsed();
-                let end = caller.send(&key, &Asked::Get).await;
-                assert_ne!(end, End::Failed, "cannot read {key} after all faults were healed");
+                let end = caller.send(&key, &Invocation::Get).await;
+                assert_ne!(
+                    end,
+                    Completion::Failed,
+                    "cannot read {key} after all faults were healed"
+                );
                 read.push((key, called, end, Time::ZERO + started_at.elapsed()));
             }
             read
@@ -140,8 +144,8 @@ pub(crate) async fn read_all(chaos: &ChaosCluster, started_at: Instant, history:
     }
     while let Some(read) = running.join_next().await {
         for (key, called, end, returned) in read.expect("no panic") {
-            let index = history.call(u32::MAX, &key, Asked::Get, called);
-            history.end(index, end, returned);
+            let index = history.invoke(u32::MAX, &key, Invocation::Get, called);
+            history.complete(index, end, returned);
         }
     }
 }

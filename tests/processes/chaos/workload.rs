@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_client::{Client, ClientOptions, EventStream, Seen};
+use quorate_client::{Client, ClientOptions, EventStream, StreamEvent};
 use quorate_types::http::Register;
 use quorate_types::rng::Rng;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState, Token};
@@ -82,7 +82,7 @@ pub(crate) async fn submit(
 pub(crate) async fn watch(mut events: EventStream, task_log: TaskLog) {
     while let Some(seen) = events.next().await {
         match seen {
-            Ok(Seen {
+            Ok(StreamEvent {
                 kind: EventKind::Task { task, state: TaskState::Completed, token, .. },
                 ..
             }) => task_log.record().streamed.entry(task).or_default().push(token),

@@ -15,7 +15,7 @@ use quorate_api::{ApiOptions, serve};
 use quorate_client::{Client, ClientOptions};
 use quorate_types::http::Register;
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::{AgentId, Digest, Payload, Refusal, Request, TaskState};
+use quorate_types::{AgentId, Digest, Payload, Request, RequestError, TaskState};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
@@ -172,10 +172,10 @@ async fn unknown_capability_lists_available_ones() {
     shell.toy.inside().agents.insert(hosted.id, hosted);
     // External workers take tasks but not calls.
     for typed in ["shuot", "echo"] {
-        shell.toy.refuse(Refusal::Unavailable("no agent can".to_owned()));
+        shell.toy.refuse(RequestError::Unavailable("no agent can".to_owned()));
         shell.run(&["call", typed]).await.is(6).says("no agent can").says("known are: shout");
     }
-    shell.toy.refuse(Refusal::Unavailable("all are busy".to_owned()));
+    shell.toy.refuse(RequestError::Unavailable("all are busy".to_owned()));
     let busy = shell.run(&["call", "shout"]).await.is(6).says("all are busy");
     assert!(!busy.err.contains("known are"), "{busy:?}");
 
@@ -214,7 +214,7 @@ async fn each_failure_has_exit_code_and_next_command() {
     drop(nobody);
     let unreachable = ["cluster", "status", "--url", &url, "--timeout", "1"];
     shell.run(&unreachable).await.is(6).says("cannot reach").says("quorate dev");
-    shell.toy.refuse(Refusal::Agent("it trapped".to_owned()));
+    shell.toy.refuse(RequestError::Agent("it trapped".to_owned()));
     shell.run(&["call", "echo", "--input", "x"]).await.is(1).says("it trapped");
     end(shell.bare(&["agent", "ls"])).await.is(2).says("no cluster configured").says("quorate dev");
     let unsigned = shell.bare(&["dev", "--signed", "--plugin", "mine"]);

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalAgent, LocalCluster};
-use quorate_client::{CallRequest, Client, ClientOptions, PolicySource, PolicyTerms};
+use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec};
+use quorate_client::{CallRequest, Client, ClientOptions, PolicyOptions, PolicySource};
 use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
@@ -152,10 +152,16 @@ fn timed(balancer: &Path, agent: &Path) {
 async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
     let agents =
         vec![vec![LocalAgent { name: "crier".to_owned(), plugin, slots: 2, http: Vec::new() }]];
-    let layout =
-        Layout { nodes: 1, shards: 1, dir: None, first_api_port: None, agents, signed: false };
-    let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
+    let layout = LocalClusterSpec {
+        nodes: 1,
+        shards: 1,
+        dir: None,
+        first_api_port: None,
+        agents,
+        signed: false,
+    };
+    let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
+    let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
@@ -169,7 +175,7 @@ async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
         let output = refused.expect_err("a slow policy is rejected by default").to_string();
         assert!(output.contains("--allow-slow"), "{output}");
     }
-    let terms = PolicyTerms { allow_slow: true, plan, ..PolicyTerms::default() };
+    let terms = PolicyOptions { allow_slow: true, plan, ..PolicyOptions::default() };
     client.apply_policy("balancer", source(), terms).await.expect("applied");
     for _call in 0..20 {
         let mut call = CallRequest::new("shout", "hello");
@@ -335,7 +341,7 @@ async fn answers(folder: &Path) {
     };
     let agents = vec![["fetch", "extract", "answer"].map(agent).into()];
     let dir = folder.join("cluster");
-    let layout = Layout {
+    let layout = LocalClusterSpec {
         nodes: 1,
         shards: 1,
         dir: Some(dir.clone()),
@@ -343,8 +349,8 @@ async fn answers(folder: &Path) {
         agents,
         signed: false,
     };
-    let launch = Launch::of(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::lay_out(&layout, launch).expect("a config");
+    let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
+    let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     let client = Client::new(ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned())));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_types::council::Motion;
+use quorate_types::council::Proposal;
 use serde_json::json;
 
 use super::fixture::{Fixture, assert_contains};
@@ -32,7 +32,7 @@ async fn council_resumes_from_released_directories_and_certificates_verify() {
     let proof = fs::read(certificate).expect("the certificate");
     assert!(client.decision_proof(3).await.expect("an archived decision") == proof);
 
-    let proposal = |value: &str, key: &str| Motion {
+    let proposal = |value: &str, key: &str| Proposal {
         topic: "budget".to_owned(),
         value: value.into(),
         key: key.to_owned(),

@@ -7,9 +7,9 @@ use std::fs;
 use std::time::Duration;
 
 use quorate_client::{CallRequest, Client};
-use quorate_node::storage::look_at_backup;
+use quorate_node::storage::inspect_backup;
 use quorate_types::http::Register;
-use quorate_types::kv::{KvWatch, Revision, SeatKind, Subject, What};
+use quorate_types::kv::{KvEvent, KvWatch, LockKind, Revision, WatchTarget};
 use quorate_types::service::Consistency::{Linearizable, Stale};
 use quorate_types::view::TaskView;
 use quorate_types::{Digest, Payload, TaskSpec, TaskState};
@@ -90,7 +90,7 @@ async fn assert_keys(client: &Client) {
 /// Checks that the stored plugins are intact and serve calls.
 async fn assert_plugins(fixture: &Fixture, client: &Client) {
     fixture.assert_routes(&["/v1/plugins", "/v1/policies"]).await;
-    let library = client.library().await.expect("the plugin registry");
+    let library = client.registry().await.expect("the plugin registry");
     assert_eq!((library.publishers[0].name.as_str(), library.releases.len()), ("acme", 3));
     for (name, world) in PLUGINS {
         let release = library.releases.iter().find(|release| release.name == name).expect(name);
@@ -144,7 +144,8 @@ async fn assert_writable(fixture: &Fixture, client: &Client) {
     let locks = &fixture.responses()["/v1/locks"]["seats"];
     for lock in locks.as_array().expect("a list") {
         let name = lock["name"].as_str().expect("a name");
-        let (now, _as_of) = link.seat(NAMESPACE, SeatKind::Lock, name).await.expect("the lock");
+        let (now, _as_of) =
+            link.lock_info(NAMESPACE, LockKind::Lock, name).await.expect("the lock");
         if let Some(holder) = now.holder {
             link.revoke(NAMESPACE, holder.lease).await.expect("revoked");
         }
@@ -196,12 +197,12 @@ async fn cluster_starts_from_released_data_directories() {
     assert_eq!((leases.len(), shards.len()), (8, 2));
 
     // A watch replays the history that the snapshot holds.
-    let subject = Subject::Key("app/snapshot/deleted".into());
+    let subject = WatchTarget::Key("app/snapshot/deleted".into());
     let watch = KvWatch { namespace: NAMESPACE.into(), subject, after: Some(Revision::default()) };
     let mut history = link.watch(watch).await.expect("a watch");
     let mut next = async || until_async("a change", async || history.next().await?.ok()).await.what;
-    assert!(matches!(next().await, What::Put(record) if record.value == "gone".into()));
-    assert!(matches!(next().await, What::Deleted { expired: false, .. }));
+    assert!(matches!(next().await, KvEvent::Put(record) if record.value == "gone".into()));
+    assert!(matches!(next().await, KvEvent::Deleted { expired: false, .. }));
 
     assert_plugins(&fixture, &client).await;
     assert_writable(&fixture, &client).await;
@@ -222,7 +223,7 @@ async fn released_backup_is_verified_and_restored() {
     untar("backup.tar.gz", &fixture.file(""));
     let verified = fixture.run("storage verify DIR/cluster.backup");
     assert_eq!(verified["sound"], true, "{verified}");
-    let summary = look_at_backup(&fixture.file("cluster.backup")).expect("a backup");
+    let summary = inspect_backup(&fixture.file("cluster.backup")).expect("a backup");
     assert_eq!((summary.head.cluster.as_str(), summary.head.shards), ("fixture", 2));
     assert_eq!((summary.groups.len(), summary.blobs, summary.missing.len()), (3, 6, 0));
 

@@ -9,7 +9,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalCluster};
+use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::Client;
 use quorate_node::NodeConfig;
 use serde_json::Value;
@@ -49,7 +49,7 @@ impl Fixture {
             let text = fs::read_to_string(&file).expect("readable");
             fs::write(&file, text.replace(&recorded, &free)).expect("writable");
         }
-        let layout = Layout {
+        let layout = LocalClusterSpec {
             nodes,
             shards: config.cluster.shards,
             dir: Some(dir.path().to_owned()),
@@ -57,7 +57,8 @@ impl Fixture {
             agents: Vec::new(),
             signed: true,
         };
-        let cluster = LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("a cluster");
+        let cluster =
+            LocalCluster::create(&layout, Launch::with_binary(QUORATE)).expect("a cluster");
         Self { cluster, _addresses: addresses, dir }
     }
 

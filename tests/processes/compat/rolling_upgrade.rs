@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use quorate_client::{CallRequest, Client};
-use quorate_ledger::FEATURE_LEVEL_KNOWN;
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::http::Register;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
@@ -236,7 +236,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     let converged = async || {
         let nodes = client.cluster().await.ok().filter(|nodes| nodes.len() == 3)?;
         let digests = |node: usize| nodes[node].groups.iter().map(|group| group.state_digest);
-        let is_raised = nodes.iter().all(|node| node.feature_level == FEATURE_LEVEL_KNOWN);
+        let is_raised = nodes.iter().all(|node| node.feature_level == FEATURE_LEVEL_SUPPORTED);
         (is_raised && digests(0).eq(digests(1)) && digests(0).eq(digests(2))).then_some(())
     };
     until_async("all replicas are equal and at the newest feature level", converged).await;

@@ -4,9 +4,11 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 use quorate_types::cbor;
-use quorate_types::kv::{Change, Changes, KvWatch, SeatKind, Subject, What};
+use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, LockKind, WatchTarget};
 use quorate_types::service::Consistency;
-use quorate_types::stream_protocol::{Asked, BEAT, PATH, PROTOCOL, Said, put_frame, take_frame};
+use quorate_types::stream_protocol::{
+    ClientFrame, HEARTBEAT, PATH, PROTOCOL, ServerFrame, put_frame, take_frame,
+};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -32,24 +34,25 @@ fn stream_requests_match_frozen_samples() {
     let mut frames = variants!(Asked;
         "kv" => Kv { ask, request: kv_request() },
         "read" => Read { ask, reads: kv_reads(), consistency: Consistency::Stale },
-        "keepalive" => Keep { ask, lease: lease() },
+        "keepalive" => KeepAlive { ask, lease: lease() },
         "bind" => Bind { namespace: "team".into(), lease: lease() },
         "unbind" => Unbind { lease: lease() },
         "submit" => Submit { ask, specs: vec![task_spec()] },
         "watch" => Watch {
-            id: 12, watch: KvWatch { after: None, ..watch(Subject::Key("app/key".into())) },
+            id: 12, watch: KvWatch { after: None, ..watch(WatchTarget::Key("app/key".into())) },
         },
         "unwatch" => Unwatch { id: 12 },
     );
-    let subjects = variants!(Subject;
+    let subjects = variants!(WatchTarget;
         "key" => Key("app/key".into()),
         "prefix" => Prefix("app/".into()),
-        "election" => Seat(SeatKind::Election, "app/leader".into()),
+        "election" => Seat(LockKind::Election, "app/leader".into()),
     );
-    frames.extend(wrap("watch", subjects, |on| Asked::Watch { id: 12, watch: watch(on) }));
+    frames.extend(wrap("watch", subjects, |on| ClientFrame::Watch { id: 12, watch: watch(on) }));
     check_frames("stream-requests", &frames);
 
-    let constants = [("path", PATH.as_bytes()), ("upgrade", PROTOCOL.as_bytes()), ("ping", BEAT)];
+    let constants =
+        [("path", PATH.as_bytes()), ("upgrade", PROTOCOL.as_bytes()), ("ping", HEARTBEAT)];
     check_bytes("stream-constants", &constants);
 }
 
@@ -58,14 +61,14 @@ fn stream_responses_match_frozen_samples() {
     let events = variants!(What;
         "put" => Put(record()),
         "deleted" => Deleted { key: "app/key".into(), expired: true },
-        "lock" => Seat { kind: SeatKind::Lock, name: "app/lock".into(), holder: Some(holder()) },
+        "lock" => Seat { kind: LockKind::Lock, name: "app/lock".into(), holder: Some(holder()) },
     );
     let changes = all(events).into_iter().map(|what| Change { revision: REVISION, what }).collect();
     let frames = variants!(Said;
         "kv" => Kv(11, Ok(kv_answer())),
         "error" => Kv(11, Err(error())),
-        "found" => Found(11, Ok((kv_found(), true))),
-        "keepalive" => Kept(11, Ok(10_000)),
+        "found" => Read(11, Ok((kv_found(), true))),
+        "keepalive" => Renewed(11, Ok(10_000)),
         "submitted" => Submitted(11, Ok(submitted())),
         "changed" => Changed(12, Ok(Changes { changes, seen: REVISION })),
     );

@@ -12,7 +12,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use quorate_cli::Launch;
-use quorate_cli::local::{Layout, LocalAgent, LocalCluster};
+use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec};
 use quorate_client::{Client, ClientOptions};
 use quorate_types::Term;
 use serde_json::Value;
@@ -47,8 +47,9 @@ pub(crate) fn create_sharded_cluster(
     agents: Vec<Vec<LocalAgent>>,
 ) -> LocalCluster {
     let dir = Some(dir.to_owned());
-    let layout = Layout { nodes, shards, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::lay_out(&layout, Launch::of(QUORATE)).expect("a config")
+    let layout =
+        LocalClusterSpec { nodes, shards, dir, first_api_port: None, agents, signed: false };
+    LocalCluster::create(&layout, Launch::with_binary(QUORATE)).expect("a config")
 }
 
 /// Runs a CLI command against these nodes. Returns its exit code and combined output.

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::history::{Asked, End};
-use quorate_types::http::{HEADER_DEADLINE_MS, KvGot};
-use quorate_types::kv::OpDone;
+use quorate_types::history::{Completion, Invocation};
+use quorate_types::http::{HEADER_DEADLINE_MS, KvGetResponse};
+use quorate_types::kv::OpResult;
 use quorate_types::problem::{Problem, ProblemKind};
 use reqwest::{Method, RequestBuilder, Response};
 
@@ -34,27 +34,28 @@ impl Caller {
     }
 
     /// Sends one request. Returns `Failed` only if the operation certainly had no effect.
-    pub(crate) async fn send(&mut self, key: &str, requested: &Asked) -> End {
+    pub(crate) async fn send(&mut self, key: &str, requested: &Invocation) -> Completion {
         let request = match requested {
-            Asked::Get => self.request(Method::GET, key),
-            Asked::Put(value) => self.request(Method::PUT, key).body(value.clone()),
-            Asked::PutIf { version, value } => {
+            Invocation::Get => self.request(Method::GET, key),
+            Invocation::Put(value) => self.request(Method::PUT, key).body(value.clone()),
+            Invocation::PutIf { version, value } => {
                 let request = self.request(Method::PUT, &format!("{key}?version={version}"));
                 request.body(value.clone())
             }
-            Asked::Delete => self.request(Method::DELETE, key),
+            Invocation::Delete => self.request(Method::DELETE, key),
         };
         let answered = tokio::time::timeout(self.within + GRACE, async {
             let response = request.send().await.ok()?;
             read(response, requested).await
         });
         let end = answered.await.ok().flatten();
-        if matches!(end, None | Some(End::Unknown | End::Failed)) {
+        if matches!(end, None | Some(Completion::Unknown | Completion::Failed)) {
             self.node += 1;
             tokio::time::sleep(PAUSE).await;
         }
         // A failed read has no effect.
-        let lost = if *requested == Asked::Get { End::Failed } else { End::Unknown };
+        let lost =
+            if *requested == Invocation::Get { Completion::Failed } else { Completion::Unknown };
         end.unwrap_or(lost)
     }
 
@@ -67,32 +68,34 @@ impl Caller {
     }
 }
 
-async fn read(response: Response, requested: &Asked) -> Option<End> {
+async fn read(response: Response, requested: &Invocation) -> Option<Completion> {
     let status = response.status();
     let body = response.bytes().await.ok()?;
     if !status.is_success() {
         let problem: Problem = serde_json::from_slice(&body).ok()?;
         return Some(of_problem(problem.kind, requested));
     }
-    if *requested == Asked::Get {
-        let record = serde_json::from_slice::<KvGot>(&body).ok()?.record;
+    if *requested == Invocation::Get {
+        let record = serde_json::from_slice::<KvGetResponse>(&body).ok()?.record;
         let value = String::from_utf8_lossy(&record.value.0).into_owned();
-        return Some(End::Found(Some((value, record.version))));
+        return Some(Completion::Found(Some((value, record.version))));
     }
     match serde_json::from_slice(&body).ok()? {
-        OpDone::Put { version, .. } => Some(End::Put(version)),
-        OpDone::Deleted { count, .. } => Some(End::Deleted(count > 0)),
-        OpDone::Got(_) => None,
+        OpResult::Put { version, .. } => Some(Completion::Put(version)),
+        OpResult::Deleted { count, .. } => Some(Completion::Deleted(count > 0)),
+        OpResult::Got(_) => None,
     }
 }
 
-fn of_problem(kind: ProblemKind, requested: &Asked) -> End {
+fn of_problem(kind: ProblemKind, requested: &Invocation) -> Completion {
     match kind {
-        ProblemKind::NotFound if *requested == Asked::Get => End::Found(None),
-        ProblemKind::Conflict => End::Mismatch,
-        ProblemKind::Busy | ProblemKind::Full => End::Failed,
-        ProblemKind::Unavailable | ProblemKind::Timeout if *requested == Asked::Get => End::Failed,
-        ProblemKind::Unavailable | ProblemKind::Timeout => End::Unknown,
+        ProblemKind::NotFound if *requested == Invocation::Get => Completion::Found(None),
+        ProblemKind::Conflict => Completion::Mismatch,
+        ProblemKind::Busy | ProblemKind::Full => Completion::Failed,
+        ProblemKind::Unavailable | ProblemKind::Timeout if *requested == Invocation::Get => {
+            Completion::Failed
+        }
+        ProblemKind::Unavailable | ProblemKind::Timeout => Completion::Unknown,
         ProblemKind::Invalid
         | ProblemKind::Unauthorized
         | ProblemKind::Forbidden

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_sim::linearizability::{Model, Operation, check_within};
+use quorate_sim::linearizability::{Model, Operation, check_bounded};
 use quorate_types::Time;
-use quorate_types::history::{self, Asked, End, History};
+use quorate_types::history::{self, Completion, History, Invocation};
 
 /// A longer search is abandoned and reported as inconclusive.
 const STEPS_MAX: u64 = 20_000_000;
@@ -53,7 +53,7 @@ struct Key;
 
 impl Model for Key {
     type State = Cell;
-    type Act = Act;
+    type Op = Act;
 
     fn initial() -> Cell {
         None
@@ -87,19 +87,22 @@ pub(crate) fn check_history(history: &History) -> CheckResult {
             seen.iter().filter_map(|one| Some((*one, operation(one, &mut numbers)?))).collect();
         result.keys += 1;
         result.operations += operations.len();
-        let writes = || operations.iter().filter(|(one, _)| one.asked != Asked::Get);
-        result.acknowledged +=
-            writes().filter(|(one, _)| matches!(one.end, End::Put(_) | End::Deleted(_))).count();
-        result.unknown += writes().filter(|(one, _)| one.end == End::Unknown).count();
+        let writes = || operations.iter().filter(|(one, _)| one.invocation != Invocation::Get);
+        result.acknowledged += writes()
+            .filter(|(one, _)| {
+                matches!(one.completion, Completion::Put(_) | Completion::Deleted(_))
+            })
+            .count();
+        result.unknown += writes().filter(|(one, _)| one.completion == Completion::Unknown).count();
         let plain: Vec<_> = operations.iter().map(|(_, operation)| *operation).collect();
-        match check_within::<Key>(&plain, STEPS_MAX) {
+        match check_bounded::<Key>(&plain, STEPS_MAX) {
             Some(Ok(())) => {}
             None => result.inconclusive.push(key.to_owned()),
             Some(Err(stuck)) => {
                 let from = stuck.order.len().saturating_sub(SHOWN);
                 let reported = |number: &usize| format!("\n  {:?}", operations[*number].0);
                 let before: String = stuck.order[from..].iter().map(reported).collect();
-                let on = reported(&stuck.on);
+                let on = reported(&stuck.rejected);
                 result.violations.push(format!("of {key}:{on}\nfits nowhere, after{before}"));
             }
         }
@@ -114,30 +117,37 @@ fn operation<'a>(
 ) -> Option<Operation<Act>> {
     let count = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
     let mut number = |value: &'a str| *numbers.entry(value).or_insert(count);
-    let act = match (&one.asked, &one.end) {
-        (_, End::Failed) | (Asked::Get, End::Unknown) => return None,
-        (Asked::Get, End::Found(found)) => {
+    let act = match (&one.invocation, &one.completion) {
+        (_, Completion::Failed) | (Invocation::Get, Completion::Unknown) => return None,
+        (Invocation::Get, Completion::Found(found)) => {
             Act::Get(found.as_ref().map(|(value, version)| (number(value), *version)))
         }
-        (Asked::Put(value), End::Put(version)) => Act::Put(number(value), Some(*version)),
-        (Asked::Put(value), End::Unknown) => Act::Put(number(value), None),
-        (Asked::PutIf { version, value }, end) => {
+        (Invocation::Put(value), Completion::Put(version)) => {
+            Act::Put(number(value), Some(*version))
+        }
+        (Invocation::Put(value), Completion::Unknown) => Act::Put(number(value), None),
+        (Invocation::PutIf { version, value }, end) => {
             let told = match end {
-                End::Put(told) => Observed::Done(*told),
-                End::Mismatch => Observed::Mismatch,
-                End::Unknown => Observed::Nothing,
-                End::Found(_) | End::Deleted(_) | End::Failed => unreachable!("no answer to it"),
+                Completion::Put(told) => Observed::Done(*told),
+                Completion::Mismatch => Observed::Mismatch,
+                Completion::Unknown => Observed::Nothing,
+                Completion::Found(_) | Completion::Deleted(_) | Completion::Failed => {
+                    unreachable!("no answer to it")
+                }
             };
             Act::PutIf { version: *version, value: number(value), told }
         }
-        (Asked::Delete, End::Deleted(existed)) => Act::Delete(Some(*existed)),
-        (Asked::Delete, End::Unknown) => Act::Delete(None),
-        (Asked::Get, End::Put(_) | End::Mismatch | End::Deleted(_))
-        | (Asked::Put(_), End::Found(_) | End::Mismatch | End::Deleted(_))
-        | (Asked::Delete, End::Found(_) | End::Put(_) | End::Mismatch) => {
+        (Invocation::Delete, Completion::Deleted(existed)) => Act::Delete(Some(*existed)),
+        (Invocation::Delete, Completion::Unknown) => Act::Delete(None),
+        (Invocation::Get, Completion::Put(_) | Completion::Mismatch | Completion::Deleted(_))
+        | (
+            Invocation::Put(_),
+            Completion::Found(_) | Completion::Mismatch | Completion::Deleted(_),
+        )
+        | (Invocation::Delete, Completion::Found(_) | Completion::Put(_) | Completion::Mismatch) => {
             unreachable!("{one:?} was answered otherwise than it was asked")
         }
     };
     let Time(begin) = one.called;
-    Some(Operation { begin, end: one.returned.map(|Time(end)| end), act })
+    Some(Operation { start: begin, end: one.returned.map(|Time(end)| end), op: act })
 }

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_client::{ClientError, Link};
+use quorate_client::{ClientError, StreamSession};
 use quorate_types::Time;
-use quorate_types::history::{Asked, End, History};
-use quorate_types::kv::{Expect, Op, OpDone};
+use quorate_types::history::{Completion, History, Invocation};
+use quorate_types::kv::{Expect, Op, OpResult};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
@@ -36,7 +36,7 @@ pub(crate) struct Load {
 #[derive(Debug)]
 pub(crate) enum Transport {
     /// The native stream, which retries with deduplication.
-    Stream(Link),
+    Stream(StreamSession),
     Http(Caller),
 }
 
@@ -106,36 +106,39 @@ async fn one_client(mut transport: Transport, recorder: Arc<Recorder>, load: Loa
         let key = format!("app/{rotation}.{}", rng.below(load.keys));
         let value = format!("{number}.{nth}");
         let requested = match rng.below(20) {
-            0..8 => Asked::Get,
-            8..15 => Asked::Put(value),
-            15..19 => Asked::PutIf { version: versions.get(&key).copied().unwrap_or(0), value },
-            _rest if load.deletes => Asked::Delete,
-            _rest => Asked::Get,
+            0..8 => Invocation::Get,
+            8..15 => Invocation::Put(value),
+            15..19 => {
+                Invocation::PutIf { version: versions.get(&key).copied().unwrap_or(0), value }
+            }
+            _rest if load.deletes => Invocation::Delete,
+            _rest => Invocation::Get,
         };
-        let index = recorder.with(|history, now| history.call(name, &key, requested.clone(), now));
+        let index =
+            recorder.with(|history, now| history.invoke(name, &key, requested.clone(), now));
         let end = match &mut transport {
             Transport::Stream(link) => send(link, &key, requested).await,
             Transport::Http(caller) => caller.send(&key, &requested).await,
         };
         match &end {
-            End::Found(found) => {
+            Completion::Found(found) => {
                 versions.insert(key, found.as_ref().map_or(0, |(_value, version)| *version));
             }
-            End::Put(version) => {
+            Completion::Put(version) => {
                 versions.insert(key, *version);
                 recorder.puts.fetch_add(1, Ordering::Relaxed);
             }
             // The operation may overlap later ones, so continue as a new logical client.
-            End::Unknown => name += load.clients,
-            End::Mismatch | End::Deleted(_) | End::Failed => {}
+            Completion::Unknown => name += load.clients,
+            Completion::Mismatch | Completion::Deleted(_) | Completion::Failed => {}
         }
-        let served = !matches!(end, End::Unknown | End::Failed);
-        recorder.with(|history, now| history.end(index, end, now));
+        let served = !matches!(end, Completion::Unknown | Completion::Failed);
+        recorder.with(|history, now| history.complete(index, end, now));
         recorder.meter.served(u64::from(served));
     }
 }
 
-async fn send(link: &Link, key: &str, requested: Asked) -> End {
+async fn send(link: &StreamSession, key: &str, requested: Invocation) -> Completion {
     let put = |value: String, expect| Op::Put {
         key: key.to_owned(),
         value: value.as_str().into(),
@@ -143,31 +146,33 @@ async fn send(link: &Link, key: &str, requested: Asked) -> End {
         expect,
     };
     let op = match requested {
-        Asked::Get => {
+        Invocation::Get => {
             let read = link.get(NAMESPACE, key, Consistency::Linearizable).await;
             // A failed read has no effect.
-            return read.map_or(End::Failed, |(record, _as_of)| {
-                End::Found(record.map(|record| {
+            return read.map_or(Completion::Failed, |(record, _as_of)| {
+                Completion::Found(record.map(|record| {
                     (String::from_utf8_lossy(&record.value.0).into_owned(), record.version)
                 }))
             });
         }
-        Asked::Put(value) => put(value, None),
-        Asked::PutIf { version, value } => put(value, Some(Expect::Version(version))),
-        Asked::Delete => Op::Delete { key: key.to_owned(), expect: None },
+        Invocation::Put(value) => put(value, None),
+        Invocation::PutIf { version, value } => put(value, Some(Expect::Version(version))),
+        Invocation::Delete => Op::Delete { key: key.to_owned(), expect: None },
     };
     match link.op(NAMESPACE, op).await {
-        Ok(OpDone::Put { version, .. }) => End::Put(version),
-        Ok(OpDone::Deleted { count, .. }) => End::Deleted(count > 0),
-        Ok(OpDone::Got(_)) => unreachable!("reads go beside the log"),
+        Ok(OpResult::Put { version, .. }) => Completion::Put(version),
+        Ok(OpResult::Deleted { count, .. }) => Completion::Deleted(count > 0),
+        Ok(OpResult::Got(_)) => unreachable!("reads go beside the log"),
         Err(error) => of_error(&error),
     }
 }
 
-fn of_error(error: &ClientError) -> End {
+fn of_error(error: &ClientError) -> Completion {
     match error.kind() {
-        Some(ProblemKind::Conflict) => End::Mismatch,
-        Some(ProblemKind::Busy | ProblemKind::Invalid | ProblemKind::TooLarge) => End::Failed,
-        Some(_) | None => End::Unknown,
+        Some(ProblemKind::Conflict) => Completion::Mismatch,
+        Some(ProblemKind::Busy | ProblemKind::Invalid | ProblemKind::TooLarge) => {
+            Completion::Failed
+        }
+        Some(_) | None => Completion::Unknown,
     }
 }

@@ -18,9 +18,9 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
-use quorate_types::Refusal;
-use quorate_types::http_egress::{WEB_BYTES_MAX, WebRequest, WebResponse};
-use quorate_types::text::told;
+use quorate_types::RequestError;
+use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
+use quorate_types::text::error_chain;
 
 /// Headers that agents may not set, because they could reroute a request or change its framing.
 const RESERVED_HEADERS: [&str; 8] = [
@@ -39,8 +39,7 @@ type Connector = HttpsConnector<HttpConnector>;
 
 /// An HTTP client whose connection pool is shared by all agents of a node.
 #[derive(Clone, Debug)]
-// RENAME: HttpEgress
-pub struct Web {
+pub struct HttpEgress {
     client: Client<Connector, Body>,
     has_roots: bool,
 }
@@ -50,7 +49,7 @@ fn default_provider() -> rustls::crypto::CryptoProvider {
     rustls::crypto::ring::default_provider()
 }
 
-impl Default for Web {
+impl Default for HttpEgress {
     fn default() -> Self {
         let builder = HttpsConnectorBuilder::new();
         let (builder, has_roots) = match builder.with_provider_and_native_roots(default_provider())
@@ -73,7 +72,7 @@ fn empty_trust_store() -> rustls::ClientConfig {
     builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth()
 }
 
-impl Web {
+impl HttpEgress {
     /// Sends a request if its host is in the `hosts` allowlist.
     ///
     /// # Errors
@@ -82,27 +81,27 @@ impl Web {
     pub async fn send(
         &self,
         hosts: &[String],
-        request: WebRequest,
-    ) -> Result<WebResponse, Refusal> {
-        let deadline = Duration::from_millis(request.within_ms);
+        request: EgressRequest,
+    ) -> Result<EgressResponse, RequestError> {
+        let deadline = Duration::from_millis(request.timeout_ms);
         let url = request.url.clone();
-        let late = |_elapsed| Refusal::Timeout(format!("no response from {url} in time"));
+        let late = |_elapsed| RequestError::Timeout(format!("no response from {url} in time"));
         tokio::time::timeout(deadline, self.exchange(hosts, request)).await.map_err(late)?
     }
 
     async fn exchange(
         &self,
         hosts: &[String],
-        request: WebRequest,
-    ) -> Result<WebResponse, Refusal> {
-        let WebRequest { method, url, headers, body, within_ms: _ } = request;
-        let invalid = |what: &str| Refusal::Invalid(format!("`{url}`: {what}"));
+        request: EgressRequest,
+    ) -> Result<EgressResponse, RequestError> {
+        let EgressRequest { method, url, headers, body, timeout_ms: _ } = request;
+        let invalid = |what: &str| RequestError::Invalid(format!("`{url}`: {what}"));
         let uri: Uri = url.parse().map_err(|_bad| invalid("invalid URL"))?;
         let authority = uri
             .authority()
             .ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
         if !hosts.iter().any(|host| rule_matches(host, authority.as_str())) {
-            return Err(Refusal::Denied(format!(
+            return Err(RequestError::Denied(format!(
                 "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
          under [[agent]] in the config file",
                 if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
@@ -110,7 +109,7 @@ impl Web {
         }
         if uri.scheme_str() == Some("https") && !self.has_roots {
             let why = "this machine has no root certificates; install ca-certificates";
-            return Err(Refusal::Unavailable(why.to_owned()));
+            return Err(RequestError::Unavailable(why.to_owned()));
         }
         let method =
             Method::from_bytes(method.as_bytes()).map_err(|_bad| invalid("invalid method"))?;
@@ -125,21 +124,22 @@ impl Web {
             let value = HeaderValue::try_from(value).map_err(|_bad| bad())?;
             sent.headers_mut().append(named, value);
         }
-        let lost =
-            |error: &dyn std::error::Error| Refusal::Unavailable(format!("{url}: {}", told(error)));
+        let lost = |error: &dyn std::error::Error| {
+            RequestError::Unavailable(format!("{url}: {}", error_chain(error)))
+        };
         let response = self.client.request(sent).await.map_err(|error| lost(&error))?;
         let (head, body) = response.into_parts();
-        let limit = u64::try_from(WEB_BYTES_MAX).unwrap_or(u64::MAX);
+        let limit = u64::try_from(EGRESS_BYTES_MAX).unwrap_or(u64::MAX);
         // Report the announced length, or one byte over the limit if that is larger.
         let announced = body.size_hint().lower();
         let large = || {
             let got = announced.max(limit.saturating_add(1));
-            Refusal::TooLarge { what: format!("the response from {url}"), got, limit }
+            RequestError::TooLarge { what: format!("the response from {url}"), got, limit }
         };
         if announced > limit {
             return Err(large());
         }
-        let body = Limited::new(body, WEB_BYTES_MAX).collect().await.map_err(|error| {
+        let body = Limited::new(body, EGRESS_BYTES_MAX).collect().await.map_err(|error| {
             if error.is::<LengthLimitError>() { large() } else { lost(error.as_ref()) }
         })?;
         let body = body.to_bytes();
@@ -147,7 +147,7 @@ impl Web {
             Some((name.as_str().to_owned(), value.to_str().ok()?.to_owned()))
         };
         let headers = head.headers.iter().filter_map(text).collect();
-        Ok(WebResponse { status: head.status.as_u16(), headers, body })
+        Ok(EgressResponse { status: head.status.as_u16(), headers, body })
     }
 }
 
@@ -173,13 +173,13 @@ mod tests {
 
     use super::*;
 
-    fn get(url: &str) -> WebRequest {
-        WebRequest {
+    fn get(url: &str) -> EgressRequest {
+        EgressRequest {
             method: "GET".to_owned(),
             url: url.to_owned(),
             headers: vec![("accept".to_owned(), "text/plain".to_owned())],
             body: Bytes::new(),
-            within_ms: 60_000,
+            timeout_ms: 60_000,
         }
     }
 
@@ -203,7 +203,7 @@ mod tests {
             "HTTP/1.1 302 Found\r\nlocation: http://elsewhere/\r\ncontent-length: 2\r\n\r\nno";
         let (address, serving) = serve_once(moved).await;
         let url = format!("http://{address}/page?q=1");
-        let response = Web::default().send(&[address], get(&url)).await.expect("a response");
+        let response = HttpEgress::default().send(&[address], get(&url)).await.expect("a response");
         assert_eq!((response.status, &response.body[..]), (302, &b"no"[..]));
         assert!(
             response.headers.contains(&("location".to_owned(), "http://elsewhere/".to_owned()))
@@ -220,9 +220,9 @@ mod tests {
         let (address, serving) =
             serve_once("HTTP/1.1 200 OK\r\ncontent-length: 8388609\r\n\r\n").await;
         let url = format!("http://{address}/");
-        let refused = Web::default().send(&[address], get(&url)).await;
+        let refused = HttpEgress::default().send(&[address], get(&url)).await;
         assert!(
-            matches!(refused, Err(Refusal::TooLarge { got: 8_388_609, limit: 8_388_608, .. })),
+            matches!(refused, Err(RequestError::TooLarge { got: 8_388_609, limit: 8_388_608, .. })),
             "{refused:?}"
         );
         serving.await.expect("server task");
@@ -230,12 +230,12 @@ mod tests {
 
     #[tokio::test]
     async fn disallowed_and_invalid_requests_are_rejected() {
-        let web = Web::default();
+        let web = HttpEgress::default();
         let hosts = ["example.org".to_owned()];
         for url in ["http://127.0.0.1:1/", "http://example.org:81/", "http://a@example.org/"] {
             let refused = web.send(&hosts, get(url)).await;
             assert!(
-                matches!(&refused, Err(Refusal::Denied(why)) if why.contains("example.org")),
+                matches!(&refused, Err(RequestError::Denied(why)) if why.contains("example.org")),
                 "{refused:?}"
             );
         }
@@ -243,11 +243,14 @@ mod tests {
         disguised.headers.push(("Host".to_owned(), "elsewhere.org".to_owned()));
         let refused = web.send(&hosts, disguised).await;
         assert!(
-            matches!(&refused, Err(Refusal::Invalid(why)) if why.contains("host")),
+            matches!(&refused, Err(RequestError::Invalid(why)) if why.contains("host")),
             "{refused:?}"
         );
         for url in ["/page", "http://", "no url"] {
-            assert!(matches!(web.send(&hosts, get(url)).await, Err(Refusal::Invalid(_))), "{url}");
+            assert!(
+                matches!(web.send(&hosts, get(url)).await, Err(RequestError::Invalid(_))),
+                "{url}"
+            );
         }
     }
 
@@ -255,13 +258,15 @@ mod tests {
     async fn silent_host_times_out_and_closed_port_is_unavailable() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("bound").to_string();
-        let request = WebRequest { within_ms: 50, ..get(&format!("http://{address}/")) };
-        let silent = Web::default().send(std::slice::from_ref(&address), request.clone()).await;
-        assert!(matches!(silent, Err(Refusal::Timeout(_))), "{silent:?}");
+        let request = EgressRequest { timeout_ms: 50, ..get(&format!("http://{address}/")) };
+        let silent =
+            HttpEgress::default().send(std::slice::from_ref(&address), request.clone()).await;
+        assert!(matches!(silent, Err(RequestError::Timeout(_))), "{silent:?}");
         drop(listener);
-        let gone =
-            Web::default().send(&[address], WebRequest { within_ms: 60_000, ..request }).await;
-        assert!(matches!(gone, Err(Refusal::Unavailable(_))), "{gone:?}");
+        let gone = HttpEgress::default()
+            .send(&[address], EgressRequest { timeout_ms: 60_000, ..request })
+            .await;
+        assert!(matches!(gone, Err(RequestError::Unavailable(_))), "{gone:?}");
     }
 
     #[test]

@@ -12,28 +12,28 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use quorate_ledger::Roster;
+use quorate_ledger::MemberList;
 use quorate_types::NodeId;
 
 /// The latest member list applied on this node. Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub struct AllowList(Arc<ArcSwap<Roster>>);
+pub struct AllowList(Arc<ArcSwap<MemberList>>);
 
 impl AllowList {
     /// Whether `node` may become a voter. Until a list exists every node may: the cluster file
     /// decides then, and a replica that is catching up has not applied the list yet.
     pub fn admits(&self, node: NodeId) -> bool {
         let roster = self.0.load();
-        !roster.begun() || roster.get(node).is_some()
+        !roster.is_seeded() || roster.get(node).is_some()
     }
 
     /// Whether `node` is or ever was a member, and so may appear as a voter in a log entry.
     pub(crate) fn has_admitted(&self, node: NodeId) -> bool {
         let roster = self.0.load();
-        !roster.begun() || node < roster.next_id()
+        !roster.is_seeded() || node < roster.next_id()
     }
 
-    pub(crate) fn follow(&self, roster: &Arc<Roster>) {
+    pub(crate) fn follow(&self, roster: &Arc<MemberList>) {
         if !Arc::ptr_eq(&self.0.load(), roster) {
             self.0.store(Arc::clone(roster));
         }
@@ -42,7 +42,7 @@ impl AllowList {
 
 #[cfg(test)]
 mod tests {
-    use quorate_ledger::{Command, Ledger, RosterMember, SystemCommand};
+    use quorate_ledger::{ClusterMember, Command, Ledger, SystemCommand};
     use quorate_types::{Faults, Index, Time};
 
     use super::*;
@@ -51,7 +51,7 @@ mod tests {
     fn former_member_is_accepted_but_not_proposed() {
         let list = AllowList::default();
         assert!(list.admits(NodeId(9)) && list.has_admitted(NodeId(9)), "there is no list yet");
-        let member = |id: u64| RosterMember {
+        let member = |id: u64| ClusterMember {
             id: NodeId(id),
             name: format!("node-{id}"),
             peer: format!("peer-{id}"),
@@ -63,7 +63,7 @@ mod tests {
             let entry = Command::from(command).encode(Time(1));
             ledger.apply(Index(at), &entry).unwrap();
         }
-        list.follow(ledger.roster());
+        list.follow(ledger.member_list());
         let seen = [1, 2, 3, 4].map(NodeId).map(|id| (list.admits(id), list.has_admitted(id)));
         assert_eq!(seen, [(true, true), (false, true), (true, true), (false, false)]);
     }

@@ -154,7 +154,7 @@ impl Applier {
         let view = Arc::new(state.ledger.clone());
         let last = index_or_none(state.applied.as_ref());
         if self.group == GroupId::SYSTEM {
-            self.allow_list.follow(view.roster());
+            self.allow_list.follow(view.member_list());
         }
         self.view.store(Arc::clone(&view));
         self.applied.store(last.0, Ordering::Release);

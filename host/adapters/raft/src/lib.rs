@@ -35,10 +35,10 @@ mod tests;
 pub use allow_list::AllowList;
 pub use instance::OpenError;
 pub use log::inspect::{
-    LogEntry, committed_mark, founding_membership, log_committed, log_entry, log_vote,
-    snapshot_voters, vote_for_itself,
+    LogEntry, bootstrap_membership, committed_mark, log_committed, log_entry, log_vote, self_vote,
+    snapshot_voters,
 };
-pub use log::make_way_for_snapshot;
+pub use log::prepare_log_for_snapshot;
 pub use observer::Observer;
 pub use raft::members::MembersError;
 pub use raft::propose::{ProposeError, Proposed, ReadError};

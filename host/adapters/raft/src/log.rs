@@ -65,7 +65,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
 
     /// Enables the injected bugs that affect the log.
     pub(crate) fn with_faults(self, faults: &Faults) -> Self {
-        Self { all_committed: faults.committed_unasked, ..self }
+        Self { all_committed: faults.uncommitted_applied, ..self }
     }
 
     /// Bytes of the entries after this index.
@@ -133,8 +133,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
 ///
 /// # Errors
 /// Fails if the log has stopped or its vote cannot be read.
-// RENAME: prepare_log_for_snapshot
-pub async fn make_way_for_snapshot<RT: AsyncRuntime, D: Disk>(
+pub async fn prepare_log_for_snapshot<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
     (node, group): (NodeId, GroupId),
     snapshot: &SnapshotMeta,
@@ -262,7 +261,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
         let number = locked(&self.unsynced).start(RT::Instant::now());
         let callback = Arc::new(Mutex::new(Some(callback)));
         loop {
-            self.log.room(&records).await;
+            self.log.wait_for_capacity(&records).await;
             let (callback, unsynced) = (Arc::clone(&callback), Arc::clone(&self.unsynced));
             let submitted = self.log.append(self.group, records.clone(), move |result| {
                 locked(&unsynced).end(number);

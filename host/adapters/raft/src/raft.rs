@@ -16,7 +16,9 @@ use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Watch, WatchRec
 use quorate_ledger::Ledger;
 use quorate_storage::{Log, Snapshots};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Disk, Faults, Gone, GroupId, Index, Lane, Layout, NodeId, Term, Wire};
+use quorate_types::{
+    DisconnectReason, Disk, Faults, GroupId, Index, Lane, Network, NodeId, ShardLayout, Term,
+};
 use rand::Rng as _;
 
 use crate::allow_list::AllowList;
@@ -45,7 +47,7 @@ pub struct RaftOptions {
     /// The group.
     pub group: GroupId,
     /// The cluster's sharding layout.
-    pub layout: Layout,
+    pub layout: ShardLayout,
     /// The initial voters, identical on all of them. An initialized group uses the voters in its
     /// log.
     pub voters: BTreeSet<NodeId>,
@@ -72,7 +74,7 @@ impl RaftOptions {
         Self {
             node,
             group,
-            layout: Layout::ONE,
+            layout: ShardLayout::ONE,
             voters,
             profile: Profile::default(),
             compaction: Compaction::default(),
@@ -101,8 +103,7 @@ pub enum StartError {
     },
     /// The initial voter set could not be written.
     #[error("cannot initialize group {group}: {reason}")]
-    // RENAME: Initialize
-    Begin {
+    Initialize {
         /// The group.
         group: GroupId,
         /// The cause.
@@ -118,8 +119,7 @@ pub struct GroupStatus {
     /// The leader known to this node.
     pub leader: Option<NodeId>,
     /// Whether this node is the leader.
-    // RENAME: is_leader
-    pub leads: bool,
+    pub is_leader: bool,
     /// The term.
     pub term: Term,
     /// The last entry in the log.
@@ -176,7 +176,7 @@ impl<RT: AsyncRuntime, D: Disk> Clone for Raft<RT, D> {
 
 impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// Restores the group's state, replays committed entries to the observer and joins elections.
-    pub async fn start<W: Wire>(
+    pub async fn start<W: Network>(
         options: RaftOptions,
         log: Log<RT, D>,
         snapshots: Snapshots<D>,
@@ -192,9 +192,9 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let outbox = Outbox::new(group, wire, RT::thread_rng().next_u64());
         let unconfirmed = faults.read_unconfirmed;
         let applier_observer = Arc::clone(&observer);
-        let mut empty = Ledger::of(layout, group, &faults);
+        let mut empty = Ledger::for_group(layout, group, &faults);
         if let Some(changes_max) = changes_kept {
-            empty = empty.keeping_changes(changes_max);
+            empty = empty.with_change_log_limit(changes_max);
         }
         let admits = allow_list.clone();
         let applier = Arc::new(Applier::new(empty, faults.clone(), applier_observer, admits));
@@ -214,7 +214,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let instance = opened.map_err(|source| StartError::Open { group, source })?;
         initialize(&instance, node, &voters)
             .await
-            .map_err(|reason| StartError::Begin { group, reason })?;
+            .map_err(|reason| StartError::Initialize { group, reason })?;
 
         let slot = Arc::new(InstanceSlot::new(instance));
         let log = factory.log.clone();
@@ -295,7 +295,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// Marks a peer as disconnected and fails its pending requests. If the peer was the leader and
     /// its port refuses connections, another voter campaigns without waiting for a timeout.
-    pub fn peer_gone(&self, peer: NodeId, gone: Gone) {
+    pub fn peer_gone(&self, peer: NodeId, gone: DisconnectReason) {
         self.inner.outbox.peer_gone(peer, gone);
         let Inner { node, group, slot, outbox, profile, .. } = &*self.inner;
         fast_failover::on_peer_gone(*node, *group, slot, outbox, profile.timing());
@@ -306,7 +306,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let mut status = GroupStatus {
             group: self.inner.group,
             leader: None,
-            leads: false,
+            is_leader: false,
             term: Term(0),
             last_log: Index(0),
             committed: Index(0),
@@ -322,7 +322,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let metrics = instance.metrics();
         let metrics = metrics.borrow_watched();
         status.leader = metrics.current_leader.map(NodeId);
-        status.leads = metrics.state == ServerState::Leader;
+        status.is_leader = metrics.state == ServerState::Leader;
         status.term = Term(metrics.current_term);
         status.last_log = metrics.last_log_index.map_or(Index(0), index_of);
         status.committed = index_or_none(metrics.local_committed.as_ref());

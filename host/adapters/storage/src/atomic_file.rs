@@ -2,7 +2,7 @@
 //! Also the checksum line that ends each small text file.
 
 use bytes::Bytes;
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 use crate::disk_error::{DiskError, failed};
 
@@ -14,8 +14,7 @@ pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 ///
 /// # Errors
 /// The disk failed. The previous content is preserved.
-// RENAME: write_atomic
-pub async fn write_whole<D: Disk>(
+pub async fn write_atomic<D: Disk>(
     disk: &D,
     temporary: &str,
     (dir, name): (&str, &str),
@@ -38,7 +37,7 @@ async fn fill<D: Disk>(
     temporary: &str,
     parts: impl IntoIterator<Item = Bytes, IntoIter: Send> + Send,
 ) -> Result<(), DiskError> {
-    let file = disk.open(temporary, Open::Any).await.map_err(failed("create", temporary))?;
+    let file = disk.open(temporary, OpenMode::Any).await.map_err(failed("create", temporary))?;
     file.set_len(0).await.map_err(failed("truncate", temporary))?;
     let mut offset = 0;
     for mut part in parts {
@@ -56,9 +55,8 @@ async fn fill<D: Disk>(
 ///
 /// # Errors
 /// The disk fails.
-// RENAME: open_if_exists
-pub async fn open_if_there<D: Disk>(disk: &D, path: &str) -> Result<Option<D::File>, DiskError> {
-    match disk.open(path, Open::Existing).await {
+pub async fn open_if_exists<D: Disk>(disk: &D, path: &str) -> Result<Option<D::File>, DiskError> {
+    match disk.open(path, OpenMode::Existing).await {
         Ok(file) => Ok(Some(file)),
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed("open", path)(error)),

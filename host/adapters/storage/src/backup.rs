@@ -22,7 +22,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-use quorate_types::{Digest, Era, GroupId, Index, NodeId, Term, Time};
+use quorate_types::{Digest, Generation, GroupId, Index, NodeId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 pub use read::{BackupItem, BackupReader};
@@ -70,14 +70,12 @@ impl FrameType {
 /// The origin of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: BackupHeader
-pub struct BackupHead {
+pub struct BackupHeader {
     /// The cluster's id.
     pub cluster: String,
     /// The cluster generation.
     #[serde(rename = "era")]
-    // RENAME: generation
-    pub era: Era,
+    pub generation: Generation,
     /// The number of shards.
     pub shards: u16,
     /// The feature level that the cluster had agreed on.
@@ -135,8 +133,7 @@ pub enum BackupError {
     Io(#[from] std::io::Error),
     /// The file does not start with the backup magic.
     #[error("not a Quorate backup; check the file path")]
-    // RENAME: NotABackup
-    Strange,
+    NotABackup,
     /// The format version is not supported.
     #[error("unsupported backup format {found} (expected {known}); use the release that wrote it")]
     Format {
@@ -147,15 +144,13 @@ pub enum BackupError {
     },
     /// The file ends before its end frame.
     #[error("the backup is truncated at byte {at}; copy it again or take a new backup")]
-    // RENAME: Truncated
-    Cut {
+    Truncated {
         /// Byte offset of the incomplete read.
         at: u64,
     },
     /// The content failed verification.
     #[error("the backup is corrupt at byte {at}: {reason}; copy it again or take a new backup")]
-    // RENAME: Corrupt
-    Damaged {
+    Corrupt {
         /// Byte offset at which the error was detected.
         at: u64,
         /// The check that failed.

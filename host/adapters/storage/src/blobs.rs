@@ -15,7 +15,7 @@ use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
 
-use crate::atomic_file::{CHUNK_BYTES, make_dir, open_if_there, write_whole};
+use crate::atomic_file::{CHUNK_BYTES, make_dir, open_if_exists, write_atomic};
 use crate::disk_error::{DiskError, failed};
 
 const DIR: &str = "blobs";
@@ -99,8 +99,7 @@ impl<D: Disk> Blobs<D> {
     }
 
     /// Opens the store for inspection, without creating or removing anything.
-    // RENAME: open_read_only
-    pub fn as_they_lie(disk: D) -> Self {
+    pub fn open_read_only(disk: D) -> Self {
         Self { disk, shared: Arc::default() }
     }
 
@@ -110,7 +109,7 @@ impl<D: Disk> Blobs<D> {
         if got > BLOB_BYTES_MAX {
             return Err(BlobError::TooLarge { got, limit: BLOB_BYTES_MAX });
         }
-        let found = Digest::in_turns(&content).await;
+        let found = Digest::of_yielding(&content).await;
         if found != digest {
             return Err(BlobError::Mismatch { wanted: digest, found });
         }
@@ -127,7 +126,7 @@ impl<D: Disk> Blobs<D> {
         let _reservation = self.reserve(got, 1).await?;
         let number = self.shared.writes.fetch_add(1, Ordering::Relaxed);
         let temporary = format!("{TEMPORARY}/{number}");
-        Ok(write_whole(&self.disk, &temporary, (&dir, &name), [content]).await?)
+        Ok(write_atomic(&self.disk, &temporary, (&dir, &name), [content]).await?)
     }
 
     /// Checks that an agent may write `bytes` more. Agents are stopped early, so that an operator
@@ -135,8 +134,7 @@ impl<D: Disk> Blobs<D> {
     ///
     /// # Errors
     /// An error for which [`BlobError::is_full`] is true, if there is too little space.
-    // RENAME: check_space_for_agents
-    pub async fn check_room_for_agents(&self, bytes: u64) -> Result<(), BlobError> {
+    pub async fn check_space_for_agents(&self, bytes: u64) -> Result<(), BlobError> {
         self.reserve(bytes, 2).await.map(drop)
     }
 
@@ -162,7 +160,7 @@ impl<D: Disk> Blobs<D> {
     pub async fn get(&self, digest: Digest) -> Result<Option<Bytes>, BlobError> {
         let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
-        let Some(file) = open_if_there(&self.disk, &path).await? else {
+        let Some(file) = open_if_exists(&self.disk, &path).await? else {
             return Ok(None);
         };
         let got = file.len().await.map_err(failed("read", &path))?;
@@ -196,7 +194,7 @@ impl<D: Disk> Blobs<D> {
     ) -> Result<Option<(u64, Bytes)>, BlobError> {
         let (dir, name) = blob_path(&digest);
         let path = format!("{dir}/{name}");
-        let Some(file) = open_if_there(&self.disk, &path).await? else {
+        let Some(file) = open_if_exists(&self.disk, &path).await? else {
             return Ok(None);
         };
         let total = file.len().await.map_err(failed("read", &path))?;
@@ -207,7 +205,7 @@ impl<D: Disk> Blobs<D> {
     /// Whether the blob exists. Does not read its content.
     pub async fn has(&self, digest: Digest) -> Result<bool, BlobError> {
         let (dir, name) = blob_path(&digest);
-        Ok(open_if_there(&self.disk, &format!("{dir}/{name}")).await?.is_some())
+        Ok(open_if_exists(&self.disk, &format!("{dir}/{name}")).await?.is_some())
     }
 
     /// Lists all stored digests, sorted.
@@ -293,7 +291,7 @@ mod tests {
             let disk = MemoryDisk::new();
             let (digest, text) = content("renamed, and then the process died");
             let (dir, name) = blob_path(&digest);
-            let file = disk.open("blobs/tmp/0", quorate_types::Open::New).await.expect("new");
+            let file = disk.open("blobs/tmp/0", quorate_types::OpenMode::New).await.expect("new");
             file.write_and_sync(0, text.clone()).await.expect("durable");
             disk.rename("blobs/tmp/0", &format!("{dir}/{name}")).await.expect("renamed");
             let disk = disk.kill();
@@ -340,7 +338,7 @@ mod tests {
             let blobs = Blobs::open(disk.clone()).await.expect("opens");
             disk.fill_after(1_000);
             let (first, second) = (Bytes::from(vec![1; 900]), Bytes::from(vec![2; 51]));
-            blobs.check_room_for_agents(900).await.expect("enough space");
+            blobs.check_space_for_agents(900).await.expect("enough space");
             blobs.put(Digest::of(&first), first.clone()).await.expect("stored");
             let full = blobs
                 .put(Digest::of(&second), second.clone())
@@ -349,7 +347,7 @@ mod tests {
             assert!(full.is_full(), "{full}");
             blobs.put(Digest::of(&first), first).await.expect("already stored");
             let agent =
-                blobs.check_room_for_agents(1).await.expect_err("agents leave 100 bytes free");
+                blobs.check_space_for_agents(1).await.expect_err("agents leave 100 bytes free");
             assert!(agent.is_full(), "{agent}");
             blobs.put(Digest::of(&second[1..]), second.slice(1..)).await.expect("fits");
         });

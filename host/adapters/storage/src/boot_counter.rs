@@ -5,7 +5,7 @@
 
 use quorate_types::{Disk, DiskFile};
 
-use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
+use crate::atomic_file::{open_if_exists, verify_checksum, with_checksum, write_atomic};
 use crate::data_dir::REJOIN_HINT;
 use crate::disk_error::{DiskError, failed};
 
@@ -15,35 +15,31 @@ const FILE_BYTES_MAX: usize = 256;
 
 /// An error from reading or incrementing the boot counter.
 #[derive(Debug, thiserror::Error)]
-// RENAME: BootCounterError
-pub enum LifeError {
+pub enum BootCounterError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The file is corrupt.
     #[error("`life` is corrupt: {reason}. Restore it from a copy. Otherwise, {REJOIN_HINT}")]
-    // RENAME: Corrupt
-    Damaged {
+    Corrupt {
         /// The check that failed.
         reason: &'static str,
     },
 }
 
 /// Durably increments the boot count and returns it. The first boot is 1.
-// RENAME: increment_boot_count
-pub async fn begin_life<D: Disk>(disk: &D) -> Result<u64, LifeError> {
-    let boot_count = lives(disk).await? + 1;
+pub async fn increment_boot_count<D: Disk>(disk: &D) -> Result<u64, BootCounterError> {
+    let boot_count = read_boot_count(disk).await? + 1;
     let text = with_checksum(format!("life {boot_count}\n"));
-    write_whole(disk, TEMPORARY, ("", FILE), [text.into()]).await?;
+    write_atomic(disk, TEMPORARY, ("", FILE), [text.into()]).await?;
     Ok(boot_count)
 }
 
 /// Reads the boot count, which is 0 for a new directory.
-// RENAME: read_boot_count
-pub async fn lives<D: Disk>(disk: &D) -> Result<u64, LifeError> {
-    let Some(file) = open_if_there(disk, FILE).await? else { return Ok(0) };
+pub async fn read_boot_count<D: Disk>(disk: &D) -> Result<u64, BootCounterError> {
+    let Some(file) = open_if_exists(disk, FILE).await? else { return Ok(0) };
     let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
-    let bad = |reason| LifeError::Damaged { reason };
+    let bad = |reason| BootCounterError::Corrupt { reason };
     let line = verify_checksum(&bytes).map_err(bad)?;
     let number = line.strip_prefix("life ").and_then(|rest| rest.trim_end().parse().ok());
     number.ok_or_else(|| bad("no boot count"))
@@ -62,17 +58,20 @@ mod tests {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
             for boot_count in 1..=6 {
-                assert_eq!(begin_life(&disk).await.expect("incremented"), boot_count);
+                assert_eq!(increment_boot_count(&disk).await.expect("incremented"), boot_count);
                 disk = if boot_count % 2 == 0 { disk.crash() } else { disk.kill() };
             }
             disk.fail_syncs_after(0);
-            assert!(begin_life(&disk).await.is_err());
+            assert!(increment_boot_count(&disk).await.is_err());
             let disk = disk.crash();
-            assert_eq!(lives(&disk).await.expect("valid"), 6);
+            assert_eq!(read_boot_count(&disk).await.expect("valid"), 6);
             let length = disk.bytes(FILE).expect("exists").len();
             for bit in 0..length * 8 {
                 disk.tamper(FILE, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-                assert!(matches!(lives(&disk).await, Err(LifeError::Damaged { .. })), "{bit}");
+                assert!(
+                    matches!(read_boot_count(&disk).await, Err(BootCounterError::Corrupt { .. })),
+                    "{bit}"
+                );
                 disk.tamper(FILE, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
             }
         });

@@ -10,10 +10,10 @@
 
 use std::fmt;
 
-use quorate_types::{Disk, DiskFile, Era, NodeId};
+use quorate_types::{Disk, DiskFile, Generation, NodeId};
 use serde::{Deserialize, Serialize};
 
-use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
+use crate::atomic_file::{open_if_exists, verify_checksum, with_checksum, write_atomic};
 use crate::disk_error::{DiskError, failed};
 
 /// The data directory format version that this binary reads and writes.
@@ -32,8 +32,7 @@ pub const REJOIN_HINT: &str = "move the data directory aside and rejoin as a new
     PEER)";
 
 /// Returns the rejoin instructions with the old node's ID filled in.
-// RENAME: rejoin_hint
-pub fn join_anew(old: &NodeId) -> String {
+pub fn rejoin_hint(old: &NodeId) -> String {
     REJOIN_HINT.replace("OLD", &old.0.to_string())
 }
 
@@ -66,8 +65,7 @@ pub struct Identity {
     pub directory: DirectoryId,
     /// The cluster generation, or `None` until a joining node has learned it.
     #[serde(rename = "era")]
-    // RENAME: generation
-    pub era: Option<Era>,
+    pub generation: Option<Generation>,
 }
 
 /// The reason why this node cannot use a directory. Nothing was written to it.
@@ -86,8 +84,7 @@ pub enum DataDirError {
     },
     /// The identity file is corrupt.
     #[error("`identity` is corrupt: {reason}. Restore it from a copy. Otherwise, {REJOIN_HINT}")]
-    // RENAME: Corrupt
-    Damaged {
+    Corrupt {
         /// The check that failed.
         reason: &'static str,
     },
@@ -153,32 +150,31 @@ impl DataDir {
             }
         }
         let text = write(&wanted);
-        write_whole(disk, TEMPORARY, ("", FILE), [text.into()]).await?;
+        write_atomic(disk, TEMPORARY, ("", FILE), [text.into()]).await?;
         Ok(Self { identity: wanted, created: true })
     }
 
     /// Reads the identity without changing anything. Returns `None` if the file is absent.
     pub async fn read<D: Disk>(disk: &D) -> Result<Option<Identity>, DataDirError> {
-        let Some(file) = open_if_there(disk, FILE).await? else { return Ok(None) };
+        let Some(file) = open_if_exists(disk, FILE).await? else { return Ok(None) };
         let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
         parse(&bytes).map(Some)
     }
 
     /// Durably records the generation of the cluster that this node joins. It can be set only once.
-    // RENAME: set_generation
-    pub async fn learn_era<D: Disk>(disk: &D, era: Era) -> Result<(), DataDirError> {
+    pub async fn set_generation<D: Disk>(disk: &D, era: Generation) -> Result<(), DataDirError> {
         let Some(found) = Self::read(disk).await? else {
-            return Err(DataDirError::Damaged { reason: "the file is missing" });
+            return Err(DataDirError::Corrupt { reason: "the file is missing" });
         };
-        match found.era {
+        match found.generation {
             Some(known) if known == era => Ok(()),
             Some(known) => {
                 let (found, wanted) = (known.to_string(), era.to_string());
                 Err(DataDirError::Foreign { what: "generation", found, wanted })
             }
             None => {
-                let text = write(&Identity { era: Some(era), ..found });
-                Ok(write_whole(disk, TEMPORARY, ("", FILE), [text.into()]).await?)
+                let text = write(&Identity { generation: Some(era), ..found });
+                Ok(write_atomic(disk, TEMPORARY, ("", FILE), [text.into()]).await?)
             }
         }
     }
@@ -208,9 +204,9 @@ fn same(found: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
 }
 
 fn write(identity: &Identity) -> String {
-    let Identity { cluster, node, peer, directory, era } = identity;
+    let Identity { cluster, node, peer, directory, generation: era } = identity;
     let era = match era {
-        Some(Era::FIRST) => String::new(),
+        Some(Generation::FIRST) => String::new(),
         Some(era) => format!("era {era}\n"),
         None => "era -\n".to_owned(),
     };
@@ -221,7 +217,7 @@ fn write(identity: &Identity) -> String {
 }
 
 fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
-    let bad = |reason| DataDirError::Damaged { reason };
+    let bad = |reason| DataDirError::Corrupt { reason };
     let text = std::str::from_utf8(bytes).map_err(|_source| bad("invalid UTF-8"))?;
     // Check the format version first, because another format may have other lines.
     let format = text.lines().next().and_then(|line| line.strip_prefix("format "));
@@ -239,11 +235,17 @@ fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
     let directory = directory_id(&value("directory")?);
     let directory = directory.ok_or_else(|| bad("the directory ID is not 32 hex digits"))?;
     let era = match lines.lines().find_map(|line| line.strip_prefix("era ")) {
-        None => Some(Era::FIRST),
+        None => Some(Generation::FIRST),
         Some("-") => None,
         Some(era) => Some(era.parse().map_err(|_source| bad("invalid generation"))?),
     };
-    Ok(Identity { cluster: value("cluster")?, node, peer: value("peer")?, directory, era })
+    Ok(Identity {
+        cluster: value("cluster")?,
+        node,
+        peer: value("peer")?,
+        directory,
+        generation: era,
+    })
 }
 
 pub(crate) fn directory_id(text: &str) -> Option<DirectoryId> {
@@ -266,7 +268,7 @@ mod tests {
             node: NodeId(3),
             peer: "12D3KooWabc".to_owned(),
             directory: DirectoryId([0xab; 16]),
-            era: Some(Era::FIRST),
+            generation: Some(Generation::FIRST),
         }
     }
 
@@ -293,19 +295,19 @@ mod tests {
     #[test]
     fn generation_is_set_once_and_persisted() {
         let disk = MemoryDisk::new();
-        let era = Era::FIRST.next(7);
+        let era = Generation::FIRST.next(7);
         let block = |learn| SimRuntime::with_seed(1).block_on(learn);
-        open(&disk, Identity { era: None, ..identity() }).expect("an empty directory");
+        open(&disk, Identity { generation: None, ..identity() }).expect("an empty directory");
         let read = |disk: &MemoryDisk| {
             let found = SimRuntime::with_seed(1).block_on(DataDir::read(disk)).expect("valid");
-            found.expect("exists").era
+            found.expect("exists").generation
         };
         assert_eq!(read(&disk), None);
-        block(DataDir::learn_era(&disk, era)).expect("stored");
+        block(DataDir::set_generation(&disk, era)).expect("stored");
         let disk = disk.crash();
         assert_eq!(read(&disk), Some(era));
-        block(DataDir::learn_era(&disk, era)).expect("idempotent");
-        let other = SimRuntime::with_seed(1).block_on(DataDir::learn_era(&disk, era.next(1)));
+        block(DataDir::set_generation(&disk, era)).expect("idempotent");
+        let other = SimRuntime::with_seed(1).block_on(DataDir::set_generation(&disk, era.next(1)));
         assert!(
             matches!(other, Err(DataDirError::Foreign { what: "generation", .. })),
             "{other:?}"
@@ -355,7 +357,7 @@ mod tests {
     #[test]
     fn data_without_identity_is_rejected() {
         let disk = MemoryDisk::new();
-        let write = write_whole(&disk, "log/new.tmp", ("log", "1.wal"), []);
+        let write = write_atomic(&disk, "log/new.tmp", ("log", "1.wal"), []);
         SimRuntime::with_seed(1).block_on(write).expect("written");
         let rejected = open(&disk, identity()).expect_err("no identity").to_string();
         assert!(rejected.contains("log/1.wal"), "{rejected}");

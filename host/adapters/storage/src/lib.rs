@@ -27,22 +27,25 @@ mod subdir;
 mod tests;
 mod voter_directories;
 
-pub use atomic_file::{open_if_there, write_whole};
+pub use atomic_file::{open_if_exists, write_atomic};
 pub use backup::{
-    BACKUP_FORMAT, BackupError, BackupGroup, BackupHead, BackupItem, BackupReader, BackupTotals,
+    BACKUP_FORMAT, BackupError, BackupGroup, BackupHeader, BackupItem, BackupReader, BackupTotals,
     BackupWriter,
 };
 pub use blobs::{BlobError, Blobs};
-pub use boot_counter::{LifeError, begin_life, lives};
-pub use data_dir::{DataDir, DataDirError, DirectoryId, FORMAT, Identity, REJOIN_HINT, join_anew};
+pub use boot_counter::{BootCounterError, increment_boot_count, read_boot_count};
+pub use data_dir::{
+    DataDir, DataDirError, DirectoryId, FORMAT, Identity, REJOIN_HINT, rejoin_hint,
+};
 pub use disk_error::{DiskError, is_full};
 pub use log::{
-    Anew, Log, LogCounts, LogError, LogOptions, LogSurvey, OnDone, OpenError, Recovered,
-    RecoveredGroup, Remains, RewriteError, Salvage, SegmentState, SegmentSurvey, SubmitError,
+    GroupContents, Log, LogCounts, LogError, LogOptions, LogReport, OnDone, OpenError,
+    ReadableGroup, Recovered, RecoveredGroup, RewriteError, Salvage, SegmentReport, SegmentState,
+    SubmitError,
 };
-pub use member_cache::{keep_members, kept_members};
+pub use member_cache::{load_members, save_members};
 pub use memory_disk::{MemoryDisk, MemoryFile};
 pub use record::Record;
-pub use rejected_generations::{disown_era, disowned_eras};
-pub use snapshots::{DamagedSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, Snapshots};
-pub use voter_directories::{Directories, DirectoriesError, Life, Verdict};
+pub use rejected_generations::{reject_generation, rejected_generations};
+pub use snapshots::{CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, Snapshots};
+pub use voter_directories::{ClaimVerdict, VoterClaim, VoterDirectories, VoterDirectoriesError};

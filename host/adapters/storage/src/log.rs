@@ -44,9 +44,9 @@ use crate::record::Record;
 pub use counters::LogCounts;
 pub use error::{LogError, OpenError, SubmitError};
 use group_state::GroupState;
-pub use inspect::{LogSurvey, SegmentState, SegmentSurvey};
+pub use inspect::{LogReport, SegmentReport, SegmentState};
 use queue::{Done, Operation, Shared};
-pub use salvage::{Anew, Remains, RewriteError, Salvage};
+pub use salvage::{GroupContents, ReadableGroup, RewriteError, Salvage};
 use segment_writer::{SegmentWriter, body_bytes_max};
 use segments::Segments;
 use space::Space;
@@ -278,8 +278,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
 
     /// Waits until appending `records` would not fail with [`SubmitError::Busy`] or
     /// [`SubmitError::Full`]. Returns immediately if the log has failed or is closed.
-    // RENAME: wait_for_capacity
-    pub async fn room(&self, records: &[Record]) {
+    pub async fn wait_for_capacity(&self, records: &[Record]) {
         let mut progress = self.0.progress.clone();
         while self.0.shared.lock().busy(records) {
             if progress.changed().await.is_err() {

@@ -7,7 +7,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_types::{Disk, DiskFile};
 
-use crate::atomic_file::{open_if_there, write_whole};
+use crate::atomic_file::{open_if_exists, write_atomic};
 use crate::disk_error::{DiskError, failed};
 
 const FILE: &str = "members";
@@ -16,17 +16,15 @@ const TEMPORARY: &str = "members.tmp";
 const FILE_BYTES_MAX: usize = 256 << 10;
 
 /// Replaces the cached list.
-// RENAME: save_members
-pub async fn keep_members<D: Disk>(disk: &D, list: Bytes) -> Result<(), DiskError> {
+pub async fn save_members<D: Disk>(disk: &D, list: Bytes) -> Result<(), DiskError> {
     let mut sum = BytesMut::new();
     sum.put_u32_le(crc32fast::hash(&list));
-    write_whole(disk, TEMPORARY, ("", FILE), [sum.freeze(), list]).await
+    write_atomic(disk, TEMPORARY, ("", FILE), [sum.freeze(), list]).await
 }
 
 /// Reads the cached list. Returns `None` if it is missing or corrupt.
-// RENAME: load_members
-pub async fn kept_members<D: Disk>(disk: &D) -> Result<Option<Bytes>, DiskError> {
-    let Some(file) = open_if_there(disk, FILE).await? else { return Ok(None) };
+pub async fn load_members<D: Disk>(disk: &D) -> Result<Option<Bytes>, DiskError> {
+    let Some(file) = open_if_exists(disk, FILE).await? else { return Ok(None) };
     let mut bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
     if bytes.len() < 4 {
         return Ok(None);
@@ -51,15 +49,15 @@ mod tests {
     fn member_list_round_trips_and_corrupt_file_is_ignored() {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
-            assert_eq!(kept_members(&disk).await.expect("valid"), None);
+            assert_eq!(load_members(&disk).await.expect("valid"), None);
             for list in ["one", "", "another"] {
-                keep_members(&disk, Bytes::from(list)).await.expect("stored");
+                save_members(&disk, Bytes::from(list)).await.expect("stored");
                 disk = disk.crash();
-                let kept = kept_members(&disk).await.expect("valid");
+                let kept = load_members(&disk).await.expect("valid");
                 assert_eq!(kept, Some(Bytes::from(list)));
             }
             disk.tamper(FILE, |bytes| bytes[5] ^= 1);
-            assert_eq!(kept_members(&disk).await.expect("readable"), None);
+            assert_eq!(load_members(&disk).await.expect("readable"), None);
         });
     }
 }

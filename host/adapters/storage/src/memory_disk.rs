@@ -10,7 +10,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 /// Size of an atomic write in bytes.
 const SECTOR: usize = 512;
@@ -190,13 +190,13 @@ impl MemoryDisk {
 impl Disk for MemoryDisk {
     type File = MemoryFile;
 
-    async fn open(&self, path: &str, how: Open) -> io::Result<MemoryFile> {
+    async fn open(&self, path: &str, how: OpenMode) -> io::Result<MemoryFile> {
         let mut state = self.live()?;
         let content = match (state.names.get(path), how) {
-            (Some(_), Open::New) => return Err(io::ErrorKind::AlreadyExists.into()),
-            (None, Open::Existing) => return Err(io::ErrorKind::NotFound.into()),
-            (Some(content), Open::Existing | Open::Any) => Arc::clone(content),
-            (None, Open::New | Open::Any) => {
+            (Some(_), OpenMode::New) => return Err(io::ErrorKind::AlreadyExists.into()),
+            (None, OpenMode::Existing) => return Err(io::ErrorKind::NotFound.into()),
+            (Some(content), OpenMode::Existing | OpenMode::Any) => Arc::clone(content),
+            (None, OpenMode::New | OpenMode::Any) => {
                 let content = Arc::new(Mutex::new(Content::default()));
                 state.names.insert(path.to_owned(), Arc::clone(&content));
                 content

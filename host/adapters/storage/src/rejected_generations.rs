@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::{Disk, DiskFile, Era};
+use quorate_types::{Disk, DiskFile, Generation};
 
-use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
+use crate::atomic_file::{open_if_exists, verify_checksum, with_checksum, write_atomic};
 use crate::disk_error::{DiskError, failed};
 
 const FILE: &str = "disowned";
@@ -16,21 +16,19 @@ const TEMPORARY: &str = "disowned.tmp";
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Durably records a rejected generation.
-// RENAME: reject_generation
-pub async fn disown_era<D: Disk>(disk: &D, generation: Era) -> Result<(), DiskError> {
-    let mut generations = disowned_eras(disk).await?;
+pub async fn reject_generation<D: Disk>(disk: &D, generation: Generation) -> Result<(), DiskError> {
+    let mut generations = rejected_generations(disk).await?;
     generations.insert(generation);
     let lines: String = generations.iter().map(|generation| format!("{generation}\n")).collect();
-    write_whole(disk, TEMPORARY, ("", FILE), [with_checksum(lines).into()]).await
+    write_atomic(disk, TEMPORARY, ("", FILE), [with_checksum(lines).into()]).await
 }
 
 /// Reads the rejected generations. A corrupt file counts as empty.
-// RENAME: rejected_generations
-pub async fn disowned_eras<D: Disk>(disk: &D) -> Result<BTreeSet<Era>, DiskError> {
-    let Some(file) = open_if_there(disk, FILE).await? else { return Ok(BTreeSet::new()) };
+pub async fn rejected_generations<D: Disk>(disk: &D) -> Result<BTreeSet<Generation>, DiskError> {
+    let Some(file) = open_if_exists(disk, FILE).await? else { return Ok(BTreeSet::new()) };
     let bytes = file.read_at(0, FILE_BYTES_MAX).await.map_err(failed("read", FILE))?;
     let lines = verify_checksum(&bytes);
-    match lines.map(|lines| lines.lines().map(str::parse::<Era>).collect::<Result<_, _>>()) {
+    match lines.map(|lines| lines.lines().map(str::parse::<Generation>).collect::<Result<_, _>>()) {
         Ok(Ok(generations)) => Ok(generations),
         Ok(Err(_)) | Err(_) => {
             tracing::warn!("ignoring the corrupt file `disowned`");
@@ -51,16 +49,19 @@ mod tests {
     fn rejected_generations_persist_and_corrupt_file_is_ignored() {
         SimRuntime::with_seed(1).block_on(async {
             let mut disk = MemoryDisk::new();
-            assert_eq!(disowned_eras(&disk).await.expect("readable"), BTreeSet::new());
-            let generations =
-                [Era::FIRST.next(5), Era::FIRST.next(3), Era::FIRST.next(5).next(u128::MAX)];
+            assert_eq!(rejected_generations(&disk).await.expect("readable"), BTreeSet::new());
+            let generations = [
+                Generation::FIRST.next(5),
+                Generation::FIRST.next(3),
+                Generation::FIRST.next(5).next(u128::MAX),
+            ];
             for generation in generations {
-                disown_era(&disk, generation).await.expect("stored");
+                reject_generation(&disk, generation).await.expect("stored");
                 disk = disk.crash();
             }
-            assert_eq!(disowned_eras(&disk).await.expect("readable"), generations.into());
+            assert_eq!(rejected_generations(&disk).await.expect("readable"), generations.into());
             disk.tamper(FILE, |bytes| bytes[2] ^= 1);
-            assert_eq!(disowned_eras(&disk).await.expect("readable"), BTreeSet::new());
+            assert_eq!(rejected_generations(&disk).await.expect("readable"), BTreeSet::new());
         });
     }
 }

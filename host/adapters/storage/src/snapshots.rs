@@ -29,7 +29,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use quorate_types::{Disk, DiskFile, GroupId, Index, Term};
 
-use crate::atomic_file::{make_dir, open_if_there, write_whole};
+use crate::atomic_file::{make_dir, open_if_exists, write_atomic};
 use crate::data_dir::REJOIN_HINT;
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
@@ -79,15 +79,13 @@ pub struct SnapshotFile {
 
 /// A group's latest snapshot that failed verification.
 #[derive(Debug)]
-// RENAME: CorruptSnapshot
-pub struct DamagedSnapshot {
+pub struct CorruptSnapshot {
     /// The group.
     pub group: GroupId,
     /// Index of the last included entry, according to the file name.
     pub index: Index,
     /// The verification error.
-    // RENAME: error
-    pub damage: SnapshotError,
+    pub error: SnapshotError,
 }
 
 /// An error from writing or reading a snapshot.
@@ -101,8 +99,7 @@ pub enum SnapshotError {
         "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches another \
          member's snapshot. If that is not possible, {REJOIN_HINT}"
     )]
-    // RENAME: Corrupt
-    Damaged {
+    Corrupt {
         /// The file.
         file: String,
         /// The byte offset.
@@ -130,7 +127,7 @@ impl SnapshotError {
     pub fn is_full(&self) -> bool {
         match self {
             Self::Disk(error) => error.is_full(),
-            Self::Damaged { .. } | Self::Format { .. } => false,
+            Self::Corrupt { .. } | Self::Format { .. } => false,
         }
     }
 }
@@ -176,7 +173,7 @@ impl<D: Disk> Snapshots<D> {
         let header = encode_header(group, &meta, &body);
         let blocks = blocks(header_checksum(&header), &meta.membership, &body);
         let parts = std::iter::once(header).chain(blocks);
-        write_whole(&self.disk, &temporary, (DIR, &name), parts).await?;
+        write_atomic(&self.disk, &temporary, (DIR, &name), parts).await?;
         for old in older.into_iter().filter(|old| *old != name) {
             let path = format!("{DIR}/{old}");
             self.disk.remove(&path).await.map_err(failed("remove", &path))?;
@@ -199,21 +196,19 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Opens the store for inspection, without creating or removing anything.
-    // RENAME: open_read_only
-    pub fn as_they_lie(disk: D) -> Self {
+    pub fn open_read_only(disk: D) -> Self {
         Self { disk, writes: Arc::default() }
     }
 
     /// Verifies the latest snapshot of every group and returns the corrupt ones.
-    // RENAME: find_corrupt
-    pub async fn damaged(&self) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
+    pub async fn find_corrupt(&self) -> Result<Vec<CorruptSnapshot>, SnapshotError> {
         let files = self.list().await?.into_iter();
         let newest: BTreeMap<GroupId, Index> = files.map(|file| (file.group, file.index)).collect();
         let mut found = Vec::new();
         for (group, index) in newest {
             match self.latest(group).await {
-                Err(damage @ SnapshotError::Damaged { .. }) => {
-                    found.push(DamagedSnapshot { group, index, damage })
+                Err(damage @ SnapshotError::Corrupt { .. }) => {
+                    found.push(CorruptSnapshot { group, index, error: damage })
                 }
                 other => drop(other?),
             }
@@ -222,12 +217,11 @@ impl<D: Disk> Snapshots<D> {
     }
 
     /// Removes the group's corrupt snapshots, so that a replacement can be installed.
-    // RENAME: remove_corrupt
-    pub async fn discard_damaged(&self, group: GroupId) -> Result<(), SnapshotError> {
+    pub async fn remove_corrupt(&self, group: GroupId) -> Result<(), SnapshotError> {
         for name in self.names(group).await? {
             match self.read(group, &name).await {
                 Ok(_valid) => {}
-                Err(SnapshotError::Damaged { file, .. }) => {
+                Err(SnapshotError::Corrupt { file, .. }) => {
                     self.disk.remove(&file).await.map_err(failed("remove", &file))?;
                     self.disk.sync_dir(DIR).await.map_err(failed("sync", DIR))?;
                 }
@@ -245,7 +239,7 @@ impl<D: Disk> Snapshots<D> {
         for name in self.disk.list(DIR).await.map_err(failed("list", DIR))? {
             let Some((group, index, term)) = parse_name(&name) else { continue };
             let path = format!("{DIR}/{name}");
-            let Some(file) = open_if_there(&self.disk, &path).await? else { continue };
+            let Some(file) = open_if_exists(&self.disk, &path).await? else { continue };
             let bytes = file.len().await.map_err(failed("read", &path))?;
             files.push(SnapshotFile { file: path, group, index, term, bytes });
         }
@@ -266,7 +260,7 @@ impl<D: Disk> Snapshots<D> {
         name: &str,
     ) -> Result<Option<(SnapshotMeta, Bytes)>, SnapshotError> {
         let path = format!("{DIR}/{name}");
-        let Some(file) = open_if_there(&self.disk, &path).await? else {
+        let Some(file) = open_if_exists(&self.disk, &path).await? else {
             return Ok(None);
         };
         let bytes = file.read_at(0, HEADER_BYTES).await.map_err(failed("read", &path))?;
@@ -299,7 +293,7 @@ fn parse_name(name: &str) -> Option<(GroupId, Index, Term)> {
 }
 
 fn corrupt(path: &str, offset: usize, reason: &'static str) -> SnapshotError {
-    SnapshotError::Damaged { file: path.to_owned(), offset, reason }
+    SnapshotError::Corrupt { file: path.to_owned(), offset, reason }
 }
 
 fn length(bytes: &Bytes) -> u64 {

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_types::{Disk, Open};
+use quorate_types::{Disk, OpenMode};
 
 /// A disk that prefixes every path with `folder`.
 #[derive(Clone)]
@@ -24,7 +24,7 @@ impl<D> Subdir<D> {
 impl<D: Disk> Disk for Subdir<D> {
     type File = D::File;
 
-    async fn open(&self, path: &str, how: Open) -> io::Result<D::File> {
+    async fn open(&self, path: &str, how: OpenMode) -> io::Result<D::File> {
         self.disk.open(&self.at(path), how).await
     }
 

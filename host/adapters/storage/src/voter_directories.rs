@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{Disk, DiskFile, Faults, NodeId};
 
-use crate::atomic_file::{open_if_there, verify_checksum, with_checksum, write_whole};
+use crate::atomic_file::{open_if_exists, verify_checksum, with_checksum, write_atomic};
 use crate::data_dir::{DirectoryId, directory_id};
 use crate::disk_error::{DiskError, failed};
 
@@ -21,8 +21,7 @@ const TEMPORARY: &str = "directories.tmp";
 
 /// An error from loading the `directories` file.
 #[derive(Debug, thiserror::Error)]
-// RENAME: VoterDirectoriesError
-pub enum DirectoriesError {
+pub enum VoterDirectoriesError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -31,8 +30,7 @@ pub enum DirectoriesError {
         "`directories` is corrupt: {reason}. Restore it from a copy; without it, this node cannot \
          detect a voter that lost its data directory"
     )]
-    // RENAME: Corrupt
-    Damaged {
+    Corrupt {
         /// The check that failed.
         reason: &'static str,
     },
@@ -40,114 +38,109 @@ pub enum DirectoriesError {
 
 /// A voter's claim about its data directory in one boot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: VoterClaim
-pub struct Life {
+pub struct VoterClaim {
     /// The directory's ID.
     pub directory: DirectoryId,
     /// The directory's boot count, from 1.
-    // RENAME: boot_count
-    pub life: u64,
+    pub boot_count: u64,
     /// Random per boot. Distinguishes two processes that run on copies of one directory.
-    // RENAME: boot_id
-    pub boot: u64,
+    pub boot_id: u64,
     /// The end of the durable log, as reported by [`LogCounts::position`](crate::LogCounts).
     pub position: u64,
 }
 
 /// The result of checking a voter's claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: ClaimVerdict
-pub enum Verdict {
+pub enum ClaimVerdict {
     /// The claim is consistent with the voter's earlier claims.
-    // RENAME: Valid
-    Sound,
+    Valid,
     /// The voter used another directory before.
     OtherDirectory,
     /// The boot count or log position went back: an old copy, or a disk that lost synced writes.
-    // RENAME: Stale
-    Behind,
+    Stale,
     /// Another process has the same directory and boot count, so one of them runs on a copy.
-    // RENAME: Duplicate
-    Elsewhere,
+    Duplicate,
     /// The voter belongs to an earlier cluster generation, whose votes and data no longer count.
-    // RENAME: OtherGeneration
-    OtherEra,
+    OtherGeneration,
 }
 
 /// The latest accepted claim of each voter.
 #[derive(Debug)]
-// RENAME: VoterDirectories
-pub struct Directories<D> {
+pub struct VoterDirectories<D> {
     disk: D,
-    known: BTreeMap<NodeId, Life>,
+    known: BTreeMap<NodeId, VoterClaim>,
     /// Whether a position has changed since the last write.
     dirty: bool,
     /// Injected bug: accept any directory in place of the known one.
     accept_any_directory: bool,
 }
 
-impl<D: Disk> Directories<D> {
+impl<D: Disk> VoterDirectories<D> {
     /// The disk that holds the file.
     pub fn disk(&self) -> &D {
         &self.disk
     }
 
     /// Loads the claims. A new data directory has none.
-    pub async fn open(disk: D) -> Result<Self, DirectoriesError> {
-        let known = match open_if_there(&disk, FILE).await? {
+    pub async fn open(disk: D) -> Result<Self, VoterDirectoriesError> {
+        let known = match open_if_exists(&disk, FILE).await? {
             None => BTreeMap::new(),
             Some(file) => {
                 // The file has no size limit: it grows by one line for each node ID ever used.
                 let len = file.len().await.map_err(failed("read", FILE))?;
                 let len = usize::try_from(len).unwrap_or(usize::MAX);
                 let bytes = file.read_at(0, len).await.map_err(failed("read", FILE))?;
-                parse(&bytes).map_err(|reason| DirectoriesError::Damaged { reason })?
+                parse(&bytes).map_err(|reason| VoterDirectoriesError::Corrupt { reason })?
             }
         };
         Ok(Self { disk, known, dirty: false, accept_any_directory: false })
     }
 
     /// Enables the injected bugs that apply here.
-    // RENAME: with_faults
-    pub fn planted(self, faults: &Faults) -> Self {
+    pub fn with_faults(self, faults: &Faults) -> Self {
         Self { accept_any_directory: faults.wiped_returns, ..self }
     }
 
     /// The latest accepted claim of `node`.
-    // RENAME: get
-    pub fn of(&self, node: NodeId) -> Option<Life> {
+    pub fn get(&self, node: NodeId) -> Option<VoterClaim> {
         self.known.get(&node).copied()
     }
 
     /// Checks `claim` without recording it.
-    // RENAME: check
-    pub fn judge(&self, node: NodeId, claim: &Life) -> Verdict {
-        let Some(known) = self.of(node) else { return Verdict::Sound };
+    pub fn check(&self, node: NodeId, claim: &VoterClaim) -> ClaimVerdict {
+        let Some(known) = self.get(node) else { return ClaimVerdict::Valid };
         if claim.directory != known.directory {
-            if self.accept_any_directory { Verdict::Sound } else { Verdict::OtherDirectory }
-        } else if claim.boot == known.boot && claim.life == known.life {
-            Verdict::Sound
-        } else if claim.life < known.life || claim.position < known.position {
-            Verdict::Behind
-        } else if claim.life == known.life {
-            Verdict::Elsewhere
+            if self.accept_any_directory {
+                ClaimVerdict::Valid
+            } else {
+                ClaimVerdict::OtherDirectory
+            }
+        } else if claim.boot_id == known.boot_id && claim.boot_count == known.boot_count {
+            ClaimVerdict::Valid
+        } else if claim.boot_count < known.boot_count || claim.position < known.position {
+            ClaimVerdict::Stale
+        } else if claim.boot_count == known.boot_count {
+            ClaimVerdict::Duplicate
         } else {
-            Verdict::Sound
+            ClaimVerdict::Valid
         }
     }
 
     /// Checks `claim` and records it if valid. A new directory or boot is recorded durably.
-    // RENAME: check_and_record
-    pub async fn settle(&mut self, node: NodeId, claim: Life) -> Result<Verdict, DiskError> {
-        let verdict = self.judge(node, &claim);
-        if verdict != Verdict::Sound {
+    pub async fn check_and_record(
+        &mut self,
+        node: NodeId,
+        claim: VoterClaim,
+    ) -> Result<ClaimVerdict, DiskError> {
+        let verdict = self.check(node, &claim);
+        if verdict != ClaimVerdict::Valid {
             return Ok(verdict);
         }
-        match self.of(node).filter(|known| known.boot == claim.boot) {
+        match self.get(node).filter(|known| known.boot_id == claim.boot_id) {
             Some(known) => {
                 let position = known.position.max(claim.position);
                 self.dirty |= position > known.position;
-                self.known.insert(node, Life { position, ..known });
+                self.known.insert(node, VoterClaim { position, ..known });
             }
             None => {
                 let mut known = self.known.clone();
@@ -159,37 +152,36 @@ impl<D: Disk> Directories<D> {
     }
 
     /// Writes the file if any position has changed since the last write.
-    // RENAME: flush
-    pub async fn keep(&mut self) -> Result<(), DiskError> {
+    pub async fn flush(&mut self) -> Result<(), DiskError> {
         if self.dirty { self.write(self.known.clone()).await } else { Ok(()) }
     }
 
-    async fn write(&mut self, known: BTreeMap<NodeId, Life>) -> Result<(), DiskError> {
+    async fn write(&mut self, known: BTreeMap<NodeId, VoterClaim>) -> Result<(), DiskError> {
         let text = with_checksum(write(&known));
-        write_whole(&self.disk, TEMPORARY, ("", FILE), [text.into()]).await?;
+        write_atomic(&self.disk, TEMPORARY, ("", FILE), [text.into()]).await?;
         self.known = known;
         self.dirty = false;
         Ok(())
     }
 }
 
-fn write(known: &BTreeMap<NodeId, Life>) -> String {
-    let line = |(node, claim): (&NodeId, &Life)| {
-        let Life { directory, life: boot_count, boot: boot_id, position } = claim;
+fn write(known: &BTreeMap<NodeId, VoterClaim>) -> String {
+    let line = |(node, claim): (&NodeId, &VoterClaim)| {
+        let VoterClaim { directory, boot_count, boot_id, position } = claim;
         format!("{node} {directory} {boot_count} {boot_id:016x} {position}\n")
     };
     known.iter().map(line).collect()
 }
 
-fn parse(bytes: &[u8]) -> Result<BTreeMap<NodeId, Life>, &'static str> {
+fn parse(bytes: &[u8]) -> Result<BTreeMap<NodeId, VoterClaim>, &'static str> {
     let lines = verify_checksum(bytes)?;
     let entry = |line: &str| {
         let mut fields = line.split(' ');
         let node = fields.next()?.parse().ok()?;
-        let claim = Life {
+        let claim = VoterClaim {
             directory: directory_id(fields.next()?)?,
-            life: fields.next()?.parse().ok()?,
-            boot: u64::from_str_radix(fields.next()?, 16).ok()?,
+            boot_count: fields.next()?.parse().ok()?,
+            boot_id: u64::from_str_radix(fields.next()?, 16).ok()?,
             position: fields.next()?.parse().ok()?,
         };
         fields.next().is_none().then_some((node, claim))
@@ -207,53 +199,64 @@ mod tests {
 
     const ONE: DirectoryId = DirectoryId([1; 16]);
     const OTHER: DirectoryId = DirectoryId([2; 16]);
-    const FIRST: Life = Life { directory: ONE, life: 3, boot: 7, position: 100 };
+    const FIRST: VoterClaim =
+        VoterClaim { directory: ONE, boot_count: 3, boot_id: 7, position: 100 };
 
-    fn settle(disk: &MemoryDisk, node: u64, claim: Life) -> Verdict {
+    fn settle(disk: &MemoryDisk, node: u64, claim: VoterClaim) -> ClaimVerdict {
         SimRuntime::with_seed(1).block_on(async {
-            let mut directories = Directories::open(disk.clone()).await.expect("opens");
-            directories.settle(NodeId(node), claim).await.expect("written")
+            let mut directories = VoterDirectories::open(disk.clone()).await.expect("opens");
+            directories.check_and_record(NodeId(node), claim).await.expect("written")
         })
     }
 
     #[test]
     fn claims_survive_crash() {
         let disk = MemoryDisk::new();
-        assert_eq!(settle(&disk, 2, FIRST), Verdict::Sound);
+        assert_eq!(settle(&disk, 2, FIRST), ClaimVerdict::Valid);
         let disk = disk.crash();
         for (claim, verdict) in [
-            (FIRST, Verdict::Sound),
-            (Life { position: 90, ..FIRST }, Verdict::Sound),
-            (Life { directory: OTHER, ..FIRST }, Verdict::OtherDirectory),
-            (Life { boot: 8, position: 200, ..FIRST }, Verdict::Elsewhere),
-            (Life { life: 2, boot: 8, position: 200, ..FIRST }, Verdict::Behind),
-            (Life { life: 4, boot: 8, position: 99, ..FIRST }, Verdict::Behind),
-            (Life { life: 9, boot: 8, position: 0, ..FIRST }, Verdict::Behind),
+            (FIRST, ClaimVerdict::Valid),
+            (VoterClaim { position: 90, ..FIRST }, ClaimVerdict::Valid),
+            (VoterClaim { directory: OTHER, ..FIRST }, ClaimVerdict::OtherDirectory),
+            (VoterClaim { boot_id: 8, position: 200, ..FIRST }, ClaimVerdict::Duplicate),
+            (VoterClaim { boot_count: 2, boot_id: 8, position: 200, ..FIRST }, ClaimVerdict::Stale),
+            (VoterClaim { boot_count: 4, boot_id: 8, position: 99, ..FIRST }, ClaimVerdict::Stale),
+            (VoterClaim { boot_count: 9, boot_id: 8, position: 0, ..FIRST }, ClaimVerdict::Stale),
         ] {
             assert_eq!(settle(&disk, 2, claim), verdict, "{claim:?}");
         }
-        assert_eq!(settle(&disk, 3, Life { directory: OTHER, ..FIRST }), Verdict::Sound);
-        assert_eq!(settle(&disk, 2, Life { life: 4, boot: 9, ..FIRST }), Verdict::Sound);
-        assert_eq!(settle(&disk.crash(), 2, FIRST), Verdict::Behind, "superseded by a later boot");
+        assert_eq!(settle(&disk, 3, VoterClaim { directory: OTHER, ..FIRST }), ClaimVerdict::Valid);
+        assert_eq!(
+            settle(&disk, 2, VoterClaim { boot_count: 4, boot_id: 9, ..FIRST }),
+            ClaimVerdict::Valid
+        );
+        assert_eq!(
+            settle(&disk.crash(), 2, FIRST),
+            ClaimVerdict::Stale,
+            "superseded by a later boot"
+        );
     }
 
     #[test]
     fn position_applies_immediately_and_is_durable_after_flush() {
         SimRuntime::with_seed(1).block_on(async {
             let disk = MemoryDisk::new();
-            let mut directories = Directories::open(disk.clone()).await.expect("opens");
+            let mut directories = VoterDirectories::open(disk.clone()).await.expect("opens");
             let node = NodeId(2);
-            directories.settle(node, FIRST).await.expect("written");
+            directories.check_and_record(node, FIRST).await.expect("written");
             let syncs = disk.syncs();
-            directories.settle(node, Life { position: 500, ..FIRST }).await.expect("in memory");
+            directories
+                .check_and_record(node, VoterClaim { position: 500, ..FIRST })
+                .await
+                .expect("in memory");
             assert_eq!(disk.syncs(), syncs, "a position alone costs no sync");
-            let next = Life { life: 4, boot: 8, position: 400, ..FIRST };
-            assert_eq!(directories.judge(node, &next), Verdict::Behind);
-            directories.keep().await.expect("written");
-            directories.keep().await.expect("no change");
+            let next = VoterClaim { boot_count: 4, boot_id: 8, position: 400, ..FIRST };
+            assert_eq!(directories.check(node, &next), ClaimVerdict::Stale);
+            directories.flush().await.expect("written");
+            directories.flush().await.expect("no change");
             assert_eq!(disk.syncs(), syncs + 1);
-            let directories = Directories::open(disk.crash()).await.expect("valid");
-            assert_eq!(directories.of(node).map(|claim| claim.position), Some(500));
+            let directories = VoterDirectories::open(disk.crash()).await.expect("valid");
+            assert_eq!(directories.get(node).map(|claim| claim.position), Some(500));
         });
     }
 
@@ -261,13 +264,13 @@ mod tests {
     fn number_of_claims_is_unlimited() {
         SimRuntime::with_seed(1).block_on(async {
             let disk = MemoryDisk::new();
-            let mut directories = Directories::open(disk.clone()).await.expect("opens");
+            let mut directories = VoterDirectories::open(disk.clone()).await.expect("opens");
             directories.known = (1..=5_000).map(|node| (NodeId(node), FIRST)).collect();
             directories.dirty = true;
-            directories.keep().await.expect("written");
-            let directories = Directories::open(disk.crash()).await.expect("valid");
+            directories.flush().await.expect("written");
+            let directories = VoterDirectories::open(disk.crash()).await.expect("valid");
             assert_eq!(
-                (directories.of(NodeId(5_000)), directories.known.len()),
+                (directories.get(NodeId(5_000)), directories.known.len()),
                 (Some(FIRST), 5_000)
             );
         });
@@ -280,10 +283,10 @@ mod tests {
         let bytes = disk.bytes(FILE).expect("written");
         for bit in 0..bytes.len() * 8 {
             disk.tamper(FILE, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
-            let opened = SimRuntime::with_seed(1).block_on(Directories::open(disk.clone()));
-            assert!(matches!(opened, Err(DirectoriesError::Damaged { .. })), "bit {bit}");
+            let opened = SimRuntime::with_seed(1).block_on(VoterDirectories::open(disk.clone()));
+            assert!(matches!(opened, Err(VoterDirectoriesError::Corrupt { .. })), "bit {bit}");
             disk.tamper(FILE, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
         }
-        assert_eq!(settle(&disk, 2, FIRST), Verdict::Sound);
+        assert_eq!(settle(&disk, 2, FIRST), ClaimVerdict::Valid);
     }
 }

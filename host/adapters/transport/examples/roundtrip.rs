@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_transport::{PeerAddress, Transport, TransportOptions, peer_id_of};
-use quorate_types::{Gone, Inbox, Lane, NodeId, Wire, WireEvent};
+use quorate_types::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, NodeId};
 
 const LOCAL: NodeId = NodeId(1);
 const REMOTE: NodeId = NodeId(2);
@@ -37,28 +37,28 @@ fn options(node: NodeId) -> TransportOptions {
 struct Echo(Arc<OnceLock<Transport>>);
 
 impl Inbox for Echo {
-    async fn deliver(&self, event: WireEvent) {
+    async fn deliver(&self, event: NetworkEvent) {
         match event {
-            WireEvent::Frame { from, lane: lane @ (Lane::Call | Lane::Vote), frame } => {
+            NetworkEvent::Frame { from, lane: lane @ (Lane::Call | Lane::Vote), frame } => {
                 self.0.wait().send(from, lane, frame).expect("the queue has capacity");
             }
-            WireEvent::Frame { .. } | WireEvent::PeerUp(_) | WireEvent::PeerGone(..) => {}
+            NetworkEvent::Frame { .. } | NetworkEvent::PeerUp(_) | NetworkEvent::PeerDown(..) => {}
         }
     }
 }
 
 /// Hands every event to the measuring thread.
-struct ChannelInbox(mpsc::Sender<(Instant, WireEvent)>);
+struct ChannelInbox(mpsc::Sender<(Instant, NetworkEvent)>);
 
 impl Inbox for ChannelInbox {
-    async fn deliver(&self, event: WireEvent) {
+    async fn deliver(&self, event: NetworkEvent) {
         self.0.send((Instant::now(), event)).ok();
     }
 }
 
 struct LocalNode {
     transport: Transport,
-    events: mpsc::Receiver<(Instant, WireEvent)>,
+    events: mpsc::Receiver<(Instant, NetworkEvent)>,
 }
 
 impl LocalNode {
@@ -68,12 +68,12 @@ impl LocalNode {
         Self { transport, events: on_events }
     }
 
-    fn next(&self) -> (Instant, WireEvent) {
+    fn next(&self) -> (Instant, NetworkEvent) {
         self.events.recv_timeout(Duration::from_secs(30)).expect("the peer answers")
     }
 
     fn until_up(&self) {
-        while !matches!(self.next().1, WireEvent::PeerUp(_)) {}
+        while !matches!(self.next().1, NetworkEvent::PeerUp(_)) {}
     }
 
     fn send(&self, lane: Lane, sent: Instant, start: Instant) {
@@ -93,7 +93,7 @@ impl LocalNode {
         let mut in_flight = window;
         while in_flight > 0 {
             let (now, event) = self.next();
-            let WireEvent::Frame { frame, .. } = event else { panic!("{event:?}") };
+            let NetworkEvent::Frame { frame, .. } = event else { panic!("{event:?}") };
             let sent =
                 start + Duration::from_nanos(u64::from_le_bytes(frame[..8].try_into().unwrap()));
             times.push(now - sent);
@@ -159,12 +159,15 @@ fn kills(local: &LocalNode) {
         remote.kill().unwrap();
         loop {
             match local.next() {
-                (at, WireEvent::PeerGone(_, Gone::Refused)) => {
+                (at, NetworkEvent::PeerDown(_, DisconnectReason::Refused)) => {
                     refused.push(at - killed);
                     break;
                 }
-                (_, WireEvent::PeerGone(_, Gone::Closed | Gone::Timeout)) => others += 1,
-                (_, event @ (WireEvent::Frame { .. } | WireEvent::PeerUp(_))) => {
+                (
+                    _,
+                    NetworkEvent::PeerDown(_, DisconnectReason::Closed | DisconnectReason::Timeout),
+                ) => others += 1,
+                (_, event @ (NetworkEvent::Frame { .. } | NetworkEvent::PeerUp(_))) => {
                     panic!("{event:?}")
                 }
             }
@@ -200,6 +203,6 @@ fn main() {
     });
     remote.kill().unwrap();
     remote.wait().unwrap();
-    while !matches!(local.next().1, WireEvent::PeerGone(_, Gone::Refused)) {}
+    while !matches!(local.next().1, NetworkEvent::PeerDown(_, DisconnectReason::Refused)) {}
     kills(&local);
 }

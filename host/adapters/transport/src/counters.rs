@@ -38,8 +38,7 @@ pub struct Counts {
     /// Dials answered with a key other than the member's.
     pub wrong_identity: u64,
     /// Connections from peers outside the allow-list, refused after their handshake.
-    // RENAME: unknown_peers_refused
-    pub strangers_refused: u64,
+    pub unknown_peers_refused: u64,
     /// Connections closed because the peer broke the framing.
     pub malformed: u64,
     /// Connections closed because pings failed.
@@ -131,8 +130,7 @@ pub(crate) struct Counters {
     pub(crate) connections: Counter,
     pub(crate) dials_failed: Counter,
     pub(crate) wrong_identity: Counter,
-    // RENAME: unknown_peers_refused
-    pub(crate) strangers_refused: Counter,
+    pub(crate) unknown_peers_refused: Counter,
     pub(crate) malformed: Counter,
     pub(crate) pings_failed: Counter,
     pub(crate) lanes_reopened: Counter,
@@ -149,7 +147,7 @@ impl Counters {
             connections: self.connections.read(),
             dials_failed: self.dials_failed.read(),
             wrong_identity: self.wrong_identity.read(),
-            strangers_refused: self.strangers_refused.read(),
+            unknown_peers_refused: self.unknown_peers_refused.read(),
             malformed: self.malformed.read(),
             pings_failed: self.pings_failed.read(),
             lanes_reopened: self.lanes_reopened.read(),

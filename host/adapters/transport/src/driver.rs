@@ -320,7 +320,7 @@ impl Driver {
             | ListenError::Transport(_) => None,
         };
         if denial == Some(&Denial::UnknownPeer) {
-            self.counters.strangers_refused.add();
+            self.counters.unknown_peers_refused.add();
             tracing::warn!(
                 ?peer, %from,
                 "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER"

@@ -2,9 +2,9 @@
 //!
 //! A [`Transport`] sends to the members of a changeable list and delivers to an
 //! [`Inbox`](quorate_types::Inbox). For each peer the inbox receives `PeerUp`, then frames, then
-//! `PeerGone`; `PeerUp` means that all lanes are open in both directions. Unlisted peers complete
+//! `PeerDown`; `PeerUp` means that all lanes are open in both directions. Unlisted peers complete
 //! the handshake but get no stream. A lost peer is redialled indefinitely, and its address is
-//! probed at once, so a killed process is reported as `Gone::Refused` within milliseconds.
+//! probed at once, so a killed process is reported as `DisconnectReason::Refused` within milliseconds.
 //!
 //! Each peer has one connection, with one stream per lane and direction, so lanes share only
 //! bandwidth. The transport never retries, stores or interprets frames.

@@ -1,7 +1,7 @@
 //! One task per peer: dials, opens all lanes, exchanges frames, classifies a loss and redials.
 //!
-//! The single task orders the inbox's events: `PeerUp`, frames, `PeerGone`. Before the next
-//! `PeerUp`, only one further `PeerGone(Refused)` can follow, if the peer turns out to be dead.
+//! The single task orders the inbox's events: `PeerUp`, frames, `PeerDown`. Before the next
+//! `PeerUp`, only one further `PeerDown(Refused)` can follow, if the peer turns out to be dead.
 
 pub(crate) mod backoff;
 pub(crate) mod frame;
@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
-use quorate_types::{Gone, Inbox, Lane, NodeId, WireEvent};
+use quorate_types::{DisconnectReason, Inbox, Lane, NetworkEvent, NodeId};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep_until, timeout_at};
 
@@ -93,7 +93,7 @@ impl<I: Inbox> PeerTask<I> {
         }
         self.close_queues();
         if removed && self.reported_up {
-            self.report_gone(Gone::Closed).await;
+            self.report_gone(DisconnectReason::Closed).await;
         }
     }
 
@@ -136,7 +136,7 @@ impl<I: Inbox> PeerTask<I> {
         let dead = probe(self.member.address, self.timeouts.probe).await == Probe::Refused;
         if dead {
             self.may_be_dead = false;
-            self.report_gone(Gone::Refused).await;
+            self.report_gone(DisconnectReason::Refused).await;
         }
         dead
     }
@@ -235,7 +235,7 @@ impl<I: Inbox> PeerTask<I> {
         });
         tracing::info!(node = %self.member.node, "peer up");
         self.reported_up = true;
-        self.inbox.deliver(WireEvent::PeerUp(self.member.node)).await;
+        self.inbox.deliver(NetworkEvent::PeerUp(self.member.node)).await;
         if let Some(session) = self.session.as_ref() {
             session.set_up();
         }
@@ -255,8 +255,9 @@ impl<I: Inbox> PeerTask<I> {
             self.statuses.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
             return;
         }
-        let gone = if close_marker { Gone::Closed } else { self.classify_loss(&cause).await };
-        self.may_be_dead = gone != Gone::Refused;
+        let gone =
+            if close_marker { DisconnectReason::Closed } else { self.classify_loss(&cause).await };
+        self.may_be_dead = gone != DisconnectReason::Refused;
         self.statuses.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
         self.report_gone(gone).await;
     }
@@ -275,34 +276,34 @@ impl<I: Inbox> PeerTask<I> {
         tracing::warn!(%node, %reason, "connection abandoned");
     }
 
-    async fn classify_loss(&self, cause: &CloseCause) -> Gone {
+    async fn classify_loss(&self, cause: &CloseCause) -> DisconnectReason {
         let (address, bound) = (self.member.address, self.timeouts.probe);
         match cause {
             CloseCause::Broken(_) => match settle(address, bound).await {
-                Probe::Refused => Gone::Refused,
-                Probe::NoAnswer => Gone::Timeout,
+                Probe::Refused => DisconnectReason::Refused,
+                Probe::NoAnswer => DisconnectReason::Timeout,
                 // The process is alive or was replaced immediately.
-                Probe::Listening => Gone::Closed,
+                Probe::Listening => DisconnectReason::Closed,
             },
             // The operating system still accepts connections for a suspended process.
             CloseCause::Silent => match probe(address, bound).await {
-                Probe::Refused => Gone::Refused,
-                Probe::NoAnswer | Probe::Listening => Gone::Timeout,
+                Probe::Refused => DisconnectReason::Refused,
+                Probe::NoAnswer | Probe::Listening => DisconnectReason::Timeout,
             },
             CloseCause::Left
             | CloseCause::Replaced
             | CloseCause::Malformed(_)
-            | CloseCause::Unusable(_) => Gone::Closed,
+            | CloseCause::Unusable(_) => DisconnectReason::Closed,
         }
     }
 
-    async fn report_gone(&mut self, gone: Gone) {
+    async fn report_gone(&mut self, gone: DisconnectReason) {
         self.statuses.change(self.member.node, |peer| {
             peer.state = PeerState::Gone(gone);
             peer.round_trip = None;
         });
         tracing::info!(node = %self.member.node, ?gone, "peer gone");
-        self.inbox.deliver(WireEvent::PeerGone(self.member.node, gone)).await;
+        self.inbox.deliver(NetworkEvent::PeerDown(self.member.node, gone)).await;
         self.reported_up = false;
     }
 

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::{Gone, NodeId};
+use quorate_types::{DisconnectReason, NodeId};
 use tokio::sync::watch;
 
 /// The state of the connection to a peer.
@@ -16,7 +16,7 @@ pub enum PeerState {
     /// Frames can be exchanged.
     Up,
     /// Disconnected for this reason, and being redialled.
-    Gone(Gone),
+    Gone(DisconnectReason),
 }
 
 /// A snapshot of one peer's status.

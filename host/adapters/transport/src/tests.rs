@@ -14,7 +14,7 @@ use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{ConnectionId, Swarm, SwarmEvent};
 use libp2p::{Multiaddr, PeerId, Stream};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Gone, Inbox, Lane, NodeId, Wire, WireEvent};
+use quorate_types::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, NodeId};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -31,10 +31,10 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const HONEST: NodeId = NodeId(1);
 const ROGUE: NodeId = NodeId(2);
 
-struct ChannelInbox(mpsc::UnboundedSender<WireEvent>);
+struct ChannelInbox(mpsc::UnboundedSender<NetworkEvent>);
 
 impl Inbox for ChannelInbox {
-    async fn deliver(&self, event: WireEvent) {
+    async fn deliver(&self, event: NetworkEvent) {
         self.0.send(event).ok();
     }
 }
@@ -119,7 +119,7 @@ impl Rogue {
 
 struct Pair {
     honest: Transport,
-    events: mpsc::UnboundedReceiver<WireEvent>,
+    events: mpsc::UnboundedReceiver<NetworkEvent>,
     rogue: Rogue,
 }
 
@@ -131,18 +131,18 @@ async fn pair() -> Pair {
     let honest = Transport::start(honest, ChannelInbox(events)).unwrap();
     rogue.until(|rogue| rogue.opened.len() == 7 && rogue.accepted.len() == 7).await;
     let up = rogue.during(on_events.recv()).await;
-    assert!(matches!(up, Some(WireEvent::PeerUp(ROGUE))), "{up:?}");
+    assert!(matches!(up, Some(NetworkEvent::PeerUp(ROGUE))), "{up:?}");
     Pair { honest, events: on_events, rogue }
 }
 
 impl Pair {
-    async fn next(&mut self) -> WireEvent {
+    async fn next(&mut self) -> NetworkEvent {
         self.rogue.during(self.events.recv()).await.expect("the transport runs")
     }
 
     async fn frame(&mut self) -> Vec<u8> {
         match self.next().await {
-            WireEvent::Frame { frame, .. } => frame.to_vec(),
+            NetworkEvent::Frame { frame, .. } => frame.to_vec(),
             other => panic!("a frame was expected, not {other:?}"),
         }
     }
@@ -159,7 +159,10 @@ async fn oversized_length_closes_connection() {
         };
         pair.rogue.during(write).await;
         let gone = pair.next().await;
-        assert!(matches!(gone, WireEvent::PeerGone(ROGUE, Gone::Closed)), "{gone:?}");
+        assert!(
+            matches!(gone, NetworkEvent::PeerDown(ROGUE, DisconnectReason::Closed)),
+            "{gone:?}"
+        );
         let counts = pair.honest.counts();
         assert_eq!(counts.malformed, 1);
         assert_eq!(counts.lane(Lane::Append).frames_received, 0);
@@ -175,9 +178,9 @@ async fn disconnected_member_can_reconnect() {
     pair.rogue.during(stream.write_all(&[255, 255, 255, 0])).await.unwrap();
     pair.rogue.during(stream.flush()).await.unwrap();
     let gone = pair.next().await;
-    assert!(matches!(gone, WireEvent::PeerGone(ROGUE, Gone::Closed)), "{gone:?}");
+    assert!(matches!(gone, NetworkEvent::PeerDown(ROGUE, DisconnectReason::Closed)), "{gone:?}");
     let back = pair.next().await;
-    assert!(matches!(back, WireEvent::PeerUp(ROGUE)), "{back:?}");
+    assert!(matches!(back, NetworkEvent::PeerUp(ROGUE)), "{back:?}");
     assert_eq!(pair.rogue.connections, 2);
 }
 
@@ -229,7 +232,10 @@ async fn peer_that_keeps_breaking_streams_is_disconnected() {
         }
     };
     let gone = timeout(TIMEOUT, cut_off).await.expect("the peer is cut off");
-    assert!(matches!(gone, Some(WireEvent::PeerGone(ROGUE, Gone::Closed))), "{gone:?}");
+    assert!(
+        matches!(gone, Some(NetworkEvent::PeerDown(ROGUE, DisconnectReason::Closed))),
+        "{gone:?}"
+    );
     let problem = pair.honest.peers()[&ROGUE].problem.clone().unwrap();
     assert!(problem.contains("does not stay open"), "{problem}");
 }

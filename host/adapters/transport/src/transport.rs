@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use quorate_types::{Inbox, Lane, NodeId, SendError, Wire};
+use quorate_types::{Inbox, Lane, Network, NodeId, SendError};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::counters::{Counters, Counts};
@@ -69,8 +69,7 @@ impl Transport {
     ///
     /// # Errors
     /// The same as for [`start`](Self::start).
-    // RENAME: start_on_current_runtime
-    pub async fn start_here<I: Inbox>(
+    pub async fn start_on_current_runtime<I: Inbox>(
         options: TransportOptions,
         inbox: I,
     ) -> Result<Self, StartError> {
@@ -202,7 +201,7 @@ fn parts(options: TransportOptions) -> Result<(Service, Wiring), StartError> {
     Ok((service, Wiring { handle, on_stop, on_stopped }))
 }
 
-impl Wire for Transport {
+impl Network for Transport {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let sent = match self.0.queues.load().get(&to) {
             Some(queues) => queues.lane(lane).push(frame),

@@ -17,12 +17,12 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_types::Digest;
-use quorate_types::limits::PREPARE_WITHIN;
+use quorate_types::limits::PREPARE_TIMEOUT;
 use wasmtime::Engine;
 use wasmtime::component::Component;
 
 use crate::compile::cache::{CompileCache, EngineKey};
-use crate::compile::subprocess::{CompileError, CompileRequest, CompilerProgram, STACK_BYTES};
+use crate::compile::subprocess::{CompileError, CompileRequest, CompilerCommand, STACK_BYTES};
 use crate::engine::Metering;
 use crate::error::AdmitError;
 use crate::limits::COMPILE_TIME_MAX;
@@ -46,7 +46,7 @@ const WALL_TIME_FACTOR: u32 = 2;
 const REPLY_GRACE: Duration = Duration::from_secs(2);
 const _: () = assert!(
     COMPILE_TIME_MAX.as_secs() * WALL_TIME_FACTOR as u64 + REPLY_GRACE.as_secs()
-        < PREPARE_WITHIN.as_secs(),
+        < PREPARE_TIMEOUT.as_secs(),
     "compilation must end before the prepare timeout"
 );
 
@@ -113,7 +113,7 @@ pub(crate) struct CompileState {
     metering: Metering,
     key: EngineKey,
     /// When set, compilation runs in a subprocess.
-    program: OnceLock<CompilerProgram>,
+    program: OnceLock<CompilerCommand>,
     time_max: Duration,
     disk: Option<Arc<CompileCache>>,
     cached: Mutex<VecDeque<CachedComponent>>,
@@ -143,7 +143,7 @@ impl Compiler {
     }
 
     /// Sets the subprocess command. Only the first call has an effect.
-    pub(crate) fn set_program(&self, program: CompilerProgram) {
+    pub(crate) fn set_program(&self, program: CompilerCommand) {
         if self.state.program.set(program).is_err() {
             tracing::warn!("compiler command is already set; ignoring the new one");
         }
@@ -387,7 +387,7 @@ mod tests {
         let disk = Arc::new(CompileCache::open(&at("cache")).expect("a cache"));
         let on_disk = Arc::clone(&disk);
         let compiler = Compiler::new((&engine, metering), Duration::from_secs(60), Some(disk));
-        compiler.set_program(CompilerProgram { path: "/bin/sh".into(), arguments });
+        compiler.set_program(CompilerCommand { path: "/bin/sh".into(), arguments });
         let (state, digest) = (compiler.state(), Digest::of(&wasm));
         let cached = || on_disk.load(&engine, &state.key, digest).is_some();
 

@@ -12,7 +12,7 @@ mod nodes;
 
 use serde::Serialize;
 
-use quorate_types::text::told;
+use quorate_types::text::error_chain;
 
 use crate::builtin::World;
 use crate::contract::same_contract;
@@ -22,7 +22,7 @@ use crate::limits::{Class, ShapeLimits};
 
 pub(crate) use agent::InMemoryEnv;
 pub use agent::{agent_name, check_agent};
-pub use balancer::{Unrehearsed, check_balancer, pick_fuel, rehearse};
+pub use balancer::{SmokeTestError, check_balancer, pick_fuel, smoke_test};
 pub(crate) use balancer::{fill, slots_of};
 pub use failure::check_failure;
 pub use nodes::{answers, check_nodes};
@@ -82,7 +82,7 @@ fn check_size(
     if !too_much.is_empty() {
         return Err(format!("too large for a node: {}", too_much.join("; ")));
     }
-    needs.map_err(|error| told(&error))?;
+    needs.map_err(|error| error_chain(&error))?;
     let found = format!("{bytes} bytes; the largest function has {largest}");
     Ok(match classify {
         Ok((Class::Interpreted, Some(why))) => format!("{found}: class `interpreted`, since {why}"),

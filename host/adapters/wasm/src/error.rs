@@ -179,8 +179,7 @@ pub enum AdmitError {
     },
     /// The trial instantiation failed.
     #[error("the component failed in `{step}` during admission: {reason}; test that step alone")]
-    // RENAME: TrialFailed
-    FirstLife {
+    TrialFailed {
         /// The failing step.
         step: &'static str,
         /// The cause.

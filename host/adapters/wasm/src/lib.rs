@@ -42,7 +42,7 @@ pub use agent::{
 };
 pub use compile::CompileCounts;
 pub use compile::cache::CompileCache;
-pub use compile::subprocess::{CompilerProgram, compile_order};
+pub use compile::subprocess::{CompilerCommand, run_compile_subprocess};
 pub use componentize::{ModuleError, componentize};
 pub use error::{AdmitError, CacheError, HostError, OpenError};
 pub use inspect::Outline;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::agent::{AgentComponent, AgentHost, Grants};
 use crate::compile::CompileCounts;
 use crate::compile::cache::CompileCache;
-use crate::compile::subprocess::CompilerProgram;
+use crate::compile::subprocess::CompilerCommand;
 use crate::error::{AdmitError, HostError};
 use crate::inspect::Outline;
 use crate::limits::{AgentLimits, Class, PolicyLimits, ShapeLimits};
@@ -59,13 +59,13 @@ impl PolicyHosts {
     /// share their thread with the node's event loop.
     pub fn new(
         cache: Option<&Arc<CompileCache>>,
-        compiler: Option<&CompilerProgram>,
+        compiler: Option<&CompilerCommand>,
     ) -> Result<Self, HostError> {
         let host = |class| {
             let limits = PolicyLimits { shares_thread: true, ..PolicyLimits::of(class) };
             let host = PolicyHost::new(limits, cache.cloned())?;
             Ok::<_, HostError>(match compiler {
-                Some(program) => host.compiling_apart(program.clone()),
+                Some(program) => host.with_compiler_subprocess(program.clone()),
                 None => host,
             })
         };
@@ -101,14 +101,14 @@ impl AgentHosts {
     pub fn new(
         memory_bytes: usize,
         cache: Option<&Arc<CompileCache>>,
-        compiler: Option<&CompilerProgram>,
+        compiler: Option<&CompilerCommand>,
     ) -> Result<Self, HostError> {
         let memory = MemoryBudget::new(memory_bytes);
         let host = |class| {
             let limits = AgentLimits::of(class);
             let host = AgentHost::within(Arc::clone(&memory), limits, cache.cloned())?;
             Ok::<_, HostError>(match compiler {
-                Some(program) => host.compiling_apart(program.clone()),
+                Some(program) => host.with_compiler_subprocess(program.clone()),
                 None => host,
             })
         };

@@ -5,7 +5,7 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
-use quorate_types::http::{Agents, Beat, DEADLINE_MS_MAX, Leases, Register, Registered, Take};
+use quorate_types::http::{Agents, DEADLINE_MS_MAX, Heartbeat, Leases, Register, Registered, Take};
 use quorate_types::service::{AgentFilter, Consistency};
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request};
 
@@ -78,8 +78,8 @@ pub(crate) async fn heartbeat(
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
-    let Beat { incarnation, reading } = json_body(&api, &headers, body).await?;
-    let request = Request::Beat(id, incarnation, reading);
+    let Heartbeat { incarnation, reading } = json_body(&api, &headers, body).await?;
+    let request = Request::Heartbeat(id, incarnation, reading);
     done(api.request(request, ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
 }
 

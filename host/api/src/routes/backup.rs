@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 
 use crate::server::{ApiError, ApiResult, Closing, Params, Shared};
 
@@ -23,7 +23,9 @@ pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> ApiResu
     let first = match source.next().await {
         Some(first) => first?,
         None => {
-            return Err(ApiError::from(Refusal::Unavailable("this node is stopping".to_owned())));
+            return Err(ApiError::from(RequestError::Unavailable(
+                "this node is stopping".to_owned(),
+            )));
         }
     };
     let initial = Some((source, Some(first), api.closing(), permit));
@@ -34,7 +36,7 @@ pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> ApiResu
             None => tokio::select! {
                 next = source.next() => next,
                 () = Closing::wait(&mut closing) => {
-                    Some(Err(Refusal::Unavailable("this node is stopping".to_owned())))
+                    Some(Err(RequestError::Unavailable("this node is stopping".to_owned())))
                 }
             },
         };

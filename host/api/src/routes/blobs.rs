@@ -10,7 +10,7 @@ use bytes::Bytes;
 use quorate_types::http::Stored;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{Digest, Payload, Refusal};
+use quorate_types::{Digest, Payload, RequestError};
 use std::time::Duration;
 
 use crate::server::{Api, ApiError, ApiResult, Context, Segment, Shared, body, state::timed_out};
@@ -50,7 +50,7 @@ pub(crate) async fn check_exists(
         tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.get_blob(*digest));
     let content = match found.await {
         Ok(Ok(content)) => content,
-        Ok(Err(Refusal::NotFound(_))) => {
+        Ok(Err(RequestError::NotFound(_))) => {
             return Err(ApiError::from(Problem::new(
                 ProblemKind::NotFound,
                 format!("{what} refers to blob {digest}, which no reachable node has"),
@@ -72,7 +72,7 @@ pub(crate) async fn check_exists(
 
 async fn with_deadline<T>(
     deadline_ms: u64,
-    answer: impl Future<Output = Result<T, Refusal>>,
+    answer: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, ApiError> {
     let answer = tokio::time::timeout(Duration::from_millis(deadline_ms), answer).await;
     Ok(answer.map_err(|_elapsed| timed_out())??)

@@ -21,7 +21,7 @@ use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::service::Source;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{AgentId, PolicyEpoch, Refusal};
+use quorate_types::{AgentId, PolicyEpoch, RequestError};
 use tokio::time::Instant;
 
 use crate::server::{
@@ -70,14 +70,14 @@ pub(crate) async fn call(
 
 /// The events of a call, bounded by its deadline.
 struct Events {
-    source: Box<dyn Source<Result<CallEvent, Refusal>>>,
+    source: Box<dyn Source<Result<CallEvent, RequestError>>>,
     until: Instant,
 }
 
 impl Events {
     async fn next(&mut self) -> Result<CallEvent, ApiError> {
         let event = tokio::time::timeout_at(self.until, self.source.next()).await;
-        let cut = || Refusal::Agent("the reply ended unexpectedly".to_owned());
+        let cut = || RequestError::Agent("the reply ended unexpectedly".to_owned());
         Ok(event.map_err(|_elapsed| timed_out())?.ok_or_else(cut)??)
     }
 }
@@ -92,7 +92,7 @@ async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
             }
             CallEvent::Chunk(chunk) => {
                 if reply.len() + chunk.len() > CALL_BYTES_MAX {
-                    return Err(Refusal::TooLarge {
+                    return Err(RequestError::TooLarge {
                         what: "the reply".to_owned(),
                         got: u64::try_from(reply.len() + chunk.len()).unwrap_or(u64::MAX),
                         limit: u64::try_from(CALL_BYTES_MAX).unwrap_or(u64::MAX),

@@ -8,10 +8,11 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_types::http::{
-    ApplyPolicy, ArmView, Cluster, DEADLINE_MS_MAX, Decisions, Members, Policies, Trial,
+    ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions,
+    VersionStatsView,
 };
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::{Consistency, Steer};
+use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::{NodeView, PolicyView};
 use quorate_types::{Digest, Reply, Request};
 
@@ -104,9 +105,9 @@ pub(crate) async fn control_rollout(
         ApiError::invalid(format!("invalid path: {bad}"), "encode the path as UTF-8")
     })?;
     let steer = match steer.as_str() {
-        "promote" => Steer::Promote,
-        "keep" => Steer::Keep,
-        "rollback" => Steer::RollBack,
+        "promote" => RolloutAction::Promote,
+        "keep" => RolloutAction::Keep,
+        "rollback" => RolloutAction::RollBack,
         other => {
             let next = unknown(other, &["promote", "keep", "rollback"]);
             let what = format!("unknown rollout action `{other}`");
@@ -119,7 +120,7 @@ pub(crate) async fn control_rollout(
             "pass ?epoch= with the version's epoch from GET /v1/policies",
         )
     })?;
-    let request = Request::SteerPolicy { slot, epoch, steer };
+    let request = Request::ControlRollout { slot, epoch, action: steer };
     let Reply::Done = api.request(request, ctx.deadline_or(APPLY_MS_DEFAULT)).await? else {
         return Err(ApiError::unexpected("Done"));
     };
@@ -134,7 +135,7 @@ pub(crate) async fn decisions(
 ) -> ApiResult {
     let limit = params.only(&["limit"])?.one("limit")?.unwrap_or(DECISIONS_DEFAULT);
     let decisions = fetch!(Decisions, api, ctx, Request::Decisions(limit));
-    Ok(Json(Decisions { decisions }).into_response())
+    Ok(Json(PolicyDecisions { decisions }).into_response())
 }
 
 pub(crate) async fn canary(
@@ -142,9 +143,9 @@ pub(crate) async fn canary(
     Segment(_slot): Segment<String>,
     ctx: Context,
 ) -> ApiResult {
-    let arms = fetch!(Arms, api, ctx, Request::PolicyTrial);
-    let arms = arms.into_iter().map(|(epoch, arm)| ArmView::of(epoch, &arm)).collect();
-    Ok(Json(Trial { arms }).into_response())
+    let arms = fetch!(PolicyStats, api, ctx, Request::CanaryStats);
+    let arms = arms.into_iter().map(|(epoch, arm)| VersionStatsView::new(epoch, &arm)).collect();
+    Ok(Json(CanaryReport { arms }).into_response())
 }
 
 /// A policy's name and component digest, and the options to apply it with.

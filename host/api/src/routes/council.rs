@@ -7,13 +7,14 @@ use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use axum::response::sse::Event as SseEvent;
-use quorate_signing::members::{Amendment, Change, Genesis};
+use quorate_signing::members::{Change, Genesis, Reconfiguration};
 use quorate_types::council::{
-    Amend, CouncilReply, CouncilRequest, Decided, FEATURE_LEVEL, Heed, Motion,
+    ApplyDecision, CouncilReply, CouncilRequest, Decided, FEATURE_LEVEL, Proposal,
+    ReconfigureRequest,
 };
 use quorate_types::kv::Value;
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Refusal, Request, cbor};
+use quorate_types::{Request, RequestError, cbor};
 use serde::Deserialize;
 
 use crate::server::sse::{last_event_id, problem_event, sse};
@@ -66,7 +67,7 @@ pub(crate) async fn decide(
     let header = headers.get("idempotency-key").and_then(|value| value.to_str().ok());
     // Without an idempotency key, the trace id makes the proposal unique.
     let key = key.or(header.map(str::to_owned)).unwrap_or_else(|| ctx.trace.to_string());
-    let motion = Motion { topic, value, key };
+    let motion = Proposal { topic, value, key };
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let decided = decided!(Decided, api, CouncilRequest::Decide(motion), deadline_ms);
     Ok(Json(decided).into_response())
@@ -96,7 +97,7 @@ pub(crate) async fn proof(
 
 pub(crate) async fn status(State(api): State<Shared>, ctx: Context) -> ApiResult {
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let standing = decided!(Standing, api, CouncilRequest::Standing, deadline_ms);
+    let standing = decided!(Status, api, CouncilRequest::Status, deadline_ms);
     Ok(Json(standing).into_response())
 }
 
@@ -106,17 +107,17 @@ pub(crate) async fn reconfigure(
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
-    let amend: Amend = json_body(&api, &headers, body).await?;
-    let change = cbor::decode::<Amendment>(&amend.amendment.0, FRAME_BYTES_MAX);
-    let is_new = change.is_ok_and(|amendment| matches!(amendment.change, Change::Mandate(_)));
+    let amend: ReconfigureRequest = json_body(&api, &headers, body).await?;
+    let change = cbor::decode::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
+    let is_new = change.is_ok_and(|amendment| matches!(amendment.change, Change::Pin(_)));
     if is_new && fetch!(Node, api, ctx, Request::NodeStatus).feature_level < FEATURE_LEVEL {
         let why = "feature level too low: older members could not follow this decision; upgrade all \
          nodes, then run: quorate cluster feature-level raise";
-        return Err(Refusal::Conflict(why.to_owned()).into());
+        return Err(RequestError::Conflict(why.to_owned()).into());
     }
-    let request = CouncilRequest::Amend(amend);
+    let request = CouncilRequest::Reconfigure(amend);
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    Ok(Json(decided!(Standing, api, request, deadline_ms)).into_response())
+    Ok(Json(decided!(Status, api, request, deadline_ms)).into_response())
 }
 
 pub(crate) async fn chain(State(api): State<Shared>, ctx: Context) -> ApiResult {
@@ -126,12 +127,16 @@ pub(crate) async fn chain(State(api): State<Shared>, ctx: Context) -> ApiResult 
 }
 
 /// Rejects a decision of a foreign council, since a cluster follows the first council it is shown.
-pub(crate) async fn check_own(api: &Api, ctx: Context, decision: &Heed) -> Result<(), ApiError> {
+pub(crate) async fn check_own(
+    api: &Api,
+    ctx: Context,
+    decision: &ApplyDecision,
+) -> Result<(), ApiError> {
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let own = decided!(Standing, api, CouncilRequest::Standing, deadline_ms).council;
+    let own = decided!(Status, api, CouncilRequest::Status, deadline_ms).council;
     let shown = cbor::decode::<Genesis>(&decision.genesis.0, FRAME_BYTES_MAX);
     match shown.map(|genesis| genesis.id()) {
-        Ok(shown) if shown != own => Err(Refusal::Denied(format!(
+        Ok(shown) if shown != own => Err(RequestError::Denied(format!(
             "council mismatch: this node belongs to council {}, not {}",
             own.short(),
             shown.short()
@@ -161,8 +166,8 @@ pub(crate) async fn watch(
         Some(after) => after,
         // Start at the current height.
         None => {
-            let request = CouncilRequest::Standing;
-            decided!(Standing, api, request, DEADLINE_MS_DEFAULT).height
+            let request = CouncilRequest::Status;
+            decided!(Status, api, request, DEADLINE_MS_DEFAULT).height
         }
     };
     let watcher = Watcher {

@@ -6,14 +6,14 @@
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::sse::Event as SseEvent;
-use quorate_types::id::BadId;
-use quorate_types::{Event, EventKind, Revision};
+use quorate_types::id::ParseIdError;
+use quorate_types::{Event, EventKind, EventRevision};
 
 use crate::server::sse::{Feed, last_event_id, problem_event, sse};
 use crate::server::{ApiError, ApiResult, Params, Shared};
 
-fn revision(text: &str) -> Result<Revision, ApiError> {
-    text.parse().map_err(|_not_one: BadId| {
+fn revision(text: &str) -> Result<EventRevision, ApiError> {
+    text.parse().map_err(|_not_one: ParseIdError| {
         ApiError::invalid(
             format!("invalid revision `{text}`"),
             "pass an event id unchanged, or omit it to watch from now",

@@ -5,14 +5,15 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse;
-use quorate_types::http::{KvBatch, KvGot, KvOutcome, KvOutcomes, KvPage, TxnDone};
+use quorate_types::http::{KvBatch, KvGetResponse, KvOutcome, KvOutcomes, KvPage, TxnResponse};
 use quorate_types::kv::{
-    Act, Done, Expect, KvAnswer, KvFound, KvRead, KvRequest, KvWatch, Op, Subject, Txn, Value,
+    Expect, KvOperation, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, Op, OperationResult,
+    Txn, Value, WatchTarget,
 };
-use quorate_types::limits::{KV_ACTS_MAX, KV_VALUE_BYTES_MAX};
+use quorate_types::limits::{KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Refusal, Reply, Request};
+use quorate_types::{Reply, Request, RequestError};
 
 use super::kv_watch;
 use crate::server::request_id::{self, RequestIdGuard};
@@ -50,13 +51,13 @@ pub(crate) async fn execute_all(
     api: &Api,
     namespace: String,
     key: Option<&str>,
-    acts: Vec<Act>,
+    acts: Vec<KvOperation>,
     deadline_ms: u64,
-) -> Result<KvAnswer, ApiError> {
+) -> Result<KvResponse, ApiError> {
     let id_guard = key.is_none().then(|| api.request_ids.next(&api.ids));
     let own = key.map(|key| request_id::of_key(&namespace, key));
     let nonce = own.or(id_guard.as_ref().map(RequestIdGuard::nonce));
-    let request = KvRequest { namespace, nonce, acts };
+    let request = KvRequest { namespace, request_id: nonce, operations: acts };
     request.check()?;
     let Reply::Kv(replies) = api.request(Request::Kv(vec![request]), deadline_ms).await? else {
         return Err(ApiError::unexpected("Kv"));
@@ -72,8 +73,8 @@ pub(crate) async fn execute(
     ctx: Context,
     namespace: String,
     key: Option<&str>,
-    act: Act,
-) -> Result<Done, ApiError> {
+    act: KvOperation,
+) -> Result<OperationResult, ApiError> {
     act.check()?;
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let answer = execute_all(api, namespace, key, vec![act], deadline_ms).await?;
@@ -88,10 +89,10 @@ pub(crate) async fn read(
     ctx: Context,
     read: KvRead,
     consistency: Consistency,
-) -> Result<(KvFound, bool), ApiError> {
+) -> Result<(KvReadResult, bool), ApiError> {
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let request = Request::KvRead(vec![read], consistency);
-    let Reply::KvFound(found, stale) = api.request(request, deadline_ms).await? else {
+    let Reply::KvRead(found, stale) = api.request(request, deadline_ms).await? else {
         return Err(ApiError::unexpected("KvFound"));
     };
     let [found] =
@@ -139,9 +140,9 @@ pub(crate) async fn one(
     let params = params.only(&["namespace", "consistency"])?;
     let query = KvRead::Get { namespace: namespace(&params)?, key: key.clone() };
     let (found, stale) = read(&api, ctx, query, params.consistency()?).await?;
-    let KvFound::Get(record, as_of) = found else { return Err(ApiError::unexpected("Get")) };
-    let record = record.ok_or_else(|| Refusal::NotFound(format!("key `{key}`")))?;
-    Ok(Json(KvGot { record, as_of, stale }).into_response())
+    let KvReadResult::Get(record, as_of) = found else { return Err(ApiError::unexpected("Get")) };
+    let record = record.ok_or_else(|| RequestError::NotFound(format!("key `{key}`")))?;
+    Ok(Json(KvGetResponse { record, as_of, stale }).into_response())
 }
 
 pub(crate) async fn put(
@@ -185,7 +186,8 @@ pub(crate) async fn delete_range(
 }
 
 async fn done(api: &Api, ctx: Context, namespace: String, key: Option<&str>, op: Op) -> ApiResult {
-    let Done::Op(done) = execute(api, ctx, namespace, key, Act::Op(op)).await? else {
+    let OperationResult::Op(done) = execute(api, ctx, namespace, key, KvOperation::Op(op)).await?
+    else {
         return Err(ApiError::unexpected("Op"));
     };
     Ok(Json(done).into_response())
@@ -200,7 +202,7 @@ pub(crate) async fn range(State(api): State<Shared>, ctx: Context, params: Param
         limit: limit(&params)?,
     };
     let (found, stale) = read(&api, ctx, query, params.consistency()?).await?;
-    let KvFound::Range(page) = found else { return Err(ApiError::unexpected("Range")) };
+    let KvReadResult::Range(page) = found else { return Err(ApiError::unexpected("Range")) };
     Ok(Json(KvPage { page, stale }).into_response())
 }
 
@@ -214,9 +216,11 @@ pub(crate) async fn txn(
     let params = params.only(&["namespace"])?;
     let txn: Txn = json_body(&api, &headers, body).await?;
     let namespace = namespace(&params)?;
-    let done = execute(&api, ctx, namespace, key_of(&headers)?, Act::Txn(txn)).await?;
-    let Done::Txn { held, results } = done else { return Err(ApiError::unexpected("Txn")) };
-    Ok(Json(TxnDone { held, results }).into_response())
+    let done = execute(&api, ctx, namespace, key_of(&headers)?, KvOperation::Txn(txn)).await?;
+    let OperationResult::Txn { held, results } = done else {
+        return Err(ApiError::unexpected("Txn"));
+    };
+    Ok(Json(TxnResponse { held, results }).into_response())
 }
 
 pub(crate) async fn batch(
@@ -228,18 +232,18 @@ pub(crate) async fn batch(
 ) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let KvBatch { ops } = json_body(&api, &headers, body).await?;
-    if !(1..=KV_ACTS_MAX).contains(&ops.len()) {
+    if !(1..=KV_OPERATIONS_MAX).contains(&ops.len()) {
         return Err(ApiError::invalid(
             format!("invalid batch size: {} operations", ops.len()),
-            format!("send 1 to {KV_ACTS_MAX} operations"),
+            format!("send 1 to {KV_OPERATIONS_MAX} operations"),
         ));
     }
-    let acts = ops.into_iter().map(Act::Op).collect();
+    let acts = ops.into_iter().map(KvOperation::Op).collect();
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let key = key_of(&headers)?;
     let answer = execute_all(&api, namespace(&params)?, key, acts, deadline_ms).await?;
-    let outcome = |one: Result<Done, Refusal>| match one {
-        Ok(Done::Op(done)) => Ok(KvOutcome::Done(done)),
+    let outcome = |one: Result<OperationResult, RequestError>| match one {
+        Ok(OperationResult::Op(done)) => Ok(KvOutcome::Done(done)),
         Ok(_other) => Err(ApiError::unexpected("Op")),
         Err(error) => Ok(KvOutcome::Problem(error.into())),
     };
@@ -254,8 +258,8 @@ pub(crate) async fn watch(
 ) -> ApiResult {
     let params = params.only(&["namespace", "key", "prefix", "after"])?;
     let subject = match (params.one("key")?, params.one("prefix")?) {
-        (Some(key), None) => Subject::Key(key),
-        (None, Some(prefix)) => Subject::Prefix(prefix),
+        (Some(key), None) => WatchTarget::Key(key),
+        (None, Some(prefix)) => WatchTarget::Prefix(prefix),
         (Some(_), Some(_)) | (None, None) => {
             return Err(ApiError::invalid(
                 "ambiguous watch target",

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 
 use axum::http::HeaderMap;
 use axum::response::sse::Event as SseEvent;
-use quorate_types::kv::{Change, Changes, KvWatch, Revision, What};
+use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, Revision};
 
 use crate::server::sse::{Feed, last_event_id, problem_event, sse};
 use crate::server::{Api, ApiError, ApiResult, Params, params::parsed};
@@ -56,11 +56,11 @@ fn progress(seen: Revision) -> Result<SseEvent, axum::Error> {
 fn to_event(Change { revision, what }: &Change) -> Result<SseEvent, axum::Error> {
     let sent = SseEvent::default().id(revision.to_string());
     match what {
-        What::Put(record) => sent.event("put").json_data(record),
-        What::Deleted { key, expired } => {
+        KvEvent::Put(record) => sent.event("put").json_data(record),
+        KvEvent::Deleted { key, expired } => {
             sent.event("deleted").json_data(serde_json::json!({ "key": key, "expired": expired }))
         }
-        What::Seat { kind, name, holder } => {
+        KvEvent::Seat { kind, name, holder } => {
             let lock = serde_json::json!({ "kind": kind, "name": name, "holder": holder });
             sent.event("holder").json_data(lock)
         }

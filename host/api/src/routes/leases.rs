@@ -7,7 +7,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_types::Request;
 use quorate_types::http::{Grant, KvLeases, Renewed};
-use quorate_types::kv::{Act, Done, KvFound, KvRead, LeaseId};
+use quorate_types::kv::{KvOperation, KvRead, KvReadResult, LeaseId, OperationResult};
 use quorate_types::service::Consistency;
 
 use super::kv::{execute, key_of, limit, namespace, read};
@@ -22,9 +22,9 @@ pub(crate) async fn grant(
 ) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let Grant { segment, ttl_ms } = json_body(&api, &headers, body).await?;
-    let grant = Act::Grant { segment, ttl_ms };
+    let grant = KvOperation::Grant { segment, ttl_ms };
     let done = execute(&api, ctx, namespace(&params)?, key_of(&headers)?, grant).await?;
-    let Done::Granted(info) = done else { return Err(ApiError::unexpected("Granted")) };
+    let OperationResult::Granted(info) = done else { return Err(ApiError::unexpected("Granted")) };
     let location = [("location", format!("/v1/leases/{}", info.lease))];
     Ok((StatusCode::CREATED, location, Json(info)).into_response())
 }
@@ -35,7 +35,7 @@ pub(crate) async fn list(State(api): State<Shared>, ctx: Context, params: Params
     let after = params.one("cursor")?;
     let query = KvRead::Leases { namespace: namespace(&params)?, after, limit };
     let (found, _stale) = read(&api, ctx, query, Consistency::Linearizable).await?;
-    let KvFound::Leases(leases) = found else { return Err(ApiError::unexpected("Leases")) };
+    let KvReadResult::Leases(leases) = found else { return Err(ApiError::unexpected("Leases")) };
     Ok(Json(KvLeases::page(leases, limit)).into_response())
 }
 
@@ -46,7 +46,7 @@ pub(crate) async fn one(
 ) -> ApiResult {
     let query = KvRead::Lease(id);
     let (found, _stale) = read(&api, ctx, query, Consistency::Linearizable).await?;
-    let KvFound::Lease(info) = found else { return Err(ApiError::unexpected("Lease")) };
+    let KvReadResult::Lease(info) = found else { return Err(ApiError::unexpected("Lease")) };
     Ok(Json(info).into_response())
 }
 
@@ -55,7 +55,7 @@ pub(crate) async fn keep_alive(
     Segment(id): Segment<LeaseId>,
     ctx: Context,
 ) -> ApiResult {
-    let term_ms = fetch!(Renewed, api, ctx, Request::KvKeep(id));
+    let term_ms = fetch!(Renewed, api, ctx, Request::KeepAlive(id));
     Ok(Json(Renewed { term_ms }).into_response())
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn revoke(
     params: Params,
 ) -> ApiResult {
     let params = params.only(&["namespace"])?;
-    let done = execute(&api, ctx, namespace(&params)?, None, Act::Revoke(id)).await?;
-    let Done::Revoked = done else { return Err(ApiError::unexpected("Revoked")) };
+    let done = execute(&api, ctx, namespace(&params)?, None, KvOperation::Revoke(id)).await?;
+    let OperationResult::Revoked = done else { return Err(ApiError::unexpected("Revoked")) };
     Ok(StatusCode::NO_CONTENT.into_response())
 }

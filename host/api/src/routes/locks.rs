@@ -10,11 +10,11 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
-use quorate_types::Refusal;
-use quorate_types::http::{Acquire, DEADLINE_MS_MAX, Proclaim, SeatGot};
+use quorate_types::RequestError;
+use quorate_types::http::{Acquire, DEADLINE_MS_MAX, LockResponse, Proclaim};
 use quorate_types::kv::{
-    Act, Done, KvFound, KvRead, KvWatch, LeaseId, Revision, SeatAct, SeatInfo, SeatKind, SeatStand,
-    Subject, Value, What,
+    KvEvent, KvOperation, KvRead, KvReadResult, KvWatch, LeaseId, LockInfo, LockKind, LockOp,
+    LockStatus, OperationResult, Revision, Value, WatchTarget,
 };
 use quorate_types::service::Consistency;
 use tokio::sync::oneshot;
@@ -30,21 +30,21 @@ const REACQUIRE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Selects locks or elections for a generic route.
 pub(crate) trait Kind {
-    const KIND: SeatKind;
+    const KIND: LockKind;
 }
 
 /// `/v1/locks`
 pub(crate) enum Lock {}
 
 impl Kind for Lock {
-    const KIND: SeatKind = SeatKind::Lock;
+    const KIND: LockKind = LockKind::Lock;
 }
 
 /// `/v1/elections`
 pub(crate) enum Election {}
 
 impl Kind for Election {
-    const KIND: SeatKind = SeatKind::Election;
+    const KIND: LockKind = LockKind::Election;
 }
 
 /// `GET`: lists the locks or elections of a namespace.
@@ -54,14 +54,14 @@ pub(crate) async fn list<K: Kind>(
     params: Params,
 ) -> ApiResult {
     let params = params.only(&["namespace", "limit", "cursor"])?;
-    let query = KvRead::Seats {
+    let query = KvRead::Locks {
         namespace: namespace(&params)?,
         kind: K::KIND,
         cursor: params.one("cursor")?,
         limit: limit(&params)?,
     };
     let (found, _stale) = read(&api, ctx, query, Consistency::Linearizable).await?;
-    let KvFound::Seats(page) = found else { return Err(ApiError::unexpected("Seats")) };
+    let KvReadResult::Locks(page) = found else { return Err(ApiError::unexpected("Seats")) };
     Ok(Json(page).into_response())
 }
 
@@ -69,12 +69,12 @@ async fn read_lock(
     api: &Api,
     ctx: Context,
     namespace: String,
-    kind: SeatKind,
+    kind: LockKind,
     name: String,
-) -> Result<(SeatInfo, Revision), ApiError> {
-    let query = KvRead::Seat { namespace, kind, name };
+) -> Result<(LockInfo, Revision), ApiError> {
+    let query = KvRead::Lock { namespace, kind, name };
     let (found, _stale) = read(api, ctx, query, Consistency::Linearizable).await?;
-    let KvFound::Seat(info, as_of) = found else { return Err(ApiError::unexpected("Seat")) };
+    let KvReadResult::Lock(info, as_of) = found else { return Err(ApiError::unexpected("Seat")) };
     Ok((info, as_of))
 }
 
@@ -90,17 +90,17 @@ pub(crate) async fn show<K: Kind>(
     let namespace = namespace(&params)?;
     if params.one::<bool>("watch")?.unwrap_or(false) {
         let after = kv_watch::after(&headers, &params)?;
-        let subject = Subject::Seat(K::KIND, name);
+        let subject = WatchTarget::Seat(K::KIND, name);
         return kv_watch::stream(&api, KvWatch { namespace, subject, after }).await;
     }
     let (info, as_of) = read_lock(&api, ctx, namespace, K::KIND, name).await?;
-    Ok(Json(SeatGot { seat: info, as_of }).into_response())
+    Ok(Json(LockResponse { lock: info, as_of }).into_response())
 }
 
 /// A lease's claim on a lock or election.
 struct Claim {
     namespace: String,
-    kind: SeatKind,
+    kind: LockKind,
     name: String,
     lease: LeaseId,
 }
@@ -111,11 +111,13 @@ impl Claim {
         api: &Api,
         ctx: Context,
         key: Option<&str>,
-        act_on: SeatAct,
-    ) -> Result<SeatStand, ApiError> {
+        act_on: LockOp,
+    ) -> Result<LockStatus, ApiError> {
         let (kind, name, lease) = (self.kind, self.name.clone(), self.lease);
-        let op = Act::Seat { kind, name, lease, act: act_on };
-        let Done::Seat(status) = execute(api, ctx, self.namespace.clone(), key, op).await? else {
+        let op = KvOperation::Seat { kind, name, lease, act: act_on };
+        let OperationResult::Seat(status) =
+            execute(api, ctx, self.namespace.clone(), key, op).await?
+        else {
             return Err(ApiError::unexpected("Seat"));
         };
         Ok(status)
@@ -128,17 +130,17 @@ impl Claim {
         ctx: Context,
         (value, after, wait): (Value, Revision, Duration),
         reply: &mut ReplySender,
-    ) -> Result<SeatStand, ApiError> {
+    ) -> Result<LockStatus, ApiError> {
         let mut held = pin!(self.held(api, after));
         let mut closing = api.closing();
         let until = Instant::now() + wait;
         loop {
             // No idempotency key: a cached reply could describe a queue entry that was withdrawn,
             // and the lease would wait in vain.
-            let acquire = SeatAct::Acquire { value: value.clone() };
+            let acquire = LockOp::Acquire { value: value.clone() };
             let status = self.apply(api, ctx, None, acquire).await?;
             let again = until.min(Instant::now() + REACQUIRE_INTERVAL);
-            if !matches!(status, SeatStand::Waits { .. }) {
+            if !matches!(status, LockStatus::Waits { .. }) {
                 return Ok(status);
             }
             tokio::select! {
@@ -155,17 +157,17 @@ impl Claim {
     }
 
     /// Returns when the lock is handed to the lease.
-    async fn held(&self, api: &Api, after: Revision) -> Result<SeatStand, ApiError> {
-        let subject = Subject::Seat(self.kind, self.name.clone());
+    async fn held(&self, api: &Api, after: Revision) -> Result<LockStatus, ApiError> {
+        let subject = WatchTarget::Seat(self.kind, self.name.clone());
         let (namespace, after) = (self.namespace.clone(), Some(after));
         let mut source = api.node.kv_watch(KvWatch { namespace, subject, after });
         while let Some(changes) = source.next().await {
             for change in changes?.changes {
-                if let What::Seat { holder: Some(holder), .. } = change.what
+                if let KvEvent::Seat { holder: Some(holder), .. } = change.what
                     && holder.lease == self.lease
                 {
                     let (token, revision) = (holder.token, holder.revision);
-                    return Ok(SeatStand::Holds { token, revision });
+                    return Ok(LockStatus::Holds { token, revision });
                 }
             }
         }
@@ -181,11 +183,11 @@ impl Claim {
         how: (Value, Revision, Duration),
         mut reply: ReplySender,
     ) {
-        let withdraw = || self.apply(&api, ctx, None, SeatAct::Withdraw);
+        let withdraw = || self.apply(&api, ctx, None, LockOp::Withdraw);
         let mut outcome = self.wait(&api, ctx, how, &mut reply).await;
-        if let Ok(waits @ SeatStand::Waits { .. }) = outcome {
+        if let Ok(waits @ LockStatus::Waits { .. }) = outcome {
             // Withdraw keeps a lock acquired meanwhile: another request may have been told of it.
-            outcome = withdraw().await.map(|now| if now == SeatStand::Gone { waits } else { now });
+            outcome = withdraw().await.map(|now| if now == LockStatus::Gone { waits } else { now });
         }
         let is_unknown = outcome.is_err();
         // An error means that the client has disconnected.
@@ -197,10 +199,10 @@ impl Claim {
 }
 
 /// The reply channel. Closes when the client disconnects and its route future is dropped.
-type ReplySender = oneshot::Sender<Result<SeatStand, ApiError>>;
+type ReplySender = oneshot::Sender<Result<LockStatus, ApiError>>;
 
 fn stopping() -> ApiError {
-    Refusal::Unavailable("this node is stopping".to_owned()).into()
+    RequestError::Unavailable("this node is stopping".to_owned()).into()
 }
 
 /// `POST`: acquires a lock, or campaigns in an election.
@@ -224,11 +226,11 @@ pub(crate) async fn acquire<K: Kind>(
     // Spawned, because a disconnect cancels this future and would leave the queue entry behind.
     tokio::spawn(claim.serve(api, ctx, (value, as_of, wait), reply));
     match answer.await.map_err(|_lost| stopping())?? {
-        SeatStand::Waits { before } => {
+        LockStatus::Waits { before } => {
             let what = format!("{what}; {before} were ahead in the queue");
-            Err(Refusal::Timeout(what).into())
+            Err(RequestError::Timeout(what).into())
         }
-        status @ (SeatStand::Holds { .. } | SeatStand::Gone) => Ok(Json(status).into_response()),
+        status @ (LockStatus::Holds { .. } | LockStatus::Gone) => Ok(Json(status).into_response()),
     }
 }
 
@@ -247,7 +249,7 @@ pub(crate) async fn release<K: Kind>(
         )
     })?;
     let claim = Claim { namespace: namespace(&params)?, kind: K::KIND, name, lease };
-    claim.apply(&api, ctx, None, SeatAct::Release).await?;
+    claim.apply(&api, ctx, None, LockOp::Release).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -261,8 +263,8 @@ pub(crate) async fn proclaim(
 ) -> ApiResult {
     let params = params.only(&["namespace"])?;
     let Proclaim { lease, value } = json_body(&api, &headers, body).await?;
-    let claim = Claim { namespace: namespace(&params)?, kind: SeatKind::Election, name, lease };
+    let claim = Claim { namespace: namespace(&params)?, kind: LockKind::Election, name, lease };
     let key = key_of(&headers)?;
-    let status = claim.apply(&api, ctx, key, SeatAct::Proclaim { value }).await?;
+    let status = claim.apply(&api, ctx, key, LockOp::Proclaim { value }).await?;
     Ok(Json(status).into_response())
 }

@@ -6,8 +6,8 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::response::IntoResponse as _;
 use quorate_types::http::Audit;
-use quorate_types::plugin::{LibraryChange, Manifest, Release};
-use quorate_types::{Refusal, Request};
+use quorate_types::plugin::{Manifest, RegistryChange, Release};
+use quorate_types::{Request, RequestError};
 
 use super::council;
 use super::tasks::done;
@@ -17,7 +17,7 @@ const AUDIT_DEFAULT: u32 = 100;
 
 pub(crate) async fn registry(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let consistency = params.only(&["consistency"])?.consistency()?;
-    let library = fetch!(Library, api, ctx, Request::Library(consistency));
+    let library = fetch!(Registry, api, ctx, Request::Registry(consistency));
     Ok(Json(library).into_response())
 }
 
@@ -27,20 +27,22 @@ pub(crate) async fn change(
     headers: HeaderMap,
     body: Body,
 ) -> ApiResult {
-    let change: LibraryChange = json_body(&api, &headers, body).await?;
-    if let LibraryChange::Add(release) = &change {
+    let change: RegistryChange = json_body(&api, &headers, body).await?;
+    if let RegistryChange::Add(release) = &change {
         check(release, &api.node.get_blob(release.digest).await?)?;
     }
-    if let LibraryChange::Heed(decision) = &change {
+    if let RegistryChange::Heed(decision) = &change {
         council::check_own(&api, ctx, decision).await?;
     }
-    done(api.request(Request::ChangeLibrary(change), ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+    done(api.request(Request::ChangeRegistry(change), ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
 }
 
 /// Checks that the release metadata matches the manifest that the publisher signed.
-fn check(release: &Release, component: &[u8]) -> Result<(), Refusal> {
-    let wrong = |why: &str| Refusal::Invalid(format!("blob {}: {why}", release.digest.short()));
-    let signed = quorate_signing::open(component).map_err(|error| wrong(&error.to_string()))?;
+fn check(release: &Release, component: &[u8]) -> Result<(), RequestError> {
+    let wrong =
+        |why: &str| RequestError::Invalid(format!("blob {}: {why}", release.digest.short()));
+    let signed =
+        quorate_signing::verify_plugin(component).map_err(|error| wrong(&error.to_string()))?;
     let manifest = signed.ok_or_else(|| wrong("the plugin is not signed"))?;
     let size = u64::try_from(component.len()).unwrap_or(u64::MAX);
     let Release { name, version, publisher, size: stated, .. } = release;

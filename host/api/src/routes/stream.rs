@@ -18,13 +18,14 @@ use bytes::BytesMut;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use quorate_types::http::DEADLINE_MS_MAX;
-use quorate_types::kv::{Act, KvRead, KvRequest, KvWatch, LeaseId};
+use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
-    Asked, BEAT, BEAT_EVERY, LinkError, PROTOCOL, Said, put_frame, read_frame, take_frame,
+    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, put_frame,
+    read_frame, take_frame,
 };
-use quorate_types::{GroupId, Refusal, Reply, Request, Submission, TaskSpec, TraceId};
+use quorate_types::{GroupId, Reply, Request, RequestError, Submission, TaskSpec, TraceId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -94,7 +95,7 @@ enum StreamError {
     #[error("connection failed: {0}")]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Frame(#[from] LinkError),
+    Frame(#[from] FrameError),
 }
 
 async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
@@ -116,8 +117,8 @@ async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
         let mut out = BytesMut::new();
         loop {
             // The writer sends heartbeats unprompted, because a full stream is not being read.
-            if !session.outbox.take(&mut out, BEAT_EVERY).await {
-                out.extend_from_slice(BEAT);
+            if !session.outbox.take(&mut out, HEARTBEAT_INTERVAL).await {
+                out.extend_from_slice(HEARTBEAT);
             }
             writer.write_all(&out).await?;
             out.clear();
@@ -180,8 +181,8 @@ impl Session {
     ) -> Result<(), StreamError> {
         let mut groups: BTreeMap<Option<GroupId>, Batch> = BTreeMap::new();
         while let Some(frame) = take_frame(buffer)? {
-            let message: Asked = read_frame(&frame)?;
-            if let Asked::Kv { ask: (id, timeout_ms), request } = message {
+            let message: ClientFrame = read_frame(&frame)?;
+            if let ClientFrame::Kv { header: (id, timeout_ms), request } = message {
                 let weight = weight(frame.len().max(reply_bytes(&request)));
                 let permit = self.permit(&mut groups, tasks, weight).await;
                 let Some(permit) = permit else { return Ok(()) };
@@ -203,7 +204,7 @@ impl Session {
                             none @ None => *none = Some(permit),
                         }
                     }
-                    Err(err) => self.send(&Said::Kv(id, Err(err))).await,
+                    Err(err) => self.send(&ServerFrame::Kv(id, Err(err))).await,
                 }
                 continue;
             }
@@ -251,13 +252,13 @@ impl Session {
             .put(|out| match result {
                 Ok(Reply::Kv(replies)) if replies.len() == ids.len() => {
                     for (id, answer) in ids.into_iter().zip(replies) {
-                        put(out, &Said::Kv(id, Ok(answer)));
+                        put(out, &ServerFrame::Kv(id, Ok(answer)));
                     }
                 }
                 other => {
                     let err = error_of(other);
                     for id in ids {
-                        put(out, &Said::Kv(id, Err(err.clone())));
+                        put(out, &ServerFrame::Kv(id, Err(err.clone())));
                     }
                 }
             })
@@ -267,49 +268,51 @@ impl Session {
 
     async fn handle_frame(
         self: &Arc<Self>,
-        message: Asked,
+        message: ClientFrame,
         weight: u32,
         tasks: &mut JoinSet<()>,
         watches: &mut Watches,
     ) {
         match message {
-            Asked::Kv { .. } => unreachable!("key-value frames are batched"),
-            Asked::Bind { namespace, lease } => {
+            ClientFrame::Kv { .. } => unreachable!("key-value frames are batched"),
+            ClientFrame::Bind { namespace, lease } => {
                 let mut bound = self.bound();
                 // Past the limit a lease expires only by its TTL, which is all that is guaranteed.
                 if bound.len() < BOUND_MAX {
                     bound.insert((lease, namespace));
                 }
             }
-            Asked::Unbind { lease } => self.bound().retain(|(bound, _namespace)| *bound != lease),
-            Asked::Unwatch { id } => {
+            ClientFrame::Unbind { lease } => {
+                self.bound().retain(|(bound, _namespace)| *bound != lease)
+            }
+            ClientFrame::Unwatch { id } => {
                 if let Some(watch) = watches.remove(&id) {
                     watch.abort();
                 }
             }
-            Asked::Watch { id, watch } => {
+            ClientFrame::Watch { id, watch } => {
                 watches.retain(|_id, watch| !watch.is_finished());
                 if watches.len() >= WATCHES_MAX {
                     let what = "the table of this stream's watches".to_owned();
-                    let busy = Refusal::Busy { what, retry_after_ms: 1000 };
-                    return self.send(&Said::Changed(id, Err(busy))).await;
+                    let busy = RequestError::Busy { what, retry_after_ms: 1000 };
+                    return self.send(&ServerFrame::Changed(id, Err(busy))).await;
                 }
                 watches.insert(id, tasks.spawn(Arc::clone(self).watch(id, watch)));
             }
-            Asked::Read { ask, reads, consistency } => {
+            ClientFrame::Read { header: ask, reads, consistency } => {
                 self.spawn(tasks, weight, |session| session.read(ask, reads, consistency)).await;
             }
-            Asked::Keep { ask, lease } => {
+            ClientFrame::KeepAlive { header: ask, lease } => {
                 self.spawn(tasks, weight, |session| session.keep_alive(ask, lease)).await;
             }
-            Asked::Submit { ask, specs } => {
+            ClientFrame::Submit { header: ask, specs } => {
                 self.spawn(tasks, weight, |session| session.submit(ask, specs)).await;
             }
         }
     }
 
     /// Spawns `answer` to run concurrently with the other requests in flight.
-    async fn spawn<F: Future<Output = Said> + Send + 'static>(
+    async fn spawn<F: Future<Output = ServerFrame> + Send + 'static>(
         self: &Arc<Self>,
         tasks: &mut JoinSet<()>,
         weight: u32,
@@ -330,20 +333,24 @@ impl Session {
         (id, timeout_ms): (u64, u64),
         reads: Vec<KvRead>,
         consistency: Consistency,
-    ) -> Said {
+    ) -> ServerFrame {
         let request = Request::KvRead(reads, consistency);
-        Said::Found(
+        ServerFrame::Read(
             id,
             match self.api.request_raw(request, bounded(timeout_ms)).await {
-                Ok(Reply::KvFound(found, stale)) => Ok((found, stale)),
+                Ok(Reply::KvRead(found, stale)) => Ok((found, stale)),
                 other => Err(error_of(other)),
             },
         )
     }
 
-    async fn keep_alive(self: Arc<Self>, (id, timeout_ms): (u64, u64), lease: LeaseId) -> Said {
-        let request = Request::KvKeep(lease);
-        Said::Kept(
+    async fn keep_alive(
+        self: Arc<Self>,
+        (id, timeout_ms): (u64, u64),
+        lease: LeaseId,
+    ) -> ServerFrame {
+        let request = Request::KeepAlive(lease);
+        ServerFrame::Renewed(
             id,
             match self.api.request_raw(request, bounded(timeout_ms)).await {
                 Ok(Reply::Renewed(term_ms)) => Ok(term_ms),
@@ -352,7 +359,11 @@ impl Session {
         )
     }
 
-    async fn submit(self: Arc<Self>, (id, timeout_ms): (u64, u64), specs: Vec<TaskSpec>) -> Said {
+    async fn submit(
+        self: Arc<Self>,
+        (id, timeout_ms): (u64, u64),
+        specs: Vec<TaskSpec>,
+    ) -> ServerFrame {
         let submission = |mut spec: TaskSpec| {
             if spec.trace == TraceId::default() {
                 spec.trace = self.trace;
@@ -361,7 +372,7 @@ impl Session {
         };
         let submissions = specs.into_iter().map(submission).collect();
         let request = Request::Submit(submissions);
-        Said::Submitted(
+        ServerFrame::Submitted(
             id,
             match self.api.request_raw(request, bounded(timeout_ms)).await {
                 Ok(Reply::Submitted(each)) => Ok(each),
@@ -373,13 +384,13 @@ impl Session {
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {
         let mut source = self.api.node.kv_watch(watch);
         while let Some(changes) = source.next().await {
-            self.send(&Said::Changed(id, changes)).await;
+            self.send(&ServerFrame::Changed(id, changes)).await;
         }
-        let stopped = Refusal::Unavailable("this node is stopping".to_owned());
-        self.send(&Said::Changed(id, Err(stopped))).await;
+        let stopped = RequestError::Unavailable("this node is stopping".to_owned());
+        self.send(&ServerFrame::Changed(id, Err(stopped))).await;
     }
 
-    async fn send(&self, reply: &Said) {
+    async fn send(&self, reply: &ServerFrame) {
         self.outbox.put(|out| put(out, reply)).await;
     }
 
@@ -392,9 +403,9 @@ impl Session {
         let bound = std::mem::take(&mut *self.bound());
         let mut groups: BTreeMap<Option<GroupId>, Vec<KvRequest>> = BTreeMap::new();
         for (lease, namespace) in bound {
-            let acts = vec![Act::Revoke(lease)];
+            let acts = vec![KvOperation::Revoke(lease)];
             // Revoking is idempotent, so it needs no request id.
-            let request = KvRequest { namespace, nonce: None, acts };
+            let request = KvRequest { namespace, request_id: None, operations: acts };
             let group = request.group(self.api.node.layout());
             groups.entry(group).or_default().push(request);
         }
@@ -411,15 +422,15 @@ impl Session {
 
 /// Upper bound on the reply size: an error may quote a key, and a get may return a maximal value.
 fn reply_bytes(request: &KvRequest) -> usize {
-    request.acts.len() * KEY_BYTES_MAX + request.gets() * KV_VALUE_BYTES_MAX
+    request.operations.len() * KEY_BYTES_MAX + request.read_count() * KV_VALUE_BYTES_MAX
 }
 
 /// Upper bound on the reply size of a read frame. Other frames have short replies and count as 0.
-fn read_reply_bytes(message: &Asked) -> usize {
-    let Asked::Read { reads, .. } = message else { return 0 };
+fn read_reply_bytes(message: &ClientFrame) -> usize {
+    let ClientFrame::Read { reads, .. } = message else { return 0 };
     let found = |read: &KvRead| match read {
-        KvRead::Get { .. } | KvRead::Lease(_) | KvRead::Seat { .. } => KV_VALUE_BYTES_MAX,
-        KvRead::Range { .. } | KvRead::Leases { .. } | KvRead::Seats { .. } => FRAME_BYTES_MAX / 4,
+        KvRead::Get { .. } | KvRead::Lease(_) | KvRead::Lock { .. } => KV_VALUE_BYTES_MAX,
+        KvRead::Range { .. } | KvRead::Leases { .. } | KvRead::Locks { .. } => FRAME_BYTES_MAX / 4,
     };
     reads.iter().map(found).sum::<usize>().min(FRAME_BYTES_MAX)
 }
@@ -434,34 +445,34 @@ fn bounded(timeout_ms: u64) -> u64 {
     timeout_ms.clamp(1, DEADLINE_MS_MAX)
 }
 
-fn put(out: &mut BytesMut, reply: &Said) {
+fn put(out: &mut BytesMut, reply: &ServerFrame) {
     let Err(error) = put_frame(out, reply) else { return };
     // A single reply is far smaller than a frame, but a batch of replies may not be.
     tracing::debug!(%error, "reply exceeds the frame limit");
     let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let got = match error {
-        LinkError::TooLong { got } => wide(got),
-        LinkError::Garbled(_) => unreachable!("encoding never reports a decode error"),
+        FrameError::TooLong { got } => wide(got),
+        FrameError::Malformed(_) => unreachable!("encoding never reports a decode error"),
     };
     let what = "the combined reply".to_owned();
-    let err = Refusal::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
+    let err = RequestError::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
     let short = match reply {
-        Said::Kv(id, _) => Said::Kv(*id, Err(err)),
-        Said::Found(id, _) => Said::Found(*id, Err(err)),
-        Said::Kept(id, _) => Said::Kept(*id, Err(err)),
-        Said::Submitted(id, _) => Said::Submitted(*id, Err(err)),
-        Said::Changed(id, _) => Said::Changed(*id, Err(err)),
+        ServerFrame::Kv(id, _) => ServerFrame::Kv(*id, Err(err)),
+        ServerFrame::Read(id, _) => ServerFrame::Read(*id, Err(err)),
+        ServerFrame::Renewed(id, _) => ServerFrame::Renewed(*id, Err(err)),
+        ServerFrame::Submitted(id, _) => ServerFrame::Submitted(*id, Err(err)),
+        ServerFrame::Changed(id, _) => ServerFrame::Changed(*id, Err(err)),
     };
     if let Err(error) = put_frame(out, &short) {
         unreachable!("an error reply fits in a frame: {error}");
     }
 }
 
-fn error_of(result: Result<Reply, Refusal>) -> Refusal {
+fn error_of(result: Result<Reply, RequestError>) -> RequestError {
     match result {
         Ok(reply) => {
             tracing::error!(?reply, "unexpected reply type from the node");
-            Refusal::Unavailable("unexpected reply type from the node".to_owned())
+            RequestError::Unavailable("unexpected reply type from the node".to_owned())
         }
         Err(err) => err,
     }
@@ -469,15 +480,15 @@ fn error_of(result: Result<Reply, Refusal>) -> Refusal {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::kv::{KvFound, KvRecord, Op, Revision};
+    use quorate_types::kv::{KvReadResult, KvRecord, Op, Revision};
 
     use super::*;
 
     #[test]
     fn batch_size_accounts_for_replies() {
         let request = |op: Op, count| {
-            let acts = vec![Act::Op(op); count];
-            KvRequest { namespace: "default".to_owned(), nonce: None, acts }
+            let acts = vec![KvOperation::Op(op); count];
+            KvRequest { namespace: "default".to_owned(), request_id: None, operations: acts }
         };
         let get = Op::Get { key: "app/a".to_owned() };
         assert!(reply_bytes(&request(get, 16)) > BATCH_BYTES, "gets may return large values");
@@ -491,12 +502,14 @@ mod tests {
         let at = Revision::default();
         let record =
             KvRecord { key: "a".into(), value, created: at, modified: at, version: 1, lease: None };
-        let found = vec![Ok(KvFound::Get(Some(record), at)); 4];
+        let found = vec![Ok(KvReadResult::Get(Some(record), at)); 4];
         let mut out = BytesMut::new();
-        put(&mut out, &Said::Found(7, Ok((found, false))));
+        put(&mut out, &ServerFrame::Read(7, Ok((found, false))));
         let frame = take_frame(&mut out).expect("short").expect("whole");
-        let reply: Said = read_frame(&frame).expect("ours");
-        let Said::Found(7, Err(Refusal::TooLarge { got, .. })) = reply else { panic!("{reply:?}") };
+        let reply: ServerFrame = read_frame(&frame).expect("ours");
+        let ServerFrame::Read(7, Err(RequestError::TooLarge { got, .. })) = reply else {
+            panic!("{reply:?}")
+        };
         assert!(got > 4 << 20 && out.is_empty(), "{got}");
     }
 }

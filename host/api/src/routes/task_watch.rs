@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::sse::Event as SseEvent;
-use quorate_types::http::TaskAnswer;
+use quorate_types::http::TaskResponse;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, Source};
-use quorate_types::{Event, EventKind, Refusal, TaskId, TaskState};
+use quorate_types::{Event, EventKind, RequestError, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::tasks::read;
@@ -41,7 +41,7 @@ struct Watcher {
     api: Shared,
     id: TaskId,
     deadline_ms: u64,
-    source: Option<Box<dyn Source<Result<Event, Refusal>>>>,
+    source: Option<Box<dyn Source<Result<Event, RequestError>>>>,
     shown: Option<Progress>,
     closing: Closing,
     _permit: OwnedSemaphorePermit,
@@ -67,7 +67,7 @@ pub(crate) async fn watch(
     Ok(sse(futures::stream::unfold((Some(watcher), Some(first)), step)))
 }
 
-type Step = (Option<Watcher>, Option<TaskAnswer>);
+type Step = (Option<Watcher>, Option<TaskResponse>);
 
 async fn step((watcher, first): Step) -> Option<(Result<SseEvent, axum::Error>, Step)> {
     let mut watcher = watcher?;
@@ -88,7 +88,7 @@ async fn step((watcher, first): Step) -> Option<(Result<SseEvent, axum::Error>, 
 
 impl Watcher {
     /// Returns the next state not yet sent, or `None` at shutdown.
-    async fn change(&mut self) -> Option<Result<TaskAnswer, ApiError>> {
+    async fn change(&mut self) -> Option<Result<TaskResponse, ApiError>> {
         loop {
             let resubscribed = self.source.is_none();
             let mut source = self.source.take().unwrap_or_else(|| self.api.node.events(None));

@@ -6,15 +6,15 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use quorate_types::http::{
-    Complete, Fail, ProgressAnswer, Renew, Renewed, SubmitMany, SubmitOutcome, SubmittedMany,
-    TaskAnswer, WhyAnswer,
+    Complete, Fail, ProgressResponse, Renew, Renewed, SubmitMany, SubmitOutcome, SubmittedMany,
+    TaskResponse, WhyResponse,
 };
 use quorate_types::limits::{INLINE_BYTES_MAX, SUBMIT_BATCH_MAX};
 use quorate_types::service::{Consistency, TaskFilter};
-use quorate_types::nearest::nearest;
+use quorate_types::suggest::closest_match;
 use quorate_types::view::Submitted;
 use quorate_types::{
-    Payload, Refusal, Reply, Request, Submission, TaskId, TaskSpec, TaskState, TraceId,
+    Payload, Reply, Request, RequestError, Submission, TaskId, TaskSpec, TaskState, TraceId,
 };
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -135,7 +135,7 @@ fn submission(
 
 fn check_inline(what: &str, payload: &Payload) -> Result<(), ApiError> {
     match payload {
-        Payload::Inline(bytes) if bytes.len() > INLINE_BYTES_MAX => Err(Refusal::TooLarge {
+        Payload::Inline(bytes) if bytes.len() > INLINE_BYTES_MAX => Err(RequestError::TooLarge {
             what: what.to_owned(),
             got: u64::try_from(bytes.len()).unwrap_or(u64::MAX),
             limit: u64::try_from(INLINE_BYTES_MAX).unwrap_or(u64::MAX),
@@ -149,7 +149,7 @@ async fn send_submissions(
     api: &Api,
     submissions: Vec<Submission>,
     deadline_ms: u64,
-) -> Result<Vec<Result<Submitted, Refusal>>, ApiError> {
+) -> Result<Vec<Result<Submitted, RequestError>>, ApiError> {
     let Reply::Submitted(replies) = api.request(Request::Submit(submissions), deadline_ms).await?
     else {
         return Err(ApiError::unexpected("Submitted"));
@@ -175,7 +175,7 @@ fn state(text: &str) -> Result<TaskState, ApiError> {
     let names = TaskState::ALL.map(|state| state.to_string());
     let found = TaskState::ALL.into_iter().zip(&names).find(|(_, name)| *name == text);
     found.map(|(state, _)| state).ok_or_else(|| {
-        let near = nearest(text, names.iter().map(String::as_str));
+        let near = closest_match(text, names.iter().map(String::as_str));
         let next = near.map_or(String::new(), |near| format!("did you mean `{near}`? "));
         ApiError::invalid(
             format!("unknown task state `{text}`"),
@@ -190,12 +190,12 @@ pub(crate) async fn read(
     id: TaskId,
     consistency: Consistency,
     deadline_ms: u64,
-) -> Result<TaskAnswer, ApiError> {
+) -> Result<TaskResponse, ApiError> {
     let Reply::Task(task, stale) = api.request(Request::Task(id, consistency), deadline_ms).await?
     else {
         return Err(ApiError::unexpected("Task"));
     };
-    Ok(TaskAnswer { task: *task, stale })
+    Ok(TaskResponse { task: *task, stale })
 }
 
 pub(crate) async fn one(
@@ -216,9 +216,9 @@ pub(crate) async fn why(
     params: Params,
 ) -> ApiResult {
     let consistency = params.only(&["consistency"])?.consistency()?;
-    let why = fetch!(Why, api, ctx, Request::Why(id, consistency));
+    let why = fetch!(RoutingHistory, api, ctx, Request::RoutingHistory(id, consistency));
     let stale = consistency == Consistency::Stale;
-    Ok(Json(WhyAnswer { why, stale }).into_response())
+    Ok(Json(WhyResponse { why, stale }).into_response())
 }
 
 pub(crate) async fn progress(
@@ -227,7 +227,7 @@ pub(crate) async fn progress(
     ctx: Context,
 ) -> ApiResult {
     let progress = fetch!(Progress, api, ctx, Request::Progress(id));
-    Ok(Json(ProgressAnswer { progress }).into_response())
+    Ok(Json(ProgressResponse { progress }).into_response())
 }
 
 pub(crate) async fn cancel(

@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::problem::{Problem, ProblemKind};
 use serde::de::DeserializeOwned;
 
@@ -87,7 +87,7 @@ async fn collect(mut body: Body, what: &str, limit: u64) -> Result<Bytes, ApiErr
 }
 
 fn too_large(what: &str, got: u64, limit: u64) -> ApiError {
-    ApiError::from(Refusal::TooLarge { what: what.to_owned(), got, limit })
+    ApiError::from(RequestError::TooLarge { what: what.to_owned(), got, limit })
 }
 
 /// Reads a small JSON body.

@@ -5,7 +5,7 @@ use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
 use axum::response::{IntoResponse, Response};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{Refusal, TraceId};
+use quorate_types::{RequestError, TraceId};
 
 /// A problem that the middleware has yet to render.
 #[derive(Clone, Debug)]
@@ -22,7 +22,7 @@ impl ApiError {
     /// A server-side limit was reached. The status is 503, because the caller's rate is not at
     /// fault.
     pub(crate) fn overloaded(what: &str) -> Self {
-        let error = Refusal::Busy { what: what.to_owned(), retry_after_ms: 1000 };
+        let error = RequestError::Busy { what: what.to_owned(), retry_after_ms: 1000 };
         Self::from(Problem { status: 503, ..Problem::from(error) })
     }
 
@@ -47,8 +47,8 @@ impl From<Problem> for ApiError {
     }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(error: Refusal) -> Self {
+impl From<RequestError> for ApiError {
+    fn from(error: RequestError) -> Self {
         Self::from(Problem::from(error))
     }
 }

@@ -55,8 +55,7 @@ pub struct ApiOptions {
     /// Maximum open event streams and watches; more are rejected.
     pub streams_max: usize,
     /// Maximum open native streams; more are rejected. Each holds up to 64 MiB plus its outbox.
-    // RENAME: sessions_max
-    pub links_max: usize,
+    pub sessions_max: usize,
 }
 
 impl ApiOptions {
@@ -71,7 +70,7 @@ impl ApiOptions {
             blob_bytes_in_flight_max: 256 << 20,
             connections_max: CONNECTIONS_MAX,
             streams_max: 256,
-            links_max: 1024,
+            sessions_max: 1024,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use axum::extract::{FromRequestParts, Path};
 use axum::http::request::Parts;
 use quorate_types::service::Consistency;
-use quorate_types::suggest::nearest;
+use quorate_types::suggest::closest_match;
 
 use crate::server::error::ApiError;
 
@@ -76,7 +76,7 @@ pub(crate) fn parsed<T: FromStr<Err: Display>>(location: &str, text: &str) -> Re
 
 /// Suggests a replacement for the unknown `name`, and lists the `known` names.
 pub fn unknown(name: &str, known: &[&str]) -> String {
-    match (nearest(name, known.iter().copied()), known) {
+    match (closest_match(name, known.iter().copied()), known) {
         (Some(near), _) => format!("did you mean `{near}`? known are: {}", known.join(", ")),
         (None, []) => "remove it".to_owned(),
         (None, _) => format!("known are: {}", known.join(", ")),

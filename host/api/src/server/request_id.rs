@@ -5,23 +5,23 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate_types::Digest;
-use quorate_types::kv::{self, ClientId, Nonce};
+use quorate_types::kv::{self, ClientId, RequestId};
 
 use crate::server::id_generator::IdGenerator;
 
 /// Allocates ids and tracks the requests in flight.
 #[derive(Debug)]
-pub(crate) struct RequestIds(Mutex<kv::Numbers>);
+pub(crate) struct RequestIds(Mutex<kv::RequestIdAllocator>);
 
 /// An id in use. Dropping it lets the ledger forget the request.
 pub(crate) struct RequestIdGuard<'a> {
     request_ids: &'a RequestIds,
-    nonce: Nonce,
+    nonce: RequestId,
 }
 
 impl RequestIds {
     pub(crate) fn new(ids: &IdGenerator) -> Self {
-        Self(Mutex::new(kv::Numbers::new(ids.client())))
+        Self(Mutex::new(kv::RequestIdAllocator::new(ids.client())))
     }
 
     pub(crate) fn next(&self, ids: &IdGenerator) -> RequestIdGuard<'_> {
@@ -29,13 +29,13 @@ impl RequestIds {
         RequestIdGuard { request_ids: self, nonce }
     }
 
-    fn open(&self) -> MutexGuard<'_, kv::Numbers> {
+    fn open(&self) -> MutexGuard<'_, kv::RequestIdAllocator> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl RequestIdGuard<'_> {
-    pub(crate) const fn nonce(&self) -> Nonce {
+    pub(crate) const fn nonce(&self) -> RequestId {
         self.nonce
     }
 }
@@ -47,15 +47,15 @@ impl Drop for RequestIdGuard<'_> {
 }
 
 /// Derives the request id from a client's idempotency key.
-pub(crate) fn of_key(namespace: &str, key: &str) -> Nonce {
+pub(crate) fn of_key(namespace: &str, key: &str) -> RequestId {
     let Digest(bytes) = Digest::of(format!("{}:{namespace}{key}", namespace.len()).as_bytes());
     let (half, _rest) = bytes.split_first_chunk::<16>().unwrap_or((&[0; 16], &[]));
-    Nonce::of_key(ClientId(u128::from_be_bytes(*half)))
+    RequestId::from_key(ClientId(u128::from_be_bytes(*half)))
 }
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::limits::KV_OPEN_MAX;
+    use quorate_types::limits::KV_UNACKED_MAX;
 
     use super::*;
 
@@ -64,10 +64,10 @@ mod tests {
         let ids = IdGenerator::new().expect("entropy");
         let request_ids = RequestIds::new(&ids);
         let (first, second) = (request_ids.next(&ids), request_ids.next(&ids));
-        assert_eq!(second.nonce().below, first.nonce().seq);
+        assert_eq!(second.nonce().acked_below, first.nonce().seq);
         drop(first);
         let third = request_ids.next(&ids);
-        assert_eq!(third.nonce().below, second.nonce().seq);
+        assert_eq!(third.nonce().acked_below, second.nonce().seq);
         assert_eq!(third.nonce().client, second.nonce().client);
     }
 
@@ -77,9 +77,12 @@ mod tests {
         let request_ids = RequestIds::new(&ids);
         let slow = request_ids.next(&ids);
         let mut clients = std::collections::BTreeSet::new();
-        for _request in 0..3 * KV_OPEN_MAX {
+        for _request in 0..3 * KV_UNACKED_MAX {
             let nonce = request_ids.next(&ids).nonce();
-            assert!(nonce.seq - nonce.below < KV_OPEN_MAX, "the log would refuse {nonce:?}");
+            assert!(
+                nonce.seq - nonce.acked_below < KV_UNACKED_MAX,
+                "the log would refuse {nonce:?}"
+            );
             clients.insert(nonce.client);
         }
         assert!(clients.len() == 2 && clients.contains(&slow.nonce().client));

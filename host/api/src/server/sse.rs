@@ -7,9 +7,9 @@ use axum::http::HeaderMap;
 use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::Stream;
-use quorate_types::door::Source;
 use quorate_types::problem::Problem;
-use quorate_types::{Door, Refusal};
+use quorate_types::service::Source;
+use quorate_types::{NodeService, RequestError};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::server::error::ApiError;
@@ -39,7 +39,7 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
     headers.get("last-event-id").and_then(|value| value.to_str().ok())
 }
 
-type Item<T> = Result<T, Refusal>;
+type Item<T> = Result<T, RequestError>;
 
 /// A source that holds one of the server's stream permits.
 pub(crate) struct Feed<T> {
@@ -58,7 +58,7 @@ impl<T> Feed<T> {
     pub(crate) async fn open(
         api: &Api,
         may_fail: bool,
-        open: impl FnOnce(&dyn Door) -> Box<dyn Source<Item<T>>>,
+        open: impl FnOnce(&dyn NodeService) -> Box<dyn Source<Item<T>>>,
     ) -> Result<Self, ApiError> {
         let permit = api.stream_permit()?;
         let mut source = open(api.node.as_ref());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::extract::FromRequestParts;
 use axum::http::request::Parts;
 use quorate_types::http::{DEADLINE_MS_MAX, HEADER_DEADLINE_MS};
-use quorate_types::{Door, Refusal, Reply, Request, TraceId};
+use quorate_types::{NodeService, Reply, Request, RequestError, TraceId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::error::ApiError;
@@ -26,7 +26,7 @@ const BLOB_UNIT_BYTES: u64 = 1 << 10;
 
 /// The node being served, and the server's limits.
 pub(crate) struct Api {
-    pub(crate) node: Arc<dyn Door>,
+    pub(crate) node: Arc<dyn NodeService>,
     pub(crate) options: ApiOptions,
     pub(crate) metrics: RequestMetrics,
     pub(crate) ids: IdGenerator,
@@ -78,7 +78,7 @@ pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, ApiError
 
 impl Api {
     pub(crate) fn new(
-        node: Arc<dyn Door>,
+        node: Arc<dyn NodeService>,
         options: ApiOptions,
         ids: IdGenerator,
         closing: watch::Receiver<bool>,
@@ -92,7 +92,7 @@ impl Api {
             request_ids: RequestIds::new(&ids),
             ids,
             streams: Arc::new(Semaphore::new(options.streams_max)),
-            sessions: Arc::new(Semaphore::new(options.links_max)),
+            sessions: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),
             // A backup holds a group's whole snapshot in memory.
             backups: Arc::new(Semaphore::new(1)),
@@ -116,9 +116,9 @@ impl Api {
         &self,
         request: Request,
         deadline_ms: u64,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, RequestError> {
         let timeout = Duration::from_millis(deadline_ms) + GRACE;
-        let reply = tokio::time::timeout(timeout, self.node.ask(request, deadline_ms)).await;
+        let reply = tokio::time::timeout(timeout, self.node.request(request, deadline_ms)).await;
         reply.map_err(|_elapsed| deadline_error())?
     }
 
@@ -179,8 +179,8 @@ pub(crate) fn timed_out() -> ApiError {
     ApiError::from(deadline_error())
 }
 
-fn deadline_error() -> Refusal {
-    Refusal::Timeout("the node did not reply before the deadline".to_owned())
+fn deadline_error() -> RequestError {
+    RequestError::Timeout("the node did not reply before the deadline".to_owned())
 }
 
 /// The server's shutdown signal.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::{Client, ClientError, ClientOptions};
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::problem::ProblemKind;
 use reqwest::Method;
 
@@ -18,7 +18,7 @@ async fn backup_completes_fails_or_aborts() {
     let whole = whole.expect("response");
     assert_eq!(whole.headers()["content-type"], "application/octet-stream");
     assert_eq!(whole.bytes().await.expect("whole"), "system and shards");
-    server.toy.refuse(Refusal::Unavailable("no leader".to_owned()));
+    server.toy.refuse(RequestError::Unavailable("no leader".to_owned()));
     let refused = server.auth(Method::GET, ROUTE).send().await.expect("response");
     problem(refused, ProblemKind::Unavailable).await;
     let broken = server.auth(Method::GET, ROUTE).send().await.expect("headers");

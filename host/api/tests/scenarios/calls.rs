@@ -1,7 +1,7 @@
 //! Calls and blobs over plain HTTP.
 
 use quorate_types::problem::ProblemKind;
-use quorate_types::{Digest, Refusal};
+use quorate_types::{Digest, RequestError};
 use reqwest::Method;
 
 use crate::server::{Server, json, problem};
@@ -57,7 +57,7 @@ async fn streamed_reply_is_chunked_and_abort_is_visible() {
 async fn error_before_first_byte_keeps_status() {
     let server = Server::open().await;
     for stream in ["true", "false"] {
-        server.toy.refuse(Refusal::Busy { what: "agent a3".to_owned(), retry_after_ms: 5 });
+        server.toy.refuse(RequestError::Busy { what: "agent a3".to_owned(), retry_after_ms: 5 });
         let path = format!("/v1/call/echo?stream={stream}");
         let refused = server.auth(Method::POST, &path).send().await.expect("response");
         problem(refused, ProblemKind::Busy).await;

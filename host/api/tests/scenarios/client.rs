@@ -7,7 +7,7 @@ use quorate_types::http::Register;
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::Plan;
 use quorate_types::service::{Consistency, TaskFilter};
-use quorate_types::{Digest, EventKind, Payload, Refusal, TaskId, TaskState};
+use quorate_types::{Digest, EventKind, Payload, RequestError, TaskId, TaskState};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -109,8 +109,8 @@ async fn client_fails_over_and_retries() {
     let server = Server::open().await;
     let client = client(&[&dead().await, &server.url]);
     assert_eq!(client.members().await.expect("the second answers").len(), 1);
-    server.toy.refuse(Refusal::Unavailable("election".to_owned()));
-    server.toy.refuse(Refusal::Busy { what: "the queue".to_owned(), retry_after_ms: 1 });
+    server.toy.refuse(RequestError::Unavailable("election".to_owned()));
+    server.toy.refuse(RequestError::Busy { what: "the queue".to_owned(), retry_after_ms: 1 });
     let submitted = client.submit(task("echo", "x")).await.expect("in the end");
     assert!(!submitted.existed);
     assert_eq!(server.toy.inside().tasks.len(), 1);

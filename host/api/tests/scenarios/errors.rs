@@ -1,30 +1,30 @@
 //! Every error has its own status code and suggests a next step.
 
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::problem::ProblemKind;
 use reqwest::Method;
 use serde_json::json;
 
 use crate::server::{Server, problem};
 
-fn all() -> Vec<(Refusal, u16, ProblemKind)> {
+fn all() -> Vec<(RequestError, u16, ProblemKind)> {
     let text = || "why".to_owned();
     vec![
-        (Refusal::Invalid(text()), 400, ProblemKind::Invalid),
-        (Refusal::Denied(text()), 403, ProblemKind::Denied),
-        (Refusal::NotFound(text()), 404, ProblemKind::NotFound),
-        (Refusal::Conflict(text()), 409, ProblemKind::Conflict),
-        (Refusal::Compacted(text()), 410, ProblemKind::Compacted),
+        (RequestError::Invalid(text()), 400, ProblemKind::Invalid),
+        (RequestError::Denied(text()), 403, ProblemKind::Denied),
+        (RequestError::NotFound(text()), 404, ProblemKind::NotFound),
+        (RequestError::Conflict(text()), 409, ProblemKind::Conflict),
+        (RequestError::Compacted(text()), 410, ProblemKind::Compacted),
         (
-            Refusal::TooLarge { what: text(), got: 70_000, limit: 65_536 },
+            RequestError::TooLarge { what: text(), got: 70_000, limit: 65_536 },
             413,
             ProblemKind::TooLarge,
         ),
-        (Refusal::Busy { what: text(), retry_after_ms: 1_200 }, 429, ProblemKind::Busy),
-        (Refusal::Agent(text()), 502, ProblemKind::Agent),
-        (Refusal::Unavailable(text()), 503, ProblemKind::Unavailable),
-        (Refusal::Timeout(text()), 504, ProblemKind::Timeout),
-        (Refusal::Full { what: text(), next: text() }, 507, ProblemKind::Full),
+        (RequestError::Busy { what: text(), retry_after_ms: 1_200 }, 429, ProblemKind::Busy),
+        (RequestError::Agent(text()), 502, ProblemKind::Agent),
+        (RequestError::Unavailable(text()), 503, ProblemKind::Unavailable),
+        (RequestError::Timeout(text()), 504, ProblemKind::Timeout),
+        (RequestError::Full { what: text(), next: text() }, 507, ProblemKind::Full),
     ]
 }
 
@@ -39,24 +39,24 @@ async fn each_error_has_its_own_status() {
         let error = problem(answer, kind).await;
         assert_eq!(error.detail, refusal.to_string());
         match refusal {
-            Refusal::Busy { retry_after_ms, .. } => {
+            RequestError::Busy { retry_after_ms, .. } => {
                 assert_eq!(error.retry_after_ms, Some(retry_after_ms));
                 assert_eq!(retry_after.expect("a header"), "2", "whole seconds, rounded up");
             }
-            Refusal::TooLarge { limit, .. } => {
+            RequestError::TooLarge { limit, .. } => {
                 assert_eq!(error.limit_bytes, Some(limit));
                 assert!(error.detail.contains("the limit is 65536"), "{}", error.detail);
             }
-            Refusal::Unavailable(_) => assert_eq!(retry_after.expect("a header"), "1"),
-            Refusal::Invalid(_)
-            | Refusal::NotFound(_)
-            | Refusal::Conflict(_)
-            | Refusal::Timeout(_)
-            | Refusal::Agent(_)
-            | Refusal::Full { .. }
-            | Refusal::Across(_)
-            | Refusal::Denied(_)
-            | Refusal::Compacted(_) => assert_eq!(retry_after, None, "{refusal}"),
+            RequestError::Unavailable(_) => assert_eq!(retry_after.expect("a header"), "1"),
+            RequestError::Invalid(_)
+            | RequestError::NotFound(_)
+            | RequestError::Conflict(_)
+            | RequestError::Timeout(_)
+            | RequestError::Agent(_)
+            | RequestError::Full { .. }
+            | RequestError::Across(_)
+            | RequestError::Denied(_)
+            | RequestError::Compacted(_) => assert_eq!(retry_after, None, "{refusal}"),
         }
     }
 }

@@ -3,7 +3,7 @@
 use quorate_ledger::{Ledger, ShardCommand};
 use quorate_types::kv::LeaseId;
 use quorate_types::problem::ProblemKind;
-use quorate_types::{Faults, Refusal};
+use quorate_types::{Faults, RequestError};
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
@@ -166,7 +166,7 @@ async fn watch_resumes_after_revision() {
 #[tokio::test]
 async fn watch_from_compacted_revision_fails() {
     let server = Server::open().await;
-    server.toy.inside().ledger = Ledger::new(&Faults::none()).keeping_changes(1);
+    server.toy.inside().ledger = Ledger::new(&Faults::none()).with_change_log_limit(1);
     put(&server, "/v1/kv/app/a", "1").await;
     let as_of = server.get("/v1/kv/app/a").await["as_of"].as_str().expect("text").to_owned();
     for value in ["2", "3"] {
@@ -306,6 +306,6 @@ async fn election_shows_leader_and_value() {
 #[tokio::test]
 async fn lost_leader_returns_unavailable() {
     let server = Server::open().await;
-    server.toy.refuse(Refusal::Unavailable("an election".to_owned()));
+    server.toy.refuse(RequestError::Unavailable("an election".to_owned()));
     problem(put(&server, "/v1/kv/app/a", "x").await, ProblemKind::Unavailable).await;
 }

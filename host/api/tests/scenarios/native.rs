@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use quorate_api::ApiOptions;
-use quorate_client::{Client, ClientError, ClientOptions, Link};
+use quorate_client::{Client, ClientError, ClientOptions, StreamSession};
 use quorate_types::kv::{
-    Act, Compare, Done, Expect, KvWatch, LeaseId, Op, OpDone, Revision, SeatAct, SeatKind,
-    SeatStand, Subject, Txn, What,
+    Compare, Expect, KvEvent, KvOperation, KvWatch, LeaseId, LockKind, LockOp, LockStatus, Op,
+    OpResult, OperationResult, Revision, Txn, WatchTarget,
 };
-use quorate_types::limits::KV_OPEN_MAX;
+use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::Consistency;
-use quorate_types::{Refusal, Request};
+use quorate_types::{Request, RequestError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -27,12 +27,12 @@ pub(crate) fn client(urls: &[&str]) -> Client {
     Client::new(ClientOptions { timeout: Duration::from_secs(120), ..options }).expect("valid URLs")
 }
 
-pub(crate) async fn link(server: &Server) -> Link {
+pub(crate) async fn link(server: &Server) -> StreamSession {
     client(&[&server.url]).connect_stream().await.expect("connected")
 }
 
-fn put(key: &str, value: &str) -> Act {
-    Act::Op(Op::Put { key: key.to_owned(), value: value.into(), lease: None, expect: None })
+fn put(key: &str, value: &str) -> KvOperation {
+    KvOperation::Op(Op::Put { key: key.to_owned(), value: value.into(), lease: None, expect: None })
 }
 
 #[tokio::test]
@@ -50,11 +50,11 @@ async fn writes_reads_and_tasks_share_one_connection() {
         otherwise: Vec::new(),
     };
     let (held, results) = link.txn(NAMESPACE, txn).await.expect("done");
-    assert!(held && matches!(results.as_slice(), [OpDone::Deleted { count: 1, .. }]));
+    assert!(held && matches!(results.as_slice(), [OpResult::Deleted { count: 1, .. }]));
     let answers =
         link.kv(NAMESPACE, vec![put("app/a", "x"), put("/wrong", "x")]).await.expect("done");
-    assert!(matches!(answers[0], Ok(Done::Op(OpDone::Put { .. }))));
-    assert!(matches!(answers[1], Err(Refusal::Invalid(_))));
+    assert!(matches!(answers[0], Ok(OperationResult::Op(OpResult::Put { .. }))));
+    assert!(matches!(answers[1], Err(RequestError::Invalid(_))));
     let submitted = link.submit(vec![task("echo", "x")]).await.expect("answered");
     assert!(submitted[0].is_ok());
     let page = link.range(NAMESPACE, "app/", None, 10, Consistency::Stale).await.expect("read");
@@ -100,7 +100,7 @@ async fn slow_request_does_not_block_others() {
     };
     let slow = put("slow/a".to_owned());
     server.toy.until(|inside| inside.asked.len() == 1).await;
-    for _round in 0..=KV_OPEN_MAX / AT_ONCE {
+    for _round in 0..=KV_UNACKED_MAX / AT_ONCE {
         let puts: Vec<_> = (0..AT_ONCE).map(|n| put(format!("app/{n}"))).collect();
         for put in puts {
             put.await.expect("no panic").expect("it waits for no other");
@@ -116,17 +116,17 @@ async fn session_fails_over_without_duplicates() {
     let first = Server::with(toy.clone(), ApiOptions::new(TOKEN)).await;
     let second = Server::with(toy.clone(), ApiOptions::new(TOKEN)).await;
     let link = client(&[&first.url, &second.url]).connect_stream().await.expect("connected");
-    let subject = Subject::Prefix("app/".to_owned());
+    let subject = WatchTarget::Prefix("app/".to_owned());
     let watch =
         KvWatch { namespace: NAMESPACE.to_owned(), subject, after: Some(Revision::default()) };
     let mut changes = link.watch(watch).await.expect("started");
     link.put(NAMESPACE, "app/a", "1".into()).await.expect("put");
     let seen = changes.next().await.expect("one").expect("valid");
-    assert!(matches!(seen.what, What::Put(record) if record.version == 1));
+    assert!(matches!(seen.what, KvEvent::Put(record) if record.version == 1));
     first.close().await;
     link.put(NAMESPACE, "app/a", "2".into()).await.expect("by the second node");
     let seen = changes.next().await.expect("one").expect("valid");
-    assert!(matches!(seen.what, What::Put(record) if record.version == 2), "once, and no other");
+    assert!(matches!(seen.what, KvEvent::Put(record) if record.version == 2), "once, and no other");
 }
 
 #[tokio::test]
@@ -141,9 +141,9 @@ async fn bound_lease_ends_with_stream_and_frees_lock() {
     }
     let lease = one.grant(NAMESPACE, "app/lock", TTL).await.expect("granted").lease;
     one.bind(NAMESPACE, lease).await;
-    let acquire = SeatAct::Acquire { value: "".into() };
-    let held = one.on_seat(NAMESPACE, SeatKind::Lock, "app/lock", lease, acquire).await;
-    let Ok(SeatStand::Holds { token: first, .. }) = held else { panic!("{held:?}") };
+    let acquire = LockOp::Acquire { value: "".into() };
+    let held = one.lock_op(NAMESPACE, LockKind::Lock, "app/lock", lease, acquire).await;
+    let Ok(LockStatus::Holds { token: first, .. }) = held else { panic!("{held:?}") };
     let waiting = tokio::spawn(async move {
         let held = two.lock(NAMESPACE, "app/lock", TTL).await.expect("handed over");
         (held.token(), two)
@@ -156,7 +156,7 @@ async fn bound_lease_ends_with_stream_and_frees_lock() {
     drop(one);
     let (second, two) = waiting.await.expect("no panic");
     assert!(second > first);
-    let (lock, _as_of) = two.seat(NAMESPACE, SeatKind::Lock, "app/lock").await.expect("read");
+    let (lock, _as_of) = two.lock_info(NAMESPACE, LockKind::Lock, "app/lock").await.expect("read");
     assert!(lock.waiting.is_empty());
 }
 
@@ -170,7 +170,7 @@ async fn dropping_guard_releases_lock() {
     let again = link.lock(NAMESPACE, "app/lock", TTL).await.expect("free again");
     assert!(again.token() > first);
     again.release().await.expect("answered");
-    let (lock, _as_of) = link.seat(NAMESPACE, SeatKind::Lock, "app/lock").await.expect("read");
+    let (lock, _as_of) = link.lock_info(NAMESPACE, LockKind::Lock, "app/lock").await.expect("read");
     assert_eq!(lock.holder, None);
 }
 
@@ -179,7 +179,7 @@ async fn leader_is_observed_proclaims_and_resigns() {
     let server = Server::open().await;
     let (one, two) = (link(&server).await, link(&server).await);
     let mut observed =
-        two.observe(NAMESPACE, SeatKind::Election, "app/leader").await.expect("seen");
+        two.observe(NAMESPACE, LockKind::Election, "app/leader").await.expect("seen");
     assert!(matches!(observed.next().await, Some(Ok((_, None)))));
     let led = one.campaign(NAMESPACE, "app/leader", TTL, "one".into()).await.expect("free");
     let (_, holder) = observed.next().await.expect("one").expect("valid");
@@ -231,14 +231,17 @@ async fn oversized_request_fails_but_session_survives() {
     let server = Server::open().await;
     let link = link(&server).await;
     let large = || "a".repeat(5 << 20);
-    let (name, act) = ("app/lock".to_owned(), SeatAct::Proclaim { value: large().as_str().into() });
-    let proclaim = Act::Seat { kind: SeatKind::Lock, name, lease: LeaseId::new(0, 1), act };
+    let (name, act) = ("app/lock".to_owned(), LockOp::Proclaim { value: large().as_str().into() });
+    let proclaim = KvOperation::Seat { kind: LockKind::Lock, name, lease: LeaseId::new(0, 1), act };
     let refused = link.kv(NAMESPACE, vec![proclaim]).await.expect_err("too large");
     assert_eq!(refused.kind(), Some(ProblemKind::TooLarge));
     let refused = link.get(NAMESPACE, &large(), Consistency::Stale).await.expect_err("too large");
     assert_eq!(refused.kind(), Some(ProblemKind::TooLarge));
-    let watch =
-        KvWatch { namespace: NAMESPACE.to_owned(), subject: Subject::Prefix(large()), after: None };
+    let watch = KvWatch {
+        namespace: NAMESPACE.to_owned(),
+        subject: WatchTarget::Prefix(large()),
+        after: None,
+    };
     let refused = link.watch(watch).await.expect_err("too large");
     assert_eq!(refused.kind(), Some(ProblemKind::TooLarge));
     link.put(NAMESPACE, "app/a", "1".into()).await.expect("put");
@@ -260,7 +263,7 @@ async fn malformed_frame_closes_stream() {
 
 #[tokio::test]
 async fn full_and_closed_servers_report_errors() {
-    let options = ApiOptions { links_max: 1, ..ApiOptions::new(TOKEN) };
+    let options = ApiOptions { sessions_max: 1, ..ApiOptions::new(TOKEN) };
     let server = Server::with(Toy::default(), options).await;
     let first = link(&server).await;
     let short = ClientOptions {

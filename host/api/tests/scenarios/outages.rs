@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use quorate_client::Hold;
-use quorate_types::kv::{KvWatch, SeatKind, Subject, What};
+use quorate_client::LeaseOptions;
+use quorate_types::kv::{KvEvent, KvWatch, LockKind, WatchTarget};
 use quorate_types::problem::ProblemKind;
-use quorate_types::{Refusal, Request};
+use quorate_types::{Request, RequestError};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -74,11 +74,12 @@ async fn lock_can_outlive_connection() {
     let server = Server::open().await;
     let proxy = Proxy::to(&server).await;
     let one = client(&[&proxy.url, &server.url]).connect_stream().await.expect("connected");
-    let held = one.lock(NAMESPACE, "app/lock", Hold::beyond_connection(TTL)).await.expect("free");
+    let held =
+        one.lock(NAMESPACE, "app/lock", LeaseOptions::beyond_connection(TTL)).await.expect("free");
     let bound = one.lease(NAMESPACE, "app", TTL).await.expect("granted");
     proxy.line.send_replace(ProxyState::Cut);
     timeout(HANG_TIMEOUT, bound.lost()).await.expect("it went with the connection");
-    let (lock, _as_of) = one.seat(NAMESPACE, SeatKind::Lock, "app/lock").await.expect("read");
+    let (lock, _as_of) = one.lock_info(NAMESPACE, LockKind::Lock, "app/lock").await.expect("read");
     assert_eq!(lock.holder.expect("held still").token, held.token());
     tokio::select! {
         biased;
@@ -93,10 +94,10 @@ async fn client_leaves_node_without_quorum() {
     let link = client(&[&cut_off.url, &whole.url]).connect_stream().await.expect("connected");
     let bound = link.lease(NAMESPACE, "app", TTL).await.expect("granted");
     // A leader change must not cause a reconnect.
-    cut_off.toy.refuse(Refusal::Unavailable("the leader changed".to_owned()));
+    cut_off.toy.refuse(RequestError::Unavailable("the leader changed".to_owned()));
     link.put(NAMESPACE, "app/a", "0".into()).await.expect_err("this once");
     link.put(NAMESPACE, "app/a", "0".into()).await.expect("by the same node");
-    let no_quorum = || Refusal::Unavailable("no leader has a quorum".to_owned());
+    let no_quorum = || RequestError::Unavailable("no leader has a quorum".to_owned());
     (0..100).for_each(|_| cut_off.toy.refuse(no_quorum()));
     let refused = link.put(NAMESPACE, "app/a", "1".into()).await.expect_err("it waited in vain");
     assert_eq!(refused.kind(), Some(ProblemKind::Unavailable));
@@ -159,7 +160,7 @@ async fn new_watch_misses_nothing_on_unresponsive_node() {
     let one = client(&[&proxy.url, &server.url]).connect_stream().await.expect("connected");
     let two = link(&server).await;
     proxy.line.send_replace(ProxyState::Silent);
-    let subject = Subject::Prefix("app/".to_owned());
+    let subject = WatchTarget::Prefix("app/".to_owned());
     let watch = KvWatch { namespace: NAMESPACE.to_owned(), subject, after: None };
     let mut changes = one.watch(watch).await.expect("started");
     two.put(NAMESPACE, "app/a", "1".into()).await.expect("put");
@@ -168,5 +169,5 @@ async fn new_watch_misses_nothing_on_unresponsive_node() {
         .expect("received")
         .expect("one")
         .expect("valid");
-    assert!(matches!(seen.what, What::Put(record) if record.version == 1));
+    assert!(matches!(seen.what, KvEvent::Put(record) if record.version == 1));
 }

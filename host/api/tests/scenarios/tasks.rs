@@ -2,7 +2,7 @@
 
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::problem::ProblemKind;
-use quorate_types::{Refusal, Request, TaskId, TraceId};
+use quorate_types::{Request, RequestError, TaskId, TraceId};
 use reqwest::Method;
 use serde_json::{Value, json};
 
@@ -238,7 +238,7 @@ async fn task_watch_survives_leader_loss() {
     server.toy.act(|inside| {
         inside.answer(Request::Cancel(TaskId::new(0, 1))).expect("cancelled");
         // The read after the event finds no leader; the retry succeeds.
-        inside.errors.push_back(Refusal::Unavailable("election".to_owned()));
+        inside.errors.push_back(RequestError::Unavailable("election".to_owned()));
     });
     assert_eq!(events.next().await.expect("the end").2["state"], "cancelled");
     assert!(events.next().await.is_none());

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
-use quorate_types::{Era, GroupId, NodeId};
+use quorate_types::{Generation, GroupId, NodeId};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -126,7 +126,7 @@ pub(crate) struct RestoreArgs {
     pub(crate) file: PathBuf,
     /// Cluster generation printed by the first node's restore. Omit it on the first node.
     #[arg(long, alias = "era")]
-    pub(crate) generation: Option<Era>,
+    pub(crate) generation: Option<Generation>,
 }
 
 #[derive(Debug, Args)]

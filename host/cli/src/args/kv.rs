@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_client::Hold;
+use quorate_client::LeaseOptions;
 use quorate_types::kv::{Expect, LeaseId, Revision};
 
 #[derive(Debug, Subcommand)]
@@ -232,10 +232,11 @@ pub(crate) struct HoldArgs {
 }
 
 impl HoldArgs {
-    pub(crate) fn hold(&self) -> Hold {
+    pub(crate) fn hold(&self) -> LeaseOptions {
         let ttl = Duration::from_secs(self.ttl);
-        let hold = if self.outlive_connection { Hold::beyond_connection(ttl) } else { ttl.into() };
-        self.wait.map_or(hold, |wait| hold.within(Duration::from_secs(wait)))
+        let hold =
+            if self.outlive_connection { LeaseOptions::beyond_connection(ttl) } else { ttl.into() };
+        self.wait.map_or(hold, |wait| hold.wait_timeout(Duration::from_secs(wait)))
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct SimBugsArgs {
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) seeds: u64,
     /// Record the seed that detects each bug in this file, which the tests read.
-    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = quorate_sim::RECORD)]
+    #[arg(long, value_name = "FILE", num_args = 0..=1, default_missing_value = quorate_sim::RECORDED_SEEDS_PATH)]
     pub(crate) record: Option<std::path::PathBuf>,
 }
 

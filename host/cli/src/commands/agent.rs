@@ -10,7 +10,7 @@ use super::{Session, consistency, or_dash};
 use crate::args::AgentCommand;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
-use quorate_client::{PolicySource, PolicyTerms};
+use quorate_client::{PolicyOptions, PolicySource};
 use quorate_node::conformance::{agent_name, world_of};
 use quorate_types::plugin::agent_slot;
 
@@ -64,7 +64,7 @@ impl Session<'_> {
                 return Err(fatal(Exit::NotFound, message, next));
             }
         };
-        let terms = PolicyTerms { force, allow_slow: true, ..PolicyTerms::default() };
+        let terms = PolicyOptions { force, allow_slow: true, ..PolicyOptions::default() };
         let slot = agent_slot(&plugin);
         let applied = self.client.apply_policy(&slot, source, terms).await?;
         // The apply has succeeded, so a failure of this optional check is ignored.

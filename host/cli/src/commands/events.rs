@@ -1,6 +1,6 @@
 //! `quorate events`: streams cluster events, one per line.
 
-use quorate_client::Seen;
+use quorate_client::StreamEvent;
 use quorate_types::EventKind;
 use serde::Serialize;
 
@@ -18,7 +18,7 @@ impl Session<'_> {
     pub(super) async fn events(&self, args: &EventsArgs) -> anyhow::Result<()> {
         let mut events = self.client.events(args.after.clone()).await?;
         while let Some(seen) = events.next().await {
-            let Seen { revision, kind } = seen?;
+            let StreamEvent { revision, kind } = seen?;
             self.output.emit(&EventLine { revision, kind }, line)?;
         }
         Ok(())

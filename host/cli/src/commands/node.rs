@@ -8,7 +8,7 @@ use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_api::{ApiOptions, ServeError, serve};
 use quorate_node::{Node, NodeConfig};
-use quorate_types::{Character, NodeId};
+use quorate_types::{ByzantineBehaviour, NodeId};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde::Serialize;
 use tokio::net::TcpListener;
@@ -58,7 +58,7 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
     }
     let mut shutdown = Shutdown { signals: Signals::listen()?, parent: watch_parent(args.tied)? };
     let config = NodeConfig::read(&args.file)?;
-    config.check_founders(&args.file)?;
+    config.check_initial_voters(&args.file)?;
     let token = quorate_node::read_token(&config.api.token_file)?;
     let listen = config.api.listen;
     let listener = TcpListener::bind(listen).await.with_context(|| {
@@ -67,9 +67,9 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
     let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
     let mut faults = launch.faults().clone();
     if args.byzantine {
-        faults.character.get_or_insert(Character::Equivocator);
+        faults.byzantine.get_or_insert(ByzantineBehaviour::Equivocator);
     }
-    faults.forges |= args.byzantine;
+    faults.forges_results |= args.byzantine;
     let node = tokio::select! {
         started = Node::start(&config, &faults, compiler) => started?,
         reason = shutdown.next() => {
@@ -122,7 +122,7 @@ impl ApiServer {
             // Dropping the sender is the shutdown signal.
             closing.await.ok();
         });
-        let served = tokio::spawn(serve(listener, node.door(), options, stopped));
+        let served = tokio::spawn(serve(listener, node.service(), options, stopped));
         Self { close, served }
     }
 

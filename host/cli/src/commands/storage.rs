@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use anyhow::Context as _;
-use quorate_node::storage::{Check, InspectError, Inspection, inspect, look_at_backup, verify};
+use quorate_node::storage::{Check, InspectError, Inspection, inspect, inspect_backup, verify};
 use quorate_node::{BackupError, FileDiskError};
 use serde::Serialize;
 
@@ -24,7 +24,7 @@ pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
         .context("cannot start the async runtime")?;
     match cmd {
         StorageCommand::Verify(VerifyArgs { path }) if path.is_file() => {
-            let found = look_at_backup(path).map_err(|error| backup_error(error, path))?;
+            let found = inspect_backup(path).map_err(|error| backup_error(error, path))?;
             let next = "take a new backup: quorate cluster backup FILE".to_owned();
             print_checks(output, &found.checks, path, next)
         }
@@ -42,7 +42,7 @@ pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
 }
 
 fn print_checks(output: Output, checks: &[Check], path: &Path, next: String) -> anyhow::Result<()> {
-    let failed = checks.iter().filter(|check| !check.sound).count();
+    let failed = checks.iter().filter(|check| !check.valid).count();
     let report = VerifyReport { sound: failed == 0, checks };
     output.list(&report, checks, checks_table)?;
     if failed == 0 {
@@ -56,9 +56,9 @@ fn print_checks(output: Output, checks: &[Check], path: &Path, next: String) -> 
 pub(super) fn backup_advice(error: &BackupError) -> (Exit, &'static str) {
     match error {
         BackupError::Io(_) => (Exit::NotFound, "check the backup's path and permissions"),
-        BackupError::Strange => (Exit::Usage, "pass a file from `quorate cluster backup`"),
+        BackupError::NotABackup => (Exit::Usage, "pass a file from `quorate cluster backup`"),
         BackupError::Format { .. } => (Exit::Conflict, "upgrade; see `quorate --version`"),
-        BackupError::Cut { .. } | BackupError::Damaged { .. } => {
+        BackupError::Truncated { .. } | BackupError::Corrupt { .. } => {
             (Exit::CheckFailed, "take a new backup: quorate cluster backup FILE")
         }
     }
@@ -88,7 +88,7 @@ fn inspect_error(error: InspectError, dir: &Path) -> anyhow::Error {
 fn checks_table(checks: &[Check]) -> Table {
     let mut table = Table::new(&["CHECK", "RESULT", "DETAILS"]);
     for check in checks {
-        let result = if check.sound { "ok" } else { "CORRUPT" };
+        let result = if check.valid { "ok" } else { "CORRUPT" };
         table.row([check.what.clone(), result.to_owned(), check.found.clone()]);
     }
     table
@@ -100,7 +100,7 @@ fn inspection_table(found: &Inspection) -> Table {
     table.field("node", found.node);
     table.field("peer", &found.peer);
     table.field("directory", &found.directory);
-    table.field("boot count", found.lives);
+    table.field("boot count", found.boot_count);
     let shutdown = found.closed_in_order.map(|closed| if closed { "clean" } else { "crash" });
     table.field("last shutdown", or_dash(shutdown));
     for group in &found.groups {

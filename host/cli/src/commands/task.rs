@@ -6,7 +6,7 @@ use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::progress::Progress;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Payload;
-use quorate_types::view::{Decision, Submitted, TaskView, Why};
+use quorate_types::view::{Decision, RoutingHistory, Submitted, TaskView};
 use quorate_types::{TaskId, TaskSpec, TaskState};
 use serde::Serialize;
 
@@ -214,7 +214,7 @@ fn payload_text(payload: &Payload) -> String {
     }
 }
 
-fn decisions(why: &Why) -> Table {
+fn decisions(why: &RoutingHistory) -> Table {
     let mut table = Table::new(&[
         "ATTEMPT",
         "AGENT",

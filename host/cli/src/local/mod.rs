@@ -39,8 +39,7 @@ pub struct LocalAgent {
 
 /// The shape of a local cluster.
 #[derive(Clone, Debug)]
-// RENAME: LocalClusterSpec
-pub struct Layout {
+pub struct LocalClusterSpec {
     /// Number of nodes. If this is not a valid voter count, the last nodes join as learners.
     pub nodes: u8,
     /// Number of shards.
@@ -81,8 +80,7 @@ pub struct LocalCluster {
 
 impl LocalCluster {
     /// Writes any missing keys and config files. Does not start the nodes.
-    // RENAME: create
-    pub fn lay_out(spec: &Layout, launch: Launch) -> anyhow::Result<Self> {
+    pub fn create(spec: &LocalClusterSpec, launch: Launch) -> anyhow::Result<Self> {
         let temporary = match &spec.dir {
             Some(_given) => None,
             None => Some(tempfile::Builder::new().prefix("quorate-").tempdir()?),
@@ -119,8 +117,7 @@ impl LocalCluster {
     }
 
     /// Makes a node Byzantine from its next start.
-    // RENAME: set_byzantine
-    pub fn have_lie(&mut self, index: usize) {
+    pub fn set_byzantine(&mut self, index: usize) {
         self.nodes[index].byzantine = true;
     }
 
@@ -165,8 +162,7 @@ impl LocalCluster {
     }
 
     /// Requests a graceful shutdown of every node, without waiting.
-    // RENAME: request_stop
-    pub fn ask_to_stop(&mut self) {
+    pub fn request_stop(&mut self) {
         for node in &mut self.nodes {
             if let Some(child) = &mut node.child {
                 // A node shuts down gracefully when its standard input closes.
@@ -176,21 +172,19 @@ impl LocalCluster {
     }
 
     /// Whether every node has exited.
-    // RENAME: all_exited
-    pub fn has_ended(&mut self) -> bool {
+    pub fn all_exited(&mut self) -> bool {
         let mut children = self.nodes.iter_mut().filter_map(|node| node.child.as_mut());
         children.all(|child| !matches!(child.try_wait(), Ok(None)))
     }
 
     /// A node's exit status, or `None` while it runs.
-    // RENAME: exit_status
-    pub fn ended(&mut self, index: usize) -> Option<ExitStatus> {
+    pub fn exit_status(&mut self, index: usize) -> Option<ExitStatus> {
         self.nodes[index].child.as_mut()?.try_wait().ok()?
     }
 
     /// Shuts every node down, and kills those that are still running after `timeout`.
     pub fn stop(&mut self, timeout: Duration) {
-        self.ask_to_stop();
+        self.request_stop();
         let deadline = Instant::now() + timeout;
         for node in &mut self.nodes {
             let Some(mut child) = node.child.take() else { continue };
@@ -329,7 +323,7 @@ fn initial_voters(nodes: u8) -> u8 {
     (1..=nodes).rfind(is_valid).unwrap_or(1)
 }
 
-fn members(spec: &Layout, dir: &Path) -> anyhow::Result<Vec<MemberPlan>> {
+fn members(spec: &LocalClusterSpec, dir: &Path) -> anyhow::Result<Vec<MemberPlan>> {
     let mut members = Vec::new();
     let initial_voters = initial_voters(spec.nodes);
     let existing = (1..).take_while(|id| dir.join(format!("node-{id}/node.toml")).exists()).count();
@@ -377,7 +371,7 @@ fn members(spec: &Layout, dir: &Path) -> anyhow::Result<Vec<MemberPlan>> {
 
 fn config_text(
     node: &MemberPlan,
-    spec: &Layout,
+    spec: &LocalClusterSpec,
     members: &[MemberPlan],
     agents: &[LocalAgent],
     council: bool,
@@ -449,7 +443,7 @@ fn add_agents(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    fn spec(dir: &Path, nodes: u8, http: &[&str]) -> Layout {
+    fn spec(dir: &Path, nodes: u8, http: &[&str]) -> LocalClusterSpec {
         let agent = |name: &str, http: &[&str]| LocalAgent {
             name: name.to_owned(),
             plugin: "code-indexer".to_owned(),
@@ -460,7 +454,7 @@ mod tests {
         if !http.is_empty() {
             agents.push(agent("mine", http));
         }
-        Layout {
+        LocalClusterSpec {
             nodes,
             shards: 1,
             dir: Some(dir.to_owned()),
@@ -475,7 +469,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let create = |nodes, http: &[&str]| {
             let spec = spec(dir.path(), nodes, http);
-            LocalCluster::lay_out(&spec, Launch::of("quorate")).map(drop)
+            LocalCluster::create(&spec, Launch::with_binary("quorate")).map(drop)
         };
         create(1, &[]).expect("created");
         let file = dir.path().join("node-1/node.toml");
@@ -498,18 +492,19 @@ mod tests {
     fn directory_is_exclusive_and_rejects_changed_settings() {
         let dir = tempfile::tempdir().expect("a directory");
         let first = spec(dir.path(), 1, &[]);
-        let [mut running, mut other] = [(); 2]
-            .map(|()| LocalCluster::lay_out(&first, Launch::of("quorate")).expect("created"));
+        let [mut running, mut other] = [(); 2].map(|()| {
+            LocalCluster::create(&first, Launch::with_binary("quorate")).expect("created")
+        });
         running.lock_dir().expect("unlocked");
         let error = other.lock_dir().expect_err("locked").to_string();
         assert!(error.contains("is in use"), "{error}");
         drop(running);
-        let more = Layout { shards: 2, ..first };
-        let error = LocalCluster::lay_out(&more, Launch::of("quorate"));
+        let more = LocalClusterSpec { shards: 2, ..first };
+        let error = LocalCluster::create(&more, Launch::with_binary("quorate"));
         let error = error.expect_err("the shard count differs").to_string();
         assert!(error.contains("pass --shards 1"), "{error}");
-        let strict = Layout { signed: true, shards: 1, ..more };
-        let error = LocalCluster::lay_out(&strict, Launch::of("quorate"));
+        let strict = LocalClusterSpec { signed: true, shards: 1, ..more };
+        let error = LocalCluster::create(&strict, Launch::with_binary("quorate"));
         let error = error.expect_err("unsigned plugins are allowed").to_string();
         assert!(error.contains("set `unsigned = false` there"), "{error}");
     }

@@ -4,16 +4,16 @@
 use std::time::Duration;
 
 use quorate_types::kv::{
-    Holder, KvWatch, LeaseId, Revision, SeatAct, SeatInfo, SeatKind, SeatStand, Subject, Value,
-    What,
+    Holder, KvEvent, KvWatch, LeaseId, LockInfo, LockKind, LockOp, LockStatus, Revision, Value,
+    WatchTarget,
 };
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{Refusal, Token};
+use quorate_types::{RequestError, Token};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::{KvStream, Link};
+use super::{KvStream, StreamSession};
 use crate::error::ClientError;
 
 /// Keepalives per TTL.
@@ -21,14 +21,13 @@ const KEEPALIVES_PER_TTL: u32 = 3;
 
 /// A lease's TTL, whether it ends with the connection, and how long to wait for a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: LeaseOptions
-pub struct Hold {
+pub struct LeaseOptions {
     ttl: Duration,
     bound: bool,
     wait: Option<Duration>,
 }
 
-impl Hold {
+impl LeaseOptions {
     /// A lease that survives reconnections, such as a planned node restart, and ends only `ttl`
     /// after its last keepalive. If the holder crashes, others must wait out the TTL.
     pub const fn beyond_connection(ttl: Duration) -> Self {
@@ -37,14 +36,13 @@ impl Hold {
 
     /// Limits the time spent waiting for a lock or for leadership.
     #[must_use]
-    // RENAME: wait_timeout
-    pub const fn within(self, wait: Duration) -> Self {
+    pub const fn wait_timeout(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
     }
 }
 
 /// A lease with this TTL that also ends with the connection.
-impl From<Duration> for Hold {
+impl From<Duration> for LeaseOptions {
     fn from(ttl: Duration) -> Self {
         Self { ttl, bound: true, wait: None }
     }
@@ -52,25 +50,24 @@ impl From<Duration> for Hold {
 
 /// A lease that is kept alive until this guard is dropped or, if bound, its connection ends.
 #[derive(Debug)]
-// RENAME: SessionLease
-pub struct LinkLease {
-    session: Link,
+pub struct SessionLease {
+    session: StreamSession,
     namespace: String,
     lease: LeaseId,
     lost: watch::Receiver<bool>,
     keepalive_task: JoinHandle<()>,
 }
 
-impl Link {
+impl StreamSession {
     /// Creates a lease for the partition key of `name` and keeps it alive. Passing a [`Duration`]
     /// sets the TTL and binds the lease to the connection.
     pub async fn lease(
         &self,
         namespace: &str,
         name: &str,
-        options: impl Into<Hold>,
-    ) -> Result<LinkLease, ClientError> {
-        let Hold { ttl, bound, wait: _only_for_locks } = options.into();
+        options: impl Into<LeaseOptions>,
+    ) -> Result<SessionLease, ClientError> {
+        let LeaseOptions { ttl, bound, wait: _only_for_locks } = options.into();
         let since = Instant::now();
         let lease = self.grant(namespace, name, ttl).await?.lease;
         // Subscribe before binding, so that the end of the bound connection cannot be missed.
@@ -94,7 +91,7 @@ impl Link {
             // If this request fails too, the lease expires.
             session.revoke(&task_namespace, lease).await.ok();
         });
-        Ok(LinkLease {
+        Ok(SessionLease {
             session: self.clone(),
             namespace: namespace.to_owned(),
             lease,
@@ -140,9 +137,9 @@ impl Link {
         &self,
         namespace: &str,
         name: &str,
-        options: impl Into<Hold>,
+        options: impl Into<LeaseOptions>,
     ) -> Result<LockGuard, ClientError> {
-        self.acquire(namespace, SeatKind::Lock, name, options.into(), Value::default()).await
+        self.acquire(namespace, LockKind::Lock, name, options.into(), Value::default()).await
     }
 
     /// Campaigns in an election, and returns once this session is the leader.
@@ -158,18 +155,18 @@ impl Link {
         &self,
         namespace: &str,
         name: &str,
-        options: impl Into<Hold>,
+        options: impl Into<LeaseOptions>,
         value: Value,
     ) -> Result<Campaign, ClientError> {
-        self.acquire(namespace, SeatKind::Election, name, options.into(), value).await.map(Campaign)
+        self.acquire(namespace, LockKind::Election, name, options.into(), value).await.map(Campaign)
     }
 
     async fn acquire(
         &self,
         namespace: &str,
-        kind: SeatKind,
+        kind: LockKind,
         name: &str,
-        options: Hold,
+        options: LeaseOptions,
         value: Value,
     ) -> Result<LockGuard, ClientError> {
         let until = options.wait.map(|wait| Instant::now() + wait);
@@ -182,10 +179,10 @@ impl Link {
                 () = sleep_until_or_forever(until) => {
                     // Otherwise the lock could go to a caller that has stopped waiting.
                     lease.revoke().await?;
-                    let (info, _as_of) = self.seat(namespace, kind, name).await?;
+                    let (info, _as_of) = self.lock_info(namespace, kind, name).await?;
                     let holder = info.holder.map_or("another lease".to_owned(), |it| it.lease.to_string());
                     let what = format!("timed out waiting for {kind} `{name}`; {holder} holds it");
-                    return Err(Problem::from(Refusal::Conflict(what)).into());
+                    return Err(Problem::from(RequestError::Conflict(what)).into());
                 }
                 token = self.wait_for_lock(namespace, (kind, name), lease.lease, value.clone()) => token,
             };
@@ -202,23 +199,23 @@ impl Link {
     async fn wait_for_lock(
         &self,
         namespace: &str,
-        (kind, name): (SeatKind, &str),
+        (kind, name): (LockKind, &str),
         lease: LeaseId,
         value: Value,
     ) -> Result<Token, ClientError> {
-        let subject = Subject::Seat(kind, name.to_owned());
+        let subject = WatchTarget::Seat(kind, name.to_owned());
         // Start the watch before queueing, so that no hand-over is missed.
-        let (_info, as_of) = self.seat(namespace, kind, name).await?;
+        let (_info, as_of) = self.lock_info(namespace, kind, name).await?;
         let watch = KvWatch { namespace: namespace.to_owned(), subject, after: Some(as_of) };
         let mut changes = self.watch(watch).await?;
-        let op = SeatAct::Acquire { value };
-        if let SeatStand::Holds { token, .. } =
-            self.on_seat(namespace, kind, name, lease, op).await?
+        let op = LockOp::Acquire { value };
+        if let LockStatus::Holds { token, .. } =
+            self.lock_op(namespace, kind, name, lease, op).await?
         {
             return Ok(token);
         }
         while let Some(change) = changes.next().await {
-            if let What::Seat { holder: Some(holder), .. } = change?.what
+            if let KvEvent::Seat { holder: Some(holder), .. } = change?.what
                 && holder.lease == lease
             {
                 return Ok(holder.token);
@@ -231,14 +228,14 @@ impl Link {
     pub async fn observe(
         &self,
         namespace: &str,
-        kind: SeatKind,
+        kind: LockKind,
         name: &str,
-    ) -> Result<Observed, ClientError> {
-        let (info, as_of) = self.seat(namespace, kind, name).await?;
-        let subject = Subject::Seat(kind, name.to_owned());
+    ) -> Result<HolderStream, ClientError> {
+        let (info, as_of) = self.lock_info(namespace, kind, name).await?;
+        let subject = WatchTarget::Seat(kind, name.to_owned());
         let watch = KvWatch { namespace: namespace.to_owned(), subject, after: Some(as_of) };
         let changes = self.watch(watch).await?;
-        Ok(Observed { first: Some((info, as_of)), changes })
+        Ok(HolderStream { first: Some((info, as_of)), changes })
     }
 }
 
@@ -249,7 +246,7 @@ async fn sleep_until_or_forever(until: Option<Instant>) {
     }
 }
 
-impl LinkLease {
+impl SessionLease {
     /// The lease's id.
     pub const fn id(&self) -> LeaseId {
         self.lease
@@ -274,8 +271,8 @@ impl LinkLease {
 /// A held lock.
 #[derive(Debug)]
 pub struct LockGuard {
-    lease: LinkLease,
-    kind: SeatKind,
+    lease: SessionLease,
+    kind: LockKind,
     name: String,
     token: Token,
 }
@@ -287,7 +284,7 @@ impl LockGuard {
     }
 
     /// The lease that holds the lock.
-    pub const fn lease(&self) -> &LinkLease {
+    pub const fn lease(&self) -> &SessionLease {
         &self.lease
     }
 
@@ -308,17 +305,17 @@ impl Campaign {
     }
 
     /// The lease that holds the leadership.
-    pub const fn lease(&self) -> &LinkLease {
+    pub const fn lease(&self) -> &SessionLease {
         self.0.lease()
     }
 
     /// Publishes a new value. Fails with `Conflict` if the leadership was lost.
     pub async fn proclaim(&self, value: Value) -> Result<(), ClientError> {
         let LockGuard { lease, kind, name, .. } = &self.0;
-        let op = SeatAct::Proclaim { value };
+        let op = LockOp::Proclaim { value };
         lease
             .session
-            .on_seat(&lease.namespace, *kind, name, lease.lease, op)
+            .lock_op(&lease.namespace, *kind, name, lease.lease, op)
             .await
             .map(|_status| ())
     }
@@ -331,13 +328,12 @@ impl Campaign {
 
 /// The successive holders of a lock or an election.
 #[derive(Debug)]
-// RENAME: HolderStream
-pub struct Observed {
-    first: Option<(SeatInfo, Revision)>,
+pub struct HolderStream {
+    first: Option<(LockInfo, Revision)>,
     changes: KvStream,
 }
 
-impl Observed {
+impl HolderStream {
     /// The next holder, if any, and its revision. The first item is the current state.
     pub async fn next(&mut self) -> Option<Result<(Revision, Option<Holder>), ClientError>> {
         if let Some((info, as_of)) = self.first.take() {
@@ -346,7 +342,7 @@ impl Observed {
         loop {
             match self.changes.next().await? {
                 Ok(change) => {
-                    if let What::Seat { holder, .. } = change.what {
+                    if let KvEvent::Seat { holder, .. } = change.what {
                         return Some(Ok((change.revision, holder)));
                     }
                 }

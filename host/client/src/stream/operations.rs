@@ -8,38 +8,47 @@
 use std::time::Duration;
 
 use quorate_types::kv::{
-    Act, Done, KvAnswer, KvFound, KvRead, KvRecord, KvRequest, LeaseId, LeaseInfo, Op, OpDone,
-    RangePage, Revision, SeatAct, SeatInfo, SeatKind, SeatPage, SeatStand, Txn, Value, segment,
+    KvOperation, KvRead, KvReadResult, KvRecord, KvRequest, KvResponse, LeaseId, LeaseInfo,
+    LockInfo, LockKind, LockOp, LockPage, LockStatus, Op, OpResult, OperationResult, RangePage,
+    Revision, Txn, Value, partition_key,
 };
 use quorate_types::limits::{COMMAND_BYTES_MAX, SUBMIT_BATCH_MAX};
 use quorate_types::problem::Problem;
 use quorate_types::service::Consistency;
-use quorate_types::stream_protocol::{Asked, Said};
+use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
 use quorate_types::view::Submitted;
-use quorate_types::{Payload, Refusal, TaskSpec, cbor};
+use quorate_types::{Payload, RequestError, TaskSpec, cbor};
 
-use super::Link;
+use super::StreamSession;
 use crate::error::ClientError;
 
-fn rejected(error: Refusal) -> ClientError {
+fn rejected(error: RequestError) -> ClientError {
     Problem::from(error).into()
 }
 
-impl Link {
+impl StreamSession {
     /// Runs a batch of operations exactly once, even across reconnections. Each has its own result.
-    pub async fn kv(&self, namespace: &str, acts: Vec<Act>) -> Result<KvAnswer, ClientError> {
-        let request = KvRequest { namespace: namespace.to_owned(), nonce: None, acts };
+    pub async fn kv(
+        &self,
+        namespace: &str,
+        acts: Vec<KvOperation>,
+    ) -> Result<KvResponse, ClientError> {
+        let request =
+            KvRequest { namespace: namespace.to_owned(), request_id: None, operations: acts };
         request.check().map_err(rejected)?;
         check_size(cbor::length(&request))?;
-        match self.send(|header| Asked::Kv { ask: header, request }).await? {
-            Said::Kv(_, response) => response.map_err(rejected),
+        match self.send(|header| ClientFrame::Kv { header, request }).await? {
+            ServerFrame::Kv(_, response) => response.map_err(rejected),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
     /// Runs one operation.
-    // RENAME: execute
-    pub async fn act(&self, namespace: &str, act: Act) -> Result<Done, ClientError> {
+    pub async fn execute(
+        &self,
+        namespace: &str,
+        act: KvOperation,
+    ) -> Result<OperationResult, ClientError> {
         act.check().map_err(rejected)?;
         let response = self.kv(namespace, vec![act]).await?;
         match <[_; 1]>::try_from(response) {
@@ -49,9 +58,9 @@ impl Link {
     }
 
     /// Runs one operation on keys.
-    pub async fn op(&self, namespace: &str, op: Op) -> Result<OpDone, ClientError> {
-        match self.act(namespace, Act::Op(op)).await? {
-            Done::Op(done) => Ok(done),
+    pub async fn op(&self, namespace: &str, op: Op) -> Result<OpResult, ClientError> {
+        match self.execute(namespace, KvOperation::Op(op)).await? {
+            OperationResult::Op(done) => Ok(done),
             other => Err(self.unexpected_reply(&other)),
         }
     }
@@ -65,27 +74,35 @@ impl Link {
     ) -> Result<(Revision, u64), ClientError> {
         let op = Op::Put { key: key.to_owned(), value, lease: None, expect: None };
         match self.op(namespace, op).await? {
-            OpDone::Put { revision, version } => Ok((revision, version)),
+            OpResult::Put { revision, version } => Ok((revision, version)),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
     /// Runs a transaction. Returns whether its conditions held, and the executed branch's results.
-    pub async fn txn(&self, namespace: &str, txn: Txn) -> Result<(bool, Vec<OpDone>), ClientError> {
-        match self.act(namespace, Act::Txn(txn)).await? {
-            Done::Txn { held, results } => Ok((held, results)),
+    pub async fn txn(
+        &self,
+        namespace: &str,
+        txn: Txn,
+    ) -> Result<(bool, Vec<OpResult>), ClientError> {
+        match self.execute(namespace, KvOperation::Txn(txn)).await? {
+            OperationResult::Txn { held, results } => Ok((held, results)),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
-    async fn read(&self, read: KvRead, consistency: Consistency) -> Result<KvFound, ClientError> {
+    async fn read(
+        &self,
+        read: KvRead,
+        consistency: Consistency,
+    ) -> Result<KvReadResult, ClientError> {
         let reads = vec![read];
-        match self.send(|header| Asked::Read { ask: header, reads, consistency }).await? {
-            Said::Found(_, Ok((found, _stale))) => match <[_; 1]>::try_from(found) {
+        match self.send(|header| ClientFrame::Read { header, reads, consistency }).await? {
+            ServerFrame::Read(_, Ok((found, _stale))) => match <[_; 1]>::try_from(found) {
                 Ok([found]) => found.map_err(rejected),
                 Err(more) => Err(self.unexpected_reply(&more)),
             },
-            Said::Found(_, Err(error)) => Err(rejected(error)),
+            ServerFrame::Read(_, Err(error)) => Err(rejected(error)),
             other => Err(self.unexpected_reply(&other)),
         }
     }
@@ -99,7 +116,7 @@ impl Link {
     ) -> Result<(Option<KvRecord>, Revision), ClientError> {
         let read = KvRead::Get { namespace: namespace.to_owned(), key: key.to_owned() };
         match self.read(read, consistency).await? {
-            KvFound::Get(record, as_of) => Ok((record, as_of)),
+            KvReadResult::Get(record, as_of) => Ok((record, as_of)),
             other => Err(self.unexpected_reply(&other)),
         }
     }
@@ -116,38 +133,36 @@ impl Link {
         let (namespace, prefix) = (namespace.to_owned(), prefix.to_owned());
         let read = KvRead::Range { namespace, prefix, cursor, limit };
         match self.read(read, consistency).await? {
-            KvFound::Range(page) => Ok(page),
+            KvReadResult::Range(page) => Ok(page),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
     /// Reads a lock or an election. Also returns the revision from which a watch misses no change.
-    // RENAME: lock_info
-    pub async fn seat(
+    pub async fn lock_info(
         &self,
         namespace: &str,
-        kind: SeatKind,
+        kind: LockKind,
         name: &str,
-    ) -> Result<(SeatInfo, Revision), ClientError> {
+    ) -> Result<(LockInfo, Revision), ClientError> {
         let (namespace, name) = (namespace.to_owned(), name.to_owned());
-        match self.read(KvRead::Seat { namespace, kind, name }, Consistency::Linearizable).await? {
-            KvFound::Seat(info, as_of) => Ok((info, as_of)),
+        match self.read(KvRead::Lock { namespace, kind, name }, Consistency::Linearizable).await? {
+            KvReadResult::Lock(info, as_of) => Ok((info, as_of)),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
     /// Reads a page of a namespace's locks or elections.
-    // RENAME: list_locks
-    pub async fn seats(
+    pub async fn list_locks(
         &self,
         namespace: &str,
-        kind: SeatKind,
+        kind: LockKind,
         cursor: Option<String>,
         limit: u32,
-    ) -> Result<SeatPage, ClientError> {
-        let read = KvRead::Seats { namespace: namespace.to_owned(), kind, cursor, limit };
+    ) -> Result<LockPage, ClientError> {
+        let read = KvRead::Locks { namespace: namespace.to_owned(), kind, cursor, limit };
         match self.read(read, Consistency::Linearizable).await? {
-            KvFound::Seats(page) => Ok(page),
+            KvReadResult::Locks(page) => Ok(page),
             other => Err(self.unexpected_reply(&other)),
         }
     }
@@ -160,9 +175,9 @@ impl Link {
         ttl: Duration,
     ) -> Result<LeaseInfo, ClientError> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        let act = Act::Grant { segment: segment(name).to_owned(), ttl_ms };
-        match self.act(namespace, act).await? {
-            Done::Granted(info) => Ok(info),
+        let act = KvOperation::Grant { segment: partition_key(name).to_owned(), ttl_ms };
+        match self.execute(namespace, act).await? {
+            OperationResult::Granted(info) => Ok(info),
             other => Err(self.unexpected_reply(&other)),
         }
     }
@@ -176,14 +191,13 @@ impl Link {
     ) -> Result<Vec<LeaseInfo>, ClientError> {
         let read = KvRead::Leases { namespace: namespace.to_owned(), after, limit };
         match self.read(read, Consistency::Linearizable).await? {
-            KvFound::Leases(leases) => Ok(leases),
+            KvReadResult::Leases(leases) => Ok(leases),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
     /// Renews a lease and returns its TTL from now. Fails with `NotFound` if the lease has ended.
-    // RENAME: keep_alive
-    pub async fn keep(&self, lease: LeaseId) -> Result<Duration, ClientError> {
+    pub async fn keep_alive(&self, lease: LeaseId) -> Result<Duration, ClientError> {
         self.keep_alive_with_timeout(self.0.timeout, lease).await
     }
 
@@ -192,38 +206,40 @@ impl Link {
         timeout: Duration,
         lease: LeaseId,
     ) -> Result<Duration, ClientError> {
-        match self.send_with_timeout(timeout, |header| Asked::Keep { ask: header, lease }).await? {
-            Said::Kept(_, ttl) => ttl.map(Duration::from_millis).map_err(rejected),
+        match self
+            .send_with_timeout(timeout, |header| ClientFrame::KeepAlive { header, lease })
+            .await?
+        {
+            ServerFrame::Renewed(_, ttl) => ttl.map(Duration::from_millis).map_err(rejected),
             other => Err(self.unexpected_reply(&other)),
         }
     }
 
     /// Ends a lease, which deletes its keys and releases its locks.
     pub async fn revoke(&self, namespace: &str, lease: LeaseId) -> Result<(), ClientError> {
-        self.act(namespace, Act::Revoke(lease)).await?;
+        self.execute(namespace, KvOperation::Revoke(lease)).await?;
         // A stream can bind only a limited number of leases.
-        self.notify(Asked::Unbind { lease }).await;
+        self.notify(ClientFrame::Unbind { lease }).await;
         Ok(())
     }
 
     /// Binds a lease to the connection, so that it ends when the connection closes for any reason.
     pub async fn bind(&self, namespace: &str, lease: LeaseId) {
-        self.notify(Asked::Bind { namespace: namespace.to_owned(), lease }).await;
+        self.notify(ClientFrame::Bind { namespace: namespace.to_owned(), lease }).await;
     }
 
     /// Runs an operation on a lock or an election.
-    // RENAME: lock_op
-    pub async fn on_seat(
+    pub async fn lock_op(
         &self,
         namespace: &str,
-        kind: SeatKind,
+        kind: LockKind,
         name: &str,
         lease: LeaseId,
-        act: SeatAct,
-    ) -> Result<SeatStand, ClientError> {
-        let act = Act::Seat { kind, name: name.to_owned(), lease, act };
-        match self.act(namespace, act).await? {
-            Done::Seat(status) => Ok(status),
+        act: LockOp,
+    ) -> Result<LockStatus, ClientError> {
+        let act = KvOperation::Seat { kind, name: name.to_owned(), lease, act };
+        match self.execute(namespace, act).await? {
+            OperationResult::Seat(status) => Ok(status),
             other => Err(self.unexpected_reply(&other)),
         }
     }
@@ -236,18 +252,18 @@ impl Link {
         if specs.len() > SUBMIT_BATCH_MAX {
             let what =
                 format!("too many tasks in one request: {}, limit {SUBMIT_BATCH_MAX}", specs.len());
-            return Err(rejected(Refusal::Invalid(what)));
+            return Err(rejected(RequestError::Invalid(what)));
         }
         check_size(specs.iter().map(spec_bytes).sum())?;
         let specs = specs.into_iter().map(|spec| self.with_idempotency_key(spec)).collect();
-        match self.send(|header| Asked::Submit { ask: header, specs }).await? {
-            Said::Submitted(_, Ok(each)) => {
-                let to_problem = |one: Result<Submitted, Refusal>| {
+        match self.send(|header| ClientFrame::Submit { header, specs }).await? {
+            ServerFrame::Submitted(_, Ok(each)) => {
+                let to_problem = |one: Result<Submitted, RequestError>| {
                     one.map_err(|error| Box::new(Problem::from(error)))
                 };
                 Ok(each.into_iter().map(to_problem).collect())
             }
-            Said::Submitted(_, Err(error)) => Err(rejected(error)),
+            ServerFrame::Submitted(_, Err(error)) => Err(rejected(error)),
             other => Err(self.unexpected_reply(&other)),
         }
     }

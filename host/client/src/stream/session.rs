@@ -9,11 +9,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::{Buf as _, BytesMut};
-use quorate_types::Refusal;
-use quorate_types::kv::{Changes, ClientId, KvWatch, Nonce, Numbers};
+use quorate_types::RequestError;
+use quorate_types::kv::{Changes, ClientId, KvWatch, RequestId, RequestIdAllocator};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::stream_protocol::{
-    Asked, BEAT_EVERY, LinkError, Said, put_frame, read_frame, take_frame,
+    ClientFrame, FrameError, HEARTBEAT_INTERVAL, ServerFrame, put_frame, read_frame, take_frame,
 };
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
@@ -39,32 +39,32 @@ const MISSED_HEARTBEATS_MAX: u32 = 4;
 pub(super) enum Command {
     Request {
         id: u64,
-        frame: Asked,
-        reply: oneshot::Sender<Result<Said, Refusal>>,
+        frame: ClientFrame,
+        reply: oneshot::Sender<Result<ServerFrame, RequestError>>,
     },
     /// The caller has stopped waiting for this request.
     Forget(u64),
-    Notify(Asked),
+    Notify(ClientFrame),
     Watch {
         id: u64,
         watch: KvWatch,
-        changes: mpsc::Sender<Result<Changes, Refusal>>,
+        changes: mpsc::Sender<Result<Changes, RequestError>>,
     },
     Unwatch(u64),
 }
 
 struct PendingRequest {
-    frame: Asked,
-    reply: oneshot::Sender<Result<Said, Refusal>>,
+    frame: ClientFrame,
+    reply: oneshot::Sender<Result<ServerFrame, RequestError>>,
     /// The deduplication id of a key-value request.
-    request_id: Option<Nonce>,
+    request_id: Option<RequestId>,
     /// The time at which the request was sent on the current connection.
     since: Instant,
 }
 
 struct ActiveWatch {
     watch: KvWatch,
-    changes: mpsc::Sender<Result<Changes, Refusal>>,
+    changes: mpsc::Sender<Result<Changes, RequestError>>,
 }
 
 pub(super) struct SessionTask {
@@ -73,7 +73,7 @@ pub(super) struct SessionTask {
     pending: BTreeMap<u64, PendingRequest>,
     /// Request ids are allocated here, in send order. A caller can be overtaken after numbering its
     /// request, and the later request's `acked_below` would then invalidate the earlier one.
-    request_ids: Numbers,
+    request_ids: RequestIdAllocator,
     watches: BTreeMap<u64, ActiveWatch>,
     /// Signals the end of each connection.
     disconnects: watch::Sender<()>,
@@ -102,7 +102,7 @@ impl SessionTask {
         disconnects: watch::Sender<()>,
     ) -> Self {
         Self {
-            request_ids: Numbers::new(new_client_id(&client)),
+            request_ids: RequestIdAllocator::new(new_client_id(&client)),
             client,
             commands,
             pending: BTreeMap::new(),
@@ -173,7 +173,7 @@ impl SessionTask {
             queue_frame(&mut self.out, &pending.frame);
         }
         for (id, active) in &self.watches {
-            let frame = Asked::Watch { id: *id, watch: active.watch.clone() };
+            let frame = ClientFrame::Watch { id: *id, watch: active.watch.clone() };
             queue_frame(&mut self.out, &frame);
         }
     }
@@ -181,7 +181,7 @@ impl SessionTask {
     async fn serve(&mut self, socket: &Socket) -> Exit {
         let stream = &socket.stream;
         let mut batch = Vec::with_capacity(COMMAND_BATCH_MAX);
-        let mut heartbeats = tokio::time::interval(BEAT_EVERY);
+        let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut missed = 0;
         loop {
@@ -243,9 +243,9 @@ impl SessionTask {
                     return;
                 }
                 let mut request_id = None;
-                if let Asked::Kv { request, .. } = &mut frame {
+                if let ClientFrame::Kv { request, .. } = &mut frame {
                     request_id = Some(self.request_ids.next(|| new_client_id(&self.client)));
-                    request.nonce = request_id;
+                    request.request_id = request_id;
                 }
                 let queued = try_queue_frame(&mut self.out, &frame);
                 let since = Instant::now();
@@ -259,14 +259,17 @@ impl SessionTask {
             }
             Command::Notify(frame) => queue_frame(&mut self.out, &frame),
             Command::Watch { id, watch, changes } => {
-                match try_queue_frame(&mut self.out, &Asked::Watch { id, watch: watch.clone() }) {
+                match try_queue_frame(
+                    &mut self.out,
+                    &ClientFrame::Watch { id, watch: watch.clone() },
+                ) {
                     Ok(()) => drop(self.watches.insert(id, ActiveWatch { watch, changes })),
                     Err(error) => drop(changes.try_send(Err(error))),
                 }
             }
             Command::Unwatch(id) => {
                 if self.watches.remove(&id).is_some() {
-                    queue_frame(&mut self.out, &Asked::Unwatch { id });
+                    queue_frame(&mut self.out, &ClientFrame::Unwatch { id });
                 }
             }
         }
@@ -280,7 +283,7 @@ impl SessionTask {
         Some(pending)
     }
 
-    fn respond(&mut self, id: u64, response: Result<Said, Refusal>) {
+    fn respond(&mut self, id: u64, response: Result<ServerFrame, RequestError>) {
         if let Some(pending) = self.forget(id) {
             // The caller may have just given up.
             drop(pending.reply.send(response));
@@ -293,13 +296,13 @@ impl SessionTask {
             if bytes.is_empty() {
                 continue;
             }
-            let response: Said = read_frame(&bytes).map_err(io::Error::other)?;
+            let response: ServerFrame = read_frame(&bytes).map_err(io::Error::other)?;
             let id = match &response {
-                Said::Kv(id, _)
-                | Said::Found(id, _)
-                | Said::Kept(id, _)
-                | Said::Submitted(id, _) => *id,
-                Said::Changed(id, _) => {
+                ServerFrame::Kv(id, _)
+                | ServerFrame::Read(id, _)
+                | ServerFrame::Renewed(id, _)
+                | ServerFrame::Submitted(id, _) => *id,
+                ServerFrame::Changed(id, _) => {
                     let id = *id;
                     self.changed(id, response);
                     continue;
@@ -313,7 +316,7 @@ impl SessionTask {
 
     /// Starts a search for another node if this request found no quorum, and the node has served
     /// nothing since the request was sent.
-    fn check_quorum(&mut self, id: u64, response: &Said) {
+    fn check_quorum(&mut self, id: u64, response: &ServerFrame) {
         let Some(pending) = self.pending.get(&id) else { return };
         if !has_no_quorum(response) {
             self.last_served = Instant::now();
@@ -327,8 +330,9 @@ impl SessionTask {
         }
     }
 
-    fn changed(&mut self, id: u64, response: Said) {
-        let (Said::Changed(_, result), Some(active)) = (response, self.watches.get_mut(&id)) else {
+    fn changed(&mut self, id: u64, response: ServerFrame) {
+        let (ServerFrame::Changed(_, result), Some(active)) = (response, self.watches.get_mut(&id))
+        else {
             return;
         };
         match result {
@@ -339,12 +343,12 @@ impl SessionTask {
                     Err(mpsc::error::TrySendError::Full(_)) => self.too_slow(id),
                     Err(mpsc::error::TrySendError::Closed(_)) => {
                         self.watches.remove(&id);
-                        queue_frame(&mut self.out, &Asked::Unwatch { id });
+                        queue_frame(&mut self.out, &ClientFrame::Unwatch { id });
                     }
                 }
             }
             // The node is shutting down, and the watch resumes on the next one.
-            Err(Refusal::Unavailable(_)) => {}
+            Err(RequestError::Unavailable(_)) => {}
             Err(error) => {
                 if let Some(active) = self.watches.remove(&id) {
                     active.changes.try_send(Err(error)).ok();
@@ -357,10 +361,10 @@ impl SessionTask {
     /// changes, and can then watch again.
     fn too_slow(&mut self, id: u64) {
         let Some(active) = self.watches.remove(&id) else { return };
-        queue_frame(&mut self.out, &Asked::Unwatch { id });
+        queue_frame(&mut self.out, &ClientFrame::Unwatch { id });
         let message = "the watch's reader was too slow, and a change".to_owned();
         let changes = active.changes;
-        tokio::spawn(async move { changes.send(Err(Refusal::Compacted(message))).await.ok() });
+        tokio::spawn(async move { changes.send(Err(RequestError::Compacted(message))).await.ok() });
     }
 }
 
@@ -373,21 +377,23 @@ async fn found(search: &mut Option<JoinHandle<Option<usize>>>) -> Option<usize> 
 }
 
 /// Whether the response suggests a partitioned node, which has no leader or waits for the old one.
-fn has_no_quorum(response: &Said) -> bool {
-    let is_unavailable =
-        |error: &Refusal| matches!(error, Refusal::Unavailable(_) | Refusal::Timeout(_));
+fn has_no_quorum(response: &ServerFrame) -> bool {
+    let is_unavailable = |error: &RequestError| {
+        matches!(error, RequestError::Unavailable(_) | RequestError::Timeout(_))
+    };
     match response {
-        Said::Kv(_, Err(error))
-        | Said::Found(_, Err(error))
-        | Said::Kept(_, Err(error))
-        | Said::Submitted(_, Err(error)) => is_unavailable(error),
+        ServerFrame::Kv(_, Err(error))
+        | ServerFrame::Read(_, Err(error))
+        | ServerFrame::Renewed(_, Err(error))
+        | ServerFrame::Submitted(_, Err(error)) => is_unavailable(error),
         // A batch spans several groups, so each task has its own result.
-        Said::Submitted(_, Ok(each)) => {
+        ServerFrame::Submitted(_, Ok(each)) => {
             !each.is_empty() && each.iter().all(|one| one.as_ref().is_err_and(is_unavailable))
         }
-        Said::Kv(_, Ok(_)) | Said::Found(_, Ok(_)) | Said::Kept(_, Ok(_)) | Said::Changed(..) => {
-            false
-        }
+        ServerFrame::Kv(_, Ok(_))
+        | ServerFrame::Read(_, Ok(_))
+        | ServerFrame::Renewed(_, Ok(_))
+        | ServerFrame::Changed(..) => false,
     }
 }
 
@@ -396,18 +402,18 @@ fn new_client_id(client: &Client) -> ClientId {
     ClientId(client.new_trace_id().0)
 }
 
-fn try_queue_frame(out: &mut BytesMut, frame: &Asked) -> Result<(), Refusal> {
+fn try_queue_frame(out: &mut BytesMut, frame: &ClientFrame) -> Result<(), RequestError> {
     let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     put_frame(out, frame).map_err(|error| match error {
-        LinkError::TooLong { got } => {
+        FrameError::TooLong { got } => {
             let (got, limit) = (to_u64(got), to_u64(FRAME_BYTES_MAX));
-            Refusal::TooLarge { what: "the request".to_owned(), got, limit }
+            RequestError::TooLarge { what: "the request".to_owned(), got, limit }
         }
-        LinkError::Garbled(_) => unreachable!("encoding does not decode"),
+        FrameError::Malformed(_) => unreachable!("encoding does not decode"),
     })
 }
 
 /// Queues a frame that was already encoded once, or that has no response to carry an error.
-fn queue_frame(out: &mut BytesMut, frame: &Asked) {
+fn queue_frame(out: &mut BytesMut, frame: &ClientFrame) {
     try_queue_frame(out, frame).ok();
 }

@@ -3,7 +3,7 @@
 //! batch, and every pick is closed once.
 
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot};
-use quorate_types::LoadReading;
+use quorate_types::LoadSample;
 
 /// Picks that a node leases at a time for calls.
 const LEASED: u32 = 8;
@@ -51,7 +51,7 @@ impl Caller {
     }
 
     /// Gives the policy new load samples, which voids the leased picks.
-    pub(crate) fn update_load(&mut self, readings: &[LoadReading]) -> Result<(), Fault> {
+    pub(crate) fn update_load(&mut self, readings: &[LoadSample]) -> Result<(), Fault> {
         self.void()?;
         self.revision += 1;
         self.columns.clear();
@@ -122,7 +122,7 @@ impl Caller {
 }
 
 /// Computes a feature of an endpoint in the same way as a node's endpoint table.
-pub(crate) fn value(feature: Feature, reading: &LoadReading, own: i64, capacity: u32) -> i64 {
+pub(crate) fn value(feature: Feature, reading: &LoadSample, own: i64, capacity: u32) -> i64 {
     match feature {
         Feature::InFlight => own,
         Feature::Load => i64::from(reading.load).max(10 * own / i64::from(capacity)),

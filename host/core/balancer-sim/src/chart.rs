@@ -4,8 +4,8 @@
 
 use std::fmt;
 
-use crate::comparison::{Comparison, Standing};
-use crate::stats::{Figures, latency, share};
+use crate::comparison::{Comparison, PolicyResult};
+use crate::stats::{RunStats, latency, share};
 
 /// A chart with one panel per comparison. `to_string` returns the SVG file.
 #[derive(Clone, Copy, Debug)]
@@ -89,7 +89,7 @@ impl Chart<'_> {
         for comparison in self.0 {
             write!(f, "{}, the best first:", comparison.scenario.name())?;
             for (nth, result) in comparison.policies.iter().enumerate() {
-                let Figures { p50_us, p99_us, errors_ppm, .. } = &result.figures;
+                let RunStats { p50_us, p99_us, errors_ppm, .. } = &result.figures;
                 write!(
                     f,
                     "{} {}: p50 {}, p99 {}, errors {}",
@@ -141,7 +141,7 @@ fn panel(
     scale: &Scale,
     top: u32,
 ) -> fmt::Result {
-    let (right, terms) = (WIDTH - MARGIN, comparison.terms());
+    let (right, terms) = (WIDTH - MARGIN, comparison.describe_setup());
     let (title, under, heads) = (top + 14, top + 35, top + HEAD - 18);
     writeln!(
         f,
@@ -195,8 +195,8 @@ fn legend(f: &mut fmt::Formatter<'_>, base: u32) -> fmt::Result {
     )
 }
 
-fn row(f: &mut fmt::Formatter<'_>, result: &Standing, scale: &Scale, y: u32) -> fmt::Result {
-    let Figures { p50_us, p90_us, p99_us, errors_ppm, .. } = &result.figures;
+fn row(f: &mut fmt::Formatter<'_>, result: &PolicyResult, scale: &Scale, y: u32) -> fmt::Result {
+    let RunStats { p50_us, p90_us, p99_us, errors_ppm, .. } = &result.figures;
     let [low, middle, high] = [p50_us, p90_us, p99_us].map(|figure| scale.x(figure.median));
     let (from, to) = (scale.x(p99_us.low), scale.x(p99_us.high));
     let (base, right) = (y + 4, WIDTH - MARGIN);
@@ -250,13 +250,13 @@ fn escaped(name: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::comparison::Entrant;
+    use crate::comparison::ComparedPolicy;
     use crate::scenario::{Scenario, Setup};
 
     fn comparison(scenario: Scenario) -> Comparison {
         let setup = Setup { scenario, endpoints: 10, load_ppm: 700_000 };
-        let mut results: Vec<Standing> =
-            Entrant::built_in().map(|contender| contender.run(&setup, 1).unwrap()).collect();
+        let mut results: Vec<PolicyResult> =
+            ComparedPolicy::built_in().map(|contender| contender.run(&setup, 1).unwrap()).collect();
         results[0].policy = "<mine> & a name that is long.wasm".to_owned();
         results[0].candidate = true;
         Comparison::new(&setup, 1, results)

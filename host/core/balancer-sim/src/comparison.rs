@@ -6,25 +6,24 @@ use serde::Serialize;
 
 use crate::engine::{RunError, run};
 use crate::scenario::{Scenario, Setup};
-use crate::stats::{Figures, Spread};
+use crate::stats::{RunStats, Spread};
 
 type Open = dyn Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync;
 
 /// A policy in a comparison.
-// RENAME: ComparedPolicy
-pub struct Entrant {
+pub struct ComparedPolicy {
     name: String,
     candidate: bool,
     open: Box<Open>,
 }
 
-impl std::fmt::Debug for Entrant {
+impl std::fmt::Debug for ComparedPolicy {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Entrant").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
-impl Entrant {
+impl ComparedPolicy {
     /// Creates the policy under test. `open` returns a new instance for a seed, or an error.
     pub fn candidate(
         name: String,
@@ -59,26 +58,25 @@ impl Entrant {
     ///
     /// # Errors
     /// The policy failed to open or to answer. The first failure ends all runs.
-    pub fn run(&self, setup: &Setup, seeds: u64) -> Result<Standing, RunError> {
+    pub fn run(&self, setup: &Setup, seeds: u64) -> Result<PolicyResult, RunError> {
         let conditions = setup.conditions();
         let runs = (1..=seeds).map(|seed| Ok(run(&conditions, seed, &self.open)?.figures()));
         let runs: Vec<_> = runs.collect::<Result<_, _>>()?;
         let (policy, candidate) = (self.name.clone(), self.candidate);
-        Ok(Standing { policy, candidate, figures: Figures::over(&runs) })
+        Ok(PolicyResult { policy, candidate, figures: RunStats::over(&runs) })
     }
 }
 
 /// One policy's result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-// RENAME: PolicyResult
-pub struct Standing {
+pub struct PolicyResult {
     /// The policy's name.
     pub policy: String,
     /// Whether this is the policy under test.
     pub candidate: bool,
     /// The statistics over all seeds.
     #[serde(flatten)]
-    pub figures: Figures<Spread>,
+    pub figures: RunStats<Spread>,
 }
 
 /// The results of all policies in one scenario.
@@ -93,21 +91,20 @@ pub struct Comparison {
     /// Runs of each policy.
     pub seeds: u64,
     /// The results, best first.
-    pub policies: Vec<Standing>,
+    pub policies: Vec<PolicyResult>,
 }
 
 impl Comparison {
     /// Ranks the results by whole percent of errors, then by p99, regardless of input order. Errors
     /// come first so that a policy cannot win by sending requests to a failing endpoint.
-    pub fn new(setup: &Setup, seeds: u64, mut policies: Vec<Standing>) -> Self {
+    pub fn new(setup: &Setup, seeds: u64, mut policies: Vec<PolicyResult>) -> Self {
         policies.sort_by(|left, right| rank_key(left).cmp(&rank_key(right)));
         let Setup { scenario, endpoints, load_ppm } = *setup;
         Self { scenario, endpoints, load_ppm, seeds, policies }
     }
 
     /// Describes the parameters for display.
-    // RENAME: describe_setup
-    pub fn terms(&self) -> String {
+    pub fn describe_setup(&self) -> String {
         let load = f64::from(self.load_ppm) / 1e6;
         let runs = match self.seeds {
             1 => "one seed".to_owned(),
@@ -117,7 +114,7 @@ impl Comparison {
     }
 }
 
-fn rank_key(result: &Standing) -> (u64, u64, &str) {
-    let Figures { errors_ppm, p99_us, .. } = &result.figures;
+fn rank_key(result: &PolicyResult) -> (u64, u64, &str) {
+    let RunStats { errors_ppm, p99_us, .. } = &result.figures;
     (errors_ppm.median / 10_000, p99_us.median, &result.policy)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use quorate_types::LoadReading;
+use quorate_types::LoadSample;
 
 /// Queue limit per endpoint; further requests are refused. The last queued request waits 160 ms at
 /// full speed, and longer than the callers' timeout at a tenth of that speed.
@@ -84,9 +84,9 @@ impl Endpoint {
         self.waiting.retain(|waiting| *waiting != request);
     }
 
-    pub(crate) fn reading(&self) -> LoadReading {
+    pub(crate) fn reading(&self) -> LoadSample {
         let in_flight = self.serving + u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
-        LoadReading {
+        LoadSample {
             in_flight,
             load: 10 * in_flight / self.slots,
             latency_us: self.latency_us,
@@ -123,7 +123,7 @@ mod tests {
     #[test]
     fn load_sample_tracks_latency_and_success() {
         let mut endpoint = Endpoint::new(4, 1_000);
-        let idle = LoadReading { success_ppm: 1_000_000, ..LoadReading::default() };
+        let idle = LoadSample { success_ppm: 1_000_000, ..LoadSample::default() };
         assert_eq!(endpoint.reading(), idle);
         endpoint.start(800);
         assert_eq!(endpoint.reading().load, 2, "a quarter of 10, rounded down");

@@ -6,7 +6,7 @@ use std::collections::BinaryHeap;
 
 use quorate_policy::{Balancer, Fault, Outcome};
 use quorate_types::rng::Rng;
-use quorate_types::{LoadReading, Time};
+use quorate_types::{LoadSample, Time};
 
 use crate::arrivals::{Arrival, Arrivals, CALLERS};
 use crate::caller::Caller;
@@ -245,7 +245,7 @@ impl Engine {
 
     /// Sends a caller the current load samples, and schedules the next update until arrivals end.
     fn update_load(&mut self, caller: usize) -> Result<(), Fault> {
-        let readings: Vec<LoadReading> = self.endpoints.iter().map(Endpoint::reading).collect();
+        let readings: Vec<LoadSample> = self.endpoints.iter().map(Endpoint::reading).collect();
         self.callers[caller].update_load(&readings)?;
         if self.now < self.arrivals.until() {
             let after_us = uniform(&mut self.update_rng, &self.update_interval_us);

@@ -29,8 +29,8 @@ pub mod stats;
 mod tests;
 
 pub use chart::Chart;
-pub use comparison::{Comparison, Entrant, Standing};
+pub use comparison::{ComparedPolicy, Comparison, PolicyResult};
 pub use engine::RunError;
 pub use replay::{Replay, ReplayError, Took};
 pub use scenario::{Scenario, Setup};
-pub use stats::{Figures, Spread};
+pub use stats::{RunStats, Spread};

@@ -9,11 +9,11 @@ use std::collections::btree_map::Entry;
 
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot};
 use quorate_types::AgentId;
-use quorate_types::replay::{How, Recorded, Seen, Work};
+use quorate_types::replay::{AttemptOutcome, EndpointSnapshot, RecordedDecision, WorkKind};
 use serde::Serialize;
 
 use crate::caller::value;
-use crate::comparison::Entrant;
+use crate::comparison::ComparedPolicy;
 
 /// An error that ended a replay.
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +39,7 @@ pub struct Replay {
     /// Number of decisions in which the policy chose another endpoint.
     pub changed: u64,
     /// Mean latency of successes, by kind of work.
-    pub took: BTreeMap<Work, Took>,
+    pub took: BTreeMap<WorkKind, Took>,
     /// Each endpoint's number of picks: as recorded, and in the replay.
     pub shares: BTreeMap<AgentId, [u64; 2]>,
 }
@@ -54,9 +54,9 @@ pub struct Took {
 }
 
 /// The kind of work and the pool that one policy instance serves.
-type Kind<'a> = (Work, &'a str);
+type Kind<'a> = (WorkKind, &'a str);
 
-fn kind(record: &Recorded) -> Kind<'_> {
+fn kind(record: &RecordedDecision) -> Kind<'_> {
     (record.work, &record.pool)
 }
 
@@ -68,12 +68,12 @@ struct PolicyInstance {
 }
 
 impl PolicyInstance {
-    fn pick(&mut self, record: &Recorded) -> Result<AgentId, Fault> {
+    fn pick(&mut self, record: &RecordedDecision) -> Result<AgentId, Fault> {
         for seen in &record.endpoints {
             let next = Slot::try_from(self.slots.len()).unwrap_or(Slot::MAX);
             self.slots.entry(seen.agent).or_insert(next);
         }
-        let mut rows: Vec<(Slot, &Seen)> =
+        let mut rows: Vec<(Slot, &EndpointSnapshot)> =
             record.endpoints.iter().map(|seen| (self.slots[&seen.agent], seen)).collect();
         rows.sort_unstable_by_key(|(slot, _seen)| *slot);
         let slots: Vec<Slot> = rows.iter().map(|(slot, _seen)| *slot).collect();
@@ -98,28 +98,28 @@ impl PolicyInstance {
     }
 }
 
-fn shown(feature: Feature, seen: &Seen) -> i64 {
+fn shown(feature: Feature, seen: &EndpointSnapshot) -> i64 {
     value(feature, &seen.reading, seen.in_flight, seen.capacity.max(1))
 }
 
-const fn outcome(how: How) -> Outcome {
+const fn outcome(how: AttemptOutcome) -> Outcome {
     match how {
-        How::Ok => Outcome::Ok,
-        How::Error => Outcome::Error,
-        How::Timeout => Outcome::Timeout,
-        How::Refused => Outcome::Refused,
-        How::Unused => Outcome::Unused,
+        AttemptOutcome::Ok => Outcome::Ok,
+        AttemptOutcome::Error => Outcome::Error,
+        AttemptOutcome::Timeout => Outcome::Timeout,
+        AttemptOutcome::Refused => Outcome::Refused,
+        AttemptOutcome::Unused => Outcome::Unused,
     }
 }
 
-impl Entrant {
+impl ComparedPolicy {
     /// Replays each node's decisions against this policy, oldest first.
     ///
     /// # Errors
     /// The policy failed to open or to answer.
-    pub fn replay(&self, nodes: &[Vec<Recorded>]) -> Result<Replay, ReplayError> {
+    pub fn replay(&self, nodes: &[Vec<RecordedDecision>]) -> Result<Replay, ReplayError> {
         let mut replay = Replay::default();
-        let mut took: BTreeMap<Work, [Mean; 2]> = BTreeMap::new();
+        let mut took: BTreeMap<WorkKind, [Mean; 2]> = BTreeMap::new();
         let mean_latencies = mean_latencies(nodes);
         for (node, decisions) in nodes.iter().enumerate() {
             let mut instances: BTreeMap<Kind<'_>, PolicyInstance> = BTreeMap::new();
@@ -139,7 +139,8 @@ impl Entrant {
                 replay.changed += u64::from(chosen != record.chosen);
                 replay.shares.entry(record.chosen).or_default()[0] += 1;
                 replay.shares.entry(chosen).or_default()[1] += 1;
-                let Some(answered) = record.ended.filter(|ended| ended.how == How::Ok) else {
+                let Some(answered) = record.ended.filter(|ended| ended.how == AttemptOutcome::Ok)
+                else {
                     continue;
                 };
                 let [was, expected] = took.entry(record.work).or_default();
@@ -177,10 +178,10 @@ impl Mean {
 }
 
 /// Computes each endpoint's mean latency for each kind of work.
-fn mean_latencies(nodes: &[Vec<Recorded>]) -> BTreeMap<(Kind<'_>, AgentId), Mean> {
+fn mean_latencies(nodes: &[Vec<RecordedDecision>]) -> BTreeMap<(Kind<'_>, AgentId), Mean> {
     let mut mean_latencies: BTreeMap<(Kind<'_>, AgentId), Mean> = BTreeMap::new();
     for record in nodes.iter().flatten() {
-        if let Some(ended) = record.ended.filter(|ended| ended.how == How::Ok) {
+        if let Some(ended) = record.ended.filter(|ended| ended.how == AttemptOutcome::Ok) {
             mean_latencies.entry((kind(record), record.chosen)).or_default().add(ended.took_us);
         }
     }
@@ -189,51 +190,51 @@ fn mean_latencies(nodes: &[Vec<Recorded>]) -> BTreeMap<(Kind<'_>, AgentId), Mean
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::replay::Ended;
-    use quorate_types::{LoadReading, PolicyEpoch};
+    use quorate_types::replay::FinishedAttempt;
+    use quorate_types::{LoadSample, PolicyEpoch};
 
     use super::*;
 
     /// Round-robin decisions over three endpoints. The third is ten times slower and overloaded.
-    fn decisions() -> Vec<Recorded> {
-        let seen = |agent: u64| Seen {
+    fn decisions() -> Vec<RecordedDecision> {
+        let seen = |agent: u64| EndpointSnapshot {
             agent: AgentId(agent),
             capacity: 4,
             in_flight: if agent == 3 { 9 } else { 0 },
-            reading: LoadReading::default(),
+            reading: LoadSample::default(),
         };
         let record = |nth: u64| {
             let chosen = AgentId(nth % 3 + 1);
             let took_us = if chosen == AgentId(3) { 10_000 } else { 1_000 };
-            Recorded {
+            RecordedDecision {
                 ago_ms: 300 - nth,
-                work: Work::Call,
+                work: WorkKind::Call,
                 pool: "[x]".to_owned(),
                 epoch: PolicyEpoch(1),
                 chosen,
                 endpoints: vec![seen(1), seen(2), seen(3)],
-                ended: Some(Ended { took_us, how: How::Ok }),
+                ended: Some(FinishedAttempt { took_us, how: AttemptOutcome::Ok }),
             }
         };
         (0..300).map(record).collect()
     }
 
-    fn built_in(name: &str) -> Entrant {
-        Entrant::built_in().find(|contender| contender.name() == name).expect("built in")
+    fn built_in(name: &str) -> ComparedPolicy {
+        ComparedPolicy::built_in().find(|contender| contender.name() == name).expect("built in")
     }
 
     #[test]
     fn replaying_same_policy_changes_nothing() {
         let replay = built_in("round-robin").replay(&[decisions(), decisions()]).expect("replayed");
         assert_eq!((replay.decisions, replay.changed), (600, 0));
-        assert_eq!(replay.took[&Work::Call], Took { was_us: 4_000, expected_us: 4_000 });
+        assert_eq!(replay.took[&WorkKind::Call], Took { was_us: 4_000, expected_us: 4_000 });
     }
 
     #[test]
     fn avoiding_slow_endpoint_lowers_expected_latency() {
         let replay = built_in("least-used").replay(&[decisions()]).expect("replayed");
         assert_eq!(replay.shares[&AgentId(3)], [100, 0]);
-        assert_eq!(replay.took[&Work::Call], Took { was_us: 4_000, expected_us: 1_000 });
+        assert_eq!(replay.took[&WorkKind::Call], Took { was_us: 4_000, expected_us: 1_000 });
         assert!(replay.changed >= 100, "{replay:?}");
     }
 }

@@ -6,8 +6,7 @@ use serde::Serialize;
 
 /// One policy's statistics: the values of one run, or the `Spread` of each over several runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-// RENAME: RunStats
-pub struct Figures<T> {
+pub struct RunStats<T> {
     /// Mean latency in microseconds. All latencies cover successes and timeouts only, so that fast
     /// errors do not improve them.
     pub mean_us: T,
@@ -35,8 +34,7 @@ pub struct Figures<T> {
     /// The share of requests that went to the slow or failing endpoint during its fault, in parts
     /// per million. `None` if there was no fault.
     #[serde(rename = "astray_ppm", skip_serializing_if = "Option::is_none")]
-    // RENAME: to_faulty_ppm
-    pub astray_ppm: Option<T>,
+    pub to_faulty_ppm: Option<T>,
 }
 
 /// The spread of one statistic over several runs.
@@ -61,11 +59,11 @@ impl Spread {
     }
 }
 
-impl Figures<Spread> {
+impl RunStats<Spread> {
     /// Computes the spread of each statistic over `runs`.
-    pub(crate) fn over(runs: &[Figures<u64>]) -> Self {
-        let spread = |figure: fn(&Figures<u64>) -> u64| Spread::of(runs.iter().map(figure));
-        let to_faulty: Vec<u64> = runs.iter().filter_map(|run| run.astray_ppm).collect();
+    pub(crate) fn over(runs: &[RunStats<u64>]) -> Self {
+        let spread = |figure: fn(&RunStats<u64>) -> u64| Spread::of(runs.iter().map(figure));
+        let to_faulty: Vec<u64> = runs.iter().filter_map(|run| run.to_faulty_ppm).collect();
         Self {
             mean_us: spread(|run| run.mean_us),
             p50_us: spread(|run| run.p50_us),
@@ -78,7 +76,7 @@ impl Figures<Spread> {
             answers_per_s: spread(|run| run.answers_per_s),
             picks_per_s: spread(|run| run.picks_per_s),
             fairness_ppm: spread(|run| run.fairness_ppm),
-            astray_ppm: (!to_faulty.is_empty()).then(|| Spread::of(to_faulty.into_iter())),
+            to_faulty_ppm: (!to_faulty.is_empty()).then(|| Spread::of(to_faulty.into_iter())),
         }
     }
 }
@@ -134,7 +132,7 @@ impl Record {
         self.answers + self.errors + self.timeouts + self.refused
     }
 
-    pub(crate) fn figures(mut self) -> Figures<u64> {
+    pub(crate) fn figures(mut self) -> RunStats<u64> {
         self.latencies_us.sort_unstable();
         let latencies = &self.latencies_us;
         let below = |percent: usize| {
@@ -145,7 +143,7 @@ impl Record {
         let per_s = |count: u64| count * 1_000_000 / self.last.0.max(1);
         let failed = self.errors + self.timeouts + self.refused;
         let (to_faulty, meanwhile) = self.during_fault;
-        Figures {
+        RunStats {
             mean_us: latencies.iter().sum::<u64>() / count.max(1),
             p50_us: below(50),
             p90_us: below(90),
@@ -157,7 +155,7 @@ impl Record {
             answers_per_s: per_s(self.answers),
             picks_per_s: per_s(self.picks),
             fairness_ppm: jain_ppm(&self.busy_us),
-            astray_ppm: (meanwhile > 0).then(|| ppm(to_faulty, meanwhile)),
+            to_faulty_ppm: (meanwhile > 0).then(|| ppm(to_faulty, meanwhile)),
         }
     }
 }
@@ -214,7 +212,7 @@ mod tests {
         assert_eq!((figures.p50_us, figures.p90_us), (50_000, 90_000));
         assert_eq!((figures.p99_us, figures.max_us), (1_000_000, 1_000_000));
         assert_eq!((figures.errors_ppm, figures.timeouts_ppm), (29_702, 9_900));
-        assert_eq!((figures.answers_per_s, figures.astray_ppm), (49, Some(250_000)));
+        assert_eq!((figures.answers_per_s, figures.to_faulty_ppm), (49, Some(250_000)));
     }
 
     #[test]

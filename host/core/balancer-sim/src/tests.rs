@@ -9,7 +9,7 @@ use quorate_policy::{
 use quorate_types::rng::Rng;
 
 use crate::arrivals::{Arrivals, WORK_US};
-use crate::comparison::{Comparison, Entrant};
+use crate::comparison::{ComparedPolicy, Comparison};
 use crate::engine::{RunError, run};
 use crate::scenario::{Conditions, Scenario, Setup};
 use crate::stats::Record;
@@ -121,7 +121,7 @@ fn single_endpoint_matches_mm1_queue() {
     let single = Conditions { endpoints: 1, slots: 1, load_ppm: 500_000, ..plain };
     let runs: Vec<_> =
         (0..40).map(|seed| record(&single, native::DEFAULT, seed).figures()).collect();
-    let over = |figure: fn(&crate::Figures<u64>) -> u64| {
+    let over = |figure: fn(&crate::RunStats<u64>) -> u64| {
         runs.iter().map(figure).sum::<u64>() / runs.len() as u64
     };
     let mean_us = over(|run| run.mean_us);
@@ -138,7 +138,8 @@ fn first_slot_policy_ranks_last() {
         let setup = setup(scenario);
         let counts = Arc::new(PickCounts::default());
         let first = move |_| Ok(First::open(&counts, u64::MAX));
-        let contenders = Entrant::built_in().chain([Entrant::candidate("first".to_owned(), first)]);
+        let contenders = ComparedPolicy::built_in()
+            .chain([ComparedPolicy::candidate("first".to_owned(), first)]);
         let results = contenders.map(|contender| contender.run(&setup, 1).unwrap()).collect();
         let policies = Comparison::new(&setup, 1, results).policies;
         let [.., next, last] = policies.as_slice() else { panic!("too few") };
@@ -153,7 +154,7 @@ fn first_slot_policy_ranks_last() {
 fn adaptive_policy_avoids_slow_endpoint() {
     let to_faulty = |scenario, policy| {
         let figures = record(&setup(scenario).conditions(), policy, 3).figures();
-        figures.astray_ppm.expect("the scenario has a fault")
+        figures.to_faulty_ppm.expect("the scenario has a fault")
     };
     let fair = to_faulty(Scenario::SlowNode, "round-robin");
     assert!((70_000..140_000).contains(&fair), "about a tenth, whatever happens: {fair}");
@@ -165,7 +166,7 @@ fn adaptive_policy_avoids_slow_endpoint() {
 fn adaptive_policies_win_when_endpoints_differ() {
     for scenario in [Scenario::Heterogeneous, Scenario::SlowNode] {
         let setup = Setup { endpoints: 20, ..setup(scenario) };
-        let contenders: Vec<_> = Entrant::built_in().collect();
+        let contenders: Vec<_> = ComparedPolicy::built_in().collect();
         let p99_us = |name: &str| {
             let contender =
                 contenders.iter().find(|contender| contender.name() == name).expect("built in");
@@ -185,9 +186,10 @@ fn adaptive_policies_win_when_endpoints_differ() {
 fn policy_error_ends_run() {
     let setup = setup(Scenario::Homogeneous);
     let counts = Arc::new(PickCounts::default());
-    let faulty = Entrant::candidate("faulty".to_owned(), move |_| Ok(First::open(&counts, 600)));
+    let faulty =
+        ComparedPolicy::candidate("faulty".to_owned(), move |_| Ok(First::open(&counts, 600)));
     let error = faulty.run(&setup, 3).unwrap_err();
     assert!(matches!(error, RunError::Answer { seed: 1, fault: Fault::OverBudget, .. }), "{error}");
-    let closed = Entrant::candidate("closed".to_owned(), |_| Err("no".to_owned()));
+    let closed = ComparedPolicy::candidate("closed".to_owned(), |_| Err("no".to_owned()));
     assert_eq!(closed.run(&setup, 3), Err(RunError::Open("no".to_owned())));
 }

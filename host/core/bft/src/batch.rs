@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use quorate_signing::decision::{BATCH_BYTES_MAX, Batch};
-use quorate_signing::members::{Amendment, Members};
+use quorate_signing::members::{Members, Reconfiguration};
 use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 
@@ -38,7 +38,7 @@ pub(crate) struct Mempool {
     order: VecDeque<Digest>,
     /// Digests of recently decided commands.
     known: DigestMap<()>,
-    amendment: Option<Amendment>,
+    amendment: Option<Reconfiguration>,
 }
 
 impl From<Recent> for Mempool {
@@ -62,7 +62,7 @@ impl Mempool {
     }
 
     /// Queues a reconfiguration. Returns false if a different one is pending.
-    pub(crate) fn add_reconfig(&mut self, amendment: Amendment) -> bool {
+    pub(crate) fn add_reconfig(&mut self, amendment: Reconfiguration) -> bool {
         let queued = self.amendment.get_or_insert_with(|| amendment.clone());
         *queued == amendment
     }
@@ -108,13 +108,13 @@ impl Mempool {
         });
         let (digests, commands) = fits.map(|(digest, command)| (*digest, command.clone())).unzip();
         let (parent, amendment) = (self.recent.parent, self.amendment.clone());
-        Content::of(Batch { parent, commands, amendment }, digests)
+        Content::of(Batch { parent, commands, reconfiguration: amendment }, digests)
     }
 
     /// Decodes a proposed or decided batch. Most of its commands are pending here in the same
     /// order, so their digests are reused.
     pub(crate) fn read(&self, body: Bytes) -> Content {
-        let batch = Batch::read(&body);
+        let batch = Batch::decode(&body);
         let mut pending = self.in_order().peekable();
         let commands = batch.iter().flat_map(|batch| &batch.commands);
         let digest = |command: &Bytes| {
@@ -130,7 +130,7 @@ impl Mempool {
     pub(crate) fn fill(
         &self,
         digests: Vec<Digest>,
-        amendment: Option<Amendment>,
+        amendment: Option<Reconfiguration>,
     ) -> Option<Content> {
         let mut bytes = 0;
         let command = |digest: &Digest| {
@@ -141,14 +141,15 @@ impl Mempool {
         let commands = digests.iter().take(COMMANDS_MAX).map(command);
         let commands = commands.collect::<Option<Vec<Bytes>>>()?;
         let is_all = commands.len() == digests.len();
-        let batch = Batch { parent: self.recent.parent, commands, amendment };
+        let batch = Batch { parent: self.recent.parent, commands, reconfiguration: amendment };
         is_all.then(|| Content::of(batch, digests))
     }
 
     /// Whether the batch may be decided next. All honest members reach the same result.
     pub(crate) fn is_valid(&self, content: &Content, members: &Members) -> bool {
         let Content { batch: Some(batch), digests, .. } = content else { return false };
-        let amends = batch.amendment.as_ref().map(|amendment| members.amended(amendment).is_ok());
+        let amends =
+            batch.reconfiguration.as_ref().map(|amendment| members.reconfigured(amendment).is_ok());
         let mut sorted = digests.clone();
         sorted.sort_unstable();
         batch.parent == self.recent.parent
@@ -168,7 +169,7 @@ impl Mempool {
         members: &Members,
         remembers: bool,
     ) {
-        self.amendment.take_if(|amendment| members.amended(amendment).is_err());
+        self.amendment.take_if(|amendment| members.reconfigured(amendment).is_err());
         for digest in &digests {
             self.pending.remove(digest);
             // Usually the oldest pending command.

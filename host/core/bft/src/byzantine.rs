@@ -16,8 +16,8 @@ mod withholder;
 
 use std::collections::VecDeque;
 
-use quorate_signing::council::{Council, Seat, Signer};
-use quorate_types::Character;
+use quorate_signing::council::{Council, Signer, ValidatorIndex};
+use quorate_types::ByzantineBehaviour;
 use quorate_types::rng::Rng;
 
 use crate::message::Message;
@@ -27,9 +27,8 @@ const HISTORY_MAX: usize = 1_024;
 
 /// Rewrites a member's outgoing messages according to a Byzantine behaviour.
 #[derive(Debug)]
-// RENAME: Byzantine
-pub struct Liar {
-    behaviour: Character,
+pub struct Byzantine {
+    behaviour: ByzantineBehaviour,
     signer: Signer,
     rng: Rng,
     history: VecDeque<Message>,
@@ -38,7 +37,7 @@ pub struct Liar {
 /// The state available to a behaviour.
 struct Context<'a> {
     council: &'a Council,
-    index: Seat,
+    index: ValidatorIndex,
     signer: &'a Signer,
     rng: &'a mut Rng,
     /// Past messages, before tampering.
@@ -46,58 +45,55 @@ struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn next_index(&self) -> Seat {
+    fn next_index(&self) -> ValidatorIndex {
         let next = usize::from(self.index.0) + 1;
-        Seat(u8::try_from(next % self.council.members.len().max(1)).unwrap_or(0))
+        ValidatorIndex(u8::try_from(next % self.council.members.len().max(1)).unwrap_or(0))
     }
 }
 
-impl Liar {
+impl Byzantine {
     /// Creates a Byzantine member that signs with `signer` and makes random choices with `rng`.
-    pub const fn new(behaviour: Character, signer: Signer, rng: Rng) -> Self {
+    pub const fn new(behaviour: ByzantineBehaviour, signer: Signer, rng: Rng) -> Self {
         Self { behaviour, signer, rng, history: VecDeque::new() }
     }
 
     /// The member's behaviour.
-    // RENAME: behaviour
-    pub const fn character(&self) -> Character {
+    pub const fn behaviour(&self) -> ByzantineBehaviour {
         self.behaviour
     }
 
     /// Whether the member has sent any message.
-    // RENAME: has_sent
-    pub fn has_spoken(&self) -> bool {
+    pub fn has_sent(&self) -> bool {
         !self.history.is_empty()
     }
 
     /// Returns the messages that member `index` sends to `to` instead of `message`.
-    /// [`Character::Twin`] and [`Character::Amnesiac`] do not tamper: a twin runs twice, and an
+    /// [`ByzantineBehaviour::Twin`] and [`ByzantineBehaviour::Amnesiac`] do not tamper: a twin runs twice, and an
     /// amnesiac loses its log.
-    // RENAME: tamper
-    pub fn says(
+    pub fn tamper(
         &mut self,
         council: &Council,
-        index: Seat,
-        to: Seat,
+        index: ValidatorIndex,
+        to: ValidatorIndex,
         message: Message,
     ) -> Vec<Message> {
         let Self { behaviour, signer, rng, history } = self;
         let ctx = &mut Context { council, index, signer, rng, history };
         let original = message.clone();
         let tampered = match behaviour {
-            Character::Equivocator => equivocator::tamper(to, original, ctx),
-            Character::Silent => Vec::new(),
-            Character::Selective => selective::tamper(to, original),
-            Character::Forger => forger::tamper(original),
-            Character::Impersonator => impersonator::tamper(original, ctx),
-            Character::Replayer => replayer::tamper(original, ctx),
-            Character::Late => late::tamper(ctx),
-            Character::Misdigest => misdigest::tamper(original),
-            Character::Oversize => oversize::tamper(original, ctx),
-            Character::Withholder => withholder::tamper(to, original, ctx),
-            Character::Stale => stale::tamper(original, ctx),
-            Character::Spoiler => spoiler::tamper(original, ctx),
-            Character::Twin | Character::Amnesiac => vec![original],
+            ByzantineBehaviour::Equivocator => equivocator::tamper(to, original, ctx),
+            ByzantineBehaviour::Silent => Vec::new(),
+            ByzantineBehaviour::Selective => selective::tamper(to, original),
+            ByzantineBehaviour::Forger => forger::tamper(original),
+            ByzantineBehaviour::Impersonator => impersonator::tamper(original, ctx),
+            ByzantineBehaviour::Replayer => replayer::tamper(original, ctx),
+            ByzantineBehaviour::Late => late::tamper(ctx),
+            ByzantineBehaviour::Misdigest => misdigest::tamper(original),
+            ByzantineBehaviour::Oversize => oversize::tamper(original, ctx),
+            ByzantineBehaviour::Withholder => withholder::tamper(to, original, ctx),
+            ByzantineBehaviour::Stale => stale::tamper(original, ctx),
+            ByzantineBehaviour::Spoiler => spoiler::tamper(original, ctx),
+            ByzantineBehaviour::Twin | ByzantineBehaviour::Amnesiac => vec![original],
         };
         history.push_back(message);
         if history.len() > HISTORY_MAX {

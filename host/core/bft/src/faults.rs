@@ -16,16 +16,13 @@ pub struct Faults {
     /// A peer's decision is adopted without checking its body.
     pub content_unchecked: bool,
     /// Every proposal counts as valid.
-    // RENAME: invalid_accepted
-    pub unsound_taken: bool,
+    pub invalid_accepted: bool,
     /// A decided command can be decided again.
     pub decided_forgotten: bool,
     /// A duplicate statement counts as equivocation.
     pub evidence_of_one: bool,
     /// A decision is reported before this member's vote for it is durable.
-    // RENAME: reported_early
-    pub told_early: bool,
+    pub reported_early: bool,
     /// Lagging members get no catch-up messages.
-    // RENAME: catch_up_disabled
-    pub late_untold: bool,
+    pub catch_up_disabled: bool,
 }

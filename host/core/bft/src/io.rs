@@ -16,34 +16,32 @@ use crate::message::Message;
 
 /// A replica's timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: Timeouts
-pub struct Pace {
+pub struct Timeouts {
     /// Proposal timeout in the first round.
     pub propose: Duration,
     /// Timeout for the remaining votes in the first round.
     pub vote: Duration,
     /// Increase of both timeouts per round.
-    // RENAME: increment
-    pub more: Duration,
+    pub increment: Duration,
     /// Interval between status messages.
     pub status: Duration,
 }
 
-impl Default for Pace {
+impl Default for Timeouts {
     /// Timeouts for a local network.
     fn default() -> Self {
         let [propose, vote, more, status] = [100, 50, 50, 100].map(Duration::from_millis);
-        Self { propose, vote, more, status }
+        Self { propose, vote, increment: more, status }
     }
 }
 
-impl Pace {
+impl Timeouts {
     pub(crate) fn duration(&self, timer: Timer) -> Duration {
         let first = match timer.step {
             Step::Propose => self.propose,
             Step::Prevote | Step::Precommit => self.vote,
         };
-        first + self.more * timer.round.min(100)
+        first + self.increment * timer.round.min(100)
     }
 }
 
@@ -56,11 +54,9 @@ pub struct Config {
     pub signer: Signer,
     /// The last position signed with this key, from `Effect::Log`. Stored with the key, not the
     /// log.
-    // RENAME: last_signed
-    pub guard: Option<Mark>,
+    pub last_signed: Option<SignPosition>,
     /// The timeouts.
-    // RENAME: timeouts
-    pub pace: Pace,
+    pub timeouts: Timeouts,
     /// Heights between log checkpoints, and the number of decisions cached for lagging members.
     pub window: u64,
     /// Injected bugs.
@@ -70,8 +66,7 @@ pub struct Config {
 /// The position of a signed statement. A member signs once per step, and never for an earlier one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: SignPosition
-pub struct Mark {
+pub struct SignPosition {
     /// The height.
     pub height: u64,
     /// The round.
@@ -80,7 +75,7 @@ pub struct Mark {
     pub step: Step,
 }
 
-impl From<&Statement> for Mark {
+impl From<&Statement> for SignPosition {
     fn from(stmt: &Statement) -> Self {
         Self { height: stmt.height, round: stmt.round, step: stmt.step }
     }
@@ -115,7 +110,7 @@ pub(crate) struct Checkpoint {
     #[serde(rename = "lately")]
     pub(crate) recent: Recent,
     #[serde(rename = "said")]
-    pub(crate) last_signed: Option<Mark>,
+    pub(crate) last_signed: Option<SignPosition>,
     /// Evidence of equivocation in this epoch.
     #[serde(rename = "lies", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) proofs: Vec<Evidence>,
@@ -133,7 +128,7 @@ pub enum Effect {
         /// The position that the record signs. The record counts as durable only once this has
         /// replaced the stored last-signed position. Write the record first: a log that is behind
         /// that position is treated as stale.
-        mark: Option<Mark>,
+        mark: Option<SignPosition>,
     },
     /// Drop earlier records once record `before` is durable and its decisions are handled.
     Forget {
@@ -156,8 +151,7 @@ pub enum Effect {
         /// The SHA-256 of each command, in order.
         digests: Vec<Digest>,
         /// Whether the decision reconfigures the council.
-        // RENAME: reconfigures
-        amends: bool,
+        reconfigures: bool,
         /// The record that must be durable first.
         after: u64,
     },
@@ -172,8 +166,7 @@ pub enum Effect {
     /// lost or its key is in use elsewhere.
     Accuse {
         /// The equivocator's key.
-        // RENAME: equivocator
-        liar: VoteKey,
+        equivocator: VoteKey,
         /// The proof, valid only in its own epoch.
         evidence: Evidence,
     },
@@ -181,8 +174,7 @@ pub enum Effect {
 
 /// The reason that a command was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: SubmitError
-pub enum Refused {
+pub enum SubmitError {
     /// The command exceeds the size limit.
     #[error(
         "command too large: {got} bytes, and the limit is {limit}; store it as a blob and propose its digest"
@@ -200,17 +192,14 @@ pub enum Refused {
 
 /// A log that cannot be trusted. The member must not vote with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: RestoreError
-pub enum BadLog {
+pub enum RestoreError {
     /// Replay does not reproduce the record with this number.
     #[error("council log record {0} is inconsistent with earlier records; rejoin under a new key")]
-    // RENAME: Inconsistent
-    Differs(u64),
+    Inconsistent(u64),
     /// The log is behind the key's last-signed position.
     #[error(
         "the council log is an old copy or is truncated: it lacks votes that this member signed, so \
          voting could equivocate; rejoin under a new key"
     )]
-    // RENAME: Stale
-    Old,
+    Stale,
 }

@@ -35,13 +35,14 @@ mod replica;
 mod vote_set;
 
 pub use batch::COMMAND_BYTES_MAX;
-pub use byzantine::Liar;
+pub use byzantine::Byzantine;
 pub use faults::Faults;
-pub use io::{BadLog, Config, Effect, Mark, Pace, Record, Refused};
+pub use io::{Config, Effect, Record, RestoreError, SignPosition, SubmitError, Timeouts};
 pub use malachite::Timer;
 pub use message::{Message, Status};
 pub use quorate_signing::decision::{BATCH_BYTES_MAX, Decision};
 pub use quorate_signing::members::{
-    Amendment, BadChain, BadChange, BadGenesis, Change, Genesis, Members, SIZES, Warrant,
+    Authorization, ChainError, Change, Genesis, GenesisError, Members, Reconfiguration,
+    ReconfigureError, SIZES,
 };
 pub use replica::Replica;

@@ -11,7 +11,7 @@ use arc_malachitebft_core_driver::{Driver, Input, Output, ThresholdParams};
 use arc_malachitebft_core_types as malachite;
 use arc_malachitebft_core_types::{NilOrVal, Round, TimeoutKind, Validity, VoteType};
 use quorate_signing::council::{
-    Certificate, Council, Seat, Signature, Signed, Statement, Step, VoteKey,
+    Certificate, Council, Signature, Signed, Statement, Step, ValidatorIndex, VoteKey,
 };
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
@@ -68,9 +68,14 @@ pub(crate) struct Rules {
 
 impl Rules {
     /// A follower gets a placeholder index. Its rules receive no input.
-    pub(crate) fn new(council: &Council, height: u64, index: Option<Seat>, faults: Faults) -> Self {
-        let index = index.unwrap_or(Seat(u8::MAX));
-        let members = council.members.iter().zip(council.seats());
+    pub(crate) fn new(
+        council: &Council,
+        height: u64,
+        index: Option<ValidatorIndex>,
+        faults: Faults,
+    ) -> Self {
+        let index = index.unwrap_or(ValidatorIndex(u8::MAX));
+        let members = council.members.iter().zip(council.indices());
         let members =
             members.map(|(key, index)| Validator { addr: Addr(index), key: *key }).collect();
         let mut thresholds = ThresholdParams::default();
@@ -137,7 +142,7 @@ impl Rules {
     pub(crate) fn polka(&self, round: u32, value: Digest) -> Option<Certificate> {
         let polka = self.driver.polka_certificate(Round::new(round), &value)?;
         let signatures = polka.polka_signatures.iter();
-        let mut signatures: Vec<(Seat, Signature)> =
+        let mut signatures: Vec<(ValidatorIndex, Signature)> =
             signatures.map(|one| (one.address.0, one.signature)).collect();
         signatures.sort_unstable_by_key(|(index, _signature)| *index);
         let (epoch, height) = (self.council.epoch, self.driver.height().0);
@@ -169,7 +174,7 @@ fn convert(output: Output<Ctx>) -> Option<RuleOutput> {
 struct Ctx;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Addr(Seat);
+struct Addr(ValidatorIndex);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Height(u64);
@@ -214,7 +219,7 @@ struct SigningScheme;
 
 impl Proposal {
     fn of(stmt: &Statement) -> Option<Self> {
-        let (addr, height) = (Addr(stmt.seat), Height(stmt.height));
+        let (addr, height) = (Addr(stmt.validator), Height(stmt.height));
         let value = Value(stmt.value.filter(|_value| stmt.step == Step::Propose)?);
         Some(Self { addr, height, round: stmt.round, value, lock: stmt.lock })
     }
@@ -223,7 +228,7 @@ impl Proposal {
         let Self { addr, height, round, value, lock } = self;
         let (index, value) = (addr.0, Some(value.0));
         Statement {
-            seat: index,
+            validator: index,
             height: height.0,
             round: *round,
             step: Step::Propose,
@@ -241,7 +246,7 @@ impl Vote {
             Step::Precommit => VoteType::Precommit,
         };
         let value = stmt.value.map_or(NilOrVal::Nil, NilOrVal::Val);
-        let (addr, height) = (Addr(stmt.seat), Height(stmt.height));
+        let (addr, height) = (Addr(stmt.validator), Height(stmt.height));
         Some(Self { addr, height, round: stmt.round, kind, value })
     }
 
@@ -255,7 +260,7 @@ impl Vote {
             NilOrVal::Nil => None,
             NilOrVal::Val(value) => Some(*value),
         };
-        Statement { seat: addr.0, height: height.0, round: *round, step, value, lock: None }
+        Statement { validator: addr.0, height: height.0, round: *round, step, value, lock: None }
     }
 }
 

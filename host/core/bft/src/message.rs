@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_signing::council::{Certificate, Evidence, Signed};
 use quorate_signing::decision::Decision;
-use quorate_signing::members::Amendment;
+use quorate_signing::members::Reconfiguration;
 use quorate_types::Digest;
 use serde::{Deserialize, Serialize};
 
@@ -15,12 +15,10 @@ pub struct Status {
     pub height: u64,
     /// Per round, bitmasks of the validators whose proposal, prevote and precommit were received.
     #[serde(rename = "heard")]
-    // RENAME: received
-    pub heard: Vec<(u32, [u32; 3])>,
+    pub received: Vec<(u32, [u32; 3])>,
     /// Bitmask of the validators known to have equivocated.
     #[serde(rename = "named", default, skip_serializing_if = "is_empty")]
-    // RENAME: accused
-    pub named: u32,
+    pub accused: u32,
 }
 
 /// Omits the field when empty, because older releases reject it.
@@ -36,8 +34,7 @@ pub enum Message {
     Commands(Vec<Bytes>),
     /// An authorized reconfiguration to decide.
     #[serde(rename = "Amend")]
-    // RENAME: Reconfigure
-    Amend(Amendment),
+    Reconfigure(Reconfiguration),
     /// A proposal with its body. A proposal of a locked value includes the prevote quorum.
     Proposal {
         /// The signed proposal.
@@ -50,16 +47,14 @@ pub enum Message {
     /// A proposal without its commands, which were broadcast earlier. A member that lacks one sends
     /// its status and gets the full proposal.
     #[serde(rename = "Outline")]
-    // RENAME: CompactProposal
-    Outline {
+    CompactProposal {
         /// The signed proposal.
         signed: Signed,
         /// The digests of the commands, in order.
         digests: Vec<Digest>,
         /// The batch's reconfiguration, if any.
         #[serde(rename = "amendment")]
-        // RENAME: reconfiguration
-        amendment: Option<Box<Amendment>>,
+        reconfiguration: Option<Box<Reconfiguration>>,
         /// An earlier prevote quorum for the value.
         polka: Option<Certificate>,
     },
@@ -71,22 +66,21 @@ pub enum Message {
     Decided(Decision),
     /// Proof that a member signed two statements for one step.
     #[serde(rename = "Lie")]
-    // RENAME: Evidence
-    Lie(Evidence),
+    Evidence(Evidence),
 }
 
 impl Message {
     /// The height of a proposal or vote.
     pub(crate) const fn height(&self) -> Option<u64> {
         match self {
-            Self::Proposal { signed, .. } | Self::Outline { signed, .. } | Self::Vote(signed) => {
-                Some(signed.statement.height)
-            }
+            Self::Proposal { signed, .. }
+            | Self::CompactProposal { signed, .. }
+            | Self::Vote(signed) => Some(signed.statement.height),
             Self::Commands(_)
-            | Self::Amend(_)
+            | Self::Reconfigure(_)
             | Self::Status(_)
             | Self::Decided(_)
-            | Self::Lie(_) => None,
+            | Self::Evidence(_) => None,
         }
     }
 }

@@ -11,13 +11,13 @@ mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use quorate_signing::council::{Evidence, Seat, Signed, Statement, Step, VoteKey};
+use quorate_signing::council::{Evidence, Signed, Statement, Step, ValidatorIndex, VoteKey};
 use quorate_signing::decision::Decision;
 use quorate_signing::members::Members;
 use quorate_types::{Digest, Time};
 
 use crate::batch::{Added, Bodies, COMMAND_BYTES_MAX, Mempool};
-use crate::io::{Config, Effect, Mark, Record, Stored};
+use crate::io::{Config, Effect, Record, SignPosition, Stored};
 use crate::malachite::{RuleInput, RuleOutput, Rules, Timer};
 use crate::message::{Message, Status};
 use crate::vote_set::{Novelty, PrevVotes, VoteSet};
@@ -37,7 +37,7 @@ pub struct Replica {
     config: Config,
     members: Members,
     /// This member's validator index; `None` for a follower.
-    index: Option<Seat>,
+    index: Option<ValidatorIndex>,
     height: u64,
     round: u32,
     rules: Rules,
@@ -66,7 +66,7 @@ pub struct Replica {
     accused: BTreeMap<VoteKey, Evidence>,
     /// Members and steps whose dissenting votes were relayed since the last status.
     relayed: BTreeSet<(VoteKey, Step)>,
-    last_signed: Option<Mark>,
+    last_signed: Option<SignPosition>,
     /// Outputs of log replay that have not been executed yet.
     replayed: Vec<RuleOutput>,
     records: u64,
@@ -88,7 +88,7 @@ impl Replica {
     /// Creates a replica in the genesis state.
     fn new(config: Config) -> Self {
         let members = config.members.clone();
-        let index = members.seat_of(config.signer.key());
+        let index = members.index_of(config.signer.key());
         let rules = Rules::new(members.council(), 1, index, config.faults);
         Self {
             config,
@@ -156,7 +156,7 @@ impl Replica {
     /// Handles a message. The caller must have authenticated `from`.
     pub fn receive(&mut self, now: Time, from: VoteKey, message: Message) {
         self.run_replayed(now);
-        let of_member = self.members.seat_of(from).is_some();
+        let of_member = self.members.index_of(from).is_some();
         if let Some(height) = message.height() {
             self.newest = self.newest.max(height);
             if height == self.height + 1 && of_member {
@@ -173,7 +173,7 @@ impl Replica {
             if height < self.height {
                 if let Message::Vote(signed)
                 | Message::Proposal { signed, .. }
-                | Message::Outline { signed, .. } = message
+                | Message::CompactProposal { signed, .. } = message
                 {
                     self.on_late_vote(from, signed);
                 }
@@ -188,14 +188,14 @@ impl Replica {
                     self.on_pending(now);
                 }
             }
-            Message::Amend(amendment) => {
-                if !self.mempool.has_reconfig() && self.members.amended(&amendment).is_ok() {
+            Message::Reconfigure(amendment) => {
+                if !self.mempool.has_reconfig() && self.members.reconfigured(&amendment).is_ok() {
                     self.mempool.add_reconfig(amendment);
                     self.on_pending(now);
                 }
             }
             // A follower needs only decisions.
-            Message::Proposal { .. } | Message::Outline { .. } | Message::Vote(_)
+            Message::Proposal { .. } | Message::CompactProposal { .. } | Message::Vote(_)
                 if self.index.is_none() => {}
             Message::Proposal { signed, body, polka } => {
                 if self.is_proposer(&signed) {
@@ -203,7 +203,7 @@ impl Replica {
                     self.on_proposal(now, signed, content, polka);
                 }
             }
-            Message::Outline { signed, digests, amendment, polka } => {
+            Message::CompactProposal { signed, digests, reconfiguration: amendment, polka } => {
                 if self.is_proposer(&signed) {
                     match self.expand(&signed, digests, amendment.map(|one| *one)) {
                         Some(content) => self.on_proposal(now, signed, content, polka),
@@ -217,7 +217,7 @@ impl Replica {
             }
             Message::Status(_) => {}
             Message::Decided(decision) => self.adopt(now, decision),
-            Message::Lie(evidence) => self.on_evidence(evidence),
+            Message::Evidence(evidence) => self.on_evidence(evidence),
         }
         self.verify_due(now);
     }
@@ -238,7 +238,7 @@ impl Replica {
             );
             self.relayed.clear();
             let busy = self.started || self.newest > self.height;
-            self.status_at = now + self.config.pace.status * if busy { 1 } else { IDLE };
+            self.status_at = now + self.config.timeouts.status * if busy { 1 } else { IDLE };
         }
     }
 
@@ -262,7 +262,7 @@ impl Replica {
     }
 
     fn schedule_status(&mut self, now: Time) {
-        self.status_at = self.status_at.min(now + self.config.pace.status);
+        self.status_at = self.status_at.min(now + self.config.timeouts.status);
     }
 
     /// Handles a vote. Verification is deferred only if the signer sent it; a relayed vote is
@@ -276,7 +276,7 @@ impl Replica {
         if step == Step::Propose || lock.is_some() || !self.is_new(&signed) {
             return;
         }
-        if self.members.key_at(signed.statement.seat) != Some(from) {
+        if self.members.key_at(signed.statement.validator) != Some(from) {
             let held = self.votes.release(&signed);
             let both: Vec<Signed> = held.into_iter().chain([signed]).collect();
             return self.verify_votes(now, &both);
@@ -300,7 +300,7 @@ impl Replica {
     }
 
     fn verify_votes(&mut self, now: Time, votes: &[Signed]) {
-        let all = self.members.council().are_true(votes);
+        let all = self.members.council().verify_batch(votes);
         self.checked += votes.len() as u64;
         for signed in votes {
             // The previous vote may have decided the height.
@@ -316,7 +316,7 @@ impl Replica {
 
     fn verify(&mut self, signed: &Signed) -> bool {
         self.checked += 1;
-        self.config.faults.signatures_unchecked || self.members.council().is_true(signed)
+        self.config.faults.signatures_unchecked || self.members.council().verify(signed)
     }
 
     /// Whether a statement is not a duplicate and its round is near enough.
@@ -339,7 +339,7 @@ impl Replica {
             Novelty::New => self.votes.insert(*signed),
         }
         // Own statements relayed by peers are only recorded, so that they are never contradicted.
-        Some(signed.statement.seat) != self.index
+        Some(signed.statement.validator) != self.index
     }
 
     fn feed(&mut self, now: Time, input: RuleInput) {
@@ -357,7 +357,7 @@ impl Replica {
             | RuleInput::Polka(_)
             | RuleInput::Timeout(_) => None,
         };
-        let own = statement.filter(|signed| Some(signed.statement.seat) == self.index);
+        let own = statement.filter(|signed| Some(signed.statement.validator) == self.index);
         let message = own.and_then(|signed| self.compact_message(signed));
         let mark = own.map(|signed| self.mark(&signed));
         self.log_marked(Stored::RuleInput(input), mark);
@@ -372,8 +372,8 @@ impl Replica {
     }
 
     /// Advances the last-signed position.
-    fn mark(&mut self, own: &Signed) -> Mark {
-        let mark = Mark::from(&own.statement);
+    fn mark(&mut self, own: &Signed) -> SignPosition {
+        let mark = SignPosition::from(&own.statement);
         self.last_signed = self.last_signed.max(Some(mark));
         mark
     }
@@ -423,7 +423,7 @@ impl Replica {
 
     /// Sends a peer what its status shows to be missing.
     fn resend(&mut self, now: Time, to: VoteKey, status: &Status) {
-        self.send_evidence(to, status.named);
+        self.send_evidence(to, status.accused);
         let after = self.records;
         self.newest = self.newest.max(status.height);
         if status.height > self.height {
@@ -432,13 +432,13 @@ impl Replica {
         if status.height < self.height {
             let height = status.height;
             match self.recent.get(&height).cloned() {
-                _any if self.config.faults.late_untold => {}
+                _any if self.config.faults.catch_up_disabled => {}
                 Some(decision) => self.send(to, Message::Decided(decision), after),
                 None => self.effects.push_back(Effect::Recall { to, height }),
             }
             return;
         }
-        if self.members.seat_of(to).is_none() {
+        if self.members.index_of(to).is_none() {
             return;
         }
         let beyond: Vec<Signed> = self.votes.beyond(status).take(RESEND_MAX).collect();
@@ -453,7 +453,7 @@ impl Replica {
         self.log_marked(kind, None);
     }
 
-    fn log_marked(&mut self, kind: Stored, mark: Option<Mark>) {
+    fn log_marked(&mut self, kind: Stored, mark: Option<SignPosition>) {
         self.records += 1;
         self.effects.push_back(Effect::Log { record: Record(kind), mark });
     }
@@ -464,7 +464,7 @@ impl Replica {
 
     fn broadcast(&mut self, message: &Message, after: u64) {
         let own = self.index;
-        for index in self.members.council().seats().filter(|index| Some(*index) != own) {
+        for index in self.members.council().indices().filter(|index| Some(*index) != own) {
             if let Some(member) = self.members.key_at(index) {
                 self.send(member, message.clone(), after);
             }

@@ -7,12 +7,14 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use quorate_signing::council::{Certificate, Council, Evidence, Seat, Signed, Step, liars_max};
+use quorate_signing::council::{
+    Certificate, Council, Evidence, Signed, Step, ValidatorIndex, byzantine_max,
+};
 use quorate_types::Digest;
 
 use crate::message::Status;
 
-type Statements = BTreeMap<(u32, Step, Seat), Signed>;
+type Statements = BTreeMap<(u32, Step, ValidatorIndex), Signed>;
 
 /// Statements by round, step and validator. If a member equivocates, its first statement stays.
 #[derive(Debug, Default)]
@@ -65,12 +67,13 @@ impl PrevVotes {
     pub(crate) fn compare(&self, signed: &Signed) -> Option<Novelty> {
         let stmt = &signed.statement;
         let is_here = stmt.height == self.height && stmt.round <= self.round;
-        is_here.then(|| Novelty::of(signed, self.seen.get(&(stmt.round, stmt.step, stmt.seat))))
+        is_here
+            .then(|| Novelty::of(signed, self.seen.get(&(stmt.round, stmt.step, stmt.validator))))
     }
 
     pub(crate) fn insert(&mut self, signed: Signed) {
         let stmt = &signed.statement;
-        self.seen.insert((stmt.round, stmt.step, stmt.seat), signed);
+        self.seen.insert((stmt.round, stmt.step, stmt.validator), signed);
     }
 
     /// Whether the statement is from the deciding round but not for the decided value (maybe
@@ -95,12 +98,12 @@ const fn step_index(step: Step) -> usize {
 impl VoteSet {
     pub(crate) fn compare(&self, signed: &Signed) -> Novelty {
         let stmt = &signed.statement;
-        Novelty::of(signed, self.verified.get(&(stmt.round, stmt.step, stmt.seat)))
+        Novelty::of(signed, self.verified.get(&(stmt.round, stmt.step, stmt.validator)))
     }
 
     pub(crate) fn insert(&mut self, signed: Signed) {
         let stmt = &signed.statement;
-        self.verified.entry((stmt.round, stmt.step, stmt.seat)).or_insert(signed);
+        self.verified.entry((stmt.round, stmt.step, stmt.validator)).or_insert(signed);
     }
 
     pub(crate) fn clear(&mut self) {
@@ -112,7 +115,7 @@ impl VoteSet {
     /// the two conflict: both must then be verified.
     pub(crate) fn defer(&mut self, signed: Signed) -> Option<Signed> {
         let stmt = &signed.statement;
-        let key = (stmt.round, stmt.step, stmt.seat);
+        let key = (stmt.round, stmt.step, stmt.validator);
         let before = *self.deferred.entry(key).or_insert(signed);
         if before.statement == *stmt {
             return None;
@@ -123,12 +126,12 @@ impl VoteSet {
     /// Removes the unverified vote with the same round, step and validator.
     pub(crate) fn release(&mut self, signed: &Signed) -> Option<Signed> {
         let stmt = &signed.statement;
-        self.deferred.remove(&(stmt.round, stmt.step, stmt.seat))
+        self.deferred.remove(&(stmt.round, stmt.step, stmt.validator))
     }
 
     /// Removes and returns the unverified votes of a step that can now affect the outcome.
     pub(crate) fn due(&mut self, round: u32, council: &Council) -> Vec<Signed> {
-        let (quorum, faulty) = (council.quorum(), liars_max(council.members.len()));
+        let (quorum, faulty) = (council.quorum(), byzantine_max(council.members.len()));
         let mut steps = self.deferred.keys().map(|(later, step, _index)| (*later, *step));
         let due = steps.find(|(later, step)| {
             let skips = *later > round
@@ -170,7 +173,7 @@ impl VoteSet {
         let votes = self.verified.range(on(round, Step::Precommit)).map(|(_key, signed)| *signed);
         let votes: Vec<Signed> =
             votes.filter(|signed| signed.statement.value == Some(value)).collect();
-        Certificate::of(epoch, value, &votes)
+        Certificate::from_votes(epoch, value, &votes)
     }
 
     pub(crate) fn status(&self, height: u64, accused: u32) -> Status {
@@ -179,12 +182,12 @@ impl VoteSet {
         for (round, step, index) in self.verified.keys().chain(self.deferred.keys()) {
             heard.entry(*round).or_default()[step_index(*step)] |= index.bit();
         }
-        Status { height, heard: heard.into_iter().collect(), named: accused }
+        Status { height, received: heard.into_iter().collect(), accused }
     }
 
     /// The verified statements that the sender of `status` lacks.
     pub(crate) fn beyond(&self, status: &Status) -> impl Iterator<Item = Signed> {
-        let there: BTreeMap<u32, [u32; 3]> = status.heard.iter().copied().collect();
+        let there: BTreeMap<u32, [u32; 3]> = status.received.iter().copied().collect();
         self.verified.iter().filter_map(move |((round, step, index), signed)| {
             let mask = there.get(round).map_or(0, |steps| steps[step_index(*step)]);
             (mask & index.bit() == 0).then_some(*signed)
@@ -193,6 +196,6 @@ impl VoteSet {
 }
 
 /// The key range of one step.
-const fn on(round: u32, step: Step) -> RangeInclusive<(u32, Step, Seat)> {
-    (round, step, Seat(0))..=(round, step, Seat(u8::MAX))
+const fn on(round: u32, step: Step) -> RangeInclusive<(u32, Step, ValidatorIndex)> {
+    (round, step, ValidatorIndex(0))..=(round, step, ValidatorIndex(u8::MAX))
 }

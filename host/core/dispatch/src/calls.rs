@@ -19,19 +19,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::time::micros;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{AgentId, CallId, Incarnation, NodeId, PolicyEpoch, Refusal, Time, Wanted};
+use quorate_types::{
+    AgentId, CallId, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, Time,
+};
 
 use crate::endpoints::Candidate;
 use crate::policy_loader::{PolicyRef, PolicySource};
 use crate::policy_state::PolicyStates;
-use crate::pool::{Decided, Pool, PoolState};
+use crate::pool::{ChoiceToken, Pool, PoolState};
 use crate::pools::{PoolId, Pools};
 use crate::recorder::Recorder;
 use crate::registry::Registry;
-use crate::version_stats::Arms;
+use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
 
 mod routing;
@@ -77,8 +79,7 @@ pub enum CallEffect {
         /// The node that hosts the agent.
         node: NodeId,
         /// Time remaining until the deadline.
-        // RENAME: timeout
-        within: Duration,
+        timeout: Duration,
         /// The call itself.
         spec: Box<CallSpec>,
     },
@@ -92,12 +93,11 @@ pub enum CallEffect {
         node: NodeId,
     },
     /// Send an event to the caller.
-    // RENAME: Reply
-    Tell {
+    Reply {
         /// The call.
         call: CallId,
         /// The event. `Done` and errors are final.
-        event: Result<CallEvent, Refusal>,
+        event: Result<CallEvent, RequestError>,
     },
 }
 
@@ -106,7 +106,7 @@ struct Attempt {
     agent: AgentId,
     node: NodeId,
     pool: PoolId,
-    decided: Decided,
+    decided: ChoiceToken,
     started_at: Time,
     epoch: PolicyEpoch,
     /// The decision's number in the recorder, if it was sampled.
@@ -118,7 +118,7 @@ struct Call {
     spec: CallSpec,
     /// The affinity key, which a policy may use to keep related calls together.
     key: u64,
-    wanted: Arc<Wanted>,
+    wanted: Arc<Requirements>,
     /// The registry's membership revision at which no agent was eligible.
     no_agents_at: Option<u64>,
     deadline: Time,
@@ -136,21 +136,19 @@ struct Call {
 /// The calls of one node.
 pub struct Calls {
     calls: BTreeMap<CallId, Call>,
-    deadlines: Clocks<CallId>,
+    deadlines: Deadlines<CallId>,
     /// The time at which each waiting call is rerouted.
-    waiting: Clocks<CallId>,
+    waiting: Deadlines<CallId>,
     pools: Pools,
     states: PolicyStates,
     /// Call statistics for each policy version.
-    // RENAME: version_stats
-    pub arms: Arms,
+    pub version_stats: StatsByVersion,
     /// A sample of recent decisions and their outcomes.
     pub recorder: Recorder,
     seed: u64,
     effects: VecDeque<CallEffect>,
     /// Calls started since the node started.
-    // RENAME: started
-    pub begun: u64,
+    pub started: u64,
     /// Retries since the node started.
     pub retried: u64,
 }
@@ -166,15 +164,15 @@ impl Calls {
     pub fn new(policy: PolicyRef, seed: u64) -> Self {
         Self {
             calls: BTreeMap::new(),
-            deadlines: Clocks::default(),
-            waiting: Clocks::default(),
+            deadlines: Deadlines::default(),
+            waiting: Deadlines::default(),
             pools: Versions::from(policy).into(),
             states: PolicyStates::default(),
-            arms: Arms::default(),
+            version_stats: StatsByVersion::default(),
             recorder: Recorder::default(),
             seed,
             effects: VecDeque::new(),
-            begun: 0,
+            started: 0,
             retried: 0,
         }
     }
@@ -183,16 +181,14 @@ impl Calls {
     ///
     /// # Errors
     /// The bytes are not valid saved state. Nothing is restored.
-    // RENAME: restore_state
-    pub fn remember(&mut self, saved: &[u8]) -> Result<(), DecodeError> {
+    pub fn restore_state(&mut self, saved: &[u8]) -> Result<(), DecodeError> {
         self.states = PolicyStates::decode(saved)?;
         Ok(())
     }
 
     /// Returns the encoded policy state when it is due to be persisted. Each call saves at most one
     /// pool, because saving may take as long as opening a policy.
-    // RENAME: poll_saved_state
-    pub fn learnt(&mut self, now: Time) -> Option<Vec<u8>> {
+    pub fn poll_saved_state(&mut self, now: Time) -> Option<Vec<u8>> {
         if self.states.is_due(now) {
             self.states.start_save(self.pools.each_mut().map(|(wanted, ..)| Arc::clone(wanted)));
         }
@@ -211,17 +207,15 @@ impl Calls {
 
     /// Returns the active policy's state from one pool, to warm up a successor. Only one pool is
     /// saved, because saving may take as long as opening a policy.
-    // RENAME: save_active_state
-    pub fn learnt_last(&mut self) -> Option<Snapshot> {
+    pub fn save_active_state(&mut self) -> Option<Snapshot> {
         let (_wanted, _id, pool) = self.pools.each_mut().next()?;
         pool.save_state(std::iter::empty()).map(|saved| saved.state)
     }
 
     /// Routes new calls with `versions`. In-flight calls finish on the version that routed them.
-    // RENAME: set_versions
-    pub fn follow(&mut self, now: Time, versions: &Versions) {
-        self.pools.follow(now, versions);
-        self.arms.retain(versions);
+    pub fn set_versions(&mut self, now: Time, versions: &Versions) {
+        self.pools.set_versions(now, versions);
+        self.version_stats.retain(versions);
     }
 
     /// Reopens all pools, because a component has arrived to replace its native fallback. The
@@ -242,7 +236,8 @@ impl Calls {
 
     /// The time at which `tick` must next be called.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let clocks = [self.deadlines.first(), self.waiting.first(), self.pools.poll_timeout()];
+        let clocks =
+            [self.deadlines.earliest(), self.waiting.earliest(), self.pools.poll_timeout()];
         clocks.into_iter().flatten().min()
     }
 
@@ -256,13 +251,14 @@ impl Calls {
         source: &dyn PolicySource,
     ) {
         if self.calls.len() >= CALLS_MAX {
-            let busy = Refusal::Busy { what: "the node's call table".into(), retry_after_ms: 50 };
-            self.effects.push_back(CallEffect::Tell { call: id, event: Err(busy) });
+            let busy =
+                RequestError::Busy { what: "the node's call table".into(), retry_after_ms: 50 };
+            self.effects.push_back(CallEffect::Reply { call: id, event: Err(busy) });
             return;
         }
-        self.begun += 1;
+        self.started += 1;
         let deadline = now + Duration::from_millis(spec.deadline_ms);
-        let wanted = Arc::new(spec.wanted());
+        let wanted = Arc::new(spec.requirements());
         let call = Call {
             key: key_of(id, &spec),
             spec,
@@ -306,7 +302,7 @@ impl Calls {
             Delivery::Chunk(bytes) => {
                 call.forwarded_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
                 let event = Ok(CallEvent::Chunk(bytes));
-                self.effects.push_back(CallEffect::Tell { call: id, event });
+                self.effects.push_back(CallEffect::Reply { call: id, event });
             }
             Delivery::Done(bytes) if bytes != call.forwarded_bytes => {
                 if self.close(now, id, Outcome::Error).is_some() {
@@ -331,7 +327,7 @@ impl Calls {
             }
             Delivery::Failed(reason) => {
                 if self.close(now, id, Outcome::Error).is_some() {
-                    self.finish(id, Err(Refusal::Agent(reason)));
+                    self.finish(id, Err(RequestError::Agent(reason)));
                 }
             }
         }
@@ -369,7 +365,7 @@ impl Calls {
     ) {
         let Some(call) = self.calls.get(&id) else { return };
         if call.forwarded_bytes > 0 || !call.spec.idempotent {
-            self.finish(id, Err(Refusal::Unavailable(reason)));
+            self.finish(id, Err(RequestError::Unavailable(reason)));
         } else {
             self.retried += 1;
             self.route(now, id, registry, source);
@@ -378,14 +374,13 @@ impl Calls {
 
     /// Handles expired timers. Returns whether a pool switched policy, which may have been slow.
     pub fn tick(&mut self, now: Time, registry: &Registry, source: &dyn PolicySource) -> bool {
-        let followed =
-            self.pools.settle(now, |policy, saved| source.open(policy, self.seed, saved));
-        while let Some(id) = self.deadlines.take(now) {
+        let followed = self.pools.tick(now, |policy, saved| source.open(policy, self.seed, saved));
+        while let Some(id) = self.deadlines.pop_expired(now) {
             self.abandon(now, id, Outcome::Timeout);
             let reason = self.calls.get(&id).map_or_else(String::new, Call::timeout_reason);
-            self.finish(id, Err(Refusal::Timeout(reason)));
+            self.finish(id, Err(RequestError::Timeout(reason)));
         }
-        while let Some(id) = self.waiting.take(now) {
+        while let Some(id) = self.waiting.pop_expired(now) {
             if let Some(call) = self.calls.get_mut(&id) {
                 call.refused_by.clear();
                 self.route(now, id, registry, source);
@@ -405,7 +400,7 @@ impl Calls {
                 }
                 None => Pool::new(versions, PICKS_LEASED, instance),
             };
-        self.pools.take_up(&call.wanted, instance);
+        self.pools.switch_if_outdated(&call.wanted, instance);
         let pool = pool_for((&mut self.pools, &mut self.states), call, registry, open);
         let chosen = pool.and_then(|(id, pool)| {
             let choice = choose_excluding(pool, call.key, &call.refused_by)?;
@@ -438,10 +433,10 @@ impl Calls {
             agent,
             incarnation,
             node,
-            within: call.deadline.since(now),
+            timeout: call.deadline.since(now),
             spec: Box::new(call.spec.clone()),
         });
-        self.arms.chose(&choice);
+        self.version_stats.record_choice(&choice);
     }
 
     fn close(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<(AgentId, PolicyEpoch)> {
@@ -461,7 +456,12 @@ impl Calls {
         if ran {
             call.decided_by = None;
             self.states.count_finished();
-            self.arms.ended(attempt.epoch, call.key, micros(now.since(call.started_at)), outcome);
+            self.version_stats.ended(
+                attempt.epoch,
+                call.key,
+                micros(now.since(call.started_at)),
+                outcome,
+            );
         }
         Some((attempt.agent, attempt.epoch))
     }
@@ -478,19 +478,19 @@ impl Calls {
             && let Some(epoch) = call.decided_by.filter(|_epoch| outcome == Outcome::Timeout)
         {
             // The chosen agents were busy until the deadline, which counts against the version.
-            self.arms.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
+            self.version_stats.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
         }
     }
 
-    fn finish(&mut self, id: CallId, event: Result<CallEvent, Refusal>) {
-        self.effects.push_back(CallEffect::Tell { call: id, event });
+    fn finish(&mut self, id: CallId, event: Result<CallEvent, RequestError>) {
+        self.effects.push_back(CallEffect::Reply { call: id, event });
         self.remove(id);
     }
 
     fn remove(&mut self, id: CallId) {
         self.calls.remove(&id);
-        self.deadlines.stop(id);
-        self.waiting.stop(id);
+        self.deadlines.cancel(id);
+        self.waiting.cancel(id);
     }
 }
 

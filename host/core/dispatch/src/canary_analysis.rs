@@ -5,7 +5,7 @@
 //! testing would eventually fail any version by chance, so the significance threshold is much
 //! stricter during a stage than at its end.
 
-use quorate_types::rollout::{Arm, CALLS_FOR_TAIL, Limits, share_text};
+use quorate_types::rollout::{CALLS_FOR_TAIL, Limits, VersionStats, share_text};
 
 /// Significance thresholds in standard deviations: during a stage, and at its end for errors and
 /// for tail latency. The last is lower because an equal version reaches it less often.
@@ -20,8 +20,12 @@ const PRIOR_CALLS: f64 = 30.0;
 const P99_PPM: u32 = 990_000;
 
 /// Returns the reason to roll the new version back, if any. `ends` is true at the end of a stage.
-// RENAME: rollback_reason
-pub fn verdict(limits: &Limits, before: &Arm, new: &Arm, ends: bool) -> Option<String> {
+pub fn rollback_reason(
+    limits: &Limits,
+    before: &VersionStats,
+    new: &VersionStats,
+    ends: bool,
+) -> Option<String> {
     if let Some(most) = limits.traps
         && new.traps > most
     {
@@ -36,12 +40,11 @@ pub fn verdict(limits: &Limits, before: &Arm, new: &Arm, ends: bool) -> Option<S
 }
 
 /// Whether both versions have enough calls to conclude that the new one meets its limits.
-// RENAME: has_enough_calls
-pub fn is_judged(limits: &Limits, before: &Arm, new: &Arm) -> bool {
+pub fn has_enough_calls(limits: &Limits, before: &VersionStats, new: &VersionStats) -> bool {
     limits.calls_missing(before.calls, new.calls) == [0, 0]
 }
 
-fn errors(limits: &Limits, before: &Arm, new: &Arm, z: f64) -> Option<String> {
+fn errors(limits: &Limits, before: &VersionStats, new: &VersionStats, z: f64) -> Option<String> {
     let most = f64::from(limits.error_ppm?) / 1e6;
     let found = Proportion { count: to_f64(new.errors), all: to_f64(new.calls) };
     // If the previous version fails as often, the policy is not the cause.
@@ -59,7 +62,7 @@ fn errors(limits: &Limits, before: &Arm, new: &Arm, z: f64) -> Option<String> {
 
 /// Scales the new version's latencies down by the allowed slowdown, and takes the slowest 1 % of
 /// all calls. The new version is too slow if it has significantly more than its share of them.
-fn tail(limits: &Limits, before: &Arm, new: &Arm, z: f64) -> Option<String> {
+fn tail(limits: &Limits, before: &VersionStats, new: &VersionStats, z: f64) -> Option<String> {
     let allowed = 100 + u64::from(limits.p99_percent?);
     if before.calls < CALLS_FOR_TAIL {
         return None;
@@ -85,7 +88,7 @@ fn tail(limits: &Limits, before: &Arm, new: &Arm, z: f64) -> Option<String> {
         }
     }
     found.exceeds(&baseline, z).then(|| {
-        let p99 = |arm: &Arm| arm.latencies.percentile(P99_PPM).unwrap_or_default();
+        let p99 = |arm: &VersionStats| arm.latencies.percentile(P99_PPM).unwrap_or_default();
         let ms = |us: u64| format!("{}.{} ms", us / 1000, us % 1000 / 100);
         let (now, baseline) = (ms(p99(new)), ms(p99(before)));
         format!("its p99 is {now}, and that of the version before {baseline}")
@@ -136,7 +139,7 @@ mod tests {
     /// Samples a latency that is ten times higher for 1.5 % of calls, so the p99 is a slow call.
     fn bimodal(rng: &mut Rng) -> f64 {
         let spread = 0.9 + to_f64(rng.below(1 << 20)) / to_f64(5 << 20);
-        spread * if rng.chance(15_000) { 10_000.0 } else { 1000.0 }
+        spread * if rng.bernoulli(15_000) { 10_000.0 } else { 1000.0 }
     }
 
     /// A simulated rollout, from its first call to the end of its soak.
@@ -154,31 +157,32 @@ mod tests {
     const DIRECT: &[u32] = &[WHOLE_PPM - CONTROL_PPM];
 
     impl Rollout {
-        fn call(&self, rng: &mut Rng, arm: &mut Arm, is_new: bool) {
+        fn call(&self, rng: &mut Rng, arm: &mut VersionStats, is_new: bool) {
             let us = (self.took)(rng) * if is_new { self.slower } else { 1.0 };
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
                 reason = "the value is small"
             )]
-            arm.latencies.note(us as u64);
+            arm.latencies.record(us as u64);
             arm.calls += 1;
-            arm.errors += u64::from(rng.chance(self.errors_ppm[usize::from(is_new)]));
+            arm.errors += u64::from(rng.bernoulli(self.errors_ppm[usize::from(is_new)]));
         }
 
         /// Whether the rollout is rolled back. Each stage lasts a minute at 300 calls a second, and
         /// is analysed three times a second at first, then every five seconds.
         fn is_rolled_back(&self, seed: u64, stages: &[u32]) -> bool {
             let mut rng = Rng::new(seed);
-            let (mut before, mut new) = (Arm::default(), Arm::default());
+            let (mut before, mut new) = (VersionStats::default(), VersionStats::default());
             for share_ppm in stages {
                 for third in 1..=180 {
                     for _call in 0..100 {
-                        let is_new = rng.chance(*share_ppm);
+                        let is_new = rng.bernoulli(*share_ppm);
                         self.call(&mut rng, if is_new { &mut new } else { &mut before }, is_new);
                     }
                     let analyse = third <= 12 || third % 15 == 0;
-                    if analyse && verdict(&limits(), &before, &new, third == 180).is_some() {
+                    if analyse && rollback_reason(&limits(), &before, &new, third == 180).is_some()
+                    {
                         return true;
                     }
                 }
@@ -222,9 +226,9 @@ mod tests {
 
     #[test]
     fn too_few_calls_are_inconclusive() {
-        let arm = |calls| Arm { calls, ..Arm::default() };
+        let arm = |calls| VersionStats { calls, ..VersionStats::default() };
         let conclusive = |limits: &str, before, new| {
-            is_judged(&limits.parse().expect("limits"), &arm(before), &arm(new))
+            has_enough_calls(&limits.parse().expect("limits"), &arm(before), &arm(new))
         };
         assert!(conclusive("traps>0", 0, 0), "a trap is seen without a call");
         assert_eq!(
@@ -237,14 +241,15 @@ mod tests {
 
     #[test]
     fn trap_fails_immediately_but_few_errors_do_not() {
-        let mut new = Arm { traps: 1, ..Arm::default() };
-        let reason =
-            verdict(&limits(), &Arm::default(), &new, false).expect("one trap exceeds the limit");
+        let mut new = VersionStats { traps: 1, ..VersionStats::default() };
+        let reason = rollback_reason(&limits(), &VersionStats::default(), &new, false)
+            .expect("one trap exceeds the limit");
         assert!(reason.contains("failed 1 times"), "{reason}");
         (new.traps, new.calls, new.errors) = (0, 4, 4);
-        assert_eq!(verdict(&limits(), &Arm::default(), &new, true), None);
+        assert_eq!(rollback_reason(&limits(), &VersionStats::default(), &new, true), None);
         (new.calls, new.errors) = (200, 150);
-        let reason = verdict(&limits(), &Arm::default(), &new, false).expect("most calls failed");
+        let reason = rollback_reason(&limits(), &VersionStats::default(), &new, false)
+            .expect("most calls failed");
         assert!(reason.starts_with("75% of its calls failed"), "{reason}");
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
 use quorate_policy::{Feature, Slot};
-use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
 
 /// An agent that can be chosen, with its routing inputs.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub struct Candidate {
     /// Configured weight, 1 when unset.
     pub weight: u32,
     /// The latest load sample, which is delayed by gossip.
-    pub reading: LoadReading,
+    pub reading: LoadSample,
 }
 
 #[cfg(test)]
@@ -36,7 +36,7 @@ impl Candidate {
             node: NodeId(1),
             capacity: 4,
             weight: 1,
-            reading: LoadReading::default(),
+            reading: LoadSample::default(),
         }
     }
 }

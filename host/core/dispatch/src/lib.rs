@@ -27,13 +27,13 @@ pub mod version_stats;
 pub mod versions;
 
 pub use calls::{CallEffect, Calls, Delivery};
-pub use canary_analysis::{is_judged, verdict};
+pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoint, Endpoints, SlotTable};
-pub use policy_loader::{Guarded, NativeSource, PolicyRef, PolicySource};
-pub use pool::{Choice, Decided, Pool, ShadowPick};
+pub use policy_loader::{GuardedPolicy, NativeSource, PolicyRef, PolicySource};
+pub use pool::{Choice, ChoiceToken, Pool, ShadowPick};
 pub use pools::{POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;
 pub use registry::{Entry, Registry};
 pub use router::{Pick, Router};
-pub use version_stats::{Arms, Toll};
-pub use versions::{Beside, CONTROL_PPM, Versions};
+pub use version_stats::{StatsByVersion, VersionTotals};
+pub use versions::{CONTROL_PPM, SecondaryVersion, Versions};

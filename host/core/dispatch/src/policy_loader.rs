@@ -25,8 +25,7 @@ impl PolicyRef {
 }
 
 /// A balancer that always answers, using its native fallback when the component cannot.
-// RENAME: GuardedPolicy
-pub trait Guarded: Send {
+pub trait GuardedPolicy: Send {
     /// The balancer to call.
     fn balancer(&mut self) -> &mut dyn Balancer;
 
@@ -40,15 +39,19 @@ pub trait Guarded: Send {
 
     /// Whether the instance restored the state that it was opened with. Only then does it expect
     /// the outcomes of the open picks in that state.
-    // RENAME: restored_state
-    fn goes_on(&self) -> bool;
+    fn restored_state(&self) -> bool;
 }
 
 /// A factory for policy instances.
 pub trait PolicySource: Send {
     /// Opens `policy` with `seed`, restoring `saved` if it is compatible. If the component is
     /// absent or unusable, returns the native fallback, for which `fell_back` is true.
-    fn open(&self, policy: &PolicyRef, seed: u64, saved: Option<&Snapshot>) -> Box<dyn Guarded>;
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        saved: Option<&Snapshot>,
+    ) -> Box<dyn GuardedPolicy>;
 
     /// Whether the component itself is ready to answer.
     fn ready(&self, digest: &Digest) -> bool;
@@ -62,7 +65,12 @@ const DEFAULT_FALLBACK: &str = "round-robin";
 pub struct NativeSource;
 
 impl PolicySource for NativeSource {
-    fn open(&self, policy: &PolicyRef, seed: u64, saved: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        saved: Option<&Snapshot>,
+    ) -> Box<dyn GuardedPolicy> {
         let restored = saved.and_then(|saved| {
             quorate_policy::open(&policy.name, &policy.config, seed, Some(saved))?.ok()
         });
@@ -84,14 +92,14 @@ impl PolicySource for NativeSource {
 /// A native policy, which never falls back, and whether it restored saved state.
 struct Native(Box<dyn Balancer>, bool);
 
-impl Guarded for Native {
+impl GuardedPolicy for Native {
     fn balancer(&mut self) -> &mut dyn Balancer {
         self.0.as_mut()
     }
     fn fell_back(&self) -> bool {
         false
     }
-    fn goes_on(&self) -> bool {
+    fn restored_state(&self) -> bool {
         self.1
     }
 }

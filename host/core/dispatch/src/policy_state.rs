@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::{AgentId, Time, Wanted, cbor};
+use quorate_types::{AgentId, Requirements, Time, cbor};
 
 use crate::endpoints::Candidate;
 use crate::pool::PoolState;
@@ -34,26 +34,26 @@ const BYTES_MAX: usize = 4 << 20;
 /// A save in progress, which visits one pool at a time.
 #[derive(Debug, Default)]
 struct SaveRound {
-    left: Vec<Arc<Wanted>>,
-    collected: BTreeMap<Arc<Wanted>, PoolState>,
+    left: Vec<Arc<Requirements>>,
+    collected: BTreeMap<Arc<Requirements>, PoolState>,
 }
 
 /// The saved state of all pools, and the schedule for saving it.
 #[derive(Debug, Default)]
 pub(crate) struct PolicyStates {
-    saved: BTreeMap<Arc<Wanted>, PoolState>,
+    saved: BTreeMap<Arc<Requirements>, PoolState>,
     finished: u32,
     /// The earliest time of the next save.
     due: Time,
     round: Option<SaveRound>,
     /// Agents in the restored state that have not yet returned.
-    awaited: BTreeMap<Arc<Wanted>, BTreeSet<AgentId>>,
+    awaited: BTreeMap<Arc<Requirements>, BTreeSet<AgentId>>,
 }
 
 impl PolicyStates {
     /// Decodes the state that was saved before a restart.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, cbor::DecodeError> {
-        let saved = cbor::decode::<Vec<(Wanted, PoolState)>>(bytes, 2 * BYTES_MAX)?;
+        let saved = cbor::decode::<Vec<(Requirements, PoolState)>>(bytes, 2 * BYTES_MAX)?;
         let saved = saved.into_iter().map(|(wanted, saved)| (Arc::new(wanted), saved));
         let saved: BTreeMap<_, _> = saved.collect();
         let awaited = saved.iter().map(|(wanted, saved)| {
@@ -71,7 +71,7 @@ impl PolicyStates {
         self.round.is_none() && self.finished >= CALLS_PER_SAVE && now >= self.due
     }
 
-    pub(crate) fn start_save(&mut self, pools: impl Iterator<Item = Arc<Wanted>>) {
+    pub(crate) fn start_save(&mut self, pools: impl Iterator<Item = Arc<Requirements>>) {
         self.round = Some(SaveRound { left: pools.collect(), collected: BTreeMap::new() });
     }
 
@@ -79,12 +79,16 @@ impl PolicyStates {
         self.round.is_some()
     }
 
-    pub(crate) fn next_to_save(&mut self) -> Option<Arc<Wanted>> {
+    pub(crate) fn next_to_save(&mut self) -> Option<Arc<Requirements>> {
         self.round.as_mut()?.left.pop()
     }
 
     /// Records one pool's state, or `None` if it was closed. Returns whether the save is complete.
-    pub(crate) fn record(&mut self, now: Time, saved: Option<(Arc<Wanted>, PoolState)>) -> bool {
+    pub(crate) fn record(
+        &mut self,
+        now: Time,
+        saved: Option<(Arc<Requirements>, PoolState)>,
+    ) -> bool {
         let Some(round) = &mut self.round else { return false };
         round.collected.extend(saved);
         if !round.left.is_empty() {
@@ -96,7 +100,7 @@ impl PolicyStates {
     }
 
     /// Stores the state of all open pools, and retains that of closed pools up to `POOLS_MAX`.
-    fn save(&mut self, now: Time, open: BTreeMap<Arc<Wanted>, PoolState>) {
+    fn save(&mut self, now: Time, open: BTreeMap<Arc<Requirements>, PoolState>) {
         self.finished = 0;
         self.awaited.clear();
         let mut rest = std::mem::replace(&mut self.saved, open);
@@ -121,12 +125,12 @@ impl PolicyStates {
         cbor::encode(&fits.map(|(wanted, saved)| (&**wanted, saved)).collect::<Vec<_>>())
     }
 
-    pub(crate) fn get(&self, wanted: &Wanted) -> Option<&PoolState> {
+    pub(crate) fn get(&self, wanted: &Requirements) -> Option<&PoolState> {
         self.saved.get(wanted)
     }
 
     /// Marks the `eligible` agents as returned. Returns whether any of them was awaited.
-    pub(crate) fn mark_returned(&mut self, wanted: &Wanted, eligible: &[Candidate]) -> bool {
+    pub(crate) fn mark_returned(&mut self, wanted: &Requirements, eligible: &[Candidate]) -> bool {
         let Some(awaited) = self.awaited.get_mut(wanted) else { return false };
         let before = awaited.len();
         for Candidate { agent, .. } in eligible {

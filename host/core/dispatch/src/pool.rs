@@ -7,18 +7,17 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use quorate_policy::{Outcome, Slot, Snapshot};
-use quorate_types::{AgentId, LoadReading, PolicyEpoch};
+use quorate_types::{AgentId, LoadSample, PolicyEpoch};
 use serde::{Deserialize, Serialize};
 
 use crate::endpoints::{Candidate, Endpoints, SlotTable};
-use crate::policy_loader::{Guarded, PolicyRef};
+use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::router::{Pick, Router};
 use crate::versions::{Versions, is_in_share};
 
 /// A token that identifies a choice, for closing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: ChoiceToken
-pub struct Decided {
+pub struct ChoiceToken {
     slot: Slot,
     by: u32,
     /// The other version's mark, if it would have made the same choice.
@@ -31,7 +30,7 @@ pub struct Choice {
     /// The chosen agent.
     pub candidate: Candidate,
     /// The token for closing the choice.
-    pub decided: Decided,
+    pub decided: ChoiceToken,
     /// The epoch of the version that decided.
     pub epoch: PolicyEpoch,
     /// Whether that version's native fallback answered.
@@ -39,12 +38,11 @@ pub struct Choice {
     /// Whether the version failed on this choice. A failed batch counts only for its first choice.
     pub failed: bool,
     /// The answer of the version that did not decide.
-    // RENAME: shadow
-    pub beside: Option<ShadowPick>,
+    pub shadow: Option<ShadowPick>,
     /// Number of candidates.
     pub candidates: u32,
     /// The agent's load as the policy saw it, with this node's in-flight count.
-    pub reading: LoadReading,
+    pub reading: LoadSample,
 }
 
 /// The answer of a version that was consulted but did not decide.
@@ -91,7 +89,7 @@ impl Version {
     }
 
     /// Whether this version's state includes the choice, whichever version made it.
-    fn knows_of(&self, choice: &Decided) -> bool {
+    fn knows_of(&self, choice: &ChoiceToken) -> bool {
         self.knows(choice.by) || choice.also.is_some_and(|also| self.knows(also))
     }
 
@@ -126,10 +124,10 @@ impl Pool {
     pub fn new(
         versions: &Versions,
         batch: u32,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) -> Self {
         let mut pool = Self::empty(batch);
-        pool.follow(versions, open);
+        pool.set_versions(versions, open);
         pool
     }
 
@@ -149,7 +147,7 @@ impl Pool {
     pub(crate) fn restore(
         versions: &Versions,
         batch: u32,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
         saved: &PoolState,
         agents: Vec<Candidate>,
     ) -> Self {
@@ -172,7 +170,10 @@ impl Pool {
 
     /// Saves the active version's state and those `open` choices that it knows. Returns `None`
     /// while the native fallback answers, because its state is not the component's.
-    pub(crate) fn save_state(&mut self, open: impl Iterator<Item = Decided>) -> Option<PoolState> {
+    pub(crate) fn save_state(
+        &mut self,
+        open: impl Iterator<Item = ChoiceToken>,
+    ) -> Option<PoolState> {
         let active =
             self.versions.first_mut().filter(|active| !active.router.is_using_fallback())?;
         let state = active.router.save()?;
@@ -183,11 +184,10 @@ impl Pool {
 
     /// Switches to `versions`. A version that is already open keeps its instance; a new one starts
     /// from the active version's state.
-    // RENAME: set_versions
-    pub fn follow(
+    pub fn set_versions(
         &mut self,
         versions: &Versions,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) {
         let mut here = std::mem::take(&mut self.versions);
         let is_here = |policy: &PolicyRef| here.iter().any(|one| one.policy.is_same_as(policy));
@@ -214,10 +214,10 @@ impl Pool {
         &mut self,
         policy: &PolicyRef,
         saved: Option<&(Snapshot, BTreeSet<u32>)>,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) -> Version {
         let instance = open(policy, saved.map(|(state, _marks)| state));
-        let inherited = saved.filter(|_saved| instance.goes_on());
+        let inherited = saved.filter(|_saved| instance.restored_state());
         let earlier = inherited.map(|(_state, marks)| marks.clone()).unwrap_or_default();
         let mut router = Router::new(instance, self.batch);
         router.refresh(&self.table);
@@ -260,8 +260,7 @@ impl Pool {
     }
 
     /// Forgets the agents for which `known`, given the number of open choices, returns false.
-    // RENAME: retain_agents
-    pub fn forget_but(&mut self, known: impl Fn(AgentId, i64) -> bool) {
+    pub fn retain_agents(&mut self, known: impl Fn(AgentId, i64) -> bool) {
         let is_gone = |agent: &AgentId| !known(*agent, self.slots.in_flight(*agent));
         let gone: Vec<AgentId> = self.slots.agents().filter(is_gone).collect();
         for agent in gone {
@@ -311,18 +310,18 @@ impl Pool {
         reading.in_flight = u32::try_from(own - 1).unwrap_or(0);
         Some(Choice {
             candidate: row.candidate.clone(),
-            decided: Decided { slot: pick.slot, by: by.id, also },
+            decided: ChoiceToken { slot: pick.slot, by: by.id, also },
             epoch: by.policy.epoch,
             fallback: pick.fallback,
             failed: pick.failed,
-            beside: secondary.map(|(_id, shadow)| shadow),
+            shadow: secondary.map(|(_id, shadow)| shadow),
             candidates: u32::try_from(self.table.rows().len()).unwrap_or(u32::MAX),
             reading,
         })
     }
 
     /// Closes a choice. Each version that knows the choice observes its outcome once.
-    pub fn close(&mut self, decided: Decided, latency_us: u64, outcome: Outcome) {
+    pub fn close(&mut self, decided: ChoiceToken, latency_us: u64, outcome: Outcome) {
         if let Some(count) = self.table.count(decided.slot) {
             count.fetch_sub(1, Ordering::Relaxed);
         }

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_policy::Snapshot;
-use quorate_types::{Time, Wanted};
+use quorate_types::{Requirements, Time};
 
-use crate::policy_loader::{Guarded, PolicyRef};
+use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::pool::Pool;
 use crate::versions::Versions;
 
@@ -41,7 +41,7 @@ struct OpenPool {
 /// Open pools, keyed by their requirements.
 #[derive(Debug, Default)]
 pub struct Pools {
-    pools: BTreeMap<Arc<Wanted>, OpenPool>,
+    pools: BTreeMap<Arc<Requirements>, OpenPool>,
     /// A logical clock that increases with each use.
     uses: u64,
     versions: Versions,
@@ -74,12 +74,12 @@ impl Pools {
     }
 
     /// Closes the pool for `wanted`.
-    pub fn close(&mut self, wanted: &Wanted) {
+    pub fn close(&mut self, wanted: &Requirements) {
         self.pools.remove(wanted);
     }
 
     /// Iterates over the pools that use the current versions.
-    pub fn each_mut(&mut self) -> impl Iterator<Item = (&Arc<Wanted>, PoolId, &mut Pool)> {
+    pub fn each_mut(&mut self) -> impl Iterator<Item = (&Arc<Requirements>, PoolId, &mut Pool)> {
         let following = self
             .pools
             .iter_mut()
@@ -88,25 +88,23 @@ impl Pools {
     }
 
     /// Sets the versions for all future choices, and schedules the pools to switch.
-    // RENAME: set_versions
-    pub fn follow(&mut self, now: Time, versions: &Versions) {
+    pub fn set_versions(&mut self, now: Time, versions: &Versions) {
         self.versions.clone_from(versions);
         self.versions_revision += 1;
         self.next = Some(now);
     }
 
     /// Switches the pool for `wanted` to the current versions. Call before using it.
-    // RENAME: switch_if_outdated
-    pub fn take_up(
+    pub fn switch_if_outdated(
         &mut self,
-        wanted: &Wanted,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
+        wanted: &Requirements,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) {
         if self.next.is_some()
             && let Some(opened) = self.pools.get_mut(wanted)
             && opened.versions_revision != self.versions_revision
         {
-            opened.pool.follow(&self.versions, open);
+            opened.pool.set_versions(&self.versions, open);
             opened.versions_revision = self.versions_revision;
         }
     }
@@ -117,11 +115,10 @@ impl Pools {
     }
 
     /// Switches the most recently used outdated pool, if one is due. Returns whether it did.
-    // RENAME: tick
-    pub fn settle(
+    pub fn tick(
         &mut self,
         now: Time,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn Guarded>,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
     ) -> bool {
         if self.next.is_none_or(|next| next > now) {
             return false;
@@ -134,13 +131,13 @@ impl Pools {
             self.next = None;
             return false;
         };
-        self.take_up(&Arc::clone(wanted), open);
+        self.switch_if_outdated(&Arc::clone(wanted), open);
         self.next = Some(now + SWITCH_INTERVAL);
         true
     }
 
     /// Returns the pool for `wanted` if it is open and up to date with registry `revision`.
-    pub fn current(&mut self, wanted: &Wanted, revision: u64) -> Option<(PoolId, &mut Pool)> {
+    pub fn current(&mut self, wanted: &Requirements, revision: u64) -> Option<(PoolId, &mut Pool)> {
         let opened = self.pools.get_mut(wanted).filter(|opened| opened.seen == revision)?;
         self.uses += 1;
         opened.used = self.uses;
@@ -150,7 +147,7 @@ impl Pools {
     /// Returns or opens the pool for `wanted`. The caller must set the agents of `revision`.
     pub fn open(
         &mut self,
-        wanted: &Arc<Wanted>,
+        wanted: &Arc<Requirements>,
         revision: u64,
         open: impl FnOnce(&Versions) -> Pool,
     ) -> (PoolId, &mut Pool) {
@@ -175,7 +172,7 @@ impl Pools {
     }
 
     /// Returns the pool that made a pick, if it is still open.
-    pub fn of(&mut self, wanted: &Wanted, id: PoolId) -> Option<&mut Pool> {
+    pub fn of(&mut self, wanted: &Requirements, id: PoolId) -> Option<&mut Pool> {
         let opened = self.pools.get_mut(wanted).filter(|opened| opened.id == id)?;
         Some(&mut opened.pool)
     }
@@ -199,7 +196,11 @@ mod tests {
         };
         let wanted = ["a", "b", "c"].map(|name| {
             let capabilities = CapabilitySet::from(vec![name.to_owned()]);
-            Arc::new(Wanted { namespace: "default".to_owned(), capabilities, ..Wanted::default() })
+            Arc::new(Requirements {
+                namespace: "default".to_owned(),
+                capabilities,
+                ..Requirements::default()
+            })
         });
         let mut pools = Pools::default();
         for wanted in &wanted {
@@ -208,21 +209,21 @@ mod tests {
         let newer =
             PolicyRef { epoch: PolicyEpoch(2), config: b"{}".to_vec(), ..PolicyRef::default() };
         let now = Time::from_millis(1);
-        pools.follow(now, &newer.into());
+        pools.set_versions(now, &newer.into());
         assert_eq!(
             (opened.replace(0), pools.each_mut().count()),
             (3, 0),
             "no pool has switched yet"
         );
-        pools.take_up(&wanted[0], open);
-        pools.take_up(&wanted[0], open);
+        pools.switch_if_outdated(&wanted[0], open);
+        pools.switch_if_outdated(&wanted[0], open);
         assert_eq!((opened.get(), pools.each_mut().count()), (1, 1));
         for (at, followed) in [(now, 2), (now, 2), (now + SWITCH_INTERVAL, 3)] {
             let before = opened.get();
-            assert_eq!(pools.settle(at, open), opened.get() > before);
+            assert_eq!(pools.tick(at, open), opened.get() > before);
             assert_eq!((opened.get(), pools.each_mut().count()), (followed, followed));
         }
-        pools.settle(now + 2 * SWITCH_INTERVAL, open);
+        pools.tick(now + 2 * SWITCH_INTERVAL, open);
         assert_eq!((opened.get(), pools.poll_timeout()), (3, None));
     }
 }

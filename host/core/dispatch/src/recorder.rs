@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_policy::{Feature, Outcome};
-use quorate_types::replay::{Ended, How, Recorded, Seen, Work};
-use quorate_types::{AgentId, PolicyEpoch, Time, Wanted};
+use quorate_types::replay::{
+    AttemptOutcome, EndpointSnapshot, FinishedAttempt, RecordedDecision, WorkKind,
+};
+use quorate_types::{AgentId, PolicyEpoch, Requirements, Time};
 
 use crate::endpoints::Endpoints;
 use crate::pool::{Choice, Pool};
@@ -24,20 +26,20 @@ const ROWS_MAX: usize = 200_000;
 #[derive(Debug)]
 struct Record {
     at: Time,
-    wanted: Arc<Wanted>,
+    wanted: Arc<Requirements>,
     table: Arc<Endpoints>,
     /// The in-flight count of each row at the time of the decision.
     in_flight: Vec<i64>,
     epoch: PolicyEpoch,
     chosen: AgentId,
-    ended: Option<Ended>,
+    ended: Option<FinishedAttempt>,
 }
 
 /// A sample of recent decisions.
 #[derive(Debug, Default)]
 pub struct Recorder {
     /// Whether the decisions are for calls or tasks.
-    work: Work,
+    work: WorkKind,
     /// Keyed by decision number.
     records: BTreeMap<u64, Record>,
     rows: usize,
@@ -49,13 +51,12 @@ pub struct Recorder {
 
 impl Recorder {
     /// Creates a recorder for one kind of work.
-    pub fn of(work: Work) -> Self {
+    pub fn of(work: WorkKind) -> Self {
         Self { work, ..Self::default() }
     }
 
     /// Drops all records and stops recording.
-    // RENAME: disable
-    pub fn switch_off(&mut self) {
+    pub fn disable(&mut self) {
         *self = Self { off: true, ..Self::of(self.work) };
     }
 
@@ -63,7 +64,7 @@ impl Recorder {
     pub fn decided(
         &mut self,
         at: Time,
-        wanted: &Arc<Wanted>,
+        wanted: &Arc<Requirements>,
         pool: &Pool,
         choice: &Choice,
     ) -> Option<u64> {
@@ -99,13 +100,13 @@ impl Recorder {
         let record = number.and_then(|number| self.records.get_mut(&number));
         let Some(record) = record else { return };
         let how = match outcome {
-            Outcome::Ok => How::Ok,
-            Outcome::Error => How::Error,
-            Outcome::Timeout => How::Timeout,
-            Outcome::Refused => How::Refused,
-            Outcome::Unused => How::Unused,
+            Outcome::Ok => AttemptOutcome::Ok,
+            Outcome::Error => AttemptOutcome::Error,
+            Outcome::Timeout => AttemptOutcome::Timeout,
+            Outcome::Refused => AttemptOutcome::Refused,
+            Outcome::Unused => AttemptOutcome::Unused,
         };
-        record.ended = Some(Ended { took_us, how });
+        record.ended = Some(FinishedAttempt { took_us, how });
     }
 
     fn is_sampled(&self, number: u64) -> bool {
@@ -134,7 +135,7 @@ impl Recorder {
     }
 
     /// Returns up to `most` of the newest decisions, oldest first.
-    pub fn newest(&self, now: Time, most: usize) -> Vec<Recorded> {
+    pub fn newest(&self, now: Time, most: usize) -> Vec<RecordedDecision> {
         let passed = self.records.len().saturating_sub(most);
         self.records
             .values()
@@ -145,10 +146,10 @@ impl Recorder {
 }
 
 impl Record {
-    fn to_recorded(&self, work: Work, now: Time) -> Recorded {
+    fn to_recorded(&self, work: WorkKind, now: Time) -> RecordedDecision {
         let rows = self.table.rows().iter().zip(&self.in_flight);
-        let mut endpoints: Vec<Seen> = rows
-            .map(|(row, in_flight)| Seen {
+        let mut endpoints: Vec<EndpointSnapshot> = rows
+            .map(|(row, in_flight)| EndpointSnapshot {
                 agent: row.candidate.agent,
                 capacity: row.candidate.capacity,
                 in_flight: *in_flight,
@@ -156,7 +157,7 @@ impl Record {
             })
             .collect();
         endpoints.sort_unstable_by_key(|seen| seen.agent);
-        Recorded {
+        RecordedDecision {
             ago_ms: u64::try_from(now.since(self.at).as_millis()).unwrap_or(u64::MAX),
             work,
             pool: self.wanted.to_string(),
@@ -184,7 +185,8 @@ mod tests {
     #[test]
     fn record_holds_inputs_from_before_decision() {
         let (mut pool, mut recorder) = (pool(), Recorder::default());
-        let wanted = Arc::new(Wanted { namespace: "n".to_owned(), ..Wanted::default() });
+        let wanted =
+            Arc::new(Requirements { namespace: "n".to_owned(), ..Requirements::default() });
         let first = pool.choose(None, 0).expect("non-empty pool");
         let number = recorder.decided(Time(0), &wanted, &pool, &first);
         recorder.ended(number, 70, Outcome::Ok);
@@ -198,16 +200,20 @@ mod tests {
             (recorded[0].chosen, recorded[1].chosen, recorded[1].ago_ms),
             (AgentId(1), AgentId(2), 1000)
         );
-        assert_eq!(recorded[0].ended, Some(Ended { took_us: 70, how: How::Ok }));
+        assert_eq!(
+            recorded[0].ended,
+            Some(FinishedAttempt { took_us: 70, how: AttemptOutcome::Ok })
+        );
         assert_eq!(recorder.newest(Time(3_000_000), 1)[0].chosen, AgentId(2));
-        recorder.switch_off();
+        recorder.disable();
         assert_eq!(recorder.decided(Time(4_000_000), &wanted, &pool, &second), None);
     }
 
     #[test]
     fn sample_is_bounded_and_covers_ten_minutes() {
         let (mut pool, mut recorder) = (pool(), Recorder::default());
-        let wanted = Arc::new(Wanted { namespace: "n".to_owned(), ..Wanted::default() });
+        let wanted =
+            Arc::new(Requirements { namespace: "n".to_owned(), ..Requirements::default() });
         let choice = pool.choose(None, 0).expect("non-empty pool");
         // A hundred decisions a second for twenty minutes, then one per ten seconds for two hours.
         let busy = (0..120_000).map(|nth| Time(nth * 10_000));

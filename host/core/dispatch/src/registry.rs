@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::{AgentId, CapabilitySet, LoadReading, Wanted};
+use quorate_types::{AgentId, CapabilitySet, LoadSample, Requirements};
 
 use crate::endpoints::Candidate;
 
@@ -47,7 +47,7 @@ impl Registry {
     }
 
     /// Updates load samples, ignoring agents that are not in the index.
-    pub fn set_readings(&mut self, readings: impl IntoIterator<Item = (AgentId, LoadReading)>) {
+    pub fn set_readings(&mut self, readings: impl IntoIterator<Item = (AgentId, LoadSample)>) {
         let mut changed = false;
         for (agent, reading) in readings {
             if let Some(entry) = self.entries.get_mut(&agent) {
@@ -69,9 +69,11 @@ impl Registry {
     }
 
     /// The agents that meet the requirements, sorted by ID.
-    // RENAME: eligible
-    pub fn able<'a>(&'a self, wanted: &'a Wanted) -> impl Iterator<Item = &'a Candidate> + 'a {
-        let Wanted { namespace, capabilities, elsewhere } = wanted;
+    pub fn eligible<'a>(
+        &'a self,
+        wanted: &'a Requirements,
+    ) -> impl Iterator<Item = &'a Candidate> + 'a {
+        let Requirements { namespace, capabilities, excluded_nodes: elsewhere } = wanted;
         self.entries
             .values()
             .filter(move |entry| {

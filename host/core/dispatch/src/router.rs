@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use crate::endpoints::Endpoints;
-use crate::policy_loader::Guarded;
+use crate::policy_loader::GuardedPolicy;
 use quorate_policy::{Descriptor, Feature, Observation, Outcome, Slot, Snapshot};
 
 /// One pick from a policy.
@@ -29,7 +29,7 @@ const OBSERVE_BATCH: usize = 64;
 
 /// A policy instance over a table.
 pub struct Router {
-    policy: Box<dyn Guarded>,
+    policy: Box<dyn GuardedPolicy>,
     /// The policy's descriptor, cached at creation.
     descriptor: Descriptor,
     table: Arc<Endpoints>,
@@ -51,7 +51,7 @@ impl std::fmt::Debug for Router {
 
 impl Router {
     /// Creates a router that leases `batch` picks at a time (at least 1).
-    pub fn new(mut policy: Box<dyn Guarded>, batch: u32) -> Self {
+    pub fn new(mut policy: Box<dyn GuardedPolicy>, batch: u32) -> Self {
         let descriptor = policy.balancer().describe().clone();
         let mut router = Self {
             policy,

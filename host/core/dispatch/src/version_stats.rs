@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_policy::Outcome;
 use quorate_types::PolicyEpoch;
-use quorate_types::rollout::Arm;
+use quorate_types::rollout::VersionStats;
 
 use crate::policy_loader::PolicyRef;
 use crate::pool::Choice;
@@ -24,42 +24,38 @@ const KEYS_MAX: usize = 4096;
 
 /// Statistics for each policy version, by epoch.
 #[derive(Clone, Debug, Default)]
-// RENAME: StatsByVersion
-pub struct Arms {
-    table: BTreeMap<PolicyEpoch, Arm>,
+pub struct StatsByVersion {
+    table: BTreeMap<PolicyEpoch, VersionStats>,
     /// For each key, the number of errors so far, or `None` once a call has succeeded.
     failed: BTreeMap<u64, Option<u8>>,
-    tolls: BTreeMap<PolicyEpoch, Toll>,
+    tolls: BTreeMap<PolicyEpoch, VersionTotals>,
 }
 
 /// A version's totals since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME: VersionTotals
-pub struct Toll {
+pub struct VersionTotals {
     /// Decisions for calls and tasks.
     pub decisions: u64,
     /// Calls that failed or timed out.
     pub errors: u64,
 }
 
-impl Arms {
+impl StatsByVersion {
     /// The canary statistics of the versions in use.
-    pub const fn all(&self) -> &BTreeMap<PolicyEpoch, Arm> {
+    pub const fn all(&self) -> &BTreeMap<PolicyEpoch, VersionStats> {
         &self.table
     }
 
     /// The totals of the newest versions since the node started.
-    // RENAME: totals
-    pub const fn tolls(&self) -> &BTreeMap<PolicyEpoch, Toll> {
+    pub const fn totals(&self) -> &BTreeMap<PolicyEpoch, VersionTotals> {
         &self.tolls
     }
 
     /// Records a choice for each version that was consulted.
-    // RENAME: record_choice
-    pub fn chose(&mut self, choice: &Choice) {
+    pub fn record_choice(&mut self, choice: &Choice) {
         self.tolls.entry(choice.epoch).or_default().decisions += 1;
-        let differed = u64::from(choice.beside.is_some_and(|shadow| !shadow.same));
-        let secondary = choice.beside.map(|shadow| (shadow.epoch, shadow.fallback, shadow.failed));
+        let differed = u64::from(choice.shadow.is_some_and(|shadow| !shadow.same));
+        let secondary = choice.shadow.map(|shadow| (shadow.epoch, shadow.fallback, shadow.failed));
         let by = (choice.epoch, choice.fallback, choice.failed);
         for (epoch, fallback, failed) in std::iter::once(by).chain(secondary) {
             let arm = self.table.entry(epoch).or_default();
@@ -88,9 +84,9 @@ impl Arms {
         }
         arm.calls += 1;
         arm.errors += failed;
-        arm.latencies.note(took_us);
+        arm.latencies.record(took_us);
         if arm.calls >= CALLS_MAX {
-            arm.fade();
+            arm.decay();
         }
     }
 
@@ -104,7 +100,7 @@ impl Arms {
             !goes
         });
         let is_new = |policy: &PolicyRef| !self.table.contains_key(&policy.epoch);
-        if versions.beside.is_some() && versions.all().any(is_new) {
+        if versions.secondary.is_some() && versions.all().any(is_new) {
             self.table.clear();
         }
         self.table.retain(|epoch, _arm| versions.all().any(|policy| policy.epoch == *epoch));
@@ -118,13 +114,13 @@ mod tests {
     #[test]
     fn errors_are_capped_for_keys_that_never_succeeded() {
         let [old, new] = [1, 2].map(PolicyEpoch);
-        let mut arms = Arms::default();
+        let mut arms = StatsByVersion::default();
         for epoch in [old, new] {
-            arms.table.insert(epoch, Arm::default());
+            arms.table.insert(epoch, VersionStats::default());
         }
         let mut end = |epoch, key, outcome| {
             arms.ended(epoch, key, 100, outcome);
-            let Arm { calls, errors, .. } = arms.table[&epoch];
+            let VersionStats { calls, errors, .. } = arms.table[&epoch];
             (calls, errors)
         };
         for _call in 0..10 {

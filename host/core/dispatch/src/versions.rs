@@ -17,14 +17,12 @@ pub struct Versions {
     /// The active version.
     pub active: PolicyRef,
     /// The canary or the previous version.
-    // RENAME: secondary
-    pub beside: Option<Beside>,
+    pub secondary: Option<SecondaryVersion>,
 }
 
 /// A secondary version. Also consulted outside its share, so that it learns and can be compared.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: SecondaryVersion
-pub struct Beside {
+pub struct SecondaryVersion {
     /// The version.
     pub policy: PolicyRef,
     /// The range of keys that it decides, in parts per million.
@@ -33,19 +31,20 @@ pub struct Beside {
 
 impl From<PolicyRef> for Versions {
     fn from(active: PolicyRef) -> Self {
-        Self { active, beside: None }
+        Self { active, secondary: None }
     }
 }
 
 impl Versions {
     /// Iterates over the versions, the active one first.
     pub fn all(&self) -> impl Iterator<Item = &PolicyRef> {
-        std::iter::once(&self.active).chain(self.beside.as_ref().map(|secondary| &secondary.policy))
+        std::iter::once(&self.active)
+            .chain(self.secondary.as_ref().map(|secondary| &secondary.policy))
     }
 
     /// The range of keys that the secondary version decides.
     pub fn share(&self) -> Range<u32> {
-        self.beside.as_ref().map_or(0..0, |secondary| secondary.share.clone())
+        self.secondary.as_ref().map_or(0..0, |secondary| secondary.share.clone())
     }
 }
 

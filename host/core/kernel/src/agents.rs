@@ -18,9 +18,11 @@ mod versions;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_types::progress::Word;
+use quorate_types::progress::AgentUpdate;
 use quorate_types::rng::Rng;
-use quorate_types::{EventKind, GroupId, Incarnation, NodeId, Refusal, Reply, TaskState, Time};
+use quorate_types::{
+    EventKind, GroupId, Incarnation, NodeId, Reply, RequestError, TaskState, Time,
+};
 
 pub(crate) use self::calls::CallKey;
 use self::calls::HostedCalls;
@@ -136,7 +138,7 @@ impl Agents {
 
     /// Asks the log for an incarnation.
     pub(crate) fn register_node(&self, cx: &mut Ctx<'_>) {
-        let (api, shards) = (cx.config.api.clone(), cx.config.layout.shards_count());
+        let (api, shards) = (cx.config.api.clone(), cx.config.layout.shard_count());
         let operation = Operation::NodeUp { api, shards, boot: self.boot };
         cx.request(Purpose::RegisterNode, Target::SYSTEM, operation, INTERNAL_TIMEOUT);
     }
@@ -211,15 +213,15 @@ impl Agents {
         }
     }
 
-    pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: Word) {
+    pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: AgentUpdate) {
         match update {
-            Word::Begun => {
+            AgentUpdate::Started => {
                 if !self.calls.mark_started(work) {
                     self.on_task_started(cx, work);
                 }
             }
-            Word::Progress(progress) => self.tasks.set_progress(work, progress),
-            Word::Part(chunk) => self.calls.send_chunk(cx, work, chunk),
+            AgentUpdate::Progress(progress) => self.tasks.set_progress(work, progress),
+            AgentUpdate::Chunk(chunk) => self.calls.send_chunk(cx, work, chunk),
         }
     }
 
@@ -290,20 +292,20 @@ fn send_to_shard_leaders(cx: &mut Ctx<'_>, frame: &ControlFrame) {
 }
 
 /// Returns the error if a retry would not change it.
-fn permanent(error: &OperationError) -> Option<&Refusal> {
+fn permanent(error: &OperationError) -> Option<&RequestError> {
     let OperationError::Refused(error) = error else { return None };
     match error {
-        Refusal::Invalid(_)
-        | Refusal::Across(_)
-        | Refusal::Denied(_)
-        | Refusal::Conflict(_)
-        | Refusal::Full { .. }
-        | Refusal::TooLarge { .. } => Some(error),
-        Refusal::NotFound(_)
-        | Refusal::Busy { .. }
-        | Refusal::Unavailable(_)
-        | Refusal::Timeout(_)
-        | Refusal::Agent(_)
-        | Refusal::Compacted(_) => None,
+        RequestError::Invalid(_)
+        | RequestError::Across(_)
+        | RequestError::Denied(_)
+        | RequestError::Conflict(_)
+        | RequestError::Full { .. }
+        | RequestError::TooLarge { .. } => Some(error),
+        RequestError::NotFound(_)
+        | RequestError::Busy { .. }
+        | RequestError::Unavailable(_)
+        | RequestError::Timeout(_)
+        | RequestError::Agent(_)
+        | RequestError::Compacted(_) => None,
     }
 }

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_dispatch::PolicySource;
-use quorate_ledger::{Command, FEATURE_LEVEL_LIBRARY, Views};
+use quorate_ledger::{Command, FEATURE_LEVEL_REGISTRY, Views};
 use quorate_types::plugin::Trust;
 use quorate_types::{
-    AgentId, GroupId, Incarnation, Index, Lane, NodeId, Refusal, Reply, Request, Term, Time,
+    AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, Term, Time,
 };
 
 use crate::frame::{self, CallFrame, ControlFrame, OpResult, Operation};
@@ -81,7 +81,7 @@ impl NodeState {
 
     /// Whether this node has applied its own removal from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
-        self.view.roster().is_former(self.config.node)
+        self.view.member_list().is_former(self.config.node)
     }
 }
 
@@ -129,7 +129,7 @@ impl<'a> Ctx<'a> {
 
     /// The trusted publishers, from the feature level that introduces them.
     pub(crate) fn trust(&self) -> Option<Trust> {
-        self.supports(FEATURE_LEVEL_LIBRARY).then(|| self.view.system().trust())
+        self.supports(FEATURE_LEVEL_REGISTRY).then(|| self.view.system().trust())
     }
 
     /// The time that a group's leader stamps on entries and compares ledger times with.
@@ -209,7 +209,7 @@ impl<'a> Ctx<'a> {
     /// Records in the audit log that this node refuses to run a component.
     pub(crate) fn report_denial(&mut self, subject: &str, reason: String) {
         let subject = format!("{subject} at node {}", self.config.node);
-        self.report(Request::NoteDenied { subject, why: reason });
+        self.report(Request::AuditDenial { subject, reason });
     }
 
     pub(crate) fn finish(&mut self, id: PendingId, result: OpResult) {
@@ -220,22 +220,22 @@ impl<'a> Ctx<'a> {
         self.finish(id, frame::reply(reply));
     }
 
-    pub(crate) fn reject(&mut self, id: PendingId, error: Refusal) {
+    pub(crate) fn reject(&mut self, id: PendingId, error: RequestError) {
         self.finish(id, frame::reject(error));
     }
 }
 
 /// The error for a feature that the cluster's feature level does not include.
-pub(crate) fn needs_upgrade(feature: &str) -> Refusal {
-    Refusal::Conflict(format!(
+pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
+    RequestError::Conflict(format!(
         "{feature} requires a higher feature level; upgrade all nodes, then run: quorate cluster \
          feature-level raise"
     ))
 }
 
 /// The error for an external worker whose registration is no longer current.
-pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> Refusal {
-    Refusal::Conflict(format!(
+pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> RequestError {
+    RequestError::Conflict(format!(
         "agent {agent} (incarnation {incarnation}) was retired or replaced by a newer registration \
          of its name; register it again, and give each replica its own name"
     ))

@@ -6,8 +6,8 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::MemberRequest;
 use quorate_types::view::CallSpec;
 use quorate_types::{
-    AgentId, CallId, Digest, GroupId, Incarnation, Index, NodeId, Refusal, Reply, Request, TaskId,
-    Token, cbor,
+    AgentId, CallId, Digest, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError,
+    TaskId, Token, cbor,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -61,7 +61,7 @@ pub(crate) enum Response {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum OperationError {
-    Refused(Refusal),
+    Refused(RequestError),
     /// The recipient does not lead the group. Carries the leader that it knows of.
     NotLeader(Option<NodeId>),
 }
@@ -72,14 +72,14 @@ pub(crate) fn reply(reply: Reply) -> OpResult {
     Ok(Response::Api(Box::new(reply)))
 }
 
-pub(crate) fn reject(error: Refusal) -> OpResult {
+pub(crate) fn reject(error: RequestError) -> OpResult {
     Err(OperationError::Refused(error))
 }
 
 /// Logs a response of the wrong kind, and returns a retryable error in its place.
-pub(crate) fn unexpected(response: &impl std::fmt::Debug) -> Refusal {
+pub(crate) fn unexpected(response: &impl std::fmt::Debug) -> RequestError {
     tracing::warn!(?response, "unexpected response type from a peer");
-    Refusal::Unavailable("a peer sent an unexpected response".to_owned())
+    RequestError::Unavailable("a peer sent an unexpected response".to_owned())
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -172,7 +172,7 @@ pub(crate) fn encode_response(id: u64, result: OpResult) -> Bytes {
         "response too large to forward: {size} bytes, limit {limit}; narrow the request with a \
          limit, a namespace or capabilities, or send it to the leader"
     );
-    encode(&ControlFrame::Response { id, result: reject(Refusal::Invalid(reason)) })
+    encode(&ControlFrame::Response { id, result: reject(RequestError::Invalid(reason)) })
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(frame: &[u8]) -> Result<T, String> {

@@ -8,12 +8,13 @@ use bytes::Bytes;
 use quorate_ledger::{Ledger, Outcome};
 use quorate_policy::Snapshot;
 use quorate_signing::council::Signer;
-use quorate_types::plugin::{PluginOrigin, Seal, Trust};
-use quorate_types::progress::Word;
+use quorate_types::plugin::{PluginOrigin, SignatureStatus, Trust};
+use quorate_types::progress::AgentUpdate;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    CallId, CapabilitySet, Digest, EventKind, Faults, GroupId, Incarnation, Index, Lane, Layout,
-    NodeId, Payload, Refusal, Reply, Request, TaskId, Term, Time, TraceId, WireEvent,
+    CallId, CapabilitySet, Digest, EventKind, Faults, GroupId, Incarnation, Index, Lane,
+    NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Term, Time,
+    TraceId,
 };
 
 /// Both clocks, read once per step.
@@ -27,8 +28,7 @@ pub struct Now {
 
 /// Identifies a request received by this node's API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME: ApiRequestId
-pub struct AskId(pub u64);
+pub struct ApiRequestId(pub u64);
 
 /// Pairs an effect with the input that reports its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,11 +68,9 @@ pub struct LocalAgent {
     /// The name that the component declares. The agent's slot is named after it.
     pub plugin: String,
     /// The signature status of the component.
-    // RENAME: signature
-    pub seal: Seal,
+    pub signature: SignatureStatus,
     /// Whether `capabilities` also applies to later versions, whatever they declare.
-    // RENAME: fixed_capabilities
-    pub limited: bool,
+    pub fixed_capabilities: bool,
 }
 
 /// The agents that restart when one agent of a supervision group keeps crashing.
@@ -98,15 +96,13 @@ pub struct Supervisor {
     /// caller, count once.
     pub crashes_max: u32,
     /// The period over which crashes are counted.
-    // RENAME: window
-    pub within: Duration,
+    pub window: Duration,
 }
 
 /// The default of `Supervisor::crashes_max`.
 pub const CRASHES_MAX: u32 = 5;
 /// The default of `Supervisor::window`.
-// RENAME: CRASH_WINDOW
-pub const CRASHES_WITHIN: Duration = Duration::from_secs(10);
+pub const CRASH_WINDOW: Duration = Duration::from_secs(10);
 
 /// The configuration of a kernel.
 #[derive(Clone, Debug)]
@@ -114,7 +110,7 @@ pub struct KernelConfig {
     /// This node's id.
     pub node: NodeId,
     /// The sharding layout, which is the same on every node and never changes.
-    pub layout: Layout,
+    pub layout: ShardLayout,
     /// All members, including this node. The member list in the log replaces it once applied.
     pub members: BTreeMap<NodeId, MemberInfo>,
     /// The API address that this node advertises.
@@ -128,30 +124,25 @@ pub struct KernelConfig {
     /// Supervision groups. An agent in no group is supervised alone.
     pub supervisors: Vec<Supervisor>,
     /// A task lease expires this long after its last heartbeat, unless the task sets its own TTL.
-    // RENAME: lease_ttl
-    pub lease_term: Duration,
+    pub lease_ttl: Duration,
     /// Whether members are in different sites, with round trips of up to 300 ms.
     pub spans_sites: bool,
     /// Whether a new cluster's first leader raises the feature level to what all members support.
-    // RENAME: raise_level_on_bootstrap
-    pub raises_when_founding: bool,
+    pub raise_level_on_bootstrap: bool,
     /// Whether a node that leads at least two groups more than another voter transfers one.
-    // RENAME: balance_leaders
-    pub spreads_leaders: bool,
+    pub balance_leaders: bool,
     /// Whether recent balancer decisions are recorded for inspection and replay.
     pub records_decisions: bool,
     /// Signs attested results with the key behind this node's peer id.
     pub signer: Signer,
     /// The last `Effect::SavePolicyState` of the previous run, or empty.
-    // RENAME: policy_state
-    pub learnt: Vec<u8>,
+    pub policy_state: Vec<u8>,
     /// The ledgers' injected bugs: a node reports its feature level before it applies any entry.
     pub faults: Faults,
 }
 
 /// The default lease TTL: survives three missed 3 s heartbeats, and is still a tolerable wait.
-// RENAME: LEASE_TTL_DEFAULT
-pub const LEASE_TERM: Duration = Duration::from_secs(10);
+pub const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(10);
 
 /// One attempt of a task or call, for a hosted agent to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -161,8 +152,7 @@ pub struct WorkOrder {
     /// The component to run. All zeros means the component in the config file.
     pub version: Digest,
     /// The agent's incarnation. An instance's state from an earlier one must be discarded.
-    // RENAME: incarnation
-    pub life: Incarnation,
+    pub incarnation: Incarnation,
     /// The task, or `None` for a call.
     pub task: Option<TaskId>,
     /// An id that is the same for every delivery of one attempt.
@@ -181,8 +171,7 @@ pub struct WorkOrder {
 
 /// The failure of a task or call on a hosted agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: WorkFailure
-pub struct WorkFault {
+pub struct WorkFailure {
     /// A human-readable description.
     pub message: String,
     /// Whether another attempt may succeed.
@@ -190,25 +179,21 @@ pub struct WorkFault {
     /// Whether the agent crashed.
     pub crashed: bool,
     /// Set if nothing was done: the same attempt may be delivered again after this delay.
-    // RENAME: retry_after
-    pub again_after: Option<Duration>,
+    pub retry_after: Option<Duration>,
     /// Whether this node lacked the capacity, which another node may have.
-    // RENAME: overloaded
-    pub crowded: bool,
+    pub overloaded: bool,
 }
 
-impl WorkFault {
+impl WorkFailure {
     /// Creates a retryable failure that does not count against the agent.
-    // RENAME: retryable
-    pub const fn passing(message: String) -> Self {
-        Self { message, retry: true, crashed: false, again_after: None, crowded: false }
+    pub const fn retryable(message: String) -> Self {
+        Self { message, retry: true, crashed: false, retry_after: None, overloaded: false }
     }
 }
 
 /// The failure of a proposal or read barrier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: LogFailure
-pub enum LogSetback {
+pub enum LogFailure {
     /// This node is not the leader. Nothing was proposed.
     NotLeader,
     /// Too many proposals are in flight. Nothing was proposed.
@@ -231,25 +216,22 @@ pub enum GroupChange {
     /// Replace the set of voters.
     Voters(BTreeSet<NodeId>),
     /// Transfer leadership to this voter, but only if it is caught up.
-    // RENAME: Rebalance
-    HandOver(NodeId),
+    Rebalance(NodeId),
     /// Transfer leadership to this voter, or else to the voter with the longest log.
-    // RENAME: TransferLeadership
-    Lead(Option<NodeId>),
+    TransferLeadership(Option<NodeId>),
     /// Make sure that other nodes store all of this node's blobs, before it is removed.
     Leave,
 }
 
 /// The failure of a [`GroupChange`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: GroupChangeError
-pub enum GroupSetback {
+pub enum GroupChangeError {
     /// This node is not the group's leader.
     NotLeader,
     /// The change may be possible shortly.
-    NotYet(Refusal),
+    NotYet(RequestError),
     /// The change is not possible.
-    Refused(Refusal),
+    Refused(RequestError),
 }
 
 /// A request to fetch, check and compile a component for a slot.
@@ -265,8 +247,7 @@ pub struct Preparation {
     pub trust: Option<Trust>,
     /// The test that the component must pass. `None` if the log already has the component in a
     /// slot, because other nodes tested it while this one was away.
-    // RENAME: dry_run
-    pub rehearsal: Option<Rehearsal>,
+    pub dry_run: Option<DryRun>,
     /// Components that must stay cached: those in the slot, those it may roll back to, and those
     /// that hosted agents still run. Of the rest, the newest `PREPARED_CACHE_SIZE` are enough.
     pub in_use: BTreeSet<Digest>,
@@ -274,31 +255,26 @@ pub struct Preparation {
 
 impl Preparation {
     /// Whether the log already has the component in a slot.
-    // RENAME: is_committed
-    pub const fn is_agreed(&self) -> bool {
-        self.rehearsal.is_none()
+    pub const fn is_committed(&self) -> bool {
+        self.dry_run.is_none()
     }
 }
 
 /// The inputs for testing a balancer component before it is activated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME: DryRun
-pub struct Rehearsal {
+pub struct DryRun {
     /// The configuration to open the component with.
     pub config: Bytes,
     /// The active policy's state on this node, which the component may resume from.
-    // RENAME: policy_state
-    pub learnt: Option<Snapshot>,
+    pub policy_state: Option<Snapshot>,
 }
 
 /// Prepared components to cache besides those in use, since their activation may be in flight.
-// RENAME: PREPARED_CACHE_SIZE
-pub const PREPARED_KEPT: usize = 4;
+pub const PREPARED_CACHE_SIZE: usize = 4;
 
 /// The properties of a component that passed its checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME: PreparedComponent
-pub struct Fit {
+pub struct PreparedComponent {
     /// The publisher, name and version, if the component is signed.
     pub origin: Option<PluginOrigin>,
     /// The capabilities, if the component is an agent.
@@ -307,8 +283,7 @@ pub struct Fit {
 
 /// The failure of a [`Preparation`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: PreparationError
-pub enum Unfit {
+pub enum PreparationError {
     /// The cluster does not trust the component.
     #[error("{0}")]
     Denied(String),
@@ -323,27 +298,24 @@ pub enum Unfit {
     NotReady(String),
 }
 
-pub(crate) type WorkResult = Result<Payload, WorkFault>;
-pub(crate) type ProposalResult = Result<(Index, Outcome), LogSetback>;
-pub(crate) type ChangeResult = Result<(), GroupSetback>;
+pub(crate) type WorkResult = Result<Payload, WorkFailure>;
+pub(crate) type ProposalResult = Result<(Index, Outcome), LogFailure>;
+pub(crate) type ChangeResult = Result<(), GroupChangeError>;
 
 /// An event for the kernel to process.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A request from this node's API.
-    // RENAME: Request
-    Ask {
+    Request {
         /// The id that the response will carry.
-        id: AskId,
+        id: ApiRequestId,
         /// The request.
         request: Request,
         /// The time allowed for a response.
-        // RENAME: timeout
-        within: Duration,
+        timeout: Duration,
     },
     /// The client stopped waiting for a request.
-    // RENAME: CancelRequest
-    Forget(AskId),
+    CancelRequest(ApiRequestId),
     /// A call from this node's API.
     Call {
         /// The id that the call's events will carry.
@@ -354,8 +326,7 @@ pub enum Input {
     /// The client stopped waiting for a call.
     CancelCall(CallId),
     /// A peer connected, disconnected, or sent a frame on the `Gossip`, `Call` or `Control` lane.
-    // RENAME: Network
-    Wire(WireEvent),
+    Network(NetworkEvent),
     /// A group applied entries or installed a snapshot.
     Applied {
         /// The group.
@@ -377,11 +348,11 @@ pub enum Input {
         term: Term,
     },
     /// The result of `Effect::Propose`.
-    Proposed(Ticket, Result<(Index, Outcome), LogSetback>),
+    Proposed(Ticket, Result<(Index, Outcome), LogFailure>),
     /// The result of `Effect::Barrier`. The view delivered before it is recent enough to read.
-    Barrier(Ticket, Result<Index, LogSetback>),
+    Barrier(Ticket, Result<Index, LogFailure>),
     /// The result of `Effect::ChangeGroup`.
-    GroupChanged(Ticket, Result<(), GroupSetback>),
+    GroupChanged(Ticket, Result<(), GroupChangeError>),
     /// A group's Raft membership changed.
     GroupMembers {
         /// The group.
@@ -392,15 +363,13 @@ pub enum Input {
         learners: Vec<NodeId>,
     },
     /// Running work started, made progress, or produced part of its reply.
-    // RENAME: WorkUpdate
-    WorkSaid(WorkId, Word),
+    WorkUpdate(WorkId, AgentUpdate),
     /// The result of `Effect::StartWork`.
-    WorkEnded(WorkId, Result<Payload, WorkFault>),
+    WorkEnded(WorkId, Result<Payload, WorkFailure>),
     /// The result of `Effect::Prepare`.
-    Prepared(Ticket, Digest, Result<Fit, Unfit>),
+    Prepared(Ticket, Digest, Result<PreparedComponent, PreparationError>),
     /// Local blobs that have looked unreferenced for their whole grace period.
-    // RENAME: UnusedBlobs
-    Unused(Vec<Digest>),
+    UnusedBlobs(Vec<Digest>),
 }
 
 /// An action for the event loop to execute, in order. No effect waits for a disk: state that must
@@ -409,11 +378,9 @@ pub enum Input {
 #[must_use]
 pub enum Effect {
     /// Respond to an API request.
-    // RENAME: Respond
-    Answer(AskId, Result<Reply, Refusal>),
+    Respond(ApiRequestId, Result<Reply, RequestError>),
     /// Send an event to a call's client. `Done` or an error is the last event.
-    // RENAME: CallEvent
-    Tell(CallId, Result<CallEvent, Refusal>),
+    CallEvent(CallId, Result<CallEvent, RequestError>),
     /// Send a frame, with no guarantee of delivery.
     Send(NodeId, Lane, Bytes),
     /// Propose a command, and report `Input::Proposed`.
@@ -433,6 +400,5 @@ pub enum Effect {
     /// Delete these unreferenced blobs, unless they were stored again since `Input::UnusedBlobs`.
     DropBlobs(Vec<Digest>),
     /// Replace the saved `KernelConfig::policy_state`. Losing it only makes policies start cold.
-    // RENAME: SavePolicyState
-    KeepLearnt(Bytes),
+    SavePolicyState(Bytes),
 }

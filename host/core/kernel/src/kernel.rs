@@ -14,7 +14,9 @@ use quorate_dispatch::{CallEffect, PolicySource};
 use quorate_ledger::{Ledger, Views};
 use quorate_types::rng::Rng;
 use quorate_types::view::NodeView;
-use quorate_types::{EventKind, Gone, GroupId, Index, Lane, NodeId, Reply, Time, WireEvent};
+use quorate_types::{
+    DisconnectReason, EventKind, GroupId, Index, Lane, NetworkEvent, NodeId, Reply, Time,
+};
 
 use crate::agents::{Agents, CallKey};
 use crate::cluster::Cluster;
@@ -23,7 +25,7 @@ use crate::frame::{self, CallFrame, ControlFrame};
 use crate::io::{Effect, Input, KernelConfig, Now};
 use crate::leader::Leader;
 use crate::message::Message;
-use crate::metrics::Counts;
+use crate::metrics::KernelMetrics;
 use crate::plugins::Plugins;
 use crate::request::Requests;
 use crate::routing::Routing;
@@ -58,7 +60,7 @@ impl Kernel {
     /// Creates the kernel of a starting node, which registers as soon as it knows a leader.
     pub fn new(mut config: KernelConfig, source: Box<dyn PolicySource>, now: Now) -> Self {
         let mut rng = Rng::new(config.seed);
-        let policy_state = std::mem::take(&mut config.learnt);
+        let policy_state = std::mem::take(&mut config.policy_state);
         let plugins = Plugins::new();
         let subsystems = Subsystems {
             requests: Requests::new(config.boot),
@@ -69,7 +71,7 @@ impl Kernel {
             plugins,
         };
         let state = NodeState {
-            view: Views::with(config.layout, &config.faults),
+            view: Views::with_faults(config.layout, &config.faults),
             config,
             source,
             applied: BTreeMap::new(),
@@ -85,19 +87,19 @@ impl Kernel {
     /// Processes one input.
     pub fn handle(&mut self, now: Now, input: Input) {
         match input {
-            Input::Ask { id, request, within: timeout } => self.run(now, |s, cx| {
+            Input::Request { id, request, timeout } => self.run(now, |s, cx| {
                 let request = s.agents.complete_request(cx, request);
                 s.requests.on_client_request(cx, id, request, timeout);
             }),
-            Input::Forget(id) => self.run(now, |s, cx| s.requests.cancel(cx, id)),
+            Input::CancelRequest(id) => self.run(now, |s, cx| s.requests.cancel(cx, id)),
             Input::Call { id, spec } => self.run(now, |s, cx| {
                 s.routing.refresh(cx, &s.cluster);
                 s.routing.start(cx, id, *spec);
             }),
             Input::CancelCall(id) => self.run(now, |s, cx| s.routing.cancel(cx, id)),
-            Input::Wire(WireEvent::PeerUp(peer)) => self.on_peer_up(now, peer),
-            Input::Wire(WireEvent::PeerGone(peer, how)) => self.on_peer_gone(now, peer, how),
-            Input::Wire(WireEvent::Frame { from, lane, frame }) => {
+            Input::Network(NetworkEvent::PeerUp(peer)) => self.on_peer_up(now, peer),
+            Input::Network(NetworkEvent::PeerDown(peer, how)) => self.on_peer_gone(now, peer, how),
+            Input::Network(NetworkEvent::Frame { from, lane, frame }) => {
                 self.run(now, |s, cx| on_frame(s, cx, from, lane, &frame));
             }
             Input::Applied { group, index, events, view } => {
@@ -125,7 +127,7 @@ impl Kernel {
             Input::GroupMembers { group, voters, learners } => {
                 self.subsystems.cluster.on_group_members(now, group, voters, learners);
             }
-            Input::WorkSaid(work, update) => {
+            Input::WorkUpdate(work, update) => {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
             }
             Input::WorkEnded(work, result) => {
@@ -134,13 +136,12 @@ impl Kernel {
             Input::Prepared(ticket, digest, result) => {
                 self.run(now, |s, cx| s.plugins.on_prepared(cx, &s.agents, ticket, digest, result));
             }
-            Input::Unused(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
+            Input::UnusedBlobs(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
         }
     }
 
     /// Runs due timers and flushes batches. Call it after the inputs of each step.
-    // RENAME: tick
-    pub fn settle(&mut self, now: Now) {
+    pub fn tick(&mut self, now: Now) {
         self.run(now, |s, cx| {
             s.routing.refresh(cx, &s.cluster);
             // Opening a policy instance delays the log, so each step opens at most one.
@@ -192,10 +193,14 @@ impl Kernel {
     }
 
     /// Takes a snapshot of the kernel's metrics.
-    // RENAME: metrics
-    pub fn counts(&self) -> Counts {
+    pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
-        Counts::collect(&self.state, &s.routing, &s.leader, s.plugins.versions().active.epoch)
+        KernelMetrics::collect(
+            &self.state,
+            &s.routing,
+            &s.leader,
+            s.plugins.versions().active.epoch,
+        )
     }
 
     /// Checks that this node can serve requests: every group has a known leader, the node is
@@ -305,7 +310,7 @@ impl Kernel {
         }
     }
 
-    fn on_peer_gone(&mut self, now: Now, peer: NodeId, how: Gone) {
+    fn on_peer_gone(&mut self, now: Now, peer: NodeId, how: DisconnectReason) {
         tracing::info!(node = %self.state.config.node, %peer, ?how, "peer disconnected");
         self.state.connected.remove(&peer);
         self.run(now, |s, cx| s.cluster.on_peer_gone(cx, peer, how));
@@ -416,11 +421,11 @@ fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: Call
 
 fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallEffect) {
     match effect {
-        CallEffect::Tell { call, event } => cx.emit(Effect::Tell(call, event)),
+        CallEffect::Reply { call, event } => cx.emit(Effect::CallEvent(call, event)),
         CallEffect::Abandon { call, attempt, node } => {
             cx.send_call(node, CallFrame::Abandon { call, attempt });
         }
-        CallEffect::Dispatch { call, attempt, agent, incarnation, node, within: timeout, spec } => {
+        CallEffect::Dispatch { call, attempt, agent, incarnation, node, timeout, spec } => {
             // A local call bypasses the frame, which would round its timeout to milliseconds.
             if node == cx.config.node {
                 let key = CallKey { from: node, call, attempt };

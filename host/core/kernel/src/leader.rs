@@ -18,11 +18,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{PolicyRef, Recorder, Versions};
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::kv::{LeaseId, group_of_lease};
 use quorate_types::view::LeaseView;
 use quorate_types::{
-    AgentId, EventKind, GroupId, Incarnation, Index, NodeId, Refusal, Reply, Request, TaskId,
+    AgentId, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError, TaskId,
     TaskState, Term, Time, Token,
 };
 
@@ -42,9 +42,9 @@ const COMPARED_RUN_MS: u64 = 600_000;
 /// A leader's state for one group.
 #[derive(Debug, Default)]
 struct LedGroup {
-    lease_timers: Clocks<(TaskId, Token)>,
-    start_timers: Clocks<(TaskId, Token)>,
-    run_timers: Clocks<(TaskId, Token)>,
+    lease_timers: Deadlines<(TaskId, Token)>,
+    start_timers: Deadlines<(TaskId, Token)>,
+    run_timers: Deadlines<(TaskId, Token)>,
     kv_leases: KvLeases,
     placement: Placement,
     proposals: BTreeMap<Ticket, Proposal>,
@@ -62,7 +62,8 @@ struct LedGroup {
 
 impl LedGroup {
     fn poll_timeout(&self) -> Option<Time> {
-        let timers = [&self.lease_timers, &self.start_timers, &self.run_timers].map(Clocks::first);
+        let timers =
+            [&self.lease_timers, &self.start_timers, &self.run_timers].map(Deadlines::earliest);
         let down = self.declaring_down.values().min().copied();
         let others = [down, self.placement.poll_timeout(), self.kv_leases.poll_timeout()];
         self.paused_until.or(timers.into_iter().chain(others).flatten().min())
@@ -102,7 +103,7 @@ impl LedGroup {
                      quorate task get {task}"
                 );
                 tracing::warn!(%node, %task, "a node's task result differs from the majority's");
-                cx.report(Request::NoteDenied { subject: node.to_string(), why: reason });
+                cx.report(Request::AuditDenial { subject: node.to_string(), reason });
             }
         }
     }
@@ -177,7 +178,7 @@ impl Leader {
     }
 
     pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
-        self.balancer.pools.follow(cx.now.mono, versions);
+        self.balancer.pools.set_versions(cx.now.mono, versions);
         self.policy = versions.active.clone();
         self.invalidate_placement();
     }
@@ -188,7 +189,7 @@ impl Leader {
 
     pub(crate) fn tick_pools(&mut self, cx: &Ctx<'_>) {
         let (source, seed) = (&cx.state.source, cx.config.seed);
-        self.balancer.pools.settle(cx.now.mono, |policy, state| source.open(policy, seed, state));
+        self.balancer.pools.tick(cx.now.mono, |policy, state| source.open(policy, seed, state));
     }
 
     /// Makes every shard look for assignable tasks at the next tick.
@@ -229,7 +230,7 @@ impl Leader {
     fn on_task_event(&mut self, cx: &mut Ctx<'_>, group: GroupId, task: TaskId, state: TaskState) {
         let Some(led) = self.groups.get_mut(&group) else { return };
         for timers in [&mut led.lease_timers, &mut led.start_timers, &mut led.run_timers] {
-            timers.stop_range((task, Token(0))..=(task, Token(u64::MAX)));
+            timers.cancel_range((task, Token(0))..=(task, Token(u64::MAX)));
         }
         if state == TaskState::Leased {
             if let Some(lease) = cx.view.lease(task) {
@@ -237,7 +238,7 @@ impl Leader {
             }
             led.leases_granted += 1;
         }
-        let attested = cx.view.newest_finding(task);
+        let attested = cx.view.last_attested_token(task);
         led.placement.on_task_event(&mut self.balancer, cx.now.mono, (task, state), attested);
         if state == TaskState::Completed && attested.is_some() {
             led.report_outvoted(cx, task);
@@ -257,9 +258,9 @@ impl Leader {
 
     pub(crate) fn on_started(&mut self, cx: &Ctx<'_>, leases: &[(TaskId, Token)]) {
         for lease in leases {
-            let group = cx.config.layout.of_task(lease.0);
+            let group = cx.config.layout.group_of_task(lease.0);
             if let Some(led) = group.and_then(|group| self.groups.get_mut(&group)) {
-                led.start_timers.stop(*lease);
+                led.start_timers.cancel(*lease);
             }
         }
     }
@@ -287,23 +288,23 @@ impl Leader {
     ) {
         let Some(lease) = cx.view.lease(task).filter(|lease| lease.token == token) else {
             let reason = format!("lease {token} of task {task} has ended; poll for a new lease");
-            return cx.reject(id, Refusal::Conflict(reason));
+            return cx.reject(id, RequestError::Conflict(reason));
         };
         if let Some(led) = self.groups.get_mut(&group) {
             led.renew(cx, &lease);
             // A renewal shows that the agent has started.
-            led.start_timers.stop((task, token));
+            led.start_timers.cancel((task, token));
         }
         cx.reply(id, Reply::Renewed(lease.term_ms));
     }
 
-    fn renew_kv_lease(&mut self, cx: &Ctx<'_>, lease: LeaseId) -> Result<u64, Refusal> {
-        let gone = || Refusal::NotFound(format!("lease {lease} (expired or revoked)"));
+    fn renew_kv_lease(&mut self, cx: &Ctx<'_>, lease: LeaseId) -> Result<u64, RequestError> {
+        let gone = || RequestError::NotFound(format!("lease {lease} (expired or revoked)"));
         let group = group_of_lease(cx.config.layout, lease);
         let ledger = cx.view.group(group).ok_or_else(gone)?;
         let ttl_ms = ledger.kv_lease_ttl(lease).ok_or_else(gone)?;
         let Some(led) = self.groups.get_mut(&group) else {
-            return Err(Refusal::Unavailable("the leader changed".to_owned()));
+            return Err(RequestError::Unavailable("the leader changed".to_owned()));
         };
         led.kv_leases.sync(cx.now.mono, ledger);
         if led.kv_leases.renew(cx.now.mono, lease, ttl_ms) { Ok(ttl_ms) } else { Err(gone()) }

@@ -36,11 +36,11 @@ mod routing;
 
 pub use frame::FRAME_VERSION;
 pub use io::{
-    AskId, CRASHES_MAX, CRASHES_WITHIN, Effect, Fit, GroupChange, GroupSetback, Input,
-    KernelConfig, LEASE_TERM, LocalAgent, LogSetback, MemberInfo, Now, PREPARED_KEPT, Preparation,
-    Rehearsal, RestartRule, Supervisor, Ticket, Unfit, WEIGHT_DEFAULT, WorkFault, WorkId,
-    WorkOrder,
+    ApiRequestId, CRASH_WINDOW, CRASHES_MAX, DryRun, Effect, GroupChange, GroupChangeError, Input,
+    KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberInfo, Now, PREPARED_CACHE_SIZE,
+    Preparation, PreparationError, PreparedComponent, RestartRule, Supervisor, Ticket,
+    WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
 };
 pub use kernel::Kernel;
-pub use metrics::{Counts, Figure};
+pub use metrics::{KernelMetric, KernelMetrics};
 pub use quorate_membership::FRAME_VERSION as GOSSIP_VERSION;

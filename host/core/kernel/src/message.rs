@@ -7,16 +7,16 @@ use std::time::Duration;
 
 use quorate_types::kv::LeaseId;
 use quorate_types::member::MemberRequest;
-use quorate_types::plugin::LibraryChange;
+use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::Plan;
-use quorate_types::service::{AgentFilter, Steer};
+use quorate_types::service::{AgentFilter, RolloutAction};
 use quorate_types::{
-    AgentId, CapabilitySet, Digest, GroupId, Incarnation, LoadReading, NodeId, PolicyEpoch,
-    Refusal, TaskId, Token,
+    AgentId, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId, PolicyEpoch,
+    RequestError, TaskId, Token,
 };
 
 use crate::frame::{CallFrame, ControlFrame, OpResult, Operation};
-use crate::io::{Effect, Ticket, Unfit, WorkId};
+use crate::io::{Effect, PreparationError, Ticket, WorkId};
 
 /// The key of a request in this node's table of pending requests.
 pub(crate) type PendingId = u64;
@@ -109,11 +109,11 @@ pub(crate) enum ToRequests {
     /// Retry the request at the next leader.
     NotLeader(PendingId),
     /// Retry the request if its deadline allows, and otherwise fail it with this error.
-    RetryOrReject(PendingId, Refusal),
+    RetryOrReject(PendingId, RequestError),
     /// Report this error instead of a timeout if the deadline passes.
-    RejectAtDeadline(PendingId, Refusal),
+    RejectAtDeadline(PendingId, RequestError),
     /// Report this error instead of success once the request's audit entry commits.
-    RejectOnCommit(PendingId, Refusal),
+    RejectOnCommit(PendingId, RequestError),
 }
 
 #[derive(Debug)]
@@ -122,7 +122,7 @@ pub(crate) enum ToAgents {
     Progress(PendingId, TaskId),
     /// A component was compiled for this slot and has these capabilities.
     ComponentReady(String, Digest, CapabilitySet),
-    VersionPrepared(Digest, Result<(), Unfit>),
+    VersionPrepared(Digest, Result<(), PreparationError>),
     NodeRegistered(OpResult),
     Registered(usize, Operation, OpResult),
     Reported(Operation, OpResult),
@@ -141,7 +141,7 @@ pub(crate) enum ToCluster {
     Change(PendingId, GroupId, MemberRequest),
     ListMembers(PendingId),
     ListAgents(PendingId, AgentFilter),
-    PublishLoad(AgentId, LoadReading),
+    PublishLoad(AgentId, LoadSample),
     PublishWeight(AgentId, u32),
     LeaveChecked(PendingId, NodeId, OpResult),
     StatusReceived(PendingId, OpResult),
@@ -164,8 +164,8 @@ pub(crate) enum ToPlugins {
     },
     /// Fetch the version that the log has in this agent slot.
     FetchAgent(String, Digest),
-    Steer(PendingId, String, PolicyEpoch, Steer),
-    ChangeRegistry(PendingId, LibraryChange),
+    Steer(PendingId, String, PolicyEpoch, RolloutAction),
+    ChangeRegistry(PendingId, RegistryChange),
     AuditDenial {
         id: PendingId,
         subject: String,

@@ -1,6 +1,6 @@
 //! The kernel's metrics, with their names and help texts.
 
-use quorate_dispatch::Toll;
+use quorate_dispatch::VersionTotals;
 use quorate_types::{GroupId, PolicyEpoch};
 
 use crate::context::NodeState;
@@ -9,8 +9,7 @@ use crate::routing::Routing;
 
 /// One sample. A metric whose name ends in `_total` is a counter that resets on restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: KernelMetric
-pub struct Figure {
+pub struct KernelMetric {
     /// The Prometheus name.
     pub name: &'static str,
     /// The help text.
@@ -24,11 +23,10 @@ pub struct Figure {
 /// A snapshot of all metrics. It is taken after every step but rarely read, so names are attached
 /// only in `list`.
 #[derive(Clone, Debug)]
-// RENAME: KernelMetrics
-pub struct Counts {
+pub struct KernelMetrics {
     /// Values in the order of `UNLABELLED`.
     unlabelled: [u64; UNLABELLED.len()],
-    by_version: Vec<(PolicyEpoch, Toll)>,
+    by_version: Vec<(PolicyEpoch, VersionTotals)>,
 }
 
 const UNLABELLED: [(&str, &str); 9] = [
@@ -43,7 +41,7 @@ const UNLABELLED: [(&str, &str); 9] = [
     ("quorate_policy_epoch", "Epoch of the balancer policy that this node routes with."),
 ];
 
-impl Counts {
+impl KernelMetrics {
     pub(crate) fn collect(
         state: &NodeState,
         routing: &Routing,
@@ -52,7 +50,7 @@ impl Counts {
     ) -> Self {
         let calls = routing.calls();
         let unlabelled = [
-            calls.begun,
+            calls.started,
             calls.retried,
             u64::try_from(calls.in_flight()).unwrap_or(u64::MAX),
             state.leadership.get(&GroupId::SYSTEM).map_or(0, |system| system.term.0),
@@ -62,19 +60,21 @@ impl Counts {
             leader.leases_granted(),
             epoch.0,
         ];
-        let by_version = calls.arms.tolls().iter().map(|(epoch, counters)| (*epoch, *counters));
+        let by_version =
+            calls.version_stats.totals().iter().map(|(epoch, counters)| (*epoch, *counters));
         Self { unlabelled, by_version: by_version.collect() }
     }
 
     /// Lists all samples. Samples of the same metric are adjacent.
-    pub fn list(&self) -> Vec<Figure> {
+    pub fn list(&self) -> Vec<KernelMetric> {
         let plain = UNLABELLED.iter().zip(self.unlabelled);
-        let plain = plain.map(|((name, help), value)| Figure { name, help, epoch: None, value });
+        let plain =
+            plain.map(|((name, help), value)| KernelMetric { name, help, epoch: None, value });
         let labelled = [
             (
                 "quorate_policy_decisions_total",
                 "Balancer decisions for calls and tasks, by policy version.",
-                (|counters| counters.decisions) as fn(&Toll) -> u64,
+                (|counters| counters.decisions) as fn(&VersionTotals) -> u64,
             ),
             (
                 "quorate_policy_call_errors_total",
@@ -83,7 +83,7 @@ impl Counts {
             ),
         ];
         let labelled = labelled.into_iter().flat_map(|(name, help, value)| {
-            self.by_version.iter().map(move |(epoch, counters)| Figure {
+            self.by_version.iter().map(move |(epoch, counters)| KernelMetric {
                 name,
                 help,
                 epoch: Some(*epoch),

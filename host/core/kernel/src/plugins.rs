@@ -13,15 +13,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_dispatch::{PolicyRef, Versions};
 use quorate_ledger::SLOT_BALANCER;
-use quorate_types::plugin::AGENT_SLOTS;
-use quorate_types::{Digest, PolicyEpoch, Refusal, Reply, Time};
+use quorate_types::plugin::AGENT_SLOT_PREFIX;
+use quorate_types::{Digest, PolicyEpoch, Reply, RequestError, Time};
 
 use self::activation::Activations;
 use self::fetch::Fetch;
 use self::rollout::Evaluation;
 use crate::agents::Agents;
 use crate::context::Ctx;
-use crate::io::{Effect, Fit, Preparation, Rehearsal, Ticket, Unfit};
+use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
 use crate::message::{PendingId, ToAgents, ToPlugins};
 use crate::routing::Routing;
 
@@ -89,8 +89,8 @@ impl Plugins {
             ToPlugins::Apply(id, spec) => self.start_activation(cx, agents, routing, id, *spec),
             ToPlugins::Committed(id, epoch) => self.activations.on_committed(cx, id, epoch),
             ToPlugins::Prepare { id, slot, digest, allow_slow, config } => {
-                if slot != SLOT_BALANCER && !slot.starts_with(AGENT_SLOTS) {
-                    return cx.reject(id, Refusal::Invalid(format!("unknown slot `{slot}`")));
+                if slot != SLOT_BALANCER && !slot.starts_with(AGENT_SLOT_PREFIX) {
+                    return cx.reject(id, RequestError::Invalid(format!("unknown slot `{slot}`")));
                 }
                 let test = (allow_slow, dry_run(routing, &slot, config));
                 self.prepare(cx, agents, Cause::Requested(id), (slot, digest), Some(test));
@@ -107,10 +107,10 @@ impl Plugins {
                 cx.reply(id, Reply::Policies(self.activations.policy_views(cx)))
             }
             ToPlugins::LocalStats(id) => {
-                cx.reply(id, Reply::Arms(rollout::local_stats(cx, routing)))
+                cx.reply(id, Reply::PolicyStats(rollout::local_stats(cx, routing)))
             }
             ToPlugins::ClusterStats(id) => {
-                cx.reply(id, Reply::Arms(self.cluster_stats(cx, routing)))
+                cx.reply(id, Reply::PolicyStats(self.cluster_stats(cx, routing)))
             }
             ToPlugins::PeerPrepared(id, node, result) => {
                 self.on_peer_prepared(cx, agents, id, node, result);
@@ -137,14 +137,14 @@ impl Plugins {
         agents: &Agents,
         cause: Cause,
         (slot, digest): (String, Digest),
-        test: Option<(bool, Rehearsal)>,
+        test: Option<(bool, DryRun)>,
     ) {
         let preparation = Preparation {
             slot: slot.clone(),
             digest,
             allow_slow: test.as_ref().is_none_or(|(allow_slow, _)| *allow_slow),
             trust: cx.trust(),
-            rehearsal: test.map(|(_, dry_run)| dry_run),
+            dry_run: test.map(|(_, dry_run)| dry_run),
             in_use: self.in_use(cx, agents, &slot),
         };
         let ticket = cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation));
@@ -157,7 +157,7 @@ impl Plugins {
 
     /// The components that a slot has or may roll back to, and those that this node still runs.
     fn in_use(&self, cx: &Ctx<'_>, agents: &Agents, slot: &str) -> BTreeSet<Digest> {
-        let history = cx.view.system().course(slot);
+        let history = cx.view.system().slot_history(slot);
         let previous = history.and_then(|history| history.before.as_ref());
         let rollout = history.and_then(|history| history.rollout.as_ref());
         let logged = cx.view.policy(slot).into_iter().chain(previous);
@@ -172,11 +172,11 @@ impl Plugins {
         agents: &Agents,
         ticket: Ticket,
         digest: Digest,
-        result: Result<Fit, Unfit>,
+        result: Result<PreparedComponent, PreparationError>,
     ) {
         let Some((cause, slot)) = self.preparing.remove(&ticket) else { return };
         let (result, origin) = match result {
-            Ok(Fit { origin, capabilities }) => {
+            Ok(PreparedComponent { origin, capabilities }) => {
                 cx.post(ToAgents::ComponentReady(slot, digest, capabilities));
                 (Ok(()), origin)
             }
@@ -190,10 +190,14 @@ impl Plugins {
             }
             Cause::Requested(id) => match result {
                 Ok(()) => cx.reply(id, Reply::Done),
-                Err(Unfit::Denied(reason)) => cx.reject(id, Refusal::Denied(reason)),
-                Err(Unfit::Misconfigured(reason)) => cx.reject(id, Refusal::Conflict(reason)),
-                Err(Unfit::Absent(reason) | Unfit::NotReady(reason)) => {
-                    cx.reject(id, Refusal::Invalid(reason));
+                Err(PreparationError::Denied(reason)) => {
+                    cx.reject(id, RequestError::Denied(reason))
+                }
+                Err(PreparationError::Misconfigured(reason)) => {
+                    cx.reject(id, RequestError::Conflict(reason))
+                }
+                Err(PreparationError::Absent(reason) | PreparationError::NotReady(reason)) => {
+                    cx.reject(id, RequestError::Invalid(reason));
                 }
             },
             Cause::Active if digest == self.versions.active.digest => {
@@ -205,9 +209,9 @@ impl Plugins {
     }
 }
 
-fn dry_run(routing: &mut Routing, slot: &str, config: String) -> Rehearsal {
+fn dry_run(routing: &mut Routing, slot: &str, config: String) -> DryRun {
     let state = if slot == SLOT_BALANCER { routing.latest_policy_state() } else { None };
-    Rehearsal { config: config.into(), learnt: state }
+    DryRun { config: config.into(), policy_state: state }
 }
 
 /// Whether the component itself, rather than its native fallback, would run on this node.

@@ -17,7 +17,7 @@ use std::time::Duration;
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::limits::COMMAND_BYTES_MAX;
 use quorate_types::member::MemberRequest;
-use quorate_types::{GroupId, Index, Lane, NodeId, Refusal, Reply, Request, Time};
+use quorate_types::{GroupId, Index, Lane, NodeId, Reply, Request, RequestError, Time};
 
 use self::fan_out::FanOut;
 use self::kv::KvBatches;
@@ -27,7 +27,7 @@ use crate::context::{Ctx, NodeState};
 use crate::frame::{
     self, ControlFrame, OpResult, Operation, OperationError, Response, reject, reply,
 };
-use crate::io::{AskId, Effect, LogSetback, ProposalResult, Ticket};
+use crate::io::{ApiRequestId, Effect, LogFailure, ProposalResult, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
 
 /// Requests beyond this number are rejected as busy. The API bounds their size; the worst case is
@@ -87,7 +87,7 @@ impl Requests {
             }
             ToRequests::Finish(id, result) => self.finish(cx, id, result),
             ToRequests::Bind(ticket, id) => _ = self.tickets.insert(ticket, id),
-            ToRequests::NotLeader(id) => self.on_log_failure(cx, id, LogSetback::NotLeader),
+            ToRequests::NotLeader(id) => self.on_log_failure(cx, id, LogFailure::NotLeader),
             ToRequests::RetryOrReject(id, error) => match self.time_left(cx, id) {
                 Some(left) if left > RETRY_MARGIN => self.park(cx, id),
                 Some(_) | None => self.finish(cx, id, reject(error)),
@@ -104,7 +104,7 @@ impl Requests {
     pub(crate) fn on_client_request(
         &mut self,
         cx: &mut Ctx<'_>,
-        id: AskId,
+        id: ApiRequestId,
         request: Request,
         timeout: Duration,
     ) {
@@ -112,7 +112,7 @@ impl Requests {
             if cx.state.is_removed() { Err(removed()) } else { route::target_of(cx, &request) };
         match target {
             Ok(target) => self.start(cx, Origin::Client(id), target, request.into(), timeout),
-            Err(error) => cx.emit(Effect::Answer(id, Err(error))),
+            Err(error) => cx.emit(Effect::Respond(id, Err(error))),
         }
     }
 
@@ -133,7 +133,7 @@ impl Requests {
         }
     }
 
-    pub(crate) fn cancel(&mut self, cx: &mut Ctx<'_>, client: AskId) {
+    pub(crate) fn cancel(&mut self, cx: &mut Ctx<'_>, client: ApiRequestId) {
         if let Some(id) = self.pending.find(Origin::Client(client)) {
             self.remove(cx, id);
         }
@@ -191,7 +191,7 @@ impl Requests {
             }
             (Some(node), _) if pending.target == Target::Node(node) => {
                 let reason = format!("node {node} is not connected");
-                self.finish(cx, id, reject(Refusal::Unavailable(reason)));
+                self.finish(cx, id, reject(RequestError::Unavailable(reason)));
             }
             (_, Origin::Client(_)) if cx.state.is_removed() => {
                 self.finish(cx, id, reject(removed()))
@@ -260,7 +260,7 @@ impl Requests {
         let Some(pending) = self.pending.get_mut(id) else { return };
         if let Target::Node(_) = pending.target {
             let reason = format!("node {peer} disconnected");
-            return self.finish(cx, id, reject(Refusal::Unavailable(reason)));
+            return self.finish(cx, id, reject(RequestError::Unavailable(reason)));
         }
         if let Some(step_down) = &mut pending.step_down {
             step_down.unanswered = true;
@@ -279,12 +279,15 @@ impl Requests {
             self.dispatch(cx, id);
             return true;
         }
-        let no_leader = || Refusal::Unavailable("this node knows no reachable leader".to_owned());
+        let no_leader =
+            || RequestError::Unavailable("this node knows no reachable leader".to_owned());
         let error = pending.error_at_deadline.take().unwrap_or_else(|| match pending.stage {
             Stage::Parked(_) => no_leader(),
-            Stage::Sent(to, _) => Refusal::Timeout(format!("node {to} did not respond")),
+            Stage::Sent(to, _) => RequestError::Timeout(format!("node {to} did not respond")),
             Stage::Local if self.reads.lacks_leader(cx, id) => no_leader(),
-            Stage::Local => Refusal::Timeout("the request was not committed in time".to_owned()),
+            Stage::Local => {
+                RequestError::Timeout("the request was not committed in time".to_owned())
+            }
         });
         self.finish(cx, id, reject(error));
         true
@@ -294,7 +297,7 @@ impl Requests {
     fn finish(&mut self, cx: &mut Ctx<'_>, id: PendingId, result: OpResult) {
         // "Busy" promises that nothing was done, which is unknown after an unanswered attempt. Such
         // a request is retried until it gets a definite result or times out.
-        if matches!(result, Err(OperationError::Refused(Refusal::Busy { .. })))
+        if matches!(result, Err(OperationError::Refused(RequestError::Busy { .. })))
             && self.pending.get(id).is_some_and(|pending| {
                 pending.in_doubt && matches!(pending.origin, Origin::Client(_) | Origin::Part(..))
             })
@@ -303,7 +306,7 @@ impl Requests {
         }
         let Some(Pending { origin, operation, .. }) = self.remove(cx, id) else { return };
         match origin {
-            Origin::Client(client) => cx.emit(Effect::Answer(client, into_reply(result))),
+            Origin::Client(client) => cx.emit(Effect::Respond(client, into_reply(result))),
             Origin::Peer(peer, id) => {
                 cx.emit(Effect::Send(peer, Lane::Control, frame::encode_response(id, result)));
             }
@@ -334,7 +337,7 @@ impl Requests {
         &mut self,
         cx: &mut Ctx<'_>,
         ticket: Ticket,
-        result: Result<Index, LogSetback>,
+        result: Result<Index, LogFailure>,
     ) {
         let Some(id) = self.unbind(ticket) else { return };
         match result {
@@ -343,19 +346,19 @@ impl Requests {
         }
     }
 
-    fn on_log_failure(&mut self, cx: &mut Ctx<'_>, id: PendingId, failure: LogSetback) {
+    fn on_log_failure(&mut self, cx: &mut Ctx<'_>, id: PendingId, failure: LogFailure) {
         let Some(pending) = self.pending.get_mut(id) else { return };
         let result = match failure {
-            LogSetback::Busy => busy("the log", 20),
-            LogSetback::DiskFull => busy("the leader's disk", 1_000),
+            LogFailure::Busy => busy("the log", 20),
+            LogFailure::DiskFull => busy("the leader's disk", 1_000),
             // This text is replicated when it becomes the error of a failed task.
-            LogSetback::TooLarge => {
+            LogFailure::TooLarge => {
                 reject(too_large("the request as it would lie in the log", COMMAND_BYTES_MAX))
             }
             // The forwarding node retries, because it knows the client's deadline.
-            LogSetback::NotLeader | LogSetback::Unknown => {
+            LogFailure::NotLeader | LogFailure::Unknown => {
                 if !matches!(pending.origin, Origin::Peer(..)) {
-                    pending.in_doubt |= failure == LogSetback::Unknown;
+                    pending.in_doubt |= failure == LogFailure::Unknown;
                     return self.park(cx, id);
                 }
                 Err(OperationError::NotLeader(None))
@@ -366,27 +369,29 @@ impl Requests {
 }
 
 fn busy(what: &str, retry_after_ms: u64) -> OpResult {
-    reject(Refusal::Busy { what: what.to_owned(), retry_after_ms })
+    reject(RequestError::Busy { what: what.to_owned(), retry_after_ms })
 }
 
-fn too_large(what: &str, limit: usize) -> Refusal {
+fn too_large(what: &str, limit: usize) -> RequestError {
     let limit = u64::try_from(limit).unwrap_or(u64::MAX);
-    Refusal::TooLarge { what: what.to_owned(), got: limit + 1, limit }
+    RequestError::TooLarge { what: what.to_owned(), got: limit + 1, limit }
 }
 
 /// The error of a removed node. `Unavailable` makes the client try another node.
-fn removed() -> Refusal {
-    Refusal::Unavailable("this node was removed from the cluster; use another member".to_owned())
+fn removed() -> RequestError {
+    RequestError::Unavailable(
+        "this node was removed from the cluster; use another member".to_owned(),
+    )
 }
 
-fn into_reply(result: OpResult) -> Result<Reply, Refusal> {
+fn into_reply(result: OpResult) -> Result<Reply, RequestError> {
     match result {
         Ok(Response::Api(reply)) => Ok(*reply),
         // The peer is at fault, and the client can safely retry.
         Ok(other) => Err(frame::unexpected(&other)),
         Err(OperationError::Refused(error)) => Err(error),
         Err(OperationError::NotLeader(_)) => {
-            Err(Refusal::Unavailable("the leader changed".to_owned()))
+            Err(RequestError::Unavailable("the leader changed".to_owned()))
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_dispatch::{CallEffect, Calls, Choice, Delivery, Entry, Recorder, Registry, Versions};
 use quorate_policy::Snapshot;
-use quorate_types::replay::Recorded;
+use quorate_types::replay::RecordedDecision;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, NodeId, Time};
 
@@ -35,12 +35,12 @@ impl Routing {
     pub(crate) fn new(config: &KernelConfig, versions: &Versions, seed: u64, saved: &[u8]) -> Self {
         let mut calls = Calls::new(versions.active.clone(), seed);
         if !saved.is_empty()
-            && let Err(error) = calls.remember(saved)
+            && let Err(error) = calls.restore_state(saved)
         {
             tracing::warn!(%error, "cannot decode the saved policy state; starting without it");
         }
         if !config.records_decisions {
-            calls.recorder.switch_off();
+            calls.recorder.disable();
         }
         let (registry, load_changed) = (Registry::default(), BTreeSet::new());
         Self { calls, registry, stale: true, load_changed, merge_load_at: Time::ZERO }
@@ -80,7 +80,7 @@ impl Routing {
     }
 
     pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
-        self.calls.follow(cx.now.mono, versions);
+        self.calls.set_versions(cx.now.mono, versions);
     }
 
     pub(crate) fn reopen_pools(&mut self) {
@@ -88,22 +88,27 @@ impl Routing {
     }
 
     pub(crate) fn latest_policy_state(&mut self) -> Option<Snapshot> {
-        self.calls.learnt_last()
+        self.calls.save_active_state()
     }
 
     pub(crate) fn save_policy_state(&mut self, cx: &mut Ctx<'_>) {
-        if let Some(state) = self.calls.learnt(cx.now.mono) {
-            cx.emit(Effect::KeepLearnt(state.into()));
+        if let Some(state) = self.calls.poll_saved_state(cx.now.mono) {
+            cx.emit(Effect::SavePolicyState(state.into()));
         }
     }
 
     /// Adds a task's placement to the per-version statistics.
     pub(crate) fn count_choice(&mut self, choice: &Choice) {
-        self.calls.arms.chose(choice);
+        self.calls.version_stats.record_choice(choice);
     }
 
     /// Returns the last `limit` decisions for calls and `tasks` together, oldest first.
-    pub(crate) fn decisions(&self, cx: &Ctx<'_>, tasks: &Recorder, limit: usize) -> Vec<Recorded> {
+    pub(crate) fn decisions(
+        &self,
+        cx: &Ctx<'_>,
+        tasks: &Recorder,
+        limit: usize,
+    ) -> Vec<RecordedDecision> {
         let both = [&self.calls.recorder, tasks].into_iter();
         let mut recent: Vec<_> = both.flat_map(|one| one.newest(cx.now.mono, limit)).collect();
         recent.sort_by_key(|decision| Reverse(decision.ago_ms));

@@ -6,18 +6,19 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::attestation::{Found, Witness};
+use quorate_types::attestation::{AttemptResult, Attester};
 use quorate_types::kv::{KvRequest, LeaseId};
-use quorate_types::plugin::{LibraryChange, PluginOrigin};
+use quorate_types::plugin::{PluginOrigin, RegistryChange};
 use quorate_types::rollout::Plan;
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadReading, NodeId,
+    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
     Payload, PolicyEpoch, Submission, TaskId, Token,
 };
 
 use crate::feature_level::{
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST,
-    FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_RESERVES, FEATURE_LEVEL_ROLLOUTS,
+    FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL,
+    FEATURE_LEVEL_FIRST, FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS,
+    FEATURE_LEVEL_ROLLOUTS,
 };
 
 /// The slot whose epoch every assignment carries.
@@ -60,9 +61,9 @@ pub enum SystemCommand {
     /// Raises the feature level, once every member supports it.
     RaiseFeatureLevel(u32),
     /// Seeds the member list from the config file. Has no effect once the list exists.
-    SeedMembers(Vec<RosterMember>),
+    SeedMembers(Vec<ClusterMember>),
     /// Adds a member, or changes its name or address.
-    AdmitMember(RosterMember),
+    AdmitMember(ClusterMember),
     /// Removes a member. Its id is never reused.
     RemoveMember(NodeId),
     /// Protects a group's current and future voters from removal, until the group's next
@@ -76,11 +77,9 @@ pub enum SystemCommand {
     /// Rolls a policy version back. Requires feature level 3.
     RevertPolicy(Revert),
     /// Changes the trusted publishers or the registered plugins. Requires feature level 4.
-    // RENAME: ChangeRegistry
-    ChangeLibrary(LibraryChange),
+    ChangeRegistry(RegistryChange),
     /// Appends a denied operation to the audit log. Requires feature level 4.
-    // RENAME: Audit
-    Note(AuditNote),
+    Audit(AuditNote),
     /// Changes a hosted agent's capabilities. Requires feature level 6.
     SetCapabilities(SetCapabilities),
 }
@@ -89,20 +88,20 @@ impl Command {
     /// The feature level that the cluster must reach before this command is proposed or applied.
     pub const fn level(&self) -> u32 {
         match self {
-            Self::System(SystemCommand::ReserveVoters(_)) => FEATURE_LEVEL_RESERVES,
+            Self::System(SystemCommand::ReserveVoters(_)) => FEATURE_LEVEL_RESERVATIONS,
             Self::System(
                 SystemCommand::OfferPolicy(_)
                 | SystemCommand::AdvancePolicy(_)
                 | SystemCommand::RevertPolicy(_),
             ) => FEATURE_LEVEL_ROLLOUTS,
-            Self::System(SystemCommand::ChangeLibrary(LibraryChange::Heed(_))) => {
+            Self::System(SystemCommand::ChangeRegistry(RegistryChange::Heed(_))) => {
                 FEATURE_LEVEL_COUNCIL
             }
-            Self::System(SystemCommand::ChangeLibrary(_) | SystemCommand::Note(_)) => {
-                FEATURE_LEVEL_LIBRARY
+            Self::System(SystemCommand::ChangeRegistry(_) | SystemCommand::Audit(_)) => {
+                FEATURE_LEVEL_REGISTRY
             }
             Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
-            Self::Shard(ShardCommand::Vouch { .. }) => FEATURE_LEVEL_COMPARED,
+            Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
             Self::System(_) | Self::Shard(_) => FEATURE_LEVEL_FIRST,
         }
     }
@@ -125,14 +124,13 @@ pub enum ShardCommand {
         result: Payload,
     },
     /// Ends an attempt of a task whose results are compared. Requires feature level 9.
-    // RENAME: Attest
-    Vouch {
+    Attest {
         /// The task.
         task: TaskId,
         /// The lease's fencing token.
         token: Token,
         /// The attempt's result or failure.
-        found: Found,
+        found: AttemptResult,
         /// The signature of the agent's node over the attestation.
         signature: [Digest; 2],
     },
@@ -178,8 +176,7 @@ pub enum ShardCommand {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: ClusterMember
-pub struct RosterMember {
+pub struct ClusterMember {
     /// The node's id.
     pub id: NodeId,
     /// A display name.
@@ -290,8 +287,7 @@ pub struct Offer {
 pub struct AuditNote {
     /// The attempted operation.
     #[serde(rename = "act")]
-    // RENAME: operation
-    pub act: String,
+    pub operation: String,
     /// The operation's target.
     pub subject: String,
     /// The reason for the denial, if the operation was denied.
@@ -323,8 +319,7 @@ pub struct Revert {
     pub reason: String,
     /// Whether measurements triggered the rollback, rather than an operator.
     #[serde(rename = "measured")]
-    // RENAME: automatic
-    pub measured: bool,
+    pub automatic: bool,
 }
 
 /// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.
@@ -347,28 +342,24 @@ pub struct Assignment {
     pub candidates: u32,
     /// The chosen agent's load, as the policy saw it.
     #[serde(rename = "reading")]
-    // RENAME: load
-    pub reading: LoadReading,
+    pub load: LoadSample,
     /// The lease's term, in milliseconds.
     pub term_ms: u64,
     /// The node that must sign the result, if results are compared. Requires feature level 9.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
-    // RENAME: attester
-    pub witness: Option<Witness>,
+    pub attester: Option<Attester>,
 }
 
 /// The status that a shard records for an agent's incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: AdoptedStatus
-pub enum Standing {
+pub enum AdoptedStatus {
     /// The incarnation may hold leases.
     Live,
     /// The incarnation has ended and has no successor.
     Retired,
     /// The system state machine has evicted the agent, so the shard drops it too.
     #[serde(rename = "Forgotten")]
-    // RENAME: Evicted
-    Forgotten,
+    Evicted,
 }
 
 /// An agent incarnation for a shard to adopt. Leases of all other incarnations are requeued.
@@ -381,8 +372,7 @@ pub struct AgentAdoption {
     pub incarnation: Incarnation,
     /// The incarnation's status.
     #[serde(rename = "standing")]
-    // RENAME: status
-    pub standing: Standing,
+    pub status: AdoptedStatus,
     /// The reason recorded on requeued leases.
     pub reason: String,
 }

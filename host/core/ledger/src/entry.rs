@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use quorate_types::attestation::Found;
+use quorate_types::attestation::AttemptResult;
 use quorate_types::{Digest, Index, NodeId, Payload, TaskId, Time, Token, cbor};
 
 use crate::command::{AgentAdoption, Command, ShardCommand, SystemCommand};
@@ -106,8 +106,8 @@ impl Command {
             kind::OFFER_POLICY => SystemCommand::OfferPolicy(read(kind, body)?).into(),
             kind::ADVANCE_POLICY => SystemCommand::AdvancePolicy(read(kind, body)?).into(),
             kind::REVERT_POLICY => SystemCommand::RevertPolicy(read(kind, body)?).into(),
-            kind::CHANGE_LIBRARY => SystemCommand::ChangeLibrary(read(kind, body)?).into(),
-            kind::NOTE => SystemCommand::Note(read(kind, body)?).into(),
+            kind::CHANGE_LIBRARY => SystemCommand::ChangeRegistry(read(kind, body)?).into(),
+            kind::NOTE => SystemCommand::Audit(read(kind, body)?).into(),
             kind::SET_CAPABILITIES => SystemCommand::SetCapabilities(read(kind, body)?).into(),
             kind::SUBMIT => ShardCommand::Submit(read(kind, body)?).into(),
             kind::ASSIGN => ShardCommand::Assign(read(kind, body)?).into(),
@@ -117,8 +117,8 @@ impl Command {
             }
             kind::VOUCH => {
                 let (task, token, found, signature) =
-                    read::<(TaskId, Token, Found, [Digest; 2])>(kind, body)?;
-                ShardCommand::Vouch { task, token, found, signature }.into()
+                    read::<(TaskId, Token, AttemptResult, [Digest; 2])>(kind, body)?;
+                ShardCommand::Attest { task, token, found, signature }.into()
             }
             kind::FAIL => {
                 let (task, token, error, retry) =
@@ -162,8 +162,8 @@ fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
         SystemCommand::OfferPolicy(offer) => write(kind::OFFER_POLICY, at, offer),
         SystemCommand::AdvancePolicy(advance) => write(kind::ADVANCE_POLICY, at, advance),
         SystemCommand::RevertPolicy(revert) => write(kind::REVERT_POLICY, at, revert),
-        SystemCommand::ChangeLibrary(change) => write(kind::CHANGE_LIBRARY, at, change),
-        SystemCommand::Note(note) => write(kind::NOTE, at, note),
+        SystemCommand::ChangeRegistry(change) => write(kind::CHANGE_LIBRARY, at, change),
+        SystemCommand::Audit(note) => write(kind::NOTE, at, note),
         SystemCommand::SetCapabilities(change) => write(kind::SET_CAPABILITIES, at, change),
     }
 }
@@ -175,7 +175,7 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
         ShardCommand::Complete { task, token, result } => {
             write(kind::COMPLETE, at, &(task, token, result))
         }
-        ShardCommand::Vouch { task, token, found, signature } => {
+        ShardCommand::Attest { task, token, found, signature } => {
             write(kind::VOUCH, at, &(task, token, found, signature))
         }
         ShardCommand::Fail { task, token, error, retry } => {

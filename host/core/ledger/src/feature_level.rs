@@ -16,19 +16,16 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 7 | an audit entry for each rollout stage |
 /// | 8 | council decisions, which can pin a slot's policy |
 /// | 9 | comparison of the results of deterministic tasks |
-// RENAME: FEATURE_LEVEL_SUPPORTED
-pub const FEATURE_LEVEL_KNOWN: u32 = 9;
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 9;
 
 /// The level that adds voter reservations.
-// RENAME: FEATURE_LEVEL_RESERVATIONS
-pub const FEATURE_LEVEL_RESERVES: u32 = 2;
+pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
 
 /// The level that adds staged rollouts.
 pub const FEATURE_LEVEL_ROLLOUTS: u32 = 3;
 
 /// The level that adds the plugin registry and the audit log.
-// RENAME: FEATURE_LEVEL_REGISTRY
-pub const FEATURE_LEVEL_LIBRARY: u32 = 4;
+pub const FEATURE_LEVEL_REGISTRY: u32 = 4;
 
 /// The level that raises the slot limit.
 pub(crate) const FEATURE_LEVEL_SLOTS: u32 = 5;
@@ -43,5 +40,4 @@ pub(crate) const FEATURE_LEVEL_STAGE_AUDIT: u32 = 7;
 pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
 
 /// The level that adds comparison of attested results.
-// RENAME: FEATURE_LEVEL_ATTESTATION
-pub const FEATURE_LEVEL_COMPARED: u32 = 9;
+pub const FEATURE_LEVEL_ATTESTATION: u32 = 9;

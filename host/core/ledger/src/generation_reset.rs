@@ -10,24 +10,22 @@
 
 use quorate_types::{GroupId, Incarnation, Index, NodeId, Token};
 
-use crate::command::{AuditNote, RosterMember};
+use crate::command::{AuditNote, ClusterMember};
 use crate::entry::ApplyAt;
 use crate::ledger::Ledger;
-use crate::limits::LEAP;
+use crate::limits::GENERATION_GAP;
 use crate::shard::Shard;
-use crate::system::members::Roster;
+use crate::system::members::MemberList;
 use crate::system::plugin_registry::ItemKey;
 use crate::system::{Agent, Node, Retired, System};
 
 /// The parameters of a new generation.
 #[derive(Clone, Debug)]
-// RENAME: GenerationReset
-pub struct Rebirth {
+pub struct GenerationReset {
     /// The new member list.
-    pub members: Vec<RosterMember>,
+    pub members: Vec<ClusterMember>,
     /// The highest node id already used. Ids up to this one are not reused.
-    // RENAME: max_node_id
-    pub ids_given: NodeId,
+    pub max_node_id: NodeId,
     /// The reason recorded on the ended leases, agents and nodes.
     pub reason: String,
 }
@@ -35,10 +33,9 @@ pub struct Rebirth {
 impl Ledger {
     /// Turns this state, whose log ended at `last`, into the first state of a new generation. The
     /// new index is `last + GENERATION_GAP`.
-    // RENAME: reset_generation
-    pub fn reborn(mut self, last: Index, reset: &Rebirth) -> Self {
+    pub fn reset_generation(mut self, last: Index, reset: &GenerationReset) -> Self {
         assert!(self.index <= last, "the state is ahead of its log");
-        self.index = Index(last.0 + LEAP);
+        self.index = Index(last.0 + GENERATION_GAP);
         let at = ApplyAt { now: self.time, index: self.index };
         if self.group() == GroupId::SYSTEM {
             self.system.reset_generation(at, reset);
@@ -49,28 +46,28 @@ impl Ledger {
 }
 
 impl System {
-    fn reset_generation(&mut self, at: ApplyAt, reset: &Rebirth) {
-        let Rebirth { members, ids_given, reason } = reset;
-        self.store_member_list(Roster::of(members.clone(), *ids_given));
-        self.counters.agents += LEAP;
+    fn reset_generation(&mut self, at: ApplyAt, reset: &GenerationReset) {
+        let GenerationReset { members, max_node_id: ids_given, reason } = reset;
+        self.store_member_list(MemberList::of(members.clone(), *ids_given));
+        self.counters.agents += GENERATION_GAP;
         // The council may be lost or belong to another cluster. Dropping it gives away nothing,
         // because an operator who can reset the generation already controls the cluster.
         if let Some(followed) = self.followed() {
             self.remove_item(&ItemKey::Members);
             let subject = format!("{}: its slots are free", followed.council.short());
-            let note = AuditNote { act: "forget council".to_owned(), subject, denied: None };
+            let note = AuditNote { operation: "forget council".to_owned(), subject, denied: None };
             let audited = self.audit(at, note);
             assert!(audited.is_ok(), "appending to the audit log cannot fail");
         }
         for node in self.nodes.clone().values() {
             let down = Some(node.down.clone().unwrap_or_else(|| reason.clone()));
-            let incarnation = Incarnation(node.incarnation.0 + LEAP);
+            let incarnation = Incarnation(node.incarnation.0 + GENERATION_GAP);
             self.store_node(Node { incarnation, down, ..Node::clone(node) });
         }
         for agent in self.agents.clone().values() {
             let retired_now = || Retired { at: at.now, reason: reason.clone() };
             let retired = Some(agent.retired.clone().unwrap_or_else(retired_now));
-            let incarnation = Incarnation(agent.incarnation.0 + LEAP);
+            let incarnation = Incarnation(agent.incarnation.0 + GENERATION_GAP);
             self.store_agent(Agent { incarnation, retired, ..Agent::clone(agent) });
         }
     }
@@ -78,8 +75,8 @@ impl System {
 
 impl Shard {
     fn reset_generation(&mut self, at: ApplyAt, reason: &str) {
-        self.counters.tasks += LEAP;
-        self.counters.token = Token(self.counters.token.0 + LEAP);
+        self.counters.tasks += GENERATION_GAP;
+        self.counters.token = Token(self.counters.token.0 + GENERATION_GAP);
         // Task watchers must list again, so these events are discarded.
         let mut discarded = Vec::new();
         for (id, token) in self.held_leases() {

@@ -1,13 +1,13 @@
 //! The replicated state of one group: applies log entries and returns outcomes and events. A ledger
 //! contains both state machines, and the group's role decides which accept commands.
 
-use quorate_types::{AgentId, Digest, Faults, GroupId, Index, Layout, Role, Time};
+use quorate_types::{AgentId, Digest, Faults, GroupId, GroupRole, Index, ShardLayout, Time};
 
 use crate::command::{
-    AgentAdoption, Command, PolicyAdoption, ShardCommand, Standing, SystemCommand,
+    AdoptedStatus, AgentAdoption, Command, PolicyAdoption, ShardCommand, SystemCommand,
 };
 use crate::entry::ApplyAt;
-use crate::feature_level::FEATURE_LEVEL_KNOWN;
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::{ADOPTIONS_MAX, Limits};
 use crate::outcome::{Applied, ApplyError};
 use crate::set_hash::{RecordHash, SetHash};
@@ -21,7 +21,7 @@ pub struct Ledger {
     pub(crate) time: Time,
     pub(crate) system: System,
     pub(crate) shard: Shard,
-    role: Role,
+    role: GroupRole,
     /// The highest feature level that this binary supports. Not part of the replicated state.
     known: u32,
 }
@@ -29,12 +29,11 @@ pub struct Ledger {
 impl Ledger {
     /// Creates the empty state of a single-group cluster.
     pub fn new(faults: &Faults) -> Self {
-        Self::of(Layout::ONE, GroupId::SYSTEM, faults)
+        Self::for_group(ShardLayout::ONE, GroupId::SYSTEM, faults)
     }
 
     /// Creates the empty state of `group`.
-    // RENAME: for_group
-    pub fn of(layout: Layout, group: GroupId, faults: &Faults) -> Self {
+    pub fn for_group(layout: ShardLayout, group: GroupId, faults: &Faults) -> Self {
         let role = layout.role(group);
         Self { role, ..Self::with_limits(group, faults, Limits::default()) }
     }
@@ -45,8 +44,8 @@ impl Ledger {
             time: Time::ZERO,
             system: System::new(limits),
             shard: Shard::new(group, faults, limits),
-            role: Role::Both,
-            known: faults.feature_level_known.unwrap_or(FEATURE_LEVEL_KNOWN),
+            role: GroupRole::Both,
+            known: faults.feature_level_known.unwrap_or(FEATURE_LEVEL_SUPPORTED),
         }
     }
 
@@ -88,10 +87,10 @@ impl Ledger {
     /// Checks that this group runs the state machine that the command is for.
     fn check_role(&self, command: &Command) -> Result<(), ApplyError> {
         match (self.role, command) {
-            (Role::Both, _)
-            | (Role::System, Command::System(_))
-            | (Role::Shard, Command::Shard(_)) => Ok(()),
-            (role @ (Role::System | Role::Shard), _) => Err(ApplyError::Role { role }),
+            (GroupRole::Both, _)
+            | (GroupRole::System, Command::System(_))
+            | (GroupRole::Shard, Command::Shard(_)) => Ok(()),
+            (role @ (GroupRole::System | GroupRole::Shard), _) => Err(ApplyError::Role { role }),
         }
     }
 
@@ -137,8 +136,7 @@ impl Ledger {
     }
 
     /// The highest feature level that this binary supports.
-    // RENAME: supported_level
-    pub const fn knows_level(&self) -> u32 {
+    pub const fn supported_level(&self) -> u32 {
         self.known
     }
 
@@ -197,7 +195,7 @@ fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption
         return recorded.map(|recorded| AgentAdoption {
             agent: id,
             incarnation: recorded.incarnation,
-            standing: Standing::Forgotten,
+            status: AdoptedStatus::Evicted,
             reason: "its agent is no longer of record".to_owned(),
         });
     };
@@ -207,8 +205,8 @@ fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption
         return None;
     }
     let (standing, reason) = match &agent.retired {
-        Some(retired) => (Standing::Retired, retired.reason.clone()),
-        None => (Standing::Live, "its agent registered again".to_owned()),
+        Some(retired) => (AdoptedStatus::Retired, retired.reason.clone()),
+        None => (AdoptedStatus::Live, "its agent registered again".to_owned()),
     };
-    Some(AgentAdoption { agent: id, incarnation, standing, reason })
+    Some(AgentAdoption { agent: id, incarnation, status: standing, reason })
 }

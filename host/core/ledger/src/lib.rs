@@ -35,19 +35,20 @@ mod views;
 mod tests;
 
 pub use command::{
-    Activate, Advance, AgentAdoption, Assignment, AuditNote, Command, NodeDown, NodeUp, Offer,
-    PolicyAdoption, Reservation, RetireAgent, Revert, RosterMember, SLOT_BALANCER, SetCapabilities,
-    ShardCommand, Standing, SystemCommand,
+    Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterMember, Command,
+    NodeDown, NodeUp, Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER,
+    SetCapabilities, ShardCommand, SystemCommand,
 };
 pub use feature_level::{
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_KNOWN,
-    FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_RESERVES, FEATURE_LEVEL_ROLLOUTS,
+    FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL,
+    FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
+    FEATURE_LEVEL_SUPPORTED,
 };
-pub use generation_reset::Rebirth;
+pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;
-pub use limits::{LEAP, check_agent, check_payload, check_plan, check_task};
-pub use outcome::{Applied, ApplyError, Outcome, RestoreError, Unassigned};
-pub use system::members::Roster;
-pub use system::rollout::{Course, Rollout};
+pub use limits::{GENERATION_GAP, check_agent, check_payload, check_plan, check_task};
+pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
+pub use system::members::MemberList;
+pub use system::rollout::{Rollout, SlotHistory};
 pub use system::{Agent, Node, Policy, Retired};
 pub use views::Views;

@@ -6,7 +6,7 @@
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
-use quorate_types::{AgentSpec, Payload, Refusal, TaskSpec};
+use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
 
 use crate::command::Activate;
 use crate::feature_level::FEATURE_LEVEL_SLOTS;
@@ -38,8 +38,7 @@ pub(crate) const BUSY_RETRY_MS: u64 = 500;
 
 /// The amount added to each counter by a generation reset. This covers eight days of lost history
 /// at 100,000 entries a second. A 48-bit id allows 4,096 resets.
-// RENAME: GENERATION_GAP
-pub const LEAP: u64 = 1 << 36;
+pub const GENERATION_GAP: u64 = 1 << 36;
 
 const NAME_BYTES_MAX: usize = 128;
 const CAPABILITIES_MAX: usize = 64;
@@ -84,7 +83,7 @@ impl Default for Limits {
 }
 
 /// Validates a text field of a member, a publisher or a plugin.
-pub(crate) fn check_name(what: &str, value: &str) -> Result<(), Refusal> {
+pub(crate) fn check_name(what: &str, value: &str) -> Result<(), RequestError> {
     name(what, value)
 }
 
@@ -92,7 +91,7 @@ pub(crate) fn check_name(what: &str, value: &str) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
-pub fn check_task(spec: &TaskSpec) -> Result<(), Refusal> {
+pub fn check_task(spec: &TaskSpec) -> Result<(), RequestError> {
     name("namespace", &spec.namespace)?;
     name("queue", &spec.queue)?;
     text("content_type", &spec.content_type)?;
@@ -140,7 +139,7 @@ pub fn check_task(spec: &TaskSpec) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// `Invalid` or `TooLarge`, naming the field.
-pub fn check_agent(spec: &AgentSpec) -> Result<(), Refusal> {
+pub fn check_agent(spec: &AgentSpec) -> Result<(), RequestError> {
     name("namespace", &spec.namespace)?;
     name("name", &spec.name)?;
     capabilities(spec.capabilities.names())?;
@@ -154,12 +153,12 @@ pub fn check_agent(spec: &AgentSpec) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// `TooLarge`, naming `what`.
-pub fn check_payload(what: &str, payload: &Payload) -> Result<(), Refusal> {
+pub fn check_payload(what: &str, payload: &Payload) -> Result<(), RequestError> {
     match payload {
         Payload::Inline(bytes) if bytes.len() > INLINE_BYTES_MAX => {
             Err(too_large(&format!("{what} (inline)"), bytes.len(), INLINE_BYTES_MAX))
         }
-        Payload::Blob { size, .. } if *size > BLOB_BYTES_MAX => Err(Refusal::TooLarge {
+        Payload::Blob { size, .. } if *size > BLOB_BYTES_MAX => Err(RequestError::TooLarge {
             what: format!("{what} (blob)"),
             got: *size,
             limit: BLOB_BYTES_MAX,
@@ -168,7 +167,7 @@ pub fn check_payload(what: &str, payload: &Payload) -> Result<(), Refusal> {
     }
 }
 
-pub(crate) fn check_policy(policy: &Activate) -> Result<(), Refusal> {
+pub(crate) fn check_policy(policy: &Activate) -> Result<(), RequestError> {
     name("slot", &policy.slot)?;
     name("name", &policy.name)?;
     text("world", &policy.world)?;
@@ -182,7 +181,7 @@ pub(crate) fn check_policy(policy: &Activate) -> Result<(), Refusal> {
 ///
 /// # Errors
 /// `Invalid`, naming the exceeded limit.
-pub fn check_plan(plan: &Plan) -> Result<(), Refusal> {
+pub fn check_plan(plan: &Plan) -> Result<(), RequestError> {
     if plan.stages.len() > STAGES_MAX {
         return invalid(format!(
             "too many stages: {}; the limit is {STAGES_MAX}",
@@ -204,7 +203,7 @@ pub(crate) fn clip(reason: String) -> String {
     clipped(reason, REASON_BYTES_MAX)
 }
 
-fn capabilities(names: &[String]) -> Result<(), Refusal> {
+fn capabilities(names: &[String]) -> Result<(), RequestError> {
     if names.len() > CAPABILITIES_MAX {
         return invalid(format!(
             "too many capabilities: {}; the limit is {CAPABILITIES_MAX}",
@@ -214,26 +213,26 @@ fn capabilities(names: &[String]) -> Result<(), Refusal> {
     names.iter().try_for_each(|capability| name("a capability", capability))
 }
 
-fn name(what: &str, value: &str) -> Result<(), Refusal> {
+fn name(what: &str, value: &str) -> Result<(), RequestError> {
     bounded(what, value, NAME_BYTES_MAX)
 }
 
-fn text(what: &str, value: &str) -> Result<(), Refusal> {
+fn text(what: &str, value: &str) -> Result<(), RequestError> {
     bounded(what, value, TEXT_BYTES_MAX)
 }
 
-fn bounded(what: &str, value: &str, limit: usize) -> Result<(), Refusal> {
+fn bounded(what: &str, value: &str, limit: usize) -> Result<(), RequestError> {
     if value.is_empty() {
         return invalid(format!("{what} must not be empty"));
     }
     if value.len() > limit { Err(too_large(what, value.len(), limit)) } else { Ok(()) }
 }
 
-fn invalid(reason: String) -> Result<(), Refusal> {
-    Err(Refusal::Invalid(reason))
+fn invalid(reason: String) -> Result<(), RequestError> {
+    Err(RequestError::Invalid(reason))
 }
 
-fn too_large(what: &str, got: usize, limit: usize) -> Refusal {
+fn too_large(what: &str, got: usize, limit: usize) -> RequestError {
     let bytes = |count| u64::try_from(count).unwrap_or(u64::MAX);
-    Refusal::TooLarge { what: what.to_owned(), got: bytes(got), limit: bytes(limit) }
+    RequestError::TooLarge { what: what.to_owned(), got: bytes(got), limit: bytes(limit) }
 }

@@ -3,11 +3,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::kv::KvAnswer;
+use quorate_types::kv::KvResponse;
 use quorate_types::view::Submitted;
 use quorate_types::{
-    AgentId, EventKind, GroupId, Incarnation, Index, PolicyEpoch, Refusal, Role, TaskState, Time,
-    Token,
+    AgentId, EventKind, GroupId, GroupRole, Incarnation, Index, PolicyEpoch, RequestError,
+    TaskState, Time, Token,
 };
 
 /// The response to the proposer of a command.
@@ -24,9 +24,9 @@ pub enum Outcome {
     /// The new version's epoch, in response to an `OfferPolicy` with stages.
     Offered(PolicyEpoch),
     /// One result per task, in response to `Submit`.
-    Submitted(Vec<Result<Submitted, Refusal>>),
+    Submitted(Vec<Result<Submitted, RequestError>>),
     /// One fencing token or error per assignment, in response to `Assign`.
-    Assigned(Vec<Result<Token, Unassigned>>),
+    Assigned(Vec<Result<Token, AssignError>>),
     /// The response to `Expire` and `AdoptAgents`.
     Requeued {
         /// The number of revoked leases whose tasks were requeued.
@@ -40,26 +40,23 @@ pub enum Outcome {
         dead: u32,
         /// The number of finished tasks purged.
         #[serde(rename = "forgotten")]
-        // RENAME: purged
-        forgotten: u32,
+        purged: u32,
         /// Whether work remains at this ledger time, so that the leader should propose again.
         more: bool,
     },
     /// One response per request, in response to `Kv`.
-    Kv(Vec<KvAnswer>),
+    Kv(Vec<KvResponse>),
     /// The command was rejected. Only the audit log may have changed.
     #[serde(rename = "Refused")]
-    // RENAME: Rejected
-    Refused(Refusal),
+    Rejected(RequestError),
 }
 
-pub(crate) type StepResult = Result<Outcome, Refusal>;
+pub(crate) type StepResult = Result<Outcome, RequestError>;
 pub(crate) type Events = Vec<EventKind>;
 
 /// The reason that an assignment was rejected. The leader then picks again.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-// RENAME: AssignError
-pub enum Unassigned {
+pub enum AssignError {
     /// The task does not exist, or was purged.
     #[error("the task does not exist")]
     NoTask,
@@ -84,8 +81,7 @@ pub enum Unassigned {
     /// Results are compared, but the attester is missing or may not run the task again.
     #[error("results are compared, but the attesting node is missing or excluded")]
     #[serde(rename = "Witness")]
-    // RENAME: Attester
-    Witness,
+    Attester,
     /// The lease's term is zero.
     #[error("the lease's term is zero")]
     Term,
@@ -137,7 +133,7 @@ pub enum ApplyError {
     )]
     Role {
         /// The group's role.
-        role: Role,
+        role: GroupRole,
     },
     /// The cluster's feature level is higher than this binary supports.
     #[error(

@@ -4,23 +4,23 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use quorate_types::attestation::{Finding, Found};
-use quorate_types::kv::{Changes, KvFound, KvRead, KvWatch, LeaseId, Revision};
+use quorate_types::attestation::{AttemptResult, Attestation};
+use quorate_types::kv::{Changes, KvRead, KvReadResult, KvWatch, LeaseId, Revision};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
-use quorate_types::plugin::{AuditEntry, Library, Trust};
+use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
 use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView, TaskPage, TaskView};
 use quorate_types::{
-    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, Refusal, TaskId, TaskState, Time, Timeouts,
-    Token, TraceId, Wanted, cbor,
+    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, TaskId,
+    TaskState, Time, Timeouts, Token, TraceId, cbor,
 };
 
 use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
 use crate::shard::TaskIndex;
-use crate::system::members::Roster;
-use crate::system::rollout::Course;
+use crate::system::members::MemberList;
+use crate::system::rollout::SlotHistory;
 use crate::system::{Agent, Node, Policy};
 
 /// The maximum number of tasks on a page.
@@ -54,8 +54,7 @@ impl Ledger {
     }
 
     /// Returns whether the task once existed and has been purged.
-    // RENAME: was_purged
-    pub fn was_forgotten(&self, id: TaskId) -> bool {
+    pub fn was_purged(&self, id: TaskId) -> bool {
         self.shard.allocated(id) && self.shard.task(id).is_none()
     }
 
@@ -124,8 +123,7 @@ impl Ledger {
     }
 
     /// The digests that appear in this group's values. Any of them that is a blob must be retained.
-    // RENAME: kv_blob_refs
-    pub fn named_by_keys(&self) -> impl Iterator<Item = Digest> {
+    pub fn kv_blob_refs(&self) -> impl Iterator<Item = Digest> {
         self.shard.kv.blob_refs.all()
     }
 
@@ -159,15 +157,14 @@ pub(crate) fn namespace_of(filter: &TaskFilter) -> &str {
 /// Pending work for the leader.
 impl Ledger {
     /// The requirements of each queue that has a task ready at `now`.
-    // RENAME: ready_queues
-    pub fn wanted(&self, now: Time) -> impl Iterator<Item = &Arc<Wanted>> {
+    pub fn ready_queues(&self, now: Time) -> impl Iterator<Item = &Arc<Requirements>> {
         let queues = self.shard.indexes.queues.iter();
         queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
     }
 
     /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
     /// at `now`, by priority and then by age.
-    pub fn ready_tasks(&self, wanted: &Wanted, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
+    pub fn ready_tasks(&self, wanted: &Requirements, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
         let queue = self.shard.indexes.queues.get(wanted);
         queue.map_or_else(Vec::new, |queue| queue.ready(now, limit))
     }
@@ -199,15 +196,18 @@ impl Ledger {
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
-    // RENAME: attestation
-    pub fn finding(&self, task: TaskId, token: Token, found: &Found) -> Option<Finding> {
+    pub fn attestation(
+        &self,
+        task: TaskId,
+        token: Token,
+        found: &AttemptResult,
+    ) -> Option<Attestation> {
         let task = self.shard.task(task)?;
         task.attestation(task.lease().filter(|lease| lease.token == token)?, found)
     }
 
     /// The token of the lease that produced the task's latest attestation.
-    // RENAME: last_attested_token
-    pub fn newest_finding(&self, task: TaskId) -> Option<Token> {
+    pub fn last_attested_token(&self, task: TaskId) -> Option<Token> {
         self.shard.task(task)?.attestations.last().map(|signed| signed.token)
     }
 
@@ -257,8 +257,8 @@ impl Ledger {
     }
 
     /// The live agents that are in the required namespace and have all required capabilities.
-    pub fn agents_for(&self, wanted: &Wanted) -> impl Iterator<Item = &Agent> {
-        self.agents().filter(|agent| agent.spec.serves(wanted))
+    pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
+        self.agents().filter(|agent| agent.spec.satisfies(wanted))
     }
 
     /// The registered nodes, up or down, ordered by id.
@@ -272,8 +272,7 @@ impl Ledger {
     }
 
     /// The member list. Pointer equality implies that the list is unchanged.
-    // RENAME: member_list
-    pub const fn roster(&self) -> &Arc<Roster> {
+    pub const fn member_list(&self) -> &Arc<MemberList> {
         &self.system.member_list
     }
 
@@ -283,8 +282,7 @@ impl Ledger {
     }
 
     /// A slot's rollout history. `None` if no version was ever offered to the slot.
-    // RENAME: slot_history
-    pub fn course(&self, slot: &str) -> Option<&Course> {
+    pub fn slot_history(&self, slot: &str) -> Option<&SlotHistory> {
         self.system.rollouts.get(slot).map(Arc::as_ref)
     }
 
@@ -314,11 +312,10 @@ impl Ledger {
     }
 
     /// The trusted publishers, the stored releases and the council that the cluster follows.
-    // RENAME: plugin_registry
-    pub fn library(&self) -> Library {
+    pub fn plugin_registry(&self) -> PluginRegistry {
         let releases = self.system.releases().cloned().collect();
         let council = self.system.followed();
-        Library { publishers: self.system.trust().publishers, releases, council }
+        PluginRegistry { publishers: self.system.trust().publishers, releases, council }
     }
 
     /// Returns the latest audit entries, newest first.
@@ -333,7 +330,7 @@ impl Ledger {
     ///
     /// # Errors
     /// `NotFound` for a missing lease. `Invalid` or `Across` for an invalid key or prefix.
-    pub fn kv_read(&self, read: &KvRead) -> Result<KvFound, Refusal> {
+    pub fn kv_read(&self, read: &KvRead) -> Result<KvReadResult, RequestError> {
         self.shard.kv.read(read, Revision::end_of(self.index))
     }
 
@@ -342,7 +339,7 @@ impl Ledger {
     /// # Errors
     /// `Compacted` if the change log no longer reaches back to the revision. `Invalid` or `Across`
     /// for an invalid key or prefix.
-    pub fn kv_changes(&self, watch: &KvWatch, limit: usize) -> Result<Changes, Refusal> {
+    pub fn kv_changes(&self, watch: &KvWatch, limit: usize) -> Result<Changes, RequestError> {
         self.shard.kv.changes(watch, limit, Revision::end_of(self.index))
     }
 
@@ -352,14 +349,12 @@ impl Ledger {
     }
 
     /// The newest compacted revision. A watcher at an older revision must list again.
-    // RENAME: kv_compacted
-    pub fn kv_forgotten(&self) -> Revision {
+    pub fn kv_compacted(&self) -> Revision {
         self.shard.kv.counters.compacted
     }
 
     /// Sets the change log's length limit. The log is replicated, so all replicas must agree on it.
-    // RENAME: with_change_log_limit
-    pub fn keeping_changes(mut self, changes_max: usize) -> Self {
+    pub fn with_change_log_limit(mut self, changes_max: usize) -> Self {
         self.shard.kv.set_change_log_limit(changes_max);
         self
     }
@@ -385,8 +380,12 @@ impl Ledger {
     ///
     /// # Errors
     /// `Full` if the write would exceed `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
-    // RENAME: kv_check_quota
-    pub fn kv_check_share(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
+    pub fn kv_check_quota(
+        &self,
+        namespace: &str,
+        key: &str,
+        bytes: usize,
+    ) -> Result<(), RequestError> {
         self.shard.kv.check_quota(namespace, key, bytes)
     }
 }

@@ -14,12 +14,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
-use quorate_types::attestation::{Finding, Witness};
+use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::kv::{LeaseId, Value};
 use quorate_types::plugin::Version;
 use quorate_types::view::Decision;
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadReading, NodeId,
+    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
     Payload, PolicyEpoch, Retry, TaskId, TaskSpec, Time, Timeouts, Token, TraceId,
 };
 
@@ -257,10 +257,10 @@ impl Canonical for Payload {
 
 canonical!(Timeouts { queue_ms, start_ms, heartbeat_ms, run_ms });
 canonical!(Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm });
-canonical!(Witness { node, key });
-canonical!(Finding { witness, agent, token, spec, result, signature });
+canonical!(Attester { node, key });
+canonical!(Attestation { witness, agent, token, spec, result, signature });
 canonical!(AgentSpec { namespace, name, node, node_incarnation, capabilities, slots, hosted });
-canonical!(LoadReading { in_flight, load, latency_us, success_ppm });
+canonical!(LoadSample { in_flight, load, latency_us, success_ppm });
 canonical!(Decision {
     agent,
     policy_epoch,

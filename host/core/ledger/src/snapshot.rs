@@ -12,9 +12,9 @@ use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
 use crate::shard::{AdoptedAgent, AdoptedPolicy, EpochCount, ShardCounters};
-use crate::system::members::Roster;
+use crate::system::members::MemberList;
 use crate::system::plugin_registry::Item;
-use crate::system::rollout::Course;
+use crate::system::rollout::SlotHistory;
 use crate::system::{Agent, Node, Policy, SystemCounters};
 
 /// The kind of a group's snapshot. Every snapshot has both state machines, whatever the role.
@@ -32,7 +32,7 @@ struct Header {
     shard: ShardCounters,
     /// Absent in snapshots that predate the member list.
     #[serde(rename = "roster", default)]
-    member_list: Roster,
+    member_list: MemberList,
     nodes: u64,
     agents: u64,
     policies: u64,
@@ -66,7 +66,7 @@ impl Ledger {
             time: self.time,
             system: self.system.counters.clone(),
             shard: self.shard.counters.clone(),
-            member_list: Roster::clone(&self.system.member_list),
+            member_list: MemberList::clone(&self.system.member_list),
             nodes: count(self.system.nodes.len()),
             agents: count(self.system.agents.len()),
             policies: count(self.system.policies.len()),
@@ -125,7 +125,7 @@ impl Ledger {
         if head.group != ledger.group() {
             return Err(RestoreError::Group { found: head.group, wanted: ledger.group() });
         }
-        let (agreed, known) = (head.system.feature_level, ledger.knows_level());
+        let (agreed, known) = (head.system.feature_level, ledger.supported_level());
         if agreed > known {
             return Err(RestoreError::Level { agreed, known });
         }
@@ -144,7 +144,7 @@ impl Ledger {
             ledger.system.store_policy(read::<Policy>(rest)?);
         }
         for _history in 0..head.rollouts {
-            ledger.system.store_history(read::<Course>(rest)?);
+            ledger.system.store_history(read::<SlotHistory>(rest)?);
         }
         for _item in 0..head.registry {
             ledger.system.store_item(read::<Item>(rest)?);

@@ -4,47 +4,48 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_types::attestation::{Finding, Found};
-use quorate_types::kv::{KvFound, KvRead};
+use quorate_types::attestation::{AttemptResult, Attestation};
+use quorate_types::kv::{KvRead, KvReadResult};
 use quorate_types::rollout::RolloutView;
 use quorate_types::service::{AgentFilter, TaskFilter};
-use quorate_types::view::{AgentView, LeaseGrant, LeaseView, PolicyView, TaskPage, TaskView, Why};
+use quorate_types::view::{
+    AgentView, LeaseGrant, LeaseView, PolicyView, RoutingHistory, TaskPage, TaskView,
+};
 use quorate_types::{
-    AgentId, CapabilitySet, Digest, Faults, GroupId, Layout, NodeId, PolicyEpoch, Refusal, TaskId,
-    TaskState, Timeouts, Token, TraceId, Wanted,
+    AgentId, CapabilitySet, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError,
+    Requirements, ShardLayout, TaskId, TaskState, Timeouts, Token, TraceId,
 };
 
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::query::{TaskPageBudget, namespace_of};
 use crate::shard::task::{Phase, Task};
-use crate::system::members::Roster;
+use crate::system::members::MemberList;
 use crate::system::rollout::Rollout;
 use crate::system::{Agent, Node, Policy};
 
 /// The latest applied ledger of each group. A clone costs a few reference counts.
 #[derive(Clone, Debug)]
 pub struct Views {
-    layout: Layout,
+    layout: ShardLayout,
     /// Indexed by group id.
     groups: Vec<Arc<Ledger>>,
 }
 
 impl Views {
     /// Creates empty views.
-    pub fn new(layout: Layout) -> Self {
-        Self::with(layout, &Faults::none())
+    pub fn new(layout: ShardLayout) -> Self {
+        Self::with_faults(layout, &Faults::none())
     }
 
     /// Creates empty views with injected bugs.
-    // RENAME: with_faults
-    pub fn with(layout: Layout, faults: &Faults) -> Self {
-        let empty = |group| Arc::new(Ledger::of(layout, group, faults));
+    pub fn with_faults(layout: ShardLayout, faults: &Faults) -> Self {
+        let empty = |group| Arc::new(Ledger::for_group(layout, group, faults));
         Self { layout, groups: layout.groups().map(empty).collect() }
     }
 
     /// The cluster's sharding.
-    pub const fn layout(&self) -> Layout {
+    pub const fn layout(&self) -> ShardLayout {
         self.layout
     }
 
@@ -72,7 +73,7 @@ impl Views {
     }
 
     fn shard_of(&self, task: TaskId) -> Option<&Arc<Ledger>> {
-        self.group(self.layout.of_task(task)?)
+        self.group(self.layout.group_of_task(task)?)
     }
 }
 
@@ -94,17 +95,15 @@ impl Views {
     }
 
     /// Returns whether the task once existed and has been purged.
-    // RENAME: was_purged
-    pub fn was_forgotten(&self, id: TaskId) -> bool {
-        self.shard_of(id).is_some_and(|shard| shard.was_forgotten(id))
+    pub fn was_purged(&self, id: TaskId) -> bool {
+        self.shard_of(id).is_some_and(|shard| shard.was_purged(id))
     }
 
     /// A task's routing history, and the reason that it is waiting.
-    // RENAME: explain
-    pub fn why(&self, id: TaskId) -> Option<Why> {
+    pub fn explain(&self, id: TaskId) -> Option<RoutingHistory> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
-        Some(Why {
+        Some(RoutingHistory {
             task: id,
             trace: task.spec.trace,
             waits: self.wait_reason(shard, task),
@@ -140,7 +139,7 @@ impl Views {
         !agent.spec.hosted && self.leases_count(agent.id) < slots
     }
 
-    fn no_agent_reason(&self, wanted: &Wanted) -> String {
+    fn no_agent_reason(&self, wanted: &Requirements) -> String {
         let foreign = self.agents().filter(|agent| {
             agent.spec.namespace != wanted.namespace
                 && agent.spec.capabilities.covers(&wanted.capabilities)
@@ -158,9 +157,10 @@ impl Views {
     ///
     /// # Errors
     /// `Invalid` for a malformed cursor.
-    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, Refusal> {
+    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, RequestError> {
         let after = filter.cursor.as_deref().map(str::parse::<TaskId>).transpose();
-        let after = after.map_err(|error| Refusal::Invalid(format!("invalid cursor: {error}")))?;
+        let after =
+            after.map_err(|error| RequestError::Invalid(format!("invalid cursor: {error}")))?;
         let counts = self.counts(namespace_of(filter));
         let mut page = TaskPage { counts, ..TaskPage::default() };
         let mut budget = TaskPageBudget::of(filter);
@@ -196,9 +196,13 @@ impl Views {
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
-    // RENAME: attestation
-    pub fn finding(&self, task: TaskId, token: Token, found: &Found) -> Option<Finding> {
-        self.shard_of(task)?.finding(task, token, found)
+    pub fn attestation(
+        &self,
+        task: TaskId,
+        token: Token,
+        found: &AttemptResult,
+    ) -> Option<Attestation> {
+        self.shard_of(task)?.attestation(task, token, found)
     }
 
     /// Returns whether the task needs matching results from several nodes.
@@ -207,9 +211,8 @@ impl Views {
     }
 
     /// The token of the lease that produced the task's latest attestation.
-    // RENAME: last_attested_token
-    pub fn newest_finding(&self, task: TaskId) -> Option<Token> {
-        self.shard_of(task)?.newest_finding(task)
+    pub fn last_attested_token(&self, task: TaskId) -> Option<Token> {
+        self.shard_of(task)?.last_attested_token(task)
     }
 
     /// One agent's leases.
@@ -223,8 +226,7 @@ impl Views {
     }
 
     /// The number of leases ever granted to an agent.
-    // RENAME: leases_granted
-    pub fn given(&self, agent: AgentId) -> u64 {
+    pub fn leases_granted(&self, agent: AgentId) -> u64 {
         self.shards().map(|shard| shard.shard.given(agent)).sum()
     }
 }
@@ -235,7 +237,7 @@ impl Views {
     ///
     /// # Errors
     /// The same as [`Ledger::kv_read`].
-    pub fn kv_read(&self, read: &KvRead) -> Result<KvFound, Refusal> {
+    pub fn kv_read(&self, read: &KvRead) -> Result<KvReadResult, RequestError> {
         let groups = read.groups(self.layout);
         let mut found = groups.iter().filter_map(|group| self.group(*group));
         let first = found.next().unwrap_or_else(|| self.system()).kv_read(read)?;
@@ -256,7 +258,7 @@ impl Views {
     }
 
     /// The live agents that meet the requirements.
-    pub fn agents_for(&self, wanted: &Wanted) -> impl Iterator<Item = &Agent> {
+    pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
         self.system().agents_for(wanted)
     }
 
@@ -283,9 +285,8 @@ impl Views {
     }
 
     /// The member list.
-    // RENAME: member_list
-    pub fn roster(&self) -> &Arc<Roster> {
-        self.system().roster()
+    pub fn member_list(&self) -> &Arc<MemberList> {
+        self.system().member_list()
     }
 
     /// Looks up a registered node.

@@ -3,11 +3,11 @@
 #[path = "../../../../tests/fixtures/samples.rs"]
 mod samples;
 
-use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
 
 use self::samples::{check, check_bytes, variants};
 use crate::frame::{Deltas, Digest, DigestEntry, Message, Nonce, PingReq, PingReqReply, decode};
-use crate::record::{self, Key, Presence, Standing, Version};
+use crate::record::{self, Key, NodeState, Presence, Version};
 use crate::table::{Delta, Record};
 
 /// One record of each kind. The last record is a deletion.
@@ -43,8 +43,8 @@ fn frames_match_frozen_samples() {
 #[test]
 fn records_match_frozen_samples() {
     let api = Some("127.0.0.1:7400".into());
-    let presence = Presence { name: "node-3".into(), api, standing: Standing::Leaving };
-    let reading = LoadReading { in_flight: 1, load: 2, latency_us: 3000, success_ppm: 990_000 };
+    let presence = Presence { name: "node-3".into(), api, state: NodeState::Leaving };
+    let reading = LoadSample { in_flight: 1, load: 2, latency_us: 3000, success_ppm: 990_000 };
     let accused = Version { incarnation: Incarnation(5), counter: 15 };
     let encoded = [
         ("presence", record::encode_presence(&presence)),

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use quorate_types::rng::Rng;
-use quorate_types::{Gone, NodeId, Time};
+use quorate_types::{DisconnectReason, NodeId, Time};
 
 use crate::config::{Config, Detection};
 use crate::frame::{Message, Nonce, PingReq, PingReqReply};
@@ -119,21 +119,21 @@ impl Detector {
         peer.probe = Probe::Idle(Some(now));
     }
 
-    pub(crate) fn peer_gone(&mut self, now: Time, node: NodeId, gone: Gone) {
+    pub(crate) fn peer_gone(&mut self, now: Time, node: NodeId, gone: DisconnectReason) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.connected = false;
         match gone {
-            Gone::Refused => {
+            DisconnectReason::Refused => {
                 peer.probe = Probe::Idle(None);
                 if peer.status != Status::Down {
                     self.set_status(now, node, Status::Down, Reason::Refused);
                 }
             }
             // Treated as a failed ping: the next tick starts indirect probes.
-            Gone::Timeout | Gone::Closed if peer.status != Status::Down => {
+            DisconnectReason::Timeout | DisconnectReason::Closed if peer.status != Status::Down => {
                 peer.probe = Probe::Idle(Some(now));
             }
-            Gone::Timeout | Gone::Closed => peer.probe = Probe::Idle(None),
+            DisconnectReason::Timeout | DisconnectReason::Closed => peer.probe = Probe::Idle(None),
         }
     }
 
@@ -147,7 +147,7 @@ impl Detector {
             peer.probe = Probe::Idle(Some(now + silence));
         }
         if peer.status != Status::Alive {
-            self.set_status(now, node, Status::Alive, Reason::Heard);
+            self.set_status(now, node, Status::Alive, Reason::FrameReceived);
         }
     }
 
@@ -203,7 +203,7 @@ impl Detector {
         peer.probe = Probe::Idle(Some(now + self.period));
         peer.stall_excused = false;
         if peer.status != Status::Alive {
-            self.set_status(now, node, Status::Alive, Reason::HeardByOthers);
+            self.set_status(now, node, Status::Alive, Reason::IndirectAck);
         }
     }
 

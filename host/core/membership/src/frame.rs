@@ -58,8 +58,7 @@ pub struct FrameError {
 pub enum FrameFault {
     /// The sender is not a member.
     #[error("the sender is not a peer")]
-    // RENAME: UnknownSender
-    Stranger,
+    UnknownSender,
     /// The frame exceeds the size limit.
     #[error("{bytes} bytes exceed the limit of {GOSSIP_FRAME_BYTES_MAX}")]
     TooLarge {

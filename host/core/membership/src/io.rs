@@ -1,7 +1,7 @@
 //! Inputs and effects of the membership state machine.
 
 use bytes::Bytes;
-use quorate_types::{AgentId, Gone, Incarnation, NodeId};
+use quorate_types::{AgentId, DisconnectReason, Incarnation, NodeId};
 
 /// An input to [`Membership`](crate::Membership).
 #[derive(Clone, Copy, Debug)]
@@ -11,7 +11,7 @@ pub enum Input<'a> {
     /// The peer connected.
     PeerUp(NodeId),
     /// The peer disconnected.
-    PeerGone(NodeId, Gone),
+    PeerGone(NodeId, DisconnectReason),
     /// Fires timers, after all pending inputs. Timeouts change a status only here, so that an ack
     /// waiting in the socket is processed first.
     Tick,
@@ -65,8 +65,7 @@ pub enum Status {
 
 impl Status {
     /// The name used in output and APIs.
-    // RENAME: as_str
-    pub const fn word(self) -> &'static str {
+    pub const fn as_str(self) -> &'static str {
         match self {
             Self::Alive => "alive",
             Self::Suspect => "suspect",
@@ -77,7 +76,7 @@ impl Status {
 
 impl std::fmt::Display for Status {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.word())
+        f.write_str(self.as_str())
     }
 }
 
@@ -85,11 +84,9 @@ impl std::fmt::Display for Status {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Reason {
     /// A frame arrived from the member.
-    // RENAME: FrameReceived
-    Heard,
+    FrameReceived,
     /// An indirect probe reached the member.
-    // RENAME: IndirectAck
-    HeardByOthers,
+    IndirectAck,
     /// The member published a version above the suspected one.
     Refuted,
     /// Direct and indirect probes failed.
@@ -102,11 +99,10 @@ pub enum Reason {
 
 impl Reason {
     /// A human-readable description.
-    // RENAME: description
-    pub const fn words(self) -> &'static str {
+    pub const fn description(self) -> &'static str {
         match self {
-            Self::Heard => "responded directly",
-            Self::HeardByOthers => "responded to an indirect probe",
+            Self::FrameReceived => "responded directly",
+            Self::IndirectAck => "responded to an indirect probe",
             Self::Refuted => "refuted the suspicion",
             Self::ProbesFailed => "direct and indirect probes failed",
             Self::Refused => "connection refused",
@@ -117,6 +113,6 @@ impl Reason {
 
 impl std::fmt::Display for Reason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.words())
+        f.write_str(self.description())
     }
 }

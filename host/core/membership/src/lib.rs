@@ -46,5 +46,5 @@ pub use frame::{FRAME_VERSION, FrameError, FrameFault, GOSSIP_FRAME_BYTES_MAX};
 pub use io::{Effect, Input, Reason, Status};
 pub use load::ReadingView;
 pub use membership::{Member, Membership};
-pub use record::{KEYS_MAX, Presence, PublishError, Standing, VALUE_BYTES_MAX};
+pub use record::{KEYS_MAX, NodeState, Presence, PublishError, VALUE_BYTES_MAX};
 pub use table::DeltaFault;

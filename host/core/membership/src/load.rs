@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::{AgentId, LoadReading, NodeId, Time};
+use quorate_types::{AgentId, LoadSample, NodeId, Time};
 
 /// A load sample with its origin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,14 +12,14 @@ pub struct ReadingView {
     /// The reporting node.
     pub node: NodeId,
     /// The sample.
-    pub reading: LoadReading,
+    pub reading: LoadSample,
     /// The local arrival time.
     pub received: Time,
 }
 
 /// Samples by (agent, node): an agent that moved may briefly have one on each node.
 #[derive(Debug, Default)]
-pub(crate) struct LoadSamples(BTreeMap<(AgentId, NodeId), (LoadReading, Time)>);
+pub(crate) struct LoadSamples(BTreeMap<(AgentId, NodeId), (LoadSample, Time)>);
 
 impl LoadSamples {
     /// Stores a sample, or removes it on `None`. Returns whether it changed.
@@ -28,7 +28,7 @@ impl LoadSamples {
         now: Time,
         agent: AgentId,
         node: NodeId,
-        reading: Option<LoadReading>,
+        reading: Option<LoadSample>,
     ) -> bool {
         let old = match reading {
             Some(reading) => self.0.insert((agent, node), (reading, now)),
@@ -53,7 +53,7 @@ impl LoadSamples {
 }
 
 fn view(
-    ((agent, node), (reading, received)): (&(AgentId, NodeId), &(LoadReading, Time)),
+    ((agent, node), (reading, received)): (&(AgentId, NodeId), &(LoadSample, Time)),
 ) -> ReadingView {
     ReadingView { agent: *agent, node: *node, reading: *reading, received: *received }
 }

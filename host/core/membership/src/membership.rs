@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_types::rng::Rng;
-use quorate_types::{AgentId, Gone, Incarnation, LoadReading, NodeId, Time};
+use quorate_types::{AgentId, DisconnectReason, Incarnation, LoadSample, NodeId, Time};
 
 use crate::config::Config;
 use crate::detector::{Action, Detector};
@@ -87,7 +87,7 @@ impl Membership {
     }
 
     /// An agent's latest load sample and its arrival time, preferring nodes that are not down.
-    pub fn reading(&self, agent: AgentId) -> Option<(LoadReading, Time)> {
+    pub fn reading(&self, agent: AgentId) -> Option<(LoadSample, Time)> {
         let up = |node| self.status(node).is_some_and(|status| status != Status::Down);
         self.readings
             .of(agent)
@@ -135,7 +135,7 @@ impl Membership {
     ) -> Result<(), FrameError> {
         let reject = |fault| FrameError { from, fault };
         if from == self.config.node || !self.config.members.contains(&from) {
-            return Err(reject(FrameFault::Stranger));
+            return Err(reject(FrameFault::UnknownSender));
         }
         self.now = now;
         let result = match frame::decode(bytes) {
@@ -185,7 +185,7 @@ impl Membership {
     }
 
     /// Handles a peer's disconnection. A refused connection marks the peer down at once.
-    pub fn peer_gone(&mut self, now: Time, node: NodeId, gone: Gone) {
+    pub fn peer_gone(&mut self, now: Time, node: NodeId, gone: DisconnectReason) {
         self.now = now;
         self.gossip.link_down(node);
         self.detector(now).peer_gone(now, node, gone);
@@ -210,7 +210,7 @@ impl Membership {
 
     /// Publishes a local agent's load sample. Beyond `KEYS_MAX` records, the sample stays local and
     /// a warning is logged.
-    pub fn publish_reading(&mut self, agent: AgentId, reading: LoadReading) {
+    pub fn publish_reading(&mut self, agent: AgentId, reading: LoadSample) {
         self.write(Key::reading(agent), Some(&record::encode_reading(reading)));
         self.record_sample(agent, self.config.node, Some(reading));
     }
@@ -325,7 +325,7 @@ impl Membership {
         }
     }
 
-    fn record_sample(&mut self, agent: AgentId, node: NodeId, reading: Option<LoadReading>) {
+    fn record_sample(&mut self, agent: AgentId, node: NodeId, reading: Option<LoadSample>) {
         if self.readings.set(self.now, agent, node, reading) {
             self.effects.push_back(Effect::ReadingChanged { agent, node });
         }

@@ -4,7 +4,7 @@
 //! forwarded. Bodies are CBOR arrays that start with a version.
 
 use minicbor::{Decode, Encode};
-use quorate_types::{AgentId, Incarnation, LoadReading, NodeId};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
 
 /// Incarnations lie below this, so that the owner can always jump above a forged one.
 pub(crate) const INCARNATION_MAX: Incarnation = Incarnation(1 << 62);
@@ -96,14 +96,12 @@ pub struct Presence {
     /// The address of its HTTP API, if any.
     pub api: Option<String>,
     /// Whether the node accepts new work.
-    // RENAME: state
-    pub standing: Standing,
+    pub state: NodeState,
 }
 
 /// Whether a node accepts new work, as it reports itself.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME: NodeState
-pub enum Standing {
+pub enum NodeState {
     /// The node accepts work.
     #[default]
     Serving,
@@ -183,9 +181,9 @@ fn encode<T: Encode<()>>(body: &T) -> Vec<u8> {
 }
 
 pub(crate) fn encode_presence(presence: &Presence) -> Vec<u8> {
-    let leaving = match presence.standing {
-        Standing::Serving => false,
-        Standing::Leaving => true,
+    let leaving = match presence.state {
+        NodeState::Serving => false,
+        NodeState::Leaving => true,
     };
     encode(&PresenceBody {
         version: VERSION,
@@ -201,19 +199,19 @@ pub(crate) fn decode_presence(bytes: &[u8]) -> Option<Presence> {
     (body.version == VERSION).then(|| Presence {
         name: body.name.to_owned(),
         api: body.api.map(str::to_owned),
-        standing: if body.leaving { Standing::Leaving } else { Standing::Serving },
+        state: if body.leaving { NodeState::Leaving } else { NodeState::Serving },
     })
 }
 
-pub(crate) fn encode_reading(reading: LoadReading) -> Vec<u8> {
-    let LoadReading { in_flight, load, latency_us, success_ppm } = reading;
+pub(crate) fn encode_reading(reading: LoadSample) -> Vec<u8> {
+    let LoadSample { in_flight, load, latency_us, success_ppm } = reading;
     encode(&ReadingBody { version: VERSION, in_flight, load, latency_us, success_ppm })
 }
 
-pub(crate) fn decode_reading(bytes: &[u8]) -> Option<LoadReading> {
+pub(crate) fn decode_reading(bytes: &[u8]) -> Option<LoadSample> {
     let body: ReadingBody = minicbor::decode(bytes).ok()?;
     let ReadingBody { version, in_flight, load, latency_us, success_ppm } = body;
-    (version == VERSION).then_some(LoadReading { in_flight, load, latency_us, success_ppm })
+    (version == VERSION).then_some(LoadSample { in_flight, load, latency_us, success_ppm })
 }
 
 pub(crate) fn encode_weight(weight: u32) -> Vec<u8> {
@@ -246,11 +244,11 @@ mod tests {
         let presence = Presence {
             name: "alpha".to_owned(),
             api: Some("http://127.0.0.1:7801".to_owned()),
-            standing: Standing::Leaving,
+            state: NodeState::Leaving,
         };
         assert_eq!(decode_presence(&encode_presence(&presence)), Some(presence));
         let reading =
-            LoadReading { in_flight: 3, load: 7, latency_us: 12_345, success_ppm: 999_000 };
+            LoadSample { in_flight: 3, load: 7, latency_us: 12_345, success_ppm: 999_000 };
         let bytes = encode_reading(reading);
         assert!(bytes.len() <= 32, "a reading is {} bytes", bytes.len());
         assert_eq!(decode_reading(&bytes), Some(reading));
@@ -261,7 +259,7 @@ mod tests {
 
     #[test]
     fn newer_body_version_is_not_decoded() {
-        let mut bytes = encode_reading(LoadReading::default());
+        let mut bytes = encode_reading(LoadSample::default());
         assert_eq!(bytes[1], 1, "the version comes first");
         bytes[1] = 2;
         assert_eq!(decode_reading(&bytes), None);

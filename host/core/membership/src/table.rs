@@ -69,8 +69,7 @@ pub(crate) enum Origin {
 pub enum DeltaFault {
     /// The watermarks and counters are inconsistent.
     #[error("counters are out of order")]
-    // RENAME: OutOfOrder
-    Disorder,
+    OutOfOrder,
     /// A counter is too far ahead of the known one.
     #[error("counter {counter} is too far ahead of {known}")]
     CounterAhead {
@@ -223,7 +222,7 @@ impl Table {
         let mut before = delta.since;
         for record in &delta.records {
             if record.counter <= before {
-                return Err(DeltaFault::Disorder);
+                return Err(DeltaFault::OutOfOrder);
             }
             before = record.counter;
             let size = record.value.map_or(0, <[u8]>::len);
@@ -235,7 +234,7 @@ impl Table {
             bytes = (bytes + size).saturating_sub(old.map_or(0, Stored::bytes));
         }
         if delta.upto < delta.since {
-            return Err(DeltaFault::Disorder);
+            return Err(DeltaFault::OutOfOrder);
         }
         if keys > KEYS_MAX || bytes > OWNER_BYTES_MAX {
             return Err(DeltaFault::OwnerTooLarge);

@@ -12,8 +12,7 @@ use crate::config::Config;
 
 /// A node's recent heartbeat statistics, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: HeartbeatStats
-pub struct Heard {
+pub struct HeartbeatStats {
     /// Time since the last heartbeat.
     pub silent_ms: u32,
     /// Mean interval between heartbeats.
@@ -84,7 +83,7 @@ pub enum Action {
 /// A failure policy.
 pub trait FailurePolicy: Send {
     /// Returns each node's probability of being dead, in parts per million and in input order.
-    fn assess(&mut self, heartbeats: &[Heard]) -> Result<Vec<u32>, Fault>;
+    fn assess(&mut self, heartbeats: &[HeartbeatStats]) -> Result<Vec<u32>, Fault>;
     /// Returns the actions to take, in order.
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault>;
     /// Reports a success of `endpoint`.

@@ -97,7 +97,7 @@ impl Pool {
         let rounds = 1 + busy[index] / CAPACITY;
         busy[index] += 1;
         let latency_us = rounds * endpoint.latency_us * (900 + self.rng.below(200)) / 1_000;
-        let failed = self.rng.chance(endpoint.failing_ppm);
+        let failed = self.rng.bernoulli(endpoint.failing_ppm);
         totals.picked[index] += 1;
         totals.failed += u64::from(failed);
         totals.latency_us += latency_us;

@@ -15,7 +15,7 @@ use std::str::FromStr;
 
 use ed25519_zebra::{Signature as Raw, SigningKey, VerificationKey, VerificationKeyBytes, batch};
 use quorate_types::Digest;
-use quorate_types::id::BadId;
+use quorate_types::id::ParseIdError;
 use rand::{TryCryptoRng, TryRng};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroize as _;
@@ -30,17 +30,16 @@ const STATEMENT_BYTES: usize = 18 + 32 + 8 + 8 + 4 + 1 + 1 + 5 + 33;
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
 #[serde(transparent)]
-// RENAME: ValidatorIndex
-pub struct Seat(pub u8);
+pub struct ValidatorIndex(pub u8);
 
-impl Seat {
+impl ValidatorIndex {
     /// The index as a bit mask, in which the lowest bit is index 0.
     pub fn bit(self) -> u32 {
         1_u32.checked_shl(u32::from(self.0)).unwrap_or(0)
     }
 }
 
-impl fmt::Display for Seat {
+impl fmt::Display for ValidatorIndex {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "validator {}", self.0)
     }
@@ -77,11 +76,11 @@ impl fmt::Debug for VoteKey {
 }
 
 impl FromStr for VoteKey {
-    type Err = BadId;
+    type Err = ParseIdError;
 
-    fn from_str(text: &str) -> Result<Self, BadId> {
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let kind = "key of 64 hexadecimal digits";
-        text.parse().map(Digest::into).map_err(|bad: BadId| BadId { kind, ..bad })
+        text.parse().map(Digest::into).map_err(|bad: ParseIdError| ParseIdError { kind, ..bad })
     }
 }
 
@@ -148,8 +147,7 @@ pub enum Step {
 pub struct Statement {
     /// The validator.
     #[serde(rename = "seat")]
-    // RENAME: validator
-    pub seat: Seat,
+    pub validator: ValidatorIndex,
     /// The height in the council's log, from 1.
     pub height: u64,
     /// The round, from 0.
@@ -185,14 +183,13 @@ pub struct Council {
 }
 
 /// The number of Byzantine validators that a council of this size tolerates: ⌊(N−1)/3⌋.
-// RENAME: byzantine_max
-pub const fn liars_max(members: usize) -> usize {
+pub const fn byzantine_max(members: usize) -> usize {
     members.saturating_sub(1) / 3
 }
 
 /// The quorum size, N − ⌊(N−1)/3⌋. Any two quorums share an honest validator.
 pub const fn quorum(members: usize) -> usize {
-    members - liars_max(members)
+    members - byzantine_max(members)
 }
 
 impl Council {
@@ -202,24 +199,23 @@ impl Council {
     }
 
     /// The proposer of a round, chosen round-robin.
-    pub fn proposer(&self, height: u64, round: u32) -> Seat {
+    pub fn proposer(&self, height: u64, round: u32) -> ValidatorIndex {
         let members = u64::try_from(self.members.len()).unwrap_or(1).max(1);
-        Seat(u8::try_from((height + u64::from(round)) % members).unwrap_or(0))
+        ValidatorIndex(u8::try_from((height + u64::from(round)) % members).unwrap_or(0))
     }
 
     /// The validator indices, in order.
-    // RENAME: indices
-    pub fn seats(&self) -> Map<Range<u8>, fn(u8) -> Seat> {
-        (0..u8::try_from(self.members.len()).unwrap_or(u8::MAX)).map(Seat)
+    pub fn indices(&self) -> Map<Range<u8>, fn(u8) -> ValidatorIndex> {
+        (0..u8::try_from(self.members.len()).unwrap_or(u8::MAX)).map(ValidatorIndex)
     }
 
-    fn key(&self, index: Seat) -> Option<VoteKey> {
+    fn key(&self, index: ValidatorIndex) -> Option<VoteKey> {
         self.members.get(usize::from(index.0)).copied()
     }
 
     /// The bytes that a validator signs.
     fn message(&self, statement: &Statement) -> [u8; STATEMENT_BYTES] {
-        let Statement { seat: index, height, round, step, value, lock } = statement;
+        let Statement { validator: index, height, round, step, value, lock } = statement;
         let mut bytes = [0; STATEMENT_BYTES];
         let mut rest = &mut bytes[..];
         let step = match step {
@@ -253,21 +249,19 @@ impl Council {
     }
 
     /// Verifies that the statement's validator signed it.
-    // RENAME: verify
-    pub fn is_true(&self, signed: &Signed) -> bool {
-        let Some(key) = self.key(signed.statement.seat) else { return false };
+    pub fn verify(&self, signed: &Signed) -> bool {
+        let Some(key) = self.key(signed.statement.validator) else { return false };
         key.has_signed(&self.message(&signed.statement), &signed.signature)
     }
 
     /// Verifies all signatures at about two thirds of the cost of verifying each. The randomness
     /// that batch verification needs is derived from the input, so a forger cannot know it in
     /// advance.
-    // RENAME: verify_batch
-    pub fn are_true(&self, all: &[Signed]) -> bool {
+    pub fn verify_batch(&self, all: &[Signed]) -> bool {
         let mut verifier = batch::Verifier::new();
         let mut transcript = Vec::with_capacity(all.len() * (STATEMENT_BYTES + 64));
         for signed in all {
-            let Some(key) = self.key(signed.statement.seat) else { return false };
+            let Some(key) = self.key(signed.statement.validator) else { return false };
             let message = self.message(&signed.statement);
             transcript.extend_from_slice(&message);
             transcript.extend_from_slice(&signed.signature.0);
@@ -332,13 +326,12 @@ pub struct Certificate {
     /// The SHA-256 of the value.
     pub value: Digest,
     /// The signatures, ordered by validator index.
-    pub signatures: Vec<(Seat, Signature)>,
+    pub signatures: Vec<(ValidatorIndex, Signature)>,
 }
 
 /// An error from verifying a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: CertificateError
-pub enum BadCertificate {
+pub enum CertificateError {
     /// The certificate belongs to another epoch.
     #[error("certificate is for epoch {found}, but the validator set is for epoch {wanted}")]
     Epoch {
@@ -352,7 +345,7 @@ pub enum BadCertificate {
     NoDecision,
     /// A signer is duplicated, out of order or unknown.
     #[error("certificate lists {0} twice, out of order, or outside the validator set")]
-    Signers(Seat),
+    Signers(ValidatorIndex),
     /// Too few signed.
     #[error("certificate has {found} signatures, but a quorum is {wanted}")]
     TooFew {
@@ -368,11 +361,10 @@ pub enum BadCertificate {
 
 impl Certificate {
     /// Builds a certificate from votes for `value` in one round and step; `None` without votes.
-    // RENAME: from_votes
-    pub fn of(epoch: u64, value: Digest, votes: &[Signed]) -> Option<Self> {
+    pub fn from_votes(epoch: u64, value: Digest, votes: &[Signed]) -> Option<Self> {
         let first = votes.first()?.statement;
         let mut signatures: Vec<_> =
-            votes.iter().map(|one| (one.statement.seat, one.signature)).collect();
+            votes.iter().map(|one| (one.statement.validator, one.signature)).collect();
         signatures.sort_unstable_by_key(|(index, _signature)| *index);
         let (height, round, step) = (first.height, first.round, first.step);
         Some(Self { epoch, height, round, step, value, signatures })
@@ -383,37 +375,37 @@ impl Certificate {
         self.signatures.iter().map(|(index, signature)| {
             let (height, round, step) = (self.height, self.round, self.step);
             let value = Some(self.value);
-            let statement = Statement { seat: *index, height, round, step, value, lock: None };
+            let statement = Statement { validator: *index, height, round, step, value, lock: None };
             Signed { statement, signature: *signature }
         })
     }
 
     /// Verifies that this council decided the value.
-    pub fn check(&self, council: &Council) -> Result<(), BadCertificate> {
+    pub fn check(&self, council: &Council) -> Result<(), CertificateError> {
         if self.step != Step::Precommit {
-            return Err(BadCertificate::NoDecision);
+            return Err(CertificateError::NoDecision);
         }
         self.check_quorum(council)
     }
 
     /// Verifies that a quorum of this council signed the votes, in any step.
-    pub fn check_quorum(&self, council: &Council) -> Result<(), BadCertificate> {
+    pub fn check_quorum(&self, council: &Council) -> Result<(), CertificateError> {
         if self.epoch != council.epoch {
-            return Err(BadCertificate::Epoch { found: self.epoch, wanted: council.epoch });
+            return Err(CertificateError::Epoch { found: self.epoch, wanted: council.epoch });
         }
         let mut previous = None;
         for (index, _signature) in &self.signatures {
             if previous >= Some(*index) || usize::from(index.0) >= council.members.len() {
-                return Err(BadCertificate::Signers(*index));
+                return Err(CertificateError::Signers(*index));
             }
             previous = Some(*index);
         }
         let (found, wanted) = (self.signatures.len(), council.quorum());
         if found < wanted {
-            return Err(BadCertificate::TooFew { found, wanted });
+            return Err(CertificateError::TooFew { found, wanted });
         }
         let votes: Vec<Signed> = self.statements().collect();
-        if council.are_true(&votes) { Ok(()) } else { Err(BadCertificate::Forged) }
+        if council.verify_batch(&votes) { Ok(()) } else { Err(CertificateError::Forged) }
     }
 }
 
@@ -431,17 +423,17 @@ impl Evidence {
     /// Whether two statements differ although they share validator, height, round and step.
     pub fn contradict(one: &Statement, other: &Statement) -> bool {
         let key = |statement: &Statement| {
-            (statement.seat, statement.height, statement.round, statement.step)
+            (statement.validator, statement.height, statement.round, statement.step)
         };
         key(one) == key(other) && one != other
     }
 
     /// The equivocating validator, if the evidence is valid. An honest validator cannot be framed.
-    // RENAME: equivocator
-    pub fn liar(&self, council: &Council) -> Option<Seat> {
+    pub fn equivocator(&self, council: &Council) -> Option<ValidatorIndex> {
         let Self { one, other } = self;
         let conflicts = Self::contradict(&one.statement, &other.statement);
-        (conflicts && council.is_true(one) && council.is_true(other)).then_some(one.statement.seat)
+        (conflicts && council.verify(one) && council.verify(other))
+            .then_some(one.statement.validator)
     }
 }
 
@@ -463,7 +455,7 @@ mod tests {
     fn precommit(index: u8, value: &[u8]) -> Statement {
         let value = Some(Digest::of(value));
         Statement {
-            seat: Seat(index),
+            validator: ValidatorIndex(index),
             height: 9,
             round: 1,
             step: Step::Precommit,
@@ -477,14 +469,14 @@ mod tests {
             .iter()
             .map(|index| council.sign(&signers[usize::from(*index)], precommit(*index, b"x")))
             .collect();
-        Certificate::of(council.epoch, Digest::of(b"x"), &votes).expect("at least one vote")
+        Certificate::from_votes(council.epoch, Digest::of(b"x"), &votes).expect("at least one vote")
     }
 
     #[test]
     fn quorums_intersect_in_an_honest_validator_and_need_no_byzantine_one() {
         assert_eq!([4, 5, 6, 7, 8, 9, 10].map(quorum), [3, 4, 5, 5, 6, 7, 7]);
         for members in 1..=100 {
-            let (quorum, byzantine) = (quorum(members), liars_max(members));
+            let (quorum, byzantine) = (quorum(members), byzantine_max(members));
             assert!(2 * quorum - members > byzantine, "{members}");
             assert!(quorum <= members - byzantine, "{members}");
         }
@@ -496,9 +488,9 @@ mod tests {
         let council = council(&signers);
         assert_eq!(certificate(&council, &signers, &[2, 0, 3]).check(&council), Ok(()));
         let few = certificate(&council, &signers, &[0, 1]).check(&council);
-        assert_eq!(few, Err(BadCertificate::TooFew { found: 2, wanted: 3 }));
+        assert_eq!(few, Err(CertificateError::TooFew { found: 2, wanted: 3 }));
         let twice = certificate(&council, &signers, &[0, 1, 1]).check(&council);
-        assert_eq!(twice, Err(BadCertificate::Signers(Seat(1))));
+        assert_eq!(twice, Err(CertificateError::Signers(ValidatorIndex(1))));
         let valid = certificate(&council, &signers, &[0, 1, 2]);
         let other = Council { id: Digest::of(b"another"), ..council.clone() };
         for forged in [
@@ -506,13 +498,13 @@ mod tests {
             Certificate { height: 10, ..valid.clone() },
             Certificate { round: 0, ..valid.clone() },
         ] {
-            assert_eq!(forged.check(&council), Err(BadCertificate::Forged));
+            assert_eq!(forged.check(&council), Err(CertificateError::Forged));
         }
-        assert_eq!(valid.check(&other), Err(BadCertificate::Forged));
+        assert_eq!(valid.check(&other), Err(CertificateError::Forged));
         let later = Council { epoch: 4, ..council.clone() };
-        assert_eq!(valid.check(&later), Err(BadCertificate::Epoch { found: 3, wanted: 4 }));
+        assert_eq!(valid.check(&later), Err(CertificateError::Epoch { found: 3, wanted: 4 }));
         let votes = Certificate { step: Step::Prevote, ..valid };
-        assert_eq!(votes.check(&council), Err(BadCertificate::NoDecision));
+        assert_eq!(votes.check(&council), Err(CertificateError::NoDecision));
     }
 
     #[test]
@@ -520,10 +512,10 @@ mod tests {
         let signers = signers(5);
         let four = council(&signers[..4]);
         let unknown = certificate(&four, &signers, &[0, 1, 2, 4]).check(&four);
-        assert_eq!(unknown, Err(BadCertificate::Signers(Seat(4))));
+        assert_eq!(unknown, Err(CertificateError::Signers(ValidatorIndex(4))));
         let mut swapped = certificate(&four, &signers, &[0, 1, 2]);
         swapped.signatures.swap(0, 1);
-        assert_eq!(swapped.check(&four), Err(BadCertificate::Signers(Seat(0))));
+        assert_eq!(swapped.check(&four), Err(CertificateError::Signers(ValidatorIndex(0))));
     }
 
     #[test]
@@ -538,9 +530,9 @@ mod tests {
         let proposers = |height| [0, 1, 2, 3, 4].map(|round| council.proposer(height, round).0);
         assert_eq!(proposers(1), [1, 2, 3, 0, 1]);
         assert_eq!(proposers(6), [2, 3, 0, 1, 2]);
-        let indices: Vec<Seat> = council.seats().collect();
-        assert_eq!(indices, [0, 1, 2, 3].map(Seat));
-        assert_eq!([0, 3, 31, 32].map(|index| Seat(index).bit()), [1, 8, 1 << 31, 0]);
+        let indices: Vec<ValidatorIndex> = council.indices().collect();
+        assert_eq!(indices, [0, 1, 2, 3].map(ValidatorIndex));
+        assert_eq!([0, 3, 31, 32].map(|index| ValidatorIndex(index).bit()), [1, 8, 1 << 31, 0]);
     }
 
     #[test]
@@ -554,7 +546,7 @@ mod tests {
         let short = Digest(signer.key().0).short();
         assert_eq!(format!("{:?}", signer.key()), format!("VoteKey({short})"));
         assert_eq!(format!("{signer:?}"), format!("Signer of VoteKey({short})"));
-        assert_eq!(Seat(3).to_string(), "validator 3");
+        assert_eq!(ValidatorIndex(3).to_string(), "validator 3");
     }
 
     #[test]
@@ -582,10 +574,10 @@ mod tests {
         let council = council(&signers);
         let sign = |index: u8| council.sign(&signers[usize::from(index)], precommit(index, b"x"));
         let mut all: Vec<Signed> = (0..7).map(sign).collect();
-        assert!(council.are_true(&all) && all.iter().all(|one| council.is_true(one)));
+        assert!(council.verify_batch(&all) && all.iter().all(|one| council.verify(one)));
         all[3].signature = all[4].signature;
-        assert!(!council.are_true(&all) && !council.is_true(&all[3]));
-        assert!(council.are_true(&[]));
+        assert!(!council.verify_batch(&all) && !council.verify(&all[3]));
+        assert!(council.verify_batch(&[]));
     }
 
     #[test]
@@ -594,13 +586,13 @@ mod tests {
         let council = council(&signers);
         let sign = |by: usize, statement| council.sign(&signers[by], statement);
         let one = sign(2, precommit(2, b"x"));
-        let against = |other| Evidence { one, other }.liar(&council);
-        assert_eq!(against(sign(2, precommit(2, b"y"))), Some(Seat(2)));
+        let against = |other| Evidence { one, other }.equivocator(&council);
+        assert_eq!(against(sign(2, precommit(2, b"y"))), Some(ValidatorIndex(2)));
         assert_eq!(against(one), None, "a repeat is no conflict");
         let later = Statement { round: 2, ..precommit(2, b"y") };
         assert_eq!(against(sign(2, later)), None, "votes may differ between rounds");
         assert_eq!(against(sign(1, precommit(2, b"y"))), None, "signed with another key");
         let forged = Evidence { one: sign(1, precommit(2, b"y")), other: one };
-        assert_eq!(forged.liar(&council), None, "the order does not matter");
+        assert_eq!(forged.equivocator(&council), None, "the order does not matter");
     }
 }

@@ -5,7 +5,7 @@ use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 
 use crate::council::Certificate;
-use crate::members::Amendment;
+use crate::members::Reconfiguration;
 
 /// Maximum total size of a batch's commands, bytes. Every validator rejects a larger proposal.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -31,27 +31,24 @@ pub struct Batch {
     /// A reconfiguration that takes effect at the next height.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     #[serde(rename = "amendment")]
-    // RENAME: reconfiguration
-    pub amendment: Option<Amendment>,
+    pub reconfiguration: Option<Reconfiguration>,
 }
 
 impl Decision {
     /// The decided commands, in order.
     pub fn commands(&self) -> Vec<Bytes> {
-        Batch::read(&self.body).map(|batch| batch.commands).unwrap_or_default()
+        Batch::decode(&self.body).map(|batch| batch.commands).unwrap_or_default()
     }
 
     /// The reconfiguration decided with the commands, if any.
-    // RENAME: reconfiguration
-    pub fn amendment(&self) -> Option<Amendment> {
-        Batch::read(&self.body)?.amendment
+    pub fn reconfiguration(&self) -> Option<Reconfiguration> {
+        Batch::decode(&self.body)?.reconfiguration
     }
 }
 
 impl Batch {
     /// Decodes a batch; `None` if the bytes are malformed or too large.
-    // RENAME: decode
-    pub fn read(body: &[u8]) -> Option<Self> {
+    pub fn decode(body: &[u8]) -> Option<Self> {
         // The factor of two allows for the CBOR headers of the list and of each command.
         cbor::decode(body, 2 * BATCH_BYTES_MAX).ok()
     }
@@ -69,9 +66,9 @@ mod tests {
         };
         let small = of(BATCH_BYTES_MAX / 2, 2);
         assert_eq!(
-            Batch::read(&small).map(|batch| batch.commands.len()),
+            Batch::decode(&small).map(|batch| batch.commands.len()),
             Some(BATCH_BYTES_MAX / 2)
         );
-        assert_eq!(Batch::read(&of(1, 2 * BATCH_BYTES_MAX)), None);
+        assert_eq!(Batch::decode(&of(1, 2 * BATCH_BYTES_MAX)), None);
     }
 }

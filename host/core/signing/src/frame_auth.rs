@@ -24,35 +24,33 @@ const LABEL: &[u8; 15] = b"quorate link 1\n";
 const GREETING_LABEL: &[u8; 19] = b"quorate greeting 1\n";
 
 /// A node's X25519 secret key, zeroed on drop.
-// RENAME: ExchangeSecret
-pub struct LinkSecret(StaticSecret);
+pub struct ExchangeSecret(StaticSecret);
 
 /// A node's X25519 public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
-// RENAME: ExchangeKey
-pub struct LinkKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
+pub struct ExchangeKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 /// A frame's authentication tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Tag(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
-impl std::fmt::Debug for LinkSecret {
+impl std::fmt::Debug for ExchangeSecret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "ExchangeSecret of {:?}", self.key())
     }
 }
 
-impl LinkSecret {
+impl ExchangeSecret {
     /// Derives the key from a seed.
     pub fn from_seed(seed: [u8; 32]) -> Self {
         Self(StaticSecret::from(seed))
     }
 
     /// The public key.
-    pub fn key(&self) -> LinkKey {
-        LinkKey(PublicKey::from(&self.0).to_bytes())
+    pub fn key(&self) -> ExchangeKey {
+        ExchangeKey(PublicKey::from(&self.0).to_bytes())
     }
 }
 
@@ -64,33 +62,30 @@ pub struct Greeting {
     pub key: VoteKey,
     /// The sender's exchange key.
     #[serde(rename = "link")]
-    // RENAME: exchange_key
-    pub link: LinkKey,
+    pub exchange_key: ExchangeKey,
     signature: Signature,
 }
 
 impl Greeting {
     /// Signs a greeting for the sender at network node `node`.
-    pub fn new(signer: &Signer, link: LinkKey, council: &Digest, node: u64) -> Self {
+    pub fn new(signer: &Signer, link: ExchangeKey, council: &Digest, node: u64) -> Self {
         let signature = signer.sign(&greeting(&link, council, node));
-        Self { key: signer.key(), link, signature }
+        Self { key: signer.key(), exchange_key: link, signature }
     }
 
     /// Verifies that the vote key signed the greeting for this council and node.
-    // RENAME: verify
-    pub fn is_true(&self, council: &Digest, node: u64) -> bool {
-        self.key.has_signed(&greeting(&self.link, council, node), &self.signature)
+    pub fn verify(&self, council: &Digest, node: u64) -> bool {
+        self.key.has_signed(&greeting(&self.exchange_key, council, node), &self.signature)
     }
 }
 
-fn greeting(link: &LinkKey, council: &Digest, node: u64) -> Vec<u8> {
+fn greeting(link: &ExchangeKey, council: &Digest, node: u64) -> Vec<u8> {
     [&GREETING_LABEL[..], &council.0, &link.0, &node.to_be_bytes()].concat()
 }
 
 /// The parameters that a session's keys are bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: SessionContext
-pub struct Line {
+pub struct SessionContext {
     /// The council.
     pub council: Digest,
     /// The lane. Each lane numbers its frames separately.
@@ -103,15 +98,13 @@ pub struct Line {
 
 /// An error from authenticating a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: FrameAuthError
-pub enum BadFrame {
+pub enum FrameAuthError {
     /// The frame is from another sender or connection, or was modified.
     #[error("frame authentication failed: invalid tag")]
     Forged,
     /// The frame's number is not above the last accepted one.
     #[error("frame authentication failed: replayed frame")]
-    // RENAME: Replayed
-    Repeated,
+    Replayed,
 }
 
 /// One side of an authenticated connection.
@@ -125,7 +118,7 @@ pub struct Session {
 
 impl Session {
     /// Derives this side's keys. Returns `None` if the peer's key has a small order.
-    pub fn new(own: &LinkSecret, other: LinkKey, context: &Line) -> Option<Self> {
+    pub fn new(own: &ExchangeSecret, other: ExchangeKey, context: &SessionContext) -> Option<Self> {
         let shared = own.0.diffie_hellman(&PublicKey::from(other.0));
         if !shared.was_contributory() {
             return None;
@@ -150,11 +143,11 @@ impl Session {
     }
 
     /// Verifies that the peer sent this frame in this session. Frames may be lost, not reordered.
-    pub fn check(&mut self, number: u64, tag: &Tag, frame: &[u8]) -> Result<(), BadFrame> {
+    pub fn check(&mut self, number: u64, tag: &Tag, frame: &[u8]) -> Result<(), FrameAuthError> {
         let verified = mac(&self.receive_key, number, frame).verify_slice(&tag.0);
-        verified.map_err(|_mismatch| BadFrame::Forged)?;
+        verified.map_err(|_mismatch| FrameAuthError::Forged)?;
         if number <= self.received {
-            return Err(BadFrame::Repeated);
+            return Err(FrameAuthError::Replayed);
         }
         self.received = number;
         Ok(())
@@ -171,20 +164,20 @@ mod tests {
 
     use super::*;
 
-    const CONTEXT: Line = Line {
+    const CONTEXT: SessionContext = SessionContext {
         council: Digest([1; 32]),
         lane: 1,
         own: (VoteKey([2; 32]), [4; 16]),
         other: (VoteKey([3; 32]), [5; 16]),
     };
 
-    fn secret(seed: u8) -> LinkSecret {
-        LinkSecret::from_seed([seed; 32])
+    fn secret(seed: u8) -> ExchangeSecret {
+        ExchangeSecret::from_seed([seed; 32])
     }
 
     /// Both sides of a connection.
-    fn sessions(context: Line) -> [Session; 2] {
-        let back = Line { own: context.other, other: context.own, ..context };
+    fn sessions(context: SessionContext) -> [Session; 2] {
+        let back = SessionContext { own: context.other, other: context.own, ..context };
         [
             Session::new(&secret(7), secret(8).key(), &context).unwrap(),
             Session::new(&secret(8), secret(7).key(), &back).unwrap(),
@@ -195,15 +188,15 @@ mod tests {
     fn frame_is_accepted_once_and_only_unmodified() {
         let [mut one, mut other] = sessions(CONTEXT);
         let (first, tag) = one.tag(b"vote");
-        assert_eq!(other.check(first, &tag, b"veto"), Err(BadFrame::Forged));
-        assert_eq!(other.check(first + 1, &tag, b"vote"), Err(BadFrame::Forged));
+        assert_eq!(other.check(first, &tag, b"veto"), Err(FrameAuthError::Forged));
+        assert_eq!(other.check(first + 1, &tag, b"vote"), Err(FrameAuthError::Forged));
         assert_eq!(
             one.check(first, &tag, b"vote"),
-            Err(BadFrame::Forged),
+            Err(FrameAuthError::Forged),
             "reflected to its sender"
         );
         assert_eq!(other.check(first, &tag, b"vote"), Ok(()));
-        assert_eq!(other.check(first, &tag, b"vote"), Err(BadFrame::Repeated));
+        assert_eq!(other.check(first, &tag, b"vote"), Err(FrameAuthError::Replayed));
         let _lost = one.tag(b"lost");
         let (third, tag) = one.tag(b"more");
         assert_eq!(other.check(third, &tag, b"more"), Ok(()));
@@ -213,14 +206,18 @@ mod tests {
     fn frame_is_rejected_in_another_context() {
         let (number, tag) = sessions(CONTEXT)[0].tag(b"vote");
         for context in [
-            Line { council: Digest([2; 32]), ..CONTEXT },
-            Line { lane: 2, ..CONTEXT },
-            Line { own: (CONTEXT.own.0, [6; 16]), ..CONTEXT },
-            Line { other: (VoteKey([4; 32]), CONTEXT.other.1), ..CONTEXT },
-            Line { other: (CONTEXT.other.0, [6; 16]), ..CONTEXT },
+            SessionContext { council: Digest([2; 32]), ..CONTEXT },
+            SessionContext { lane: 2, ..CONTEXT },
+            SessionContext { own: (CONTEXT.own.0, [6; 16]), ..CONTEXT },
+            SessionContext { other: (VoteKey([4; 32]), CONTEXT.other.1), ..CONTEXT },
+            SessionContext { other: (CONTEXT.other.0, [6; 16]), ..CONTEXT },
         ] {
             let [_one, mut other] = sessions(context);
-            assert_eq!(other.check(number, &tag, b"vote"), Err(BadFrame::Forged), "{context:?}");
+            assert_eq!(
+                other.check(number, &tag, b"vote"),
+                Err(FrameAuthError::Forged),
+                "{context:?}"
+            );
         }
     }
 
@@ -228,13 +225,13 @@ mod tests {
     fn greeting_is_bound_to_its_keys_node_and_council() {
         let (signer, council) = (Signer::from_seed([9; 32]), Digest([1; 32]));
         let greeting = Greeting::new(&signer, secret(7).key(), &council, 3);
-        assert!(greeting.is_true(&council, 3));
-        assert!(!greeting.is_true(&council, 4), "relayed by another node");
-        assert!(!greeting.is_true(&Digest([2; 32]), 3));
-        let other = Greeting { link: secret(8).key(), ..greeting };
-        assert!(!other.is_true(&council, 3), "substituted exchange key");
+        assert!(greeting.verify(&council, 3));
+        assert!(!greeting.verify(&council, 4), "relayed by another node");
+        assert!(!greeting.verify(&Digest([2; 32]), 3));
+        let other = Greeting { exchange_key: secret(8).key(), ..greeting };
+        assert!(!other.verify(&council, 3), "substituted exchange key");
         let impostor = Greeting { key: Signer::from_seed([8; 32]).key(), ..greeting };
-        assert!(!impostor.is_true(&council, 3));
+        assert!(!impostor.verify(&council, 3));
     }
 
     #[test]
@@ -245,6 +242,6 @@ mod tests {
 
     #[test]
     fn small_order_key_yields_no_session() {
-        assert!(Session::new(&secret(7), LinkKey([0; 32]), &CONTEXT).is_none());
+        assert!(Session::new(&secret(7), ExchangeKey([0; 32]), &CONTEXT).is_none());
     }
 }

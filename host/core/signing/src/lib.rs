@@ -18,4 +18,4 @@ pub mod decision;
 pub mod frame_auth;
 pub mod members;
 pub mod plugin_signature;
-pub use plugin_signature::{BadSeal, open, publisher_of, seal};
+pub use plugin_signature::{SignatureError, publisher_of, sign_plugin, verify_plugin};

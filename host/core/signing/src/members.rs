@@ -13,12 +13,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_types::council::Mandate;
+use quorate_types::council::PolicyPin;
 use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 
 use crate::council::{
-    BadCertificate, Certificate, Council, Evidence, Seat, Signed, Signer, Statement, Step, VoteKey,
+    Certificate, CertificateError, Council, Evidence, Signed, Signer, Statement, Step,
+    ValidatorIndex, VoteKey,
 };
 use crate::decision::{Batch, Decision};
 
@@ -45,8 +46,7 @@ pub struct Genesis {
 
 /// An invalid genesis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: GenesisError
-pub enum BadGenesis {
+pub enum GenesisError {
     /// The number of validators is not in [`SIZES`].
     #[error(
         "invalid council size {0}: use 4, 7 or 10 members to tolerate 1, 2 or 3 Byzantine nodes; \
@@ -55,8 +55,7 @@ pub enum BadGenesis {
     Size(usize),
     /// A key is listed twice.
     #[error("duplicate key in the genesis; list each key once")]
-    // RENAME: DuplicateKey
-    Twice,
+    DuplicateKey,
     /// The council could never be reconfigured.
     #[error(
         "the genesis has no operator; name at least one, or a lost member can never be replaced"
@@ -73,7 +72,7 @@ pub struct Members {
     /// Keys of former validators. These may have leaked, so they are never readmitted.
     former: BTreeSet<VoteKey>,
     #[serde(rename = "mandates", default, skip_serializing_if = "BTreeMap::is_empty")]
-    pins: BTreeMap<String, Mandate>,
+    pins: BTreeMap<String, PolicyPin>,
 }
 
 /// A single change to the council.
@@ -87,42 +86,36 @@ pub enum Change {
     Replace(VoteKey, VoteKey),
     /// Pins or unpins a policy slot.
     #[serde(rename = "Mandate")]
-    // RENAME: Pin
-    Mandate(Mandate),
+    Pin(PolicyPin),
 }
 
 /// The authorisation for a change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: Authorization
-pub enum Warrant {
+pub enum Authorization {
     /// A quorum of operators signed the change.
     Operators(Certificate),
     /// The validator to evict equivocated in this epoch.
     #[serde(rename = "Liar")]
-    // RENAME: Equivocation
-    Liar(Evidence),
+    Equivocation(Evidence),
 }
 
 /// A change with its authorisation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: Reconfiguration
-pub struct Amendment {
+pub struct Reconfiguration {
     /// The change.
     pub change: Change,
     /// The authorisation.
     #[serde(rename = "warrant")]
-    // RENAME: authorization
-    pub warrant: Warrant,
+    pub authorization: Authorization,
 }
 
 /// A rejected reconfiguration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: ReconfigureError
-pub enum BadChange {
+pub enum ReconfigureError {
     /// The operators' certificate is invalid or belongs to another epoch.
     #[error("the change is not signed by a quorum of the operators for this epoch: {0}")]
-    Unsigned(BadCertificate),
+    Unsigned(CertificateError),
     /// The evidence is invalid, or does not justify this change.
     #[error("the evidence does not prove that the evicted member equivocated in this epoch")]
     Unproven,
@@ -137,20 +130,16 @@ pub enum BadChange {
     Former,
     /// Too few validators would remain.
     #[error("fewer than 4 members cannot tolerate a Byzantine node; replace this one instead")]
-    // RENAME: TooFewMembers
-    Few,
+    TooFewMembers,
     /// The council is at its maximum size.
     #[error("the council already has the maximum of 10 members; replace a member instead")]
-    // RENAME: TooManyMembers
-    Many,
+    TooManyMembers,
     /// A pin's slot name is empty or too long, or its configuration is too long.
     #[error("invalid pin: the slot name must have 1 to 128 bytes, and the config at most 4,096")]
-    // RENAME: InvalidPin
-    Long,
+    InvalidPin,
     /// Too many slots are pinned.
     #[error("the maximum of 64 slots is already pinned; unpin one first")]
-    // RENAME: TooManyPins
-    Crowded,
+    TooManyPins,
     /// Another change is awaiting a decision.
     #[error("another reconfiguration is in progress; try again when it is decided")]
     Busy,
@@ -158,17 +147,16 @@ pub enum BadChange {
 
 /// An error from verifying a decision against a validator set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: ChainError
-pub enum BadChain {
+pub enum ChainError {
     /// The certificate is invalid.
     #[error("invalid certificate: {0}")]
-    Certificate(#[from] BadCertificate),
+    Certificate(#[from] CertificateError),
     /// The body does not match the certificate, or does not decode.
     #[error("the decision's content does not match its certificate")]
     Content,
     /// The decision contains an invalid reconfiguration.
     #[error("invalid reconfiguration: {0}")]
-    Change(BadChange),
+    Change(ReconfigureError),
 }
 
 impl Genesis {
@@ -178,18 +166,17 @@ impl Genesis {
     }
 
     /// Validates the genesis and returns the members of epoch 0.
-    // RENAME: initial_members
-    pub fn begin(&self) -> Result<Members, BadGenesis> {
+    pub fn initial_members(&self) -> Result<Members, GenesisError> {
         let Self { members, operators, .. } = self;
         if !SIZES.contains(&members.len()) {
-            return Err(BadGenesis::Size(members.len()));
+            return Err(GenesisError::Size(members.len()));
         }
         if operators.is_empty() {
-            return Err(BadGenesis::NoOperator);
+            return Err(GenesisError::NoOperator);
         }
         for keys in [members, operators] {
             if keys.iter().collect::<BTreeSet<_>>().len() < keys.len() {
-                return Err(BadGenesis::Twice);
+                return Err(GenesisError::DuplicateKey);
             }
         }
         let council = Council { id: self.id(), epoch: 0, members: members.clone() };
@@ -205,20 +192,18 @@ impl Members {
     }
 
     /// The index of the validator with this key, if any.
-    // RENAME: index_of
-    pub fn seat_of(&self, key: VoteKey) -> Option<Seat> {
+    pub fn index_of(&self, key: VoteKey) -> Option<ValidatorIndex> {
         let position = self.council.members.iter().position(|member| *member == key)?;
-        u8::try_from(position).ok().map(Seat)
+        u8::try_from(position).ok().map(ValidatorIndex)
     }
 
     /// The key of the validator at this index.
-    pub fn key_at(&self, index: Seat) -> Option<VoteKey> {
+    pub fn key_at(&self, index: ValidatorIndex) -> Option<VoteKey> {
         self.council.members.get(usize::from(index.0)).copied()
     }
 
     /// The policy pins, by slot name.
-    // RENAME: pins
-    pub const fn mandates(&self) -> &BTreeMap<String, Mandate> {
+    pub const fn pins(&self) -> &BTreeMap<String, PolicyPin> {
         &self.pins
     }
 
@@ -231,37 +216,38 @@ impl Members {
     /// Signs a change as an operator. Returns `None` if the signer is not an operator.
     pub fn sign(&self, change: &Change, operator: &Signer) -> Option<Signed> {
         let position = self.operators.iter().position(|key| *key == operator.key())?;
-        let index = Seat(u8::try_from(position).ok()?);
+        let index = ValidatorIndex(u8::try_from(position).ok()?);
         let value = Some(change.digest());
         let step = Step::Precommit;
-        let statement = Statement { seat: index, height: 0, round: 0, step, value, lock: None };
+        let statement =
+            Statement { validator: index, height: 0, round: 0, step, value, lock: None };
         Some(self.operators().sign(operator, statement))
     }
 
     /// Combines operators' signatures into an authorisation. Returns `None` without signatures.
-    // RENAME: authorize
-    pub fn warrant(&self, change: &Change, signed: &[Signed]) -> Option<Warrant> {
-        Certificate::of(self.council.epoch, change.digest(), signed).map(Warrant::Operators)
+    pub fn authorize(&self, change: &Change, signed: &[Signed]) -> Option<Authorization> {
+        Certificate::from_votes(self.council.epoch, change.digest(), signed)
+            .map(Authorization::Operators)
     }
 
     /// Verifies a reconfiguration and returns the members of the next epoch.
-    // RENAME: reconfigured
-    pub fn amended(&self, amendment: &Amendment) -> Result<Self, BadChange> {
-        let Amendment { change, warrant } = amendment;
+    pub fn reconfigured(&self, amendment: &Reconfiguration) -> Result<Self, ReconfigureError> {
+        let Reconfiguration { change, authorization: warrant } = amendment;
         let mut next = self.changed(change)?;
         match warrant {
-            Warrant::Operators(certificate) => {
+            Authorization::Operators(certificate) => {
                 let signed = certificate.check(&self.operators());
-                signed.map_err(BadChange::Unsigned)?;
+                signed.map_err(ReconfigureError::Unsigned)?;
                 if (certificate.height, certificate.value) != (0, change.digest()) {
-                    return Err(BadChange::Unsigned(BadCertificate::Forged));
+                    return Err(ReconfigureError::Unsigned(CertificateError::Forged));
                 }
             }
-            Warrant::Liar(evidence) => {
-                let equivocator = evidence.liar(&self.council).and_then(|index| self.key_at(index));
-                let Change::Evict(key) = change else { return Err(BadChange::Unproven) };
+            Authorization::Equivocation(evidence) => {
+                let equivocator =
+                    evidence.equivocator(&self.council).and_then(|index| self.key_at(index));
+                let Change::Evict(key) = change else { return Err(ReconfigureError::Unproven) };
                 if equivocator != Some(*key) {
-                    return Err(BadChange::Unproven);
+                    return Err(ReconfigureError::Unproven);
                 }
             }
         }
@@ -269,28 +255,28 @@ impl Members {
         Ok(next)
     }
 
-    fn changed(&self, change: &Change) -> Result<Self, BadChange> {
+    fn changed(&self, change: &Change) -> Result<Self, ReconfigureError> {
         let (removed, added) = match change {
             Change::Admit(key) => (None, Some(*key)),
             Change::Evict(key) => (Some(*key), None),
             Change::Replace(old, new) => (Some(*old), Some(*new)),
-            Change::Mandate(pin) => return self.with_pin(pin),
+            Change::Pin(pin) => return self.with_pin(pin),
         };
         let mut next = self.clone();
         let members = &mut next.council.members;
         if let Some(key) = added {
             if members.contains(&key) {
-                return Err(BadChange::Present);
+                return Err(ReconfigureError::Present);
             }
             if self.former.contains(&key) {
-                return Err(BadChange::Former);
+                return Err(ReconfigureError::Former);
             }
         }
         let position = match removed {
             Some(key) => {
                 next.former.insert(key);
                 let position = members.iter().position(|member| *member == key);
-                Some(position.ok_or(BadChange::Absent)?)
+                Some(position.ok_or(ReconfigureError::Absent)?)
             }
             None => None,
         };
@@ -301,36 +287,36 @@ impl Members {
             (None, None) => {}
         }
         match members.len() {
-            ..MEMBERS_MIN => Err(BadChange::Few),
+            ..MEMBERS_MIN => Err(ReconfigureError::TooFewMembers),
             MEMBERS_MIN..=MEMBERS_MAX => Ok(next),
-            _more => Err(BadChange::Many),
+            _more => Err(ReconfigureError::TooManyMembers),
         }
     }
 
-    fn with_pin(&self, pin: &Mandate) -> Result<Self, BadChange> {
-        let Mandate { slot, component, config } = pin;
+    fn with_pin(&self, pin: &PolicyPin) -> Result<Self, ReconfigureError> {
+        let PolicyPin { slot, component, config } = pin;
         if slot.is_empty() || slot.len() > SLOT_BYTES_MAX || config.len() > CONFIG_BYTES_MAX {
-            return Err(BadChange::Long);
+            return Err(ReconfigureError::InvalidPin);
         }
         let mut next = self.clone();
         match component {
             Some(_component) => next.pins.insert(slot.clone(), pin.clone()),
             None => next.pins.remove(slot),
         };
-        if next.pins.len() > PINS_MAX { Err(BadChange::Crowded) } else { Ok(next) }
+        if next.pins.len() > PINS_MAX { Err(ReconfigureError::TooManyPins) } else { Ok(next) }
     }
 
     /// Verifies that these members made a decision, and returns the members after it. Applying
     /// every reconfiguring decision from the genesis on yields the members of any epoch.
-    pub fn after(&self, decision: &Decision) -> Result<Self, BadChain> {
+    pub fn after(&self, decision: &Decision) -> Result<Self, ChainError> {
         let Decision { certificate, body } = decision;
         certificate.check(&self.council)?;
         if certificate.value != Digest::of(body) {
-            return Err(BadChain::Content);
+            return Err(ChainError::Content);
         }
         // A batch that does not decode may hold a change that this binary does not know.
-        match Batch::read(body).ok_or(BadChain::Content)?.amendment {
-            Some(amendment) => self.amended(&amendment).map_err(BadChain::Change),
+        match Batch::decode(body).ok_or(ChainError::Content)?.reconfiguration {
+            Some(amendment) => self.reconfigured(&amendment).map_err(ChainError::Change),
             None => Ok(self.clone()),
         }
     }
@@ -364,33 +350,33 @@ mod tests {
     }
 
     fn members(count: u8) -> Members {
-        genesis(count).begin().expect("valid genesis")
+        genesis(count).initial_members().expect("valid genesis")
     }
 
     /// Authorises a change with these operators' signatures.
-    fn signed(members: &Members, change: Change, operators: &[u8]) -> Amendment {
+    fn signed(members: &Members, change: Change, operators: &[u8]) -> Reconfiguration {
         let votes = operators.iter().map(|seed| members.sign(&change, &signer(*seed)));
         let votes: Vec<Signed> = votes.map(|vote| vote.expect("an operator")).collect();
-        let warrant = members.warrant(&change, &votes).expect("at least one signature");
-        Amendment { change, warrant }
+        let warrant = members.authorize(&change, &votes).expect("at least one signature");
+        Reconfiguration { change, authorization: warrant }
     }
 
-    fn reconfigure(members: &Members, change: Change) -> Result<Members, BadChange> {
-        members.amended(&signed(members, change, &[101, 102, 103]))
+    fn reconfigure(members: &Members, change: Change) -> Result<Members, ReconfigureError> {
+        members.reconfigured(&signed(members, change, &[101, 102, 103]))
     }
 
     #[test]
     fn genesis_needs_a_valid_size_unique_keys_and_an_operator() {
         for count in 0..=13 {
-            let initial = genesis(count).begin();
+            let initial = genesis(count).initial_members();
             let valid = [4, 7, 10].contains(&count);
             assert_eq!(initial.is_ok(), valid, "{count}: {initial:?}");
         }
         let mut twice = genesis(4);
         twice.members[3] = twice.members[0];
-        assert_eq!(twice.begin(), Err(BadGenesis::Twice));
+        assert_eq!(twice.initial_members(), Err(GenesisError::DuplicateKey));
         let alone = Genesis { operators: Vec::new(), ..genesis(4) };
-        assert_eq!(alone.begin(), Err(BadGenesis::NoOperator));
+        assert_eq!(alone.initial_members(), Err(GenesisError::NoOperator));
         let other_cluster = Genesis { cluster: "there".to_owned(), ..genesis(4) };
         assert_ne!(other_cluster.id(), genesis(4).id());
     }
@@ -398,22 +384,28 @@ mod tests {
     #[test]
     fn members_change_one_at_a_time_between_four_and_ten() {
         let mut now = members(4);
-        assert_eq!(reconfigure(&now, Change::Evict(key(1))), Err(BadChange::Few));
+        assert_eq!(reconfigure(&now, Change::Evict(key(1))), Err(ReconfigureError::TooFewMembers));
         for next in 5..=10 {
             now = reconfigure(&now, Change::Admit(key(next))).expect("below the maximum");
             assert_eq!(now.council().members.len(), usize::from(next));
         }
-        assert_eq!((now.council().epoch, now.seat_of(key(10))), (6, Some(Seat(9))));
-        assert_eq!([9, 10].map(|index| now.key_at(Seat(index))), [Some(key(10)), None]);
-        assert_eq!(reconfigure(&now, Change::Admit(key(11))), Err(BadChange::Many));
-        assert_eq!(reconfigure(&now, Change::Admit(key(3))), Err(BadChange::Present));
-        assert_eq!(reconfigure(&now, Change::Evict(key(11))), Err(BadChange::Absent));
+        assert_eq!((now.council().epoch, now.index_of(key(10))), (6, Some(ValidatorIndex(9))));
+        assert_eq!([9, 10].map(|index| now.key_at(ValidatorIndex(index))), [Some(key(10)), None]);
+        assert_eq!(
+            reconfigure(&now, Change::Admit(key(11))),
+            Err(ReconfigureError::TooManyMembers)
+        );
+        assert_eq!(reconfigure(&now, Change::Admit(key(3))), Err(ReconfigureError::Present));
+        assert_eq!(reconfigure(&now, Change::Evict(key(11))), Err(ReconfigureError::Absent));
         let now = reconfigure(&now, Change::Replace(key(2), key(12))).expect("valid replacement");
-        assert_eq!((now.seat_of(key(12)), now.seat_of(key(2))), (Some(Seat(1)), None));
+        assert_eq!((now.index_of(key(12)), now.index_of(key(2))), (Some(ValidatorIndex(1)), None));
         let now = reconfigure(&now, Change::Evict(key(5))).expect("above the minimum");
-        assert_eq!(now.seat_of(key(6)), Some(Seat(4)), "later indices shift down");
+        assert_eq!(now.index_of(key(6)), Some(ValidatorIndex(4)), "later indices shift down");
         for former in [2, 5] {
-            assert_eq!(reconfigure(&now, Change::Admit(key(former))), Err(BadChange::Former));
+            assert_eq!(
+                reconfigure(&now, Change::Admit(key(former))),
+                Err(ReconfigureError::Former)
+            );
         }
     }
 
@@ -421,29 +413,33 @@ mod tests {
     fn operators_pin_and_unpin_a_slot() {
         let pin_change = |component: Option<&[u8]>| {
             let (slot, config) = ("balancer".to_owned(), String::new());
-            Change::Mandate(Mandate { slot, component: component.map(Digest::of), config })
+            Change::Pin(PolicyPin { slot, component: component.map(Digest::of), config })
         };
         let now = members(4);
         let one = reconfigure(&now, pin_change(Some(b"one"))).expect("authorised");
-        assert_eq!((one.council().epoch, one.mandates().len()), (1, 1));
-        let again = one.amended(&signed(&now, pin_change(Some(b"two")), &[101, 102, 103]));
-        assert!(matches!(again, Err(BadChange::Unsigned(_))), "signed for another epoch");
+        assert_eq!((one.council().epoch, one.pins().len()), (1, 1));
+        let again = one.reconfigured(&signed(&now, pin_change(Some(b"two")), &[101, 102, 103]));
+        assert!(matches!(again, Err(ReconfigureError::Unsigned(_))), "signed for another epoch");
         let unpinned = reconfigure(&one, pin_change(None)).expect("authorised");
-        assert_eq!((unpinned.council().members.len(), unpinned.mandates().len()), (4, 0));
+        assert_eq!((unpinned.council().members.len(), unpinned.pins().len()), (4, 0));
     }
 
     #[test]
     fn pins_respect_size_and_count_limits() {
         let pin_change = |slot: String, config: usize| {
             let component = Some(Digest::of(b"one"));
-            Change::Mandate(Mandate { slot, component, config: "c".repeat(config) })
+            Change::Pin(PolicyPin { slot, component, config: "c".repeat(config) })
         };
         let mut now = members(4);
         for (name, config, is_valid) in
             [(0, 0, false), (128, 4096, true), (129, 0, false), (1, 4097, false)]
         {
             let amended = reconfigure(&now, pin_change("s".repeat(name), config));
-            assert_eq!(amended.err(), (!is_valid).then_some(BadChange::Long), "{name}, {config}");
+            assert_eq!(
+                amended.err(),
+                (!is_valid).then_some(ReconfigureError::InvalidPin),
+                "{name}, {config}"
+            );
         }
         for slot in 1..=64 {
             now = reconfigure(&now, pin_change(format!("slot {slot}"), 0))
@@ -451,7 +447,7 @@ mod tests {
         }
         assert_eq!(
             reconfigure(&now, pin_change("one more".to_owned(), 0)),
-            Err(BadChange::Crowded)
+            Err(ReconfigureError::TooManyPins)
         );
         assert!(
             reconfigure(&now, pin_change("slot 9".to_owned(), 5)).is_ok(),
@@ -461,54 +457,58 @@ mod tests {
 
     #[test]
     fn decisions_verify_in_a_chain_from_the_genesis() {
-        let decided = |members: &Members, amendment: Option<Amendment>| {
+        let decided = |members: &Members, amendment: Option<Reconfiguration>| {
             let commands = vec![b"some".to_vec().into(), b"more".to_vec().into()];
-            let batch = Batch { parent: Digest::default(), commands, amendment };
+            let batch = Batch { parent: Digest::default(), commands, reconfiguration: amendment };
             let body = cbor::encode(&batch);
             let votes = (1..=4).filter_map(|seed| {
-                let index = members.seat_of(key(seed))?;
+                let index = members.index_of(key(seed))?;
                 let value = Some(Digest::of(&body));
                 let step = Step::Precommit;
                 let statement =
-                    Statement { seat: index, height: 5, round: 0, step, value, lock: None };
+                    Statement { validator: index, height: 5, round: 0, step, value, lock: None };
                 Some(members.council().sign(&signer(seed), statement))
             });
             let votes: Vec<Signed> = votes.collect();
             let epoch = members.council().epoch;
-            let certificate = Certificate::of(epoch, Digest::of(&body), &votes).expect("signed");
+            let certificate =
+                Certificate::from_votes(epoch, Digest::of(&body), &votes).expect("signed");
             Decision { certificate, body: body.into() }
         };
         let first = members(4);
         let plain = decided(&first, None);
         assert_eq!(plain.commands(), [&b"some"[..], b"more"]);
-        assert_eq!((plain.amendment(), first.after(&plain)), (None, Ok(first.clone())));
+        assert_eq!((plain.reconfiguration(), first.after(&plain)), (None, Ok(first.clone())));
         let amendment = signed(&first, Change::Admit(key(5)), &[101, 102, 103]);
         let admits = decided(&first, Some(amendment.clone()));
-        assert_eq!(admits.amendment(), Some(amendment.clone()));
+        assert_eq!(admits.reconfiguration(), Some(amendment.clone()));
         let next = first.after(&admits).expect("valid decision");
-        assert_eq!((next.council().epoch, next.seat_of(key(5))), (1, Some(Seat(4))));
-        assert!(matches!(next.after(&admits), Err(BadChain::Certificate(_))), "wrong epoch");
+        assert_eq!((next.council().epoch, next.index_of(key(5))), (1, Some(ValidatorIndex(4))));
+        assert!(matches!(next.after(&admits), Err(ChainError::Certificate(_))), "wrong epoch");
         let again = next.after(&decided(&next, Some(amendment)));
-        assert_eq!(again, Err(BadChain::Change(BadChange::Present)));
+        assert_eq!(again, Err(ChainError::Change(ReconfigureError::Present)));
         let swapped = Decision { body: plain.body.clone(), ..admits };
-        assert_eq!(first.after(&swapped), Err(BadChain::Content));
+        assert_eq!(first.after(&swapped), Err(ChainError::Content));
     }
 
     #[test]
     fn change_needs_an_operator_quorum_for_the_current_epoch() {
         let now = members(7);
         let change = Change::Evict(key(1));
-        let few = now.amended(&signed(&now, change.clone(), &[101, 103]));
-        let expected_error = BadCertificate::TooFew { found: 2, wanted: 3 };
-        assert_eq!(few, Err(BadChange::Unsigned(expected_error)));
+        let few = now.reconfigured(&signed(&now, change.clone(), &[101, 103]));
+        let expected_error = CertificateError::TooFew { found: 2, wanted: 3 };
+        assert_eq!(few, Err(ReconfigureError::Unsigned(expected_error)));
         assert_eq!(now.sign(&change, &signer(1)), None, "a member is not an operator");
         let amendment = signed(&now, change, &[101, 102, 103]);
-        let other = Amendment { change: Change::Evict(key(2)), ..amendment.clone() };
-        assert_eq!(now.amended(&other), Err(BadChange::Unsigned(BadCertificate::Forged)));
+        let other = Reconfiguration { change: Change::Evict(key(2)), ..amendment.clone() };
+        assert_eq!(
+            now.reconfigured(&other),
+            Err(ReconfigureError::Unsigned(CertificateError::Forged))
+        );
         let next = reconfigure(&now, Change::Admit(key(8))).expect("below the maximum");
         assert!(matches!(
-            next.amended(&amendment),
-            Err(BadChange::Unsigned(BadCertificate::Epoch { found: 0, wanted: 1 }))
+            next.reconfigured(&amendment),
+            Err(ReconfigureError::Unsigned(CertificateError::Epoch { found: 0, wanted: 1 }))
         ));
     }
 
@@ -517,17 +517,28 @@ mod tests {
         let now = members(7);
         let vote = |by: u8, value: &[u8]| {
             let value = Some(Digest::of(value));
-            let (index, step) = (Seat(by - 1), Step::Prevote);
-            let statement = Statement { seat: index, height: 3, round: 0, step, value, lock: None };
+            let (index, step) = (ValidatorIndex(by - 1), Step::Prevote);
+            let statement =
+                Statement { validator: index, height: 3, round: 0, step, value, lock: None };
             now.council().sign(&signer(by), statement)
         };
-        let evidence = Warrant::Liar(Evidence { one: vote(3, b"x"), other: vote(3, b"y") });
-        let evict =
-            |key| now.amended(&Amendment { change: Change::Evict(key), warrant: evidence.clone() });
+        let evidence =
+            Authorization::Equivocation(Evidence { one: vote(3, b"x"), other: vote(3, b"y") });
+        let evict = |key| {
+            now.reconfigured(&Reconfiguration {
+                change: Change::Evict(key),
+                authorization: evidence.clone(),
+            })
+        };
         assert_eq!(evict(key(3)).map(|next| next.council().members.len()), Ok(6));
-        assert_eq!(evict(key(4)), Err(BadChange::Unproven));
+        assert_eq!(evict(key(4)), Err(ReconfigureError::Unproven));
         let replace = Change::Replace(key(3), key(9));
-        let replaced = now.amended(&Amendment { change: replace, warrant: evidence.clone() });
-        assert_eq!(replaced, Err(BadChange::Unproven), "only operators choose a replacement");
+        let replaced =
+            now.reconfigured(&Reconfiguration { change: replace, authorization: evidence.clone() });
+        assert_eq!(
+            replaced,
+            Err(ReconfigureError::Unproven),
+            "only operators choose a replacement"
+        );
     }
 }

@@ -19,8 +19,7 @@ const MANIFEST_BYTES_MAX: usize = 16 << 10;
 
 /// An error from verifying a plugin's signature.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: SignatureError
-pub enum BadSeal {
+pub enum SignatureError {
     /// The manifest does not decode.
     #[error("cannot decode the plugin's manifest: {0}")]
     Manifest(String),
@@ -36,8 +35,7 @@ pub fn publisher_of(seed: &[u8; 32]) -> PublisherKey {
 
 /// Embeds a signed manifest in a component, replacing any earlier one. The manifest's publisher is
 /// set to the seed's key.
-// RENAME: sign_plugin
-pub fn seal(component: &[u8], manifest: Manifest, seed: &[u8; 32]) -> Vec<u8> {
+pub fn sign_plugin(component: &[u8], manifest: Manifest, seed: &[u8; 32]) -> Vec<u8> {
     let key = SigningKey::from_bytes(seed);
     let body = split(component).map_or(component, |(body, _payload)| body);
     let manifest = cbor::encode(&Manifest { publisher: publisher_of(seed), ..manifest });
@@ -58,23 +56,25 @@ fn section(payload: &[u8]) -> Vec<u8> {
 }
 
 /// Verifies a component's signature and returns its manifest, or `None` if it is unsigned.
-// RENAME: verify_plugin
-pub fn open(component: &[u8]) -> Result<Option<Manifest>, BadSeal> {
+pub fn verify_plugin(component: &[u8]) -> Result<Option<Manifest>, SignatureError> {
     let Some((body, payload)) = split(component) else { return Ok(None) };
     let Some((signature, encoded)) = payload.split_first_chunk::<SIGNATURE_BYTES>() else {
-        return Err(BadSeal::Manifest(format!("the section has only {} bytes", payload.len())));
+        return Err(SignatureError::Manifest(format!(
+            "the section has only {} bytes",
+            payload.len()
+        )));
     };
     let manifest: Manifest = cbor::decode(encoded, MANIFEST_BYTES_MAX)
-        .map_err(|error| BadSeal::Manifest(error.to_string()))?;
+        .map_err(|error| SignatureError::Manifest(error.to_string()))?;
     // Reject non-minimal length encodings, which would give one signed plugin several digests.
     if component[body.len()..] != section(payload) {
-        return Err(BadSeal::Forged);
+        return Err(SignatureError::Forged);
     }
     let signed = message(body, encoded);
     let key = VerifyingKey::from_bytes(manifest.publisher.bytes());
     let is_valid =
         key.is_ok_and(|key| key.verify_strict(&signed, &Signature::from_bytes(signature)).is_ok());
-    if is_valid { Ok(Some(manifest)) } else { Err(BadSeal::Forged) }
+    if is_valid { Ok(Some(manifest)) } else { Err(SignatureError::Forged) }
 }
 
 fn message(body: &[u8], manifest: &[u8]) -> Vec<u8> {
@@ -159,27 +159,30 @@ mod tests {
 
     #[test]
     fn signed_plugin_verifies_and_signing_again_replaces_the_manifest() {
-        let signed = seal(&component(), manifest(), &SEED);
-        let opened = open(&signed).expect("valid").expect("signed");
+        let signed = sign_plugin(&component(), manifest(), &SEED);
+        let opened = verify_plugin(&signed).expect("valid").expect("signed");
         assert_eq!(opened, Manifest { publisher: publisher_of(&SEED), ..manifest() });
         assert!(signed.starts_with(&component()), "the body is unchanged");
-        assert_eq!(seal(&signed, manifest(), &SEED), signed);
-        let other = seal(&signed, manifest(), &[4; 32]);
-        assert_eq!(open(&other).expect("valid").expect("signed").publisher, publisher_of(&[4; 32]));
-        assert_eq!(open(&component()), Ok(None));
+        assert_eq!(sign_plugin(&signed, manifest(), &SEED), signed);
+        let other = sign_plugin(&signed, manifest(), &[4; 32]);
+        assert_eq!(
+            verify_plugin(&other).expect("valid").expect("signed").publisher,
+            publisher_of(&[4; 32])
+        );
+        assert_eq!(verify_plugin(&component()), Ok(None));
     }
 
     #[test]
     fn bit_flip_in_any_byte_is_detected() {
-        let signed = seal(&component(), manifest(), &SEED);
+        let signed = sign_plugin(&component(), manifest(), &SEED);
         for index in HEADER_BYTES..signed.len() {
             let mut flipped = signed.clone();
             flipped[index] ^= 1;
-            let opened = open(&flipped);
+            let opened = verify_plugin(&flipped);
             assert!(!matches!(opened, Ok(Some(_))), "byte {index}: {opened:?}");
         }
         assert_eq!(
-            open(&signed[..signed.len() - 1]),
+            verify_plugin(&signed[..signed.len() - 1]),
             Ok(None),
             "a truncated section counts as unsigned"
         );
@@ -187,22 +190,22 @@ mod tests {
 
     #[test]
     fn non_minimal_length_encoding_is_rejected() {
-        let signed = seal(&component(), manifest(), &SEED);
+        let signed = sign_plugin(&component(), manifest(), &SEED);
         let (body, section) = signed.split_at(component().len());
         let end = 1 + section[1..].iter().take_while(|byte| **byte >= 0x80).count();
         let mut padded = [body, section].concat();
         padded[body.len() + end] |= 0x80;
         padded.insert(body.len() + end + 1, 0);
-        assert_eq!(open(&padded), Err(BadSeal::Forged));
+        assert_eq!(verify_plugin(&padded), Err(SignatureError::Forged));
     }
 
     #[test]
     fn signature_of_another_body_is_rejected() {
-        let signed = seal(&component(), manifest(), &SEED);
+        let signed = sign_plugin(&component(), manifest(), &SEED);
         let (_body, section) = signed.split_at(component().len());
         let mut other = component();
         let last = other.len() - 1;
         other[last] = 8;
-        assert_eq!(open(&[&other, section].concat()), Err(BadSeal::Forged));
+        assert_eq!(verify_plugin(&[&other, section].concat()), Err(SignatureError::Forged));
     }
 }

@@ -6,6 +6,16 @@
 
 #![forbid(unsafe_code)]
 
+/// Keeps the released names of renamed structs as deprecated aliases. Renamed enums are re-exported
+/// instead, because variants cannot be imported through a type alias.
+macro_rules! renamed {
+    ($($old:ident => $new:ident),* $(,)?) => {$(
+        #[doc = concat!("Renamed to [`", stringify!($new), "`].")]
+        #[deprecated(note = "renamed; see the aliased type")]
+        pub type $old = $new;
+    )*};
+}
+
 mod base;
 mod model;
 mod protocol;
@@ -29,18 +39,22 @@ pub use self::{
     sharding as layout, stream_protocol as link, suggest as nearest,
 };
 
-pub use agent::{AgentSpec, CapabilitySet, LoadReading, Wanted};
-pub use disk::{Disk, DiskFile, Open};
-pub use error::Refusal;
-pub use faults::{Character, Faults};
-pub use generation::Era;
+pub use agent::{AgentSpec, CapabilitySet, LoadSample, Requirements};
+pub use disk::{Disk, DiskFile, OpenMode};
+pub use error::RequestError;
+pub use faults::{ByzantineBehaviour, Faults};
+pub use generation::Generation;
 pub use id::{
     AgentId, CallId, Digest, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Term, Token,
     TraceId,
 };
-pub use network::{Gone, Inbox, Lane, SendError, Wire, WireEvent};
-pub use revision::Revision;
-pub use service::{Door, Event, EventKind, Reply, Request};
-pub use sharding::{Layout, Role};
+pub use network::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, SendError};
+pub use revision::EventRevision;
+pub use service::{Event, EventKind, NodeService, Reply, Request};
+pub use sharding::{GroupRole, ShardLayout};
 pub use task::{Payload, Retry, Submission, TaskSpec, TaskState, Timeouts};
 pub use time::Time;
+
+renamed! { LoadReading => LoadSample }
+#[doc(hidden)]
+pub use RequestError as Refusal;

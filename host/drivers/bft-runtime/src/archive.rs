@@ -13,9 +13,9 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use quorate_storage::{open_if_there, write_whole};
+use quorate_storage::{open_if_exists, write_atomic};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 const DIR: &str = "decisions";
 const MAGIC: &[u8; 8] = b"quordec1";
@@ -69,7 +69,7 @@ impl<D: Disk> Archive<D> {
         let newest = Newest { next, file: None, held: BTreeMap::new() };
         let archive = Self { disk, newest: Arc::new(Mutex::new(newest)) };
         if let Some(number) = last {
-            let file = Arc::new(archive.disk.open(&path(number), Open::Existing).await?);
+            let file = Arc::new(archive.disk.open(&path(number), OpenMode::Existing).await?);
             let (mut next, mut end) = (number * HEIGHTS + 1, FIRST_FRAME);
             while locate(next).0 == number
                 && let Ok(Some((content, new_end))) = read(file.as_ref(), next).await
@@ -110,7 +110,7 @@ impl<D: Disk> Archive<D> {
         let open = self.lock().file.as_ref().map(|(of, file, _end)| (*of, Arc::clone(file)));
         let file = match open {
             Some((of, file)) if of == number => file,
-            Some(_) | None => Arc::new(self.disk.open(&path(number), Open::Existing).await?),
+            Some(_) | None => Arc::new(self.disk.open(&path(number), OpenMode::Existing).await?),
         };
         let found = read(file.as_ref(), height).await?;
         found
@@ -137,7 +137,7 @@ impl<D: Disk> Archive<D> {
                     // Never retried: a second sync would not report the lost writes.
                     full.sync().await.map_err(io::Error::other)?;
                 }
-                let file = self.disk.open(&path(number), Open::Any).await?;
+                let file = self.disk.open(&path(number), OpenMode::Any).await?;
                 file.set_len(0).await?;
                 file.write_at(0, Bytes::from_static(MAGIC)).await?;
                 file.write_at(8, vec![0; usize::try_from(TABLE_BYTES).unwrap_or(0)].into()).await?;
@@ -180,7 +180,7 @@ impl<D: Disk> Archive<D> {
     }
 
     async fn write_file(&self, name: &str, content: Bytes) -> io::Result<()> {
-        Ok(write_whole(&self.disk, &format!("{DIR}/tmp"), (DIR, name), [content]).await?)
+        Ok(write_atomic(&self.disk, &format!("{DIR}/tmp"), (DIR, name), [content]).await?)
     }
 
     /// The decisions that started each epoch, in order.
@@ -196,7 +196,7 @@ impl<D: Disk> Archive<D> {
     }
 
     async fn read_file(&self, name: &str) -> io::Result<Option<Bytes>> {
-        match open_if_there(&self.disk, &format!("{DIR}/{name}")).await? {
+        match open_if_exists(&self.disk, &format!("{DIR}/{name}")).await? {
             Some(file) => file.read_at(0, FRAME_BYTES_MAX).await.map(Some),
             None => Ok(None),
         }
@@ -310,7 +310,7 @@ mod tests {
         for height in 1..=3 {
             now(archive.append(height, content(height))).expect("written");
         }
-        let file = now(disk.open(&path(0), Open::Existing)).expect("it is there");
+        let file = now(disk.open(&path(0), OpenMode::Existing)).expect("it is there");
         let end = now(file.len()).expect("known");
         now(file.write_at(end - 1, Bytes::from_static(b"x"))).expect("torn");
         let archive = now(Archive::open(disk)).expect("opened");

@@ -8,28 +8,29 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2, Watch};
 use quorate_bft::{
-    Amendment, BadLog, Config, Decision, Effect, Liar as Tamperer, Mark, Members, Message, Pace,
-    Replica,
+    Byzantine as Tamperer, Config, Decision, Effect, Members, Message, Reconfiguration, Replica,
+    RestoreError, SignPosition, Timeouts,
 };
-use quorate_runtime::queue::{Queue, step_aside};
+use quorate_runtime::queue::{Queue, yield_now};
 use quorate_signing::council::{Signer, VoteKey};
 use quorate_storage::Log;
-use quorate_types::council::{CouncilReply, Liar};
+use quorate_types::council::{CouncilReply, Equivocation};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::rng::Rng;
 use quorate_types::{
-    Character, Digest, Disk, GroupId, Index, Lane, NodeId, Refusal, Term, Time, Wire, cbor,
+    ByzantineBehaviour, Digest, Disk, GroupId, Index, Lane, Network, NodeId, RequestError, Term,
+    Time, cbor,
 };
 use zeroize::Zeroizing;
 
 use crate::archive::Archive;
 use crate::archiver::{Job, run_archiver};
-use crate::inbox::{Ear, Input, Responder, StopGuard};
+use crate::inbox::{CouncilQueue, Input, Responder, StopGuard};
 use crate::last_signed::LastSigned;
 use crate::log_writer::{self, Batch};
-use crate::metrics::{Counts, SharedMetrics};
-use crate::peer_auth::{Draw, Received, Sessions};
-use crate::service::{Chamber, Waiters};
+use crate::metrics::{CouncilMetrics, SharedMetrics};
+use crate::peer_auth::{RandomSource, Received, Sessions};
+use crate::service::{CouncilHandle, Waiters};
 
 mod outbound;
 mod status;
@@ -57,8 +58,7 @@ pub enum OpenError {
 }
 
 /// The dependencies of a council replica.
-// RENAME: CouncilParts
-pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
+pub struct CouncilParts<RT: AsyncRuntime, D: Disk, W: Network> {
     /// This node.
     pub node: NodeId,
     /// The genesis validator set.
@@ -71,20 +71,15 @@ pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
     pub disk: D,
     /// The key's directory. Separate from the data directory, so that restoring a copy of the data
     /// does not roll back the last-signed position.
-    // RENAME: key_disk
-    pub safe: D,
+    pub key_disk: D,
     /// The network to other nodes.
-    // RENAME: network
-    pub wire: W,
+    pub network: W,
     /// The queue of inbound frames and connection events.
-    // RENAME: queue
-    pub ear: Ear,
+    pub queue: CouncilQueue,
     /// The source of random bytes.
-    // RENAME: random
-    pub draw: Draw,
+    pub random: RandomSource,
     /// The Byzantine behaviour to inject, in tests.
-    // RENAME: byzantine
-    pub character: Option<Character>,
+    pub byzantine: Option<ByzantineBehaviour>,
 }
 
 /// An effect that waits for a log record to become durable.
@@ -102,7 +97,7 @@ struct PendingDecision {
     epoch: Option<u64>,
 }
 
-struct EventLoop<RT: AsyncRuntime, W: Wire> {
+struct EventLoop<RT: AsyncRuntime, W: Network> {
     node: NodeId,
     replica: Replica,
     signer: Signer,
@@ -113,11 +108,11 @@ struct EventLoop<RT: AsyncRuntime, W: Wire> {
     jobs: Queue<Job>,
     waiters: Waiters,
     /// Pending reconfigurations and their clients.
-    reconfiguring: Vec<(Amendment, Responder)>,
+    reconfiguring: Vec<(Reconfiguration, Responder)>,
     /// Commands to submit at the end of the step.
     proposals: Vec<(Digest, Bytes)>,
     /// This step's records: the number of the first, their CBOR, and the last signed position.
-    step_records: (u64, Vec<Bytes>, Option<Mark>),
+    step_records: (u64, Vec<Bytes>, Option<SignPosition>),
     durable: u64,
     held: VecDeque<(u64, Held)>,
     /// In height order. Separate from `held`, because decisions wait for earlier records.
@@ -125,9 +120,9 @@ struct EventLoop<RT: AsyncRuntime, W: Wire> {
     /// The last message sent and its CBOR, cached because most messages are broadcast.
     last_sent: Option<(Message, Bytes)>,
     non_voting: Option<String>,
-    accused: BTreeMap<VoteKey, Liar>,
+    accused: BTreeMap<VoteKey, Equivocation>,
     /// The loop's own counters; `metrics` is the published snapshot.
-    counts: Counts,
+    counts: CouncilMetrics,
     metrics: SharedMetrics,
     /// Tampers with outgoing messages, if a Byzantine behaviour is injected.
     tamperer: Option<Tamperer>,
@@ -138,20 +133,20 @@ struct EventLoop<RT: AsyncRuntime, W: Wire> {
 ///
 /// # Errors
 /// Fails if the files are unusable. A stale log is not an error: the member follows without voting.
-pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
-    parts: Parts<RT, D, W>,
-) -> Result<Chamber<RT, D>, OpenError> {
-    let Parts {
+pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
+    parts: CouncilParts<RT, D, W>,
+) -> Result<CouncilHandle<RT, D>, OpenError> {
+    let CouncilParts {
         node,
         members,
         seed,
         log,
         disk,
-        safe: key_dir,
-        wire: net,
-        ear: inbound,
-        draw: entropy,
-        character: behaviour,
+        key_disk: key_dir,
+        network: net,
+        queue: inbound,
+        random: entropy,
+        byzantine: behaviour,
     } = parts;
     let archive = Archive::open(disk).await?;
     let key = Signer::from_seed(*seed).key();
@@ -160,15 +155,15 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     let config = |signer, signed| Config {
         members: members.clone(),
         signer,
-        guard: signed,
-        pace: Pace::default(),
+        last_signed: signed,
+        timeouts: Timeouts::default(),
         window: WINDOW,
         faults: quorate_bft::Faults::default(),
     };
     let mut forgotten = log.purged(GroupId::COUNCIL).map_or(0, |(index, _term)| index.0);
     let mut records = log.read(GroupId::COUNCIL, Index(0)..Index(u64::MAX));
     let written = forgotten + u64::try_from(records.len()).unwrap_or(u64::MAX);
-    let forgets = behaviour == Some(Character::Amnesiac);
+    let forgets = behaviour == Some(ByzantineBehaviour::Amnesiac);
     let position = position.filter(|_position| !forgets);
     let own = Bytes::copy_from_slice(&Digest::from(key).0);
     let wrote = archive.key().await?;
@@ -182,7 +177,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
     }
     let records: Option<Vec<_>> =
         records.iter().map(|record| cbor::decode(&record.payload, FRAME_BYTES_MAX).ok()).collect();
-    let restored = records.ok_or(BadLog::Differs(forgotten + 1)).and_then(|records| {
+    let restored = records.ok_or(RestoreError::Inconsistent(forgotten + 1)).and_then(|records| {
         Replica::restored(config(Signer::from_seed(*seed), position), forgotten, records)
     });
     let (replica, seed, non_voting) = match restored {
@@ -233,13 +228,13 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Wire>(
         last_sent: None,
         non_voting,
         accused: BTreeMap::new(),
-        counts: Counts::default(),
+        counts: CouncilMetrics::default(),
         metrics: metrics.clone(),
         tamperer,
         origin: <RT::Instant as Instant>::now(),
     };
     drop(RT::spawn(event_loop.run()));
-    Ok(Chamber { inputs, archive, newest, metrics })
+    Ok(CouncilHandle { inputs, archive, newest, metrics })
 }
 
 /// Discards all council records in the log.
@@ -260,7 +255,7 @@ async fn reset_log<RT: AsyncRuntime, D: Disk>(
     }
 }
 
-impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
+impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
     fn now(&self) -> Time {
         Time::from_millis(1) + (<RT::Instant as Instant>::now() - self.origin)
     }
@@ -288,7 +283,7 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
             self.metrics.set(self.current_metrics());
             if !self.inputs.is_empty() {
                 // Yield, above all so that the log writer can persist pending votes.
-                step_aside().await;
+                yield_now().await;
             }
         }
         self.batches.close();
@@ -349,13 +344,13 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
                 }
             }
             Input::Reconfigure(amendment, reply_to) => {
-                match self.replica.amend(now, amendment.clone()) {
+                match self.replica.reconfigure(now, amendment.clone()) {
                     Ok(()) => self.reconfiguring.push((amendment, reply_to)),
-                    Err(error) => reply_to(Err(Refusal::Conflict(error.to_string()))),
+                    Err(error) => reply_to(Err(RequestError::Conflict(error.to_string()))),
                 }
             }
             Input::Status(reply_to) => {
-                reply_to(Ok(CouncilReply::Standing(Box::new(self.status()))));
+                reply_to(Ok(CouncilReply::Status(Box::new(self.status()))));
             }
         }
     }
@@ -372,7 +367,7 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
             })
             .unzip();
             if let Err(refused) = self.replica.submit(now, &commands) {
-                let error = Refusal::Busy { what: refused.to_string(), retry_after_ms: 50 };
+                let error = RequestError::Busy { what: refused.to_string(), retry_after_ms: 50 };
                 digests.iter().for_each(|digest| self.waiters.reject(digest, &error));
             }
         }
@@ -389,7 +384,7 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
                 Effect::Send { to, message, after } => {
                     self.hold(after, Held::Send(to, message.into()))
                 }
-                Effect::Decided { decision, digests, amends, after, .. } => {
+                Effect::Decided { decision, digests, reconfigures: amends, after, .. } => {
                     let epoch = amends.then_some(decision.certificate.epoch + 1);
                     self.decided.push_back(PendingDecision { after, decision, digests, epoch });
                     self.report_decided();
@@ -397,7 +392,7 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
                 Effect::Recall { to, height } => {
                     self.jobs.push_always(Job::Recall(to, height));
                 }
-                Effect::Accuse { liar: key, evidence } => self.accuse(key, &evidence),
+                Effect::Accuse { equivocator: key, evidence } => self.accuse(key, &evidence),
             }
         }
         let (first, records, mark) = &mut self.step_records;

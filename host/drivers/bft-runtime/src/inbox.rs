@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use quorate_bft::{Amendment, Decision};
+use quorate_bft::{Decision, Reconfiguration};
 use quorate_runtime::queue::Queue;
 use quorate_signing::council::VoteKey;
-use quorate_types::council::{CouncilReply, Motion};
-use quorate_types::{Inbox, Lane, NodeId, Refusal, WireEvent};
+use quorate_types::council::{CouncilReply, Proposal};
+use quorate_types::{Inbox, Lane, NetworkEvent, NodeId, RequestError};
 
 use crate::peer_auth::HEAD;
 
@@ -20,7 +20,7 @@ const FRAMES_MAX: usize = 1_024;
 /// dropped, which the protocol tolerates, so a flooding peer cannot crowd out the others.
 const BYTES_MAX: usize = 16 << 20;
 
-pub(crate) type CouncilResult = Result<CouncilReply, Refusal>;
+pub(crate) type CouncilResult = Result<CouncilReply, RequestError>;
 /// A callback that delivers the reply to a client.
 pub(crate) type Responder = Box<dyn FnOnce(CouncilResult) + Send>;
 
@@ -33,8 +33,8 @@ pub(crate) enum Input {
     Durable(u64),
     /// An archived decision that a lagging peer needs.
     Recalled(VoteKey, Decision),
-    Decide(Motion, Responder),
-    Reconfigure(Amendment, Responder),
+    Decide(Proposal, Responder),
+    Reconfigure(Reconfiguration, Responder),
     Status(Responder),
 }
 
@@ -64,13 +64,12 @@ impl Drop for StopGuard {
 
 /// The replica's input queue. Created before the network, and passed to [`open`](crate::open).
 #[derive(Clone, Debug)]
-// RENAME: CouncilQueue
-pub struct Ear {
+pub struct CouncilQueue {
     pub(crate) inputs: Queue<Input>,
     quotas: Quotas,
 }
 
-impl Default for Ear {
+impl Default for CouncilQueue {
     fn default() -> Self {
         Self { inputs: Queue::new(INPUTS_MAX), quotas: Quotas::default() }
     }
@@ -130,21 +129,18 @@ impl Drop for FramePermit {
 
 /// An inbox that diverts council frames to the replica.
 #[derive(Clone, Debug)]
-// RENAME: CouncilInbox
-pub struct Hall<I> {
+pub struct CouncilInbox<I> {
     /// The replica's queue, or `None` on a node without a council.
-    // RENAME: queue
-    pub ear: Option<Ear>,
+    pub queue: Option<CouncilQueue>,
     /// The inbox for all other events.
-    // RENAME: inner
-    pub inside: I,
+    pub inner: I,
 }
 
 fn is_ours(lane: Lane, frame: &Bytes) -> bool {
     matches!(lane, Lane::Vote | Lane::Append) && frame.starts_with(&HEAD)
 }
 
-impl Ear {
+impl CouncilQueue {
     fn receive(&self, from: NodeId, lane: Lane, frame: Bytes) {
         if let Some(permit) = self.quotas.take(from, frame.len()) {
             self.inputs.push_always(Input::Frame(from, lane, frame, permit));
@@ -152,22 +148,25 @@ impl Ear {
     }
 }
 
-impl<I: Inbox> Inbox for Hall<I> {
-    async fn deliver(&self, event: WireEvent) {
-        match (&event, &self.ear) {
-            (WireEvent::Frame { from, lane, frame }, ear) if is_ours(*lane, frame) => {
+impl<I: Inbox> Inbox for CouncilInbox<I> {
+    async fn deliver(&self, event: NetworkEvent) {
+        match (&event, &self.queue) {
+            (NetworkEvent::Frame { from, lane, frame }, ear) if is_ours(*lane, frame) => {
                 if let Some(ear) = ear {
                     ear.receive(*from, *lane, frame.clone());
                 }
                 return;
             }
-            (WireEvent::PeerUp(peer), Some(ear)) => ear.inputs.push_always(Input::Up(*peer)),
-            (WireEvent::PeerGone(peer, _how), Some(ear)) => {
+            (NetworkEvent::PeerUp(peer), Some(ear)) => ear.inputs.push_always(Input::Up(*peer)),
+            (NetworkEvent::PeerDown(peer, _how), Some(ear)) => {
                 ear.inputs.push_always(Input::Down(*peer));
             }
-            (WireEvent::Frame { .. } | WireEvent::PeerUp(_) | WireEvent::PeerGone(..), _) => {}
+            (
+                NetworkEvent::Frame { .. } | NetworkEvent::PeerUp(_) | NetworkEvent::PeerDown(..),
+                _,
+            ) => {}
         }
-        self.inside.deliver(event).await;
+        self.inner.deliver(event).await;
     }
 }
 
@@ -177,7 +176,7 @@ mod tests {
 
     #[test]
     fn flooding_peer_does_not_starve_others() {
-        let (ear, flooder, honest) = (Ear::default(), NodeId(1), NodeId(2));
+        let (ear, flooder, honest) = (CouncilQueue::default(), NodeId(1), NodeId(2));
         let send = |peer, bytes| ear.receive(peer, Lane::Vote, vec![0; bytes].into());
         for _ in 0..2 * FRAMES_MAX {
             send(flooder, 1);

@@ -3,14 +3,14 @@
 //!
 //! The file is `said-KEY`, named after the key's first digits so that a new key starts empty. Its
 //! two 512-byte pages are written alternately, so one is always intact. A page holds the CRC-32 of
-//! what follows, a length (both u32, little-endian), and a `Mark` in CBOR.
+//! what follows, a length (both u32, little-endian), and a `SignPosition` in CBOR.
 
 use std::io;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use quorate_bft::Mark;
+use quorate_bft::SignPosition;
 use quorate_signing::council::VoteKey;
-use quorate_types::{Digest, Disk, DiskFile, Open, cbor};
+use quorate_types::{Digest, Disk, DiskFile, OpenMode, cbor};
 
 const PAGE_BYTES: usize = 512;
 const HEAD_BYTES: usize = 8;
@@ -24,9 +24,12 @@ pub(crate) struct LastSigned<D: Disk> {
 
 impl<D: Disk> LastSigned<D> {
     /// Opens or creates the file, and returns the stored position.
-    pub(crate) async fn open(key_dir: &D, key: VoteKey) -> io::Result<(Self, Option<Mark>)> {
+    pub(crate) async fn open(
+        key_dir: &D,
+        key: VoteKey,
+    ) -> io::Result<(Self, Option<SignPosition>)> {
         let name = format!("said-{}", Digest::from(key).short());
-        let file = key_dir.open(&name, Open::Any).await?;
+        let file = key_dir.open(&name, OpenMode::Any).await?;
         let bytes = file.read_at(0, 2 * PAGE_BYTES).await?;
         let pages = bytes.chunks(PAGE_BYTES).map(read);
         let newest = (0..).zip(pages).filter_map(|(at, mark)| Some((mark?, at))).max();
@@ -37,12 +40,12 @@ impl<D: Disk> LastSigned<D> {
             );
         }
         key_dir.sync_dir("").await?;
-        let next = newest.map_or(0, |(_mark, at): (Mark, u64)| 1 - at);
+        let next = newest.map_or(0, |(_mark, at): (SignPosition, u64)| 1 - at);
         Ok((Self { file, next }, newest.map(|(mark, _at)| mark)))
     }
 
     /// Stores `mark` durably.
-    pub(crate) async fn write(&mut self, mark: Mark) -> io::Result<()> {
+    pub(crate) async fn write(&mut self, mark: SignPosition) -> io::Result<()> {
         let at = self.next * u64::try_from(PAGE_BYTES).unwrap_or(0);
         self.file.write_and_sync(at, page(&mark)).await?;
         self.next = 1 - self.next;
@@ -50,7 +53,7 @@ impl<D: Disk> LastSigned<D> {
     }
 }
 
-fn page(mark: &Mark) -> Bytes {
+fn page(mark: &SignPosition) -> Bytes {
     let encoded = cbor::encode(mark);
     let length = u32::try_from(encoded.len()).unwrap_or(u32::MAX).to_le_bytes();
     let mut page = BytesMut::with_capacity(PAGE_BYTES);
@@ -61,7 +64,7 @@ fn page(mark: &Mark) -> Bytes {
     page.freeze()
 }
 
-fn read(page: &[u8]) -> Option<Mark> {
+fn read(page: &[u8]) -> Option<SignPosition> {
     let (sum, rest) = page.split_first_chunk::<4>()?;
     let length = usize::try_from(u32::from_le_bytes(*rest.first_chunk::<4>()?)).ok()?;
     let whole = rest.get(..length.checked_add(HEAD_BYTES - 4)?)?;
@@ -77,7 +80,7 @@ mod tests {
 
     #[test]
     fn page_round_trips_and_detects_corruption() {
-        let mark = Mark { height: u64::MAX, round: 7, step: Step::Precommit };
+        let mark = SignPosition { height: u64::MAX, round: 7, step: Step::Precommit };
         let page = page(&mark);
         assert_eq!((page.len(), read(&page)), (PAGE_BYTES, Some(mark)));
         for at in 0..40 {

@@ -22,8 +22,8 @@ mod metrics;
 mod peer_auth;
 mod service;
 
-pub use event_loop::{OpenError, Parts, open};
-pub use inbox::{Ear, Hall};
-pub use metrics::Counts;
-pub use peer_auth::Draw;
-pub use service::Chamber;
+pub use event_loop::{CouncilParts, OpenError, open};
+pub use inbox::{CouncilInbox, CouncilQueue};
+pub use metrics::CouncilMetrics;
+pub use peer_auth::RandomSource;
+pub use service::CouncilHandle;

@@ -7,7 +7,7 @@ use std::io;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
-use quorate_bft::Mark;
+use quorate_bft::SignPosition;
 use quorate_runtime::queue::Queue;
 use quorate_storage::{Log, LogError, Record, SubmitError};
 use quorate_types::{Disk, GroupId, Index, Term};
@@ -23,7 +23,7 @@ pub(crate) struct Batch {
     /// The records, in CBOR.
     pub(crate) records: Vec<Bytes>,
     /// The last position that these records sign.
-    pub(crate) mark: Option<Mark>,
+    pub(crate) mark: Option<SignPosition>,
 }
 
 impl Batch {
@@ -78,7 +78,9 @@ async fn write_one<RT: AsyncRuntime, D: Disk>(
         let done = move |result: Result<(), std::sync::Arc<LogError>>| drop(done.send(result));
         match log.append(GroupId::COUNCIL, records.clone(), done) {
             Ok(()) => break written,
-            Err(SubmitError::Busy { .. } | SubmitError::Full { .. }) => log.room(&records).await,
+            Err(SubmitError::Busy { .. } | SubmitError::Full { .. }) => {
+                log.wait_for_capacity(&records).await
+            }
             Err(error) => return Err(error.into()),
         }
     };

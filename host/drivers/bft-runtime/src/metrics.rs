@@ -4,8 +4,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 /// The metrics of one member or follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-// RENAME: CouncilMetrics
-pub struct Counts {
+pub struct CouncilMetrics {
     /// The last height decided on this node.
     pub height: u64,
     /// The epoch, which increases with each reconfiguration.
@@ -13,8 +12,7 @@ pub struct Counts {
     /// Whether this node votes.
     pub votes: bool,
     /// Members caught equivocating.
-    // RENAME: equivocators
-    pub liars: u64,
+    pub equivocators: u64,
     /// Commands decided.
     pub decided: u64,
     /// Rounds that ended without a decision.
@@ -25,14 +23,14 @@ pub struct Counts {
 
 /// A shared handle to the latest metrics.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct SharedMetrics(Arc<Mutex<Counts>>);
+pub(crate) struct SharedMetrics(Arc<Mutex<CouncilMetrics>>);
 
 impl SharedMetrics {
-    pub(crate) fn get(&self) -> Counts {
+    pub(crate) fn get(&self) -> CouncilMetrics {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn set(&self, counts: Counts) {
+    pub(crate) fn set(&self, counts: CouncilMetrics) {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = counts;
     }
 }

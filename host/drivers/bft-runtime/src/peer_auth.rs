@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use quorate_bft::Message;
 use quorate_signing::council::{Signer, VoteKey};
-use quorate_signing::frame_auth::{Greeting, Line, LinkSecret, Session, Tag};
+use quorate_signing::frame_auth::{ExchangeSecret, Greeting, Session, SessionContext, Tag};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, Lane, NodeId, cbor};
 use serde::{Deserialize, Serialize};
@@ -26,8 +26,7 @@ pub(crate) const HEAD: [u8; 4] = *b"bft1";
 const LINK_LABEL: &[u8] = b"quorate link seed 1\n";
 
 /// A source of random bytes.
-// RENAME: RandomSource
-pub type Draw = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
+pub type RandomSource = Arc<dyn Fn() -> [u8; 16] + Send + Sync>;
 
 /// Random nonce chosen by one side of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -76,20 +75,20 @@ struct Established {
 /// The peer sessions of one member or follower.
 pub(crate) struct Sessions {
     council: Digest,
-    secret: LinkSecret,
+    secret: ExchangeSecret,
     greeting: Greeting,
-    random: Draw,
+    random: RandomSource,
     peers: BTreeMap<NodeId, Peer>,
 }
 
 /// The lane that carries a message.
 pub(crate) const fn lane_of(message: &Message) -> Lane {
     match message {
-        Message::Vote(_) | Message::Status(_) | Message::Lie(_) => Lane::Vote,
+        Message::Vote(_) | Message::Status(_) | Message::Evidence(_) => Lane::Vote,
         Message::Commands(_)
-        | Message::Amend(_)
+        | Message::Reconfigure(_)
         | Message::Proposal { .. }
-        | Message::Outline { .. }
+        | Message::CompactProposal { .. }
         | Message::Decided(_) => Lane::Append,
     }
 }
@@ -104,9 +103,14 @@ const fn lane_idx(lane: Lane) -> Option<usize> {
 }
 
 impl Sessions {
-    pub(crate) fn new(seed: &[u8; 32], council: Digest, node: NodeId, random: Draw) -> Self {
+    pub(crate) fn new(
+        seed: &[u8; 32],
+        council: Digest,
+        node: NodeId,
+        random: RandomSource,
+    ) -> Self {
         let secret =
-            LinkSecret::from_seed(Digest::of(&Zeroizing::new([LINK_LABEL, seed].concat())).0);
+            ExchangeSecret::from_seed(Digest::of(&Zeroizing::new([LINK_LABEL, seed].concat())).0);
         let greeting = Greeting::new(&Signer::from_seed(*seed), secret.key(), &council, node.0);
         Self { council, secret, greeting, random, peers: BTreeMap::new() }
     }
@@ -162,7 +166,7 @@ impl Sessions {
         let Some(peer) = self.peers.get_mut(&from) else { return Received::Nothing };
         match decoded {
             Frame::Hello(greeting, nonce, known) => {
-                if !greeting.is_true(&self.council, from.0) {
+                if !greeting.verify(&self.council, from.0) {
                     tracing::warn!(%from, "council greeting rejected: wrong council or invalid signature");
                     return Received::Nothing;
                 }
@@ -174,8 +178,8 @@ impl Sessions {
                     let own = (self.greeting.key, peer.nonce.0);
                     let other = (greeting.key, nonce.0);
                     let session = |lane| {
-                        let line = Line { council: self.council, lane, own, other };
-                        Session::new(&self.secret, greeting.link, &line)
+                        let line = SessionContext { council: self.council, lane, own, other };
+                        Session::new(&self.secret, greeting.exchange_key, &line)
                     };
                     let lanes = session(0).zip(session(1));
                     peer.line = lanes.map(|(short, long)| Established {
@@ -218,7 +222,7 @@ mod tests {
     fn ends() -> [Sessions; 2] {
         [1, 2].map(|node: u8| {
             let nonce = std::sync::atomic::AtomicU8::new(0);
-            let random: Draw = Arc::new(move || {
+            let random: RandomSource = Arc::new(move || {
                 [node, nonce.fetch_add(1, std::sync::atomic::Ordering::Relaxed)]
                     .repeat(8)
                     .try_into()

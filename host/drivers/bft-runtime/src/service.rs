@@ -8,15 +8,15 @@ use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender, Watch, WatchReceiver};
 use quorate_bft::Decision;
 use quorate_runtime::queue::Queue;
 use quorate_types::council::{
-    Amend, CouncilReply, CouncilRequest, DECISIONS_MAX, Decided, Decisions, Motion,
+    CouncilReply, CouncilRequest, DECISIONS_MAX, Decided, Decisions, Proposal, ReconfigureRequest,
 };
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::service::Pending;
-use quorate_types::{Digest, Disk, Refusal, cbor};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{Digest, Disk, RequestError, cbor};
 
 use crate::archive::Archive;
 use crate::inbox::{CouncilResult, Input, Responder};
-use crate::metrics::{Counts, SharedMetrics};
+use crate::metrics::{CouncilMetrics, SharedMetrics};
 
 /// Heights scanned per page, since the decisions of one topic may be far apart.
 const HEIGHTS_MAX: u64 = 256;
@@ -27,8 +27,7 @@ const KNOWN_HEIGHTS: usize = 1024;
 const WAITERS_MAX: usize = 16;
 
 /// A shared handle to this node's council replica.
-// RENAME: CouncilHandle
-pub struct Chamber<RT: AsyncRuntime, D: Disk> {
+pub struct CouncilHandle<RT: AsyncRuntime, D: Disk> {
     pub(crate) inputs: Queue<Input>,
     pub(crate) archive: Archive<D>,
     /// The last height in the archive.
@@ -36,27 +35,30 @@ pub struct Chamber<RT: AsyncRuntime, D: Disk> {
     pub(crate) metrics: SharedMetrics,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Clone for Chamber<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> Clone for CouncilHandle<RT, D> {
     fn clone(&self) -> Self {
         let (inputs, archive) = (self.inputs.clone(), self.archive.clone());
         Self { inputs, archive, newest: self.newest.clone(), metrics: self.metrics.clone() }
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk> std::fmt::Debug for Chamber<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> std::fmt::Debug for CouncilHandle<RT, D> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("CouncilHandle").field("last", &self.archive.last()).finish_non_exhaustive()
     }
 }
 
-fn unreadable(error: &std::io::Error) -> Refusal {
-    Refusal::Unavailable(format!("cannot read the decision archive on this node: {error}"))
+fn unreadable(error: &std::io::Error) -> RequestError {
+    RequestError::Unavailable(format!("cannot read the decision archive on this node: {error}"))
 }
 
-impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> CouncilHandle<RT, D> {
     /// Sends a request and waits up to `deadline_ms` for the reply.
-    // RENAME: request
-    pub fn ask(&self, mut request: CouncilRequest, deadline_ms: u64) -> Pending<CouncilResult> {
+    pub fn request(
+        &self,
+        mut request: CouncilRequest,
+        deadline_ms: u64,
+    ) -> ReplyFuture<CouncilResult> {
         if let CouncilRequest::Decisions { wait_ms, .. } = &mut request {
             // End the long poll early enough to return an empty page before the deadline.
             *wait_ms = (*wait_ms).min(deadline_ms - deadline_ms / 8);
@@ -68,13 +70,13 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
             result.unwrap_or_else(|_elapsed| {
                 let reason =
                     "the council did not decide in time; fewer than a quorum of its members may be up";
-                Err(Refusal::Timeout(reason.to_owned()))
+                Err(RequestError::Timeout(reason.to_owned()))
             })
         })
     }
 
     /// The replica's current metrics.
-    pub fn counts(&self) -> Counts {
+    pub fn counts(&self) -> CouncilMetrics {
         self.metrics.get()
     }
 
@@ -89,16 +91,16 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
                 motion.check()?;
                 self.enqueue(|reply_to| Input::Decide(motion, reply_to)).await
             }
-            CouncilRequest::Standing => self.enqueue(Input::Status).await,
-            CouncilRequest::Amend(Amend { amendment }) => {
+            CouncilRequest::Status => self.enqueue(Input::Status).await,
+            CouncilRequest::Reconfigure(ReconfigureRequest { amendment }) => {
                 let amendment = cbor::decode(&amendment.0, FRAME_BYTES_MAX).map_err(|error| {
-                    Refusal::Invalid(format!("invalid council reconfiguration: {error}"))
+                    RequestError::Invalid(format!("invalid council reconfiguration: {error}"))
                 })?;
                 self.enqueue(|reply_to| Input::Reconfigure(amendment, reply_to)).await
             }
             CouncilRequest::Proof(height) => {
                 let found = self.archive.get(height).await.map_err(|error| unreadable(&error))?;
-                let none = || Refusal::NotFound(format!("a decision at height {height}"));
+                let none = || RequestError::NotFound(format!("a decision at height {height}"));
                 found.map(CouncilReply::Proof).ok_or_else(none)
             }
             CouncilRequest::Chain => {
@@ -115,10 +117,10 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
         let reply_to: Responder = Box::new(move |answer| drop(sender.send(answer)));
         let stopped =
-            || Refusal::Unavailable("the council replica on this node has stopped".to_owned());
+            || RequestError::Unavailable("the council replica on this node has stopped".to_owned());
         if self.inputs.push(input(reply_to)).is_err() {
             let what = "the council's input queue".to_owned();
-            let busy = Refusal::Busy { what, retry_after_ms: 50 };
+            let busy = RequestError::Busy { what, retry_after_ms: 50 };
             return Err(if self.inputs.is_closed() { stopped() } else { busy });
         }
         receiver.await.unwrap_or_else(|_ended| Err(stopped()))
@@ -157,7 +159,7 @@ impl<RT: AsyncRuntime, D: Disk> Chamber<RT, D> {
         page: &mut Decisions,
         topic: Option<&str>,
         limit: u32,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let limit = usize::try_from(limit.clamp(1, DECISIONS_MAX)).unwrap_or(1);
         let last = self.archive.last().min(page.after.saturating_add(HEIGHTS_MAX));
         while page.after < last && page.decisions.len() < limit {
@@ -191,17 +193,17 @@ pub(crate) struct Waiters {
 }
 
 struct Waiting {
-    motion: Motion,
+    motion: Proposal,
     reply_to: VecDeque<Responder>,
 }
 
-fn answer(motion: Motion, (height, index): (u64, u32)) -> CouncilResult {
+fn answer(motion: Proposal, (height, index): (u64, u32)) -> CouncilResult {
     Ok(CouncilReply::Decided(Box::new(Decided { height, place: index, motion })))
 }
 
 impl Waiters {
     /// Registers a waiter. Returns false, after replying, if the proposal is already decided.
-    pub(crate) fn wait(&mut self, digest: Digest, motion: Motion, reply_to: Responder) -> bool {
+    pub(crate) fn wait(&mut self, digest: Digest, motion: Proposal, reply_to: Responder) -> bool {
         if let Some(index) = self.known.get(&digest) {
             reply_to(answer(motion, *index));
             return false;
@@ -212,14 +214,16 @@ impl Waiters {
         if all.len() > WAITERS_MAX
             && let Some(first) = all.pop_front()
         {
-            first(Err(Refusal::Timeout("superseded by newer retries of this proposal".to_owned())));
+            first(Err(RequestError::Timeout(
+                "superseded by newer retries of this proposal".to_owned(),
+            )));
         }
         // A retry is submitted again, because the first broadcast may have been lost.
         true
     }
 
     /// Fails all waiters of a proposal that cannot be submitted now.
-    pub(crate) fn reject(&mut self, digest: &Digest, error: &Refusal) {
+    pub(crate) fn reject(&mut self, digest: &Digest, error: &RequestError) {
         for reply_to in self.waiting.remove(digest).into_iter().flat_map(|entry| entry.reply_to) {
             reply_to(Err(error.clone()));
         }

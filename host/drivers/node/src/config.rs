@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_kernel::{CRASHES_MAX, CRASHES_WITHIN, RestartRule, Supervisor};
+use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_raft::Profile;
 use quorate_types::quorum::{VotersError, check_voters};
 use quorate_types::sharding::SHARDS_MAX;
-use quorate_types::{CapabilitySet, Layout, NodeId};
+use quorate_types::{CapabilitySet, NodeId, ShardLayout};
 use quorate_wasm::{AgentLimits, Grant, Grants};
 use serde::Deserialize;
 
@@ -305,7 +305,7 @@ const fn crashes() -> u32 {
 }
 
 const fn within_s() -> u64 {
-    CRASHES_WITHIN.as_secs()
+    CRASH_WINDOW.as_secs()
 }
 
 fn one_shard() -> u16 {
@@ -340,8 +340,7 @@ impl NodeConfig {
 
     /// Checks that the members are a valid voter set, if starting this node would bootstrap a
     /// cluster. Afterwards the list only names peers to contact, and may include learners.
-    // RENAME: check_initial_voters
-    pub fn check_founders(&self, file: &Path) -> Result<(), ConfigError> {
+    pub fn check_initial_voters(&self, file: &Path) -> Result<(), ConfigError> {
         let bootstraps = !self.node.join && !self.node.data_dir.join("identity").exists();
         if bootstraps {
             check_voters(self.members.len())
@@ -375,7 +374,7 @@ impl NodeConfig {
         if let Some(member) = self.members.iter().find(|member| !addresses.insert(member.address)) {
             return invalid(format!("two members have the address {}", member.address));
         }
-        if Layout::new(self.cluster.shards).is_none() {
+        if ShardLayout::new(self.cluster.shards).is_none() {
             let got = self.cluster.shards;
             return invalid(format!("cluster.shards is {got}; it must be from 1 to {SHARDS_MAX}"));
         }
@@ -434,14 +433,14 @@ impl NodeConfig {
             agents: section.agents.iter().filter_map(index_of).collect(),
             rule: section.restart.into(),
             crashes_max: section.crashes.max(1),
-            within: Duration::from_secs(section.within_s),
+            window: Duration::from_secs(section.within_s),
         };
         self.supervisors.iter().map(one).collect()
     }
 
     /// Returns the shard layout.
-    pub fn layout(&self) -> Layout {
-        Layout::new(self.cluster.shards).unwrap_or_default()
+    pub fn layout(&self) -> ShardLayout {
+        ShardLayout::new(self.cluster.shards).unwrap_or_default()
     }
 
     /// Returns this node's id.
@@ -516,13 +515,13 @@ mod tests {
         std::fs::write(&file, format!("{GOOD}{another}")).expect("writable");
         // Reading must succeed without a data directory, because recovery reads the file too.
         let config = NodeConfig::read(&file).expect("valid");
-        let message = config.check_founders(&file).expect_err("two voters").to_string();
+        let message = config.check_initial_voters(&file).expect_err("two voters").to_string();
         for fragment in ["cluster member add", "cluster recover", "cluster member replace"] {
             assert!(message.contains(fragment), "no `{fragment}` in: {message}");
         }
         std::fs::create_dir(dir.path().join("data")).expect("writable");
         std::fs::write(dir.path().join("data/identity"), "").expect("writable");
-        config.check_founders(&file).expect("the cluster already exists");
+        config.check_initial_voters(&file).expect("the cluster already exists");
     }
 
     #[test]

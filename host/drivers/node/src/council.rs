@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_bft::{Genesis, Members};
-use quorate_bft_runtime::{Chamber, Ear, Parts};
+use quorate_bft_runtime::{CouncilHandle, CouncilParts, CouncilQueue};
 use quorate_storage::Log;
 use quorate_transport::Transport;
 use quorate_types::{Faults, NodeId};
@@ -28,13 +28,13 @@ pub const KEY: &str = "key";
 pub fn read_genesis(file: &Path) -> Result<(Genesis, Members), String> {
     let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
     let genesis: Genesis = toml::from_str(&text).map_err(|error| error.to_string())?;
-    let members = genesis.begin().map_err(|error| error.to_string())?;
+    let members = genesis.initial_members().map_err(|error| error.to_string())?;
     Ok((genesis, members))
 }
 
 /// A running council replica.
 pub(crate) struct CouncilReplica {
-    pub(crate) replica: Chamber<TokioRuntime, FileDisk>,
+    pub(crate) replica: CouncilHandle<TokioRuntime, FileDisk>,
     /// A separate thread, so that signature checks do not delay Raft, gossip or the transport.
     pub(crate) thread: RuntimeThread,
 }
@@ -45,7 +45,7 @@ pub(crate) async fn open(
     node: NodeId,
     faults: &Faults,
     (log, disk): (Log<TokioRuntime, FileDisk>, FileDisk),
-    (wire, inbox): (Transport, Ear),
+    (wire, inbox): (Transport, CouncilQueue),
 ) -> Result<CouncilReplica, StartError> {
     let file = section.dir.join(GENESIS);
     let (_genesis, members) =
@@ -57,10 +57,21 @@ pub(crate) async fn open(
     };
     let safe = FileDisk::open(&section.dir).map_err(|error| bad(error.into()))?;
     let draw = Arc::new(entropy::<16>);
-    let character = faults.character;
-    let parts = Parts { node, members, seed, log, disk, safe, wire, ear: inbox, draw, character };
+    let character = faults.byzantine;
+    let parts = CouncilParts {
+        node,
+        members,
+        seed,
+        log,
+        disk,
+        key_disk: safe,
+        network: wire,
+        queue: inbox,
+        random: draw,
+        byzantine: character,
+    };
     // The replica's polls are long and its messages wait for the disk thread, so check every poll.
-    let thread = RuntimeThread::start("quorate-bft-runtime", 1).map_err(StartError::Thread)?;
+    let thread = RuntimeThread::start("quorate-council", 1).map_err(StartError::Thread)?;
     let opened = thread.run(quorate_bft_runtime::open(parts)).await.map_err(StartError::Thread)?;
     Ok(CouncilReplica { replica: opened.map_err(|error| bad(error.into()))?, thread })
 }

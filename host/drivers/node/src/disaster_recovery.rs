@@ -20,13 +20,14 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_ledger::{LEAP, Ledger, Rebirth, Roster, RosterMember};
-use quorate_raft::{committed_mark, founding_membership, vote_for_itself};
+use quorate_ledger::{ClusterMember, GENERATION_GAP, GenerationReset, Ledger, MemberList};
+use quorate_raft::{bootstrap_membership, committed_mark, self_vote};
 use quorate_storage::{
-    DataDir, Directories, DirectoryId, Identity, Life, Log, LogOptions, SnapshotMeta, Snapshots,
+    DataDir, DirectoryId, Identity, Log, LogOptions, SnapshotMeta, Snapshots, VoterClaim,
+    VoterDirectories,
 };
 use quorate_transport::PeerAddress;
-use quorate_types::{Era, Faults, GroupId, Index, NodeId, Term};
+use quorate_types::{Faults, Generation, GroupId, Index, NodeId, Term};
 use serde::Serialize;
 
 use crate::config::NodeConfig;
@@ -41,8 +42,7 @@ const RESTORED: &str = "restored";
 
 /// The end of a group's log in the previous generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-// RENAME: LogPosition
-pub struct Place {
+pub struct LogPosition {
     /// The group.
     pub group: GroupId,
     /// The index of the last entry.
@@ -53,38 +53,35 @@ pub struct Place {
 
 /// The result of a restore or recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-// RENAME: NewGeneration
-pub struct Begun {
+pub struct NewGeneration {
     /// The node that owns the directory.
     pub node: NodeId,
     /// The cluster's id.
     pub cluster: String,
     /// The new generation.
     #[serde(rename = "era")]
-    // RENAME: generation
-    pub era: Era,
+    pub generation: Generation,
     /// The new generation's voters.
     pub voters: Vec<NodeId>,
     /// The log positions that the generation starts from.
-    pub groups: Vec<Place>,
+    pub groups: Vec<LogPosition>,
     /// The new data directory.
     pub dir: PathBuf,
     /// The path that the previous directory was moved to.
     #[serde(rename = "aside")]
-    // RENAME: old_dir
-    pub aside: Option<PathBuf>,
+    pub old_dir: Option<PathBuf>,
 }
 
 /// A group's state at the end of the previous generation.
 pub(crate) struct GroupState {
-    pub(crate) position: Place,
+    pub(crate) position: LogPosition,
     pub(crate) ledger: Ledger,
 }
 
 /// Returns the member list of the system group.
-fn member_list_of(states: &[GroupState]) -> Option<&Roster> {
+fn member_list_of(states: &[GroupState]) -> Option<&MemberList> {
     let system = states.iter().find(|state| state.position.group == GroupId::SYSTEM)?;
-    Some(system.ledger.roster())
+    Some(system.ledger.member_list())
 }
 
 /// Returns the highest node id that the previous generation assigned.
@@ -95,19 +92,18 @@ fn max_node_id(states: &[GroupState]) -> NodeId {
 /// The parameters of the new generation on one node.
 pub(crate) struct Plan<'a> {
     pub(crate) config: &'a NodeConfig,
-    pub(crate) generation: Era,
-    pub(crate) members: Vec<RosterMember>,
+    pub(crate) generation: Generation,
+    pub(crate) members: Vec<ClusterMember>,
     pub(crate) max_node_id: NodeId,
     pub(crate) reason: String,
-    pub(crate) former: Vec<RosterMember>,
+    pub(crate) former: Vec<ClusterMember>,
 }
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A failure to create the new data directory.
 #[derive(Debug, thiserror::Error)]
-// RENAME: CreateDirError
-pub enum LayOutError {
+pub enum CreateDirError {
     /// The node's key is unusable.
     #[error(transparent)]
     Key(#[from] Box<StartError>),
@@ -132,7 +128,7 @@ pub enum LayOutError {
     },
 }
 
-impl LayOutError {
+impl CreateDirError {
     fn at(position: &Path) -> impl Fn(BoxError) -> Self + '_ {
         |source| Self::Write { path: position.to_owned(), source }
     }
@@ -143,10 +139,10 @@ pub(crate) async fn create_dir(
     root: &Path,
     plan: &Plan<'_>,
     states: Vec<GroupState>,
-) -> Result<FileDisk, LayOutError> {
+) -> Result<FileDisk, CreateDirError> {
     let key = read_key(&plan.config.node.key_file).map_err(Box::new)?;
     let peer = quorate_transport::peer_id_of(&key);
-    write(root, plan, peer, states).await.map_err(LayOutError::at(root))
+    write(root, plan, peer, states).await.map_err(CreateDirError::at(root))
 }
 
 async fn write(
@@ -158,7 +154,7 @@ async fn write(
     let disk = FileDisk::open(root)?;
     let (node, directory) = (plan.config.id(), DirectoryId(entropy()));
     let (cluster, generation) = (plan.config.cluster.id.clone(), Some(plan.generation));
-    let identity = Identity { cluster, node, peer, directory, era: generation };
+    let identity = Identity { cluster, node, peer, directory, generation };
     DataDir::open_or_create(&disk, identity).await?;
     let snapshots = Snapshots::open(disk.clone()).await?;
     let options = LogOptions::new(directory);
@@ -171,8 +167,8 @@ async fn write(
     if plan.members.len() == 1 {
         // A sole voter admits itself: any peer that knew another directory is of the old
         // generation.
-        let own = Life { directory, life: 0, boot: 0, position: 0 };
-        Directories::open(disk.clone()).await?.settle(node, own).await?;
+        let own = VoterClaim { directory, boot_count: 0, boot_id: 0, position: 0 };
+        VoterDirectories::open(disk.clone()).await?.check_and_record(node, own).await?;
     }
     save_former_members(root, &plan.former)?;
     Ok(disk)
@@ -184,19 +180,19 @@ async fn init_group(
     snapshots: &Snapshots<FileDisk>,
     GroupState { position, ledger }: GroupState,
 ) -> Result<(), BoxError> {
-    let Place { group, last, term } = position;
-    let reset = Rebirth {
+    let LogPosition { group, last, term } = position;
+    let reset = GenerationReset {
         members: plan.members.clone(),
-        ids_given: plan.max_node_id,
+        max_node_id: plan.max_node_id,
         reason: plan.reason.clone(),
     };
-    let ledger = ledger.reborn(last, &reset);
-    let (index, term) = (ledger.index(), Term(term.0 + LEAP));
+    let ledger = ledger.reset_generation(last, &reset);
+    let (index, term) = (ledger.index(), Term(term.0 + GENERATION_GAP));
     let voters: BTreeSet<NodeId> = plan.members.iter().map(|member| member.id).collect();
-    let membership = founding_membership(&voters, index, term);
+    let membership = bootstrap_membership(&voters, index, term);
     snapshots.write(group, SnapshotMeta { index, term, membership }, ledger.snapshot()).await?;
     // Closing the log waits for durability and reports any failure.
-    log.save_vote(group, vote_for_itself(term, plan.config.id()), |_later| {})?;
+    log.save_vote(group, self_vote(term, plan.config.id()), |_later| {})?;
     log.purge_upto(group, index, term, |_later| {})?;
     if let Some(mark) = committed_mark(index, term) {
         log.save_committed(group, mark)?;
@@ -205,8 +201,8 @@ async fn init_group(
 }
 
 /// Returns the members in the config file.
-fn members_of(config: &NodeConfig) -> Vec<RosterMember> {
-    let member = |member: &crate::config::MemberSection| RosterMember {
+fn members_of(config: &NodeConfig) -> Vec<ClusterMember> {
+    let member = |member: &crate::config::MemberSection| ClusterMember {
         id: NodeId(member.id),
         name: member.name.clone(),
         peer: member.peer.clone(),
@@ -215,9 +211,9 @@ fn members_of(config: &NodeConfig) -> Vec<RosterMember> {
     config.members.iter().map(member).collect()
 }
 
-fn save_former_members(root: &Path, former: &[RosterMember]) -> io::Result<()> {
-    let line = |former: &RosterMember| {
-        let RosterMember { id, peer, address, .. } = former;
+fn save_former_members(root: &Path, former: &[ClusterMember]) -> io::Result<()> {
+    let line = |former: &ClusterMember| {
+        let ClusterMember { id, peer, address, .. } = former;
         format!("{id} {peer} {address}\n")
     };
     let path = root.join(FORMER_MEMBERS_FILE);
@@ -269,11 +265,11 @@ fn new_nonce() -> u128 {
 }
 
 /// Checks that a sibling directory can be renamed to `dir`.
-fn check_replaceable(dir: &Path) -> Result<(), LayOutError> {
+fn check_replaceable(dir: &Path) -> Result<(), CreateDirError> {
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
     match device(dir) {
         Some(own) if device(&dir.join("..")) != Some(own) => {
-            Err(LayOutError::Mounted { dir: dir.to_owned() })
+            Err(CreateDirError::Mounted { dir: dir.to_owned() })
         }
         Some(_) | None => Ok(()),
     }
@@ -286,7 +282,7 @@ mod tests {
     #[test]
     fn mount_point_cannot_be_replaced() {
         let refused = check_replaceable(Path::new("/proc"));
-        assert!(matches!(refused, Err(LayOutError::Mounted { .. })), "{refused:?}");
+        assert!(matches!(refused, Err(CreateDirError::Mounted { .. })), "{refused:?}");
         for dir in [std::env::temp_dir().join("is-not-there"), PathBuf::from("src")] {
             assert!(check_replaceable(&dir).is_ok(), "{}", dir.display());
         }

@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 use threads::Threads;
 
@@ -194,7 +194,7 @@ impl FileDisk {
 impl Disk for FileDisk {
     type File = FileOnDisk;
 
-    async fn open(&self, path: &str, how: Open) -> io::Result<FileOnDisk> {
+    async fn open(&self, path: &str, how: OpenMode) -> io::Result<FileOnDisk> {
         let location = self.locate(path)?;
         let read_only = self.0.guard.read_only;
         let file = self.run(move || open_file(&location, how, read_only)).await?;
@@ -286,18 +286,18 @@ pub fn sync_name(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), sync_folder)
 }
 
-fn open_file(location: &Path, how: Open, read_only: bool) -> io::Result<File> {
+fn open_file(location: &Path, how: OpenMode, read_only: bool) -> io::Result<File> {
     let mut options = OpenOptions::new();
     if read_only {
         return options.read(true).open(location);
     }
     options.read(true).write(true).mode(FILE_MODE);
     match how {
-        Open::Existing => {}
-        Open::New => {
+        OpenMode::Existing => {}
+        OpenMode::New => {
             options.create_new(true);
         }
-        Open::Any => {
+        OpenMode::Any => {
             options.create(true).truncate(false);
         }
     }

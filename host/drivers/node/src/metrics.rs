@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_bft_runtime::{Chamber, Counts as CouncilCounts};
+use quorate_bft_runtime::{CouncilHandle, CouncilMetrics as CouncilCounts};
 use quorate_raft::GroupStatus;
 use quorate_runtime::Groups;
 use quorate_storage::{Log, LogCounts};
@@ -23,7 +23,7 @@ pub(crate) struct MetricSources {
     pub(crate) groups: Groups<TokioRuntime, FileDisk>,
     pub(crate) policies: Policies,
     pub(crate) agents: Arc<AgentHosts>,
-    pub(crate) council: Option<Chamber<TokioRuntime, FileDisk>>,
+    pub(crate) council: Option<CouncilHandle<TokioRuntime, FileDisk>>,
 }
 
 impl MetricSources {
@@ -122,7 +122,7 @@ fn connections(page: &mut Page, counts: &Counts) {
         (
             "quorate_transport_strangers_refused_total",
             "Connections from non-members, refused after the handshake.",
-            counts.strangers_refused,
+            counts.unknown_peers_refused,
         ),
         (
             "quorate_transport_malformed_total",
@@ -208,7 +208,7 @@ fn council(page: &mut Page, counts: &CouncilCounts) {
             "1 if this node votes, 0 if it only follows.",
             u64::from(counts.votes),
         ),
-        ("quorate_council_liars", "Members proven to be Byzantine.", counts.liars),
+        ("quorate_council_liars", "Members proven to be Byzantine.", counts.equivocators),
     ] {
         page.gauge(name, help, value);
     }

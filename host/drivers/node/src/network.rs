@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_runtime::boot::{Network, NoteFormers};
+use quorate_runtime::boot::{Connector, OnFormerMembers};
 use quorate_runtime::{Contact, Dial};
 use quorate_transport::{PeerAddress, StartError, Transport, TransportOptions};
 use quorate_types::{Inbox, NodeId};
@@ -24,11 +24,11 @@ impl TransportConnector<'_> {
     }
 }
 
-impl Network for TransportConnector<'_> {
-    type Wire = Transport;
+impl Connector for TransportConnector<'_> {
+    type Network = Transport;
     type Error = StartError;
 
-    fn file(&self) -> BTreeMap<NodeId, Contact> {
+    fn configured_members(&self) -> BTreeMap<NodeId, Contact> {
         let contact =
             |peer: PeerAddress| Contact { peer: peer.peer_id, address: peer.address.to_string() };
         self.addresses().map(|(node, peer)| (node, contact(peer))).collect()
@@ -37,11 +37,11 @@ impl Network for TransportConnector<'_> {
     async fn connect(
         &self,
         inbox: impl Inbox,
-        on_former_members: NoteFormers,
+        on_former_members: OnFormerMembers,
     ) -> Result<(Transport, Dial), StartError> {
         let (own, peers) = (&self.config.node, self.addresses().collect());
         let options = TransportOptions::new(*self.key, self.config.id(), own.listen, peers);
-        let transport = Transport::start_here(options, inbox).await?;
+        let transport = Transport::start_on_current_runtime(options, inbox).await?;
         let former_members = crate::disaster_recovery::former_members(&own.data_dir);
         Ok((transport.clone(), dial(transport, former_members, on_former_members)))
     }
@@ -56,7 +56,7 @@ impl Network for TransportConnector<'_> {
 fn dial(
     transport: Transport,
     former_members: BTreeMap<NodeId, PeerAddress>,
-    on_former_members: NoteFormers,
+    on_former_members: OnFormerMembers,
 ) -> Dial {
     Box::new(move |list| {
         let mut peers = BTreeMap::new();

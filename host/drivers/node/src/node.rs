@@ -5,19 +5,19 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_bft_runtime::{Ear, Hall};
-use quorate_kernel::{Kernel, KernelConfig, LEASE_TERM, LocalAgent, MemberInfo};
+use quorate_bft_runtime::{CouncilInbox, CouncilQueue};
+use quorate_kernel::{Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo};
 use quorate_raft::{Profile, RaftOptions};
-use quorate_runtime::admission::Desk;
-use quorate_runtime::boot::{AdmitError, Admitted, Kept};
-use quorate_runtime::{Crank, Handle, Origin, Parts};
+use quorate_runtime::admission::Admission;
+use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
+use quorate_runtime::{EventLoop, Handle, Origin, Parts};
 use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
-use quorate_types::service::Borrowed;
-use quorate_types::text::told;
-use quorate_types::{Digest, Door, Era, Faults, GroupId, NodeId, Time};
-use quorate_wasm::{AgentHosts, CompileCache, CompilerProgram, PolicyHosts, builtin};
+use quorate_types::service::BorrowedFuture;
+use quorate_types::text::error_chain;
+use quorate_types::{Digest, Faults, Generation, GroupId, NodeId, NodeService, Time};
+use quorate_wasm::{AgentHosts, CompileCache, CompilerCommand, PolicyHosts, builtin};
 
 use crate::config::NodeConfig;
 use crate::council::CouncilReplica;
@@ -51,12 +51,12 @@ pub struct Node {
 struct NodeParts {
     handle: NodeHandle,
     disk: FileDisk,
-    admission: Desk<TokioRuntime, FileDisk, Transport>,
+    admission: Admission<TokioRuntime, FileDisk, Transport>,
     log: Log<TokioRuntime, FileDisk>,
     transport: Transport,
     council: Option<CouncilReplica>,
     /// Keeps alive the service that agents hold a weak reference to.
-    service: Arc<dyn Door>,
+    service: Arc<dyn NodeService>,
     threads: AgentThreads,
 }
 
@@ -80,8 +80,8 @@ impl Node {
     pub fn start<'a>(
         config: &'a NodeConfig,
         faults: &'a Faults,
-        compiler: Option<CompilerProgram>,
-    ) -> Borrowed<'a, Result<Self, StartError>> {
+        compiler: Option<CompilerCommand>,
+    ) -> BorrowedFuture<'a, Result<Self, StartError>> {
         Box::pin(async move {
             let thread =
                 RuntimeThread::start("quorate-home", QUEUE_INTERVAL).map_err(StartError::Thread)?;
@@ -93,8 +93,7 @@ impl Node {
     }
 
     /// Returns the service that the API calls.
-    // RENAME: service
-    pub fn door(&self) -> Arc<dyn Door> {
+    pub fn service(&self) -> Arc<dyn NodeService> {
         Arc::new(self.parts.handle.clone())
     }
 
@@ -102,13 +101,13 @@ impl Node {
     pub fn failure(&self) -> Option<String> {
         let NodeParts { handle, disk, admission, log, .. } = &self.parts;
         let rejected = || admission.failure().map(ToString::to_string);
-        let unwritten = || log.failure().map(|error| told(&*error));
+        let unwritten = || log.failure().map(|error| error_chain(&*error));
         disk.failure().or_else(|| handle.failure()).or_else(unwritten).or_else(rejected)
     }
 
     /// Shuts down gracefully: fails pending requests, transfers leadership, closes the log, and
     /// only then disconnects from the peers. Returns the disk's failure, if any.
-    pub fn stop(self) -> Borrowed<'static, Option<String>> {
+    pub fn stop(self) -> BorrowedFuture<'static, Option<String>> {
         Box::pin(async move {
             let Self { parts, thread } = self;
             let NodeParts { handle, disk, admission, log, transport, council, service, threads } =
@@ -139,7 +138,7 @@ impl NodeParts {
     async fn start(
         config: &NodeConfig,
         faults: &Faults,
-        compiler: Option<CompilerProgram>,
+        compiler: Option<CompilerCommand>,
     ) -> Result<Self, StartError> {
         let key = read_key(&config.node.key_file)?;
         let connector = TransportConnector { config, key: &key };
@@ -147,15 +146,17 @@ impl NodeParts {
         let shared_env = Arc::new(SharedEnv::default());
         let threads = AgentThreads::start(config.plugins.threads)?;
         let engines = engines(config, compiler.as_ref())?;
-        let components = components(config, engines, (&shared_env, faults.forges), &threads)?;
+        let components =
+            components(config, engines, (&shared_env, faults.forges_results), &threads)?;
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 
-        let inbox = config.council.as_ref().map(|_section| Ear::default());
+        let inbox = config.council.as_ref().map(|_section| CouncilQueue::default());
         let options = raft_options(config, faults);
         let boot = u64::from_le_bytes(entropy());
-        let admitted =
-            storage.admit(&connector, boot, |inside| Hall { ear: inbox.clone(), inside }).await;
+        let admitted = storage
+            .admit(&connector, boot, |inside| CouncilInbox { queue: inbox.clone(), inner: inside })
+            .await;
         let admitted = admitted.map_err(|error| match error {
             AdmitError::Network(source) => StartError::Transport(source),
             AdmitError::Refused(source) => {
@@ -164,22 +165,23 @@ impl NodeParts {
         })?;
         let groups =
             admitted.start(options, |listener| listener).await.map_err(StartError::Raft)?;
-        let Admitted { log, desk: admission, wire: transport, mailbox, blobs, .. } = admitted;
+        let Admitted { log, admission, network: transport, mailbox, blobs, .. } = admitted;
         let (policies, agents) = (components.policies.clone(), Arc::clone(&components.hosts));
         let parts = Parts {
             mailbox,
             groups,
             blobs,
-            wire: transport.clone(),
-            guests: Arc::new(components),
+            network: transport.clone(),
+            plugins: Arc::new(components),
             wall: Arc::new(wall_clock),
         };
         let plugins = policies.clone();
-        let handle = Crank::start(parts, |now| Kernel::new(kernel_config, Box::new(plugins), now));
+        let handle =
+            EventLoop::start(parts, |now| Kernel::new(kernel_config, Box::new(plugins), now));
         let (cluster, node, known) = (config.cluster.id.clone(), config.id(), admission.clone());
-        handle.name_origin(Box::new(move || Origin {
+        handle.set_origin(Box::new(move || Origin {
             cluster: cluster.clone(),
-            era: known.era(),
+            generation: known.generation(),
             node,
         }));
         let mut council = None;
@@ -188,7 +190,7 @@ impl NodeParts {
             let member = crate::council::open(section, config.id(), faults, storage, links).await?;
             let replica = member.replica.clone();
             handle.join_council(Box::new(move |request, deadline_ms| {
-                replica.ask(request, deadline_ms)
+                replica.request(request, deadline_ms)
             }));
             council = Some(member);
         }
@@ -200,8 +202,8 @@ impl NodeParts {
             agents,
             council: council.as_ref().map(|member| member.replica.clone()),
         };
-        handle.add_figures(Box::new(move |page| sources.write(page)));
-        let service: Arc<dyn Door> = Arc::new(handle.clone());
+        handle.add_metrics(Box::new(move |page| sources.write(page)));
+        let service: Arc<dyn NodeService> = Arc::new(handle.clone());
         shared_env.open(&service);
         Ok(Self { handle, disk, admission, log, transport, council, service, threads })
     }
@@ -248,7 +250,7 @@ fn wall_clock() -> Time {
 async fn open(
     connector: &TransportConnector<'_>,
     faults: &Faults,
-) -> Result<(FileDisk, Kept<TokioRuntime, FileDisk>), StartError> {
+) -> Result<(FileDisk, OpenedDir<TokioRuntime, FileDisk>), StartError> {
     let (config, dir) = (connector.config, &connector.config.node.data_dir);
     if let Some((command, left)) = crate::disaster_recovery::unfinished(dir) {
         return Err(StartError::Unfinished { command, left });
@@ -259,11 +261,11 @@ async fn open(
         peer: quorate_transport::peer_id_of(connector.key),
         directory: DirectoryId(entropy()),
         // A joining node learns its generation during admission.
-        era: (!config.node.join).then_some(Era::FIRST),
+        generation: (!config.node.join).then_some(Generation::FIRST),
     };
     let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
     let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
-    let storage = Kept::open(
+    let storage = OpenedDir::open(
         (disk.clone(), identity),
         LogOptions::SEGMENT_BYTES,
         faults,
@@ -292,7 +294,7 @@ fn engine(error: &dyn std::fmt::Display) -> StartError {
 
 fn engines(
     config: &NodeConfig,
-    compiler: Option<&CompilerProgram>,
+    compiler: Option<&CompilerCommand>,
 ) -> Result<(Policies, AgentHosts), StartError> {
     let cache = CompileCache::open(&config.node.data_dir.join("compiled"))
         .map_err(|error| engine(&error))?;
@@ -365,8 +367,8 @@ fn kernel_config(
             slots: section.slots,
             weight: section.weight,
             plugin: hosted.plugin().to_owned(),
-            seal: hosted.signature.clone(),
-            limited: section.capabilities.is_some(),
+            signature: hosted.signature.clone(),
+            fixed_capabilities: section.capabilities.is_some(),
         })
         .collect();
     KernelConfig {
@@ -378,13 +380,13 @@ fn kernel_config(
         seed: u64::from_le_bytes(entropy()),
         agents,
         supervisors: config.supervisors(),
-        lease_term: LEASE_TERM,
+        lease_ttl: LEASE_TTL_DEFAULT,
         spans_sites: Profile::from(config.raft.profile) == Profile::Wan,
-        raises_when_founding: true,
-        spreads_leaders: true,
+        raise_level_on_bootstrap: true,
+        balance_leaders: true,
         records_decisions: config.plugins.record,
         signer,
-        learnt: components.policy_state.read(),
+        policy_state: components.policy_state.read(),
         faults,
     }
 }

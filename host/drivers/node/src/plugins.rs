@@ -10,11 +10,11 @@ pub(crate) mod trust;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
-use quorate_runtime::Guests;
-use quorate_types::plugin::AGENT_SLOTS;
+use quorate_kernel::{Preparation, PreparationError, PreparedComponent, WorkFailure, WorkOrder};
+use quorate_runtime::PluginHost;
+use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::progress::Listener;
-use quorate_types::service::Pending;
+use quorate_types::service::ReplyFuture;
 use quorate_types::{CapabilitySet, Payload};
 use quorate_wasm::builtin::World;
 use quorate_wasm::{AgentHosts, Grants};
@@ -46,8 +46,12 @@ fn forged(output: Payload) -> Payload {
     }
 }
 
-impl Guests for Components {
-    fn run(&self, order: WorkOrder, listener: Listener) -> Pending<Result<Payload, WorkFault>> {
+impl PluginHost for Components {
+    fn run(
+        &self,
+        order: WorkOrder,
+        listener: Listener,
+    ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let agents = Arc::clone(&self.agents);
         let forges_results = self.forges_results && order.task.is_some();
         let work = self.threads.spawn(async move {
@@ -55,7 +59,7 @@ impl Guests for Components {
             let found = found.and_then(|agent| Some((agent, agent.version(&order.version)?)));
             let Some((agent, component)) = found else {
                 let reason = format!("agent {} does not run that version here", order.agent);
-                return Err(WorkFault::passing(reason));
+                return Err(WorkFailure::retryable(reason));
             };
             let worked = agent.work(component, order, listener, &agents).await;
             let worked = worked.map_err(|fault| fault_of(&fault));
@@ -67,41 +71,47 @@ impl Guests for Components {
             let _guard = guard;
             work.await.unwrap_or_else(|error| {
                 let crashed = error.is_panic();
-                Err(WorkFault { crashed, ..WorkFault::passing(error.to_string()) })
+                Err(WorkFailure { crashed, ..WorkFailure::retryable(error.to_string()) })
             })
         })
     }
 
-    fn prepare(&self, preparation: Preparation, component: Bytes) -> Pending<Result<Fit, Unfit>> {
-        let lost = |error: tokio::task::JoinError| Unfit::Absent(error.to_string());
+    fn prepare(
+        &self,
+        preparation: Preparation,
+        component: Bytes,
+    ) -> ReplyFuture<Result<PreparedComponent, PreparationError>> {
+        let lost = |error: tokio::task::JoinError| PreparationError::Absent(error.to_string());
         let (policies, trust_policy) = (self.policies.clone(), self.trust_policy.clone());
         let (agents, hosts) = (Arc::clone(&self.agents), Arc::clone(&self.hosts));
-        let work =
-            self.threads.spawn_blocking(move || match preparation.slot.strip_prefix(AGENT_SLOTS) {
+        let work = self.threads.spawn_blocking(move || {
+            match preparation.slot.strip_prefix(AGENT_SLOT_PREFIX) {
                 Some(plugin) => {
                     let provenance =
                         trust_policy.verify(World::Agent.name(), &preparation, &component)?;
                     let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
-                    check_name(provenance.manifest.as_ref(), plugin).map_err(Unfit::Denied)?;
+                    check_name(provenance.manifest.as_ref(), plugin)
+                        .map_err(PreparationError::Denied)?;
                     let agents = agents.iter().filter(|agent| agent.plugin() == plugin);
                     if let (Some(origin), Some(trust)) = (&provenance.origin, &preparation.trust) {
                         for agent in agents.clone() {
-                            agent.check_owner(origin, trust).map_err(Unfit::Denied)?;
+                            agent.check_owner(origin, trust).map_err(PreparationError::Denied)?;
                         }
                     }
                     let capabilities =
                         prepare_agent(&preparation, plugin, agents, &hosts, (&component, limit))?;
-                    Ok(Fit { origin: provenance.origin, capabilities })
+                    Ok(PreparedComponent { origin: provenance.origin, capabilities })
                 }
                 None => {
                     let origin = policies.prepare(&trust_policy, &preparation, &component)?;
-                    Ok(Fit { origin, capabilities: CapabilitySet::default() })
+                    Ok(PreparedComponent { origin, capabilities: CapabilitySet::default() })
                 }
-            });
+            }
+        });
         Box::pin(async move { work.await.map_err(lost)? })
     }
 
-    fn keep_learnt(&self, policy_state: Bytes) -> Pending<()> {
+    fn save_policy_state(&self, policy_state: Bytes) -> ReplyFuture<()> {
         let file = Arc::clone(&self.policy_state);
         let work = self.threads.spawn_blocking(move || file.write(&policy_state));
         Box::pin(async move {
@@ -120,17 +130,17 @@ fn prepare_agent<'a>(
     agents: impl Iterator<Item = &'a HostedAgent>,
     hosts: &AgentHosts,
     (component, limit): (&[u8], Grants),
-) -> Result<CapabilitySet, Unfit> {
+) -> Result<CapabilitySet, PreparationError> {
     let admit = |grants: Grants| {
         let admitted = hosts.admit(component, grants.and(limit));
-        let admitted = admitted.map_err(|error| Unfit::NotReady(error.to_string()))?;
+        let admitted = admitted.map_err(|error| PreparationError::NotReady(error.to_string()))?;
         let name = &admitted.descriptor().name;
         if name == plugin {
             return Ok(admitted);
         }
         let reason =
-            format!("the component is named `{name}`, so its slot is `{AGENT_SLOTS}{name}`");
-        Err(Unfit::NotReady(reason))
+            format!("the component is named `{name}`, so its slot is `{AGENT_SLOT_PREFIX}{name}`");
+        Err(PreparationError::NotReady(reason))
     };
     let mut agents = agents.peekable();
     if agents.peek().is_none() {

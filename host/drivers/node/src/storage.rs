@@ -13,15 +13,15 @@ use std::path::Path;
 
 use quorate_raft::{log_committed, log_vote};
 use quorate_storage::{
-    Blobs, DataDir, LogOptions, LogSurvey, RecoveredGroup, SegmentState, Snapshots, lives,
+    Blobs, DataDir, LogOptions, LogReport, RecoveredGroup, SegmentState, Snapshots, read_boot_count,
 };
-use quorate_types::service::Borrowed;
+use quorate_types::service::BorrowedFuture;
 use quorate_types::{GroupId, Index, NodeId, Term};
 use serde::Serialize;
 
 use crate::disk::{FileDisk, FileDiskError};
 pub(crate) use backup::read_group;
-pub use backup::{BackedUp, look_at_backup};
+pub use backup::{BackupReport, inspect_backup};
 pub use check::{Check, verify};
 
 /// A failure to inspect a data directory.
@@ -51,8 +51,7 @@ pub struct Inspection {
     pub directory: String,
     /// The number of times the node has started.
     #[serde(rename = "lives")]
-    // RENAME: boot_count
-    pub lives: u64,
+    pub boot_count: u64,
     /// Whether the last process closed the log cleanly; `None` if the log is unreadable.
     pub closed_in_order: Option<bool>,
     /// The error that opening the log would report, if any.
@@ -132,22 +131,22 @@ fn read_error(error: impl std::error::Error + Send + Sync + 'static) -> InspectE
 }
 
 /// Summarizes a data directory.
-pub fn inspect(root: &Path) -> Borrowed<'_, Result<Inspection, InspectError>> {
+pub fn inspect(root: &Path) -> BorrowedFuture<'_, Result<Inspection, InspectError>> {
     Box::pin(async move {
         let disk = FileDisk::open_to_read(root)?;
         let identity = DataDir::read(&disk).await.map_err(read_error)?;
         let identity =
             identity.ok_or_else(|| InspectError::NoIdentity(root.display().to_string()))?;
-        let log = LogSurvey::take(&disk, &LogOptions::new(identity.directory)).await;
+        let log = LogReport::inspect(&disk, &LogOptions::new(identity.directory)).await;
         let log = log.map_err(read_error)?;
-        let snapshots = Snapshots::as_they_lie(disk.clone()).list().await.map_err(read_error)?;
+        let snapshots = Snapshots::open_read_only(disk.clone()).list().await.map_err(read_error)?;
         let snapshots = snapshots.into_iter().map(|file| StoredSnapshot {
             group: file.group,
             index: file.index,
             term: file.term,
             bytes: file.bytes,
         });
-        let blobs = Blobs::as_they_lie(disk.clone()).list().await.map_err(read_error)?.len();
+        let blobs = Blobs::open_read_only(disk.clone()).list().await.map_err(read_error)?.len();
         let found = log.recovered.as_ref().ok();
         let groups =
             found.map(|found| found.groups.iter().map(|(id, group)| stored_group(*id, group)));
@@ -156,7 +155,7 @@ pub fn inspect(root: &Path) -> Borrowed<'_, Result<Inspection, InspectError>> {
             node: identity.node,
             peer: identity.peer,
             directory: identity.directory.to_string(),
-            lives: lives(&disk).await.map_err(read_error)?,
+            boot_count: read_boot_count(&disk).await.map_err(read_error)?,
             closed_in_order: found.map(|found| found.sealed),
             damage: log.recovered.as_ref().err().map(ToString::to_string),
             segments: log.segments.iter().map(segment).collect(),
@@ -167,7 +166,7 @@ pub fn inspect(root: &Path) -> Borrowed<'_, Result<Inspection, InspectError>> {
     })
 }
 
-fn segment(found: &quorate_storage::SegmentSurvey) -> SegmentView {
+fn segment(found: &quorate_storage::SegmentReport) -> SegmentView {
     let state = match found.state {
         SegmentState::Live => "live",
         SegmentState::Free => "free",

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use quorate_storage::{BlobError, Blobs};
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES, FRAME_BYTES_MAX};
-use quorate_types::{Digest, Disk, Lane, NodeId, Refusal, Wire, cbor};
+use quorate_types::{Digest, Disk, Lane, Network, NodeId, RequestError, cbor};
 use serde::{Deserialize, Serialize};
 
 use gc::Candidates;
@@ -78,7 +78,7 @@ struct ChunkRequest {
 
 type OutcomeSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Outcome>;
 
-struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
     node: NodeId,
     members: AtomicUsize,
     store: Blobs<D>,
@@ -98,21 +98,21 @@ struct ExchangeState<RT: AsyncRuntime> {
 }
 
 /// One node's access to the cluster's blobs. Clones share state.
-pub struct BlobExchange<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<ExchangeShared<RT, D, W>>);
+pub struct BlobExchange<RT: AsyncRuntime, D: Disk, W: Network>(Arc<ExchangeShared<RT, D, W>>);
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for BlobExchange<RT, D, W> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for BlobExchange<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BlobExchange").field("node", &self.0.node).finish_non_exhaustive()
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Creates the exchange for a node in a cluster of `members` nodes.
     pub fn new(node: NodeId, members: usize, store: Blobs<D>, network: W) -> Self {
         let state = ExchangeState {
@@ -171,13 +171,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 
     /// Stores a blob on this node and, if the cluster has more nodes, on one other.
-    pub async fn put(&self, content: Bytes) -> Result<Digest, Refusal> {
+    pub async fn put(&self, content: Bytes) -> Result<Digest, RequestError> {
         let size = size_of(&content);
         if size > BLOB_BYTES_MAX {
             let what = "the blob".to_owned();
-            return Err(Refusal::TooLarge { what, got: size, limit: BLOB_BYTES_MAX });
+            return Err(RequestError::TooLarge { what, got: size, limit: BLOB_BYTES_MAX });
         }
-        let digest = Digest::in_turns(&content).await;
+        let digest = Digest::of_yielding(&content).await;
         self.store_local(digest, content.clone()).await?;
         let mut copies = usize::from(self.is_holder(self.0.node));
         for peer in self.holders_for(digest) {
@@ -197,7 +197,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         if copies >= self.copies_wanted() {
             Ok(digest)
         } else {
-            Err(Refusal::Unavailable(format!(
+            Err(RequestError::Unavailable(format!(
                 "blob {} was stored on {copies} node but needs {COPIES}",
                 digest.short()
             )))
@@ -205,15 +205,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 
     /// Like `put`, but fails before the disk is full, so that agents cannot exhaust it.
-    pub async fn put_for_agent(&self, content: Bytes) -> Result<Digest, Refusal> {
-        let available = self.0.store.check_room_for_agents(size_of(&content)).await;
+    pub async fn put_for_agent(&self, content: Bytes) -> Result<Digest, RequestError> {
+        let available = self.0.store.check_space_for_agents(size_of(&content)).await;
         available.map_err(|error| self.write_error("this", &error))?;
         self.put(content).await
     }
 
     /// Returns a blob's size in bytes without fetching it. A size reported by a peer is not
     /// verified.
-    pub async fn bytes(&self, digest: Digest) -> Result<u64, Refusal> {
+    pub async fn bytes(&self, digest: Digest) -> Result<u64, RequestError> {
         let read_local = self.0.store.part(digest, 0, 0).await;
         if let Some((total, _nothing)) =
             read_local.map_err(|error| read_error(&digest.short(), &error))?
@@ -232,7 +232,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 
     /// Returns a blob, fetching it from a peer and storing it locally if needed.
-    pub async fn get(&self, digest: Digest) -> Result<Bytes, Refusal> {
+    pub async fn get(&self, digest: Digest) -> Result<Bytes, RequestError> {
         if let Some(content) = self.read_local(digest).await? {
             return Ok(content);
         }
@@ -243,19 +243,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
     /// Like `get`, but succeeds on a full disk, so that a component can still run. The component is
     /// then fetched again after a restart.
-    pub async fn get_component(&self, digest: Digest) -> Result<Bytes, Refusal> {
+    pub async fn get_component(&self, digest: Digest) -> Result<Bytes, RequestError> {
         if let Some(content) = self.read_local(digest).await? {
             return Ok(content);
         }
         let content = self.fetch(digest).await?;
         match self.store_local(digest, content.clone()).await {
-            Ok(()) | Err(Refusal::Busy { .. }) => Ok(content),
+            Ok(()) | Err(RequestError::Busy { .. }) => Ok(content),
             Err(error) => Err(error),
         }
     }
 
     /// Like `get`, but does not store a fetched blob.
-    pub async fn read(&self, digest: Digest) -> Result<Bytes, Refusal> {
+    pub async fn read(&self, digest: Digest) -> Result<Bytes, RequestError> {
         match self.read_local(digest).await? {
             Some(content) => Ok(content),
             None => self.fetch(digest).await,
@@ -347,20 +347,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
     }
 
-    async fn read_local(&self, digest: Digest) -> Result<Option<Bytes>, Refusal> {
+    async fn read_local(&self, digest: Digest) -> Result<Option<Bytes>, RequestError> {
         self.0.store.get(digest).await.map_err(|error| read_error(&digest.short(), &error))
     }
 
-    async fn store_local(&self, digest: Digest, content: Bytes) -> Result<(), Refusal> {
+    async fn store_local(&self, digest: Digest, content: Bytes) -> Result<(), RequestError> {
         self.clear(digest).await;
         let stored = self.0.store.put(digest, content).await;
         stored.map_err(|error| self.write_error(&digest.short(), &error))
     }
 
-    fn write_error(&self, blob: &str, error: &BlobError) -> Refusal {
+    fn write_error(&self, blob: &str, error: &BlobError) -> RequestError {
         if error.is_full() {
             let what = format!("the disk of {}", self.0.node);
-            return Refusal::Busy { what, retry_after_ms: 1_000 };
+            return RequestError::Busy { what, retry_after_ms: 1_000 };
         }
         read_error(blob, error)
     }
@@ -387,8 +387,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
     }
 }
 
-fn read_error(blob: &str, error: &BlobError) -> Refusal {
-    Refusal::Unavailable(format!("blob {blob}: {error}"))
+fn read_error(blob: &str, error: &BlobError) -> RequestError {
+    RequestError::Unavailable(format!("blob {blob}: {error}"))
 }
 
 fn respond<RT: AsyncRuntime>(sender: OutcomeSender<RT>, response: Outcome) {

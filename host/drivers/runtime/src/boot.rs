@@ -11,48 +11,45 @@ use std::sync::Arc;
 use openraft_rt::AsyncRuntime;
 use quorate_raft::{Observer, Raft, RaftOptions};
 use quorate_storage::{
-    BlobError, Blobs, DataDir, DataDirError, Directories, DirectoriesError, Identity, LifeError,
-    Log, LogOptions, OpenError, Salvage, SnapshotError, Snapshots, begin_life,
+    BlobError, Blobs, BootCounterError, DataDir, DataDirError, Identity, Log, LogOptions,
+    OpenError, Salvage, SnapshotError, Snapshots, VoterDirectories, VoterDirectoriesError,
+    increment_boot_count,
 };
-use quorate_types::{Disk, Faults, Inbox, NodeId, Wire};
+use quorate_types::{Disk, Faults, Inbox, Network, NodeId};
 
 use crate::blobs::BlobExchange;
-use crate::discovery::{Contact, Dial, Discovery, DiscoveryFilter, Listener};
+use crate::discovery::{Contact, Dial, Discovery, DiscoveryFilter, DiscoveryObserver};
 use crate::generation::LocalGeneration;
 use crate::groups::Groups;
 use crate::inbox::{Mailbox, Router};
-use crate::recovery::admission::{AdmissionError, AdmissionFilter, Desk, Fence, LocalNode};
+use crate::recovery::admission::{Admission, AdmissionError, AdmissionFilter, Fence, LocalNode};
 use crate::recovery::repair::{
-    ClusterIdentity, Ear, RepairClient, RepairError, RepairFilter, RepairServer,
+    ClusterIdentity, RepairClient, RepairError, RepairFilter, RepairInbox, RepairServer,
 };
 
 /// Receives the peers that belonged to an earlier generation and are no longer members.
-// RENAME: OnFormerMembers
-pub type NoteFormers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
+pub type OnFormerMembers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
 
 /// Opens a node's network connections: temporary ones for each repair, then the permanent one.
-// RENAME: Connector
-pub trait Network: Sync {
+pub trait Connector: Sync {
     /// The connected network.
-    // RENAME: Network
-    type Wire: Wire;
+    type Network: Network;
     /// A failure to connect.
     type Error: std::error::Error + Send + 'static;
 
     /// Returns the members in the config file, including this node.
-    // RENAME: configured_members
-    fn file(&self) -> BTreeMap<NodeId, Contact>;
+    fn configured_members(&self) -> BTreeMap<NodeId, Contact>;
 
     /// Connects to the configured members and delivers their events to `inbox`. Also returns the
     /// callback that changes the set of peers.
     fn connect(
         &self,
         inbox: impl Inbox,
-        former_members: NoteFormers,
-    ) -> impl Future<Output = Result<(Self::Wire, Dial), Self::Error>> + Send;
+        former_members: OnFormerMembers,
+    ) -> impl Future<Output = Result<(Self::Network, Dial), Self::Error>> + Send;
 
     /// Shuts a network down so that another can be opened.
-    fn disconnect(&self, network: Self::Wire) -> impl Future<Output = ()> + Send;
+    fn disconnect(&self, network: Self::Network) -> impl Future<Output = ()> + Send;
 }
 
 /// A failure to open a data directory. `E` is the connector's error.
@@ -63,10 +60,10 @@ pub enum OpenDirError<E> {
     Identity(#[from] DataDirError),
     /// The records of the peers' directories are unreadable.
     #[error(transparent)]
-    Directories(#[from] DirectoriesError),
+    Directories(#[from] VoterDirectoriesError),
     /// The boot count cannot be incremented.
     #[error(transparent)]
-    Life(#[from] LifeError),
+    Life(#[from] BootCounterError),
     /// The snapshots are unreadable.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),
@@ -96,23 +93,22 @@ pub enum AdmitError<E> {
 }
 
 /// An open, validated data directory.
-// RENAME: OpenedDir
-pub struct Kept<RT: AsyncRuntime, D: Disk> {
+pub struct OpenedDir<RT: AsyncRuntime, D: Disk> {
     /// The write-ahead log.
     pub log: Log<RT, D>,
     disk: D,
     identity: Identity,
     boot_count: u64,
-    directories: Directories<D>,
+    directories: VoterDirectories<D>,
     snapshots: Snapshots<D>,
     blobs: Blobs<D>,
 }
 
-impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
+impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
     /// Opens or creates the directory of `identity`, with log segments of `segment_bytes`.
     /// Corruption is reported to `on_corruption` and then repaired, which waits indefinitely for
     /// the peers.
-    pub async fn open<N: Network>(
+    pub async fn open<N: Connector>(
         (disk, identity): (D, Identity),
         segment_bytes: u32,
         faults: &Faults,
@@ -121,8 +117,8 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
     ) -> Result<Self, OpenDirError<N::Error>> {
         let data_dir = DataDir::open_or_create(&disk, identity).await?;
         let identity = data_dir.identity().clone();
-        let directories = Directories::open(disk.clone()).await?.planted(faults);
-        let boot_count = begin_life(&disk).await?;
+        let directories = VoterDirectories::open(disk.clone()).await?.with_faults(faults);
+        let boot_count = increment_boot_count(&disk).await?;
         let options = LogOptions { directory: identity.directory, segment_bytes };
         let snapshots = Snapshots::open(disk.clone()).await?;
         let connect = || {
@@ -131,9 +127,10 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         let (log, recovered) = match Log::open(disk.clone(), options.clone(), faults).await {
             Ok(opened) => opened,
             Err(corruption) => {
-                let salvage =
-                    Salvage::of(&disk, &options, corruption).await.map_err(RepairError::from)??;
-                on_corruption(&salvage.damage);
+                let salvage = Salvage::scan(&disk, &options, corruption)
+                    .await
+                    .map_err(RepairError::from)??;
+                on_corruption(&salvage.error);
                 let session = connect().await?;
                 let repaired = session.client.repair(salvage, || session.discovery.listed()).await;
                 connector.disconnect(session.network).await;
@@ -141,8 +138,8 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
                 Log::open(disk.clone(), options.clone(), faults).await?
             }
         };
-        for lost in snapshots.damaged().await? {
-            on_corruption(&lost.damage);
+        for lost in snapshots.find_corrupt().await? {
+            on_corruption(&lost.error);
             let session = connect().await?;
             let replaced = session.client.replace(lost, &log, || session.discovery.listed()).await;
             connector.disconnect(session.network).await;
@@ -150,7 +147,7 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         }
         tracing::info!(
             directory = %identity.directory,
-            generation = identity.era.map(|generation| generation.to_string()),
+            generation = identity.generation.map(|generation| generation.to_string()),
             boot_count,
             created = data_dir.created(),
             closed_in_order = recovered.sealed,
@@ -163,16 +160,16 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
 
     /// Connects and waits until this node may vote. `boot` is a random id for this process. `wrap`
     /// wraps the frame router, so that callers can intercept frames of their own protocols.
-    pub async fn admit<N: Network, I: Inbox>(
+    pub async fn admit<N: Connector, I: Inbox>(
         self,
         connector: &N,
         boot: u64,
-        wrap: impl FnOnce(Router<RT, D, N::Wire>) -> I,
-    ) -> Result<Admitted<RT, D, N::Wire>, AdmitError<N::Error>> {
+        wrap: impl FnOnce(Router<RT, D, N::Network>) -> I,
+    ) -> Result<Admitted<RT, D, N::Network>, AdmitError<N::Error>> {
         let Self { log, disk, identity, boot_count, directories, snapshots, blobs } = self;
-        let Identity { cluster, node, peer, directory, era: generation } = identity;
+        let Identity { cluster, node, peer, directory, generation } = identity;
         let generation = LocalGeneration::from(generation);
-        let discovery = Discovery::new(node, generation.clone(), connector.file());
+        let discovery = Discovery::new(node, generation.clone(), connector.configured_members());
         let file = discovery.listed();
         let server = RepairServer::new(
             (cluster.clone(), generation.clone()),
@@ -184,7 +181,7 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         let voters = Box::new(move || listed.voters());
         let local_node =
             LocalNode { node, cluster, directory, boot_count, boot, generation, position, voters };
-        let admission = Desk::new(local_node, directories);
+        let admission = Admission::new(local_node, directories);
         let mailbox = Mailbox::default();
         let router = Router::new(mailbox.clone());
         let inner = RepairFilter { server: server.clone(), inner: wrap(router.clone()) };
@@ -201,8 +198,8 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
         let blobs = BlobExchange::new(node, file.len(), blobs, network.clone());
         Ok(Admitted {
             log,
-            desk: admission,
-            wire: network,
+            admission,
+            network,
             mailbox,
             blobs,
             snapshots,
@@ -215,25 +212,26 @@ impl<RT: AsyncRuntime, D: Disk> Kept<RT, D> {
 
 /// A temporary connection for a repair. The config file may be outdated, so member discovery runs
 /// as on a started node.
-struct RepairSession<RT, D, N: Network> {
-    client: RepairClient<RT, D, N::Wire>,
-    discovery: Discovery<N::Wire>,
-    network: N::Wire,
+struct RepairSession<RT, D, N: Connector> {
+    client: RepairClient<RT, D, N::Network>,
+    discovery: Discovery<N::Network>,
+    network: N::Network,
 }
 
-impl<RT: AsyncRuntime, D: Disk, N: Network> RepairSession<RT, D, N> {
+impl<RT: AsyncRuntime, D: Disk, N: Connector> RepairSession<RT, D, N> {
     async fn start(
         connector: &N,
         own: &Identity,
         (disk, options, snapshots): (&D, &LogOptions, &Snapshots<D>),
     ) -> Result<Self, OpenDirError<N::Error>> {
-        let discovery = Discovery::new(own.node, own.era.into(), connector.file());
-        let inbox = Ear::default();
+        let discovery =
+            Discovery::new(own.node, own.generation.into(), connector.configured_members());
+        let inbox = RepairInbox::default();
         let filter = DiscoveryFilter { discovery: discovery.clone(), inner: inbox.clone() };
         let connected = connector.connect(filter, Box::new(drop)).await;
         let (network, dial) = connected.map_err(OpenDirError::Network)?;
         discovery.open::<RT, _>(network.clone(), dial, disk.clone()).await;
-        let origin = ClusterIdentity { cluster: own.cluster.clone(), generation: own.era };
+        let origin = ClusterIdentity { cluster: own.cluster.clone(), generation: own.generation };
         let storage = (disk.clone(), options.clone(), snapshots.clone());
         let client = RepairClient::new((own.node, origin), storage, (network.clone(), inbox));
         Ok(Self { client, discovery, network })
@@ -241,15 +239,13 @@ impl<RT: AsyncRuntime, D: Disk, N: Network> RepairSession<RT, D, N> {
 }
 
 /// A node that may vote.
-pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Wire> {
+pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Network> {
     /// The write-ahead log.
     pub log: Log<RT, D>,
     /// The admission state, which reports later rejections.
-    // RENAME: admission
-    pub desk: Desk<RT, D, W>,
+    pub admission: Admission<RT, D, W>,
     /// The connection to the peers.
-    // RENAME: network
-    pub wire: W,
+    pub network: W,
     /// The kernel's input queue.
     pub mailbox: Mailbox,
     /// The blob exchange.
@@ -260,28 +256,29 @@ pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Wire> {
     router: Router<RT, D, W>,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Admitted<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Admitted<RT, D, W> {
     /// Starts every group of the layout in `options`; call it once. No group has received a frame
     /// when this returns. `observe` can wrap the observer of the groups.
     pub async fn start<O: Observer + 'static>(
         &self,
         options: RaftOptions,
-        observe: impl FnOnce(Listener<W>) -> O,
+        observe: impl FnOnce(DiscoveryObserver<W>) -> O,
     ) -> Result<Groups<RT, D>, quorate_raft::StartError> {
-        let listener = Listener { discovery: self.discovery.clone(), inner: self.mailbox.clone() };
+        let listener =
+            DiscoveryObserver { discovery: self.discovery.clone(), inner: self.mailbox.clone() };
         let observer: Arc<dyn Observer> = Arc::new(observe(listener));
         let mut rafts = Vec::new();
         for group in options.layout.groups() {
             let options = RaftOptions { group, ..options.clone() };
             let (log, snapshots) = (self.log.clone(), self.snapshots.clone());
-            let fence = Fence::new(self.desk.clone(), self.wire.clone());
+            let fence = Fence::new(self.admission.clone(), self.network.clone());
             rafts.push(Raft::start(options, log, snapshots, fence, Arc::clone(&observer)).await?);
         }
         let groups = Groups::new(options.layout, rafts);
         let counted = self.blobs.clone();
         self.discovery.on_member_count(move |members| counted.set_members(members));
         self.router.open(groups.clone(), self.blobs.clone());
-        self.server.open(self.wire.clone(), groups.clone());
+        self.server.open(self.network.clone(), groups.clone());
         Ok(groups)
     }
 }

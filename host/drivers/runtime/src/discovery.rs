@@ -28,15 +28,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
-use quorate_ledger::{Ledger, Roster, RosterMember};
-use quorate_storage::{keep_members, kept_members};
+use quorate_ledger::{ClusterMember, Ledger, MemberList};
+use quorate_storage::{load_members, save_members};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Disk, Era, Index, Lane, NodeId, Wire, cbor};
+use quorate_types::{Disk, Generation, Index, Lane, Network, NodeId, cbor};
 use serde::{Deserialize, Serialize};
 
 use crate::generation::LocalGeneration;
 pub use filter::DiscoveryFilter;
-pub use observer::Listener;
+pub use observer::DiscoveryObserver;
 
 /// Request interval. Messages can be lost, and members can start at any time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -79,9 +79,9 @@ type OnMemberCount = Box<dyn Fn(usize) + Send + Sync>;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct PeerList {
     #[serde(rename = "era")]
-    generation: Option<Era>,
+    generation: Option<Generation>,
     at: Index,
-    members: Vec<RosterMember>,
+    members: Vec<ClusterMember>,
 }
 
 /// The status of a node's key in the newest known member list.
@@ -114,7 +114,7 @@ struct DiscoveryShared<W> {
 #[derive(Default)]
 struct DiscoveryState {
     /// The list in the locally applied log, as of index `at`.
-    seen: Arc<Roster>,
+    seen: Arc<MemberList>,
     at: Index,
     /// The last list received from a member or loaded from disk.
     received: PeerList,
@@ -158,7 +158,7 @@ impl DiscoveryState {
         if generation.is_some() && self.received.generation == generation && self.received.at > at {
             return Some(self.received.clone());
         }
-        self.seen.begun().then(|| PeerList {
+        self.seen.is_seeded().then(|| PeerList {
             generation,
             at,
             members: self.seen.members().cloned().collect(),
@@ -178,7 +178,7 @@ impl<W> std::fmt::Debug for Discovery<W> {
     }
 }
 
-impl<W: Wire> Discovery<W> {
+impl<W: Network> Discovery<W> {
     /// Starts from the members in the config file.
     pub fn new(node: NodeId, generation: LocalGeneration, file: BTreeMap<NodeId, Contact>) -> Self {
         let state = DiscoveryState { listed: file.clone(), ..DiscoveryState::default() };
@@ -199,7 +199,7 @@ impl<W: Wire> Discovery<W> {
     /// refresh task, which ends with the last clone.
     pub async fn open<RT: AsyncRuntime, D: Disk>(&self, network: W, dial: Dial, disk: D) {
         assert!(self.0.network.set((network, dial)).is_ok(), "the network is attached only once");
-        match kept_members(&disk).await {
+        match load_members(&disk).await {
             Ok(Some(saved)) => match cbor::decode::<PeerList>(&saved, saved.len()) {
                 Ok(list) => self.0.apply_list(&list),
                 Err(error) => tracing::warn!(%error, "cannot decode the saved member list"),
@@ -213,7 +213,7 @@ impl<W: Wire> Discovery<W> {
     /// Registers the callback that receives the member count.
     pub fn on_member_count(&self, callback: impl Fn(usize) + Send + Sync + 'static) {
         let seen = Arc::clone(&self.0.state().seen);
-        if seen.begun() {
+        if seen.is_seeded() {
             callback(seen.members().count());
         }
         assert!(
@@ -247,10 +247,10 @@ impl<W: Wire> Discovery<W> {
 
     /// Updates the list from a newly applied state.
     fn follow(&self, view: &Ledger) {
-        let applied = view.roster();
+        let applied = view.member_list();
         let passed = {
             let mut state = self.0.state();
-            if !applied.begun() || Arc::ptr_eq(&state.seen, applied) {
+            if !applied.is_seeded() || Arc::ptr_eq(&state.seen, applied) {
                 state.at = state.at.max(view.index());
                 return;
             }
@@ -270,17 +270,17 @@ impl<W: Wire> Discovery<W> {
     }
 }
 
-impl<W: Wire> DiscoveryShared<W> {
+impl<W: Network> DiscoveryShared<W> {
     fn state(&self) -> MutexGuard<'_, DiscoveryState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn connect<'m>(
         &self,
-        members: impl Iterator<Item = &'m RosterMember>,
+        members: impl Iterator<Item = &'m ClusterMember>,
         mut list: BTreeMap<NodeId, Contact>,
     ) {
-        let contact = |member: &RosterMember| Contact {
+        let contact = |member: &ClusterMember| Contact {
             peer: member.peer.clone(),
             address: member.address.clone(),
         };
@@ -391,7 +391,7 @@ impl<W: Wire> DiscoveryShared<W> {
         }
     }
 
-    fn respond(&self, from: NodeId, generation: Option<Era>, than: Index) {
+    fn respond(&self, from: NodeId, generation: Option<Generation>, than: Index) {
         if self.generation.is_foreign(generation) || self.state().newest(&self.generation) <= than {
             return;
         }
@@ -425,7 +425,7 @@ impl<W: Wire> DiscoveryShared<W> {
 }
 
 /// Periodically requests newer lists and persists changes, until the node stops.
-async fn refresh<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<DiscoveryShared<W>>, disk: D) {
+async fn refresh<RT: AsyncRuntime, W: Network, D: Disk>(node: Weak<DiscoveryShared<W>>, disk: D) {
     let started = <RT::Instant as Instant>::now();
     let (mut led_at, mut lost_at) = (started, started);
     for round in 0_usize.. {
@@ -434,7 +434,7 @@ async fn refresh<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<DiscoveryShared<
             let (has_list, has_leader, up, unsaved) = {
                 let mut state = node.state();
                 let has_leader = state.has_leader(node.node);
-                (state.seen.begun(), has_leader, state.up.clone(), state.unsaved.take())
+                (state.seen.is_seeded(), has_leader, state.up.clone(), state.unsaved.take())
             };
             let now = <RT::Instant as Instant>::now();
             *(if has_leader { &mut led_at } else { &mut lost_at }) = now;
@@ -447,7 +447,7 @@ async fn refresh<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<DiscoveryShared<
             (has_list, unsaved)
         };
         if let Some(list) = unsaved
-            && let Err(error) = keep_members(&disk, cbor::encode(&list).into()).await
+            && let Err(error) = save_members(&disk, cbor::encode(&list).into()).await
         {
             tracing::warn!(%error, "cannot save the member list");
             let Some(node) = node.upgrade() else { return };
@@ -459,8 +459,8 @@ async fn refresh<RT: AsyncRuntime, W: Wire, D: Disk>(node: Weak<DiscoveryShared<
 
 /// Encodes the frame in which a member sends the list in its log.
 #[cfg(test)]
-pub(crate) fn list_frame(generation: Era, log: &Ledger) -> Bytes {
-    let members = log.roster().members().cloned().collect();
+pub(crate) fn list_frame(generation: Generation, log: &Ledger) -> Bytes {
+    let members = log.member_list().members().cloned().collect();
     let list = PeerList { generation: Some(generation), at: log.index(), members };
     [&frame_prefix(LIST)[..], &cbor::encode(&list)].concat().into()
 }

@@ -13,18 +13,19 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Select2};
 use quorate_kernel::io::Input;
 use quorate_kernel::{
-    Effect, Kernel, LogSetback, Now, Preparation, Ticket, Unfit, WorkFault, WorkId, WorkOrder,
+    Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkFailure, WorkId,
+    WorkOrder,
 };
 use quorate_raft::{ProposeError, Raft, ReadError};
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::progress::Word;
-use quorate_types::{Disk, GroupId, Lane, Payload, Refusal, Time, Wire};
+use quorate_types::progress::AgentUpdate;
+use quorate_types::{Disk, GroupId, Lane, Network, Payload, RequestError, Time};
 
 use crate::blobs::BlobExchange;
 use crate::handle::{Handle, Waiters};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
-use crate::queue::step_aside;
+use crate::queue::yield_now;
 use backlog::Backlog;
 
 /// Inputs per step. Bounds how long effects wait behind inputs.
@@ -37,8 +38,7 @@ const TIMER_PAUSE: Duration = Duration::from_millis(1);
 type CancelSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<()>;
 
 /// The event loop, which owns the kernel.
-// RENAME: EventLoop
-pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
+pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     kernel: Kernel,
     parts: Parts<RT, D, W>,
     waiters: Arc<Mutex<Waiters<RT>>>,
@@ -51,13 +51,13 @@ pub struct Crank<RT: AsyncRuntime, D: Disk, W: Wire> {
     _running: CancelSender<RT>,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Crank<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for EventLoop<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("EventLoop").field("kernel", &self.kernel).finish_non_exhaustive()
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
     /// Spawns the loop and returns the node's handle. `make` builds the kernel at time zero. The
     /// loop ends when the handle's `stop` is called or the log fails.
     pub fn start(parts: Parts<RT, D, W>, make: impl FnOnce(Now) -> Kernel) -> Handle<RT, D, W> {
@@ -109,14 +109,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
                 let Some(input) = self.parts.mailbox.inputs.try_pop() else { break };
                 self.feed(now, input);
             }
-            self.kernel.settle(now);
+            self.kernel.tick(now);
             while let Some(effect) = self.kernel.poll_effect() {
                 self.execute(effect);
             }
-            self.backlog.flush(&self.parts.wire);
+            self.backlog.flush(&self.parts.network);
             self.publish();
             if !self.parts.mailbox.inputs.is_empty() {
-                step_aside().await;
+                yield_now().await;
             }
         }
         self.end();
@@ -158,23 +158,23 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
 
     fn execute(&mut self, effect: Effect) {
         match effect {
-            Effect::Answer(id, result) => {
+            Effect::Respond(id, result) => {
                 // Sent outside the lock, because the woken task takes it next.
                 if let Some(requester) = self.with_waiters(|waiters| waiters.requester(id)) {
                     // The requester may have just gone away.
                     drop(requester.send(result));
                 }
             }
-            Effect::Tell(id, event) => {
+            Effect::CallEvent(id, event) => {
                 if !self.with_waiters(|waiters| waiters.send_event(id, event)) {
                     self.parts.mailbox.inputs.push_always(Input::CancelCall(id));
                 }
             }
             Effect::Send(to, Lane::Call, frame) => {
-                self.backlog.send(&self.parts.wire, to, frame);
+                self.backlog.send(&self.parts.network, to, frame);
             }
             Effect::Send(to, lane, frame) => {
-                if let Err(error) = self.parts.wire.send(to, lane, frame) {
+                if let Err(error) = self.parts.network.send(to, lane, frame) {
                     tracing::debug!(%to, ?lane, %error, "cannot send a frame");
                 }
             }
@@ -198,8 +198,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
             Effect::Stop(reason) => self.parts.mailbox.fail(reason),
-            Effect::KeepLearnt(state) => {
-                drop(RT::spawn(self.parts.guests.keep_learnt(state)));
+            Effect::SavePolicyState(state) => {
+                drop(RT::spawn(self.parts.plugins.save_policy_state(state)));
             }
             Effect::DropBlobs(unused) => {
                 let blobs = self.parts.blobs.clone();
@@ -223,11 +223,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         let (raft, inputs) = (self.raft(group), self.parts.mailbox.inputs.clone());
         drop(RT::spawn(async move {
             let result = raft.propose(command).await.map_err(|error| match error {
-                ProposeError::NotLeader { .. } => LogSetback::NotLeader,
-                ProposeError::Busy(_) => LogSetback::Busy,
-                ProposeError::DiskFull => LogSetback::DiskFull,
-                ProposeError::TooLarge { .. } => LogSetback::TooLarge,
-                ProposeError::Stopped | ProposeError::Unknown => LogSetback::Unknown,
+                ProposeError::NotLeader { .. } => LogFailure::NotLeader,
+                ProposeError::Busy(_) => LogFailure::Busy,
+                ProposeError::DiskFull => LogFailure::DiskFull,
+                ProposeError::TooLarge { .. } => LogFailure::TooLarge,
+                ProposeError::Stopped | ProposeError::Unknown => LogFailure::Unknown,
             });
             inputs.push_always(Input::Proposed(ticket, result));
         }));
@@ -237,9 +237,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         let (raft, inputs) = (self.raft(group), self.parts.mailbox.inputs.clone());
         drop(RT::spawn(async move {
             let result = raft.read_barrier().await.map_err(|error| match error {
-                ReadError::NotLeader { .. } => LogSetback::NotLeader,
-                ReadError::Busy(_) => LogSetback::Busy,
-                ReadError::NoQuorum | ReadError::Stopped => LogSetback::Unknown,
+                ReadError::NotLeader { .. } => LogFailure::NotLeader,
+                ReadError::Busy(_) => LogFailure::Busy,
+                ReadError::NoQuorum | ReadError::Stopped => LogFailure::Unknown,
             });
             inputs.push_always(Input::Barrier(ticket, result));
         }));
@@ -252,17 +252,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
         let is_task = order.task.is_some();
         let updates = inputs.clone();
         let listener = Arc::new(move |update| {
-            if update == Word::Begun {
+            if update == AgentUpdate::Started {
                 // Sent only once, and the work's deadlines depend on it.
-                updates.push_always(Input::WorkSaid(work, update));
+                updates.push_always(Input::WorkUpdate(work, update));
                 return Ok(());
             }
-            updates.push(Input::WorkSaid(work, update)).map_err(|_full| {
+            updates.push(Input::WorkUpdate(work, update)).map_err(|_full| {
                 let what = "the node's mailbox".to_owned();
-                Refusal::Busy { what, retry_after_ms: 50 }
+                RequestError::Busy { what, retry_after_ms: 50 }
             })
         });
-        let running = self.parts.guests.run(order, listener);
+        let running = self.parts.plugins.run(order, listener);
         let blobs = self.parts.blobs.clone();
         drop(RT::spawn(async move {
             let run = async move {
@@ -277,12 +277,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
 
     fn prepare(&self, ticket: Ticket, preparation: Preparation) {
         let digest = preparation.digest;
-        let (blobs, plugins) = (self.parts.blobs.clone(), Arc::clone(&self.parts.guests));
+        let (blobs, plugins) = (self.parts.blobs.clone(), Arc::clone(&self.parts.plugins));
         let inputs = self.parts.mailbox.inputs.clone();
         drop(RT::spawn(async move {
             let result = match blobs.get_component(digest).await {
                 Ok(component) => plugins.prepare(preparation, component).await,
-                Err(error) => Err(Unfit::Absent(error.to_string())),
+                Err(error) => Err(PreparationError::Absent(error.to_string())),
             };
             inputs.push_always(Input::Prepared(ticket, digest, result));
         }));
@@ -290,7 +290,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Crank<RT, D, W> {
 
     fn publish(&self) {
         let ready = self.kernel.ready();
-        let counts = self.kernel.counts();
+        let counts = self.kernel.metrics();
         self.with_waiters(|waiters| waiters.publish(ready, counts));
     }
 
@@ -320,13 +320,14 @@ enum Next {
 
 /// Converts output to the form that its consumer needs: large task results become blobs, and call
 /// replies are inline.
-async fn convert_output<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(
     blobs: &BlobExchange<RT, D, W>,
     output: Payload,
     is_task: bool,
-) -> Result<Payload, WorkFault> {
-    let retryable =
-        |error: Refusal| WorkFault::passing(format!("its output could not be kept: {error}"));
+) -> Result<Payload, WorkFailure> {
+    let retryable = |error: RequestError| {
+        WorkFailure::retryable(format!("its output could not be kept: {error}"))
+    };
     match output {
         Payload::Inline(bytes) if is_task && bytes.len() > INLINE_BYTES_MAX => {
             let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -339,7 +340,7 @@ async fn convert_output<RT: AsyncRuntime, D: Disk, W: Wire>(
         // An agent may return a blob that has since been deleted.
         Payload::Blob { digest, size } => match blobs.bytes(digest).await.map_err(retryable)? {
             total if total == size => Ok(Payload::Blob { digest, size }),
-            total => Err(WorkFault::passing(format!(
+            total => Err(WorkFailure::retryable(format!(
                 "its output is blob {} of {total} bytes, and it says {size}",
                 digest.short()
             ))),
@@ -350,7 +351,7 @@ async fn convert_output<RT: AsyncRuntime, D: Disk, W: Wire>(
 
 /// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
 /// exit promptly, because its `parts` keep the data directory locked.
-async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Network>(
     parts: Parts<RT, D, W>,
     mut ended: impl Future + Send + Unpin,
 ) {
@@ -364,7 +365,7 @@ async fn scan_blobs<RT: AsyncRuntime, D: Disk, W: Wire>(
         let view = parts.groups.views();
         let expired = parts.blobs.expired(folder, |blob| view.refers_to(blob)).await;
         folder = folder.wrapping_add(1);
-        if !expired.is_empty() && inputs.push(Input::Unused(expired)).is_err() {
+        if !expired.is_empty() && inputs.push(Input::UnusedBlobs(expired)).is_err() {
             tracing::debug!("kernel mailbox full; unreferenced blobs stay until the next pass");
         }
     }

@@ -6,11 +6,11 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::{Ledger, Views};
 use quorate_raft::{GroupStatus, Raft, group_of};
-use quorate_types::{Disk, Gone, GroupId, Lane, Layout, NodeId};
+use quorate_types::{DisconnectReason, Disk, GroupId, Lane, NodeId, ShardLayout};
 
 /// A node's Raft instances, indexed by group id. Clones share them.
 pub struct Groups<RT: AsyncRuntime, D: Disk> {
-    layout: Layout,
+    layout: ShardLayout,
     rafts: Arc<Vec<Raft<RT, D>>>,
 }
 
@@ -22,13 +22,13 @@ impl<RT: AsyncRuntime, D: Disk> Clone for Groups<RT, D> {
 
 impl<RT: AsyncRuntime, D: Disk> Groups<RT, D> {
     /// Wraps one Raft instance per group of the layout, in order.
-    pub fn new(layout: Layout, rafts: Vec<Raft<RT, D>>) -> Self {
+    pub fn new(layout: ShardLayout, rafts: Vec<Raft<RT, D>>) -> Self {
         assert_eq!(rafts.len(), layout.groups().count(), "one Raft instance per group");
         Self { layout, rafts: Arc::new(rafts) }
     }
 
     /// Returns the shard layout.
-    pub fn layout(&self) -> Layout {
+    pub fn layout(&self) -> ShardLayout {
         self.layout
     }
 
@@ -74,7 +74,7 @@ impl<RT: AsyncRuntime, D: Disk> Groups<RT, D> {
         self.iter().for_each(|raft| raft.peer_up(peer));
     }
 
-    pub(crate) fn peer_gone(&self, peer: NodeId, gone: Gone) {
+    pub(crate) fn peer_gone(&self, peer: NodeId, gone: DisconnectReason) {
         self.iter().for_each(|raft| raft.peer_gone(peer, gone));
     }
 

@@ -12,15 +12,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use quorate_kernel::io::Input;
-use quorate_kernel::{AskId, Counts, Figure};
+use quorate_kernel::{ApiRequestId, KernelMetric, KernelMetrics};
 use quorate_ledger::Views;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::metrics::Page;
-use quorate_types::service::{Borrowed, Pending, Source};
+use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    CallId, Digest, Disk, Door, Event, Layout, Refusal, Reply, Request, Revision, Wire,
+    CallId, Digest, Disk, Event, EventRevision, Network, NodeService, Reply, Request, RequestError,
+    ShardLayout,
 };
 
 use crate::groups::Groups;
@@ -30,9 +31,9 @@ use backup::Backup;
 pub use backup::Origin;
 use kv_watch::KvWatchStream;
 
-type Response = Result<Reply, Refusal>;
+type Response = Result<Reply, RequestError>;
 type ResponseSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Response>;
-type CallItem = Result<CallEvent, Refusal>;
+type CallItem = Result<CallEvent, RequestError>;
 
 /// Reply chunks buffered for one slow caller. A reply is at most 64 MiB; the count is high enough
 /// for an agent that streams a token at a time.
@@ -50,8 +51,9 @@ pub type MetricsFn = Box<dyn Fn(&mut Page) + Send + Sync>;
 pub type OriginFn = Box<dyn Fn() -> Origin + Send + Sync>;
 
 /// Sends a request to the node's council, with a deadline in milliseconds.
-pub type CouncilFn =
-    Box<dyn Fn(CouncilRequest, u64) -> Pending<Result<CouncilReply, Refusal>> + Send + Sync>;
+pub type CouncilFn = Box<
+    dyn Fn(CouncilRequest, u64) -> ReplyFuture<Result<CouncilReply, RequestError>> + Send + Sync,
+>;
 
 /// The reply bytes that callers have not read yet. Clones share the count.
 #[derive(Clone, Debug, Default)]
@@ -81,14 +83,14 @@ fn chunk_bytes(event: &CallItem) -> usize {
 
 /// The requests and calls that wait for the kernel, and the status that the kernel last published.
 pub(crate) struct Waiters<RT: AsyncRuntime> {
-    requests: BTreeMap<AskId, ResponseSender<RT>>,
+    requests: BTreeMap<ApiRequestId, ResponseSender<RT>>,
     calls: BTreeMap<CallId, Queue<CallItem>>,
     unread: Unread,
     next: u64,
     ended: bool,
     ready: Result<(), String>,
     /// None before the kernel's first step.
-    counts: Option<Counts>,
+    counts: Option<KernelMetrics>,
 }
 
 impl<RT: AsyncRuntime> Default for Waiters<RT> {
@@ -107,7 +109,7 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
 
 impl<RT: AsyncRuntime> Waiters<RT> {
     /// Removes and returns the sender for a request's response.
-    pub(crate) fn requester(&mut self, id: AskId) -> Option<ResponseSender<RT>> {
+    pub(crate) fn requester(&mut self, id: ApiRequestId) -> Option<ResponseSender<RT>> {
         self.requests.remove(&id)
     }
 
@@ -117,7 +119,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         let Some(queue) = self.calls.get(&id) else { return true };
         let taken = self.unread.queue(queue, event);
         if !taken {
-            queue.push_always(Err(Refusal::Timeout("the caller reads too slowly".to_owned())));
+            queue.push_always(Err(RequestError::Timeout("the caller reads too slowly".to_owned())));
         }
         if last || !taken {
             queue.close();
@@ -126,14 +128,14 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         taken || last
     }
 
-    pub(crate) fn publish(&mut self, ready: Result<(), String>, counts: Counts) {
+    pub(crate) fn publish(&mut self, ready: Result<(), String>, counts: KernelMetrics) {
         self.ready = ready;
         self.counts = Some(counts);
     }
 
     /// Fails all pending requests and calls at shutdown.
     pub(crate) fn end(&mut self) {
-        let stopped = || Refusal::Unavailable("this node is stopping".to_owned());
+        let stopped = || RequestError::Unavailable("this node is stopping".to_owned());
         self.ended = true;
         self.ready = Err("the node is stopping".to_owned());
         for (_id, sender) in std::mem::take(&mut self.requests) {
@@ -152,7 +154,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
 }
 
 /// A handle to a running node. Clones share the node, and `stop` ends it.
-pub struct Handle<RT: AsyncRuntime, D: Disk, W: Wire> {
+pub struct Handle<RT: AsyncRuntime, D: Disk, W: Network> {
     parts: Parts<RT, D, W>,
     waiters: Arc<Mutex<Waiters<RT>>>,
     more_metrics: Arc<OnceLock<MetricsFn>>,
@@ -160,7 +162,7 @@ pub struct Handle<RT: AsyncRuntime, D: Disk, W: Wire> {
     council: Arc<OnceLock<CouncilFn>>,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Handle<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for Handle<RT, D, W> {
     fn clone(&self) -> Self {
         Self {
             parts: self.parts.clone(),
@@ -172,27 +174,25 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Handle<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Handle<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for Handle<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Handle").field("mailbox", &self.parts.mailbox).finish_non_exhaustive()
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     pub(crate) fn new(parts: Parts<RT, D, W>, waiters: Arc<Mutex<Waiters<RT>>>) -> Self {
         let (more_metrics, origin, council) = <_>::default();
         Self { parts, waiters, more_metrics, origin, council }
     }
 
     /// Registers the driver's metrics, which `/metrics` reports after the kernel's.
-    // RENAME: add_metrics
-    pub fn add_figures(&self, metrics: MetricsFn) {
+    pub fn add_metrics(&self, metrics: MetricsFn) {
         assert!(self.more_metrics.set(metrics).is_ok(), "metrics are registered only once");
     }
 
     /// Sets the source that backups record. Backups fail until it is set.
-    // RENAME: set_origin
-    pub fn name_origin(&self, origin: OriginFn) {
+    pub fn set_origin(&self, origin: OriginFn) {
         assert!(self.origin.set(origin).is_ok(), "the origin is set only once");
     }
 
@@ -244,45 +244,45 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Handle<RT, D, W> {
 }
 
 /// Cancels a request in the kernel if its future is dropped before the response.
-struct RequestGuard<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct RequestGuard<RT: AsyncRuntime, D: Disk, W: Network> {
     handle: Handle<RT, D, W>,
-    id: AskId,
+    id: ApiRequestId,
     is_answered: bool,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for RequestGuard<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for RequestGuard<RT, D, W> {
     fn drop(&mut self) {
         if !self.is_answered && self.handle.lock().requests.remove(&self.id).is_some() {
-            self.handle.parts.mailbox.inputs.push_always(Input::Forget(self.id));
+            self.handle.parts.mailbox.inputs.push_always(Input::CancelRequest(self.id));
         }
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
-    fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Response> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
+    fn request(&self, request: Request, deadline_ms: u64) -> ReplyFuture<Response> {
         let handle = self.clone();
         Box::pin(async move {
             let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
             let id = {
                 let mut waiters = handle.lock();
                 if waiters.ended {
-                    return Err(Refusal::Unavailable("this node is stopping".to_owned()));
+                    return Err(RequestError::Unavailable("this node is stopping".to_owned()));
                 }
-                let id = AskId(waiters.next_id());
+                let id = ApiRequestId(waiters.next_id());
                 waiters.requests.insert(id, sender);
                 id
             };
             let mut requester = RequestGuard { handle, id, is_answered: false };
             let timeout = Duration::from_millis(deadline_ms);
-            let input = Input::Ask { id, request, within: timeout };
+            let input = Input::Request { id, request, timeout };
             if requester.handle.parts.mailbox.inputs.push(input).is_err() {
                 let what = "the node's mailbox".to_owned();
-                return Err(Refusal::Busy { what, retry_after_ms: 50 });
+                return Err(RequestError::Busy { what, retry_after_ms: 50 });
             }
             let response = receiver.await;
             requester.is_answered = true;
             response.unwrap_or_else(|_stopped| {
-                Err(Refusal::Unavailable("this node is stopping".to_owned()))
+                Err(RequestError::Unavailable("this node is stopping".to_owned()))
             })
         })
     }
@@ -291,7 +291,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
         &self,
         request: CouncilRequest,
         deadline_ms: u64,
-    ) -> Pending<Result<CouncilReply, Refusal>> {
+    ) -> ReplyFuture<Result<CouncilReply, RequestError>> {
         match self.council.get() {
             Some(callback) => callback(request, deadline_ms),
             None => Box::pin(std::future::ready(Err(no_council()))),
@@ -304,7 +304,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
             let mut waiters = self.lock();
             let id = CallId(waiters.next_id());
             if waiters.ended {
-                queue.push_always(Err(Refusal::Unavailable("this node is stopping".to_owned())));
+                queue.push_always(Err(RequestError::Unavailable(
+                    "this node is stopping".to_owned(),
+                )));
                 queue.close();
             } else {
                 waiters.calls.insert(id, queue.clone());
@@ -315,52 +317,57 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
         if self.parts.mailbox.inputs.push(input).is_err() {
             self.lock().calls.remove(&id);
             let what = "the node's mailbox".to_owned();
-            queue.push_always(Err(Refusal::Busy { what, retry_after_ms: 50 }));
+            queue.push_always(Err(RequestError::Busy { what, retry_after_ms: 50 }));
             queue.close();
         }
         Box::new(CallStream { handle: self.clone(), id, queue, unread })
     }
 
-    fn put_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let blobs = self.parts.blobs.clone();
         Box::pin(async move { blobs.put(content).await })
     }
 
-    fn put_agents_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn put_agents_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let blobs = self.parts.blobs.clone();
         Box::pin(async move { blobs.put_for_agent(content).await })
     }
 
-    fn check_agents_key(&self, namespace: &str, key: &str, bytes: usize) -> Result<(), Refusal> {
-        let group = kv::group_of(self.layout(), namespace, kv::segment(key));
-        self.parts.groups.view(group).kv_check_share(namespace, key, bytes)
+    fn check_agents_key(
+        &self,
+        namespace: &str,
+        key: &str,
+        bytes: usize,
+    ) -> Result<(), RequestError> {
+        let group = kv::group_of(self.layout(), namespace, kv::partition_key(key));
+        self.parts.groups.view(group).kv_check_quota(namespace, key, bytes)
     }
 
-    fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
+    fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
         let blobs = self.parts.blobs.clone();
         Box::pin(async move { blobs.bytes(digest).await })
     }
 
-    fn get_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let blobs = self.parts.blobs.clone();
         Box::pin(async move { blobs.get(digest).await })
     }
 
-    fn events(&self, after: Option<Revision>) -> Box<dyn Source<Result<Event, Refusal>>> {
+    fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>> {
         Box::new(self.parts.mailbox.events.watch(after))
     }
 
-    fn layout(&self) -> Layout {
+    fn layout(&self) -> ShardLayout {
         self.parts.groups.layout()
     }
 
-    fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, Refusal>>> {
+    fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, RequestError>>> {
         let (groups, changed) = (self.parts.groups.clone(), self.parts.mailbox.changed.clone());
         let group = watch.group(self.layout());
         Box::new(KvWatchStream::new(watch, changed, move || groups.view(group)))
     }
 
-    fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, Refusal>>> {
+    fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {
         Box::new(Backup::new(self.clone(), blobs))
     }
 
@@ -382,8 +389,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
             let of_versions: Vec<_> =
                 of_versions.map(|(epoch, value)| (epoch.to_string(), value)).collect();
             match family {
-                [Figure { name, help, epoch: None, value }] => page.figure(name, help, *value),
-                [Figure { name, help, .. }, ..] => {
+                [KernelMetric { name, help, epoch: None, value }] => {
+                    page.metric(name, help, *value)
+                }
+                [KernelMetric { name, help, .. }, ..] => {
                     let samples = of_versions.iter();
                     let samples =
                         samples.map(|(epoch, value)| ([("epoch", epoch.as_str())], *value));
@@ -402,15 +411,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Door for Handle<RT, D, W> {
 }
 
 /// The caller's stream of call events. Dropping it cancels the call.
-struct CallStream<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct CallStream<RT: AsyncRuntime, D: Disk, W: Network> {
     handle: Handle<RT, D, W>,
     id: CallId,
     queue: Queue<CallItem>,
     unread: Unread,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<CallItem> for CallStream<RT, D, W> {
-    fn next(&mut self) -> Borrowed<'_, Option<CallItem>> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Source<CallItem> for CallStream<RT, D, W> {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<CallItem>> {
         Box::pin(async {
             let event = self.queue.pop().await?;
             self.unread.read(&event);
@@ -419,7 +428,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<CallItem> for CallStream<RT, D, 
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Drop for CallStream<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for CallStream<RT, D, W> {
     fn drop(&mut self) {
         if self.handle.lock().calls.remove(&self.id).is_some() {
             self.handle.parts.mailbox.inputs.push_always(Input::CancelCall(self.id));
@@ -451,7 +460,7 @@ mod tests {
         let (taken, queue) = send_event(8);
         assert!(!taken);
         assert!(
-            matches!(queue.try_pop(), Some(Err(Refusal::Timeout(_)))),
+            matches!(queue.try_pop(), Some(Err(RequestError::Timeout(_)))),
             "the caller gets an error"
         );
         let read = queues[0].1.try_pop().expect("a part");

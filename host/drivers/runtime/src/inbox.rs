@@ -12,7 +12,9 @@ use openraft_rt::AsyncRuntime;
 use quorate_kernel::io::Input;
 use quorate_ledger::Ledger;
 use quorate_raft::Observer;
-use quorate_types::{Disk, EventKind, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireEvent};
+use quorate_types::{
+    Disk, EventKind, GroupId, Inbox, Index, Lane, Network, NetworkEvent, NodeId, Term,
+};
 
 use crate::blobs::BlobExchange;
 use crate::groups::Groups;
@@ -109,9 +111,9 @@ fn log_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledger
 
 /// Routes network events by lane. It is created before the network; the Raft groups and the blob
 /// exchange need the network and are attached later. Clones share state.
-pub struct Router<RT: AsyncRuntime, D: Disk, W: Wire>(Arc<RouterState<RT, D, W>>);
+pub struct Router<RT: AsyncRuntime, D: Disk, W: Network>(Arc<RouterState<RT, D, W>>);
 
-struct RouterState<RT: AsyncRuntime, D: Disk, W: Wire> {
+struct RouterState<RT: AsyncRuntime, D: Disk, W: Network> {
     mailbox: Mailbox,
     groups: OnceLock<Groups<RT, D>>,
     blobs: OnceLock<BlobExchange<RT, D, W>>,
@@ -120,19 +122,19 @@ struct RouterState<RT: AsyncRuntime, D: Disk, W: Wire> {
     version_filter: VersionFilter,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Router<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for Router<RT, D, W> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> std::fmt::Debug for Router<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for Router<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Router").field("mailbox", &self.0.mailbox).finish_non_exhaustive()
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Router<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
     /// Creates a router that delivers only to the mailbox until `open` is called.
     pub fn new(mailbox: Mailbox) -> Self {
         Self(Arc::new(RouterState {
@@ -175,10 +177,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Router<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Router<RT, D, W> {
-    async fn deliver(&self, event: WireEvent) {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Inbox for Router<RT, D, W> {
+    async fn deliver(&self, event: NetworkEvent) {
         let state = &self.0;
-        if let WireEvent::Frame { from, lane, frame } = &event
+        if let NetworkEvent::Frame { from, lane, frame } = &event
             && let Err((error, is_new)) = state.version_filter.check(*from, *lane, frame)
         {
             if is_new {
@@ -187,7 +189,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Router<RT, D, W> {
             return;
         }
         match event {
-            WireEvent::Frame { from, lane, frame } => match lane {
+            NetworkEvent::Frame { from, lane, frame } => match lane {
                 Lane::Append | Lane::Vote | Lane::Snapshot => {
                     if let Some(groups) = state.groups.get() {
                         groups.deliver(from, lane, frame).await;
@@ -199,26 +201,26 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Inbox for Router<RT, D, W> {
                     }
                 }
                 Lane::Gossip | Lane::Call | Lane::Control => {
-                    let event = WireEvent::Frame { from, lane, frame };
-                    if state.mailbox.inputs.push(Input::Wire(event)).is_err() {
+                    let event = NetworkEvent::Frame { from, lane, frame };
+                    if state.mailbox.inputs.push(Input::Network(event)).is_err() {
                         tracing::warn!(%from, ?lane, "dropped a frame: the kernel's mailbox is full");
                     }
                 }
             },
-            WireEvent::PeerUp(peer) => {
+            NetworkEvent::PeerUp(peer) => {
                 self.peer(peer, true);
                 if let Some(groups) = state.groups.get() {
                     groups.peer_up(peer);
                 }
-                state.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerUp(peer)));
+                state.mailbox.inputs.push_always(Input::Network(NetworkEvent::PeerUp(peer)));
             }
-            WireEvent::PeerGone(peer, how) => {
+            NetworkEvent::PeerDown(peer, how) => {
                 state.version_filter.forget(peer);
                 self.peer(peer, false);
                 if let Some(groups) = state.groups.get() {
                     groups.peer_gone(peer, how);
                 }
-                state.mailbox.inputs.push_always(Input::Wire(WireEvent::PeerGone(peer, how)));
+                state.mailbox.inputs.push_always(Input::Network(NetworkEvent::PeerDown(peer, how)));
             }
         }
     }

@@ -30,11 +30,11 @@ pub mod recovery;
 mod samples;
 
 pub use blobs::BlobExchange;
-pub use discovery::{Contact, Dial, Listener};
-pub use event_loop::Crank;
+pub use discovery::{Contact, Dial, DiscoveryObserver};
+pub use event_loop::EventLoop;
 pub use groups::Groups;
 pub use handle::{Handle, Origin};
 pub use parts::Parts;
-pub use plugin_host::Guests;
+pub use plugin_host::PluginHost;
 pub use recovery::admission::AdmissionError;
 pub use recovery::{admission, repair};

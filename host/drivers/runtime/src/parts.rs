@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use openraft_rt::AsyncRuntime;
-use quorate_types::{Disk, Time, Wire};
+use quorate_types::{Disk, Network, Time};
 
 use crate::blobs::BlobExchange;
 use crate::groups::Groups;
 use crate::inbox::Mailbox;
-use crate::plugin_host::Guests;
+use crate::plugin_host::PluginHost;
 
 /// Returns wall time in microseconds since 1970-01-01 UTC. Injected so that it can be simulated.
 pub type WallClock = Arc<dyn Fn() -> Time + Send + Sync>;
 
 /// The components that the event loop drives.
-pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
+pub struct Parts<RT: AsyncRuntime, D: Disk, W: Network> {
     /// The kernel's input queue.
     pub mailbox: Mailbox,
     /// The replicated groups.
@@ -22,23 +22,21 @@ pub struct Parts<RT: AsyncRuntime, D: Disk, W: Wire> {
     /// The blob exchange.
     pub blobs: BlobExchange<RT, D, W>,
     /// The connection to the peers.
-    // RENAME: network
-    pub wire: W,
+    pub network: W,
     /// The host of agents and policies.
-    // RENAME: plugins
-    pub guests: Arc<dyn Guests>,
+    pub plugins: Arc<dyn PluginHost>,
     /// The wall clock.
     pub wall: WallClock,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Clone for Parts<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for Parts<RT, D, W> {
     fn clone(&self) -> Self {
         Self {
             mailbox: self.mailbox.clone(),
             groups: self.groups.clone(),
             blobs: self.blobs.clone(),
-            wire: self.wire.clone(),
-            guests: Arc::clone(&self.guests),
+            network: self.network.clone(),
+            plugins: Arc::clone(&self.plugins),
             wall: Arc::clone(&self.wall),
         }
     }

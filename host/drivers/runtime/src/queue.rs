@@ -122,8 +122,7 @@ impl<T> Queue<T> {
 
 /// Yields once to the thread's other tasks, which the consumer of a queue that other threads keep
 /// filling would otherwise starve.
-// RENAME: yield_now
-pub async fn step_aside() {
+pub async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|context| {
         if std::mem::replace(&mut has_yielded, true) {

@@ -5,26 +5,26 @@
 
 use std::process::ExitCode;
 
-use quorate_sim::{Budget, Law, Plan, run_many};
+use quorate_sim::{Budget, Invariant, Plan, run_batch};
 
 /// The invariants that a commit without a quorum can violate.
-const INVARIANTS: [Law; 5] = [
-    Law::Durability,
-    Law::LeaderCompleteness,
-    Law::StateMachineSafety,
-    Law::StateDigest,
-    Law::LogMatching,
+const INVARIANTS: [Invariant; 5] = [
+    Invariant::Durability,
+    Invariant::LeaderCompleteness,
+    Invariant::StateMachineSafety,
+    Invariant::StateDigest,
+    Invariant::LogMatching,
 ];
 
 fn main() -> ExitCode {
     let seeds = std::env::args().nth(1).and_then(|seeds| seeds.parse().ok()).unwrap_or(1_000);
     let plan = Plan { nodes: Some(5), rate: Some(40), seconds: 30, ..Plan::default() };
     let budget = Budget { wall: None, threads: 2 };
-    let summary = run_many(1..seeds + 1, &plan, budget, |summary| {
-        summary.failed.iter().any(|failure| failure.breaks(&INVARIANTS))
+    let summary = run_batch(1..seeds + 1, &plan, budget, |summary| {
+        summary.failed.iter().any(|failure| failure.violates(&INVARIANTS))
     });
     println!("{summary}");
-    match summary.failed.iter().find(|failure| failure.breaks(&INVARIANTS)) {
+    match summary.failed.iter().find(|failure| failure.violates(&INVARIANTS)) {
         Some(failure) => {
             println!("found in seed {}:\n{failure}", failure.seed);
             ExitCode::SUCCESS

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use quorate_sim::{Budget, PROFILES, Plan, run_many};
+use quorate_sim::{Budget, PROFILES, Plan, run_batch};
 
 /// The allocator of the `quorate` binary.
 #[global_allocator]
@@ -39,7 +39,7 @@ fn main() -> ExitCode {
     };
     let threads = std::thread::available_parallelism().map_or(1, NonZero::get);
     let started = Instant::now();
-    let summary = run_many(seeds, &plan, Budget { wall: None, threads }, |_| false);
+    let summary = run_batch(seeds, &plan, Budget { wall: None, threads }, |_| false);
     let minutes = started.elapsed().as_secs_f64() / 60.0 * threads as f64;
     let hours = summary.simulated.as_secs_f64() / 3_600.0;
     summary.failed.iter().for_each(|failure| println!("{failure}"));

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 /// A property that the checkers verify in every run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-// RENAME: Invariant
-pub enum Law {
+pub enum Invariant {
     /// An (index, term) pair identifies one entry with one predecessor.
     LogMatching,
     /// Each term has at most one leader.
@@ -64,7 +63,7 @@ pub enum Law {
     Determinism,
 }
 
-impl fmt::Display for Law {
+impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::LogMatching => "log matching",
@@ -101,13 +100,13 @@ impl fmt::Display for Law {
 /// A violation as a checker returns it, without a timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CheckError {
-    pub(crate) invariant: Law,
+    pub(crate) invariant: Invariant,
     pub(crate) message: String,
 }
 
 pub(crate) type Verdict = Result<(), CheckError>;
 
-impl Law {
+impl Invariant {
     pub(crate) fn violated(self, message: impl Into<String>) -> Verdict {
         Err(CheckError { invariant: self, message: message.into() })
     }
@@ -115,7 +114,7 @@ impl Law {
 
 #[cfg(test)]
 #[track_caller]
-pub(crate) fn assert_violates(verdict: Verdict, expected: Law) {
+pub(crate) fn assert_violates(verdict: Verdict, expected: Invariant) {
     assert_eq!(verdict.map_err(|error| error.invariant), Err(expected));
 }
 
@@ -125,14 +124,13 @@ pub struct Violation {
     /// The virtual time since the start of the run.
     pub at: Duration,
     /// The violated invariant.
-    // RENAME: invariant
-    pub law: Law,
+    pub invariant: Invariant,
     /// A human-readable description.
     pub message: String,
 }
 
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:.6} s: {}: {}", self.at.as_secs_f64(), self.law, self.message)
+        write!(f, "{:.6} s: {}: {}", self.at.as_secs_f64(), self.invariant, self.message)
     }
 }

@@ -10,7 +10,7 @@
 //! * `runtime`, `disk`, `network`: the simulated environment. `cluster`: the nodes in it.
 //! * `config`: the parameters of a run. `chaos`: its faults. `workload`: its clients.
 //! * `world`: routes observations to the `trace` and the `checkers`.
-//! * `runner`: [`run_seed`] and [`run_many`]. A seed that violates an invariant, panics or hangs is
+//! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs is
 //!   reported with the command that replays it.
 //! * `scenarios`: scripted partitions, failovers and upgrades.
 
@@ -33,15 +33,17 @@ mod trace;
 mod workload;
 mod world;
 
-pub use config::bug_names::{UnknownFault, enabled_bugs, plant};
+pub use config::bug_names::{UnknownBug, enabled_bugs, inject_bug};
 pub use config::{NODES_MAX, PROFILES, Plan};
-pub use invariant::{Law, Violation};
+pub use invariant::{Invariant, Violation};
 pub use quorate_raft::Profile;
-pub use runner::batch::{Budget, Failure, Summary, run_many};
-pub use runner::injected_bugs::{BUGS, Bug, Detection, RECORD};
+pub use runner::batch::{Budget, Failure, Summary, run_batch};
+pub use runner::injected_bugs::{BUGS, Bug, Detection, RECORDED_SEEDS_PATH};
 pub use runner::shrink::{Shrunk, shrink};
 pub use runner::{COMMIT, Outcome, replay, run_seed};
-pub use scenarios::failover::{Exit, Failover, play_failover};
-pub use scenarios::partition::{LEADERLESS_MAX, Scene, Seen, Trap, idle_elections, play_trap};
-pub use scenarios::rolling_upgrade::{UpgradeReport, play_updates};
-pub use stats::{RARE, Tally};
+pub use scenarios::failover::{Failover, LeaderExit, run_failover};
+pub use scenarios::partition::{
+    LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
+};
+pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
+pub use stats::{RARE_COUNTERS, Stats};

@@ -20,27 +20,24 @@ pub trait Model {
     /// The object's state.
     type State: Clone + Eq + Hash;
     /// An operation together with its result, if known.
-    // RENAME: Op
-    type Act;
+    type Op;
 
     /// Returns the initial state.
     fn initial() -> Self::State;
 
     /// Returns the state after `op`, or `None` if `state` cannot produce its result.
-    fn step(state: &Self::State, op: &Self::Act) -> Option<Self::State>;
+    fn step(state: &Self::State, op: &Self::Op) -> Option<Self::State>;
 }
 
 /// One operation in a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation<A> {
     /// The invocation time, on a clock that all callers share.
-    // RENAME: start
-    pub begin: u64,
+    pub start: u64,
     /// The response time, or `None` if the outcome is unknown.
     pub end: Option<u64>,
     /// The operation and its result.
-    // RENAME: op
-    pub act: A,
+    pub op: A,
 }
 
 /// The start or end of an operation.
@@ -64,7 +61,7 @@ impl Events {
         // At equal times starts sort first, so the operations overlap, which is more permissive.
         let mut times: Vec<(u64, bool, usize)> = Vec::with_capacity(2 * operations.len());
         for (number, operation) in operations.iter().enumerate() {
-            times.push((operation.begin, false, number));
+            times.push((operation.start, false, number));
             times.push((operation.end.unwrap_or(u64::MAX), true, number));
         }
         times.sort_unstable();
@@ -102,23 +99,21 @@ pub struct Counterexample {
     /// The indexes of the prefix's operations, in linearization order.
     pub order: Vec<usize>,
     /// The index of the operation whose result fits nowhere.
-    // RENAME: rejected
-    pub on: usize,
+    pub rejected: usize,
 }
 
 /// Checks that a history is linearizable.
 ///
 /// # Errors
 /// Returns the longest linearizable prefix found if the history is not linearizable.
-pub fn check<M: Model>(operations: &[Operation<M::Act>]) -> Result<(), Counterexample> {
-    check_within::<M>(operations, u64::MAX).unwrap_or(Ok(()))
+pub fn check<M: Model>(operations: &[Operation<M::Op>]) -> Result<(), Counterexample> {
+    check_bounded::<M>(operations, u64::MAX).unwrap_or(Ok(()))
 }
 
 /// Like [`check`], but returns `None` after `steps_max` steps. Unanswered operations make invalid
 /// histories expensive, because every subset of them must be tried.
-// RENAME: check_bounded
-pub fn check_within<M: Model>(
-    operations: &[Operation<M::Act>],
+pub fn check_bounded<M: Model>(
+    operations: &[Operation<M::Op>],
     steps_max: u64,
 ) -> Option<Result<(), Counterexample>> {
     let mut rng = Rng::new(0x11ea);
@@ -132,7 +127,7 @@ pub fn check_within<M: Model>(
     let mut taken = 0_u128;
     let mut seen: HashSet<(u128, M::State)> = HashSet::new();
     let mut path: Vec<(usize, M::State)> = Vec::new();
-    let mut best = Counterexample { order: Vec::new(), on: 0 };
+    let mut best = Counterexample { order: Vec::new(), rejected: 0 };
     let mut at = events.next[HEAD];
     let mut steps = 0;
     while open > 0 {
@@ -143,7 +138,7 @@ pub fn check_within<M: Model>(
         let Event { operation, end } = events.all[at];
         if let Some(end) = end {
             let is_answered = operations[operation].end.is_some();
-            let after = M::step(&state, &operations[operation].act)
+            let after = M::step(&state, &operations[operation].op)
                 // An unanswered operation that changes nothing here would only double the search.
                 .filter(|after| is_answered || *after != state)
                 .filter(|after| seen.insert((taken ^ hashes[operation], after.clone())));
@@ -162,7 +157,7 @@ pub fn check_within<M: Model>(
         // At an end event every candidate has been tried, so an earlier choice was wrong.
         if best.order.len() <= path.len() {
             let order = path.iter().map(|(at, _)| events.all[*at].operation).collect();
-            best = Counterexample { order, on: operation };
+            best = Counterexample { order, rejected: operation };
         }
         let Some((start, before)) = path.pop() else { return Some(Err(best)) };
         let Event { operation, end } = events.all[start];

@@ -4,8 +4,7 @@ use std::fmt;
 use std::ops::AddAssign;
 
 /// The names of the counters that depend on faults which few seeds draw.
-// RENAME: RARE_COUNTERS
-pub const RARE: [&str; 2] = ["nodes repaired", "nodes refused"];
+pub const RARE_COUNTERS: [&str; 2] = ["nodes repaired", "nodes refused"];
 
 /// Declares a struct of counters from `field: key` pairs.
 macro_rules! counters {
@@ -31,8 +30,7 @@ macro_rules! counters {
 counters! {
     /// Counts of acknowledged operations and other notable events.
     #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    // RENAME: Stats
-    pub struct Tally {
+    pub struct Stats {
         /// Submissions acknowledged.
         acks: "acknowledgements",
         /// Tasks completed.
@@ -74,13 +72,13 @@ counters! {
         /// Times that all groups served requests again within the bound after a fault.
         recoveries: "recoveries in time",
         /// Nodes whose corrupt log or snapshot was fetched from peers.
-        repaired: RARE[0],
+        repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.
-        rejected: RARE[1],
+        rejected: RARE_COUNTERS[1],
     }
 }
 
-impl fmt::Display for Tally {
+impl fmt::Display for Stats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = self.counts().map(|(name, count)| format!("{count} {name}"));
         f.write_str(&counts.join(", "))

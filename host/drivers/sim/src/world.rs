@@ -8,12 +8,12 @@ use std::time::Duration;
 use crate::runtime::elapsed;
 use quorate_ledger::{Ledger, Views};
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Digest, EventKind, GroupId, Index, Layout, NodeId, Term};
+use quorate_types::{Digest, EventKind, GroupId, Index, NodeId, ShardLayout, Term};
 
 use crate::checkers::{Checkers, GroupChecker};
 use crate::disk::SimLog;
-use crate::invariant::{CheckError, Law, Verdict, Violation};
-use crate::stats::Tally;
+use crate::invariant::{CheckError, Invariant, Verdict, Violation};
+use crate::stats::Stats;
 use crate::sync::locked;
 use crate::trace::Trace;
 
@@ -24,7 +24,7 @@ struct Journal {
     trace: Trace,
     violations: Vec<Violation>,
     faults: u64,
-    stats: Tally,
+    stats: Stats,
 }
 
 struct WorldState {
@@ -55,7 +55,7 @@ impl World {
             trace: Trace::new(keep_lines),
             violations: Vec::new(),
             faults: 0,
-            stats: Tally::default(),
+            stats: Stats::default(),
         };
         let (checkers, groups) = (Checkers::default(), BTreeMap::new());
         let state = WorldState { journal, checkers, groups, initial_voters, stable: None };
@@ -92,7 +92,7 @@ impl World {
         (stable.voters == self.voters()).then_some(stable)
     }
 
-    pub(crate) fn report(&self, invariant: Law, message: impl Into<String>) {
+    pub(crate) fn report(&self, invariant: Invariant, message: impl Into<String>) {
         self.record(invariant.violated(message));
     }
 
@@ -132,7 +132,7 @@ impl World {
         self.with_group(group, |checker, _record| [checker.voters.acknowledged(voters)]);
     }
 
-    pub(crate) fn count(&self, add: impl FnOnce(&mut Tally)) {
+    pub(crate) fn count(&self, add: impl FnOnce(&mut Stats)) {
         add(&mut locked(&self.0).journal.stats);
     }
 
@@ -151,7 +151,7 @@ impl World {
     }
 
     /// Checks the log that a starting node recovered.
-    pub(crate) fn opened(&self, node: NodeId, layout: Layout, log: &SimLog) {
+    pub(crate) fn opened(&self, node: NodeId, layout: ShardLayout, log: &SimLog) {
         let mut state = locked(&self.0);
         let state = &mut *state;
         for group in layout.groups() {
@@ -245,7 +245,7 @@ impl World {
             journal.record_in(group, checkers.epochs.observe(group, at, Some(&command), &[]));
         }
         journal.record_in(group, checkers.epochs.observe(group, index, newest.as_ref(), events));
-        checkers.watches.compacted(group, view.kv_forgotten());
+        checkers.watches.compacted(group, view.kv_compacted());
         journal.record_in(group, checkers.locks.follow(view, elapsed()));
         // The state may be ahead of the reported entry.
         if view.index() <= index {
@@ -306,13 +306,13 @@ pub(crate) struct RunResults {
     pub(crate) lines: Vec<String>,
     pub(crate) violations: Vec<Violation>,
     pub(crate) faults: u64,
-    pub(crate) stats: Tally,
+    pub(crate) stats: Stats,
 }
 
 impl Journal {
     fn record(&mut self, verdict: Verdict) {
         let Err(CheckError { invariant, message }) = verdict else { return };
-        let violation = Violation { at: elapsed(), law: invariant, message };
+        let violation = Violation { at: elapsed(), invariant, message };
         self.trace.message(violation.at, &format!("{invariant}: {}", violation.message));
         if self.violations.len() < VIOLATIONS_MAX {
             self.violations.push(violation);

@@ -12,10 +12,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_ledger::FEATURE_LEVEL_KNOWN;
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
-    BUGS, Budget, Bug, Exit, Failover, LEADERLESS_MAX, Plan, Profile, RARE, Scene, Seen, Summary,
-    Trap, idle_elections, play_failover, play_trap, play_updates, run_many, run_seed, shrink,
+    BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
+    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, idle_elections, run_batch,
+    run_failover, run_partition, run_rolling_upgrade, run_seed, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -89,7 +90,7 @@ fn log(text: &str) {
 fn run(seeds: Range<u64>, plan: &Plan) -> Summary {
     let started = Instant::now();
     let budget = Budget { wall: None, threads: THREADS };
-    let summary = run_many(seeds, plan, budget, |summary| !summary.failed.is_empty());
+    let summary = run_batch(seeds, plan, budget, |summary| !summary.failed.is_empty());
     log(&format!("{summary}, in {:.0} s of real time", started.elapsed().as_secs_f64()));
     assert_clean(&summary);
     assert!(summary.repeated >= summary.seeds / 20, "too few repeated runs: {summary}");
@@ -101,8 +102,8 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     let _serial = serialize();
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
-    for (name, count) in mixed.tally.counts() {
-        let rare = RARE.contains(&name);
+    for (name, count) in mixed.stats.counts() {
+        let rare = RARE_COUNTERS.contains(&name);
         let enough = tier.pick(rare || count > 0, count > mixed.seeds / if rare { 50 } else { 4 });
         assert!(enough, "too few {name} to mean anything: {mixed}");
     }
@@ -113,7 +114,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     let quiet = Plan { rate: Some(1), seconds: 150, nodes, shards, profile, ..keys };
     let quiet = run(tier.pick(593..601, 581..1_321), &quiet);
     for store in [&busy, &quiet] {
-        assert!(store.tally.keys > 100 * store.seeds, "too few key operations: {store}");
+        assert!(store.stats.keys > 100 * store.seeds, "too few key operations: {store}");
     }
     let all = [mixed, busy, quiet];
     assert!(all.iter().all(|one| one.faults > 0), "a sweep injected no faults");
@@ -161,14 +162,15 @@ fn check_detected(bug: &Bug) -> Result<String, String> {
     let Some(seed) = bug.seed() else {
         return Err(format!("{} is not recorded", bug.name));
     };
-    let violations = run_seed(seed, &bug.plan()).complaints;
-    let Some(broken) = violations.iter().find(|found| bug.laws.contains(&found.law)) else {
+    let violations = run_seed(seed, &bug.plan()).violations;
+    let Some(broken) = violations.iter().find(|found| bug.invariants.contains(&found.invariant))
+    else {
         return Err(format!(
             "{} violates none of {:?} in seed {seed}; {RERECORD}",
-            bug.name, bug.laws
+            bug.name, bug.invariants
         ));
     };
-    if let Some(found) = run_seed(seed, &bug.control()).complaints.first() {
+    if let Some(found) = run_seed(seed, &bug.control()).violations.first() {
         return Err(format!("seed {seed} without {}: {found}", bug.name));
     }
     Ok(format!("{:<26} seed {seed:>4}: {broken}", bug.name))
@@ -191,15 +193,15 @@ fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
     let _serial = serialize();
     let mut scenarios = Vec::new();
     for (partition, nodes) in
-        Trap::ALL.into_iter().flat_map(|partition| [3, 5, 7].map(|nodes| (partition, nodes)))
+        Partition::ALL.into_iter().flat_map(|partition| [3, 5, 7].map(|nodes| (partition, nodes)))
     {
         for (busy, profile) in
             [false, true].into_iter().flat_map(|busy| PROFILES.map(|profile| (busy, profile)))
         {
             // Three nodes are the cheapest, and split their votes just as easily.
             let seeds = if nodes == 3 { 1..=4 } else { 1..=1 };
-            scenarios.extend(seeds.map(|seed| Scene {
-                trap: partition,
+            scenarios.extend(seeds.map(|seed| PartitionScenario {
+                partition,
                 nodes,
                 profile,
                 busy,
@@ -208,13 +210,15 @@ fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
         }
     }
     // Each partition has 24 scenarios. A step coprime to 24 samples different ones for each.
-    let scenarios: Vec<Scene> = scenarios.into_iter().step_by(tier.pick(19, 1)).collect();
+    let scenarios: Vec<PartitionScenario> =
+        scenarios.into_iter().step_by(tier.pick(19, 1)).collect();
     let worst = Mutex::new(BTreeMap::new());
     with_each(&scenarios, |scenario| {
-        let Seen { leaderless, unserved, complaints: violations } = play_trap(*scenario);
+        let PartitionReport { leaderless, unserved, violations } = run_partition(*scenario);
         assert_eq!(violations, [], "{scenario:?}");
         let mut worst = worst.lock().unwrap_or_else(PoisonError::into_inner);
-        let so_far = worst.entry(format!("{:?}", scenario.trap)).or_insert([Duration::ZERO; 2]);
+        let so_far =
+            worst.entry(format!("{:?}", scenario.partition)).or_insert([Duration::ZERO; 2]);
         *so_far = [leaderless.max(so_far[0]), unserved.max(so_far[1])];
     });
     let worst = worst.into_inner().unwrap_or_else(PoisonError::into_inner);
@@ -226,7 +230,12 @@ fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
 const CLUSTERS: [(u64, u64, u64); 3] = [(3, 0, 40), (5, 1, 12), (7, 2, 8)];
 
 /// The median and the longest stall of puts over the seeds of these clusters.
-fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) -> [Duration; 2] {
+fn gaps(
+    tier: Tier,
+    exit: LeaderExit,
+    profile: Profile,
+    clusters: &[(u64, u64, u64)],
+) -> [Duration; 2] {
     let scenarios = clusters.iter().flat_map(|&(nodes, down, seeds)| {
         (1..=tier.pick(seeds / 4, seeds)).map(move |seed| Failover {
             exit,
@@ -238,7 +247,7 @@ fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) 
     });
     let gaps = Mutex::new(Vec::new());
     with_each(&Vec::from_iter(scenarios), |scenario| {
-        let (gap, violations) = play_failover(*scenario);
+        let (gap, violations) = run_failover(*scenario);
         assert_eq!(violations, [], "{scenario:?}");
         gaps.lock().unwrap_or_else(PoisonError::into_inner).push((gap, *scenario));
     });
@@ -252,13 +261,13 @@ fn gaps(tier: Tier, exit: Exit, profile: Profile, clusters: &[(u64, u64, u64)]) 
 /// The preferred successor may lack the last entries, or be down itself.
 fn killed_leader_is_replaced_without_an_election_timeout(tier: Tier) {
     let _serial = serialize();
-    let [median, longest] = gaps(tier, Exit::Killed, Profile::Default, &CLUSTERS);
+    let [median, longest] = gaps(tier, LeaderExit::Killed, Profile::Default, &CLUSTERS);
     assert!(median <= Duration::from_millis(20) && longest <= Duration::from_millis(100));
 }
 
 fn graceful_leader_exit_barely_interrupts_writes(tier: Tier) {
     let _serial = serialize();
-    for exit in [Exit::Transferred, Exit::Stopped] {
+    for exit in [LeaderExit::Transferred, LeaderExit::Stopped] {
         let [_median, longest] = gaps(tier, exit, Profile::Default, &CLUSTERS[..2]);
         assert!(longest <= Duration::from_millis(20));
     }
@@ -268,7 +277,7 @@ fn graceful_leader_exit_barely_interrupts_writes(tier: Tier) {
 fn silent_leader_is_replaced_after_one_election(tier: Tier) {
     let _serial = serialize();
     for (profile, bound_ms) in PROFILES.into_iter().zip([700, 340]) {
-        let [_median, longest] = gaps(tier, Exit::Silent, profile, &[(3, 0, 60)]);
+        let [_median, longest] = gaps(tier, LeaderExit::Silent, profile, &[(3, 0, 60)]);
         assert!(longest <= Duration::from_millis(bound_ms));
     }
 }
@@ -298,19 +307,22 @@ fn shrinking_keeps_few_faults() {
     let Some(seed) = bug.seed() else { panic!("no recorded seed") };
     let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else { panic!("{RERECORD}") };
     log(&format!("{shrunk:?}"));
-    assert!(bug.laws.contains(&shrunk.law) && 4 * shrunk.kept.len() <= shrunk.faults, "{shrunk:?}");
-    assert!(shrunk.faults > shrunk.kept.len() && shrunk.command.contains("--only"));
-    let only = shrunk.kept.iter().map(|(number, _)| *number).collect();
+    assert!(
+        bug.invariants.contains(&shrunk.invariant) && 4 * shrunk.remaining.len() <= shrunk.faults,
+        "{shrunk:?}"
+    );
+    assert!(shrunk.faults > shrunk.remaining.len() && shrunk.command.contains("--only"));
+    let only = shrunk.remaining.iter().map(|(number, _)| *number).collect();
     let again = run_seed(seed, &Plan { only: Some(only), ..bug.plan() });
-    assert!(again.complaints.iter().any(|violation| violation.law == shrunk.law));
+    assert!(again.violations.iter().any(|violation| violation.invariant == shrunk.invariant));
 }
 
 #[test]
 fn rolling_upgrade_keeps_state_and_raises_feature_level() {
     let _serial = serialize();
-    for (known, first) in [([Some(1), None, Some(1)], 1), ([None; 3], FEATURE_LEVEL_KNOWN)] {
-        let seen = play_updates(known);
-        assert_eq!((&seen.complaints, seen.levels), (&vec![], [first, FEATURE_LEVEL_KNOWN]));
+    for (known, first) in [([Some(1), None, Some(1)], 1), ([None; 3], FEATURE_LEVEL_SUPPORTED)] {
+        let seen = run_rolling_upgrade(known);
+        assert_eq!((&seen.violations, seen.levels), (&vec![], [first, FEATURE_LEVEL_SUPPORTED]));
         assert!(seen.acks > 50, "{seen:?}");
     }
 }

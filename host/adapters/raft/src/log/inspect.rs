@@ -55,8 +55,7 @@ pub fn snapshot_voters(membership: &[u8]) -> Result<Vec<NodeId>, String> {
 }
 
 /// Encodes the membership of a snapshot that bootstraps a group of `voters` at this position.
-// RENAME: bootstrap_membership
-pub fn founding_membership(voters: &BTreeSet<NodeId>, index: Index, term: Term) -> Bytes {
+pub fn bootstrap_membership(voters: &BTreeSet<NodeId>, index: Index, term: Term) -> Bytes {
     let voters: BTreeSet<u64> = voters.iter().map(|voter| voter.0).collect();
     let membership = Membership::new_with_defaults(vec![voters], []);
     record::encode_membership(&StoredMembership::new(log_id(index, term), membership))
@@ -68,7 +67,6 @@ pub fn committed_mark(index: Index, term: Term) -> Option<Bytes> {
 }
 
 /// Encodes an uncommitted vote of `node` for itself, so that it grants no other vote in `term`.
-// RENAME: self_vote
-pub fn vote_for_itself(term: Term, node: NodeId) -> Bytes {
+pub fn self_vote(term: Term, node: NodeId) -> Bytes {
     record::encode_vote(&Vote::new(term.0, node.0))
 }

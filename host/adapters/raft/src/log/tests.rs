@@ -2,7 +2,7 @@
 
 use openraft::EntryPayload;
 use openraft_rt_sim::SimRuntime;
-use quorate_ledger::{Command, RosterMember, SystemCommand};
+use quorate_ledger::{ClusterMember, Command, SystemCommand};
 use quorate_storage::{DirectoryId, LogOptions, MemoryDisk};
 use quorate_types::{Term, Time};
 
@@ -78,7 +78,7 @@ fn commit_index_is_clamped_to_log() {
 fn finds_admissions_in_unapplied_entries() {
     SimRuntime::with_seed(1).block_on(async {
         let [name, peer, address] = ["n4", "peer", "10.0.0.4:4000"].map(str::to_owned);
-        let member = RosterMember { id: NEW, name, peer, address };
+        let member = ClusterMember { id: NEW, name, peer, address };
         let admit = Command::from(SystemCommand::AdmitMember(member)).encode(Time(1));
         let payloads = [EntryPayload::Blank, EntryPayload::Normal(Framed::command(&admit))];
         assert!(!store(&payloads[..1]).await.admits(NEW));
@@ -110,7 +110,7 @@ fn preparing_for_snapshot_truncates_only_conflicts() {
             store.log.append(GROUP, later.into(), drop).expect("taken");
             store.save_vote(&Vote::new(3, 2)).await.expect("written");
             let meta = SnapshotMeta { index: Index(index), term: Term(term), membership: payload };
-            make_way_for_snapshot(&store.log, (NEW, GROUP), &meta).await.expect("written");
+            prepare_log_for_snapshot(&store.log, (NEW, GROUP), &meta).await.expect("written");
             let vote = Vote::new(in_term, if in_term == 3 { 2 } else { NEW.0 });
             let found = (store.end(), store.read_vote().await.expect("read"));
             assert_eq!(found, (Index(last + 1), Some(vote)), "{meta:?}");

@@ -13,7 +13,7 @@ use std::time::Duration;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
 use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
-use quorate_types::quorum::{VotersError, check_voters, spare};
+use quorate_types::quorum::{VotersError, check_voters, fault_tolerance};
 use quorate_types::{Disk, NodeId};
 
 use crate::instance::{BusyGuard, Instance, MemberConfig};
@@ -50,8 +50,7 @@ pub enum MembersError {
     Unknown(NodeId),
     /// The node does not respond. A quorum that needs it might never form, even to roll back.
     #[error("{0} does not answer and would block every write; start it, then set the voters again")]
-    // RENAME: Unresponsive
-    Silent(NodeId),
+    Unresponsive(NodeId),
     /// The node would delay every commit until it has caught up.
     #[error("{node} is {entries} entries behind; try again when it has caught up")]
     Behind {
@@ -65,8 +64,7 @@ pub enum MembersError {
     Voter(NodeId),
     /// Another membership change is in progress.
     #[error("another membership change is in progress; retry when it completes")]
-    // RENAME: InProgress
-    UnderWay,
+    InProgress,
     /// The outcome is unknown: the change may still commit.
     #[error("no quorum has confirmed the change; check the voters before retrying")]
     NoQuorum,
@@ -113,7 +111,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let (instance, _guard) = self.lock_membership()?;
         let config = MemberConfig::of(&instance);
         if config.is_joint() {
-            return Err(MembersError::UnderWay);
+            return Err(MembersError::InProgress);
         }
         let old = config.voters();
         if old == voters {
@@ -134,10 +132,10 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         {
             self.transfer_to(next).await.map_err(|error| match error {
                 TransferError::NotLeader => MembersError::NotLeader { leader: None },
-                TransferError::Late(_)
+                TransferError::Timeout(_)
                 | TransferError::Behind(_)
-                | TransferError::Gone(_)
-                | TransferError::Silent(_)
+                | TransferError::Disconnected(_)
+                | TransferError::Unresponsive(_)
                 | TransferError::NotVoter(_) => MembersError::NoQuorum,
                 TransferError::Stopped => MembersError::Stopped,
             })?;
@@ -157,10 +155,10 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             });
         };
         let status = self.status();
-        if !status.leads {
+        if !status.is_leader {
             return Err(MembersError::NotLeader { leader: status.leader });
         }
-        let guard = BusyGuard::take(&self.inner.flags.changing).ok_or(MembersError::UnderWay)?;
+        let guard = BusyGuard::take(&self.inner.flags.changing).ok_or(MembersError::InProgress)?;
         Ok((instance, guard))
     }
 
@@ -221,9 +219,9 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let timeout = self.inner.profile.timing().election_max();
         let (own, outbox) = (self.inner.node, &self.inner.outbox);
         let is_silent = |node: &&NodeId| **node != own && !outbox.answers(**node, timeout);
-        let missing = voters.iter().filter(is_silent).nth(spare(voters.len()));
+        let missing = voters.iter().filter(is_silent).nth(fault_tolerance(voters.len()));
         if let Some(silent) = added.iter().find(is_silent).or(missing) {
-            return Some(MembersError::Silent(*silent));
+            return Some(MembersError::Unresponsive(*silent));
         }
         let matching = |node: &NodeId| replication.get(&node.0)?.map(|id| id.index);
         let lags = |node: &NodeId| lag(metrics.last_log_index, matching(node));
@@ -263,7 +261,7 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
             MembersError::NotLeader { leader: to.leader_id.map(NodeId) }
         }
         ClientWriteError::ChangeMembershipError(error) => match error {
-            ChangeMembershipError::InProgress(_) => MembersError::UnderWay,
+            ChangeMembershipError::InProgress(_) => MembersError::InProgress,
             ChangeMembershipError::EmptyMembership(_) => VotersError::Empty.into(),
             ChangeMembershipError::LearnerNotFound(missing) => {
                 MembersError::Unknown(NodeId(missing.node_id))
@@ -271,7 +269,7 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
             // A leader that has not committed an entry in its term yet soon will.
             ChangeMembershipError::UncommittedLeaderLog(_)
             | ChangeMembershipError::NodeMetadataChanged(_)
-            | ChangeMembershipError::UnsupportedMembershipTransition(_) => MembersError::UnderWay,
+            | ChangeMembershipError::UnsupportedMembershipTransition(_) => MembersError::InProgress,
         },
         // The leader changed between the two steps; the next leader completes the change.
         ClientWriteError::LogEntryDiscarded(_) | ClientWriteError::PreconditionFailed(_) => {

@@ -125,7 +125,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             }
         })?;
         // The remaining space is reserved for elections and for entries already accepted.
-        if self.inner.log.is_full() && self.status().leads {
+        if self.inner.log.is_full() && self.status().is_leader {
             return Err(ProposeError::DiskFull);
         }
         Ok(instance)

@@ -29,16 +29,13 @@ pub enum TransferError {
         "{0} is not connected; name a voter that is up, or omit the target to choose the voter \
          with the longest log"
     )]
-    // RENAME: Disconnected
-    Gone(NodeId),
+    Disconnected(NodeId),
     /// The target has not replied within an election timeout. No transfer was started.
     #[error("{0} does not answer; retry, or name another voter")]
-    // RENAME: Unresponsive
-    Silent(NodeId),
+    Unresponsive(NodeId),
     /// The target did not become leader in time.
     #[error("{0} did not take over in time")]
-    // RENAME: Timeout
-    Late(NodeId),
+    Timeout(NodeId),
     /// The group has stopped on this node.
     #[error("the group has stopped on this node")]
     Stopped,
@@ -48,15 +45,14 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// Transfers leadership to `to` if it is ready, or by default to the voter with the longest
     /// log. Succeeds at once if `to` is this node, or if no target is named and no other voter is
     /// connected.
-    // RENAME: transfer_leadership
-    pub async fn hand_over(&self, to: Option<NodeId>) -> Result<(), TransferError> {
-        if !self.status().leads {
+    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), TransferError> {
+        if !self.status().is_leader {
             return Err(TransferError::NotLeader);
         }
         let own = self.inner.node;
         match to {
             Some(to) if to == own => Ok(()),
-            Some(to) => self.hand_over_if_ready(to).await,
+            Some(to) => self.transfer_if_ready(to).await,
             None => {
                 let (instance, outbox) = (self.inner.slot.current(), &self.inner.outbox);
                 match instance.and_then(|instance| best_successor(&instance, own, outbox)) {
@@ -69,8 +65,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// Transfers leadership to `to` only if it is responsive and caught up. The check matters
     /// because a failed transfer blocks all proposals for two election timeouts.
-    // RENAME: transfer_if_ready
-    pub async fn hand_over_if_ready(&self, to: NodeId) -> Result<(), TransferError> {
+    pub async fn transfer_if_ready(&self, to: NodeId) -> Result<(), TransferError> {
         let instance = self.inner.slot.current().ok_or(TransferError::Stopped)?;
         let is_ready = {
             let metrics = instance.metrics();
@@ -82,12 +77,12 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
                 return Err(TransferError::NotVoter(to));
             }
             if self.inner.outbox.is_gone(to) {
-                return Err(TransferError::Gone(to));
+                return Err(TransferError::Disconnected(to));
             }
             let answered = metrics.heartbeat.as_ref().and_then(|answered| *answered.get(&to.0)?);
             let timeout = self.inner.profile.timing().election_max();
             if answered.is_some_and(|at| at.into_inner().elapsed() > timeout) {
-                return Err(TransferError::Silent(to));
+                return Err(TransferError::Unresponsive(to));
             }
             let matching = replication.get(&to.0).and_then(|id| id.as_ref().map(|id| id.index));
             let last = metrics.last_log_index.unwrap_or(0);
@@ -122,7 +117,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
                 // openraft rejects proposals once a transfer starts, even if the transfer fails.
                 // Only a new instance can lead again.
                 self.inner.flags.restart.store(true, Ordering::Release);
-                Err(TransferError::Late(to))
+                Err(TransferError::Timeout(to))
             }
         }
     }

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
-use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
+use quorate_types::{DisconnectReason, GroupId, Lane, Network, NodeId, SendError};
 
 use crate::rpc::message::{Message, encode};
 use crate::types::{OneshotRx, OneshotTx, locked};
@@ -51,7 +51,7 @@ struct PeerState<RT: AsyncRuntime> {
     /// By request id. Bounded by the clients: two replication windows, a snapshot and a vote.
     waiting: BTreeMap<u64, OneshotTx<RT, Message>>,
     /// The last connection event from the network.
-    connection: Option<Result<(), Gone>>,
+    connection: Option<Result<(), DisconnectReason>>,
     /// The peer disconnected and has not replied since, although it may have reconnected.
     gone: bool,
     /// Time of the last reply, including late ones.
@@ -76,7 +76,7 @@ pub(crate) struct Outbox<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> Outbox<RT> {
     /// The caller picks a random `first_id`, which requires a runtime task.
-    pub(crate) fn new<W: Wire>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
+    pub(crate) fn new<W: Network>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
         let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
         let (peers, read_pending) = (Mutex::default(), AtomicBool::new(false));
@@ -168,7 +168,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     }
 
     /// Fails every request to this peer.
-    pub(crate) fn peer_gone(&self, peer: NodeId, how: Gone) {
+    pub(crate) fn peer_gone(&self, peer: NodeId, how: DisconnectReason) {
         self.with(peer, |peer| {
             (peer.connection, peer.gone) = (Some(Err(how)), true);
             peer.waiting.clear();
@@ -198,7 +198,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
 
     /// Whether this peer's port refuses connections.
     pub(crate) fn is_dead(&self, peer: NodeId) -> bool {
-        self.with(peer, |peer| peer.connection == Some(Err(Gone::Refused)))
+        self.with(peer, |peer| peer.connection == Some(Err(DisconnectReason::Refused)))
     }
 
     fn with<T>(&self, peer: NodeId, update: impl FnOnce(&mut PeerState<RT>) -> T) -> T {
@@ -241,7 +241,7 @@ mod tests {
     #[derive(Clone)]
     struct NullWire;
 
-    impl Wire for NullWire {
+    impl Network for NullWire {
         fn send(&self, _to: NodeId, _lane: Lane, _frame: Bytes) -> Result<(), SendError> {
             Ok(())
         }
@@ -279,7 +279,7 @@ mod tests {
             let request = |_| outbox.request(peer, Lane::Vote, &message()).expect("sent");
             let pending: Vec<_> = (0..1_000).map(request).collect();
             std::thread::scope(|scope| {
-                scope.spawn(|| outbox.peer_gone(peer, Gone::Refused));
+                scope.spawn(|| outbox.peer_gone(peer, DisconnectReason::Refused));
                 pending.iter().for_each(|one| outbox.complete(peer, one.id, message()));
             });
             assert!(outbox.is_gone(peer), "{peer}");

@@ -295,7 +295,7 @@ mod tests {
     use futures::StreamExt;
     use openraft::EntryPayload;
     use openraft_rt_tokio::TokioRuntime;
-    use quorate_types::{GroupId, Wire};
+    use quorate_types::{GroupId, Network};
 
     use super::*;
     use crate::rpc::message::Frame;
@@ -305,7 +305,7 @@ mod tests {
     #[derive(Clone)]
     struct Sink(Arc<Mutex<Vec<Bytes>>>);
 
-    impl Wire for Sink {
+    impl Network for Sink {
         fn send(&self, _to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
             crate::types::locked(&self.0).push(frame);
             Ok(())

@@ -10,7 +10,8 @@ use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_storage::{DirectoryId, Log, LogOptions, Snapshots};
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{
-    Faults, Gone, GroupId, Index, Lane, NodeId, Payload, Submission, TaskId, TaskSpec, Time,
+    DisconnectReason, Faults, GroupId, Index, Lane, NodeId, Payload, Submission, TaskId, TaskSpec,
+    Time,
 };
 
 use super::checker::{Checker, Observed, RecordingObserver};
@@ -160,7 +161,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 
     /// Simulates power loss. Peers are notified with `gone`, if given.
-    pub(super) fn kill(&mut self, id: NodeId, gone: Option<Gone>) {
+    pub(super) fn kill(&mut self, id: NodeId, gone: Option<DisconnectReason>) {
         let node = self.nodes.get_mut(&id).unwrap();
         node.disk = node.disk.crash();
         node.raft = None;
@@ -173,7 +174,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     /// Kills a follower; its peers see a timeout.
     pub(super) async fn lose_follower(&mut self) -> NodeId {
         let offline = self.follower().await;
-        self.kill(offline, Some(Gone::Timeout));
+        self.kill(offline, Some(DisconnectReason::Timeout));
         offline
     }
 
@@ -192,7 +193,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     /// Shuts a node down gracefully.
     pub(super) async fn stop(&mut self, id: NodeId) {
         self.handle(id).shutdown().await;
-        self.kill(id, Some(Gone::Closed));
+        self.kill(id, Some(DisconnectReason::Closed));
     }
 
     /// Cuts a node off from all others, both ways.
@@ -214,8 +215,8 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     pub(super) fn disconnect(&self, one: NodeId, other: NodeId) {
         self.mesh.cut(one, other);
         self.mesh.cut(other, one);
-        self.handle(one).peer_gone(other, Gone::Timeout);
-        self.handle(other).peer_gone(one, Gone::Timeout);
+        self.handle(one).peer_gone(other, DisconnectReason::Timeout);
+        self.handle(other).peer_gone(one, DisconnectReason::Timeout);
     }
 
     /// Drops all frames from the node. Frames to it still arrive.
@@ -256,7 +257,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     fn leader_now(&self) -> Option<NodeId> {
         let leads = |id: &NodeId| {
             let status = self.status(*id);
-            status.leads && status.leader == Some(*id)
+            status.is_leader && status.leader == Some(*id)
         };
         self.live().into_iter().filter(leads).max_by_key(|id| self.status(*id).term)
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use quorate_ledger::{Command, ShardCommand};
-use quorate_storage::{DirectoryId, LogOptions, LogSurvey};
+use quorate_storage::{DirectoryId, LogOptions, LogReport};
 use quorate_types::{Index, NodeId, Term};
 
 use super::cluster::{Cluster, GROUP};
 use crate::{
-    LogEntry, committed_mark, founding_membership, log_committed, log_entry, log_vote,
-    snapshot_voters, vote_for_itself,
+    LogEntry, bootstrap_membership, committed_mark, log_committed, log_entry, log_vote, self_vote,
+    snapshot_voters,
 };
 
 #[test]
@@ -26,7 +26,7 @@ fn decodes_log_of_stopped_node() {
 
         let directory = DirectoryId([u8::try_from(leader.0).unwrap(); 16]);
         let disk = cluster.disk(leader).memory().clone();
-        let survey = LogSurvey::take(&disk, &LogOptions::new(directory)).await.unwrap();
+        let survey = LogReport::inspect(&disk, &LogOptions::new(directory)).await.unwrap();
         let entries: Vec<LogEntry> =
             survey.records(GROUP).into_iter().map(|one| log_entry(one.payload).unwrap()).collect();
         let [initial_voters, blanks_and_commands @ ..] = entries.as_slice() else {
@@ -53,12 +53,12 @@ fn decodes_log_of_stopped_node() {
 #[test]
 fn built_records_round_trip() {
     let voters: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
-    let bootstrap = founding_membership(&voters, Index(9), Term(2));
+    let bootstrap = bootstrap_membership(&voters, Index(9), Term(2));
     assert_eq!(snapshot_voters(&bootstrap), Ok(voters.into_iter().collect()));
     assert_eq!(committed_mark(Index(0), Term(0)), None, "nothing is committed yet");
     let mark = committed_mark(Index(9), Term(2)).unwrap();
     assert_eq!(log_committed(&mark), Ok(Index(9)));
-    let vote = vote_for_itself(Term(5), NodeId(2));
+    let vote = self_vote(Term(5), NodeId(2));
     assert_eq!(log_vote(&vote), Ok((Term(5), NodeId(2), false)), "uncommitted vote");
     assert!(log_vote(&mark).is_err() && log_committed(&vote).is_err());
     assert!(snapshot_voters(&vote).is_err() && log_entry(vote).is_err());

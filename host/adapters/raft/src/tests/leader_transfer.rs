@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
-use quorate_types::{Gone, NodeId};
+use quorate_types::{DisconnectReason, NodeId};
 
 use super::cluster::{Cluster, task_of};
 use super::mesh::Conditions;
@@ -26,25 +26,25 @@ fn default_transfer_target_has_longest_log() {
     SimRuntime::with_seed(7).block_on(async {
         let mut cluster = cluster(3).await;
         let (leader, offline) = (cluster.leader().await, cluster.follower().await);
-        let refused = cluster.handle(offline).hand_over(None).await;
+        let refused = cluster.handle(offline).transfer_leadership(None).await;
         assert_eq!(refused, Err(TransferError::NotLeader));
-        cluster.handle(leader).hand_over(Some(leader)).await.unwrap();
+        cluster.handle(leader).transfer_leadership(Some(leader)).await.unwrap();
         assert_eq!(cluster.leader().await, leader, "transfer to self");
 
         cluster.isolate(offline);
         cluster.submit(5).await;
-        cluster.handle(leader).hand_over(None).await.unwrap();
+        cluster.handle(leader).transfer_leadership(None).await.unwrap();
         let next = third(&cluster, [leader, offline]);
         assert_eq!(cluster.leader().await, next);
         cluster.heal();
         cluster.settle().await;
-        cluster.handle(next).hand_over(Some(leader)).await.unwrap();
+        cluster.handle(next).transfer_leadership(Some(leader)).await.unwrap();
         assert_eq!(cluster.leader().await, leader, "named target");
 
         let alone = Cluster::<SimRuntime>::raft(1, 1).await;
         let only = alone.leader().await;
-        alone.handle(only).hand_over(None).await.unwrap();
-        assert!(alone.status(only).leads, "nobody else votes");
+        alone.handle(only).transfer_leadership(None).await.unwrap();
+        assert!(alone.status(only).is_leader, "nobody else votes");
     });
 }
 
@@ -62,23 +62,23 @@ fn transfer_to_lagging_voter_is_rejected() {
             }
         }
         let before = cluster.status(leader).term;
-        assert_eq!(raft.hand_over_if_ready(offline).await, Err(TransferError::Behind(offline)));
+        assert_eq!(raft.transfer_if_ready(offline).await, Err(TransferError::Behind(offline)));
         assert_eq!(
-            raft.hand_over_if_ready(NodeId(9)).await,
+            raft.transfer_if_ready(NodeId(9)).await,
             Err(TransferError::NotVoter(NodeId(9)))
         );
         cluster.submit(1).await;
         let after = cluster.status(leader);
-        assert_eq!((after.leads, after.term), (true, before), "no transfer started");
+        assert_eq!((after.is_leader, after.term), (true, before), "no transfer started");
 
         let next = third(&cluster, [leader, offline]);
-        raft.hand_over_if_ready(next).await.unwrap();
+        raft.transfer_if_ready(next).await.unwrap();
         assert_eq!(cluster.leader().await, next);
         cluster.heal();
         cluster.settle().await;
-        assert_eq!(raft.hand_over_if_ready(next).await, Err(TransferError::NotLeader));
+        assert_eq!(raft.transfer_if_ready(next).await, Err(TransferError::NotLeader));
         cluster.stop(leader).await;
-        assert_eq!(raft.hand_over_if_ready(next).await, Err(TransferError::Stopped));
+        assert_eq!(raft.transfer_if_ready(next).await, Err(TransferError::Stopped));
     });
 }
 
@@ -92,7 +92,7 @@ async fn ring(cluster: &Cluster<SimRuntime>) -> Vec<NodeId> {
 /// Kills `dead` in order at one instant. Returns the new leader, elected before any timeout.
 async fn successor(cluster: &mut Cluster<SimRuntime>, dead: &[NodeId]) -> NodeId {
     let (since, term) = (SimInstant::now(), cluster.status(dead[0]).term);
-    dead.iter().for_each(|id| cluster.kill(*id, Some(Gone::Refused)));
+    dead.iter().for_each(|id| cluster.kill(*id, Some(DisconnectReason::Refused)));
     cluster.heal();
     cluster.submit(1).await;
     let waited = SimInstant::now() - since;
@@ -146,7 +146,7 @@ fn failover_waits_for_slow_survivor() {
         let ring = ring(&cluster).await;
         cluster.set_conditions(Conditions { delay_us: (30_000, 30_000), ..Conditions::HEALTHY });
         let since = SimInstant::now();
-        cluster.kill(ring[0], Some(Gone::Refused));
+        cluster.kill(ring[0], Some(DisconnectReason::Refused));
         assert_eq!(cluster.leader().await, ring[1]);
         assert!(since.elapsed() < Duration::from_millis(150), "two round trips, and no timer");
     });
@@ -161,7 +161,7 @@ fn isolated_follower_does_not_depose_leader() {
         let term = cluster.status(ring[0]).term;
         cluster.isolate(ring[1]);
         for other in [ring[0], ring[2]] {
-            cluster.handle(ring[1]).peer_gone(other, Gone::Refused);
+            cluster.handle(ring[1]).peer_gone(other, DisconnectReason::Refused);
         }
         SimRuntime::sleep(Duration::from_secs(1)).await;
         cluster.heal();
@@ -177,7 +177,7 @@ fn timeout_does_not_trigger_failover() {
         let mut cluster = cluster(3).await;
         let ring = ring(&cluster).await;
         let term = cluster.status(ring[0]).term;
-        cluster.handle(ring[1]).peer_gone(ring[0], Gone::Timeout);
+        cluster.handle(ring[1]).peer_gone(ring[0], DisconnectReason::Timeout);
         cluster.submit(5).await;
         assert_eq!(cluster.status(ring[1]).term, term);
     });

@@ -80,7 +80,7 @@ async fn leader_with_stalled_disk_transfers_leadership<RT: AsyncRuntime>() {
     let proposal = RT::spawn(async move { raft.propose(command).await });
     let another = |c: &Cluster<RT>| {
         let others = c.live().into_iter().filter(|id| *id != stalled);
-        others.map(|id| c.status(id)).any(|status| status.leads)
+        others.map(|id| c.status(id)).any(|status| status.is_leader)
     };
     cluster.until("another leader", another).await;
     let elapsed = RT::Instant::now() - since;
@@ -117,7 +117,7 @@ async fn failed_transfer_does_not_stop_group<RT: AsyncRuntime>() {
     let (leader, offline) = (cluster.leader().await, cluster.follower().await);
     cluster.isolate(offline);
     let late = cluster.handle(leader).transfer_to(offline).await;
-    assert_eq!(late, Err(TransferError::Late(offline)));
+    assert_eq!(late, Err(TransferError::Timeout(offline)));
     let since = RT::Instant::now();
     cluster.submit(5).await;
     let elapsed = RT::Instant::now() - since;

@@ -7,9 +7,9 @@ use openraft::EntryPayload;
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
-use quorate_ledger::{Command, Outcome, RosterMember, SystemCommand};
+use quorate_ledger::{ClusterMember, Command, Outcome, SystemCommand};
 use quorate_types::quorum::VotersError;
-use quorate_types::{Gone, GroupId, Lane, NodeId, Time};
+use quorate_types::{DisconnectReason, GroupId, Lane, NodeId, Time};
 
 use super::cluster::{Cluster, GROUP, Settings, task_of};
 use super::scenarios::on_both_runtimes;
@@ -46,7 +46,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
                 Ok(()) => return,
                 Err(
                     error @ (MembersError::NotLeader { .. }
-                    | MembersError::UnderWay
+                    | MembersError::InProgress
                     | MembersError::NoQuorum),
                 ) => {
                     assert!(RT::Instant::now() < deadline, "{error}");
@@ -103,7 +103,7 @@ async fn group_grows_to_seven_and_shrinks_to_three_under_load<RT: AsyncRuntime>(
     cluster.vote_under_load(&[1, 2, 3, 4, 5, 6, 7]).await;
     // Seven voters tolerate three failures.
     for id in [2, 4, 6] {
-        cluster.kill(NodeId(id), Some(Gone::Refused));
+        cluster.kill(NodeId(id), Some(DisconnectReason::Refused));
     }
     cluster.submit(20).await;
     for id in [2, 4, 6] {
@@ -114,7 +114,7 @@ async fn group_grows_to_seven_and_shrinks_to_three_under_load<RT: AsyncRuntime>(
     cluster.until_voters(&[5, 6, 7]).await;
     for id in 1..=4 {
         cluster.change(|raft| async move { raft.remove_learner(NodeId(id)).await }).await;
-        cluster.kill(NodeId(id), Some(Gone::Closed));
+        cluster.kill(NodeId(id), Some(DisconnectReason::Closed));
     }
     cluster.submit(10).await;
     cluster.settle().await;
@@ -125,7 +125,7 @@ async fn dead_member_is_replaced<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(10).await;
     let dead = cluster.follower().await;
-    cluster.kill(dead, Some(Gone::Refused));
+    cluster.kill(dead, Some(DisconnectReason::Refused));
     cluster.add(4).await;
     let mut voters = BTreeSet::from([NodeId(4)]);
     voters.extend(cluster.live());
@@ -171,7 +171,7 @@ async fn next_leader_completes_joint_consensus<RT: AsyncRuntime>() {
             async move { raft.change_voters(all).await }
         });
         RT::sleep(Duration::from_micros(200 * round)).await;
-        cluster.kill(leader, Some(Gone::Refused));
+        cluster.kill(leader, Some(DisconnectReason::Refused));
         drop(changing);
         cluster.submit(3).await;
         let whole =
@@ -191,10 +191,13 @@ async fn voter_set_without_live_quorum_is_rejected<RT: AsyncRuntime>() {
     cluster.submit(1).await;
     let leader = cluster.leader().await;
     let dead: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leader).take(2).collect();
-    dead.iter().for_each(|id| cluster.kill(*id, Some(Gone::Refused)));
+    dead.iter().for_each(|id| cluster.kill(*id, Some(DisconnectReason::Refused)));
     let rest: Vec<u64> = dead.iter().chain([&leader]).map(|id| id.0).collect();
     let refused = cluster.handle(leader).change_voters(set(&rest)).await;
-    assert!(matches!(refused, Err(MembersError::Silent(id)) if dead.contains(&id)), "{refused:?}");
+    assert!(
+        matches!(refused, Err(MembersError::Unresponsive(id)) if dead.contains(&id)),
+        "{refused:?}"
+    );
     cluster.submit(1).await;
 }
 
@@ -205,7 +208,7 @@ fn partitioned_leader_reports_not_leader_for_voter_change() {
         cluster.add(4).await;
         cluster.add(5).await;
         let leader = cluster.leader().await;
-        cluster.kill(NodeId(4), Some(Gone::Refused));
+        cluster.kill(NodeId(4), Some(DisconnectReason::Refused));
         cluster.isolate(leader);
         let refused = cluster.handle(leader).change_voters(set(&[1, 2, 3, 4, 5])).await;
         assert_eq!(refused, Err(MembersError::NotLeader { leader: None }));
@@ -237,7 +240,7 @@ async fn invalid_membership_changes_return_specific_errors<RT: AsyncRuntime>() {
     // Promoting absent learners would block every commit, including a rollback.
     raft.add_learner(NodeId(4)).await.unwrap();
     raft.add_learner(NodeId(5)).await.unwrap();
-    assert_eq!(voters(&[1, 2, 3, 4, 5]).await, Err(MembersError::Silent(NodeId(4))));
+    assert_eq!(voters(&[1, 2, 3, 4, 5]).await, Err(MembersError::Unresponsive(NodeId(4))));
     // The snapshot needs several chunks, because the rate limit applies between chunks.
     cluster.input_bytes = 2_000;
     for _ in 0..11 {
@@ -253,7 +256,7 @@ async fn invalid_membership_changes_return_specific_errors<RT: AsyncRuntime>() {
     // A second change is rejected while the first waits.
     let mut waiting = Box::pin(voters(&[1, 2, 3, 4, 5]));
     RT::timeout(Duration::from_millis(20), &mut waiting).await.expect_err("the learners lag");
-    assert_eq!(voters(&[1, 2, 3]).await, Err(MembersError::UnderWay));
+    assert_eq!(voters(&[1, 2, 3]).await, Err(MembersError::InProgress));
     let waited = waiting.await;
     assert!(matches!(waited, Err(MembersError::Behind { .. })));
     cluster.isolate(leader);
@@ -268,7 +271,7 @@ async fn unlisted_voter_is_rejected_by_leader_and_follower<RT: AsyncRuntime>() {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(1).await;
     let leader = cluster.leader().await;
-    let member = |id: u64| RosterMember {
+    let member = |id: u64| ClusterMember {
         id: NodeId(id),
         name: format!("node-{id}"),
         peer: format!("peer-{id}"),

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Watch, WatchReceiver, WatchSender};
 use quorate_types::rng::Rng;
-use quorate_types::{Lane, NodeId, SendError, Wire};
+use quorate_types::{Lane, Network, NodeId, SendError};
 
 use super::slow_disk::SlowDisk;
 use crate::raft::Raft;
@@ -139,7 +139,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
             return Err(SendError::Unconnected);
         };
         let Conditions { loss_ppm, delay_us: (least, most) } = state.conditions;
-        if state.cuts.contains(&(from.node, to)) || state.rng.chance(loss_ppm) {
+        if state.cuts.contains(&(from.node, to)) || state.rng.bernoulli(loss_ppm) {
             return Ok(());
         }
         let delay = least + state.rng.below(most - least + 1);
@@ -212,7 +212,7 @@ impl<RT: AsyncRuntime> Clone for MeshWire<RT> {
     }
 }
 
-impl<RT: AsyncRuntime> Wire for MeshWire<RT> {
+impl<RT: AsyncRuntime> Network for MeshWire<RT> {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         self.mesh.post(self, to, lane, frame)
     }

@@ -8,7 +8,7 @@ use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use openraft_rt_tokio::TokioRuntime;
 use quorate_types::limits::COMMAND_BYTES_MAX;
-use quorate_types::{Faults, Gone, NodeId};
+use quorate_types::{DisconnectReason, Faults, NodeId};
 
 use super::cluster::{Cluster, Settings, task_of};
 use super::mesh::Conditions;
@@ -75,7 +75,7 @@ async fn three_nodes_elect_commit_and_agree<RT: AsyncRuntime>() {
     for id in cluster.ids() {
         let status = cluster.status(id);
         assert_eq!(status.voters, cluster.ids());
-        assert_eq!((status.leader, status.leads), (Some(leader), id == leader));
+        assert_eq!((status.leader, status.is_leader), (Some(leader), id == leader));
         let observed = cluster.observed(id);
         assert_eq!(observed.leadership.last(), Some(&(Some(leader), status.term)));
         assert_eq!((observed.applied, observed.events), (status.applied, 20), "one event a task");
@@ -110,18 +110,18 @@ async fn batched_proposals_keep_their_order<RT: AsyncRuntime>() {
 }
 
 async fn leader_death_triggers_fast_failover<RT: AsyncRuntime>() {
-    let elapsed = time_without_leader::<RT>(Gone::Refused).await;
+    let elapsed = time_without_leader::<RT>(DisconnectReason::Refused).await;
     // A timeout-driven election takes at least 450 ms: the lease plus the minimum timeout.
     assert_within::<RT>(elapsed, Duration::from_millis(300));
 }
 
 async fn leader_death_triggers_election_timeout<RT: AsyncRuntime>() {
-    let elapsed = time_without_leader::<RT>(Gone::Timeout).await;
+    let elapsed = time_without_leader::<RT>(DisconnectReason::Timeout).await;
     assert_within::<RT>(elapsed, Duration::from_secs(10));
 }
 
 /// Measures from the leader's power loss to the next acknowledgement, then restarts the node.
-async fn time_without_leader<RT: AsyncRuntime>(gone: Gone) -> Duration {
+async fn time_without_leader<RT: AsyncRuntime>(gone: DisconnectReason) -> Duration {
     let mut cluster = Cluster::<RT>::raft(3, 1).await;
     cluster.submit(10).await;
     let dead = cluster.leader().await;
@@ -195,7 +195,7 @@ async fn send_only_leader_does_not_block_elections<RT: AsyncRuntime>() {
     cluster.drop_inbound(send_only);
     cluster
         .until("another leader", |c| {
-            c.ids().into_iter().any(|id| id != send_only && c.status(id).leads)
+            c.ids().into_iter().any(|id| id != send_only && c.status(id).is_leader)
         })
         .await;
     cluster.submit(5).await;
@@ -245,20 +245,23 @@ async fn transfer_to_unresponsive_voter_does_not_block_writes<RT: AsyncRuntime>(
     let leader = cluster.leader().await;
     let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let (dead, silent, raft) = (others[0], others[1], cluster.handle(leader));
-    cluster.kill(dead, Some(Gone::Closed));
-    assert_eq!(raft.hand_over(Some(dead)).await, Err(TransferError::Gone(dead)));
+    cluster.kill(dead, Some(DisconnectReason::Closed));
+    assert_eq!(raft.transfer_leadership(Some(dead)).await, Err(TransferError::Disconnected(dead)));
     // A leader that had started a transfer would reject this proposal.
     raft.propose(cluster.submission()).await.unwrap();
     cluster.isolate(silent);
     RT::sleep(Profile::Default.timing().election_max() * 2).await;
-    assert_eq!(raft.hand_over(Some(silent)).await, Err(TransferError::Silent(silent)));
+    assert_eq!(
+        raft.transfer_leadership(Some(silent)).await,
+        Err(TransferError::Unresponsive(silent))
+    );
     raft.propose(cluster.submission()).await.unwrap();
     // A node that replies again is eligible again.
     cluster.heal();
     cluster.boot(dead).await;
     cluster.settle().await;
     let back = async {
-        while raft.hand_over(Some(dead)).await.is_err() {
+        while raft.transfer_leadership(Some(dead)).await.is_err() {
             RT::sleep(Duration::from_millis(5)).await;
         }
     };
@@ -277,7 +280,7 @@ async fn leader_transfers_leadership_on_shutdown<RT: AsyncRuntime>() {
     let since = RT::Instant::now();
     cluster.stop(old).await;
     assert!(
-        cluster.live().into_iter().any(|id| cluster.status(id).leads),
+        cluster.live().into_iter().any(|id| cluster.status(id).is_leader),
         "a successor already leads"
     );
     cluster.submit(1).await;
@@ -323,7 +326,7 @@ async fn disk_failure_stops_only_its_node<RT: AsyncRuntime>() {
     cluster.disk(broken).memory().fail_syncs_after(0);
     cluster.submit(5).await;
     cluster.until("its failure", |c| !c.observed(broken).failed.is_empty()).await;
-    cluster.kill(broken, Some(Gone::Closed));
+    cluster.kill(broken, Some(DisconnectReason::Closed));
     cluster.submit(5).await;
     cluster.settle().await;
     cluster.boot(broken).await;
@@ -410,7 +413,7 @@ fn injected_leader_restore_resumes_old_term() {
         cluster
             .until("it leads its old term", |c| {
                 let status = c.status(leader);
-                (status.leads, status.term) == (true, term)
+                (status.is_leader, status.term) == (true, term)
             })
             .await;
     });

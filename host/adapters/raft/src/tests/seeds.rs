@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
 use quorate_types::rng::Rng;
-use quorate_types::{Digest, Gone, Index, NodeId};
+use quorate_types::{Digest, DisconnectReason, Index, NodeId};
 
 use super::cluster::{Cluster, Settings, task_of};
 use super::mesh::Conditions;
@@ -103,7 +103,12 @@ async fn fault(cluster: &mut Cluster<SimRuntime>, rng: &mut Rng, voters: u64) {
     let minority = usize::try_from((voters - 1) / 2).unwrap();
     match rng.below(6) {
         0 | 1 if dead.len() < minority => {
-            let how = [None, Some(Gone::Refused), Some(Gone::Timeout), Some(Gone::Closed)];
+            let how = [
+                None,
+                Some(DisconnectReason::Refused),
+                Some(DisconnectReason::Timeout),
+                Some(DisconnectReason::Closed),
+            ];
             let gone = how[usize::try_from(rng.below(4)).unwrap()];
             if let Some(victim) = pick(&live, rng) {
                 cluster.kill(victim, gone);

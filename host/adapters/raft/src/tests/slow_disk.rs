@@ -10,7 +10,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_storage::{MemoryDisk, MemoryFile};
 use quorate_types::rng::Rng;
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 use crate::types::locked;
 
@@ -66,7 +66,7 @@ impl<RT> SlowDisk<RT> {
 
     /// Simulates power loss, keeping each unsynced sector with probability one half.
     pub(super) fn crash(&self) -> Self {
-        let disk = self.disk.crash_keeping(|| locked(&self.latency).rng.chance(500_000));
+        let disk = self.disk.crash_keeping(|| locked(&self.latency).rng.bernoulli(500_000));
         Self { disk, ..self.clone() }
     }
 }
@@ -89,7 +89,7 @@ async fn take_time<RT: AsyncRuntime>(latency: &Mutex<SyncLatency>) {
 impl<RT: AsyncRuntime> Disk for SlowDisk<RT> {
     type File = SlowFile<RT>;
 
-    async fn open(&self, path: &str, how: Open) -> io::Result<SlowFile<RT>> {
+    async fn open(&self, path: &str, how: OpenMode) -> io::Result<SlowFile<RT>> {
         let file = self.disk.open(path, how).await?;
         Ok(SlowFile { file, latency: Arc::clone(&self.latency), runtime: PhantomData })
     }

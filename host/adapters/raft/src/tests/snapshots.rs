@@ -5,7 +5,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
-use quorate_types::{Gone, Index, Lane, NodeId};
+use quorate_types::{DisconnectReason, Index, Lane, NodeId};
 
 use super::cluster::{Cluster, Settings};
 use super::scenarios::{is_simulated, on_both_runtimes};
@@ -32,7 +32,7 @@ async fn lagging_follower_receives_snapshot<RT: AsyncRuntime>() {
     cluster.settle().await;
     assert!(!cluster.observed(offline).restored.is_empty(), "caught up by snapshot");
     // A restarted node restores its own snapshot.
-    cluster.kill(offline, Some(Gone::Timeout));
+    cluster.kill(offline, Some(DisconnectReason::Timeout));
     cluster.boot(offline).await;
     assert!(cluster.observed(offline).restored[0] > Index(120));
     cluster.submit(1).await;

@@ -12,7 +12,7 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
-use quorate_types::{Gone, GroupId, Lane, NodeId, SendError, Wire};
+use quorate_types::{DisconnectReason, GroupId, Lane, Network, NodeId, SendError};
 
 use crate::rpc::message::{Appended, Frame, Message, Received};
 use crate::rpc::outbox::Outbox;
@@ -31,7 +31,7 @@ struct RecordingWire {
     send_errors: Arc<Mutex<VecDeque<Option<SendError>>>>,
 }
 
-impl Wire for RecordingWire {
+impl Network for RecordingWire {
     fn send(&self, _to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         if let Some(error) = locked(&self.send_errors).pop_front().flatten() {
             return Err(error);
@@ -185,7 +185,7 @@ fn full_lane_is_retried_and_disconnect_follows_replies() {
         let gone = Fixture::new();
         let mut pipeline = gone.pipeline(appends(0..3, 10));
         poll_once(&mut pipeline).await;
-        gone.outbox.peer_gone(FOLLOWER, Gone::Timeout);
+        gone.outbox.peer_gone(FOLLOWER, DisconnectReason::Timeout);
         let lost = pipeline.next().await;
         assert!(matches!(lost, Some(Err(RPCError::Unreachable(_)))), "{lost:?}");
     });

@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    BACKUP_FORMAT, BackupError, BackupGroup, BackupHead, BackupTotals, Blob, CHECKSUM_BYTES,
+    BACKUP_FORMAT, BackupError, BackupGroup, BackupHeader, BackupTotals, Blob, CHECKSUM_BYTES,
     FRAME_HEADER_BYTES, FrameType, MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
 };
 
@@ -39,17 +39,17 @@ pub struct BackupReader<R> {
 
 impl<R: Read> BackupReader<R> {
     /// Checks the magic and format version, and reads the header.
-    pub fn open(from: R) -> Result<(Self, BackupHead), BackupError> {
+    pub fn open(from: R) -> Result<(Self, BackupHeader), BackupError> {
         let (hasher, seen) = (Sha256::new(), BackupTotals::default());
         let mut reader = Self { from, at: 0, next: 0, hasher, seen, ended: false };
         let first = match reader.take::<12>() {
             Ok(first) => first,
-            Err(BackupError::Cut { .. }) => return Err(BackupError::Strange),
+            Err(BackupError::Truncated { .. }) => return Err(BackupError::NotABackup),
             Err(error) => return Err(error),
         };
         let [magic @ .., f0, f1, f2, f3] = first;
         if magic != *MAGIC {
-            return Err(BackupError::Strange);
+            return Err(BackupError::NotABackup);
         }
         let found = u32::from_le_bytes([f0, f1, f2, f3]);
         if found != BACKUP_FORMAT {
@@ -163,7 +163,7 @@ impl<R: Read> BackupReader<R> {
                 Ok(())
             }
             Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
-                Err(BackupError::Cut { at: self.at })
+                Err(BackupError::Truncated { at: self.at })
             }
             Err(error) => Err(error.into()),
         }
@@ -177,6 +177,6 @@ impl<R: Read> BackupReader<R> {
     }
 
     fn corrupt(&self, reason: impl Into<String>) -> BackupError {
-        BackupError::Damaged { at: self.at, reason: reason.into() }
+        BackupError::Corrupt { at: self.at, reason: reason.into() }
     }
 }

@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
-use quorate_types::{Digest, Era, GroupId, Index, NodeId, Term, Time};
+use quorate_types::{Digest, Generation, GroupId, Index, NodeId, Term, Time};
 
 use super::*;
 
-fn header() -> BackupHead {
-    BackupHead {
+fn header() -> BackupHeader {
+    BackupHeader {
         cluster: "harbour".to_owned(),
-        era: Era::FIRST,
+        generation: Generation::FIRST,
         shards: 2,
         feature_level: 1,
         node: NodeId(3),
@@ -26,7 +26,7 @@ fn group(number: u32, content: &Bytes) -> BackupGroup {
 
 /// Encodes a backup of these groups and blobs, plus one absent blob.
 fn written(groups: &[Bytes], blobs: &[Bytes]) -> Vec<u8> {
-    let (mut writer, first) = BackupWriter::begin(&header());
+    let (mut writer, first) = BackupWriter::start(&header());
     let mut file = first.to_vec();
     let parts = |writer: &mut BackupWriter, file: &mut Vec<u8>, mut content: Bytes| {
         while !content.is_empty() {
@@ -87,12 +87,12 @@ fn truncation_is_detected_at_every_offset() {
     let file = written(&groups, &blobs);
     for at in 0..file.len() {
         let error = read(&file[..at]).expect_err("truncated");
-        let cut = matches!(error, BackupError::Cut { .. });
-        let too_short = at < 12 && matches!(error, BackupError::Strange);
+        let cut = matches!(error, BackupError::Truncated { .. });
+        let too_short = at < 12 && matches!(error, BackupError::NotABackup);
         assert!(cut || too_short, "truncated at {at}: {error}");
     }
     let longer = [file.as_slice(), b"x"].concat();
-    assert!(matches!(read(&longer), Err(BackupError::Damaged { .. })));
+    assert!(matches!(read(&longer), Err(BackupError::Corrupt { .. })));
 }
 
 #[test]
@@ -113,12 +113,12 @@ fn unsupported_format_is_reported() {
     let mut file = written(&groups, &blobs);
     file[8] = 9;
     assert!(matches!(read(&file), Err(BackupError::Format { found: 9, known: BACKUP_FORMAT })));
-    assert!(matches!(read(b"PK\x03\x04 and so on"), Err(BackupError::Strange)));
+    assert!(matches!(read(b"PK\x03\x04 and so on"), Err(BackupError::NotABackup)));
 }
 
 #[test]
 fn reordered_frames_are_rejected() {
-    let (mut writer, first) = BackupWriter::begin(&header());
+    let (mut writer, first) = BackupWriter::start(&header());
     let absent = [b"one", b"two"].map(|blob| writer.absent(Digest::of(blob)));
     let end = writer.end();
     let in_order = [&first[..], &absent[0], &absent[1], &end].concat();

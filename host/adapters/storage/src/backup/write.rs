@@ -5,8 +5,8 @@ use quorate_types::{Digest, cbor};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    BACKUP_FORMAT, BackupGroup, BackupHead, BackupTotals, Blob, CHECKSUM_BYTES, FRAME_HEADER_BYTES,
-    FrameType, MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
+    BACKUP_FORMAT, BackupGroup, BackupHeader, BackupTotals, Blob, CHECKSUM_BYTES,
+    FRAME_HEADER_BYTES, FrameType, MAGIC, PAYLOAD_BYTES_MAX, checksum, length,
 };
 
 /// A streaming backup encoder. Call `start` first and `end` last.
@@ -21,8 +21,7 @@ pub struct BackupWriter {
 
 impl BackupWriter {
     /// Starts a backup and returns its magic, format version and header frame.
-    // RENAME: start
-    pub fn begin(header: &BackupHead) -> (Self, Bytes) {
+    pub fn start(header: &BackupHeader) -> (Self, Bytes) {
         let mut first = BytesMut::new();
         first.put_slice(MAGIC);
         first.put_u32_le(BACKUP_FORMAT);

@@ -26,8 +26,7 @@ pub enum OpenError {
         "`{file}` is corrupt at byte {offset}: {reason}. On start, the node fetches its log from \
          the other voters. If that is not possible, {REJOIN_HINT}"
     )]
-    // RENAME: Corrupt
-    Damaged {
+    Corrupt {
         /// The file.
         file: String,
         /// The byte offset.

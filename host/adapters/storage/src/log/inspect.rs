@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::{Disk, DiskFile, Faults, GroupId, Index, Open};
+use quorate_types::{Disk, DiskFile, Faults, GroupId, Index, OpenMode};
 
 use super::frame::{Framing, Kind, SegmentBody};
 use super::group_state::GroupState;
@@ -17,8 +17,7 @@ use crate::record::Record;
 
 /// A report on one segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: SegmentReport
-pub struct SegmentSurvey {
+pub struct SegmentReport {
     /// The file's path.
     pub file: String,
     /// The segment number.
@@ -48,19 +47,17 @@ pub enum SegmentState {
 
 /// A report on a whole log.
 #[derive(Debug)]
-// RENAME: LogReport
-pub struct LogSurvey {
+pub struct LogReport {
     /// The segments, in order.
-    pub segments: Vec<SegmentSurvey>,
+    pub segments: Vec<SegmentReport>,
     /// The result that opening the log would have.
     pub recovered: Result<Recovered, OpenError>,
     live: LiveGroups,
 }
 
-impl LogSurvey {
+impl LogReport {
     /// Inspects the log in `log/` of `disk`.
-    // RENAME: inspect
-    pub async fn take<D: Disk>(disk: &D, options: &LogOptions) -> Result<Self, DiskError> {
+    pub async fn inspect<D: Disk>(disk: &D, options: &LogOptions) -> Result<Self, DiskError> {
         let (first, live, recovered) = match scan(disk, options, &Faults::none()).await {
             Ok(scanned) => {
                 let groups = report(&scanned.live);
@@ -95,14 +92,14 @@ async fn inspect_segment<D: Disk>(
     options: &LogOptions,
     number: u64,
     first: u64,
-) -> Result<SegmentSurvey, DiskError> {
+) -> Result<SegmentReport, DiskError> {
     let file = super::segments::path_of(number);
-    let handle = disk.open(&file, Open::Existing).await.map_err(failed("open", &file))?;
+    let handle = disk.open(&file, OpenMode::Existing).await.map_err(failed("open", &file))?;
     let bytes = handle.len().await.map_err(failed("read", &file))?;
     let length = usize::try_from(bytes).unwrap_or(usize::MAX);
     let content = handle.read_at(0, length).await.map_err(failed("read", &file))?;
     let framing = Framing::new(options.directory, number);
-    let mut summary = SegmentSurvey {
+    let mut summary = SegmentReport {
         file,
         number,
         bytes,

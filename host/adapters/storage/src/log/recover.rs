@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use quorate_types::{Disk, DiskFile, Faults, Open};
+use quorate_types::{Disk, DiskFile, Faults, OpenMode};
 
 use super::frame::{
     ALIGN, FORMAT, Frame, FrameError, Framing, Kind, SEGMENT_FRAME_BYTES, SegmentBody, format_of,
@@ -120,7 +120,7 @@ async fn read_headers<D: Disk>(
     let newest = files.last().copied().unwrap_or(0);
     for &number in files {
         let path = path_of(number);
-        let file = disk.open(&path, Open::Existing).await.map_err(failed("open", &path))?;
+        let file = disk.open(&path, OpenMode::Existing).await.map_err(failed("open", &path))?;
         let start = file.read_at(0, SEGMENT_FRAME_BYTES).await.map_err(failed("read", &path))?;
         let framing = Framing::new(options.directory, number);
         let header = match framing.read(&start, 0) {
@@ -221,7 +221,7 @@ async fn read_segment<D: Disk>(
     replay: &mut Replay,
 ) -> Result<Segment<D::File>, OpenError> {
     let path = path_of(number);
-    let file = disk.open(&path, Open::Existing).await.map_err(failed("open", &path))?;
+    let file = disk.open(&path, OpenMode::Existing).await.map_err(failed("open", &path))?;
     let bytes = file.read_at(0, to_usize(header.size)).await.map_err(failed("read", &path))?;
     if bytes.len() < to_usize(header.size) {
         return Err(corrupt(&path, bytes.len(), "the file is truncated"));
@@ -324,5 +324,5 @@ async fn collect_free_files<D: Disk>(
 }
 
 fn corrupt(path: &str, offset: usize, reason: &'static str) -> OpenError {
-    OpenError::Damaged { file: path.to_owned(), offset, reason }
+    OpenError::Corrupt { file: path.to_owned(), offset, reason }
 }

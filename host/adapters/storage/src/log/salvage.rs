@@ -35,7 +35,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
-use quorate_types::{Disk, GroupId, Index, Open, Term};
+use quorate_types::{Disk, GroupId, Index, OpenMode, Term};
 
 use super::frame::{FrameHeader, Framing, Kind};
 use super::segment_writer::{SegmentWriter, body_bytes_max};
@@ -53,17 +53,15 @@ const REPAIR: &str = "repair";
 #[derive(Debug)]
 pub struct Salvage {
     /// The error that prevents the log from opening.
-    // RENAME: error
-    pub damage: OpenError,
+    pub error: OpenError,
     /// Groups with at least one readable frame.
-    pub groups: BTreeMap<GroupId, Remains>,
+    pub groups: BTreeMap<GroupId, ReadableGroup>,
     newest: u64,
 }
 
 /// A summary of one group's readable frames. The corrupt regions may have held more.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME: ReadableGroup
-pub struct Remains {
+pub struct ReadableGroup {
     /// Every vote that is readable, oldest first. Older ones may have been superseded.
     pub votes: Vec<Bytes>,
     /// The highest term of an entry or a purge mark.
@@ -74,8 +72,7 @@ pub struct Remains {
 
 /// The state to write for one group in the new log.
 #[derive(Clone, Debug, Default)]
-// RENAME: GroupContents
-pub struct Anew {
+pub struct GroupContents {
     /// The vote.
     pub vote: Option<Bytes>,
     /// The committed mark.
@@ -105,21 +102,20 @@ pub enum RewriteError {
 impl Salvage {
     /// Scans a log that failed to open with `error`. Returns `error` if it is not corruption that
     /// peers can repair: another format, a newer release or swapped files.
-    // RENAME: scan
-    pub async fn of<D: Disk>(
+    pub async fn scan<D: Disk>(
         disk: &D,
         options: &LogOptions,
         error: OpenError,
     ) -> Result<Result<Self, OpenError>, DiskError> {
         match &error {
-            OpenError::Damaged { .. } | OpenError::Missing { .. } | OpenError::Hole { .. } => {}
+            OpenError::Corrupt { .. } | OpenError::Missing { .. } | OpenError::Hole { .. } => {}
             OpenError::Disk(_)
             | OpenError::Misplaced { .. }
             | OpenError::Format { .. }
             | OpenError::Unknown { .. }
             | OpenError::SegmentBytes { .. } => return Ok(Err(error)),
         }
-        let mut salvage = Self { damage: error, groups: BTreeMap::new(), newest: 0 };
+        let mut salvage = Self { error, groups: BTreeMap::new(), newest: 0 };
         let names = disk.list(DIR).await.map_err(failed("list", DIR))?;
         for number in names.iter().filter_map(|name| number_of(name)) {
             salvage.newest = salvage.newest.max(number);
@@ -136,7 +132,7 @@ impl Salvage {
     ) -> Result<(), DiskError> {
         use quorate_types::DiskFile as _;
         let path = path_of(number);
-        let file = disk.open(&path, Open::Existing).await.map_err(failed("open", &path))?;
+        let file = disk.open(&path, OpenMode::Existing).await.map_err(failed("open", &path))?;
         let bytes = file.len().await.map_err(failed("read", &path))?;
         let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
         let bytes = file.read_at(0, bytes).await.map_err(failed("read", &path))?;
@@ -177,7 +173,7 @@ impl Salvage {
         _runtime: PhantomData<RT>,
         disk: &D,
         options: &LogOptions,
-        groups: BTreeMap<GroupId, Anew>,
+        groups: BTreeMap<GroupId, GroupContents>,
     ) -> Result<(), RewriteError> {
         check(&groups, options)?;
         let scratch = Subdir::new(disk.clone(), REPAIR);
@@ -209,7 +205,7 @@ impl Salvage {
 async fn put<RT: AsyncRuntime, D: Disk>(
     output: &mut SegmentWriter<RT, D>,
     group: GroupId,
-    contents: Anew,
+    contents: GroupContents,
 ) -> Result<(), DiskError> {
     if let Some((index, term)) = contents.purged {
         output.put(FrameHeader { kind: Kind::Purge, group, index, term }, &[]).await?;
@@ -239,7 +235,10 @@ async fn install<D: Disk>(disk: &D, scratch: &Subdir<D>) -> Result<(), DiskError
 }
 
 /// Checks that entries are contiguous and that every body fits a segment.
-fn check(groups: &BTreeMap<GroupId, Anew>, options: &LogOptions) -> Result<(), RewriteError> {
+fn check(
+    groups: &BTreeMap<GroupId, GroupContents>,
+    options: &LogOptions,
+) -> Result<(), RewriteError> {
     let limit = body_bytes_max(options.segment_bytes);
     for (&group, contents) in groups {
         let reject = |source| Err(RewriteError::Refused { group, source });

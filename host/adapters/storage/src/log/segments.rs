@@ -10,7 +10,7 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 use super::space::{RETRY_AFTER, Space};
 use crate::disk_error::{DiskError, failed, is_full};
@@ -34,7 +34,7 @@ pub(super) fn number_of(name: &str) -> Option<u64> {
 
 /// Creates a file of `size` zeroes at [`NEW`] and syncs it, but not its directory.
 async fn fill<D: Disk>(disk: &D, size: u32) -> Result<(), DiskError> {
-    let file = disk.open(NEW, Open::Any).await.map_err(failed("create", NEW))?;
+    let file = disk.open(NEW, OpenMode::Any).await.map_err(failed("create", NEW))?;
     file.set_len(0).await.map_err(failed("truncate", NEW))?;
     if let Err(error) = file.set_len(u64::from(size)).await {
         if is_full(&error) {
@@ -234,7 +234,7 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
 
 /// Whether a file can be recycled. An older file may have a different size.
 pub(super) async fn is_usable<D: Disk>(disk: &D, path: &str, size: u32) -> Result<bool, DiskError> {
-    let file = disk.open(path, Open::Existing).await.map_err(failed("open", path))?;
+    let file = disk.open(path, OpenMode::Existing).await.map_err(failed("open", path))?;
     let len = file.len().await.map_err(failed("read the length of", path))?;
     Ok(len == u64::from(size))
 }
@@ -250,6 +250,6 @@ async fn activate<D: Disk>(
     disk.rename(from, &path).await.map_err(failed("rename", from))?;
     // The rename must be durable before the file gets new content.
     disk.sync_dir(DIR).await.map_err(failed("sync", DIR))?;
-    let file = disk.open(&path, Open::Existing).await.map_err(failed("open", &path))?;
+    let file = disk.open(&path, OpenMode::Existing).await.map_err(failed("open", &path))?;
     Ok(Active { file, number, size })
 }

@@ -78,7 +78,7 @@ fn bit_flip_is_rejected_without_fallback() {
         for at in 0..bytes {
             disk.tamper(&path, |bytes| bytes[at] ^= 0x10);
             let rejected = snapshots.latest(GROUP).await;
-            assert!(matches!(rejected, Err(SnapshotError::Damaged { .. })), "byte {at}");
+            assert!(matches!(rejected, Err(SnapshotError::Corrupt { .. })), "byte {at}");
             disk.tamper(&path, |bytes| bytes[at] ^= 0x10);
         }
         disk.tamper(&path, |content| content.truncate(bytes - 1));
@@ -108,7 +108,7 @@ fn block_from_other_snapshot_or_offset_is_rejected() {
             disk.tamper(&path, |bytes| bytes[block(to)].copy_from_slice(&part));
             let rejected = snapshots.latest(GROUP).await;
             assert!(
-                matches!(&rejected, Err(SnapshotError::Damaged { offset, .. }) if *offset == block(to).start),
+                matches!(&rejected, Err(SnapshotError::Corrupt { offset, .. }) if *offset == block(to).start),
                 "{rejected:?}"
             );
             disk.tamper(&path, |bytes| bytes.copy_from_slice(&newer));
@@ -135,7 +135,7 @@ fn full_disk_keeps_previous_snapshot_and_frees_space() {
 }
 
 async fn put(disk: &MemoryDisk, path: &str, content: &[u8]) {
-    let file = disk.open(path, quorate_types::Open::Any).await.expect("opens");
+    let file = disk.open(path, quorate_types::OpenMode::Any).await.expect("opens");
     file.write_and_sync(0, Bytes::copy_from_slice(content)).await.expect("durable");
     disk.sync_dir(DIR).await.expect("durable");
 }
@@ -153,7 +153,7 @@ fn read_only_store_lists_snapshots_without_changes() {
             put(&disk, &format!("{DIR}/{invalid_name}"), b"").await;
         }
         let before = disk.paths();
-        let read_only = Snapshots::as_they_lie(disk.clone());
+        let read_only = Snapshots::open_read_only(disk.clone());
         let files = read_only.list().await.expect("listed");
         let names: Vec<_> = files.iter().map(|file| (file.group, file.index, file.term)).collect();
         assert_eq!(names, [(GROUP, Index(7), Term(4)), (GroupId(3), Index(70), Term(4))]);
@@ -185,7 +185,7 @@ fn remove_corrupt_keeps_valid_and_newer_formats() {
         let damaged = format!("{DIR}/{}", name_of(GROUP, Index(8), Term(4)));
         put(&disk, &damaged, &content[1..]).await;
         assert!(snapshots.latest(GROUP).await.is_err());
-        snapshots.discard_damaged(GROUP).await.expect("discarded");
+        snapshots.remove_corrupt(GROUP).await.expect("discarded");
         let disk = disk.crash();
         assert_eq!(disk.paths(), [valid]);
         assert_eq!(latest(&disk).await, Some((meta(7), body(300))));
@@ -196,9 +196,9 @@ fn remove_corrupt_keeps_valid_and_newer_formats() {
         let sum = crc32fast::hash(&newer[..HEADER_BYTES - CHECKSUM_BYTES]).to_le_bytes();
         newer[HEADER_BYTES - CHECKSUM_BYTES..].copy_from_slice(&sum);
         put(&disk, &format!("{DIR}/{}", name_of(GROUP, Index(9), Term(4))), &newer).await;
-        let snapshots = Snapshots::as_they_lie(disk.clone());
+        let snapshots = Snapshots::open_read_only(disk.clone());
         for rejected in [
-            snapshots.discard_damaged(GROUP).await.expect_err("rejected"),
+            snapshots.remove_corrupt(GROUP).await.expect_err("rejected"),
             snapshots.latest(GROUP).await.expect_err("rejected"),
         ] {
             assert!(
@@ -220,7 +220,7 @@ fn find_corrupt_reports_latest_snapshot_per_group() {
             snapshots.write(group, meta(index), body(100)).await.expect("written");
         }
         disk.tamper(&snapshots.list().await.expect("listed")[1].file, |bytes| bytes[90] ^= 1);
-        let damaged = snapshots.damaged().await.expect("read");
+        let damaged = snapshots.find_corrupt().await.expect("read");
         let named: Vec<_> = damaged.iter().map(|lost| (lost.group, lost.index)).collect();
         assert_eq!(named, [(GROUP, Index(9))]);
     });

@@ -3,26 +3,26 @@
 use std::io::{self, Read};
 
 use quorate_types::limits::BLOB_BYTES_MAX;
-use quorate_types::{Digest, Era, GroupId, Index, NodeId, Term, Time, cbor};
+use quorate_types::{Digest, Generation, GroupId, Index, NodeId, Term, Time, cbor};
 use serde::Serialize;
 
-use crate::{BackupError, BackupGroup, BackupHead, BackupItem, BackupReader, BackupWriter};
+use crate::{BackupError, BackupGroup, BackupHeader, BackupItem, BackupReader, BackupWriter};
 
 const GROUP: u8 = 2;
 const BLOB: u8 = 3;
 const PART: u8 = 5;
 
 fn header_only() -> Vec<u8> {
-    let header = BackupHead {
+    let header = BackupHeader {
         cluster: "harbour".to_owned(),
-        era: Era::FIRST,
+        generation: Generation::FIRST,
         shards: 1,
         feature_level: 1,
         node: NodeId(3),
         taken: Time(7),
         blobs: true,
     };
-    BackupWriter::begin(&header).1.to_vec()
+    BackupWriter::start(&header).1.to_vec()
 }
 
 /// Builds a backup of a header and these frames, each with a valid checksum.
@@ -98,7 +98,7 @@ fn io_error_is_not_reported_as_truncation() {
     let file = header_only();
     let cut = first_item(&file).expect_err("no end frame");
     let length = u64::try_from(file.len()).expect("fits");
-    assert!(matches!(cut, BackupError::Cut { at } if at == length), "{cut}");
+    assert!(matches!(cut, BackupError::Truncated { at } if at == length), "{cut}");
     let (mut reader, _head) = BackupReader::open(Failing(&file)).expect("valid header");
     let failed = reader.next_item();
     assert!(matches!(failed, Err(BackupError::Io(_))), "{failed:?}");

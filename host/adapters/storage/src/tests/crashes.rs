@@ -1,7 +1,7 @@
 //! Tests that the in-memory disk behaves like a real one, which the other tests rely on.
 
 use bytes::Bytes;
-use quorate_types::{Disk, DiskFile, Open};
+use quorate_types::{Disk, DiskFile, OpenMode};
 
 use super::sim;
 use crate::MemoryDisk;
@@ -11,7 +11,7 @@ fn unsynced_sectors_survive_independently() {
     for kept in 0..8_u32 {
         sim(async {
             let disk = MemoryDisk::new();
-            let file = disk.open("file", Open::New).await.expect("new");
+            let file = disk.open("file", OpenMode::New).await.expect("new");
             file.write_and_sync(0, Bytes::from(vec![1; 1500])).await.expect("durable");
             disk.sync_dir("").await.expect("durable");
             // The end of one sector, a whole one, and the beginning of a third.
@@ -37,7 +37,7 @@ fn unsynced_sectors_survive_independently() {
 fn disk_fills_to_last_byte() {
     sim(async {
         let disk = MemoryDisk::new();
-        let file = disk.open("file", Open::New).await.expect("new");
+        let file = disk.open("file", OpenMode::New).await.expect("new");
         disk.fill_after(10);
         file.write_at(0, Bytes::from_static(b"0123456789")).await.expect("fits");
         file.write_at(3, Bytes::from_static(b"over")).await.expect("overwrites need no space");

@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
-use quorate_types::{Digest, Disk, DiskFile, Era, GroupId, Index, NodeId, Open, Term};
+use quorate_types::{Digest, Disk, DiskFile, Generation, GroupId, Index, NodeId, OpenMode, Term};
 
 use super::sim;
 use crate::{
-    BlobError, Blobs, DataDir, DataDirError, Directories, DirectoryId, Identity, Life, MemoryDisk,
-    SnapshotError, SnapshotMeta, Snapshots, Verdict, kept_members,
+    BlobError, Blobs, ClaimVerdict, DataDir, DataDirError, DirectoryId, Identity, MemoryDisk,
+    SnapshotError, SnapshotMeta, Snapshots, VoterClaim, VoterDirectories, load_members,
 };
 
 /// The format is published, so later releases must read these bytes.
@@ -29,7 +29,7 @@ fn snapshot_file_matches_specification() {
         let renamed = path.replace("07-", "08-");
         disk.rename(&path, &renamed).await.expect("renamed");
         let rejected = snapshots.latest(GroupId(2)).await;
-        assert!(matches!(rejected, Err(SnapshotError::Damaged { offset: 0, .. })), "{rejected:?}");
+        assert!(matches!(rejected, Err(SnapshotError::Corrupt { offset: 0, .. })), "{rejected:?}");
     });
 }
 
@@ -68,7 +68,7 @@ fn disk_error_is_not_reported_as_absence() {
         assert!(matches!(blobs.get(digest).await, Err(BlobError::Disk(_))));
         assert!(matches!(blobs.remove(digest).await, Err(BlobError::Disk(_))));
         assert!(matches!(snapshots.latest(GroupId(0)).await, Err(SnapshotError::Disk(_))));
-        assert!(kept_members(&disk).await.is_err());
+        assert!(load_members(&disk).await.is_err());
         assert!(matches!(DataDir::read(&disk).await, Err(DataDirError::Disk(_))));
     });
 }
@@ -82,7 +82,7 @@ fn directory_id_needs_32_hex_digits() {
             node: NodeId(3),
             peer: "12D3KooWabc".to_owned(),
             directory: DirectoryId([0xab; 16]),
-            era: Some(Era::FIRST),
+            generation: Some(Generation::FIRST),
         };
         DataDir::open_or_create(&disk, identity.clone()).await.expect("an empty directory");
         let text = String::from_utf8(disk.bytes("identity").expect("exists")).expect("text");
@@ -91,12 +91,12 @@ fn directory_id_needs_32_hex_digits() {
         for other in [&whole[1..], &*format!("{whole}a"), &*format!("+{}", &whole[1..]), ""] {
             let lines = lines.replace(&whole, other);
             let sum = crc32fast::hash(lines.as_bytes());
-            let file = disk.open("identity", Open::Existing).await.expect("exists");
+            let file = disk.open("identity", OpenMode::Existing).await.expect("exists");
             file.set_len(0).await.expect("emptied");
             let text = format!("{lines}checksum {sum:08x}\n");
             file.write_at(0, text.into()).await.expect("written");
             let rejected = DataDir::read(&disk).await;
-            assert!(matches!(rejected, Err(DataDirError::Damaged { .. })), "{other}: {rejected:?}");
+            assert!(matches!(rejected, Err(DataDirError::Corrupt { .. })), "{other}: {rejected:?}");
         }
     });
 }
@@ -105,12 +105,20 @@ fn directory_id_needs_32_hex_digits() {
 fn unchanged_claim_needs_no_sync() {
     sim(async {
         let disk = MemoryDisk::new();
-        let mut directories = Directories::open(disk.clone()).await.expect("opens");
-        let claim = Life { directory: DirectoryId([1; 16]), life: 3, boot: 7, position: 100 };
-        directories.settle(NodeId(2), claim).await.expect("written");
+        let mut directories = VoterDirectories::open(disk.clone()).await.expect("opens");
+        let claim = VoterClaim {
+            directory: DirectoryId([1; 16]),
+            boot_count: 3,
+            boot_id: 7,
+            position: 100,
+        };
+        directories.check_and_record(NodeId(2), claim).await.expect("written");
         let syncs = disk.syncs();
-        assert_eq!(directories.settle(NodeId(2), claim).await.expect("known"), Verdict::Sound);
-        directories.keep().await.expect("no change");
+        assert_eq!(
+            directories.check_and_record(NodeId(2), claim).await.expect("known"),
+            ClaimVerdict::Valid
+        );
+        directories.flush().await.expect("no change");
         assert_eq!(disk.syncs(), syncs);
     });
 }

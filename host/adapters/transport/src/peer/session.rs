@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use libp2p::Stream;
 use libp2p::swarm::ConnectionId;
-use quorate_types::{Inbox, Lane, NodeId, WireEvent};
+use quorate_types::{Inbox, Lane, NetworkEvent, NodeId};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
@@ -281,7 +281,7 @@ async fn read_lane<I: Inbox>(shared: &Shared<I>, lane: Lane, stream: Stream) -> 
             Ok(Incoming::Frame(frame)) => {
                 shared.last_received.now();
                 counters.received(frame.len());
-                let event = WireEvent::Frame { from: shared.node, lane, frame };
+                let event = NetworkEvent::Frame { from: shared.node, lane, frame };
                 shared.inbox.deliver(event).await;
             }
             Ok(Incoming::CloseMarker) => return LaneExit::CloseMarker,

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use quorate_transport::{
     PeerAddress, Peers, PingLimits, StartError, Transport, TransportOptions, peer_id_of,
 };
-use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
+use quorate_types::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, NodeId, SendError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -66,13 +66,13 @@ impl Cluster {
 
 /// An inbox that can be made to hold back one lane.
 struct ChannelInbox {
-    events: mpsc::UnboundedSender<WireEvent>,
+    events: mpsc::UnboundedSender<NetworkEvent>,
     held: watch::Receiver<Option<Lane>>,
 }
 
 impl Inbox for ChannelInbox {
-    async fn deliver(&self, event: WireEvent) {
-        if let WireEvent::Frame { lane, .. } = &event {
+    async fn deliver(&self, event: NetworkEvent) {
+        if let NetworkEvent::Frame { lane, .. } = &event {
             self.held.clone().wait_for(|held| *held != Some(*lane)).await.ok();
         }
         self.events.send(event).ok();
@@ -81,7 +81,7 @@ impl Inbox for ChannelInbox {
 
 pub(crate) struct Node {
     pub(crate) transport: Transport,
-    pub(crate) events: mpsc::UnboundedReceiver<WireEvent>,
+    pub(crate) events: mpsc::UnboundedReceiver<NetworkEvent>,
     held: watch::Sender<Option<Lane>>,
 }
 
@@ -98,14 +98,14 @@ impl Node {
         self.held.send_replace(lane);
     }
 
-    pub(crate) async fn next(&mut self) -> WireEvent {
+    pub(crate) async fn next(&mut self) -> NetworkEvent {
         timeout(TIMEOUT, self.events.recv()).await.expect("an event comes").expect("the node runs")
     }
 
     pub(crate) async fn frame(&mut self) -> (NodeId, Lane, Bytes) {
         match self.next().await {
-            WireEvent::Frame { from, lane, frame } => (from, lane, frame),
-            other @ (WireEvent::PeerUp(_) | WireEvent::PeerGone(..)) => {
+            NetworkEvent::Frame { from, lane, frame } => (from, lane, frame),
+            other @ (NetworkEvent::PeerUp(_) | NetworkEvent::PeerDown(..)) => {
                 panic!("a frame was expected, not {other:?}")
             }
         }
@@ -113,14 +113,14 @@ impl Node {
 
     pub(crate) async fn up(&mut self, peer: u64) {
         match self.next().await {
-            WireEvent::PeerUp(node) if node == NodeId(peer) => {}
+            NetworkEvent::PeerUp(node) if node == NodeId(peer) => {}
             other => panic!("n{peer} up was expected, not {other:?}"),
         }
     }
 
-    pub(crate) async fn gone(&mut self, peer: u64) -> Gone {
+    pub(crate) async fn gone(&mut self, peer: u64) -> DisconnectReason {
         match self.next().await {
-            WireEvent::PeerGone(node, gone) if node == NodeId(peer) => gone,
+            NetworkEvent::PeerDown(node, gone) if node == NodeId(peer) => gone,
             other => panic!("n{peer} gone was expected, not {other:?}"),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Lane, NodeId, SendError, WireEvent};
+use quorate_types::{Lane, NetworkEvent, NodeId, SendError};
 
 use crate::fixture::{Cluster, Node, pair};
 
@@ -58,8 +58,10 @@ async fn three_nodes_form_a_full_mesh() {
     let mut nodes = [cluster.start(1), cluster.start(2), cluster.start(3)];
     for node in &mut nodes {
         let mut up = [node.next().await, node.next().await].map(|event| match event {
-            WireEvent::PeerUp(peer) => peer.0,
-            other @ (WireEvent::Frame { .. } | WireEvent::PeerGone(..)) => panic!("{other:?}"),
+            NetworkEvent::PeerUp(peer) => peer.0,
+            other @ (NetworkEvent::Frame { .. } | NetworkEvent::PeerDown(..)) => {
+                panic!("{other:?}")
+            }
         });
         up.sort_unstable();
         assert!(matches!(up, [1, 2] | [1, 3] | [2, 3]), "{up:?}");

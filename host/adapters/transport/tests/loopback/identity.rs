@@ -57,7 +57,7 @@ async fn unknown_peer_is_disconnected_without_a_stream() {
 
     one.send(2, Lane::Call, "still here").unwrap();
     assert_eq!(two.frame().await, (NodeId(1), Lane::Call, "still here".into()));
-    assert_eq!(one.transport.counts().strangers_refused, 1);
+    assert_eq!(one.transport.counts().unknown_peers_refused, 1);
     assert_eq!(one.transport.peers().len(), 1, "only members are listed");
 }
 

@@ -1,7 +1,7 @@
 //! Peers die, leave, fall silent and come back.
 
 use quorate_transport::PeerState;
-use quorate_types::{Gone, Lane, NodeId, SendError};
+use quorate_types::{DisconnectReason, Lane, NodeId, SendError};
 
 use crate::fixture::{Cluster, Node, TIMEOUT, pair};
 use crate::proxy::{Mode, Proxy};
@@ -10,10 +10,10 @@ use crate::proxy::{Mode, Proxy};
 async fn expect_death(survivor: &mut Node, dead: u64) {
     loop {
         match survivor.gone(dead).await {
-            Gone::Refused => return,
+            DisconnectReason::Refused => return,
             // Its listener may outlive the connection by more than the settling time on a busy machine.
-            Gone::Closed => {}
-            Gone::Timeout => panic!("a dead process on this machine refuses at once"),
+            DisconnectReason::Closed => {}
+            DisconnectReason::Timeout => panic!("a dead process on this machine refuses at once"),
         }
     }
 }
@@ -30,7 +30,10 @@ async fn dead_peer_is_reported_and_reconnects_after_restart() {
         drop(peer);
         expect_death(&mut node, dead).await;
         assert_eq!(node.send(dead, Lane::Vote, "anyone?"), Err(SendError::Unconnected));
-        assert_eq!(node.transport.peers()[&NodeId(dead)].state, PeerState::Gone(Gone::Refused));
+        assert_eq!(
+            node.transport.peers()[&NodeId(dead)].state,
+            PeerState::Gone(DisconnectReason::Refused)
+        );
 
         let mut restarted = cluster.start(dead);
         node.up(dead).await;
@@ -54,8 +57,8 @@ async fn shutdown_flushes_frames_and_reports_closed_then_refused() {
     for sequence in 0..1_000_u32 {
         assert_eq!(two.frame().await.2, sequence.to_be_bytes().to_vec());
     }
-    assert_eq!(two.gone(1).await, Gone::Closed);
-    assert_eq!(two.gone(1).await, Gone::Refused, "its process no longer listens");
+    assert_eq!(two.gone(1).await, DisconnectReason::Closed);
+    assert_eq!(two.gone(1).await, DisconnectReason::Refused, "its process no longer listens");
     // A second shutdown has no effect.
     one.transport.shutdown().await;
     let mut restarted = cluster.start(1);
@@ -94,9 +97,9 @@ async fn broken_connection_to_live_peer_is_reported_once_and_restored() {
     let cluster = Cluster::of(2);
     let (proxy, mut one, mut two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Cut);
-    assert_eq!(one.gone(2).await, Gone::Closed);
+    assert_eq!(one.gone(2).await, DisconnectReason::Closed);
     // n2 probes an address without a listener.
-    assert_eq!(two.gone(1).await, Gone::Refused);
+    assert_eq!(two.gone(1).await, DisconnectReason::Refused);
     proxy.set(Mode::Pass);
     one.up(2).await;
     two.up(1).await;
@@ -109,9 +112,13 @@ async fn unresponsive_peer_fails_pings() {
     let cluster = Cluster::of(2);
     let (proxy, mut one, mut two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Silent);
-    assert_eq!(one.gone(2).await, Gone::Timeout, "its address answers, its process does not");
+    assert_eq!(
+        one.gone(2).await,
+        DisconnectReason::Timeout,
+        "its address answers, its process does not"
+    );
     assert_eq!(one.transport.counts().pings_failed, 1);
-    assert_eq!(two.gone(1).await, Gone::Refused);
+    assert_eq!(two.gone(1).await, DisconnectReason::Refused);
     proxy.set(Mode::Pass);
     one.up(2).await;
     two.up(1).await;
@@ -122,10 +129,10 @@ async fn unresponsive_peer_is_reported_again_when_dead() {
     let cluster = Cluster::of(2);
     let (proxy, mut one, _two) = behind_proxy(&cluster).await;
     proxy.set(Mode::Silent);
-    assert_eq!(one.gone(2).await, Gone::Timeout);
+    assert_eq!(one.gone(2).await, DisconnectReason::Timeout);
     drop(proxy);
-    assert_eq!(one.gone(2).await, Gone::Refused);
-    assert_eq!(one.transport.peers()[&NodeId(2)].state, PeerState::Gone(Gone::Refused));
+    assert_eq!(one.gone(2).await, DisconnectReason::Refused);
+    assert_eq!(one.transport.peers()[&NodeId(2)].state, PeerState::Gone(DisconnectReason::Refused));
     // Dialling continues, and failed dials are not reported as losses.
     one.wait_for_status(|peers| {
         peers[&NodeId(2)].problem.as_deref().is_some_and(|problem| problem.contains("refused"))

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Instant;
 
 use quorate_transport::{PeerAddress, PeerState};
-use quorate_types::{Gone, Lane, NodeId, SendError};
+use quorate_types::{DisconnectReason, Lane, NodeId, SendError};
 
 use crate::fixture::{Cluster, Node, TIMEOUT, pair};
 
@@ -45,11 +45,11 @@ async fn added_peer_connects_and_removed_peer_disconnects() {
     one.send(3, Lane::Call, "welcome").unwrap();
     assert_eq!(third.frame().await, (NodeId(1), Lane::Call, "welcome".into()));
 
-    let before = one.transport.counts().strangers_refused;
+    let before = one.transport.counts().unknown_peers_refused;
     let since = Instant::now();
     one.transport.set_peers(listed(&cluster, &[1, 2]));
-    assert_eq!(one.gone(3).await, Gone::Closed);
-    assert_eq!(third.gone(1).await, Gone::Closed);
+    assert_eq!(one.gone(3).await, DisconnectReason::Closed);
+    assert_eq!(third.gone(1).await, DisconnectReason::Closed);
     if std::env::var_os("QUORATE_SOAK_TIMING").is_some() {
         assert!(since.elapsed() < TIMEOUT / 10, "{:?}", since.elapsed());
     }
@@ -57,7 +57,7 @@ async fn added_peer_connects_and_removed_peer_disconnects() {
     assert!(!one.transport.peers().contains_key(&NodeId(3)));
     // The removed node keeps dialling and is rejected, while the others keep working.
     third.wait_for_status(|peers| peers[&NodeId(1)].problem.is_some()).await;
-    while one.transport.counts().strangers_refused == before {
+    while one.transport.counts().unknown_peers_refused == before {
         one.send(2, Lane::Gossip, "still here").unwrap();
         assert_eq!(two.frame().await.1, Lane::Gossip);
     }
@@ -73,7 +73,7 @@ async fn moved_member_is_redialled_at_new_address() {
     let cluster = Cluster::of(2);
     let (mut one, two) = pair(&cluster).await;
     two.transport.shutdown().await;
-    assert_eq!(one.gone(2).await, Gone::Closed);
+    assert_eq!(one.gone(2).await, DisconnectReason::Closed);
     let moved = SocketAddr::new(cluster.address(2).ip(), 7_499);
     let mut peers = cluster.peers.clone();
     peers.get_mut(&NodeId(2)).unwrap().address = moved;
@@ -85,9 +85,9 @@ async fn moved_member_is_redialled_at_new_address() {
     one.transport.set_peers(peers.clone());
     loop {
         match one.next().await {
-            quorate_types::WireEvent::PeerUp(NodeId(2)) => break,
+            quorate_types::NetworkEvent::PeerUp(NodeId(2)) => break,
             // The probe of the old address reports the peer as dead.
-            quorate_types::WireEvent::PeerGone(..) => {}
+            quorate_types::NetworkEvent::PeerDown(..) => {}
             other => panic!("{other:?}"),
         }
     }

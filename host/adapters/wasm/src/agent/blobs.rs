@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_types::limits::BLOB_BYTES_MAX;
-use quorate_types::{Digest, Refusal};
+use quorate_types::{Digest, RequestError};
 use wasmtime::component::Resource;
 
 use super::host::AgentState;
@@ -143,8 +143,8 @@ impl blobs::HostWriter for AgentState {
 }
 
 /// Like `fault`, but a missing blob is retryable because it may still arrive.
-fn fault_of_blob(refusal: Refusal) -> Fault {
-    if matches!(refusal, Refusal::NotFound(_)) {
+fn fault_of_blob(refusal: RequestError) -> Fault {
+    if matches!(refusal, RequestError::NotFound(_)) {
         return Fault::Internal(refusal.to_string());
     }
     fault(refusal)

@@ -2,10 +2,10 @@
 //! time, and tests with fakes.
 
 use bytes::Bytes;
-use quorate_types::http_egress::{WebRequest, WebResponse};
+use quorate_types::http_egress::{EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
-use quorate_types::service::Pending;
-use quorate_types::{Digest, Refusal, TraceId};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{Digest, RequestError, TraceId};
 
 /// Severity of an agent's log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,9 +37,9 @@ pub struct AgentCall {
     pub trace: TraceId,
 }
 
-fn unsupported<T: Send + 'static>(what: &str) -> Pending<Result<T, Refusal>> {
+fn unsupported<T: Send + 'static>(what: &str) -> ReplyFuture<Result<T, RequestError>> {
     let why = format!("{what} is not available in this environment");
-    Box::pin(std::future::ready(Err(Refusal::Invalid(why))))
+    Box::pin(std::future::ready(Err(RequestError::Invalid(why))))
 }
 
 /// Node services available to an agent. Storage and network methods fail unless overridden.
@@ -48,7 +48,7 @@ pub trait AgentEnv: Send + Sync + 'static {
     fn now_ms(&self) -> u64;
 
     /// Sleeps. Work deadlines also use this method, so they follow virtual time in simulation.
-    fn sleep(&self, ms: u64) -> Pending<()> {
+    fn sleep(&self, ms: u64) -> ReplyFuture<()> {
         Box::pin(tokio::time::sleep(std::time::Duration::from_millis(ms)))
     }
 
@@ -64,23 +64,26 @@ pub trait AgentEnv: Send + Sync + 'static {
 
     /// Returns a blob's unverified size in bytes, so that memory can be reserved before the fetch.
     /// The default implementation reads the whole blob.
-    fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
+    fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
         let content = self.read_blob(digest);
         Box::pin(async move { Ok(u64::try_from(content.await?.len()).unwrap_or(u64::MAX)) })
     }
 
     /// Returns a whole, verified blob, fetching it from a peer if necessary.
-    fn read_blob(&self, _digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn read_blob(&self, _digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         unsupported("blob storage")
     }
 
     /// Stores a blob durably and returns its digest.
-    fn write_blob(&self, _content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn write_blob(&self, _content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         unsupported("blob storage")
     }
 
     /// Returns the value and modification revision of one of the agent's keys.
-    fn get_key(&self, _key: String) -> Pending<Result<Option<(Bytes, Revision)>, Refusal>> {
+    fn get_key(
+        &self,
+        _key: String,
+    ) -> ReplyFuture<Result<Option<(Bytes, Revision)>, RequestError>> {
         unsupported("key-value storage")
     }
 
@@ -90,7 +93,7 @@ pub trait AgentEnv: Send + Sync + 'static {
         _key: String,
         _value: Option<Bytes>,
         _expect: Option<Expect>,
-    ) -> Pending<Result<Option<Revision>, Refusal>> {
+    ) -> ReplyFuture<Result<Option<Revision>, RequestError>> {
         unsupported("key-value storage")
     }
 
@@ -100,17 +103,20 @@ pub trait AgentEnv: Send + Sync + 'static {
         _prefix: String,
         _after: Option<String>,
         _limit: u32,
-    ) -> Pending<Result<Vec<String>, Refusal>> {
+    ) -> ReplyFuture<Result<Vec<String>, RequestError>> {
         unsupported("key-value storage")
     }
 
     /// Calls another agent and returns its complete reply.
-    fn call(&self, _call: AgentCall) -> Pending<Result<Bytes, Refusal>> {
+    fn call(&self, _call: AgentCall) -> ReplyFuture<Result<Bytes, RequestError>> {
         unsupported("calling other agents")
     }
 
     /// Sends an outbound HTTP request.
-    fn send_http(&self, _request: WebRequest) -> Pending<Result<WebResponse, Refusal>> {
+    fn send_http(
+        &self,
+        _request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
         unsupported("outbound HTTP")
     }
 }
@@ -123,7 +129,7 @@ impl AgentEnv for NoEnv {
         0
     }
 
-    fn sleep(&self, _ms: u64) -> Pending<()> {
+    fn sleep(&self, _ms: u64) -> ReplyFuture<()> {
         Box::pin(std::future::ready(()))
     }
 

@@ -17,7 +17,7 @@ use crate::agent::bindings::exports::quorate::agent::working;
 use crate::agent::bindings::quorate::host::{clock, log, random};
 use crate::agent::bindings::{Agent, AgentPre};
 use crate::compile::cache::CompileCache;
-use crate::compile::subprocess::CompilerProgram;
+use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
 use crate::engine::{self, Metering};
@@ -130,8 +130,7 @@ impl AgentHost {
     }
 
     /// Compiles components in a subprocess that runs `program`.
-    // RENAME: with_compiler_subprocess
-    pub fn compiling_apart(self, program: CompilerProgram) -> Self {
+    pub fn with_compiler_subprocess(self, program: CompilerCommand) -> Self {
         self.compiler.set_program(program);
         self
     }
@@ -178,14 +177,12 @@ impl AgentComponent {
     }
 
     /// Whether both components use the same instance pool, as components of one class do.
-    // RENAME: shares_instance_pool
-    pub fn shares_places(&self, other: &Self) -> bool {
+    pub fn shares_instance_pool(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.shared, &other.shared)
     }
 
     /// Whether idle instances may be retained. False when busy instances need the memory.
-    // RENAME: may_keep_idle
-    pub fn may_wait(&self) -> bool {
+    pub fn may_keep_idle(&self) -> bool {
         self.shared.memory.is_half_free()
     }
 
@@ -235,7 +232,7 @@ impl AgentRuntime {
         pre: &AgentPre<AgentState>,
     ) -> Result<working::Descriptor, AdmitError> {
         let failed = |step| {
-            move |error: wasmtime::Error| AdmitError::FirstLife {
+            move |error: wasmtime::Error| AdmitError::TrialFailed {
                 step,
                 reason: Abort::of(&error).to_string(),
             }
@@ -257,7 +254,7 @@ impl AgentRuntime {
         };
         instance.now_or_never().unwrap_or_else(|| {
             let reason = "the call blocked on a host function".to_owned();
-            Err(AdmitError::FirstLife { step: "describe", reason })
+            Err(AdmitError::TrialFailed { step: "describe", reason })
         })
     }
 }

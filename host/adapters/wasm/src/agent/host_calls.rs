@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_types::Refusal;
-use quorate_types::http_egress::{WEB_BYTES_MAX, WebRequest};
+use quorate_types::RequestError;
+use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, KV_VALUE_BYTES_MAX};
-use quorate_types::progress::{Progress, Word};
-use quorate_types::service::Pending;
+use quorate_types::progress::{AgentUpdate, Progress};
+use quorate_types::service::ReplyFuture;
 use quorate_types::text::clipped;
 
 use super::env::AgentCall;
@@ -27,20 +27,20 @@ const WEB_MS_MAX: u32 = 60_000;
 type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
 /// Maps an error to a guest fault: invalid input, temporarily unavailable, or internal.
-pub(super) fn fault(refusal: Refusal) -> Fault {
+pub(super) fn fault(refusal: RequestError) -> Fault {
     match refusal {
-        Refusal::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
-        Refusal::Unavailable(_) => Fault::Unavailable(50),
-        Refusal::Invalid(_)
-        | Refusal::NotFound(_)
-        | Refusal::TooLarge { .. }
-        | Refusal::Across(_)
-        | Refusal::Denied(_) => Fault::Invalid(refusal.to_string()),
-        Refusal::Conflict(_)
-        | Refusal::Full { .. }
-        | Refusal::Timeout(_)
-        | Refusal::Agent(_)
-        | Refusal::Compacted(_) => Fault::Internal(refusal.to_string()),
+        RequestError::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
+        RequestError::Unavailable(_) => Fault::Unavailable(50),
+        RequestError::Invalid(_)
+        | RequestError::NotFound(_)
+        | RequestError::TooLarge { .. }
+        | RequestError::Across(_)
+        | RequestError::Denied(_) => Fault::Invalid(refusal.to_string()),
+        RequestError::Conflict(_)
+        | RequestError::Full { .. }
+        | RequestError::Timeout(_)
+        | RequestError::Agent(_)
+        | RequestError::Compacted(_) => Fault::Internal(refusal.to_string()),
     }
 }
 
@@ -63,7 +63,7 @@ fn expect(expected: keys::Expected) -> Result<Option<Expect>, Fault> {
     }
 }
 
-type Changed = Pending<Result<Option<Revision>, Refusal>>;
+type Changed = ReplyFuture<Result<Option<Revision>, RequestError>>;
 
 impl AgentState {
     /// Starts a key update. The returned future does not borrow `self`.
@@ -124,10 +124,10 @@ impl keys::Host for AgentState {
 }
 
 impl AgentState {
-    /// Awaits a response while reserving `WEB_BYTES_MAX`, because the node buffers it for the
+    /// Awaits a response while reserving `EGRESS_BYTES_MAX`, because the node buffers it for the
     /// guest.
-    async fn held<T>(&mut self, answer: Pending<Result<T, Refusal>>) -> Result<T, Fault> {
-        let bytes = u64::try_from(WEB_BYTES_MAX).unwrap_or(u64::MAX);
+    async fn held<T>(&mut self, answer: ReplyFuture<Result<T, RequestError>>) -> Result<T, Fault> {
+        let bytes = u64::try_from(EGRESS_BYTES_MAX).unwrap_or(u64::MAX);
         self.hold_bytes(bytes)?;
         let answer = answer.await;
         self.release_bytes(bytes);
@@ -175,7 +175,7 @@ impl output::Host for AgentState {
         if let Err(ms) = self.admit_output() {
             return Ok(Err(Fault::Unavailable(ms)));
         }
-        let taken = listener(Word::Part(bytes.into()));
+        let taken = listener(AgentUpdate::Chunk(bytes.into()));
         if taken.is_ok() {
             self.streamed_bytes = streamed;
         }
@@ -189,7 +189,7 @@ impl output::Host for AgentState {
             && self.admit_output().is_ok()
         {
             // A lost report is superseded by the next one.
-            listener(Word::Progress(Progress { done_ppm, note })).ok();
+            listener(AgentUpdate::Progress(Progress { done_ppm, note })).ok();
         }
         Ok(())
     }
@@ -197,15 +197,17 @@ impl output::Host for AgentState {
 
 impl http::Host for AgentState {
     async fn send(&mut self, request: http::Request) -> HostResult<http::Response> {
-        if let Err(fault) = check_size("the body of a request", request.body.len(), WEB_BYTES_MAX) {
+        if let Err(fault) =
+            check_size("the body of a request", request.body.len(), EGRESS_BYTES_MAX)
+        {
             return Ok(Err(fault));
         }
-        let request = WebRequest {
+        let request = EgressRequest {
             method: request.method,
             url: request.url,
             headers: request.headers,
             body: request.body.into(),
-            within_ms: u64::from(request.within_ms.clamp(1, WEB_MS_MAX)),
+            timeout_ms: u64::from(request.within_ms.clamp(1, WEB_MS_MAX)),
         };
         let response = self.env.send_http(request);
         Ok(self.held(response).await.map(|response| http::Response {

@@ -135,8 +135,7 @@ impl AgentInstance {
 
     /// Shares a log rate limit with all other instances that use `log`.
     #[must_use]
-    // RENAME: with_log_limit
-    pub fn logging_within(self, log: LogLimit) -> Self {
+    pub fn with_log_limit(self, log: LogLimit) -> Self {
         Self { log, ..self }
     }
 
@@ -146,8 +145,7 @@ impl AgentInstance {
     }
 
     /// Returns the number of instantiations so far. More than one means that it was restarted.
-    // RENAME: instantiations
-    pub fn lives(&self) -> u64 {
+    pub fn instantiations(&self) -> u64 {
         self.instantiations
     }
 
@@ -171,12 +169,11 @@ impl AgentInstance {
 
     /// Executes a work item. Dropping the future cancels the work and drops the instance.
     pub async fn handle(&mut self, work: Work) -> Result<Payload, AgentFault> {
-        self.handle_telling(work, None).await
+        self.handle_with_listener(work, None).await
     }
 
     /// Like [`Self::handle`], but sends reply parts and progress to `listener`.
-    // RENAME: handle_with_listener
-    pub async fn handle_telling(
+    pub async fn handle_with_listener(
         &mut self,
         work: Work,
         listener: Option<Listener>,

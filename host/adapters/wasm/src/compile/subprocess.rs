@@ -40,8 +40,7 @@ const REJECTED: u8 = 1;
 
 /// A command that passes its last argument to [`run_compile_subprocess`].
 #[derive(Clone, Debug)]
-// RENAME: CompilerCommand
-pub struct CompilerProgram {
+pub struct CompilerCommand {
     /// Path of the executable.
     pub path: PathBuf,
     /// Arguments that precede the compile request.
@@ -107,8 +106,7 @@ impl FromStr for CompileRequest {
 ///
 /// # Errors
 /// Fails if `request` is malformed or the parent has exited.
-// RENAME: run_compile_subprocess
-pub fn compile_order(request: &str) -> Result<(), String> {
+pub fn run_compile_subprocess(request: &str) -> Result<(), String> {
     let request: CompileRequest = request.parse()?;
     limit(&request).map_err(|error| format!("cannot set resource limits: {error}"))?;
     let mut component = Vec::new();
@@ -146,7 +144,7 @@ fn limit(request: &CompileRequest) -> io::Result<()> {
     Ok(())
 }
 
-impl CompilerProgram {
+impl CompilerCommand {
     /// Compiles a component in a subprocess, which has exited by the time this returns.
     pub(crate) fn compile(
         &self,
@@ -239,7 +237,7 @@ mod tests {
     fn child_sets_resource_limits() {
         const CHILD: &str = "QUORATE_TEST_COMPILES";
         if std::env::var_os(CHILD).is_some() {
-            compile_order("1011-7").expect("the request is valid");
+            run_compile_subprocess("1011-7").expect("the request is valid");
             let limits = std::fs::read_to_string("/proc/self/limits").expect("on Linux");
             io::stderr().write_all(limits.as_bytes()).expect("write to stderr");
             return;
@@ -262,9 +260,9 @@ mod tests {
         assert_eq!([limit("Max file size"), limit("Max core file size")], ["0 0", "0 0"]);
     }
 
-    fn program(script: &str) -> CompilerProgram {
+    fn program(script: &str) -> CompilerCommand {
         let arguments = ["-c", script].map(OsString::from).to_vec();
-        CompilerProgram { path: "/bin/sh".into(), arguments }
+        CompilerCommand { path: "/bin/sh".into(), arguments }
     }
 
     fn failure_within(timeout: Duration, script: &str) -> String {

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use quorate_types::kv::{Expect, Revision};
-use quorate_types::service::Pending;
-use quorate_types::text::{clipped, told};
-use quorate_types::{Digest, Index, Payload, Refusal, TraceId};
+use quorate_types::service::ReplyFuture;
+use quorate_types::text::{clipped, error_chain};
+use quorate_types::{Digest, Index, Payload, RequestError, TraceId};
 
 use super::{Check, check_size};
 use crate::agent::{
@@ -26,7 +26,7 @@ const SHOWN_BYTES_MAX: usize = 60;
 pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, HostError> {
     let agent = match AgentHost::new(AgentLimits::trial(), None)?.admit(component, Grants::ALL) {
         Ok(agent) => agent,
-        Err(error) => return Ok(vec![Check::of("world", Err(told(&error)))]),
+        Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
     };
     let classify = classify(component, &agent_shapes());
     let class = classify.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
@@ -66,8 +66,8 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
 
 /// Returns the name from an agent's descriptor, or a human-readable error.
 pub fn agent_name(component: &[u8]) -> Result<String, String> {
-    let host = AgentHost::new(AgentLimits::trial(), None).map_err(|error| told(&error))?;
-    let agent = host.admit(component, Grants::ALL).map_err(|error| told(&error))?;
+    let host = AgentHost::new(AgentLimits::trial(), None).map_err(|error| error_chain(&error))?;
+    let agent = host.admit(component, Grants::ALL).map_err(|error| error_chain(&error))?;
     Ok(agent.descriptor().name.clone())
 }
 
@@ -95,7 +95,7 @@ fn answered(answer: Result<Payload, AgentFault>) -> Result<String, String> {
             Ok(format!("{size} bytes in blob {}", digest.short()))
         }
         Err(AgentFault::Invalid(reason)) => Ok(format!("this input is refused: {reason}")),
-        Err(fault) => Err(told(&fault)),
+        Err(fault) => Err(error_chain(&fault)),
     }
 }
 
@@ -116,7 +116,7 @@ impl AgentEnv for InMemoryEnv {
         self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(text.to_owned());
     }
 
-    fn get_key(&self, key: String) -> Pending<Result<Option<(Bytes, Revision)>, Refusal>> {
+    fn get_key(&self, key: String) -> ReplyFuture<Result<Option<(Bytes, Revision)>, RequestError>> {
         let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         Box::pin(std::future::ready(Ok(keys.get(&key).cloned())))
     }
@@ -126,7 +126,7 @@ impl AgentEnv for InMemoryEnv {
         key: String,
         value: Option<Bytes>,
         expect: Option<Expect>,
-    ) -> Pending<Result<Option<Revision>, Refusal>> {
+    ) -> ReplyFuture<Result<Option<Revision>, RequestError>> {
         let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         let known = keys.get(&key).map(|(_value, revision)| *revision);
         let as_expected = match expect {
@@ -150,7 +150,7 @@ impl AgentEnv for InMemoryEnv {
         prefix: String,
         after: Option<String>,
         limit: u32,
-    ) -> Pending<Result<Vec<String>, Refusal>> {
+    ) -> ReplyFuture<Result<Vec<String>, RequestError>> {
         let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
         let wanted = |key: &&String| {
             key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after)
@@ -160,13 +160,13 @@ impl AgentEnv for InMemoryEnv {
         Box::pin(std::future::ready(Ok(found)))
     }
 
-    fn read_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
-        let none = || Refusal::NotFound(format!("blob {digest}"));
+        let none = || RequestError::NotFound(format!("blob {digest}"));
         Box::pin(std::future::ready(blobs.get(&digest).cloned().ok_or_else(none)))
     }
 
-    fn write_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = Digest::of(&content);
         self.blobs.lock().unwrap_or_else(PoisonError::into_inner).insert(digest, content);
         Box::pin(std::future::ready(Ok(digest)))

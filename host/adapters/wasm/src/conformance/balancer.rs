@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 use quorate_types::Digest;
-use quorate_types::text::told;
+use quorate_types::text::error_chain;
 
 use super::{Check, check_size};
-use crate::compile::subprocess::CompilerProgram;
+use crate::compile::subprocess::CompilerCommand;
 use crate::error::{HostError, OpenError};
 use crate::limit_classes::{classify, policy_shapes};
 use crate::limits::{Class, PolicyLimits};
@@ -31,7 +31,7 @@ pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Hos
     let limits = PolicyLimits::of(class);
     let admitted = match PolicyHost::new(PolicyLimits::trial(), None)?.admit(component) {
         Ok(admitted) => admitted,
-        Err(error) => return Ok(vec![Check::of("world", Err(told(&error)))]),
+        Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
     };
     let needs = admitted.check_needs(&limits.shape);
     let size = Check::of("size", check_size(component, &classify, &limits.shape, needs));
@@ -64,12 +64,11 @@ pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Hos
 ///
 /// # Errors
 /// Returns a human-readable description of the failure.
-// RENAME: smoke_test
-pub fn rehearse(
+pub fn smoke_test(
     component: &PolicyComponent,
     config: &[u8],
     prior: Option<&Snapshot>,
-) -> Result<(), Unrehearsed> {
+) -> Result<(), SmokeTestError> {
     let reads = &component.descriptor().reads_schemas;
     let prior = prior.filter(|prior| reads.contains(&prior.schema));
     let restored = match prior.map(|prior| component.restore(config, SEED, prior)) {
@@ -77,18 +76,20 @@ pub fn rehearse(
         None | Some(Err(OpenError::Open(Fault::Invalid(_) | Fault::UnsupportedSchema(_)))) => None,
         Some(Ok(restored)) => Some(restored),
         Some(Err(error)) => {
-            let why = told(&error);
+            let why = error_chain(&error);
             let why = format!("failed to restore the active policy's state: {why}");
-            return Err(Unrehearsed::Conduct(why));
+            return Err(SmokeTestError::ContractViolation(why));
         }
     };
     let mut policy = match restored {
         Some(restored) => restored,
         None => component.open(config, SEED).map_err(|error| match error {
-            OpenError::Open(Fault::Invalid(why)) => Unrehearsed::Configuration(why),
+            OpenError::Open(Fault::Invalid(why)) => SmokeTestError::Configuration(why),
             other @ (OpenError::Instantiate(_)
             | OpenError::Open(_)
-            | OpenError::SnapshotTooLarge { .. }) => Unrehearsed::Conduct(told(&other)),
+            | OpenError::SnapshotTooLarge { .. }) => {
+                SmokeTestError::ContractViolation(error_chain(&other))
+            }
         })?,
     };
     let usual = slots_of(SLOTS);
@@ -97,25 +98,23 @@ pub fn rehearse(
         fill(&mut policy, slots)?;
         run_picks(&mut policy, 0)?;
     }
-    policy.save().map(drop).map_err(|fault| told(&fault).into())
+    policy.save().map(drop).map_err(|fault| error_chain(&fault).into())
 }
 
 /// An error from a policy's smoke test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-// RENAME: SmokeTestError
-pub enum Unrehearsed {
+pub enum SmokeTestError {
     /// The policy rejected its configuration.
     #[error("{0}")]
     Configuration(String),
     /// The policy violated its contract.
     #[error("{0}")]
-    // RENAME: ContractViolation
-    Conduct(String),
+    ContractViolation(String),
 }
 
-impl From<String> for Unrehearsed {
+impl From<String> for SmokeTestError {
     fn from(why: String) -> Self {
-        Self::Conduct(why)
+        Self::ContractViolation(why)
     }
 }
 
@@ -124,9 +123,9 @@ impl From<String> for Unrehearsed {
 /// # Errors
 /// Returns a human-readable message if the component cannot run.
 pub fn pick_fuel(component: &[u8]) -> Result<u64, String> {
-    let host = PolicyHost::new(PolicyLimits::trial(), None).map_err(|error| told(&error))?;
-    let admitted = host.admit(component).map_err(|error| told(&error))?;
-    let mut policy = admitted.open(b"", SEED).map_err(|error| told(&error))?;
+    let host = PolicyHost::new(PolicyLimits::trial(), None).map_err(|error| error_chain(&error))?;
+    let admitted = host.admit(component).map_err(|error| error_chain(&error))?;
+    let mut policy = admitted.open(b"", SEED).map_err(|error| error_chain(&error))?;
     fill(&mut policy, &slots_of(SLOTS))?;
     Ok(run_picks(&mut policy, 0)?.fuel_max)
 }
@@ -135,11 +134,14 @@ pub fn pick_fuel(component: &[u8]) -> Result<u64, String> {
 pub(super) fn answers(
     component: &[u8],
     config: &[u8],
-    compiler: CompilerProgram,
+    compiler: CompilerCommand,
 ) -> Result<Digest, String> {
-    let host = PolicyHost::new(PolicyLimits::trial(), None).map_err(|error| told(&error))?;
-    let admitted = host.compiling_apart(compiler).admit(component).map_err(|error| told(&error))?;
-    let mut policy = admitted.open(config, SEED).map_err(|error| told(&error))?;
+    let host = PolicyHost::new(PolicyLimits::trial(), None).map_err(|error| error_chain(&error))?;
+    let admitted = host
+        .with_compiler_subprocess(compiler)
+        .admit(component)
+        .map_err(|error| error_chain(&error))?;
+    let mut policy = admitted.open(config, SEED).map_err(|error| error_chain(&error))?;
     fill(&mut policy, &slots_of(SLOTS))?;
     let PickRun { picked, fuel, .. } = run_picks(&mut policy, 0)?;
     Ok(Digest::of(format!("{picked:?} {fuel}").as_bytes()))
@@ -163,7 +165,7 @@ impl Trial<'_> {
     }
 
     fn open(&self) -> Result<ComponentBalancer, String> {
-        self.component.open(self.config, SEED).map_err(|error| told(&error))
+        self.component.open(self.config, SEED).map_err(|error| error_chain(&error))
     }
 
     fn filled(&self, slots: usize) -> Result<ComponentBalancer, String> {
@@ -186,7 +188,10 @@ impl Trial<'_> {
                 Err(OpenError::Open(Fault::Invalid(reason))) => refusals.push(reason),
                 Err(error) => {
                     let config = String::from_utf8_lossy(config);
-                    return Err(format!("`{config}` is not refused as invalid: {}", told(&error)));
+                    return Err(format!(
+                        "`{config}` is not refused as invalid: {}",
+                        error_chain(&error)
+                    ));
                 }
             }
         }
@@ -214,12 +219,12 @@ impl Trial<'_> {
         let in_flight = picked(&mut policy)?;
         if let Some(feature) = policy.describe().features.first().copied() {
             let values: Vec<i64> = all.iter().map(|slot| value(feature, slot / 3)).collect();
-            policy.patch(feature, &all, &values).map_err(|fault| told(&fault))?;
+            policy.patch(feature, &all, &values).map_err(|fault| error_chain(&fault))?;
         }
         let half: Vec<Slot> = all.iter().copied().filter(|slot| slot % 2 == 1).collect();
         fill(&mut policy, &half)?;
         // Some of these have left the pool.
-        policy.observe(&ended(&in_flight, 0)).map_err(|fault| told(&fault))?;
+        policy.observe(&ended(&in_flight, 0)).map_err(|fault| error_chain(&fault))?;
         let run = run_picks(&mut policy, PICKS)?;
         let removed = all.len() - half.len();
         Ok(format!("{removed} of {SLOTS} removed, and not in {} picks since", run.picked.len()))
@@ -239,7 +244,7 @@ impl Trial<'_> {
         let (mut one, mut other) = (self.filled(SLOTS)?, self.filled(SLOTS)?);
         let (single, mut batch) = (picked(&mut one)?, Vec::new());
         let count = u32::try_from(PICKS).unwrap_or(u32::MAX);
-        other.pick_batch(0, count, &mut batch).map_err(|fault| told(&fault))?;
+        other.pick_batch(0, count, &mut batch).map_err(|fault| error_chain(&fault))?;
         same(&single, &batch)?;
         Ok(format!("{count} at once are the same as one by one"))
     }
@@ -248,7 +253,7 @@ impl Trial<'_> {
     fn restores_state(&self) -> CheckResult {
         let mut old = self.filled(SLOTS)?;
         run_picks(&mut old, 0)?;
-        let saved = old.save().map_err(|fault| told(&fault))?;
+        let saved = old.save().map_err(|fault| error_chain(&fault))?;
         let descriptor = self.component.descriptor();
         if saved.schema != descriptor.state_schema
             || !descriptor.reads_schemas.contains(&saved.schema)
@@ -259,7 +264,7 @@ impl Trial<'_> {
             ));
         }
         let restored = self.component.restore(self.config, SEED, &saved);
-        let mut new = restored.map_err(|error| told(&error))?;
+        let mut new = restored.map_err(|error| error_chain(&error))?;
         fill(&mut new, &slots_of(SLOTS))?;
         fill(&mut old, &slots_of(SLOTS))?;
         same(&run_picks(&mut old, PICKS)?.picked, &run_picks(&mut new, PICKS)?.picked)?;
@@ -283,16 +288,16 @@ impl Trial<'_> {
         let mut costs = Vec::new();
         if let Some(feature) = policy.describe().features.first().copied() {
             let values: Vec<i64> = slots.iter().map(|slot| value(feature, *slot)).collect();
-            policy.patch(feature, &slots, &values).map_err(|fault| told(&fault))?;
+            policy.patch(feature, &slots, &values).map_err(|fault| error_chain(&fault))?;
             costs.push(("patch", policy.fuel_used(), self.limits.fuel_for_items(SLOTS)));
         }
         let in_flight = picked(&mut policy)?;
-        policy.observe(&ended(&in_flight, 0)).map_err(|fault| told(&fault))?;
+        policy.observe(&ended(&in_flight, 0)).map_err(|fault| error_chain(&fault))?;
         costs.push(("observe", policy.fuel_used(), self.limits.fuel_for_items(in_flight.len())));
-        let saved = policy.save().map_err(|fault| told(&fault))?;
+        let saved = policy.save().map_err(|fault| error_chain(&fault))?;
         costs.push(("save", policy.fuel_used(), self.limits.open_fuel));
         let restored = self.component.restore(self.config, SEED, &saved);
-        let restored = restored.map_err(|error| told(&error))?;
+        let restored = restored.map_err(|error| error_chain(&error))?;
         costs.push(("restore", restored.fuel_used(), self.limits.open_fuel));
         for (call, used, allowed) in &costs {
             check_fuel(&format!("`{call}` is too slow for its class"), *used, *allowed)?;
@@ -321,7 +326,7 @@ impl Trial<'_> {
 
 /// Makes single picks without reporting their outcomes.
 fn picked(policy: &mut ComponentBalancer) -> Result<Vec<Slot>, String> {
-    let pick = |key| policy.pick(key, 1).map_err(|fault| told(&fault));
+    let pick = |key| policy.pick(key, 1).map_err(|fault| error_chain(&fault));
     let picked: Result<Vec<Option<Slot>>, String> = (0..PICKS).map(pick).collect();
     Ok(picked?.into_iter().flatten().collect())
 }
@@ -337,11 +342,11 @@ fn run_picks(policy: &mut ComponentBalancer, first_key: u64) -> Result<PickRun, 
     let mut run = PickRun { picked: Vec::new(), fuel: 0, fuel_max: 0 };
     let mut in_flight = Vec::new();
     for key in first_key..first_key + PICKS {
-        in_flight.extend(policy.pick(key, 1).map_err(|fault| told(&fault))?);
+        in_flight.extend(policy.pick(key, 1).map_err(|fault| error_chain(&fault))?);
         run.fuel += policy.fuel_used();
         run.fuel_max = run.fuel_max.max(policy.fuel_used());
         if in_flight.len() == IN_FLIGHT {
-            policy.observe(&ended(&in_flight, key)).map_err(|fault| told(&fault))?;
+            policy.observe(&ended(&in_flight, key)).map_err(|fault| error_chain(&fault))?;
             run.picked.append(&mut in_flight);
         }
     }
@@ -364,7 +369,7 @@ pub(crate) fn fill(policy: &mut dyn Balancer, slots: &[Slot]) -> Result<(), Stri
     let columns =
         features.iter().flat_map(|feature| slots.iter().map(|slot| value(*feature, *slot)));
     let columns: Vec<i64> = columns.collect();
-    policy.replace(1, slots, &columns).map_err(|fault| told(&fault))
+    policy.replace(1, slots, &columns).map_err(|fault| error_chain(&fault))
 }
 
 /// Returns a plausible feature value that varies between slots.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_policy::{Balancer, by_name};
-use quorate_types::text::told;
+use quorate_types::text::error_chain;
 use quorate_types::{Payload, TraceId};
 use serde::Serialize;
 use wasmtime::{Engine, Instance, Module, Store, TypedFunc};
@@ -32,8 +32,7 @@ const WORK_MS_MAX: u64 = 10_000;
 
 /// Pick latency of one policy.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-// RENAME: PolicyTiming
-pub struct PolicyPace {
+pub struct PolicyTiming {
     /// The policy's name.
     pub policy: String,
     /// Nanoseconds per single pick.
@@ -48,8 +47,7 @@ pub struct PolicyPace {
 
 /// Work latency of an agent, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-// RENAME: AgentTiming
-pub struct AgentPace {
+pub struct AgentTiming {
     /// The first work item, including instantiation.
     pub first_us: f64,
     /// Median of the remaining work items.
@@ -114,16 +112,15 @@ struct Runner {
 ///
 /// # Errors
 /// Returns a human-readable message if the component cannot run.
-// RENAME: benchmark_balancer
-pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, String> {
-    let host = |limits| PolicyHost::new(limits, None).map_err(|error| told(&error));
+pub fn benchmark_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyTiming>, String> {
+    let host = |limits| PolicyHost::new(limits, None).map_err(|error| error_chain(&error));
     let (trial, hot) = (host(PolicyLimits::trial())?, host(PolicyLimits::hot())?);
     let ships = builtin::all().iter().filter(|one| one.world == World::Balancer);
     let ships = ships.map(|one| (one.name.to_owned(), one.bytes, &hot));
     let mut runners = Vec::new();
     for (name, bytes, host) in std::iter::once((String::new(), component, &trial)).chain(ships) {
-        let admitted = host.admit(bytes).map_err(|error| told(&error))?;
-        let mut policy = admitted.open(b"", SEED).map_err(|error| told(&error))?;
+        let admitted = host.admit(bytes).map_err(|error| error_chain(&error))?;
+        let mut policy = admitted.open(b"", SEED).map_err(|error| error_chain(&error))?;
         fill(&mut policy, &slots_of(slots))?;
         let descriptor = &admitted.descriptor().name;
         let mut native = by_name(descriptor, b"", SEED);
@@ -147,7 +144,7 @@ pub fn pace_balancer(component: &[u8], slots: usize) -> Result<Vec<PolicyPace>, 
         let [pick_ns, pick_calls, batched_ns, native_ns] = [0, 1, 2, 3]
             .map(|column| median(runner.rounds.iter().map(|round| round[column]).collect()));
         let native_ns = runner.native.is_some().then_some(native_ns);
-        PolicyPace { policy: runner.name, pick_ns, pick_calls, batched_ns, native_ns }
+        PolicyTiming { policy: runner.name, pick_ns, pick_calls, batched_ns, native_ns }
     };
     Ok(runners.into_iter().map(pace).collect())
 }
@@ -156,11 +153,11 @@ fn time_picks(policy: &mut dyn Balancer, at_once: u32) -> Result<f64, String> {
     let mut picked = Vec::new();
     time(at_once, |picks| {
         if at_once == 1 {
-            return policy.pick(u64::from(picks), 1).map(drop).map_err(|fault| told(&fault));
+            return policy.pick(u64::from(picks), 1).map(drop).map_err(|fault| error_chain(&fault));
         }
         picked.clear();
         let asked = policy.pick_batch(u64::from(picks), at_once, &mut picked);
-        asked.map_err(|fault| told(&fault))
+        asked.map_err(|fault| error_chain(&fault))
     })
 }
 
@@ -187,11 +184,10 @@ fn median(mut figures: Vec<f64>) -> f64 {
 ///
 /// # Errors
 /// Returns a human-readable message if the agent cannot run or the work fails.
-// RENAME: benchmark_agent
-pub async fn pace_agent(component: &[u8], input: Bytes) -> Result<AgentPace, String> {
-    let host = |error: HostError| told(&error);
+pub async fn benchmark_agent(component: &[u8], input: Bytes) -> Result<AgentTiming, String> {
+    let host = |error: HostError| error_chain(&error);
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(host)?;
-    let agent = host.admit(component, Grants::ALL).map_err(|error| told(&error))?;
+    let agent = host.admit(component, Grants::ALL).map_err(|error| error_chain(&error))?;
     let capability = agent.descriptor().capabilities.names().first().cloned();
     let work = Work {
         kind: WorkKind::Call,
@@ -207,10 +203,10 @@ pub async fn pace_agent(component: &[u8], input: Bytes) -> Result<AgentPace, Str
     let mut took = Vec::new();
     for _work in 0..=WORKS {
         let started = Instant::now();
-        instance.handle(work.clone()).await.map_err(|fault| told(&fault))?;
+        instance.handle(work.clone()).await.map_err(|fault| error_chain(&fault))?;
         took.push(started.elapsed().as_secs_f64() * 1e6);
     }
     let first_us = took.remove(0);
     took.sort_by(f64::total_cmp);
-    Ok(AgentPace { first_us, p50_us: took[WORKS / 2], p99_us: took[WORKS * 99 / 100] })
+    Ok(AgentTiming { first_us, p50_us: took[WORKS / 2], p99_us: took[WORKS * 99 / 100] })
 }

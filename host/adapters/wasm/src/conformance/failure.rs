@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use quorate_policy::Fault;
-use quorate_policy::failure::{Action, Cause, Failure, FailurePolicy as _, Heard};
+use quorate_policy::failure::{Action, Cause, Failure, FailurePolicy as _, HeartbeatStats};
 use quorate_types::Digest;
-use quorate_types::text::told;
+use quorate_types::text::error_chain;
 
 use super::Check;
-use crate::compile::subprocess::CompilerProgram;
+use crate::compile::subprocess::CompilerCommand;
 use crate::error::HostError;
 use crate::limits::PolicyLimits;
 use crate::policy::failure::{ComponentFailurePolicy, FailureComponent};
@@ -24,7 +24,7 @@ const FAILURES: u32 = 200;
 pub fn check_failure(component: &[u8], config: &[u8]) -> Result<Vec<Check>, HostError> {
     let admitted = match PolicyHost::new(PolicyLimits::hot(), None)?.admit_failure(component) {
         Ok(admitted) => admitted,
-        Err(error) => return Ok(vec![Check::of("world", Err(told(&error)))]),
+        Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
     };
     let world = format!("a failure policy that imports types alone, `{}`", admitted.name());
     Ok(vec![
@@ -39,12 +39,12 @@ pub fn check_failure(component: &[u8], config: &[u8]) -> Result<Vec<Check>, Host
 pub(super) fn answers(
     component: &[u8],
     config: &[u8],
-    compiler: CompilerProgram,
+    compiler: CompilerCommand,
 ) -> Result<Digest, String> {
-    let host = PolicyHost::new(PolicyLimits::hot(), None).map_err(|error| told(&error))?;
-    let admitted = host.compiling_apart(compiler).admit_failure(component);
-    let admitted = admitted.map_err(|error| told(&error))?;
-    let planned = plans(&mut open(&admitted, config)?).map_err(|fault| told(&fault))?;
+    let host = PolicyHost::new(PolicyLimits::hot(), None).map_err(|error| error_chain(&error))?;
+    let admitted = host.with_compiler_subprocess(compiler).admit_failure(component);
+    let admitted = admitted.map_err(|error| error_chain(&error))?;
+    let planned = plans(&mut open(&admitted, config)?).map_err(|fault| error_chain(&fault))?;
     Ok(Digest::of(format!("{planned:?}").as_bytes()))
 }
 
@@ -52,14 +52,14 @@ fn open(
     component: &Arc<FailureComponent>,
     config: &[u8],
 ) -> Result<ComponentFailurePolicy, String> {
-    component.open(config, SEED, None).map_err(|error| told(&error))
+    component.open(config, SEED, None).map_err(|error| error_chain(&error))
 }
 
 fn nodes(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
-    let heard = |silent_ms| Heard { silent_ms, mean_ms: 100, deviation_ms: 20 };
-    let silences: Vec<Heard> = [0, 90, 150, 1_000, u32::MAX].map(heard).into();
+    let heard = |silent_ms| HeartbeatStats { silent_ms, mean_ms: 100, deviation_ms: 20 };
+    let silences: Vec<HeartbeatStats> = [0, 90, 150, 1_000, u32::MAX].map(heard).into();
     let mut policy = open(component, config)?;
-    let suspicion = policy.assess(&silences).map_err(|fault| told(&fault))?;
+    let suspicion = policy.assess(&silences).map_err(|fault| error_chain(&fault))?;
     if !suspicion.is_sorted() {
         return Err(format!("suspicion decreases as the silence grows: {suspicion:?}"));
     }
@@ -86,8 +86,8 @@ fn plans(policy: &mut ComponentFailurePolicy) -> Result<Vec<Vec<Action>>, Fault>
 }
 
 fn repeats(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
-    let once = plans(&mut open(component, config)?).map_err(|fault| told(&fault))?;
-    let twice = plans(&mut open(component, config)?).map_err(|fault| told(&fault))?;
+    let once = plans(&mut open(component, config)?).map_err(|fault| error_chain(&fault))?;
+    let twice = plans(&mut open(component, config)?).map_err(|fault| error_chain(&fault))?;
     match once.iter().zip(&twice).position(|(one, other)| one != other) {
         Some(at) => Err(format!("failure {at}: {:?}, then {:?}", once[at], twice[at])),
         None => Ok(format!("{} plans", once.len())),
@@ -96,10 +96,10 @@ fn repeats(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, S
 
 fn restores_state(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
     let mut old = open(component, config)?;
-    plans(&mut old).map_err(|fault| told(&fault))?;
-    let saved = old.save().map_err(|fault| told(&fault))?;
+    plans(&mut old).map_err(|fault| error_chain(&fault))?;
+    let saved = old.save().map_err(|fault| error_chain(&fault))?;
     let new = component.open(config, SEED + 1, Some(&saved));
-    let mut new = new.map_err(|error| told(&error))?;
+    let mut new = new.map_err(|error| error_chain(&error))?;
     let (before, since) = (plans(&mut old), plans(&mut new));
     if before != since {
         return Err("the restored policy plans differently from the original".to_owned());

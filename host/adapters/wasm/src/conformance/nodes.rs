@@ -5,11 +5,11 @@ use std::io::{self, Read, Write as _};
 use std::process::{Command, Stdio};
 
 use quorate_types::Digest;
-use quorate_types::text::told;
+use quorate_types::text::error_chain;
 
 use super::{Check, balancer, failure, world_of};
 use crate::builtin::World;
-use crate::compile::subprocess::CompilerProgram;
+use crate::compile::subprocess::CompilerCommand;
 
 /// The size of the smallest fault-tolerant cluster.
 const NODES: usize = 3;
@@ -23,9 +23,9 @@ const ANSWER_BYTES_MAX: u64 = 4096;
 pub fn answers(
     component: &[u8],
     config: &[u8],
-    compiler: CompilerProgram,
+    compiler: CompilerCommand,
 ) -> Result<Digest, String> {
-    match world_of(component).map_err(|error| told(&error))? {
+    match world_of(component).map_err(|error| error_chain(&error))? {
         World::Balancer => balancer::answers(component, config, compiler),
         World::Failure => failure::answers(component, config, compiler),
         World::Agent => Err("agents need not be deterministic".to_owned()),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use quorate_policy::failure::{Action, Cause, Failure, FailurePolicy, Heard};
+use quorate_policy::failure::{Action, Cause, Failure, FailurePolicy, HeartbeatStats};
 use quorate_policy::{Fault, Snapshot};
 use wasmtime::Store;
 use wasmtime::component::ResourceAny;
@@ -48,7 +48,7 @@ impl PolicyHost {
         let pre = GuestPre::new(pre).map_err(differs)?;
         let shared = Arc::clone(self.shared());
         let (_instance, name) = instantiate(&shared, &pre)
-            .map_err(|(step, abort)| AdmitError::FirstLife { step, reason: abort.to_string() })?;
+            .map_err(|(step, abort)| AdmitError::TrialFailed { step, reason: abort.to_string() })?;
         Ok(Arc::new(FailureComponent { shared, pre, name }))
     }
 }
@@ -122,8 +122,8 @@ impl ComponentFailurePolicy {
 }
 
 impl FailurePolicy for ComponentFailurePolicy {
-    fn assess(&mut self, heard: &[Heard]) -> Result<Vec<u32>, Fault> {
-        let one = |heard: &Heard| judging::Heard {
+    fn assess(&mut self, heard: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
+        let one = |heard: &HeartbeatStats| judging::Heard {
             silent_ms: heard.silent_ms,
             mean_ms: heard.mean_ms,
             deviation_ms: heard.deviation_ms,

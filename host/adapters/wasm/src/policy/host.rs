@@ -9,7 +9,7 @@ use wasmtime::component::{Component, InstancePre, Linker, ResourceAny};
 use wasmtime::{Engine, Store};
 
 use crate::compile::cache::CompileCache;
-use crate::compile::subprocess::CompilerProgram;
+use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
@@ -75,8 +75,7 @@ impl PolicyHost {
     }
 
     /// Compiles components in a subprocess that runs `program`.
-    // RENAME: with_compiler_subprocess
-    pub fn compiling_apart(self, program: CompilerProgram) -> Self {
+    pub fn with_compiler_subprocess(self, program: CompilerCommand) -> Self {
         self.compiler.set_program(program);
         self
     }
@@ -97,7 +96,7 @@ impl PolicyHost {
         let (_instance, raw) = self
             .shared
             .instantiate(factory.as_ref())
-            .map_err(|(step, abort)| AdmitError::FirstLife { step, reason: abort.to_string() })?;
+            .map_err(|(step, abort)| AdmitError::TrialFailed { step, reason: abort.to_string() })?;
         let descriptor = Arc::new(descriptor(raw)?);
         let shared = Arc::clone(&self.shared);
         let code = TieredCode::new(&self.compiler, digest, factory);

@@ -9,9 +9,9 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
-use quorate_types::progress::{Listener, Progress, Word};
-use quorate_types::service::Pending;
-use quorate_types::{Digest, Payload, Refusal, TraceId};
+use quorate_types::progress::{AgentUpdate, Listener, Progress};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{Digest, Payload, RequestError, TraceId};
 use quorate_wasm::{
     AgentEnv, AgentFault, AgentHost, AgentHosts, AgentInstance, AgentLimits, Grants, Level,
     LogLimit, Work, WorkKind,
@@ -37,7 +37,7 @@ impl AgentEnv for Node {
     }
 
     /// Guest sleeps finish immediately. Only deadlines use real time.
-    fn sleep(&self, ms: u64) -> Pending<()> {
+    fn sleep(&self, ms: u64) -> ReplyFuture<()> {
         if ms < DEADLINE_MS {
             self.slept_ms.fetch_add(ms, Ordering::Relaxed);
             return Box::pin(YieldOnce(false));
@@ -49,15 +49,15 @@ impl AgentEnv for Node {
         self.lines.lock().unwrap().push((level, text.to_owned()));
     }
 
-    fn read_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let found = self.blobs.lock().unwrap().get(&digest).cloned();
         Box::pin(async move {
             YieldOnce(false).await;
-            found.ok_or_else(|| Refusal::NotFound(format!("blob {digest}")))
+            found.ok_or_else(|| RequestError::NotFound(format!("blob {digest}")))
         })
     }
 
-    fn write_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = Digest::of(&content);
         self.blobs.lock().unwrap().insert(digest, content);
         Box::pin(async move {
@@ -120,7 +120,7 @@ async fn instance_is_reused_across_work() {
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&[], count));
     assert_eq!(agent.handle(work("x")).await, inline("1"));
     assert_eq!(agent.handle(work("x")).await, inline("2"));
-    assert_eq!(agent.lives(), 1);
+    assert_eq!(agent.instantiations(), 1);
 }
 
 #[tokio::test]
@@ -130,7 +130,7 @@ async fn reported_fault_keeps_instance() {
     assert_eq!(failed, AgentFault::Failed("digger".to_owned()));
     assert!(failed.is_retryable());
     assert_eq!(agent.handle(work("x")).await.unwrap_err(), failed);
-    assert_eq!(agent.lives(), 1);
+    assert_eq!(agent.instantiations(), 1);
 }
 
 #[tokio::test]
@@ -145,7 +145,7 @@ async fn trap_restarts_instance() {
         "{trapped}"
     );
     assert_eq!(agent.handle(work("fine again")).await, inline("fine again"));
-    assert_eq!(agent.lives(), 2);
+    assert_eq!(agent.instantiations(), 2);
 }
 
 #[tokio::test]
@@ -174,7 +174,7 @@ async fn ends_at_its_deadline(component: &[u8]) {
     assert!(turns.load(Ordering::Relaxed) >= turns_min, "the agent must yield the only thread");
     other.abort();
     assert_eq!(agent.handle(urgent("x")).await, Err(AgentFault::Deadline(DEADLINE_MS)));
-    assert_eq!(agent.lives(), 2);
+    assert_eq!(agent.instantiations(), 2);
 }
 
 #[tokio::test]
@@ -216,7 +216,7 @@ async fn cancellation_drops_instance() {
         }
     }
     assert_eq!(agent.handle(work("y")).await, inline("y"));
-    assert_eq!(agent.lives(), 2);
+    assert_eq!(agent.instantiations(), 2);
     assert_eq!(node.slept_ms.load(Ordering::Relaxed), 100);
 }
 
@@ -255,7 +255,7 @@ async fn blobs_are_read_and_written_through_the_node() {
     );
     let bad = agent.handle(work("not a digest")).await;
     assert_eq!(bad, Err(AgentFault::Failed("digger".to_owned())));
-    assert_eq!(agent.lives(), 1);
+    assert_eq!(agent.instantiations(), 1);
 }
 
 #[tokio::test]
@@ -328,7 +328,7 @@ async fn instances_share_log_limit() {
     let (node, log) = (Arc::new(Node::default()), LogLimit::default());
     for seed in 0..150 {
         let env: Arc<dyn AgentEnv> = Arc::clone(&node) as Arc<dyn AgentEnv>;
-        let mut fresh = component.start(env, seed).logging_within(log.clone());
+        let mut fresh = component.start(env, seed).with_log_limit(log.clone());
         fresh.handle(work("x")).await.unwrap();
     }
     assert_eq!(node.lines.lock().unwrap().len(), 100, "of 150 instances, a line each");
@@ -363,7 +363,7 @@ async fn oversized_result_is_rejected() {
     );
     let refused = agent.handle(Work { kind: WorkKind::Task, ..work("x") }).await.unwrap_err();
     assert!(refused.to_string().contains("65536"), "{refused}");
-    assert_eq!(agent.lives(), 1, "the instance survives");
+    assert_eq!(agent.instantiations(), 1, "the instance survives");
 }
 
 #[tokio::test]
@@ -386,9 +386,9 @@ async fn agents_share_memory_budget() {
     let component = hosts.admit(&agent(&[], grow), Grants::NONE).unwrap();
     let [mut first, mut second] =
         [1, 2].map(|seed| component.start(Arc::new(Node::default()), seed));
-    assert!(component.may_wait());
+    assert!(component.may_keep_idle());
     assert_eq!(first.handle(work("x")).await, inline(""));
-    assert!(!component.may_wait(), "idle instances must release memory");
+    assert!(!component.may_keep_idle(), "idle instances must release memory");
     let short = second.handle(work("x")).await.unwrap_err();
     assert_eq!(short, AgentFault::OutOfMemory);
     assert!(short.is_retryable() && !short.is_crash(), "the budget ran out");
@@ -410,7 +410,7 @@ async fn agents_move_between_threads_and_share_a_host() {
                     assert_eq!(agent.handle(work(text.clone())).await, inline(text));
                     tokio::task::yield_now().await;
                 }
-                agent.lives()
+                agent.instantiations()
             })
         })
         .collect();
@@ -460,12 +460,16 @@ async fn listener_gets_call_parts_and_task_progress() {
             Ok(())
         }))
     };
-    assert_eq!(agent.handle_telling(work("part"), listener()).await, inline("0"));
+    assert_eq!(agent.handle_with_listener(work("part"), listener()).await, inline("0"));
     let task = Work { kind: WorkKind::Task, ..work("part") };
-    assert_eq!(agent.handle_telling(task, listener()).await, inline("1"), "a task has no parts");
+    assert_eq!(
+        agent.handle_with_listener(task, listener()).await,
+        inline("1"),
+        "a task has no parts"
+    );
     let progress = Progress { done_ppm: 700_000, note: "digger".to_owned() };
     let heard = std::mem::take(&mut *heard.lock().unwrap());
-    assert_eq!(heard, [Word::Part("part".into()), Word::Progress(progress)]);
+    assert_eq!(heard, [AgentUpdate::Chunk("part".into()), AgentUpdate::Progress(progress)]);
     assert_eq!(agent.handle(work("part")).await, inline("1"), "nobody listens");
 }
 
@@ -476,5 +480,5 @@ async fn missing_service_is_a_fault_not_a_trap() {
         (call $inline (i32.const 400) (i32.const 1))";
     let (mut agent, _node) = start(AgentLimits::hot(), &agent(&["get"], ask));
     assert_eq!(agent.handle(work("key")).await, inline("1"));
-    assert_eq!(agent.lives(), 1);
+    assert_eq!(agent.instantiations(), 1);
 }

@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-use quorate_policy::failure::{self, Cause, Failure, FailurePolicy as _, Heard};
+use quorate_policy::failure::{self, Cause, Failure, FailurePolicy as _, HeartbeatStats};
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 use quorate_wasm::{OpenError, PolicyComponent, PolicyHost, PolicyLimits, builtin};
 
@@ -414,7 +414,7 @@ fn configurations_and_saved_states_are_refused_alike() {
 /// One operation on a failure policy.
 #[derive(Clone, Debug)]
 enum Event {
-    Assess(Vec<Heard>),
+    Assess(Vec<HeartbeatStats>),
     Plan(Failure),
     Succeeded(u64),
     /// Continues with a successor restored from the saved state.
@@ -423,10 +423,8 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     let span = || prop_oneof![6 => 0_u32..2_000, 1 => Just(0), 1 => any::<u32>()];
-    let heard = (span(), span(), span()).prop_map(|(silent_ms, mean_ms, deviation_ms)| Heard {
-        silent_ms,
-        mean_ms,
-        deviation_ms,
+    let heard = (span(), span(), span()).prop_map(|(silent_ms, mean_ms, deviation_ms)| {
+        HeartbeatStats { silent_ms, mean_ms, deviation_ms }
     });
     let causes = [Cause::Error, Cause::Timeout, Cause::Refused, Cause::Crashed, Cause::Lost];
     let failure = (0_u64..6, 0_usize..5, 0_u32..40, 1_u32..40, span(), any::<bool>()).prop_map(

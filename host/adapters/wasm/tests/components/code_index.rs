@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use code_index_format::{Input, Query, Shard, decode_answer, encode_task, merge, shard_of};
 use quorate_types::rng::Rng;
-use quorate_types::service::Pending;
-use quorate_types::{Digest, Payload, Refusal, TraceId};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{Digest, Payload, RequestError, TraceId};
 use quorate_wasm::{
     AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Work, WorkKind,
     builtin,
@@ -51,25 +51,27 @@ impl AgentEnv for Store {
         0
     }
 
-    fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
+    fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
         let found = self.blobs.lock().unwrap().get(&digest).map(Bytes::len);
         let answer = match found {
             _any if self.is_unreachable.load(Ordering::Relaxed) => {
-                Err(Refusal::Unavailable("its node is lost".to_owned()))
+                Err(RequestError::Unavailable("its node is lost".to_owned()))
             }
             Some(bytes) => Ok(u64::try_from(bytes).unwrap()),
-            None => Err(Refusal::NotFound(format!("blob {digest}"))),
+            None => Err(RequestError::NotFound(format!("blob {digest}"))),
         };
         Box::pin(async move { answer })
     }
 
-    fn read_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         self.reads.lock().unwrap().push(digest);
         let found = self.blobs.lock().unwrap().get(&digest).cloned();
-        Box::pin(async move { found.ok_or_else(|| Refusal::NotFound(format!("blob {digest}"))) })
+        Box::pin(
+            async move { found.ok_or_else(|| RequestError::NotFound(format!("blob {digest}"))) },
+        )
     }
 
-    fn write_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = self.put(content);
         Box::pin(async move { Ok(digest) })
     }
@@ -143,7 +145,7 @@ async fn index(files: &[Vec<u8>], store: &Arc<Store>) -> Vec<Bytes> {
         let result = indexer.handle(work("code-index", encode_task(task))).await.unwrap();
         results.push(store.get(result));
     }
-    assert_eq!(indexer.lives(), 1);
+    assert_eq!(indexer.instantiations(), 1);
     results
 }
 
@@ -180,7 +182,7 @@ async fn search_matches_naive_count() {
             assert_eq!(Some(&hits), expected.get(word).or(Some(&Vec::new())), "{word:?}");
         }
     }
-    assert_eq!(searcher.lives(), 1);
+    assert_eq!(searcher.instantiations(), 1);
 }
 
 #[tokio::test]
@@ -230,7 +232,7 @@ async fn shard_cache_fits_in_instance_memory() {
         let reply = searcher.handle(work("code-search", query.encode())).await.unwrap();
         assert_eq!(decode_answer(&store.get(reply)).unwrap()[0].len(), 1);
     }
-    assert_eq!(searcher.lives(), 1);
+    assert_eq!(searcher.instantiations(), 1);
     let huge = Query { shards: vec![store.put(vec![0; (8 << 20) + 1]).0], ..queries[0].clone() };
     let refused = searcher.handle(work("code-search", huge.encode())).await;
     assert!(matches!(refused, Err(AgentFault::Invalid(_))), "{refused:?}");
@@ -260,5 +262,5 @@ async fn bad_input_is_rejected_without_restart() {
     let query = Query { shards: vec![[0; 32]], words };
     let fault = searcher.handle(work("code-search", query.encode())).await.unwrap_err();
     assert!(matches!(fault, AgentFault::Invalid(_)), "{fault}");
-    assert_eq!((indexer.lives(), searcher.lives()), (1, 1));
+    assert_eq!((indexer.instantiations(), searcher.instantiations()), (1, 1));
 }

@@ -200,11 +200,11 @@ fn timed_out_compile_finishes_in_background() {
 fn failed_trial_names_its_step() {
     let starter = PolicyGuest::named("starter").extra(&format!("(start $go) (func $go {LOOP})"));
     let error = admit_error(&starter.component());
-    assert!(matches!(error, AdmitError::FirstLife { step: "instantiate", .. }), "{error:?}");
+    assert!(matches!(error, AdmitError::TrialFailed { step: "instantiate", .. }), "{error:?}");
     assert_mentions(&error, &["over its budget"]);
 
     let error = admit_error(&PolicyGuest::named("loops").body("describe", LOOP).component());
-    assert!(matches!(error, AdmitError::FirstLife { step: "describe", .. }), "{error:?}");
+    assert!(matches!(error, AdmitError::TrialFailed { step: "describe", .. }), "{error:?}");
 
     let deep = PolicyGuest::named("deep").extra(RECURSE).body("describe", DEEP);
     assert_mentions(&admit_error(&deep.component()), &["call stack exhausted"]);

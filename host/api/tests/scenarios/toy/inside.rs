@@ -8,11 +8,11 @@ use quorate_types::progress::Progress;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
-    PolicyView, Submitted, TaskPage, TaskView, Why,
+    PolicyView, RoutingHistory, Submitted, TaskPage, TaskView,
 };
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, Faults, GroupId, Incarnation,
-    Index, LoadReading, NodeId, Payload, PolicyEpoch, Refusal, Reply, Request, Revision,
+    AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
+    Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
     Submission, TaskId, TaskSpec, TaskState, Term, Time, Token,
 };
 
@@ -34,7 +34,7 @@ pub(crate) struct Inside {
     /// All requests received, with their deadlines.
     pub(crate) asked: Vec<(Request, u64)>,
     /// Errors to return for the next requests.
-    pub(crate) errors: VecDeque<Refusal>,
+    pub(crate) errors: VecDeque<RequestError>,
     /// The reason that the node is not ready, if any.
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
@@ -71,7 +71,7 @@ impl Default for Inside {
 
 impl Inside {
     /// Executes a request.
-    pub(crate) fn answer(&mut self, request: Request) -> Result<Reply, Refusal> {
+    pub(crate) fn answer(&mut self, request: Request) -> Result<Reply, RequestError> {
         match request {
             Request::Submit(batch) => {
                 Ok(Reply::Submitted(batch.into_iter().map(|one| self.submit(one)).collect()))
@@ -83,7 +83,7 @@ impl Inside {
             Request::Tasks(filter, consistency) => {
                 Ok(Reply::Tasks(self.list(&filter, consistency)))
             }
-            Request::Why(id, _) => self.why(id).map(Reply::Why),
+            Request::RoutingHistory(id, _) => self.why(id).map(Reply::RoutingHistory),
             Request::Progress(id) => {
                 self.task(id)?;
                 let note = "half-way".to_owned();
@@ -91,7 +91,7 @@ impl Inside {
             }
             Request::Cancel(id) => self.end(id, None, TaskState::Cancelled, None),
             Request::Register(spec) => Ok(self.register(spec)),
-            Request::Beat(agent, current, reading) => {
+            Request::Heartbeat(agent, current, reading) => {
                 self.live_agent(agent, current)?.reading = reading;
                 Ok(Reply::Done)
             }
@@ -113,8 +113,8 @@ impl Inside {
                 self.held(id, token)?;
                 Ok(Reply::Renewed(TERM_MS))
             }
-            Request::Vouch(..) => {
-                Err(Refusal::Invalid("attestation is not supported here".to_owned()))
+            Request::Attest(..) => {
+                Err(RequestError::Invalid("attestation is not supported here".to_owned()))
             }
             Request::Complete(id, token, result) => {
                 self.end(id, Some(token), TaskState::Completed, Some(result))
@@ -127,30 +127,30 @@ impl Inside {
             Request::Kv(requests) => Ok(self.kv(ShardCommand::Kv(requests))),
             Request::KvRead(reads, consistency) => {
                 let found = reads.iter().map(|read| self.ledger.kv_read(read)).collect();
-                Ok(Reply::KvFound(found, consistency == Consistency::Stale))
+                Ok(Reply::KvRead(found, consistency == Consistency::Stale))
             }
-            Request::KvKeep(lease) => self
+            Request::KeepAlive(lease) => self
                 .ledger
                 .kv_lease_ttl(lease)
                 .map(Reply::Renewed)
-                .ok_or_else(|| Refusal::NotFound(format!("lease {lease}"))),
+                .ok_or_else(|| RequestError::NotFound(format!("lease {lease}"))),
             Request::Membership(_)
             | Request::Retire { .. }
-            | Request::GiveBack(..)
-            | Request::NoteDenied { .. }
+            | Request::ReleaseTask(..)
+            | Request::AuditDenial { .. }
             | Request::SetCapabilities { .. }
-            | Request::Fresh(_)
+            | Request::ReadBarrier(_)
             | Request::Take { .. }
             | Request::NodeStatus
-            | Request::SteerPolicy { .. }
-            | Request::PolicyTrial
-            | Request::ChangeLibrary(_)
-            | Request::Library(_)
+            | Request::ControlRollout { .. }
+            | Request::CanaryStats
+            | Request::ChangeRegistry(_)
+            | Request::Registry(_)
             | Request::Audit(..)
             | Request::Decisions(_)
-            | Request::PolicyArms
+            | Request::PolicyStats
             | Request::PreparePolicy { .. } => {
-                Err(Refusal::Invalid("this request is not supported here".to_owned()))
+                Err(RequestError::Invalid("this request is not supported here".to_owned()))
             }
         }
     }
@@ -165,13 +165,13 @@ impl Inside {
 
     fn emit(&mut self, kind: EventKind) {
         let index = Index(self.events.len() as u64 + 1);
-        let mut revision = Revision::default();
+        let mut revision = EventRevision::default();
         revision.advance(GroupId::SYSTEM, (index, 0));
         self.events.push(Event { revision, kind });
     }
 
-    fn task(&mut self, id: TaskId) -> Result<&mut TaskView, Refusal> {
-        self.tasks.get_mut(&id).ok_or_else(|| Refusal::NotFound(format!("task {id}")))
+    fn task(&mut self, id: TaskId) -> Result<&mut TaskView, RequestError> {
+        self.tasks.get_mut(&id).ok_or_else(|| RequestError::NotFound(format!("task {id}")))
     }
 
     fn changed(&mut self, id: TaskId, token: Option<Token>) {
@@ -190,7 +190,10 @@ impl Inside {
         });
     }
 
-    fn submit(&mut self, Submission { spec, nonce }: Submission) -> Result<Submitted, Refusal> {
+    fn submit(
+        &mut self,
+        Submission { spec, nonce }: Submission,
+    ) -> Result<Submitted, RequestError> {
         assert_ne!(nonce, (0, 0, 0), "the server assigns each submission a nonce");
         if let Some(key) = &spec.idempotency_key {
             let scoped = (spec.namespace.clone(), key.clone());
@@ -200,7 +203,7 @@ impl Inside {
                 if known == spec {
                     return Ok(Submitted { id: *id, existed: true });
                 }
-                return Err(Refusal::Conflict(format!("key `{key}` belongs to another body")));
+                return Err(RequestError::Conflict(format!("key `{key}` belongs to another body")));
             }
             self.keys.insert(scoped, TaskId::new(0, self.tasks.len() as u64 + 1));
         }
@@ -240,7 +243,7 @@ impl Inside {
         page
     }
 
-    fn why(&mut self, id: TaskId) -> Result<Why, Refusal> {
+    fn why(&mut self, id: TaskId) -> Result<RoutingHistory, RequestError> {
         let task = self.task(id)?;
         let decision = |lease: &LeaseView| Decision {
             agent: lease.agent,
@@ -248,12 +251,12 @@ impl Inside {
             policy: "round-robin".to_owned(),
             fallback: false,
             candidates: 1,
-            reading: LoadReading { success_ppm: 1_000_000, ..LoadReading::default() },
+            reading: LoadSample { success_ppm: 1_000_000, ..LoadSample::default() },
             token: lease.token,
             at: Time::from_millis(1),
             ended: None,
         };
-        Ok(Why {
+        Ok(RoutingHistory {
             task: id,
             trace: task.spec.trace,
             waits: task.lease.is_none().then(|| "no agent has offered a slot".to_owned()),
@@ -275,11 +278,15 @@ impl Inside {
         Reply::Registered(id, incarnation)
     }
 
-    fn live_agent(&mut self, id: AgentId, current: Incarnation) -> Result<&mut AgentView, Refusal> {
-        let none = || Refusal::NotFound(format!("agent {id}"));
+    fn live_agent(
+        &mut self,
+        id: AgentId,
+        current: Incarnation,
+    ) -> Result<&mut AgentView, RequestError> {
+        let none = || RequestError::NotFound(format!("agent {id}"));
         let agent = self.agents.get_mut(&id).ok_or_else(none)?;
         if agent.incarnation != current {
-            return Err(Refusal::Conflict(format!("{id} lives as {}", agent.incarnation)));
+            return Err(RequestError::Conflict(format!("{id} lives as {}", agent.incarnation)));
         }
         Ok(agent)
     }
@@ -289,7 +296,7 @@ impl Inside {
         agent: AgentId,
         incarnation: Incarnation,
         max: u32,
-    ) -> Result<Vec<LeaseGrant>, Refusal> {
+    ) -> Result<Vec<LeaseGrant>, RequestError> {
         let has = self.live_agent(agent, incarnation)?.spec.capabilities.clone();
         let wanted = |task: &&mut TaskView| {
             task.state == TaskState::Queued && has.covers(&task.spec.capabilities.clone().into())
@@ -317,11 +324,13 @@ impl Inside {
         Ok(grants)
     }
 
-    fn held(&mut self, id: TaskId, token: Token) -> Result<&mut TaskView, Refusal> {
+    fn held(&mut self, id: TaskId, token: Token) -> Result<&mut TaskView, RequestError> {
         let task = self.task(id)?;
         match &task.lease {
             Some(lease) if lease.token == token => Ok(task),
-            Some(_) | None => Err(Refusal::Conflict(format!("token {token} holds {id} no more"))),
+            Some(_) | None => {
+                Err(RequestError::Conflict(format!("token {token} holds {id} no more")))
+            }
         }
     }
 
@@ -331,7 +340,7 @@ impl Inside {
         token: Option<Token>,
         state: TaskState,
         result: Option<Payload>,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, RequestError> {
         let task = match token {
             Some(token) => self.held(id, token)?,
             None => self.task(id)?,
@@ -348,7 +357,7 @@ impl Inside {
         token: Token,
         reason: String,
         retry: bool,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, RequestError> {
         let task = self.held(id, token)?;
         task.failures += 1;
         task.lease = None;
@@ -358,9 +367,9 @@ impl Inside {
         Ok(Reply::Done)
     }
 
-    fn apply(&mut self, slot: String, name: String, digest: Digest) -> Result<Reply, Refusal> {
+    fn apply(&mut self, slot: String, name: String, digest: Digest) -> Result<Reply, RequestError> {
         if !self.blobs.contains_key(&digest) {
-            return Err(Refusal::NotFound(format!("the blob {digest}")));
+            return Err(RequestError::NotFound(format!("the blob {digest}")));
         }
         let epoch = self.policies.get(&slot).map_or(1, |policy| policy.epoch.0 + 1);
         let policy = PolicyView {

@@ -9,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::kv::{Act, Changes, KvWatch};
-use quorate_types::service::{Borrowed, Pending, Source};
+use quorate_types::kv::{Changes, KvOperation, KvWatch};
+use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    AgentId, Digest, Door, Event, GroupId, Index, Layout, Payload, PolicyEpoch, Refusal, Reply,
-    Request, Revision, TaskSpec,
+    AgentId, Digest, Event, EventRevision, GroupId, Index, NodeService, Payload, PolicyEpoch,
+    Reply, Request, RequestError, ShardLayout, TaskSpec,
 };
 use tokio::sync::watch;
 
@@ -55,7 +55,7 @@ impl Toy {
     }
 
     /// Fails the next request with this error.
-    pub(crate) fn refuse(&self, refusal: Refusal) {
+    pub(crate) fn refuse(&self, refusal: RequestError) {
         self.inside().errors.push_back(refusal);
     }
 
@@ -67,9 +67,9 @@ impl Toy {
         }
     }
 
-    async fn answer(self, request: Request) -> Result<Reply, Refusal> {
+    async fn answer(self, request: Request) -> Result<Reply, RequestError> {
         if let Request::Kv(requests) = &request
-            && requests.iter().flat_map(|one| &one.acts).any(is_slow)
+            && requests.iter().flat_map(|one| &one.operations).any(is_slow)
         {
             self.until(|inside| !inside.slow).await;
         }
@@ -93,18 +93,18 @@ impl Toy {
     }
 }
 
-fn is_slow(act: &Act) -> bool {
-    matches!(act, Act::Op(op) if op.path().starts_with("slow/"))
+fn is_slow(act: &KvOperation) -> bool {
+    matches!(act, KvOperation::Op(op) if op.path().starts_with("slow/"))
 }
 
-impl Door for Toy {
-    fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, Refusal>>> {
+impl NodeService for Toy {
+    fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {
         let mut inside = self.inside();
         let chunks = match inside.errors.pop_front() {
             Some(refusal) => vec![Err(refusal)],
             None => {
                 // A backup that includes blobs fails midway.
-                let lost = Refusal::Unavailable("the disk".to_owned());
+                let lost = RequestError::Unavailable("the disk".to_owned());
                 let rest = if blobs { Err(lost) } else { Ok(Bytes::from_static(b" and shards")) };
                 vec![Ok(Bytes::from_static(b"system")), rest]
             }
@@ -112,7 +112,11 @@ impl Door for Toy {
         Box::new(Chunks(chunks.into()))
     }
 
-    fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Result<Reply, Refusal>> {
+    fn request(
+        &self,
+        request: Request,
+        deadline_ms: u64,
+    ) -> ReplyFuture<Result<Reply, RequestError>> {
         let mut inside = self.inside();
         inside.asked.push((request.clone(), deadline_ms));
         let refusal = inside.errors.pop_front();
@@ -127,13 +131,13 @@ impl Door for Toy {
         })
     }
 
-    fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, Refusal>>> {
+    fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>> {
         let mut inside = self.inside();
         let attempts = u32::try_from(inside.calls.len()).expect("few") + 1;
         let done = CallEvent::Done { agent: AgentId(3), policy_epoch: PolicyEpoch(2), attempts };
         let body = call.body.clone();
         let known = |name: &str| call.capabilities.first().is_some_and(|first| first == name);
-        let mut script: VecDeque<Result<CallEvent, Refusal>> = VecDeque::new();
+        let mut script: VecDeque<Result<CallEvent, RequestError>> = VecDeque::new();
         let mut stays = false;
         if let Some(refusal) = inside.errors.pop_front() {
             script.push_back(Err(refusal));
@@ -145,11 +149,11 @@ impl Door for Toy {
             script.push_back(Ok(done));
         } else if known("broken") {
             script.push_back(Ok(CallEvent::Chunk(body)));
-            script.push_back(Err(Refusal::Agent("it trapped".to_owned())));
+            script.push_back(Err(RequestError::Agent("it trapped".to_owned())));
         } else if known("silent") {
             stays = true;
         } else {
-            script.push_back(Err(Refusal::NotFound(format!(
+            script.push_back(Err(RequestError::NotFound(format!(
                 "an agent with {:?}",
                 call.capabilities
             ))));
@@ -160,37 +164,38 @@ impl Door for Toy {
         Box::new(Script { toy: self.clone(), script, stays })
     }
 
-    fn put_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = Digest::of(&content);
         self.inside().blobs.insert(digest, content);
         Box::pin(future::ready(Ok(digest)))
     }
 
-    fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
+    fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
         let content = self.get_blob(digest);
         Box::pin(async move { Ok(u64::try_from(content.await?.len()).unwrap_or(u64::MAX)) })
     }
 
-    fn get_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let found = self.inside().blobs.get(&digest).cloned();
-        let none = || Refusal::NotFound(format!("the blob {digest}"));
+        let none = || RequestError::NotFound(format!("the blob {digest}"));
         Box::pin(future::ready(found.ok_or_else(none)))
     }
 
-    fn events(&self, after: Option<Revision>) -> Box<dyn Source<Result<Event, Refusal>>> {
+    fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>> {
         let inside = self.inside();
         let now = inside.events.last().map(|event| event.revision.clone());
-        let position = |revision: &Revision| revision.at(GroupId::SYSTEM).unwrap_or((Index(0), 0));
+        let position =
+            |revision: &EventRevision| revision.at(GroupId::SYSTEM).unwrap_or((Index(0), 0));
         let lost = after.as_ref().is_some_and(|after| position(after).0.0 < inside.compacted);
         let after = position(&after.or(now).unwrap_or_default());
         Box::new(Feed { toy: self.clone(), after, lost })
     }
 
-    fn layout(&self) -> Layout {
-        Layout::ONE
+    fn layout(&self) -> ShardLayout {
+        ShardLayout::ONE
     }
 
-    fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, Refusal>>> {
+    fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, RequestError>>> {
         Box::new(KvFeed { toy: self.clone(), watch })
     }
 
@@ -205,20 +210,20 @@ impl Door for Toy {
 
 struct Script {
     toy: Toy,
-    script: VecDeque<Result<CallEvent, Refusal>>,
+    script: VecDeque<Result<CallEvent, RequestError>>,
     stays: bool,
 }
 
-struct Chunks(VecDeque<Result<Bytes, Refusal>>);
+struct Chunks(VecDeque<Result<Bytes, RequestError>>);
 
-impl Source<Result<Bytes, Refusal>> for Chunks {
-    fn next(&mut self) -> Borrowed<'_, Option<Result<Bytes, Refusal>>> {
+impl Source<Result<Bytes, RequestError>> for Chunks {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Bytes, RequestError>>> {
         Box::pin(future::ready(self.0.pop_front()))
     }
 }
 
-impl Source<Result<CallEvent, Refusal>> for Script {
-    fn next(&mut self) -> Borrowed<'_, Option<Result<CallEvent, Refusal>>> {
+impl Source<Result<CallEvent, RequestError>> for Script {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<CallEvent, RequestError>>> {
         if self.stays {
             return Box::pin(future::pending());
         }
@@ -242,9 +247,9 @@ struct Feed {
 }
 
 impl Feed {
-    async fn read(&mut self) -> Option<Result<Event, Refusal>> {
+    async fn read(&mut self) -> Option<Result<Event, RequestError>> {
         if self.lost {
-            return Some(Err(Refusal::Compacted(format!("what follows {}", self.after.0))));
+            return Some(Err(RequestError::Compacted(format!("what follows {}", self.after.0))));
         }
         let mut changed = self.toy.0.changed.subscribe();
         loop {
@@ -260,8 +265,8 @@ impl Feed {
     }
 }
 
-impl Source<Result<Event, Refusal>> for Feed {
-    fn next(&mut self) -> Borrowed<'_, Option<Result<Event, Refusal>>> {
+impl Source<Result<Event, RequestError>> for Feed {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Event, RequestError>>> {
         Box::pin(self.read())
     }
 }
@@ -272,7 +277,7 @@ struct KvFeed {
 }
 
 impl KvFeed {
-    async fn read(&mut self) -> Option<Result<Changes, Refusal>> {
+    async fn read(&mut self) -> Option<Result<Changes, RequestError>> {
         let mut changed = self.toy.0.changed.subscribe();
         loop {
             let from_now_on = self.watch.after.is_none();
@@ -291,8 +296,8 @@ impl KvFeed {
     }
 }
 
-impl Source<Result<Changes, Refusal>> for KvFeed {
-    fn next(&mut self) -> Borrowed<'_, Option<Result<Changes, Refusal>>> {
+impl Source<Result<Changes, RequestError>> for KvFeed {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Changes, RequestError>>> {
         Box::pin(self.read())
     }
 }

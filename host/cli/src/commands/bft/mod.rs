@@ -7,7 +7,7 @@ use std::path::Path;
 use anyhow::Context as _;
 use quorate_bft::{Decision, Genesis, Members};
 use quorate_signing::council::VoteKey;
-use quorate_types::council::{Decided, Motion, Standing};
+use quorate_types::council::{CouncilStatus, Decided, Proposal};
 use quorate_types::kv::Value;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, cbor};
@@ -63,7 +63,7 @@ struct CouncilCreated {
 
 fn init(file: &Path, genesis: &Genesis, output: Output) -> anyhow::Result<()> {
     let members = genesis
-        .begin()
+        .initial_members()
         .map_err(|error| fatal(Exit::Usage, error.to_string(), "quorate bft init --help"))?;
     if file.exists() {
         let message =
@@ -74,7 +74,7 @@ fn init(file: &Path, genesis: &Genesis, output: Output) -> anyhow::Result<()> {
     std::fs::write(file, toml::to_string(genesis)?)
         .with_context(|| format!("cannot write {}", file.display()))?;
     let members = members.council().members.len();
-    let tolerated = quorate_signing::council::liars_max(members);
+    let tolerated = quorate_signing::council::byzantine_max(members);
     output.emit(&CouncilCreated { council: genesis.id(), members, tolerated }, |created| {
         let CouncilCreated { council, members, tolerated } = created;
         format!("created council {council} with {members} members; {tolerated} may be Byzantine")
@@ -195,7 +195,7 @@ impl Session<'_> {
         }
         let key = args.key.clone().unwrap_or_else(quorate_node::new_key);
         let value = Value::from(args.value.as_str());
-        let motion = Motion { topic: args.topic.clone(), value, key };
+        let motion = Proposal { topic: args.topic.clone(), value, key };
         let decided = self.client.decide(&motion).await?;
         let by = match anchor {
             Some(anchor) => {
@@ -212,7 +212,7 @@ impl Session<'_> {
         &self,
         (genesis, members): (Genesis, Members),
         decided: &Decided,
-        motion: &Motion,
+        motion: &Proposal,
     ) -> anyhow::Result<usize> {
         let certificate = self.client.decision_proof(decided.height).await?;
         let changes = self.client.council_chain().await?;
@@ -295,7 +295,7 @@ impl Session<'_> {
         Ok(())
     }
 
-    pub(super) fn print_council(&self, status: &Standing) -> anyhow::Result<()> {
+    pub(super) fn print_council(&self, status: &CouncilStatus) -> anyhow::Result<()> {
         self.output.item(status, |status| {
             let mut table = Table::new(&["INDEX", "NODE", "KEY", "EQUIVOCATED AT"]);
             for (index, member) in status.members.iter().enumerate() {

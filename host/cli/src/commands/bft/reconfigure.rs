@@ -7,13 +7,13 @@ use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use quorate_bft::{Amendment, BadChange, Change, Decision, Members, Warrant};
+use quorate_bft::{Authorization, Change, Decision, Members, Reconfiguration, ReconfigureError};
 use quorate_client::{ClientError, PolicySource};
-use quorate_signing::council::{BadCertificate, Signed, Signer};
-use quorate_types::council::{Amend, Heed, Mandate, Standing};
+use quorate_signing::council::{CertificateError, Signed, Signer};
+use quorate_types::council::{ApplyDecision, CouncilStatus, PolicyPin, ReconfigureRequest};
 use quorate_types::kv::Value;
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::plugin::{AGENT_SLOTS, LibraryChange};
+use quorate_types::plugin::{AGENT_SLOT_PREFIX, RegistryChange};
 use quorate_types::problem::ProblemKind;
 use quorate_types::{Digest, cbor};
 
@@ -54,10 +54,10 @@ impl Session<'_> {
 
     pub(crate) async fn change_slot(&self, args: &PinArgs) -> anyhow::Result<()> {
         let PinArgs { slot, pin, config, unpin: _, auth } = args;
-        let is_agent = slot.starts_with(AGENT_SLOTS);
+        let is_agent = slot.starts_with(AGENT_SLOT_PREFIX);
         if slot != SLOT && !is_agent || is_agent && !config.is_empty() {
             let message = format!(
-                "invalid slot or --config: the slots are {SLOT} and {AGENT_SLOTS}NAME, and \
+                "invalid slot or --config: the slots are {SLOT} and {AGENT_SLOT_PREFIX}NAME, and \
                  agent slots take no configuration"
             );
             return Err(fatal(Exit::Usage, message, "quorate policy ls"));
@@ -70,8 +70,8 @@ impl Session<'_> {
             }
             None => (None, format!("slot {slot} --unpin")),
         };
-        let mandate = Mandate { slot: slot.clone(), component, config: config.clone() };
-        self.reconfigure(ChangeRequest { change: Change::Mandate(mandate), auth, argv }).await?;
+        let mandate = PolicyPin { slot: slot.clone(), component, config: config.clone() };
+        self.reconfigure(ChangeRequest { change: Change::Pin(mandate), auth, argv }).await?;
         let state = pin.as_ref().map_or("unpinned".to_owned(), |policy| {
             format!("pinned; to activate it: quorate policy apply {policy} --slot {slot}{flag}")
         });
@@ -97,7 +97,7 @@ impl Session<'_> {
     }
 
     async fn reconfigure(&self, request: ChangeRequest<'_>) -> anyhow::Result<()> {
-        let has_council = self.client.library().await?.council.is_some();
+        let has_council = self.client.registry().await?.council.is_some();
         if has_council {
             // An earlier command may have been interrupted before it forwarded its decision.
             self.sync_cluster(&self.client.council().await?, &[]).await?;
@@ -113,10 +113,10 @@ impl Session<'_> {
             }
             None => (self.equivocation_proof(&request.change).await?, Vec::new()),
         };
-        let is_for_cluster = matches!(request.change, Change::Mandate(_));
-        let amendment = Amendment { change: request.change, warrant };
+        let is_for_cluster = matches!(request.change, Change::Pin(_));
+        let amendment = Reconfiguration { change: request.change, authorization: warrant };
         let amendment = Value(cbor::encode(&amendment).into());
-        let status = self.client.amend_council(&Amend { amendment }).await?;
+        let status = self.client.reconfigure_council(&ReconfigureRequest { amendment }).await?;
         if has_council || is_for_cluster {
             self.sync_cluster(&status, &genesis).await?;
         }
@@ -125,10 +125,10 @@ impl Session<'_> {
 
     /// Forwards the council's reconfigurations to the cluster, in order. The first one carries the
     /// genesis.
-    async fn sync_cluster(&self, status: &Standing, genesis: &[u8]) -> anyhow::Result<()> {
+    async fn sync_cluster(&self, status: &CouncilStatus, genesis: &[u8]) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(self.global.timeout);
         while Instant::now() < deadline {
-            let followed = self.client.library().await?.council;
+            let followed = self.client.registry().await?.council;
             if let Some(other) = followed.as_ref().filter(|ours| ours.council != status.council) {
                 let message = format!(
                     "the cluster follows council {}, not {}",
@@ -149,8 +149,8 @@ impl Session<'_> {
                 continue;
             };
             let genesis = Value(genesis.to_vec().into());
-            let forward = Heed { genesis, decision: Value(cbor::encode(&change).into()) };
-            match self.client.change_library(&LibraryChange::Heed(forward)).await {
+            let forward = ApplyDecision { genesis, decision: Value(cbor::encode(&change).into()) };
+            match self.client.change_registry(&RegistryChange::Heed(forward)).await {
                 // Another client forwarded the change first, or the request was retried.
                 Err(ClientError::Refused(problem)) if problem.kind == ProblemKind::Conflict => {
                     tokio::time::sleep(POLL_INTERVAL).await;
@@ -167,14 +167,14 @@ impl Session<'_> {
     }
 
     /// Authorises an eviction with the member's two conflicting messages.
-    async fn equivocation_proof(&self, change: &Change) -> anyhow::Result<Warrant> {
+    async fn equivocation_proof(&self, change: &Change) -> anyhow::Result<Authorization> {
         let caught = self.client.council().await?.liars;
         let proof = caught
             .iter()
             .find(|evidence| matches!(change, Change::Evict(key) if evidence.key == (*key).into()));
         let proof = proof.ok_or_else(|| {
             let message = match change {
-                Change::Mandate(_) => "pinning or unpinning a slot requires operator signatures",
+                Change::Pin(_) => "pinning or unpinning a slot requires operator signatures",
                 Change::Admit(_) | Change::Evict(_) | Change::Replace(..) => {
                     "operator signatures are required, except to evict a member caught \
                      equivocating"
@@ -184,7 +184,7 @@ impl Session<'_> {
                         DATA/node-1/council/genesis.toml and DATA/operator";
             fatal(Exit::Usage, message, next)
         })?;
-        Ok(Warrant::Liar(cbor::decode(&proof.evidence.0, FRAME_BYTES_MAX)?))
+        Ok(Authorization::Equivocation(cbor::decode(&proof.evidence.0, FRAME_BYTES_MAX)?))
     }
 }
 
@@ -200,7 +200,10 @@ fn next_change(mut chain: &[u8], epoch: u64) -> anyhow::Result<Option<Decision>>
 }
 
 /// Collects the operator signatures, and fails unless they form a quorum.
-fn collect_signatures(members: &Members, request: &ChangeRequest<'_>) -> anyhow::Result<Warrant> {
+fn collect_signatures(
+    members: &Members,
+    request: &ChangeRequest<'_>,
+) -> anyhow::Result<Authorization> {
     let ChangeRequest { change, auth, argv } = request;
     let mut all: Vec<Signed> = Vec::new();
     for signature in &auth.signatures {
@@ -224,10 +227,12 @@ fn collect_signatures(members: &Members, request: &ChangeRequest<'_>) -> anyhow:
         all.push(signature);
     }
     let unsigned = || fatal(Exit::Usage, "no operator signatures", "add --operator FILE");
-    let warrant = members.warrant(change, &all).ok_or_else(unsigned)?;
-    match members.amended(&Amendment { change: change.clone(), warrant: warrant.clone() }) {
+    let warrant = members.authorize(change, &all).ok_or_else(unsigned)?;
+    match members
+        .reconfigured(&Reconfiguration { change: change.clone(), authorization: warrant.clone() })
+    {
         Ok(_next) => Ok(warrant),
-        Err(BadChange::Unsigned(BadCertificate::TooFew { found, wanted })) => {
+        Err(ReconfigureError::Unsigned(CertificateError::TooFew { found, wanted })) => {
             let encoded =
                 all.iter().map(|signature| URL_SAFE_NO_PAD.encode(cbor::encode(signature)));
             let encoded: Vec<String> = encoded.collect();

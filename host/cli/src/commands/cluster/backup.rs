@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use quorate_node::storage::{BackedUp, look_at_backup};
+use quorate_node::storage::{BackupReport, inspect_backup};
 use quorate_node::sync_name;
 
 use crate::args::cluster::BackupArgs;
@@ -29,10 +29,10 @@ impl Session<'_> {
         }
         part.handle.sync_all().with_context(|| part.failed("sync"))?;
         // Verify the copy on disk before giving it its final name.
-        let contents = look_at_backup(&part.path).with_context(|| {
+        let contents = inspect_backup(&part.path).with_context(|| {
             format!("the backup received from {:?} is incomplete or corrupt", self.client)
         })?;
-        if let Some(check) = contents.unsound() {
+        if let Some(check) = contents.fatal_check() {
             let message = format!("{} in the backup is corrupt: {}", check.what, check.found);
             return Err(fatal(Exit::CheckFailed, message, "quorate cluster status"));
         }
@@ -52,11 +52,11 @@ impl Session<'_> {
     }
 }
 
-pub(crate) fn backup_table(file: &Path, contents: &BackedUp) -> Table {
+pub(crate) fn backup_table(file: &Path, contents: &BackupReport) -> Table {
     let mut table = Table::fields();
     table.field("file", file.display());
     table.field("cluster", &contents.head.cluster);
-    table.field("generation", contents.head.era);
+    table.field("generation", contents.head.generation);
     table.field("shards", contents.head.shards);
     table.field("feature level", contents.head.feature_level);
     for group in &contents.groups {

@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::disaster_recovery::recover::{
-    RecoverError, Survivor, recover as recover_dir, survey,
+    RecoverError, Survivor, inspect_survivor, recover as recover_dir,
 };
 use quorate_node::disaster_recovery::restore::{RestoreError, restore as restore_dir};
-use quorate_node::disaster_recovery::{Begun, LayOutError};
+use quorate_node::disaster_recovery::{CreateDirError, NewGeneration};
 use quorate_node::{FileDiskError, NodeConfig};
 use tokio::runtime::Runtime;
 
@@ -25,7 +25,7 @@ fn runtime() -> anyhow::Result<Runtime> {
 /// `quorate cluster restore BACKUP -f FILE`
 pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> {
     let config = NodeConfig::read(&args.file)?;
-    config.check_founders(&args.file)?;
+    config.check_initial_voters(&args.file)?;
     let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
     output.item(&reset, |reset| {
@@ -41,7 +41,7 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
                 "on {}: quorate cluster restore {} -f FILE --generation {}",
                 others.join(", "),
                 args.backup.display(),
-                reset.era
+                reset.generation
             ));
         }
         table.note(format!("then: quorate node run -f {}", args.file.display()));
@@ -54,7 +54,7 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     let config = NodeConfig::read(&args.file)?;
     let runtime = runtime()?;
     if !args.accept_loss {
-        let survivor = runtime.block_on(survey(&config));
+        let survivor = runtime.block_on(inspect_survivor(&config));
         let survivor = survivor.map_err(|error| recover_error(error, &args.file, &config))?;
         output.item(&survivor, survivor_table)?;
         let message = "nothing was changed: recovering from one survivor permanently loses the writes \
@@ -66,7 +66,7 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     }
     let reset = runtime.block_on(recover_dir(&config));
     let reset = reset.map_err(|error| recover_error(error, &args.file, &config))?;
-    let Begun { node, era: generation, .. } = &reset;
+    let NewGeneration { node, generation, .. } = &reset;
     notice(&format!(
         "recovered as generation {generation} with {node} as the only voter. Acknowledged \
          writes that are not in its log are lost. No other node of the previous generation \
@@ -81,18 +81,18 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     })
 }
 
-fn reset_table(reset: &Begun) -> Table {
+fn reset_table(reset: &NewGeneration) -> Table {
     let mut table = Table::fields();
     table.field("node", reset.node);
     table.field("cluster", &reset.cluster);
-    table.field("generation", reset.era);
+    table.field("generation", reset.generation);
     table.field("voters", comma_list(&reset.voters));
     for position in &reset.groups {
         let text = format!("index {}, term {}", position.last, position.term);
         table.field(&format!("group {}", position.group), text);
     }
     table.field("data", reset.dir.display());
-    if let Some(aside) = &reset.aside {
+    if let Some(aside) = &reset.old_dir {
         table.field("previous data", aside.display());
     }
     table
@@ -102,14 +102,14 @@ fn survivor_table(survivor: &Survivor) -> Table {
     let mut table = Table::new(&["GROUP", "LAST", "TERM", "COMMITTED", "VOTERS"]);
     for group in &survivor.groups {
         table.row([
-            group.place.group.to_string(),
-            group.place.last.to_string(),
-            group.place.term.to_string(),
+            group.position.group.to_string(),
+            group.position.last.to_string(),
+            group.position.term.to_string(),
             group.committed.to_string(),
             comma_list(&group.voters),
         ]);
     }
-    let Survivor { node, cluster, era, dir, .. } = survivor;
+    let Survivor { node, cluster, generation: era, dir, .. } = survivor;
     table.note(format!("{node} of `{cluster}`, generation {era}, in {}", dir.display()));
     table
 }
@@ -126,15 +126,15 @@ fn disk_advice(error: &FileDiskError) -> (Exit, String) {
     }
 }
 
-fn layout_advice(error: &LayOutError, config: &NodeConfig) -> (Exit, String) {
+fn layout_advice(error: &CreateDirError, config: &NodeConfig) -> (Exit, String) {
     match error {
-        LayOutError::Key(_) => {
+        CreateDirError::Key(_) => {
             (Exit::Failed, "create the key with `quorate node key KEY_FILE`".to_owned())
         }
-        LayOutError::Mounted { dir } => {
+        CreateDirError::Mounted { dir } => {
             (Exit::Conflict, format!("set `data_dir = {:?}` in the config file", dir.join("node")))
         }
-        LayOutError::Write { .. } => {
+        CreateDirError::Write { .. } => {
             let dir = config.node.data_dir.display();
             (Exit::Failed, format!("check that {dir} and its parent are writable"))
         }
@@ -148,7 +148,7 @@ fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -
             let (exit, next) = backup_advice(error);
             (exit, next.to_owned())
         }
-        RestoreError::Unsound { .. } => {
+        RestoreError::Corrupt { .. } => {
             (Exit::CheckFailed, format!("quorate storage verify {}", args.backup.display()))
         }
         RestoreError::Shards { backup, .. } => {
@@ -160,7 +160,9 @@ fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -
         RestoreError::Joins => {
             (Exit::Conflict, format!("quorate node run -f {}", args.file.display()))
         }
-        RestoreError::Era { .. } => (Exit::Usage, "omit --generation on the first node".to_owned()),
+        RestoreError::Generation { .. } => {
+            (Exit::Usage, "omit --generation on the first node".to_owned())
+        }
         RestoreError::OtherBackup { .. } => {
             (Exit::Conflict, format!("quorate storage verify {}", args.backup.display()))
         }
@@ -171,7 +173,7 @@ fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -
             (Exit::Conflict, "stop all nodes before restoring the backup".to_owned())
         }
         RestoreError::Disk(error) => disk_advice(error),
-        RestoreError::LayOut(error) => layout_advice(error, config),
+        RestoreError::CreateDir(error) => layout_advice(error, config),
     };
     with_advice(error.into(), exit, next)
 }
@@ -182,17 +184,17 @@ fn recover_error(error: RecoverError, file: &Path, config: &NodeConfig) -> anyho
         RecoverError::Foreign { .. } => {
             (Exit::Conflict, "pass the config file of the node that owns the directory".to_owned())
         }
-        RecoverError::Nothing { .. } => {
+        RecoverError::NoLog { .. } => {
             (Exit::NotFound, "recover from another survivor, or from a backup".to_owned())
         }
-        RecoverError::Unsound { .. } => (
+        RecoverError::Corrupt { .. } => (
             Exit::CheckFailed,
             format!("quorate storage verify {}", config.node.data_dir.display()),
         ),
         RecoverError::Alone { .. } => {
             (Exit::Conflict, format!("quorate node run -f {}", file.display()))
         }
-        RecoverError::LayOut(error) => layout_advice(error, config),
+        RecoverError::CreateDir(error) => layout_advice(error, config),
     };
     with_advice(error.into(), exit, next)
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use quorate_client::{Client, ClientOptions};
-use quorate_types::council::{Decided, Motion};
+use quorate_types::council::{Decided, Proposal};
 use quorate_types::kv::Value;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -108,7 +108,7 @@ impl Council {
         loop {
             let key = decided.to_string();
             let proposal =
-                Motion { topic: "demo".to_owned(), value: Value::from(key.as_str()), key };
+                Proposal { topic: "demo".to_owned(), value: Value::from(key.as_str()), key };
             let height = match client.decide(&proposal).await {
                 Ok(done) => done.height,
                 // There is no quorum while one member is down and another is Byzantine. The

@@ -38,7 +38,7 @@ use self::summary::Summary;
 use crate::args::run::{Chaos, DemoArgs};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::local::{Layout, LocalAgent, LocalCluster};
+use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec};
 use crate::output::Output;
 use crate::signals::Signals;
 
@@ -86,7 +86,7 @@ async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
             format!("--chaos byzantine needs a council of 4, 7 or 10 nodes, but would run {nodes}");
         return Err(fatal(Exit::Usage, message, "quorate demo --chaos byzantine --nodes 3"));
     }
-    let spec = Layout {
+    let spec = LocalClusterSpec {
         nodes,
         shards: args.shards,
         dir: None,
@@ -94,9 +94,9 @@ async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
         agents: (1..=nodes).map(|node| agents(node, node > args.nodes)).collect(),
         signed: false,
     };
-    let mut cluster = LocalCluster::lay_out(&spec, launch.clone())?;
+    let mut cluster = LocalCluster::create(&spec, launch.clone())?;
     if byzantine {
-        cluster.have_lie(usize::from(nodes) - 1);
+        cluster.set_byzantine(usize::from(nodes) - 1);
     }
     cluster.start()?;
     cluster.wait_all_ready(READY_TIMEOUT).await?;

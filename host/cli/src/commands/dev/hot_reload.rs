@@ -153,7 +153,7 @@ impl LivePlugin {
         }
         let source = PolicySource::Component(self.component.clone(), self.project.name.clone());
         let plan = Plan { soak_ms: 0, ..Plan::default() };
-        let terms = quorate_client::PolicyTerms { allow_slow: true, plan, ..Default::default() };
+        let terms = quorate_client::PolicyOptions { allow_slow: true, plan, ..Default::default() };
         let applied = client.apply_policy(&self.slot, source, terms).await?;
         let (name, epoch) = (&self.project.name, applied.epoch.0);
         self.applied = Some(self.digest);

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use quorate_client::{Client, ClientOptions};
-use quorate_types::limits::PREPARE_WITHIN;
+use quorate_types::limits::PREPARE_TIMEOUT;
 use serde::Serialize;
 
 use self::hot_reload::LivePlugin;
@@ -16,12 +16,12 @@ use crate::args::run::DevArgs;
 use crate::context::{self, Context};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::local::{Layout, LocalAgent, LocalCluster};
+use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec};
 use crate::output::{Output, notice};
 use crate::signals::Signals;
 
 /// A new cluster is ready within a second. A restarted one may have to recompile its plugins.
-const READY_TIMEOUT: Duration = Duration::from_secs(10 + PREPARE_WITHIN.as_secs());
+const READY_TIMEOUT: Duration = Duration::from_secs(10 + PREPARE_TIMEOUT.as_secs());
 /// Time for the nodes to transfer leadership and close their logs.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connect timeout when probing a loopback port, which answers at once if it is open.
@@ -57,7 +57,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
         let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, &args.http));
         agents(node).into_iter().chain(own).collect()
     };
-    let spec = Layout {
+    let spec = LocalClusterSpec {
         nodes: args.nodes,
         dir: args.data.clone(),
         shards: args.shards,
@@ -65,7 +65,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
         agents: (1..=args.nodes).map(hosted).collect(),
         signed: args.signed,
     };
-    let mut cluster = LocalCluster::lay_out(&spec, launch.clone())?;
+    let mut cluster = LocalCluster::create(&spec, launch.clone())?;
     cluster.start()?;
     let ready = tokio::select! {
         ready = cluster.wait_all_ready(READY_TIMEOUT) => Some(ready?),
@@ -91,7 +91,9 @@ async fn monitor(cluster: &mut LocalCluster) {
     loop {
         tokio::time::sleep(MONITOR_INTERVAL).await;
         for index in 0..cluster.urls().len() {
-            if let Some(status) = cluster.ended(index).filter(|_status| reported.insert(index)) {
+            if let Some(status) =
+                cluster.exit_status(index).filter(|_status| reported.insert(index))
+            {
                 let file = cluster.dir().join(format!("node-{}/node.toml", index + 1));
                 notice(&format!(
                     "note: node {} exited ({status}); to restart it, run this in another \
@@ -205,9 +207,9 @@ fn print_info(cluster: &LocalCluster, guard: &ContextGuard, output: Output) -> a
 
 /// Shuts the nodes down gracefully. A second signal or a timeout kills them.
 async fn stop(mut cluster: LocalCluster, signals: &mut Signals) {
-    cluster.ask_to_stop();
+    cluster.request_stop();
     let deadline = Instant::now() + STOP_TIMEOUT;
-    while !cluster.has_ended() && Instant::now() < deadline {
+    while !cluster.all_exited() && Instant::now() < deadline {
         tokio::select! {
             () = tokio::time::sleep(STOP_POLL_INTERVAL) => {}
             _signal = signals.next() => break,

@@ -1,7 +1,7 @@
 //! `quorate elect`: campaigns in an election, or observes an election or a lock.
 
 use quorate_types::Token;
-use quorate_types::kv::{Holder, LeaseId, Revision, SeatKind, Value};
+use quorate_types::kv::{Holder, LeaseId, LockKind, Revision, Value};
 use serde::Serialize;
 
 use super::lock::{release_and_exit, run_with_lease};
@@ -29,9 +29,9 @@ impl Session<'_> {
     pub(crate) async fn elect(&self, args: &ElectArgs) -> anyhow::Result<()> {
         let name = match (&args.subcommand, &args.name) {
             (Some(ElectCommand::Observe { name }), _) => {
-                return self.observe(SeatKind::Election, name).await;
+                return self.observe(LockKind::Election, name).await;
             }
-            (Some(ElectCommand::Ls), _) => return self.list_holders(SeatKind::Election).await,
+            (Some(ElectCommand::Ls), _) => return self.list_holders(LockKind::Election).await,
             (None, Some(name)) => name,
             (None, None) => unreachable!("clap requires a name or a subcommand"),
         };
@@ -65,10 +65,10 @@ impl Session<'_> {
         Ok(resigned?)
     }
 
-    pub(crate) async fn observe(&self, kind: SeatKind, name: &str) -> anyhow::Result<()> {
+    pub(crate) async fn observe(&self, kind: LockKind, name: &str) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
         let mut changes = link.observe(&self.global.namespace, kind, name).await?;
-        let role = if kind == SeatKind::Election { "leader" } else { "holder" };
+        let role = if kind == LockKind::Election { "leader" } else { "holder" };
         while let Some(next) = changes.next().await {
             let (revision, holder) = next?;
             self.output.emit(&Observed { revision, holder }, |change| match &change.holder {

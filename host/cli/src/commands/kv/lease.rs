@@ -52,7 +52,7 @@ impl Session<'_> {
         let mut expiry = Instant::now();
         loop {
             let sent = Instant::now();
-            let pause = match link.keep(lease).await {
+            let pause = match link.keep_alive(lease).await {
                 Ok(ttl) => {
                     expiry = sent + ttl;
                     let term_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);

@@ -5,9 +5,9 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use quorate_client::{ClientError, LinkLease};
+use quorate_client::{ClientError, SessionLease};
 use quorate_types::Token;
-use quorate_types::kv::{SeatInfo, SeatKind};
+use quorate_types::kv::{LockInfo, LockKind};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -29,9 +29,9 @@ const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
 impl Session<'_> {
     pub(crate) async fn lock(&self, args: &LockArgs) -> anyhow::Result<()> {
         let name = match (&args.subcommand, &args.name) {
-            (Some(LockCommand::Ls), _) => return self.list_holders(SeatKind::Lock).await,
+            (Some(LockCommand::Ls), _) => return self.list_holders(LockKind::Lock).await,
             (Some(LockCommand::Observe { name }), _) => {
-                return self.observe(SeatKind::Lock, name).await;
+                return self.observe(LockKind::Lock, name).await;
             }
             (None, Some(name)) => name,
             (None, None) => unreachable!("clap requires a name or a subcommand"),
@@ -44,12 +44,12 @@ impl Session<'_> {
         release_and_exit(result, held.release()).await
     }
 
-    pub(crate) async fn list_holders(&self, kind: SeatKind) -> anyhow::Result<()> {
+    pub(crate) async fn list_holders(&self, kind: LockKind) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let mut entries: Vec<SeatInfo> = Vec::new();
+        let mut entries: Vec<LockInfo> = Vec::new();
         let mut cursor = None;
         loop {
-            let page = link.seats(&self.global.namespace, kind, cursor, PAGE).await?;
+            let page = link.list_locks(&self.global.namespace, kind, cursor, PAGE).await?;
             entries.extend(page.seats);
             cursor = page.cursor;
             if cursor.is_none() {
@@ -81,7 +81,7 @@ impl Session<'_> {
 pub(crate) async fn run_with_lease(
     command: &[String],
     token: Token,
-    lease: &LinkLease,
+    lease: &SessionLease,
 ) -> anyhow::Result<ExitStatus> {
     let (program, arguments) = command.split_first().context("no command given")?;
     let mut command = tokio::process::Command::new(program);

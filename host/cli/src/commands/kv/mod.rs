@@ -8,10 +8,11 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_client::ClientError;
-use quorate_types::Refusal;
-use quorate_types::http::{KvBatch, KvOutcome, KvOutcomes, TxnDone};
+use quorate_types::RequestError;
+use quorate_types::http::{KvBatch, KvOutcome, KvOutcomes, TxnResponse};
 use quorate_types::kv::{
-    Act, Change, Done, KvRecord, KvWatch, Op, OpDone, Subject, Txn, Value, What,
+    Change, KvEvent, KvOperation, KvRecord, KvWatch, Op, OpResult, OperationResult, Txn, Value,
+    WatchTarget,
 };
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
 use quorate_types::problem::Problem;
@@ -40,8 +41,11 @@ impl Session<'_> {
                 self.kv_ls(prefix, *limit, cursor.clone(), *stale).await
             }
             KvCommand::Watch { key, prefix, after } => {
-                let subject =
-                    if *prefix { Subject::Prefix(key.clone()) } else { Subject::Key(key.clone()) };
+                let subject = if *prefix {
+                    WatchTarget::Prefix(key.clone())
+                } else {
+                    WatchTarget::Key(key.clone())
+                };
                 let namespace = self.global.namespace.clone();
                 self.kv_watch(KvWatch { namespace, subject, after: *after }).await
             }
@@ -55,7 +59,7 @@ impl Session<'_> {
         let link = self.client.connect_stream().await?;
         let namespace = &self.global.namespace;
         let (found, _as_of) = link.get(namespace, key, consistency(stale)).await?;
-        let missing = || Problem::from(Refusal::NotFound(format!("key `{key}`")));
+        let missing = || Problem::from(RequestError::NotFound(format!("key `{key}`")));
         let record = found.ok_or_else(|| ClientError::from(missing()))?;
         if self.output.is_json() {
             return self.output.item(&record, |_| Table::fields());
@@ -109,11 +113,12 @@ impl Session<'_> {
         let txn: Txn = serde_json::from_slice(&bytes)
             .with_context(|| format!("{} is not a valid transaction", file.display()))?;
         let link = self.client.connect_stream().await?;
-        let Done::Txn { held, results } = link.act(&self.global.namespace, Act::Txn(txn)).await?
+        let OperationResult::Txn { held, results } =
+            link.execute(&self.global.namespace, KvOperation::Txn(txn)).await?
         else {
             anyhow::bail!("unexpected response type from the node");
         };
-        self.output.item(&TxnDone { held, results }, |done| {
+        self.output.item(&TxnResponse { held, results }, |done| {
             let mut table = Table::fields();
             table.field("succeeded", done.held);
             done.results.iter().for_each(|result| op_fields(&mut table, result));
@@ -128,7 +133,7 @@ impl Session<'_> {
         let KvBatch { ops } = serde_json::from_slice(&bytes)
             .with_context(|| format!("{} is not a valid batch", file.display()))?;
         let link = self.client.connect_stream().await?;
-        let operations = ops.into_iter().map(Act::Op).collect();
+        let operations = ops.into_iter().map(KvOperation::Op).collect();
         let response = link.kv(&self.global.namespace, operations).await?;
         let results = response.into_iter().map(outcome).collect::<anyhow::Result<_>>()?;
         let done = KvOutcomes { results };
@@ -155,11 +160,16 @@ impl Session<'_> {
     }
 }
 
-fn outcome(result: Result<Done, Refusal>) -> anyhow::Result<KvOutcome> {
+fn outcome(result: Result<OperationResult, RequestError>) -> anyhow::Result<KvOutcome> {
     match result {
-        Ok(Done::Op(done)) => Ok(KvOutcome::Done(done)),
+        Ok(OperationResult::Op(done)) => Ok(KvOutcome::Done(done)),
         Err(error) => Ok(KvOutcome::Problem(error.into())),
-        Ok(Done::Txn { .. } | Done::Granted(_) | Done::Revoked | Done::Seat(_)) => {
+        Ok(
+            OperationResult::Txn { .. }
+            | OperationResult::Granted(_)
+            | OperationResult::Revoked
+            | OperationResult::Seat(_),
+        ) => {
             anyhow::bail!("unexpected response type from the node")
         }
     }
@@ -171,19 +181,19 @@ fn check_value(bytes: usize) -> anyhow::Result<()> {
     }
     let to_u64 = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     let (got, limit) = (to_u64(bytes), to_u64(KV_VALUE_BYTES_MAX));
-    let error = Refusal::TooLarge { what: "the value".to_owned(), got, limit };
+    let error = RequestError::TooLarge { what: "the value".to_owned(), got, limit };
     Err(ClientError::from(Problem::from(error)).into())
 }
 
-fn op_fields(table: &mut Table, done: &OpDone) {
+fn op_fields(table: &mut Table, done: &OpResult) {
     match done {
-        OpDone::Got(None) => table.field("found", "no"),
-        OpDone::Got(Some(record)) => table.field(&record.key, value_text(&record.value)),
-        OpDone::Put { revision, version } => {
+        OpResult::Got(None) => table.field("found", "no"),
+        OpResult::Got(Some(record)) => table.field(&record.key, value_text(&record.value)),
+        OpResult::Put { revision, version } => {
             table.field("revision", revision);
             table.field("version", version);
         }
-        OpDone::Deleted { count, .. } => table.field("deleted", count),
+        OpResult::Deleted { count, .. } => table.field("deleted", count),
     }
 }
 
@@ -209,12 +219,12 @@ pub(super) fn value_text(value: &Value) -> String {
 
 fn line(change: &Change) -> String {
     let text = match &change.what {
-        What::Put(record) => {
+        KvEvent::Put(record) => {
             format!("put {} (version {}) {}", record.key, record.version, value_text(&record.value))
         }
-        What::Deleted { key, expired: true } => format!("expired {key}"),
-        What::Deleted { key, expired: false } => format!("deleted {key}"),
-        What::Seat { kind, name, .. } => format!("{kind} {name}"),
+        KvEvent::Deleted { key, expired: true } => format!("expired {key}"),
+        KvEvent::Deleted { key, expired: false } => format!("deleted {key}"),
+        KvEvent::Seat { kind, name, .. } => format!("{kind} {name}"),
     };
     format!("{} {text}", change.revision)
 }

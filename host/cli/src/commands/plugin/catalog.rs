@@ -7,7 +7,9 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use quorate_client::Client;
 use quorate_types::Digest;
-use quorate_types::plugin::{Library, LibraryChange, Publisher, PublisherKey, Release, Version};
+use quorate_types::plugin::{
+    PluginRegistry, Publisher, PublisherKey, RegistryChange, Release, Version,
+};
 
 use super::sign::default_plugin_name;
 use crate::args::plugin::PullArgs;
@@ -17,7 +19,7 @@ use crate::plugin::{PluginRef, read};
 
 /// Looks up a plugin version in the cluster.
 pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<Release> {
-    let releases = client.library().await?.releases;
+    let releases = client.registry().await?.releases;
     let same = |old: &Release| (&old.name, old.version) == (&plugin.name, plugin.version);
     let missing = || {
         let message = format!("{plugin} is not in the cluster");
@@ -29,7 +31,7 @@ pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<
 pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow::Result<()> {
     let component = read(file)?;
     let path = file.display();
-    let releases = client.library().await?.releases;
+    let releases = client.registry().await?.releases;
     // Versions are immutable, so suggest the next unused one.
     let sign = |name: &str| {
         let old = releases.iter().filter(|old| old.name == name).map(|old| old.version).max();
@@ -37,7 +39,7 @@ pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow
         format!("quorate plugin sign {path} --version {next}")
     };
     let name = || default_plugin_name(&component, file).unwrap_or_default();
-    let manifest = quorate_signing::open(&component)
+    let manifest = quorate_signing::verify_plugin(&component)
         .map_err(|error| fatal(Exit::CheckFailed, format!("{path}: {error}"), sign(&name())))?
         .ok_or_else(|| fatal(Exit::Usage, format!("{path} is not signed"), sign(&name())))?;
     let same = |old: &&Release| (&old.name, old.version) == (&manifest.name, manifest.version);
@@ -52,7 +54,7 @@ pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow
     let stored = client.put_blob(component.into()).await?;
     let (name, version, publisher) = (manifest.name, manifest.version, manifest.publisher);
     let release = Release { name, version, publisher, digest: stored.sha256, size };
-    client.change_library(&LibraryChange::Add(release.clone())).await?;
+    client.change_registry(&RegistryChange::Add(release.clone())).await?;
     output.item(&release, |release| rows(std::slice::from_ref(release), &[]))
 }
 
@@ -86,12 +88,12 @@ pub(super) fn save(component: &[u8], to: Option<&Path>, name: &str) -> anyhow::R
 }
 
 pub(super) async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
-    let library = client.library().await?;
+    let library = client.registry().await?;
     output.list(&library, &library.releases, |releases| rows(releases, &library.publishers))
 }
 
 pub(super) async fn publishers(client: &Client, output: Output) -> anyhow::Result<()> {
-    let Library { publishers, .. } = client.library().await?;
+    let PluginRegistry { publishers, .. } = client.registry().await?;
     output.list(&publishers, &publishers, |publishers| {
         let mut table = Table::new(&["PUBLISHER", "KEY", "GRANTS"]);
         for Publisher { key, name, grants } in publishers {
@@ -108,11 +110,11 @@ pub(super) async fn trust(
     mut publisher: Publisher,
     output: Output,
 ) -> anyhow::Result<()> {
-    let known = client.library().await?.publishers;
+    let known = client.registry().await?.publishers;
     if let Some(known) = known.into_iter().find(|known| known.key == publisher.key) {
         publisher.grants.extend(known.grants);
     }
-    change(client, &LibraryChange::Trust(publisher), output).await
+    change(client, &RegistryChange::Trust(publisher), output).await
 }
 
 /// Resolves a publisher's name or key to its key.
@@ -120,7 +122,7 @@ pub(super) async fn find_key(client: &Client, id: &str) -> anyhow::Result<Publis
     if let Ok(key) = id.parse() {
         return Ok(key);
     }
-    let publishers = client.library().await?.publishers;
+    let publishers = client.registry().await?.publishers;
     let mut found = publishers.iter().filter(|publisher| publisher.name == id);
     let message = match (found.next(), found.next()) {
         (Some(publisher), None) => return Ok(publisher.key),
@@ -133,13 +135,13 @@ pub(super) async fn find_key(client: &Client, id: &str) -> anyhow::Result<Publis
 /// Applies a change and prints the affected list.
 pub(super) async fn change(
     client: &Client,
-    change: &LibraryChange,
+    change: &RegistryChange,
     output: Output,
 ) -> anyhow::Result<()> {
-    client.change_library(change).await?;
+    client.change_registry(change).await?;
     match change {
-        LibraryChange::Trust(_) | LibraryChange::Distrust(_) => publishers(client, output).await,
-        LibraryChange::Add(_) | LibraryChange::Remove(..) | LibraryChange::Heed(_) => {
+        RegistryChange::Trust(_) | RegistryChange::Distrust(_) => publishers(client, output).await,
+        RegistryChange::Add(_) | RegistryChange::Remove(..) | RegistryChange::Heed(_) => {
             list(client, output).await
         }
     }

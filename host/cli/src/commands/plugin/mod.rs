@@ -10,10 +10,10 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_client::Client;
-use quorate_node::conformance::benchmark::{pace_agent, pace_balancer};
+use quorate_node::conformance::benchmark::{benchmark_agent, benchmark_balancer};
 use quorate_node::conformance::world_of;
 use quorate_types::Digest;
-use quorate_types::plugin::{LibraryChange, Publisher};
+use quorate_types::plugin::{Publisher, RegistryChange};
 use serde::Serialize;
 
 use crate::args::Global;
@@ -92,7 +92,7 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
         PluginCommand::Ls => return catalog::list(client, output).await,
         PluginCommand::Publishers => return catalog::publishers(client, output).await,
         PluginCommand::Rm { plugin: PluginRef { name, version } } => {
-            LibraryChange::Remove(name.clone(), *version)
+            RegistryChange::Remove(name.clone(), *version)
         }
         PluginCommand::Trust { key, name, grants } => {
             let grants = grants.iter().map(|grant| grant.name().to_owned()).collect();
@@ -100,7 +100,7 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
             return catalog::trust(client, publisher, output).await;
         }
         PluginCommand::Distrust { publisher } => {
-            LibraryChange::Distrust(catalog::find_key(client, publisher).await?)
+            RegistryChange::Distrust(catalog::find_key(client, publisher).await?)
         }
         PluginCommand::New(_)
         | PluginCommand::Build(_)
@@ -142,7 +142,7 @@ fn bench(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let input = Bytes::copy_from_slice(args.input.as_bytes());
         let runtime = runtime.context("cannot start the async runtime")?;
-        let timing = runtime.block_on(pace_agent(&component, input)).map_err(failed)?;
+        let timing = runtime.block_on(benchmark_agent(&component, input)).map_err(failed)?;
         return output.item(&timing, |timing| {
             let mut table = Table::fields();
             table.field("first request", format!("{:.0} µs", timing.first_us));
@@ -151,7 +151,7 @@ fn bench(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
             table
         });
     }
-    let timings = pace_balancer(&component, args.endpoints.into()).map_err(failed)?;
+    let timings = benchmark_balancer(&component, args.endpoints.into()).map_err(failed)?;
     output.list(&timings, &timings, |timings| {
         let mut table = Table::new(&["POLICY", "PICK", "IN NO-OP CALLS", "BATCHED (64)", "NATIVE"]);
         for timing in timings {

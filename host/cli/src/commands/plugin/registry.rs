@@ -35,7 +35,7 @@ pub(super) fn pull(package: &PackageRef, args: &PullArgs, output: Output) -> any
     let version = args.plugin.version.to_string();
     let component = quorate_registry::pull(package, &version, args.registry.as_ref())
         .map_err(|error| explain(&args.plugin, error))?;
-    let manifest = quorate_signing::open(&component)?;
+    let manifest = quorate_signing::verify_plugin(&component)?;
     if let Some(manifest) = &manifest {
         check_requested(manifest, &args.plugin)?;
     }

@@ -84,7 +84,7 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
         grants: if grants.is_empty() { required } else { grants },
         publisher: quorate_signing::publisher_of(&seed),
     };
-    let signed = quorate_signing::seal(&component, manifest.clone(), &seed);
+    let signed = quorate_signing::sign_plugin(&component, manifest.clone(), &seed);
     fs::write(file, &signed).with_context(|| format!("cannot write {}", file.display()))?;
     if is_new {
         notice(&format!(
@@ -109,7 +109,8 @@ pub(super) fn inspect(args: &InspectArgs, output: Output) -> anyhow::Result<()> 
     let component = read(&args.file)?;
     let path = args.file.display();
     let invalid = |reason: String| fatal(Exit::CheckFailed, format!("{path}: {reason}"), "");
-    let manifest = quorate_signing::open(&component).map_err(|error| invalid(error.to_string()))?;
+    let manifest =
+        quorate_signing::verify_plugin(&component).map_err(|error| invalid(error.to_string()))?;
     let outline = Outline::read(&component).map_err(|error| invalid(error.to_string()))?;
     let world = world_name(&component, &args.file)?;
     let class = if world == "agent" { Class::of_agent } else { Class::of_policy };

@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use quorate_balancer_sim::stats::latency;
-use quorate_balancer_sim::{Entrant, Replay};
+use quorate_balancer_sim::{ComparedPolicy, Replay};
 use quorate_client::{Client, ClientOptions};
-use quorate_types::replay::{Recorded, Seen};
+use quorate_types::replay::{EndpointSnapshot, RecordedDecision};
 use serde::Serialize;
 
 use crate::commands::{Session, resolve_context, sim, timeout};
@@ -23,7 +23,7 @@ const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Serialize)]
 struct History {
     url: String,
-    decisions: Vec<Recorded>,
+    decisions: Vec<RecordedDecision>,
 }
 
 #[derive(Serialize)]
@@ -68,10 +68,14 @@ pub(crate) async fn compare(candidate: &str, cluster: &Context) -> anyhow::Resul
     replay(&entrant(candidate)?, decisions(cluster, LOCAL_TIMEOUT, u32::MAX).await?, u64::MAX)
 }
 
-fn replay(entrant: &Entrant, nodes: Vec<History>, since_ms: u64) -> anyhow::Result<Option<Replay>> {
-    let is_recent = |record: &Recorded| record.ago_ms <= since_ms;
+fn replay(
+    entrant: &ComparedPolicy,
+    nodes: Vec<History>,
+    since_ms: u64,
+) -> anyhow::Result<Option<Replay>> {
+    let is_recent = |record: &RecordedDecision| record.ago_ms <= since_ms;
     let of_node = |node: History| node.decisions.into_iter().filter(is_recent).collect();
-    let nodes: Vec<Vec<Recorded>> = nodes.into_iter().map(of_node).collect();
+    let nodes: Vec<Vec<RecordedDecision>> = nodes.into_iter().map(of_node).collect();
     if nodes.iter().all(Vec::is_empty) {
         return Ok(None);
     }
@@ -107,15 +111,16 @@ async fn decisions(
 }
 
 /// Resolves a built-in policy's name, a component file or a plugin directory.
-fn entrant(candidate: &str) -> anyhow::Result<Entrant> {
-    if let Some(found) = Entrant::built_in().find(|entrant| entrant.name() == candidate) {
+fn entrant(candidate: &str) -> anyhow::Result<ComparedPolicy> {
+    if let Some(found) = ComparedPolicy::built_in().find(|entrant| entrant.name() == candidate) {
         return Ok(found);
     }
     let path = component_of(candidate.into());
     if path.is_file() || is_component(&path) {
         return sim::policy::candidate(&path);
     }
-    let known: Vec<String> = Entrant::built_in().map(|policy| policy.name().to_owned()).collect();
+    let known: Vec<String> =
+        ComparedPolicy::built_in().map(|policy| policy.name().to_owned()).collect();
     let next = format!(
         "pass a component file, a NAME@VERSION from `quorate plugin ls`, or one of {}",
         known.join(", ")
@@ -148,7 +153,7 @@ fn explain_table(nodes: &[History]) -> Table {
     table
 }
 
-fn row(url: &str, record: &Recorded, seen: &Seen) -> [String; 11] {
+fn row(url: &str, record: &RecordedDecision, seen: &EndpointSnapshot) -> [String; 11] {
     let is_chosen = seen.agent == record.chosen;
     let outcome = match record.ended {
         Some(end) if is_chosen => format!("{:?} after {}", end.how, latency(end.took_us)),

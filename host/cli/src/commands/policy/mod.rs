@@ -5,14 +5,14 @@ pub(crate) mod decisions;
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_balancer_sim::Entrant;
-use quorate_client::{ClientError, PolicySource, PolicyTerms};
-use quorate_types::council::Mandate;
-use quorate_types::http::ArmView;
+use quorate_balancer_sim::ComparedPolicy;
+use quorate_client::{ClientError, PolicyOptions, PolicySource};
+use quorate_types::council::PolicyPin;
+use quorate_types::http::VersionStatsView;
 use quorate_types::plugin::Release;
 use quorate_types::problem::ProblemKind;
-use quorate_types::rollout::{RolloutView, Stage, Step, Turn, share_text};
-use quorate_types::service::{Consistency, Steer};
+use quorate_types::rollout::{RolloutEvent, RolloutView, Stage, Step, share_text};
+use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::PolicyView;
 use quorate_types::{Digest, PolicyEpoch, Time};
 
@@ -47,7 +47,7 @@ impl Session<'_> {
             }
             PolicyCommand::Diff(args) => {
                 let (policy, trial) =
-                    (self.slot(&args.slot).await?, self.client.policy_trial(&args.slot).await?);
+                    (self.slot(&args.slot).await?, self.client.canary_report(&args.slot).await?);
                 let versions = self.versions().await;
                 self.output.list(&trial, &trial.arms, |arms| stats_table(&policy, arms, &versions))
             }
@@ -62,7 +62,7 @@ impl Session<'_> {
                     return self.report_settled(&policy).await;
                 };
                 let is_soaking = rollout.epoch == policy.epoch;
-                let steer = if is_soaking { Steer::Keep } else { Steer::Promote };
+                let steer = if is_soaking { RolloutAction::Keep } else { RolloutAction::Promote };
                 self.steer(&args.slot, rollout.epoch, steer).await
             }
             PolicyCommand::Rollback(args) => self.roll_back(&args.slot).await,
@@ -75,7 +75,7 @@ impl Session<'_> {
             return Versions::default();
         }
         // A stale read is enough, because a release never changes.
-        let library = self.client.library_as(Consistency::Stale).await;
+        let library = self.client.registry_with(Consistency::Stale).await;
         library.map_or_else(
             |_error| Versions::default(),
             |library| Versions {
@@ -90,7 +90,8 @@ impl Session<'_> {
         let newest = policy.history.last().map(|step| step.index);
         // A rollback and the reactivation of the previous version share one log index.
         let rollback = policy.history.iter().rfind(|step| {
-            Some(step.index) == newest && matches!(step.turn, Turn::RolledBack | Turn::Withdrawn)
+            Some(step.index) == newest
+                && matches!(step.turn, RolloutEvent::RolledBack | RolloutEvent::Withdrawn)
         });
         if let Some(rollback) = rollback {
             let message = format!("`{}` was rolled back: {}", rollback.name, rollback.note);
@@ -103,11 +104,16 @@ impl Session<'_> {
     pub(super) async fn roll_back(&self, slot: &str) -> anyhow::Result<()> {
         let policy = self.slot(slot).await?;
         let epoch = policy.rollout.map_or(policy.epoch, |rollout| rollout.epoch);
-        self.steer(slot, epoch, Steer::RollBack).await
+        self.steer(slot, epoch, RolloutAction::RollBack).await
     }
 
-    async fn steer(&self, slot: &str, epoch: PolicyEpoch, steer: Steer) -> anyhow::Result<()> {
-        self.client.steer_policy(slot, epoch, steer).await?;
+    async fn steer(
+        &self,
+        slot: &str,
+        epoch: PolicyEpoch,
+        steer: RolloutAction,
+    ) -> anyhow::Result<()> {
+        self.client.control_rollout(slot, epoch, steer).await?;
         let policy = self.slot(slot).await?;
         self.print_policy(&policy).await
     }
@@ -128,7 +134,7 @@ impl Session<'_> {
     async fn apply(&self, args: &ApplyArgs) -> anyhow::Result<()> {
         let ApplyArgs { force, allow_slow, .. } = *args;
         let config = args.config.clone();
-        let terms = PolicyTerms { force, allow_slow, plan: args.rollout.plan()?, config };
+        let terms = PolicyOptions { force, allow_slow, plan: args.rollout.plan()?, config };
         let source = self.source(args).await?;
         let builtin =
             if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
@@ -156,7 +162,7 @@ impl Session<'_> {
         let is_unknown = matches!(&error, ClientError::Refused(problem)
             if problem.kind == ProblemKind::NotFound);
         if let Some(name) = builtin.filter(|_name| is_unknown)
-            && let Ok(library) = self.client.library().await
+            && let Ok(library) = self.client.registry().await
             && let Some(release) = library.releases.iter().rfind(|release| release.name == name)
         {
             let message = format!("`{name}` is a stored plugin, so it needs a version");
@@ -207,7 +213,7 @@ impl Session<'_> {
         (slot, before): (&str, PolicyEpoch),
         rollout: &RolloutView,
     ) -> anyhow::Result<String> {
-        let arms = self.client.policy_trial(slot).await?.arms;
+        let arms = self.client.canary_report(slot).await?.arms;
         let calls = |epoch| arms.iter().find(|arm| arm.epoch == epoch).map_or(0, |arm| arm.calls);
         let limits = &rollout.plan.limits;
         Ok(missing_text(limits.calls_missing(calls(before), calls(rollout.epoch))))
@@ -224,9 +230,9 @@ impl Session<'_> {
                 self.output.emit(*step, |step| format!("{} {}", step_text(step), step.note))?;
             }
             printed = own.len();
-            let is_final = own.iter().any(|step| step.turn == Turn::Kept);
+            let is_final = own.iter().any(|step| step.turn == RolloutEvent::Kept);
             if let Some(step) = own.last()
-                && matches!(step.turn, Turn::RolledBack | Turn::Withdrawn)
+                && matches!(step.turn, RolloutEvent::RolledBack | RolloutEvent::Withdrawn)
             {
                 let message = format!("`{}` was rolled back: {}", step.name, step.note);
                 return Err(fatal(Exit::CheckFailed, message, "quorate policy history"));
@@ -257,7 +263,7 @@ impl Session<'_> {
 #[derive(Default)]
 pub(super) struct Versions {
     releases: Vec<Release>,
-    pins: Vec<Mandate>,
+    pins: Vec<PolicyPin>,
 }
 
 impl Versions {
@@ -300,11 +306,11 @@ fn missing_text([before, new]: [u64; 2]) -> String {
 
 fn step_text(step: &Step) -> String {
     let turn = match step.turn {
-        Turn::OnTrial => "staged",
-        Turn::Activated => "activated",
-        Turn::Kept => "kept",
-        Turn::RolledBack => "rolled back",
-        Turn::Withdrawn => "withdrawn",
+        RolloutEvent::OnTrial => "staged",
+        RolloutEvent::Activated => "activated",
+        RolloutEvent::Kept => "kept",
+        RolloutEvent::RolledBack => "rolled back",
+        RolloutEvent::Withdrawn => "withdrawn",
     };
     format!("{} (epoch {}) {turn}", step.name, step.epoch)
 }
@@ -327,7 +333,7 @@ fn steps(history: &[Step], versions: &Versions) -> Table {
 }
 
 /// Call statistics per policy version.
-fn stats_table(policy: &PolicyView, arms: &[ArmView], versions: &Versions) -> Table {
+fn stats_table(policy: &PolicyView, arms: &[VersionStatsView], versions: &Versions) -> Table {
     let mut table = Table::new(&[
         "EPOCH", "POLICY", "CHOICES", "DIFFERED", "TRAPS", "CALLS", "ERRORS", "P50 MS", "P99 MS",
     ]);
@@ -391,7 +397,7 @@ fn warn_unready(policy: &PolicyView) {
 fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
     let path = &component_of(policy.into());
     // A plugin directory may have the same name as a built-in policy, which then wins.
-    let is_builtin = || Entrant::built_in().any(|builtin| builtin.name() == policy);
+    let is_builtin = || ComparedPolicy::built_in().any(|builtin| builtin.name() == policy);
     let is_file = path.is_file() || path.as_path() != Path::new(policy);
     let is_path = policy.contains(std::path::MAIN_SEPARATOR) || is_component(Path::new(policy));
     if !is_path && (is_builtin() || !is_file) {

@@ -7,8 +7,8 @@ pub(crate) mod policy;
 use std::time::Duration;
 
 use quorate_sim::{
-    BUGS, Budget, Bug, COMMIT, Outcome, Plan, Shrunk, Summary, Tally, plant, replay, run_many,
-    run_seed, shrink,
+    BUGS, Budget, Bug, COMMIT, Outcome, Plan, Shrunk, Stats, Summary, inject_bug, replay,
+    run_batch, run_seed, shrink,
 };
 use quorate_types::Faults;
 use serde::Serialize;
@@ -71,9 +71,9 @@ struct Schedule {
 
 impl From<Shrunk> for Schedule {
     fn from(shrunk: Shrunk) -> Self {
-        let kept = shrunk.kept.into_iter().map(|(number, fault)| format!("{number}: {fault}"));
+        let kept = shrunk.remaining.into_iter().map(|(number, fault)| format!("{number}: {fault}"));
         Self {
-            law: shrunk.law.to_string(),
+            law: shrunk.invariant.to_string(),
             of: shrunk.faults,
             kept: kept.collect(),
             replay: shrunk.command,
@@ -95,8 +95,8 @@ impl std::fmt::Display for Schedule {
 #[serde(transparent)]
 struct Counts(std::collections::BTreeMap<String, u64>);
 
-impl From<Tally> for Counts {
-    fn from(tally: Tally) -> Self {
+impl From<Stats> for Counts {
+    fn from(tally: Stats) -> Self {
         let counts = tally.counts();
         Self(counts.into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect())
     }
@@ -115,7 +115,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
     let defaults = Plan::default();
     let mut faults = faults.clone();
     for name in &args.faults {
-        plant(&mut faults, name)
+        inject_bug(&mut faults, name)
             .map_err(|error| fatal(Exit::Usage, error.to_string(), "quorate sim run --help"))?;
     }
     Ok(Plan {
@@ -133,7 +133,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
 fn run_batch(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
     let wall = args.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let budget = Budget { wall, threads: THREADS };
-    let summary = run_many(args.seeds.0.clone(), plan, budget, |_| false);
+    let summary = run_batch(args.seeds.0.clone(), plan, budget, |_| false);
     summary.failed.iter().for_each(|failure| notice(&failure.to_string()));
     output.emit(&run_report(&summary), |_| summary.to_string())?;
     if summary.seeds == 0 {
@@ -152,7 +152,7 @@ fn run_batch(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<(
 fn run_report(summary: &Summary) -> RunReport {
     let violations = summary.failed.iter().map(|failure| Violation {
         seed: failure.seed,
-        complaints: failure.complaints.iter().map(ToString::to_string).collect(),
+        complaints: failure.violations.iter().map(ToString::to_string).collect(),
         replay: failure.command.clone(),
     });
     RunReport {
@@ -161,7 +161,7 @@ fn run_report(summary: &Summary) -> RunReport {
         repeated: summary.repeated,
         cluster_hours: summary.simulated.as_secs_f64() / 3600.0,
         faults: summary.faults,
-        counts: summary.tally.into(),
+        counts: summary.stats.into(),
         violations: violations.collect(),
     }
 }
@@ -190,7 +190,7 @@ fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
             recorded.extend(bug.seed().map(|seed| format!("{} {seed}\n", bug.name)));
             continue;
         }
-        let found = bug.hunt(args.seeds, THREADS);
+        let found = bug.find_seed(args.seeds, THREADS);
         let seed = found.as_ref().map(|found| found.seed).or_else(|| bug.seed());
         recorded.extend(seed.map(|seed| format!("{} {seed}\n", bug.name)));
         if found.is_none() {
@@ -198,7 +198,7 @@ fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
         }
         let report = BugReport {
             bug: bug.name,
-            law: found.as_ref().map(|found| found.law.to_string()),
+            law: found.as_ref().map(|found| found.invariant.to_string()),
             seeds: found.as_ref().map(|found| found.seed),
             replay: found.map(|found| found.command),
         };
@@ -226,7 +226,8 @@ fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Res
     let (mut outcome, trace) = replay(args.seed, plan);
     // The failure may be nondeterminism, which only a second run reveals.
     outcome.compare(&run_seed(args.seed, plan));
-    let Outcome { seed, hash, events, lasted, faults, tally, complaints } = outcome;
+    let Outcome { seed, hash, events, lasted, faults, stats: tally, violations: complaints } =
+        outcome;
     let complaints: Vec<String> = complaints.iter().map(ToString::to_string).collect();
     let lasted = lasted.as_secs_f64();
     let failure = complaints.join("; ");

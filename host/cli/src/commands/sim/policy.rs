@@ -6,7 +6,9 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate_balancer_sim::stats::{latency, share};
-use quorate_balancer_sim::{Chart, Comparison, Entrant, Figures, Scenario, Setup, Standing};
+use quorate_balancer_sim::{
+    Chart, ComparedPolicy, Comparison, PolicyResult, RunStats, Scenario, Setup,
+};
 use quorate_node::{Class, PolicyHost, PolicyLimits};
 
 use crate::args::sim::SimPolicyArgs;
@@ -21,7 +23,7 @@ const ALL: &str = "all";
 /// Runs the scenarios in turn and prints each comparison as it finishes.
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
     let scenarios = scenarios(&args.scenario)?;
-    let mut candidates: Vec<Entrant> = Entrant::built_in().collect();
+    let mut candidates: Vec<ComparedPolicy> = ComparedPolicy::built_in().collect();
     if let Some(path) = &args.component {
         candidates.insert(0, candidate(path)?);
     }
@@ -54,14 +56,14 @@ fn scenarios(name: &str) -> anyhow::Result<Vec<Scenario>> {
 const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Loads a component file. Its name keeps the extension, to distinguish it from a built-in policy.
-pub(crate) fn candidate(path: &Path) -> anyhow::Result<Entrant> {
+pub(crate) fn candidate(path: &Path) -> anyhow::Result<ComparedPolicy> {
     let bytes = crate::plugin::read(path)?;
     let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned();
     entrant(&bytes, name)
 }
 
 /// Validates and compiles a component as a node would.
-pub(crate) fn entrant(bytes: &[u8], name: String) -> anyhow::Result<Entrant> {
+pub(crate) fn entrant(bytes: &[u8], name: String) -> anyhow::Result<ComparedPolicy> {
     let invalid = |reason: String| {
         let message = format!("{name} is not a valid balancing policy: {reason}");
         fatal(Exit::Failed, message, "see docs/plugins.md for how to write one")
@@ -73,14 +75,14 @@ pub(crate) fn entrant(bytes: &[u8], name: String) -> anyhow::Result<Entrant> {
     let host = PolicyHost::new(limits, None);
     let host = host.map_err(|error| invalid(error.to_string()))?;
     let component = host.admit(bytes).map_err(|error| invalid(error.to_string()))?;
-    Ok(Entrant::candidate(name, move |seed| match component.open(&[], seed) {
+    Ok(ComparedPolicy::candidate(name, move |seed| match component.open(&[], seed) {
         Ok(policy) => Ok(Box::new(policy)),
         Err(error) => Err(error.to_string()),
     }))
 }
 
 /// Runs every policy on a pool of threads that each take the next one when idle.
-fn compare(candidates: &[Entrant], setup: &Setup, seeds: u64) -> anyhow::Result<Comparison> {
+fn compare(candidates: &[ComparedPolicy], setup: &Setup, seeds: u64) -> anyhow::Result<Comparison> {
     let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let work = || {
         while let Some(entrant) = candidates.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -114,8 +116,8 @@ fn table(comparison: &Comparison) -> Table {
     };
     let headers = ["SCENARIO", "POLICY", "P50", "P90", "P99", "P99 RANGE", "ERRORS", "FAIRNESS"];
     let mut table = Table::new(&[&headers[..], &[last_header]].concat());
-    for Standing { policy, figures, .. } in &comparison.policies {
-        let Figures { p50_us, p90_us, p99_us, errors_ppm, fairness_ppm, .. } = figures;
+    for PolicyResult { policy, figures, .. } in &comparison.policies {
+        let RunStats { p50_us, p90_us, p99_us, errors_ppm, fairness_ppm, .. } = figures;
         table.row([
             scenario.name().to_owned(),
             policy.clone(),
@@ -125,11 +127,12 @@ fn table(comparison: &Comparison) -> Table {
             format!("{} - {}", latency(p99_us.low), latency(p99_us.high)),
             share(errors_ppm.median),
             format!("{:.3}", fairness_ppm.median as f64 / 1e6),
-            figures.astray_ppm.map_or_else(String::new, |ppm| share(ppm.median)),
+            figures.to_faulty_ppm.map_or_else(String::new, |ppm| share(ppm.median)),
         ]);
     }
     // The blank line separates this scenario from the next.
-    table.note(format!("{}; latency counts successful replies only\n", comparison.terms()));
+    table
+        .note(format!("{}; latency counts successful replies only\n", comparison.describe_setup()));
     table
 }
 

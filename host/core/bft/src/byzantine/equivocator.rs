@@ -1,11 +1,11 @@
 //! Sends one vote to even-numbered validators and a conflicting vote to odd-numbered ones.
 
-use quorate_signing::council::{Seat, Statement, Step};
+use quorate_signing::council::{Statement, Step, ValidatorIndex};
 use quorate_types::Digest;
 
 use super::{Context, Message};
 
-pub(super) fn tamper(to: Seat, message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
+pub(super) fn tamper(to: ValidatorIndex, message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let Message::Vote(signed) = &message else { return vec![message] };
     if to.0.is_multiple_of(2) {
         return vec![message];
@@ -13,19 +13,19 @@ pub(super) fn tamper(to: Seat, message: Message, ctx: &mut Context<'_>) -> Vec<M
     let statement = signed.statement;
     // Prefer a value that was really proposed at this height.
     let other = ctx.history.iter().rev().find_map(|before| match before {
-        Message::Proposal { signed, .. } | Message::Outline { signed, .. }
+        Message::Proposal { signed, .. } | Message::CompactProposal { signed, .. }
             if signed.statement.height == statement.height =>
         {
             signed.statement.value
         }
         Message::Proposal { .. }
-        | Message::Outline { .. }
+        | Message::CompactProposal { .. }
         | Message::Commands(_)
-        | Message::Amend(_)
+        | Message::Reconfigure(_)
         | Message::Vote(_)
         | Message::Status(_)
         | Message::Decided(_)
-        | Message::Lie(_) => None,
+        | Message::Evidence(_) => None,
     });
     let value = if statement.value.is_some() && statement.step == Step::Prevote {
         other.filter(|value| Some(*value) != statement.value)

@@ -12,18 +12,18 @@ pub(super) fn tamper(message: Message) -> Vec<Message> {
             signed.signature.0[40] ^= 1;
             Message::Proposal { signed, body, polka }
         }
-        Message::Outline { mut signed, digests, amendment, polka } => {
+        Message::CompactProposal { mut signed, digests, reconfiguration: amendment, polka } => {
             signed.signature.0[40] ^= 1;
-            Message::Outline { signed, digests, amendment, polka }
+            Message::CompactProposal { signed, digests, reconfiguration: amendment, polka }
         }
         Message::Decided(mut decision) => {
             decision.certificate.signatures.pop();
             Message::Decided(decision)
         }
-        Message::Lie(mut evidence) => {
+        Message::Evidence(mut evidence) => {
             evidence.other.signature.0[7] ^= 1;
-            Message::Lie(evidence)
+            Message::Evidence(evidence)
         }
-        other @ (Message::Commands(_) | Message::Amend(_) | Message::Status(_)) => other,
+        other @ (Message::Commands(_) | Message::Reconfigure(_) | Message::Status(_)) => other,
     }]
 }

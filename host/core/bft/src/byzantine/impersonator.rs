@@ -10,7 +10,7 @@ pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let index = ctx.next_index();
     let values = [None, Some(Digest::of(b"never said"))];
     let [one, other] = values.map(|value| {
-        ctx.council.sign(ctx.signer, Statement { seat: index, value, ..signed.statement })
+        ctx.council.sign(ctx.signer, Statement { validator: index, value, ..signed.statement })
     });
-    vec![Message::Vote(one), Message::Lie(Evidence { one, other }), message]
+    vec![Message::Vote(one), Message::Evidence(Evidence { one, other }), message]
 }

@@ -10,17 +10,17 @@ pub(super) fn tamper(message: Message) -> Vec<Message> {
         Message::Proposal { signed, polka, body: _ } => {
             Message::Proposal { signed, body: Bytes::from_static(b"something else"), polka }
         }
-        Message::Outline { signed, mut digests, amendment, polka } => {
+        Message::CompactProposal { signed, mut digests, reconfiguration: amendment, polka } => {
             digests.pop();
-            Message::Outline { signed, digests, amendment, polka }
+            Message::CompactProposal { signed, digests, reconfiguration: amendment, polka }
         }
         Message::Decided(decision) => {
             Message::Decided(Decision { body: Bytes::from_static(b"something else"), ..decision })
         }
         other @ (Message::Commands(_)
-        | Message::Amend(_)
+        | Message::Reconfigure(_)
         | Message::Vote(_)
         | Message::Status(_)
-        | Message::Lie(_)) => other,
+        | Message::Evidence(_)) => other,
     }]
 }

@@ -9,7 +9,7 @@ use super::{Context, Message};
 
 pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let (Message::Proposal { signed, polka: None, .. }
-    | Message::Outline { signed, polka: None, .. }) = &message
+    | Message::CompactProposal { signed, polka: None, .. }) = &message
     else {
         return vec![message];
     };

@@ -90,7 +90,7 @@ impl Replica {
 
     /// Installs a validator set, which may or may not include this member.
     pub(super) fn set_members(&mut self, members: Members) {
-        self.index = members.seat_of(self.config.signer.key());
+        self.index = members.index_of(self.config.signer.key());
         self.suspected = 0;
         self.members = members;
     }
@@ -101,10 +101,10 @@ impl Replica {
         let held = held.filter(|content| content.body == decision.body);
         let Content { batch, digests, .. } =
             held.unwrap_or_else(|| self.mempool.read(decision.body.clone()));
-        let amendment = batch.and_then(|batch| batch.amendment);
+        let amendment = batch.and_then(|batch| batch.reconfiguration);
         let amends = amendment.is_some();
         // The batch is valid, or no honest member would have voted for it.
-        if let Some(next) = amendment.and_then(|one| self.members.amended(&one).ok()) {
+        if let Some(next) = amendment.and_then(|one| self.members.reconfigured(&one).ok()) {
             // Evidence is valid for one epoch. A member that equivocates again is reported again.
             self.accused.clear();
             self.set_members(next);
@@ -115,9 +115,14 @@ impl Replica {
         // The decision is durable on a quorum once this member's own votes are: every other honest
         // member persisted its vote before sending it.
         let (height, after) =
-            (self.height, if faults.told_early { 0 } else { self.last_own_record });
+            (self.height, if faults.reported_early { 0 } else { self.last_own_record });
         let reported = decision.clone();
-        self.effects.push_back(Effect::Decided { decision: reported, digests, amends, after });
+        self.effects.push_back(Effect::Decided {
+            decision: reported,
+            digests,
+            reconfigures: amends,
+            after,
+        });
         self.recent.insert(height, decision);
         self.recent.retain(|recent, _decision| recent + window > height);
         self.height += 1;

@@ -15,9 +15,9 @@ use crate::vote_set::{Novelty, PrevVotes};
 impl Replica {
     /// Verifies evidence and, if valid, reports the equivocator.
     pub(super) fn on_evidence(&mut self, evidence: Evidence) {
-        let index = evidence.one.statement.seat;
+        let index = evidence.one.statement.validator;
         let known = self.members.key_at(index).is_none_or(|key| self.accused.contains_key(&key));
-        if !known && evidence.liar(self.members.council()).is_some() {
+        if !known && evidence.equivocator(self.members.council()).is_some() {
             self.accuse(evidence);
         }
     }
@@ -31,30 +31,30 @@ impl Replica {
 
     /// Reports evidence without logging it. Returns false if the equivocator is already known.
     pub(super) fn remember(&mut self, evidence: Evidence) -> bool {
-        let culprit = self.members.key_at(evidence.one.statement.seat);
+        let culprit = self.members.key_at(evidence.one.statement.validator);
         let Some(culprit) = culprit.filter(|culprit| !self.accused.contains_key(culprit)) else {
             return false;
         };
         self.accused.insert(culprit, evidence);
-        self.effects.push_back(Effect::Accuse { liar: culprit, evidence });
+        self.effects.push_back(Effect::Accuse { equivocator: culprit, evidence });
         true
     }
 
     /// A bitmask of the known equivocators.
     pub(super) fn accused_mask(&self) -> u32 {
-        let mask = self.accused.keys().filter_map(|culprit| self.members.seat_of(*culprit));
+        let mask = self.accused.keys().filter_map(|culprit| self.members.index_of(*culprit));
         mask.fold(0, |mask, index| mask | index.bit())
     }
 
     /// Sends a peer the evidence that it lacks.
     pub(super) fn send_evidence(&mut self, to: VoteKey, accused_mask: u32) {
         let lacks = |culprit: &VoteKey| {
-            self.members.seat_of(*culprit).is_some_and(|index| accused_mask & index.bit() == 0)
+            self.members.index_of(*culprit).is_some_and(|index| accused_mask & index.bit() == 0)
         };
         let lacking = self.accused.iter().filter(|(culprit, _evidence)| lacks(culprit));
         let lacking: Vec<Evidence> = lacking.map(|(_culprit, evidence)| *evidence).collect();
         for evidence in lacking {
-            self.send(to, Message::Lie(evidence), self.records);
+            self.send(to, Message::Evidence(evidence), self.records);
         }
     }
 
@@ -69,7 +69,7 @@ impl Replica {
 
     /// Handles a statement for the previous height, from its signer or relayed.
     pub(super) fn on_late_vote(&mut self, from: VoteKey, signed: Signed) {
-        let is_own = self.members.key_at(signed.statement.seat) == Some(from);
+        let is_own = self.members.key_at(signed.statement.validator) == Some(from);
         match self.prev.compare(&signed) {
             Some(Novelty::Conflict(evidence)) => self.on_evidence(*evidence),
             // A relayed forgery must not displace the real statement.
@@ -86,10 +86,10 @@ impl Replica {
     /// Relays a dissenting vote to all members. Limited to one per member and step in each status
     /// interval, to prevent amplification.
     fn relay(&mut self, vote: Signed) {
-        let Some(member) = self.members.key_at(vote.statement.seat) else { return };
+        let Some(member) = self.members.key_at(vote.statement.validator) else { return };
         let of = (member, vote.statement.step);
         let known = self.accused.contains_key(&member) || self.relayed.contains(&of);
-        if !known && Some(vote.statement.seat) != self.index && self.verify(&vote) {
+        if !known && Some(vote.statement.validator) != self.index && self.verify(&vote) {
             self.relayed.insert(of);
             self.broadcast(&Message::Vote(vote), self.records);
         }

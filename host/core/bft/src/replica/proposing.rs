@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 
 use quorate_signing::council::{Certificate, Signed, Statement, Step};
-use quorate_signing::members::Amendment;
+use quorate_signing::members::Reconfiguration;
 use quorate_types::{Digest, Time};
 
 use super::Replica;
@@ -15,7 +15,7 @@ use crate::message::Message;
 impl Replica {
     /// Whether this is a new proposal, validly signed by its round's proposer.
     pub(super) fn is_proposer(&mut self, signed: &Signed) -> bool {
-        let Statement { seat: index, height, round, step, value, lock } = signed.statement;
+        let Statement { validator: index, height, round, step, value, lock } = signed.statement;
         let is_proposer = step == Step::Propose
             && index == self.members.council().proposer(height, round)
             && lock.is_none_or(|lock| lock < round)
@@ -33,7 +33,7 @@ impl Replica {
         &self,
         signed: &Signed,
         digests: Vec<Digest>,
-        amendment: Option<Amendment>,
+        amendment: Option<Reconfiguration>,
     ) -> Option<Content> {
         let value = signed.statement.value?;
         let held = self.bodies.get(&value).cloned();
@@ -54,7 +54,7 @@ impl Replica {
         }
         self.start(now);
         let valid =
-            self.mempool.is_valid(&content, &self.members) || self.config.faults.unsound_taken;
+            self.mempool.is_valid(&content, &self.members) || self.config.faults.invalid_accepted;
         self.hold(content);
         if let Some(polka) = polka {
             let key = (polka.height, Some(polka.round), polka.step, Some(polka.value));
@@ -98,8 +98,13 @@ impl Replica {
         let Message::Proposal { signed, polka, .. } = full_message else {
             return Some(full_message);
         };
-        let amendment = batch.amendment.clone().map(Box::new);
-        Some(Message::Outline { signed, digests: digests.clone(), amendment, polka })
+        let amendment = batch.reconfiguration.clone().map(Box::new);
+        Some(Message::CompactProposal {
+            signed,
+            digests: digests.clone(),
+            reconfiguration: amendment,
+            polka,
+        })
     }
 
     pub(super) fn propose(&mut self, now: Time) {

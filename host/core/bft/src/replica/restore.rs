@@ -4,7 +4,7 @@ use quorate_signing::decision::Decision;
 use quorate_types::Time;
 
 use super::Replica;
-use crate::io::{BadLog, Checkpoint, Config, Record, Stored};
+use crate::io::{Checkpoint, Config, Record, RestoreError, Stored};
 use crate::malachite::{RuleInput, RuleOutput};
 
 impl Replica {
@@ -19,7 +19,7 @@ impl Replica {
         config: Config,
         forgotten: u64,
         records: impl IntoIterator<Item = Record>,
-    ) -> Result<Self, BadLog> {
+    ) -> Result<Self, RestoreError> {
         let mut replica = Self::new(config);
         replica.records = forgotten;
         for Record(kind) in records {
@@ -33,7 +33,7 @@ impl Replica {
                     replica.forget(&input)
                 }
                 Stored::RuleInput(input) => {
-                    replica.redo(&input).ok_or(BadLog::Differs(replica.records))?;
+                    replica.redo(&input).ok_or(RestoreError::Inconsistent(replica.records))?;
                     let outputs = replica.rules.feed(&input);
                     replica.replayed.extend(outputs);
                 }
@@ -43,7 +43,8 @@ impl Replica {
                 }
                 Stored::Committed(certificate) => {
                     let content = replica.bodies.get(&certificate.value);
-                    let body = content.ok_or(BadLog::Differs(replica.records))?.body.clone();
+                    let body =
+                        content.ok_or(RestoreError::Inconsistent(replica.records))?.body.clone();
                     replica.replayed.clear();
                     replica.apply_decision(Decision { certificate, body });
                 }
@@ -53,7 +54,11 @@ impl Replica {
                 Stored::Checkpoint(checkpoint) => replica.restore_checkpoint(*checkpoint),
             }
         }
-        if replica.config.guard > replica.last_signed { Err(BadLog::Old) } else { Ok(replica) }
+        if replica.config.last_signed > replica.last_signed {
+            Err(RestoreError::Stale)
+        } else {
+            Ok(replica)
+        }
     }
 
     /// Executes the outputs left over from replay. Must run before any new input.
@@ -87,7 +92,7 @@ impl Replica {
             RuleInput::Timeout(timer) => RuleOutput::Schedule(*timer),
             RuleInput::Proposal(signed, _) | RuleInput::Vote(signed) => {
                 self.votes.insert(*signed);
-                if Some(signed.statement.seat) != self.index {
+                if Some(signed.statement.validator) != self.index {
                     return Some(());
                 }
                 self.mark(signed);
@@ -112,7 +117,7 @@ impl Replica {
                 self.replayed = self.rules.feed(input);
             }
             RuleInput::Proposal(signed, _) | RuleInput::Vote(signed)
-                if Some(signed.statement.seat) == self.index =>
+                if Some(signed.statement.validator) == self.index =>
             {
                 self.mark(signed);
                 self.votes.insert(*signed);

@@ -1,12 +1,12 @@
 //! Accepts client commands and reconfigurations.
 
 use bytes::Bytes;
-use quorate_signing::members::{Amendment, BadChange};
+use quorate_signing::members::{Reconfiguration, ReconfigureError};
 use quorate_types::Time;
 
 use super::Replica;
 use crate::batch::{Added, COMMAND_BYTES_MAX};
-use crate::io::Refused;
+use crate::io::SubmitError;
 use crate::message::Message;
 
 impl Replica {
@@ -15,13 +15,13 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if a command is too large or the mempool is full.
-    pub fn submit(&mut self, now: Time, commands: &[Bytes]) -> Result<(), Refused> {
+    pub fn submit(&mut self, now: Time, commands: &[Bytes]) -> Result<(), SubmitError> {
         let limit = COMMAND_BYTES_MAX;
         if let Some(got) = commands.iter().map(Bytes::len).find(|got| *got > limit) {
-            return Err(Refused::TooLarge { got, limit });
+            return Err(SubmitError::TooLarge { got, limit });
         }
         if !self.mempool.has_capacity(commands.len()) {
-            return Err(Refused::Busy);
+            return Err(SubmitError::Busy);
         }
         self.run_replayed(now);
         let mut open = commands.to_vec();
@@ -39,14 +39,17 @@ impl Replica {
     ///
     /// # Errors
     /// Fails if the change is invalid or another one is pending.
-    // RENAME: reconfigure
-    pub fn amend(&mut self, now: Time, amendment: Amendment) -> Result<(), BadChange> {
+    pub fn reconfigure(
+        &mut self,
+        now: Time,
+        amendment: Reconfiguration,
+    ) -> Result<(), ReconfigureError> {
         self.run_replayed(now);
-        self.members.amended(&amendment)?;
+        self.members.reconfigured(&amendment)?;
         if !self.mempool.add_reconfig(amendment.clone()) {
-            return Err(BadChange::Busy);
+            return Err(ReconfigureError::Busy);
         }
-        self.broadcast(&Message::Amend(amendment), 0);
+        self.broadcast(&Message::Reconfigure(amendment), 0);
         self.on_pending(now);
         self.verify_due(now);
         Ok(())

@@ -5,7 +5,7 @@
 //! costs only milliseconds per turn. A slow member is still heard, because proposal timeouts grow
 //! with each round, and after the first round all votes are awaited.
 
-use quorate_signing::council::{Seat, Step, VoteKey};
+use quorate_signing::council::{Step, ValidatorIndex, VoteKey};
 use quorate_types::Time;
 
 use super::Replica;
@@ -30,7 +30,7 @@ const SUSPECT_DIVISOR: u32 = 4;
 
 impl Replica {
     /// Stops suspecting a member.
-    pub(super) fn unsuspect(&mut self, index: Seat) {
+    pub(super) fn unsuspect(&mut self, index: ValidatorIndex) {
         self.suspected &= !index.bit();
     }
 
@@ -38,7 +38,7 @@ impl Replica {
         let proposer = self.members.council().proposer(self.height, timer.round);
         let is_suspected = timer.step == Step::Propose && self.suspected & proposer.bit() != 0;
         let duration =
-            self.config.pace.duration(timer) / if is_suspected { SUSPECT_DIVISOR } else { 1 };
+            self.config.timeouts.duration(timer) / if is_suspected { SUSPECT_DIVISOR } else { 1 };
         self.timers.insert(timer, now + duration);
     }
 
@@ -54,7 +54,7 @@ impl Replica {
 
     /// Whether a peer's status is within its rate limit.
     pub(super) fn allow_status(&mut self, now: Time, from: VoteKey, status: &Status) -> bool {
-        let duration = self.config.pace.status;
+        let duration = self.config.timeouts.status;
         self.reply_counts.retain(|_key, reply_counts| reply_counts.since + duration > now);
         let initial = ReplyCount { since: now, open: 0, past: 0 };
         let reply_counts = self.reply_counts.entry(from).or_insert(initial);
@@ -77,7 +77,7 @@ impl Replica {
 
     /// Expires each vote timeout for which all unsuspected members have voted.
     pub(super) fn expire_early(&mut self, now: Time) {
-        let all = self.members.council().seats().fold(0, |all, index| all | index.bit());
+        let all = self.members.council().indices().fold(0, |all, index| all | index.bit());
         for (timer, at) in &mut self.timers {
             let suspected = if timer.round == 0 { self.suspected } else { 0 };
             let voters = || self.votes.voters(timer.round, &[timer.step]);

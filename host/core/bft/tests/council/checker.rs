@@ -4,7 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_bft::{Decision, Members, Message};
-use quorate_signing::council::{Certificate, Evidence, Seat, Signed, Statement, Step, VoteKey};
+use quorate_signing::council::{
+    Certificate, Evidence, Signed, Statement, Step, ValidatorIndex, VoteKey,
+};
 use quorate_types::Digest;
 
 pub(crate) struct Checker {
@@ -12,17 +14,17 @@ pub(crate) struct Checker {
     members: BTreeMap<u64, Members>,
     /// Keys by process number.
     keys: Vec<VoteKey>,
-    faulty: BTreeSet<Seat>,
+    faulty: BTreeSet<ValidatorIndex>,
     submitted: BTreeSet<Digest>,
     /// Certificates already verified.
     certificates: Vec<Certificate>,
     /// The first value decided at each height.
     decided: BTreeMap<u64, Digest>,
     /// At which height each member has decided each command.
-    by_member: BTreeMap<Seat, BTreeMap<Digest, u64>>,
-    statements: BTreeMap<(Seat, u64, u32, Step), Statement>,
+    by_member: BTreeMap<ValidatorIndex, BTreeMap<Digest, u64>>,
+    statements: BTreeMap<(ValidatorIndex, u64, u32, Step), Statement>,
     /// Pairs of accuser and accused.
-    accused: BTreeSet<(Seat, Seat)>,
+    accused: BTreeSet<(ValidatorIndex, ValidatorIndex)>,
     rounds: u32,
     /// The number of decided heights when a fault first reached an honest member.
     first_fault_at: Option<u64>,
@@ -65,11 +67,11 @@ impl Checker {
         self.members.values().map(|members| members.council().members.len())
     }
 
-    pub(crate) fn mark_byzantine(&mut self, index: Seat) {
+    pub(crate) fn mark_byzantine(&mut self, index: ValidatorIndex) {
         self.faulty.insert(index);
     }
 
-    pub(crate) fn is_honest(&self, index: Seat) -> bool {
+    pub(crate) fn is_honest(&self, index: ValidatorIndex) -> bool {
         !self.faulty.contains(&index)
     }
 
@@ -82,21 +84,21 @@ impl Checker {
     }
 
     /// Checks that an honest member never equivocates, even across restarts.
-    pub(crate) fn receive(&mut self, from: Seat, message: &Message) {
+    pub(crate) fn receive(&mut self, from: ValidatorIndex, message: &Message) {
         let key = self.keys[usize::from(from.0)];
         let own = |signed: &Signed| {
-            let Statement { seat: index, height, .. } = signed.statement;
-            (self.members_at(height).seat_of(key) == Some(index)).then_some(signed.statement)
+            let Statement { validator: index, height, .. } = signed.statement;
+            (self.members_at(height).index_of(key) == Some(index)).then_some(signed.statement)
         };
         let stmt = match message {
             Message::Vote(signed)
             | Message::Proposal { signed, .. }
-            | Message::Outline { signed, .. } => own(signed),
+            | Message::CompactProposal { signed, .. } => own(signed),
             Message::Commands(_)
-            | Message::Amend(_)
+            | Message::Reconfigure(_)
             | Message::Status(_)
             | Message::Decided(_)
-            | Message::Lie(_) => None,
+            | Message::Evidence(_) => None,
         };
         let Some(stmt) = stmt else { return };
         let before =
@@ -106,7 +108,12 @@ impl Checker {
         }
     }
 
-    pub(crate) fn decides(&mut self, index: Seat, decision: &Decision, commands: &[Bytes]) {
+    pub(crate) fn decides(
+        &mut self,
+        index: ValidatorIndex,
+        decision: &Decision,
+        commands: &[Bytes],
+    ) {
         let certificate = &decision.certificate;
         let (height, value) = (certificate.height, certificate.value);
         self.rounds = self.rounds.max(certificate.round);
@@ -143,11 +150,11 @@ impl Checker {
         }
     }
 
-    pub(crate) fn accuses(&mut self, by: Seat, named: VoteKey, evidence: &Evidence) {
+    pub(crate) fn accuses(&mut self, by: ValidatorIndex, named: VoteKey, evidence: &Evidence) {
         let members = self.members_at(evidence.one.statement.height);
-        let byz = evidence.liar(members.council()).and_then(|index| members.key_at(index));
+        let byz = evidence.equivocator(members.council()).and_then(|index| members.key_at(index));
         let proc = self.keys.iter().position(|key| *key == named && Some(*key) == byz);
-        match proc.map(|proc| Seat(u8::try_from(proc).unwrap())) {
+        match proc.map(|proc| ValidatorIndex(u8::try_from(proc).unwrap())) {
             Some(byz) if self.faulty.contains(&byz) => {
                 self.accused.insert((by, byz));
             }
@@ -155,14 +162,14 @@ impl Checker {
         }
     }
 
-    fn honest(&self) -> impl Iterator<Item = Seat> {
-        let all = (0..u8::try_from(self.keys.len()).unwrap()).map(Seat);
+    fn honest(&self) -> impl Iterator<Item = ValidatorIndex> {
+        let all = (0..u8::try_from(self.keys.len()).unwrap()).map(ValidatorIndex);
         all.filter(|index| self.is_honest(*index))
     }
 
     /// Whether every honest member has decided all submitted commands.
     pub(crate) fn all_done(&self) -> bool {
-        let done = |index: Seat| {
+        let done = |index: ValidatorIndex| {
             let decided = self.by_member.get(&index);
             self.submitted
                 .iter()
@@ -173,8 +180,8 @@ impl Checker {
 
     /// Called when a member reports a decision while a vote of that height is not durable. If its
     /// vote is in the certificate, a power loss could undo the quorum.
-    pub(crate) fn early(&mut self, index: Seat, certificate: &Certificate) {
-        let own = self.members_at(certificate.height).seat_of(self.keys[usize::from(index.0)]);
+    pub(crate) fn early(&mut self, index: ValidatorIndex, certificate: &Certificate) {
+        let own = self.members_at(certificate.height).index_of(self.keys[usize::from(index.0)]);
         if certificate.signatures.iter().any(|(signer, _signature)| Some(*signer) == own) {
             self.fail(format!("{index} reported a decision before its own vote was durable"));
         }
@@ -212,7 +219,7 @@ impl Checker {
         self.accused.iter().map(|(_by, byz)| byz).collect::<BTreeSet<_>>().len()
     }
 
-    pub(crate) fn all_accuse(&self, byz: Seat) -> bool {
+    pub(crate) fn all_accuse(&self, byz: ValidatorIndex) -> bool {
         self.honest().all(|index| self.accused.contains(&(index, byz)))
     }
 

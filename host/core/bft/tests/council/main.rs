@@ -12,9 +12,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_bft::{BadLog, Faults};
-use quorate_signing::council::liars_max;
-use quorate_types::Character;
+use quorate_bft::{Faults, RestoreError};
+use quorate_signing::council::byzantine_max;
+use quorate_types::ByzantineBehaviour;
 use quorate_types::rng::Rng;
 use world::World;
 
@@ -31,9 +31,9 @@ fn percent() -> u64 {
 }
 
 /// A random Byzantine behaviour.
-fn kind(rng: &mut Rng) -> Character {
-    let all = u64::try_from(Character::ALL.len()).unwrap();
-    Character::ALL[usize::try_from(rng.below(all)).unwrap()]
+fn kind(rng: &mut Rng) -> ByzantineBehaviour {
+    let all = u64::try_from(ByzantineBehaviour::ALL.len()).unwrap();
+    ByzantineBehaviour::ALL[usize::try_from(rng.below(all)).unwrap()]
 }
 
 /// Runs a council with Byzantine members through a faulty period and then a stable one.
@@ -87,7 +87,7 @@ fn all_members_accuse_equivocator() {
         for seed in 0..(50 * percent() / 100).max(6) {
             let byz = members - 1 - u8::try_from(seed % 3).unwrap();
             let mut world = World::new(members, Rng::new(seed));
-            world.corrupt(byz, Character::Equivocator);
+            world.corrupt(byz, ByzantineBehaviour::Equivocator);
             world.run_stable(Duration::from_secs(5));
             assert!(
                 world.is_accused(byz, Duration::from_secs(5)),
@@ -100,7 +100,7 @@ fn all_members_accuse_equivocator() {
 
 /// Runs a scenario. Returns whether it counts, 1, its heights, and the number of members accused.
 fn run_checked(members: u8, seed: u64) -> [u64; 4] {
-    let world = run(members, seed, liars_max(usize::from(members)));
+    let world = run(members, seed, byzantine_max(usize::from(members)));
     let checker = &world.checker;
     if let Some(violation) = checker.violation() {
         panic!("members {members}, seed {seed}: {violation}\n{}", world.describe());
@@ -125,11 +125,11 @@ const BUGS: [(&str, Inject); 11] = [
     ("signatures-unchecked", |faults| faults.signatures_unchecked = true),
     ("certificate-unchecked", |faults| faults.certificate_unchecked = true),
     ("content-unchecked", |faults| faults.content_unchecked = true),
-    ("unsound-taken", |faults| faults.unsound_taken = true),
+    ("unsound-taken", |faults| faults.invalid_accepted = true),
     ("decided-forgotten", |faults| faults.decided_forgotten = true),
     ("evidence-of-one", |faults| faults.evidence_of_one = true),
-    ("told-early", |faults| faults.told_early = true),
-    ("late-untold", |faults| faults.late_untold = true),
+    ("told-early", |faults| faults.reported_early = true),
+    ("late-untold", |faults| faults.catch_up_disabled = true),
 ];
 
 #[test]
@@ -150,12 +150,12 @@ fn every_injected_bug_is_found_and_control_is_clean() {
 #[test]
 fn one_extra_byzantine_member_forks_council() {
     for members in [4, 7, 10] {
-        let faulty = liars_max(usize::from(members)) + 1;
+        let faulty = byzantine_max(usize::from(members)) + 1;
         let parts = |seed| {
             let mut world = World::new(members, Rng::new(seed));
             for byz in 0..faulty {
                 let index = u8::try_from(usize::from(members) - 1 - byz).unwrap();
-                world.corrupt(index, Character::Twin);
+                world.corrupt(index, ByzantineBehaviour::Twin);
             }
             world.partition();
             world.run_faulty(Duration::from_secs(2));
@@ -207,7 +207,7 @@ fn twins_never_fork_under_partitions() {
         let sides = [plan / 4, plan / 64, plan / 1024];
         let sides = sides.map(|sides| u16::try_from(sides % 16 * 2).unwrap());
         let mut world = World::new(4, Rng::new(plan));
-        world.corrupt(u8::try_from(plan % 4).unwrap(), Character::Twin);
+        world.corrupt(u8::try_from(plan % 4).unwrap(), ByzantineBehaviour::Twin);
         world.run_partitions(Duration::from_millis(150), &sides);
         world.run_stable(Duration::from_secs(30));
         assert_eq!(world.checker.violation(), None, "plan {plan}\n{}", world.describe());
@@ -219,7 +219,7 @@ fn stale_log_is_rejected() {
     let mut world = World::new(4, Rng::new(1));
     world.run_stable(Duration::from_secs(5));
     assert!(world.restore_stale_log(0, 0).is_ok());
-    assert!(matches!(world.restore_stale_log(0, usize::MAX), Err(BadLog::Old)));
+    assert!(matches!(world.restore_stale_log(0, usize::MAX), Err(RestoreError::Stale)));
 }
 
 #[test]

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_bft::{
-    Amendment, BATCH_BYTES_MAX, BadChange, COMMAND_BYTES_MAX, Change, Config, Decision, Effect,
-    Faults, Genesis, Members, Message, Pace, Refused, Replica, Status,
+    BATCH_BYTES_MAX, COMMAND_BYTES_MAX, Change, Config, Decision, Effect, Faults, Genesis, Members,
+    Message, Reconfiguration, ReconfigureError, Replica, Status, SubmitError, Timeouts,
 };
-use quorate_signing::council::{Certificate, Seat, Signed, Signer, Statement, Step};
+use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step, ValidatorIndex};
 use quorate_signing::decision::Batch;
 use quorate_types::{Digest, Time, cbor};
 use serde::Serialize;
@@ -45,12 +45,12 @@ impl Member {
         let keys = signers.iter().map(Signer::key).collect();
         let operators = vec![operator().key()];
         let genesis = Genesis { cluster: "one".to_owned(), members: keys, operators };
-        let members = genesis.begin().unwrap();
+        let members = genesis.initial_members().unwrap();
         let config = Config {
             members: members.clone(),
             signer: signers[usize::from(index)].clone(),
-            guard: None,
-            pace: Pace::default(),
+            last_signed: None,
+            timeouts: Timeouts::default(),
             window,
             faults: Faults::default(),
         };
@@ -79,18 +79,18 @@ impl Member {
 
     /// The member's own votes among those messages.
     fn votes(&mut self) -> Vec<(Step, Option<Digest>)> {
-        let index = Seat(self.index);
+        let index = ValidatorIndex(self.index);
         let own = self.sent().into_iter().filter_map(|message| {
             let Message::Vote(Signed { statement: item, .. }) = message else { return None };
-            (item.seat == index).then_some((item.step, item.value))
+            (item.validator == index).then_some((item.step, item.value))
         });
         own.collect()
     }
 
     fn faulty(&mut self) -> Vec<u8> {
         let named = self.effects().into_iter().filter_map(|effect| {
-            let Effect::Accuse { liar: byz, .. } = effect else { return None };
-            self.members.seat_of(byz).map(|index| index.0)
+            let Effect::Accuse { equivocator: byz, .. } = effect else { return None };
+            self.members.index_of(byz).map(|index| index.0)
         });
         named.collect()
     }
@@ -106,7 +106,8 @@ impl Member {
         step: Step,
         value: Option<Digest>,
     ) -> Signed {
-        let item = Statement { seat: Seat(by), height, round, step, value, lock: None };
+        let item =
+            Statement { validator: ValidatorIndex(by), height, round, step, value, lock: None };
         self.members.council().sign(&self.signers[usize::from(by)], item)
     }
 
@@ -143,9 +144,9 @@ impl Member {
     /// Like `learns`, but returns the effects.
     fn adopts(&mut self, commands: Vec<Bytes>) -> Vec<Effect> {
         let (height, parent) = (self.replica.height(), self.parent);
-        let (body, value) = encode(&Batch { parent, commands, amendment: None });
+        let (body, value) = encode(&Batch { parent, commands, reconfiguration: None });
         let votes = [1, 2, 3].map(|by| self.signed(by, (height, 0), Step::Precommit, Some(value)));
-        let certificate = Certificate::of(0, value, &votes).unwrap();
+        let certificate = Certificate::from_votes(0, value, &votes).unwrap();
         self.receive((self.index + 1) % 4, Message::Decided(Decision { certificate, body }));
         assert_eq!(self.replica.height(), height + 1);
         self.parent = value;
@@ -162,7 +163,7 @@ impl Member {
     }
 
     fn batch(&self, commands: Vec<Bytes>) -> Batch {
-        Batch { parent: self.parent, commands, amendment: None }
+        Batch { parent: self.parent, commands, reconfiguration: None }
     }
 
     /// Advances one status interval and returns the status sent.
@@ -194,10 +195,10 @@ fn operator() -> Signer {
 }
 
 /// A reconfiguration signed by the operator.
-fn wanted(members: &Members, change: Change) -> Amendment {
+fn wanted(members: &Members, change: Change) -> Reconfiguration {
     let signed = members.sign(&change, &operator()).unwrap();
-    let warrant = members.warrant(&change, &[signed]).unwrap();
-    Amendment { change, warrant }
+    let warrant = members.authorize(&change, &[signed]).unwrap();
+    Reconfiguration { change, authorization: warrant }
 }
 
 #[test]
@@ -206,7 +207,7 @@ fn only_valid_batches_get_prevote() {
     initial.learns(vec![command("known")]);
     let admit = wanted(&initial.members, Change::Admit(Signer::from_seed([5; 32]).key()));
     let other = Change::Admit(Signer::from_seed([6; 32]).key());
-    let forged = Amendment { change: other, ..admit.clone() };
+    let forged = Reconfiguration { change: other, ..admit.clone() };
     let many = |count: usize, bytes: usize| -> Vec<Bytes> {
         let number =
             |number: usize| [&number.to_be_bytes()[..], &vec![0; bytes - 8]].concat().into();
@@ -216,7 +217,7 @@ fn only_valid_batches_get_prevote() {
     let with = |commands| Batch { commands, ..valid.clone() };
     for (what, batch, is_valid) in [
         ("one command", valid.clone(), true),
-        ("a change alone", Batch { amendment: Some(admit), ..with(Vec::new()) }, true),
+        ("a change alone", Batch { reconfiguration: Some(admit), ..with(Vec::new()) }, true),
         (
             "as much as may be",
             with(many(BATCH_BYTES_MAX / COMMAND_BYTES_MAX, COMMAND_BYTES_MAX)),
@@ -229,7 +230,7 @@ fn only_valid_batches_get_prevote() {
         ("too many", with(many(4097, 8)), false),
         ("a large one", with(many(1, COMMAND_BYTES_MAX + 1)), false),
         ("too much", with(many(BATCH_BYTES_MAX / COMMAND_BYTES_MAX + 1, COMMAND_BYTES_MAX)), false),
-        ("an unauthorized change", Batch { amendment: Some(forged), ..valid.clone() }, false),
+        ("an unauthorized change", Batch { reconfiguration: Some(forged), ..valid.clone() }, false),
     ] {
         let mut member = Member::new(0);
         member.learns(vec![command("known")]);
@@ -269,10 +270,10 @@ fn mempool_is_bounded() {
     let mut member = Member::new(1);
     let commands: Vec<Bytes> = (0..16_384).map(|number| command(&number.to_string())).collect();
     assert_eq!(member.replica.submit(member.now, &commands), Ok(()));
-    assert_eq!(member.replica.submit(member.now, &[command("more")]), Err(Refused::Busy));
+    assert_eq!(member.replica.submit(member.now, &[command("more")]), Err(SubmitError::Busy));
     let large = Bytes::from(vec![0; COMMAND_BYTES_MAX + 1]);
     let refused = member.replica.submit(member.now, &[large]);
-    assert!(matches!(refused, Err(Refused::TooLarge { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(SubmitError::TooLarge { .. })), "{refused:?}");
 }
 
 #[test]
@@ -282,7 +283,7 @@ fn proposer_fills_batch_to_limit() {
     member.replica.submit(member.now, &commands).unwrap();
     let item = member.sent();
     let outlined = item.iter().find_map(|message| {
-        let Message::Outline { digests, .. } = message else { return None };
+        let Message::CompactProposal { digests, .. } = message else { return None };
         Some(digests.len())
     });
     assert_eq!(outlined, Some(BATCH_BYTES_MAX / 60_000), "{item:?}");
@@ -295,7 +296,7 @@ fn compact_proposal_uses_pending_commands() {
     let batch = member.batch(vec![other.clone(), one.clone()]);
     let (Message::Proposal { signed, .. }, value) = member.proposal(&batch) else { unreachable!() };
     let digests = batch.commands.iter().map(|command| Digest::of(command)).collect();
-    let outline = Message::Outline { signed, digests, amendment: None, polka: None };
+    let outline = Message::CompactProposal { signed, digests, reconfiguration: None, polka: None };
     member.receive(2, Message::Commands(vec![one]));
     member.votes();
     member.receive(1, outline.clone());
@@ -321,7 +322,10 @@ fn oversized_compact_proposal_is_ignored() {
         };
         member.effects();
         let digests = vec![Digest::of(&command); times];
-        member.receive(1, Message::Outline { signed, digests, amendment: None, polka: None });
+        member.receive(
+            1,
+            Message::CompactProposal { signed, digests, reconfiguration: None, polka: None },
+        );
         assert_eq!(member.effects(), [], "nothing is logged or sent");
     }
 }
@@ -331,14 +335,14 @@ fn only_one_reconfiguration_is_pending() {
     let mut member = Member::new(0);
     let [one, other] = [5, 6]
         .map(|seed| wanted(&member.members, Change::Admit(Signer::from_seed([seed; 32]).key())));
-    let forged = Amendment { change: other.change.clone(), ..one.clone() };
+    let forged = Reconfiguration { change: other.change.clone(), ..one.clone() };
     let idle = member.replica.poll_timeout();
-    member.receive(1, Message::Amend(forged));
+    member.receive(1, Message::Reconfigure(forged));
     assert_eq!(member.replica.poll_timeout(), idle, "nobody has signed it");
-    member.receive(1, Message::Amend(one.clone()));
+    member.receive(1, Message::Reconfigure(one.clone()));
     assert!(member.replica.poll_timeout() < idle, "there is something to decide");
-    assert_eq!(member.replica.amend(member.now, one), Ok(()));
-    assert_eq!(member.replica.amend(member.now, other), Err(BadChange::Busy));
+    assert_eq!(member.replica.reconfigure(member.now, one), Ok(()));
+    assert_eq!(member.replica.reconfigure(member.now, other), Err(ReconfigureError::Busy));
 }
 
 #[test]
@@ -426,7 +430,7 @@ fn only_proposer_may_propose() {
 fn proposer_waits_for_commands() {
     let mut member = Member::new(1);
     member.receive_vote(2, 0, Step::Prevote, None);
-    let is_proposal = |message: &Message| matches!(message, Message::Outline { .. });
+    let is_proposal = |message: &Message| matches!(message, Message::CompactProposal { .. });
     assert!(!member.sent().iter().any(is_proposal), "the other has something to decide");
     member.replica.submit(member.now, &[command("one")]).unwrap();
     assert!(member.sent().iter().any(is_proposal));
@@ -473,7 +477,7 @@ fn suspected_proposer_gets_shorter_timeout() {
 #[test]
 fn status_replies_are_rate_limited() {
     let mut member = Member::with_window(0, 2);
-    let status = |height| Message::Status(Status { height, heard: Vec::new(), named: 0 });
+    let status = |height| Message::Status(Status { height, received: Vec::new(), accused: 0 });
     let answers = |member: &mut Member, height| {
         member.receive(1, status(height));
         let effects = member.effects();
@@ -507,7 +511,7 @@ fn recent_decisions_are_cached_and_log_is_checkpointed() {
     let mut member = Member::with_window(0, 2);
     assert_eq!(member.forgets(4), [1, 3]);
     for (height, is_cached) in [(2, false), (3, true), (4, true)] {
-        member.receive(1, Message::Status(Status { height, heard: Vec::new(), named: 0 }));
+        member.receive(1, Message::Status(Status { height, received: Vec::new(), accused: 0 }));
         let effects = member.effects();
         let recalls = effects.iter().any(|effect| matches!(effect, Effect::Recall { .. }));
         assert_eq!(!recalls, is_cached, "height {height}");
@@ -525,7 +529,7 @@ fn lagging_member_sends_status_at_once() {
     let mut member = Member::new(0);
     member.learns(vec![command("one")]);
     assert_ne!(member.replica.poll_timeout(), Some(member.now), "it is not late");
-    member.receive(1, Message::Status(Status { height: 4, heard: Vec::new(), named: 0 }));
+    member.receive(1, Message::Status(Status { height: 4, received: Vec::new(), accused: 0 }));
     member.learns(vec![command("two")]);
     assert_eq!(member.replica.poll_timeout(), Some(member.now));
 }
@@ -540,11 +544,14 @@ fn evidence_is_sent_to_members_that_lack_it() {
     }
     member.effects();
     let proofs = |member: &mut Member, named| {
-        member.receive(1, Message::Status(Status { height: 1, heard: Vec::new(), named }));
-        member.sent().iter().filter(|item| matches!(item, Message::Lie(_))).count()
+        member.receive(
+            1,
+            Message::Status(Status { height: 1, received: Vec::new(), accused: named }),
+        );
+        member.sent().iter().filter(|item| matches!(item, Message::Evidence(_))).count()
     };
     assert_eq!([0b1010, 0b0010].map(|named| proofs(&mut member, named)), [0, 1]);
-    let named = member.next_status().map(|status| status.named);
+    let named = member.next_status().map(|status| status.accused);
     assert_eq!(named, Some(0b1010));
 }
 
@@ -558,7 +565,7 @@ fn status_lists_received_votes() {
     member.effects();
     let output = member.next_status();
     let heard = vec![(0, [0b0010, 0b1101, 0b0001])];
-    assert_eq!(output, Some(Status { height: 1, heard, named: 0 }));
+    assert_eq!(output, Some(Status { height: 1, received: heard, accused: 0 }));
 }
 
 #[test]
@@ -610,7 +617,7 @@ fn early_messages_are_buffered_for_next_height() {
     for (before, is_buffered) in [(EARLY - 1, true), (EARLY, false)] {
         let mut member = Member::new(0);
         let (_body, first) = encode(&member.batch(vec![command("one")]));
-        let next = Batch { parent: first, commands: vec![command("two")], amendment: None };
+        let next = Batch { parent: first, commands: vec![command("two")], reconfiguration: None };
         let (body, value) = encode(&next);
         for round in 0..before {
             let noise = member.signed(2, (2, round), Step::Prevote, None);
@@ -620,7 +627,7 @@ fn early_messages_are_buffered_for_next_height() {
         member.receive(2, Message::Proposal { signed, body, polka: None });
         member.effects();
         let votes = [1, 2, 3].map(|by| member.signed(by, (1, 0), Step::Precommit, Some(first)));
-        let certificate = Certificate::of(0, first, &votes).unwrap();
+        let certificate = Certificate::from_votes(0, first, &votes).unwrap();
         let (body, _value) = encode(&member.batch(vec![command("one")]));
         member.receive(1, Message::Decided(Decision { certificate, body }));
         let voted = member.votes().contains(&(Step::Prevote, Some(value)));
@@ -633,7 +640,7 @@ fn idle_member_sends_status_less_often() {
     let second = Duration::from_secs(1);
     let mut member = Member::new(0);
     assert_eq!(member.statuses(10 * second), 10);
-    let status = |height| Message::Status(Status { height, heard: Vec::new(), named: 0 });
+    let status = |height| Message::Status(Status { height, received: Vec::new(), accused: 0 });
     member.receive(1, status(1));
     member.effects();
     assert_eq!(member.statuses(10 * second), 10, "the other is no further");
@@ -657,7 +664,7 @@ struct Older {
 
 #[test]
 fn status_without_accused_matches_old_encoding() {
-    let status = |named| Status { height: 7, heard: vec![(0, [1, 2, 3])], named };
+    let status = |named| Status { height: 7, received: vec![(0, [1, 2, 3])], accused: named };
     let older = cbor::encode(&Older { height: 7, heard: vec![(0, [1, 2, 3])] });
     assert_eq!(cbor::encode(&status(0)), older);
     let written = cbor::encode(&status(8));

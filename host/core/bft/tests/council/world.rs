@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_bft::{
-    Amendment, BadLog, Change, Config, Decision, Effect, Faults, Genesis, Liar, Mark, Members,
-    Message, Pace, Record, Replica,
+    Byzantine, Change, Config, Decision, Effect, Faults, Genesis, Members, Message,
+    Reconfiguration, Record, Replica, RestoreError, SignPosition, Timeouts,
 };
-use quorate_signing::council::{Seat, Signer, VoteKey};
+use quorate_signing::council::{Signer, ValidatorIndex, VoteKey};
 use quorate_types::rng::Rng;
-use quorate_types::{Character, Time};
+use quorate_types::{ByzantineBehaviour, Time};
 
 use crate::checker::Checker;
 
@@ -38,8 +38,8 @@ enum Event {
 /// A process with a key; a twin has two processes. A genesis member's validator index is its
 /// number. The other processes follow and may become members.
 struct Process {
-    index: Seat,
-    byz: Option<Liar>,
+    index: ValidatorIndex,
+    byz: Option<Byzantine>,
     /// Restricts the process to even or odd validators.
     parity: Option<u8>,
     replica: Option<Replica>,
@@ -48,8 +48,8 @@ struct Process {
     forgotten: u64,
     records: Vec<Record>,
     /// Signed positions that are not durable yet, by record number.
-    marks: BTreeMap<u64, Mark>,
-    guard: Option<Mark>,
+    marks: BTreeMap<u64, SignPosition>,
+    guard: Option<SignPosition>,
     durable: u64,
     archive: BTreeMap<u64, Decision>,
     /// The process's side in each phase of a partition plan.
@@ -62,8 +62,8 @@ struct Process {
 }
 
 impl Process {
-    fn kind(&self) -> Option<Character> {
-        self.byz.as_ref().map(Liar::character)
+    fn kind(&self) -> Option<ByzantineBehaviour> {
+        self.byz.as_ref().map(Byzantine::behaviour)
     }
 
     fn written(&self) -> u64 {
@@ -112,7 +112,7 @@ impl World {
             members: keys[..usize::from(members)].to_vec(),
             operators: vec![operator.key()],
         };
-        let initial = genesis.begin().unwrap();
+        let initial = genesis.initial_members().unwrap();
         let mut world = Self {
             now: Time::from_millis(1),
             rng,
@@ -134,12 +134,12 @@ impl World {
             faults: Faults::default(),
         };
         for index in 0..members + followers {
-            world.add(Seat(index), None);
+            world.add(ValidatorIndex(index), None);
         }
         world
     }
 
-    fn add(&mut self, index: Seat, parity: Option<u8>) {
+    fn add(&mut self, index: ValidatorIndex, parity: Option<u8>) {
         let proc = Process {
             index,
             byz: None,
@@ -172,19 +172,19 @@ impl World {
     }
 
     /// Makes a member Byzantine.
-    pub(crate) fn corrupt(&mut self, index: u8, kind: Character) {
+    pub(crate) fn corrupt(&mut self, index: u8, kind: ByzantineBehaviour) {
         let at = usize::from(index);
-        self.checker.mark_byzantine(Seat(index));
+        self.checker.mark_byzantine(ValidatorIndex(index));
         self.procs[at].byz = Some(self.byz(at, kind));
-        if kind == Character::Twin {
+        if kind == ByzantineBehaviour::Twin {
             self.procs[at].parity = Some(0);
-            self.add(Seat(index), Some(1));
+            self.add(ValidatorIndex(index), Some(1));
             self.procs.last_mut().unwrap().byz = Some(self.byz(at, kind));
         }
     }
 
-    fn byz(&mut self, at: usize, kind: Character) -> Liar {
-        Liar::new(kind, self.signers[at].clone(), self.rng.fork())
+    fn byz(&mut self, at: usize, kind: ByzantineBehaviour) -> Byzantine {
+        Byzantine::new(kind, self.signers[at].clone(), self.rng.fork())
     }
 
     /// Partitions the honest members by the parity of their index.
@@ -211,7 +211,11 @@ impl World {
     }
 
     /// Restores a replica from a log that lacks its last `records` records.
-    pub(crate) fn restore_stale_log(&self, at: usize, records: usize) -> Result<Replica, BadLog> {
+    pub(crate) fn restore_stale_log(
+        &self,
+        at: usize,
+        records: usize,
+    ) -> Result<Replica, RestoreError> {
         let proc = &self.procs[at];
         let older = proc.records.len().saturating_sub(records);
         let config = self.config(proc);
@@ -228,18 +232,18 @@ impl World {
             self.after(at, Event::Submits);
         }
         for proc in 0..self.procs.len() {
-            let forgets = self.procs[proc].kind() == Some(Character::Amnesiac);
+            let forgets = self.procs[proc].kind() == Some(ByzantineBehaviour::Amnesiac);
             for _crash in 0..if forgets { 4 } else { self.rng.below(3) } {
                 let at = self.rng.below(span_us);
-                let ambush = self.rng.chance(700_000);
+                let ambush = self.rng.bernoulli(700_000);
                 self.after(
                     at,
                     if ambush { Event::CrashUnsynced(proc) } else { Event::Crashes(proc) },
                 );
             }
         }
-        self.blackout = self.rng.chance(500_000);
-        if self.rng.chance(300_000) {
+        self.blackout = self.rng.bernoulli(500_000);
+        if self.rng.bernoulli(300_000) {
             let (proc, at) = (self.random_process(), self.rng.below(span_us));
             let by = self.rng.below(10_000_000);
             self.after(at, Event::Jumps(proc, by));
@@ -268,8 +272,8 @@ impl World {
     /// Whether every honest member accuses this member in time.
     pub(crate) fn is_accused(&mut self, byz: u8, timeout: Duration) -> bool {
         let end = self.now + timeout;
-        self.run(end, |world| world.checker.all_accuse(Seat(byz)));
-        self.checker.all_accuse(Seat(byz))
+        self.run(end, |world| world.checker.all_accuse(ValidatorIndex(byz)));
+        self.checker.all_accuse(ValidatorIndex(byz))
     }
 
     pub(crate) fn trace(&self) -> u64 {
@@ -350,12 +354,12 @@ impl World {
                 let change = self.change();
                 let members = self.checker.newest();
                 let signed = members.sign(&change, &self.operator).unwrap();
-                let warrant = members.warrant(&change, &[signed]).unwrap();
-                let amendment = Amendment { change, warrant };
+                let warrant = members.authorize(&change, &[signed]).unwrap();
+                let amendment = Reconfiguration { change, authorization: warrant };
                 for at in 0..self.procs.len() {
                     let amendment = amendment.clone();
                     // The change may be invalid, another may be pending, or the member may lag.
-                    self.act(at, |replica, now| replica.amend(now, amendment).unwrap_or(()));
+                    self.act(at, |replica, now| replica.reconfigure(now, amendment).unwrap_or(()));
                 }
             }
             Event::Retry => {
@@ -397,8 +401,8 @@ impl World {
         Config {
             members: self.members.clone(),
             signer: self.signers[usize::from(proc.index.0)].clone(),
-            guard: proc.guard,
-            pace: Pace::default(),
+            last_signed: proc.guard,
+            timeouts: Timeouts::default(),
             window: WINDOW,
             faults: self.faults,
         }
@@ -424,7 +428,7 @@ impl World {
         // Some unsynced records may survive the crash.
         let (durable, all) = (proc.durable, proc.written());
         let mut left = durable + self.rng.below(all - durable + 1);
-        if proc.kind() == Some(Character::Amnesiac) {
+        if proc.kind() == Some(ByzantineBehaviour::Amnesiac) {
             (left, proc.forgotten, proc.guard) = (0, 0, None);
         }
         proc.records.truncate(usize::try_from(left - proc.forgotten).unwrap());
@@ -487,21 +491,21 @@ impl World {
                 let Some(to) = self.signers.iter().position(|signer| signer.key() == key) else {
                     unreachable!("every key belongs to a process")
                 };
-                let to = Seat(u8::try_from(to).unwrap());
+                let to = ValidatorIndex(u8::try_from(to).unwrap());
                 let Some(byz) = &mut self.procs[at].byz else {
                     self.checker.receive(index, &message);
                     return self.send(at, to, message);
                 };
-                let kind = byz.character();
-                let tampered = byz.says(self.members.council(), index, to, message.clone());
+                let kind = byz.behaviour();
+                let tampered = byz.tamper(self.members.council(), index, to, message.clone());
                 // A twin misbehaves once its other copy has sent too, and an amnesiac once it has
                 // restarted.
                 let is_other =
                     |one: &Process| one.index == index && one.parity != self.procs[at].parity;
-                let has_spoken = |one: &Process| one.byz.as_ref().is_some_and(Liar::has_spoken);
+                let has_spoken = |one: &Process| one.byz.as_ref().is_some_and(Byzantine::has_sent);
                 let is_fault = tampered != [message]
                     || self.procs.iter().any(|one| is_other(one) && has_spoken(one))
-                    || kind == Character::Amnesiac && self.procs[at].boot > 0;
+                    || kind == ByzantineBehaviour::Amnesiac && self.procs[at].boot > 0;
                 if is_fault && self.checker.is_honest(to) {
                     self.checker.record_fault();
                 }
@@ -533,7 +537,7 @@ impl World {
                     self.execute(at, Effect::Send { to, message, after: 0 });
                 }
             }
-            Effect::Accuse { liar: byz, evidence } if is_honest => {
+            Effect::Accuse { equivocator: byz, evidence } if is_honest => {
                 self.checker.accuses(index, byz, &evidence);
             }
             Effect::Accuse { .. } => {}
@@ -549,12 +553,14 @@ impl World {
         side(one) == side(other)
     }
 
-    fn send(&mut self, from: usize, to: Seat, message: Message) {
+    fn send(&mut self, from: usize, to: ValidatorIndex, message: Message) {
         let (index, honest) = (self.procs[from].index, self.procs[from].byz.is_none());
         let key = self.signers[usize::from(index.0)].key();
         for proc in 0..self.procs.len() {
             let there = &self.procs[proc];
-            let meets = |parity: Option<u8>, other: Seat| parity.is_none_or(|of| other.0 % 2 == of);
+            let meets = |parity: Option<u8>, other: ValidatorIndex| {
+                parity.is_none_or(|of| other.0 % 2 == of)
+            };
             let apart =
                 self.split && honest && there.byz.is_none() && index.0 % 2 != there.index.0 % 2;
             // Twins of different members also stay on their own side.
@@ -566,7 +572,7 @@ impl World {
             };
             let meet =
                 if self.phase.is_zero() { meet && !apart } else { self.are_together(from, proc) };
-            if there.index != to || !meet || self.rng.chance(self.loss_ppm) {
+            if there.index != to || !meet || self.rng.bernoulli(self.loss_ppm) {
                 continue;
             }
             let accepts = 50 + self.rng.below(self.slowest_us);

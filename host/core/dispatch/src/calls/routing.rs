@@ -30,7 +30,7 @@ pub(super) fn pool_for<'a>(
     if pools.current(wanted, revision).is_some() {
         return pools.current(wanted, revision);
     }
-    let eligible: Vec<Candidate> = registry.able(wanted).cloned().collect();
+    let eligible: Vec<Candidate> = registry.eligible(wanted).cloned().collect();
     if eligible.is_empty() {
         call.no_agents_at = Some(registry.membership_revision());
         return None;
@@ -42,7 +42,7 @@ pub(super) fn pool_for<'a>(
         pools.open(wanted, revision, |versions| open(versions, &eligible, states.get(wanted)));
     pool.set(eligible);
     // Keep the slot of an agent with open calls, so that its count is right if it returns.
-    pool.forget_but(|agent, open| open > 0 || registry.contains(agent));
+    pool.retain_agents(|agent, open| open > 0 || registry.contains(agent));
     Some((id, pool))
 }
 

@@ -4,10 +4,10 @@ mod compat;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use quorate_types::{CapabilitySet, Digest, LoadReading, TraceId};
+use quorate_types::{CapabilitySet, Digest, LoadSample, TraceId};
 
 use super::*;
-use crate::policy_loader::{Guarded, NativeSource};
+use crate::policy_loader::{GuardedPolicy, NativeSource};
 use crate::pools::POOLS_MAX;
 use crate::registry::Entry;
 use crate::versions::is_in_share;
@@ -34,7 +34,7 @@ fn calls() -> (Calls, Registry) {
             node: NodeId(number),
             capacity: 4,
             weight: 1,
-            reading: LoadReading { success_ppm: 1_000_000, ..LoadReading::default() },
+            reading: LoadSample { success_ppm: 1_000_000, ..LoadSample::default() },
         },
     };
     let mut registry = Registry::default();
@@ -56,11 +56,11 @@ fn spec(idempotent: bool) -> CallSpec {
 }
 
 /// Drains the effects into the caller's events and the dispatched attempt numbers.
-fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
+fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>) {
     let (mut events, mut sent) = (Vec::new(), Vec::new());
     while let Some(effect) = calls.poll_effect() {
         match effect {
-            CallEffect::Tell { event, .. } => events.push(event),
+            CallEffect::Reply { event, .. } => events.push(event),
             CallEffect::Dispatch { attempt, .. } => sent.push(attempt),
             CallEffect::Abandon { .. } => {}
         }
@@ -68,7 +68,10 @@ fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
     (events, sent)
 }
 
-fn after(idempotent: bool, response: Vec<Delivery>) -> (Vec<Result<CallEvent, Refusal>>, Vec<u32>) {
+fn after(
+    idempotent: bool,
+    response: Vec<Delivery>,
+) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>) {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(idempotent), &registry, &NativeSource);
     for response in response {
@@ -96,10 +99,13 @@ fn complete_reply_is_forwarded() {
 #[test]
 fn reply_with_gap_is_rejected() {
     let (events, sent) = after(true, vec![chunk(), Delivery::Done(8)]);
-    assert!(matches!(events.as_slice(), [Ok(CallEvent::Chunk(_)), Err(Refusal::Unavailable(_))]));
+    assert!(matches!(
+        events.as_slice(),
+        [Ok(CallEvent::Chunk(_)), Err(RequestError::Unavailable(_))]
+    ));
     assert_eq!(sent, [1], "no retry after a partial reply");
     let (events, sent) = after(false, vec![Delivery::Done(4)]);
-    assert!(matches!(events.as_slice(), [Err(Refusal::Unavailable(_))]));
+    assert!(matches!(events.as_slice(), [Err(RequestError::Unavailable(_))]));
     assert_eq!(sent, [1], "no retry unless idempotent");
 }
 
@@ -137,9 +143,9 @@ fn timeout_on_busy_agents_counts_against_version() {
     let passed = Duration::from_millis(spec(true).deadline_ms);
     calls.tick(NOW + passed, &registry, &NativeSource);
     let (events, sent) = effects(&mut calls);
-    assert!(matches!(events.as_slice(), [Err(Refusal::Timeout(_))]));
+    assert!(matches!(events.as_slice(), [Err(RequestError::Timeout(_))]));
     assert_eq!(sent, [1, 2]);
-    let arm = &calls.arms.all()[&PolicyEpoch(0)];
+    let arm = &calls.version_stats.all()[&PolicyEpoch(0)];
     assert_eq!((arm.calls, arm.errors), (1, 1));
     let caller_waited = u64::try_from(passed.as_micros()).expect("fits");
     assert!(arm.latencies.percentile(500_000) >= Some(caller_waited), "{arm:?}");
@@ -148,10 +154,15 @@ fn timeout_on_busy_agents_counts_against_version() {
 #[derive(Default)]
 struct Counted(Arc<AtomicUsize>);
 
-struct Instance(Box<dyn Guarded>, Arc<AtomicUsize>);
+struct Instance(Box<dyn GuardedPolicy>, Arc<AtomicUsize>);
 
 impl PolicySource for Counted {
-    fn open(&self, policy: &PolicyRef, seed: u64, saved: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        saved: Option<&Snapshot>,
+    ) -> Box<dyn GuardedPolicy> {
         self.0.fetch_add(1, Ordering::Relaxed);
         Box::new(Instance(NativeSource.open(policy, seed, saved), Arc::clone(&self.0)))
     }
@@ -161,7 +172,7 @@ impl PolicySource for Counted {
     }
 }
 
-impl Guarded for Instance {
+impl GuardedPolicy for Instance {
     fn balancer(&mut self) -> &mut dyn quorate_policy::Balancer {
         self.0.balancer()
     }
@@ -170,8 +181,8 @@ impl Guarded for Instance {
         self.0.fell_back()
     }
 
-    fn goes_on(&self) -> bool {
-        self.0.goes_on()
+    fn restored_state(&self) -> bool {
+        self.0.restored_state()
     }
 }
 
@@ -257,7 +268,7 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
         }
         let sent = std::iter::from_fn(|| calls.poll_effect()).filter_map(|effect| match effect {
             CallEffect::Dispatch { agent, .. } => Some(agent),
-            CallEffect::Tell { .. } | CallEffect::Abandon { .. } => None,
+            CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
         });
         let agent = sent.last().expect("routed");
         let attempt = if refused { 2 } else { 1 };
@@ -285,7 +296,7 @@ fn next_agents(calls: &mut Calls, registry: &Registry, now: Time, count: u64) ->
         calls.start(now, CALL, spec(true), registry, &NativeSource);
         let sent = std::iter::from_fn(|| calls.poll_effect()).filter_map(|effect| match effect {
             CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
-            CallEffect::Tell { .. } | CallEffect::Abandon { .. } => None,
+            CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
         });
         let (agent, node) = sent.last().expect("routed");
         calls.deliver(now, node, (CALL, 1), Delivery::Done(0), registry, &NativeSource);
@@ -305,25 +316,29 @@ fn policy_state_survives_restart_as_agents_return() {
     registry.set((1..=5).map(entry).collect());
     next_agents(&mut calls, &registry, NOW, 999);
     let later = NOW + Duration::from_secs(10);
-    assert_eq!(calls.learnt(later), None, "too few calls for a save");
+    assert_eq!(calls.poll_saved_state(later), None, "too few calls for a save");
     next_agents(&mut calls, &registry, later, 2);
-    let saved = calls.learnt(later).expect("a save is due");
-    assert_eq!(calls.learnt(later), None, "no second save is due");
+    let saved = calls.poll_saved_state(later).expect("a save is due");
+    assert_eq!(calls.poll_saved_state(later), None, "no second save is due");
     let expected = next_agents(&mut calls, &registry, later, 6);
 
     let fresh = || self::calls().0;
     let mut empty = fresh();
     assert_ne!(next_agents(&mut empty, &registry, NOW, 6), expected, "an empty state must differ");
     let mut next = fresh();
-    next.remember(&saved).expect("valid state");
+    next.restore_state(&saved).expect("valid state");
     let mut returning = Registry::default();
     returning.set([entry(2)].into());
     assert_eq!(next_agents(&mut next, &returning, NOW, 1), [2]);
     returning.set((1..=5).map(entry).collect());
     assert_eq!(next_agents(&mut next, &returning, NOW, 6), expected);
-    assert!(fresh().remember(b"else").is_err());
+    assert!(fresh().restore_state(b"else").is_err());
 
     next_agents(&mut calls, &registry, later, 1000);
-    assert_eq!(calls.learnt(later + Duration::from_millis(999)), None, "once a second at most");
-    assert!(calls.learnt(later + Duration::from_secs(1)).is_some());
+    assert_eq!(
+        calls.poll_saved_state(later + Duration::from_millis(999)),
+        None,
+        "once a second at most"
+    );
+    assert!(calls.poll_saved_state(later + Duration::from_secs(1)).is_some());
 }

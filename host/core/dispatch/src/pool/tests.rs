@@ -7,13 +7,13 @@ use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation};
 
 use super::*;
 use crate::policy_loader::{NativeSource, PolicySource as _};
-use crate::versions::Beside;
+use crate::versions::SecondaryVersion;
 
 fn policy(name: &str, epoch: u64) -> PolicyRef {
     PolicyRef { name: name.to_owned(), epoch: PolicyEpoch(epoch), ..PolicyRef::default() }
 }
 
-fn open(policy: &PolicyRef, saved: Option<&Snapshot>) -> Box<dyn Guarded> {
+fn open(policy: &PolicyRef, saved: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
     NativeSource.open(policy, 7, saved)
 }
 
@@ -24,7 +24,7 @@ fn pool(versions: &Versions, agents: u64) -> Pool {
 }
 
 fn with_secondary(active: PolicyRef, policy: PolicyRef, share_ppm: u32) -> Versions {
-    Versions { active, beside: Some(Beside { policy, share: 0..share_ppm }) }
+    Versions { active, secondary: Some(SecondaryVersion { policy, share: 0..share_ppm }) }
 }
 
 fn route_one(pool: &mut Pool, key: Option<u64>) -> (u64, u64) {
@@ -38,9 +38,9 @@ fn successor_restores_predecessor_state() {
     let mut pool = pool(&policy("round-robin", 1).into(), 5);
     assert_eq!([route_one(&mut pool, None), route_one(&mut pool, None)], [(1, 1), (2, 1)]);
     let newer = PolicyRef { config: b"{}".to_vec(), ..policy("round-robin", 2) };
-    pool.follow(&newer.clone().into(), open);
+    pool.set_versions(&newer.clone().into(), open);
     assert_eq!(route_one(&mut pool, None), (3, 2), "the state was restored");
-    pool.follow(&policy("least-used", 3).into(), open);
+    pool.set_versions(&policy("least-used", 3).into(), open);
     assert_eq!(route_one(&mut pool, None).1, 3, "incompatible state is ignored");
 }
 
@@ -55,9 +55,9 @@ fn canary_decides_its_share_and_both_versions_learn() {
     assert!((1..=4).all(|agent| pool.in_flight(AgentId(agent)) == 0), "each is counted once");
     // Promotion keeps the same instance, and the previous version stays warm.
     let [before, instance] = [pool.versions[0].id, pool.versions[1].id];
-    pool.follow(&with_secondary(new.clone(), old.clone(), 0), open);
+    pool.set_versions(&with_secondary(new.clone(), old.clone(), 0), open);
     assert_eq!((pool.versions[0].id, pool.versions.len()), (instance, 2));
-    pool.follow(&PolicyRef { epoch: PolicyEpoch(3), ..old }.into(), open);
+    pool.set_versions(&PolicyRef { epoch: PolicyEpoch(3), ..old }.into(), open);
     assert_eq!(
         (pool.versions[0].id, route_one(&mut pool, Some(1)).1),
         (before, 3),
@@ -70,7 +70,7 @@ fn equal_in_flight_policies_agree() {
     let mut pool = pool(&with_secondary(policy("least-used", 1), policy("least-used", 2), 0), 3);
     for _call in 0..9 {
         let choice = pool.choose(Some(1), 0).expect("non-empty pool");
-        assert!(choice.beside.is_some_and(|shadow| shadow.same), "{choice:?}");
+        assert!(choice.shadow.is_some_and(|shadow| shadow.same), "{choice:?}");
     }
 }
 
@@ -78,7 +78,7 @@ fn equal_in_flight_policies_agree() {
 fn choice_can_be_closed_after_version_change() {
     let mut pool = pool(&policy("round-robin", 1).into(), 2);
     let choice = pool.choose(None, 0).expect("non-empty pool");
-    pool.follow(&policy("least-used", 2).into(), open);
+    pool.set_versions(&policy("least-used", 2).into(), open);
     assert_eq!(pool.in_flight(choice.candidate.agent), 1);
     pool.close(choice.decided, 100, Outcome::Ok);
     assert_eq!(pool.in_flight(choice.candidate.agent), 0);
@@ -166,14 +166,14 @@ impl Balancer for Counting {
     }
 }
 
-impl Guarded for Counting {
+impl GuardedPolicy for Counting {
     fn balancer(&mut self) -> &mut dyn Balancer {
         self
     }
     fn fell_back(&self) -> bool {
         false
     }
-    fn goes_on(&self) -> bool {
+    fn restored_state(&self) -> bool {
         self.goes_on
     }
 }
@@ -181,7 +181,7 @@ impl Guarded for Counting {
 #[test]
 fn each_version_observes_known_choices_once() {
     let open_picks = Arc::new(AtomicI64::new(0));
-    let open = |policy: &PolicyRef, saved: Option<&Snapshot>| -> Box<dyn Guarded> {
+    let open = |policy: &PolicyRef, saved: Option<&Snapshot>| -> Box<dyn GuardedPolicy> {
         Box::new(Counting::open(&open_picks, policy, saved))
     };
     let [a, b, c] = ["a", "b", "c"].map(|name| policy(name, 1));
@@ -206,7 +206,7 @@ fn each_version_observes_known_choices_once() {
     pool.set((1..=5).map(Candidate::plain).collect());
     let mut running = Vec::new();
     for versions in rollouts.iter().cycle().take(10 * rollouts.len()) {
-        pool.follow(versions, open);
+        pool.set_versions(versions, open);
         for key in 0..60 {
             running.push(pool.choose(Some(key), 0).expect("non-empty pool").decided);
             if running.len() > 40 {
@@ -224,13 +224,13 @@ fn each_version_observes_known_choices_once() {
 #[test]
 fn restored_pool_closes_open_choices_as_unused() {
     let open_picks = Arc::new(AtomicI64::new(0));
-    let open = |policy: &PolicyRef, saved: Option<&Snapshot>| -> Box<dyn Guarded> {
+    let open = |policy: &PolicyRef, saved: Option<&Snapshot>| -> Box<dyn GuardedPolicy> {
         Box::new(Counting::open(&open_picks, policy, saved))
     };
     let versions = policy("a", 1).into();
     let mut pool = Pool::new(&versions, 3, open);
     pool.set((1..=5).map(Candidate::plain).collect());
-    let running: Vec<Decided> =
+    let running: Vec<ChoiceToken> =
         (0..10).map(|_| pool.choose(None, 0).expect("non-empty pool").decided).collect();
     let (ended, open_still) = running.split_at(4);
     ended.iter().for_each(|decided| pool.close(*decided, 100, Outcome::Ok));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Payload, Time};
@@ -53,13 +53,13 @@ struct HostedCall {
 pub(super) struct HostedCalls {
     table: BTreeMap<WorkId, HostedCall>,
     by_key: BTreeMap<CallKey, WorkId>,
-    deadlines: Clocks<WorkId>,
-    redeliveries: Clocks<WorkId>,
+    deadlines: Deadlines<WorkId>,
+    redeliveries: Deadlines<WorkId>,
 }
 
 impl HostedCalls {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.deadlines.first().into_iter().chain(self.redeliveries.first()).min()
+        self.deadlines.earliest().into_iter().chain(self.redeliveries.earliest()).min()
     }
 
     /// Returns false if the work is not a call.
@@ -109,7 +109,7 @@ impl Agents {
         let order = WorkOrder {
             agent: index,
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
-            life: incarnation,
+            incarnation,
             task: None,
             // Call ids restart with each incarnation of the calling node.
             id: format!("{from}-{caller}-{call}"),
@@ -144,13 +144,13 @@ impl Agents {
     /// Redelivers deferred calls and cancels expired ones. Callers need no notice of the latter,
     /// because they enforce the same deadline with their own clocks.
     pub(crate) fn tick_calls(&mut self, cx: &mut Ctx<'_>) {
-        while let Some(work) = self.calls.redeliveries.take(cx.now.mono) {
+        while let Some(work) = self.calls.redeliveries.pop_expired(cx.now.mono) {
             let Some(HostedCall { order, .. }) = self.calls.table.get(&work) else { continue };
             let version =
                 self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
             cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
         }
-        while let Some(work) = self.calls.deadlines.take(cx.now.mono) {
+        while let Some(work) = self.calls.deadlines.pop_expired(cx.now.mono) {
             self.cancel_call_work(cx, work);
         }
     }
@@ -163,15 +163,15 @@ impl Agents {
     fn remove_call(&mut self, work: WorkId) -> Option<HostedCall> {
         let call = self.calls.table.remove(&work)?;
         self.calls.by_key.remove(&call.key);
-        self.calls.deadlines.stop(work);
-        self.calls.redeliveries.stop(work);
+        self.calls.deadlines.cancel(work);
+        self.calls.redeliveries.cancel(work);
         self.hosted.remove_call(call.order.agent);
         Some(call)
     }
 
     pub(super) fn on_call_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
         let now = cx.now.mono;
-        let delay = result.as_ref().err().and_then(|fault| fault.again_after);
+        let delay = result.as_ref().err().and_then(|fault| fault.retry_after);
         if delay.is_some_and(|delay| self.calls.defer(work, now + delay.max(REDELIVERY_DELAY_MIN)))
         {
             return;

@@ -9,8 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_types::deadlines::Clocks;
-use quorate_types::{AgentId, Incarnation, Refusal, Reply, Time, Token};
+use quorate_types::deadlines::Deadlines;
+use quorate_types::{AgentId, Incarnation, Reply, RequestError, Time, Token};
 
 use super::running_tasks::LeaseKey;
 use super::{Agents, send_to_shard_leaders};
@@ -61,7 +61,7 @@ impl Worker {
 pub(super) struct Workers {
     table: BTreeMap<AgentId, Worker>,
     polls: BTreeMap<PendingId, AgentId>,
-    poll_deadlines: Clocks<PendingId>,
+    poll_deadlines: Deadlines<PendingId>,
     /// Workers whose offer differs from the one last sent.
     changed: BTreeSet<AgentId>,
     repeat_offers_at: Time,
@@ -69,7 +69,7 @@ pub(super) struct Workers {
 
 impl Workers {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        Some(self.repeat_offers_at.min(self.poll_deadlines.first()?))
+        Some(self.repeat_offers_at.min(self.poll_deadlines.earliest()?))
     }
 
     pub(super) fn resend_offers(&mut self) {
@@ -82,7 +82,7 @@ impl Workers {
 
     pub(super) fn close_poll(&mut self, id: PendingId) {
         let Some(agent) = self.polls.remove(&id) else { return };
-        self.poll_deadlines.stop(id);
+        self.poll_deadlines.cancel(id);
         self.changed.insert(agent);
         if let Some(worker) = self.table.get_mut(&agent) {
             worker.polls.retain(|poll| poll.id != id);
@@ -90,7 +90,7 @@ impl Workers {
     }
 
     pub(super) fn expire_polls(&mut self, cx: &mut Ctx<'_>) {
-        while let Some(id) = self.poll_deadlines.take(cx.now.mono) {
+        while let Some(id) = self.poll_deadlines.pop_expired(cx.now.mono) {
             self.close_poll(id);
             cx.reply(id, Reply::Leases(Vec::new()));
         }
@@ -148,7 +148,7 @@ impl Agents {
             if record.spec.hosted {
                 let reason =
                     format!("agent {agent} is hosted by a node, so it cannot poll for tasks");
-                return cx.reject(poll.id, Refusal::Invalid(reason));
+                return cx.reject(poll.id, RequestError::Invalid(reason));
             }
         }
         let first_seen = || {

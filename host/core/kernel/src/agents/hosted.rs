@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::{AgentId, Incarnation, LoadReading};
+use quorate_types::{AgentId, Incarnation, LoadSample};
 
 #[derive(Debug, Default)]
 struct HostedAgent {
@@ -13,7 +13,7 @@ struct HostedAgent {
     tasks: u32,
     latency_us: u64,
     success_ppm: u32,
-    published: Option<LoadReading>,
+    published: Option<LoadSample>,
 }
 
 impl HostedAgent {
@@ -28,9 +28,9 @@ impl HostedAgent {
         self.success_ppm = self.success_ppm - self.success_ppm / 8 + if ok { 125_000 } else { 0 };
     }
 
-    fn load(&self) -> LoadReading {
+    fn load(&self) -> LoadSample {
         let in_flight = self.tasks + self.calls;
-        LoadReading {
+        LoadSample {
             in_flight,
             load: 10 * in_flight / self.slots.max(1),
             latency_us: self.latency_us,
@@ -131,7 +131,7 @@ impl HostedAgents {
     }
 
     /// Returns the load samples that changed since the last call.
-    pub(super) fn take_load_changes(&mut self) -> Vec<(AgentId, LoadReading)> {
+    pub(super) fn take_load_changes(&mut self) -> Vec<(AgentId, LoadSample)> {
         let mut changes = Vec::new();
         for index in std::mem::take(&mut self.changed) {
             let Some(hosted) = self.table.get_mut(index) else { continue };

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_ledger::FEATURE_LEVEL_CAPABILITIES;
-use quorate_types::plugin::Seal;
+use quorate_types::plugin::SignatureStatus;
 use quorate_types::{AgentSpec, CapabilitySet, Digest, Reply, Request, Time};
 
 use super::supervision::{CrashCause, Restart, Supervision};
@@ -113,15 +113,17 @@ impl Agents {
         if self.versions.current(index) != Digest::default() {
             return None;
         }
-        let reason = match (&cx.config.agents.get(index)?.seal, cx.trust()) {
-            (Seal::Needless, _) => return None,
-            (Seal::Signed(manifest), Some(trust)) => return trust.check_publisher(manifest).err(),
-            (Seal::Missing, _) => {
+        let reason = match (&cx.config.agents.get(index)?.signature, cx.trust()) {
+            (SignatureStatus::NotRequired, _) => return None,
+            (SignatureStatus::Signed(manifest), Some(trust)) => {
+                return trust.check_publisher(manifest).err();
+            }
+            (SignatureStatus::Missing, _) => {
                 "nobody has signed it: `quorate plugin sign FILE --version 1.0.0` does, or let this node \
                  take any with `unsigned = true` under [plugins]"
             }
             // A new cluster raises its level by itself once all members are up.
-            (Seal::Signed(_), None) => {
+            (SignatureStatus::Signed(_), None) => {
                 "the cluster has yet to agree on whom it trusts; if it does not: quorate cluster \
                  feature-level raise"
             }

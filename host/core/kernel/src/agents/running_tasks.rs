@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::progress::Progress;
 use quorate_types::{Request, TaskId, Time, Token};
 
-use crate::io::{WorkFault, WorkId};
+use crate::io::{WorkFailure, WorkId};
 
 pub(super) type LeaseKey = (TaskId, Token);
 
@@ -28,7 +28,7 @@ pub(super) enum Phase {
     /// Queued or running at the agent. The timer is the run timeout.
     Active,
     /// Deferred by the agent with this error. The timer redelivers the task.
-    Paused(WorkFault),
+    Paused(WorkFailure),
     /// Finished. The timer resends this request, which records the result.
     Finished(Request),
 }
@@ -37,7 +37,7 @@ pub(super) enum Phase {
 pub(super) struct RunningTasks {
     table: BTreeMap<WorkId, RunningTask>,
     by_lease: BTreeMap<LeaseKey, WorkId>,
-    due: Clocks<WorkId>,
+    due: Deadlines<WorkId>,
 }
 
 impl RunningTasks {
@@ -59,7 +59,7 @@ impl RunningTasks {
     }
 
     /// Pauses a task until `until` or its deadline, whichever comes first.
-    pub(super) fn pause(&mut self, work: WorkId, fault: WorkFault, until: Time) {
+    pub(super) fn pause(&mut self, work: WorkId, fault: WorkFailure, until: Time) {
         if let Some(task) = self.table.get_mut(&work) {
             task.phase = Phase::Paused(fault);
             self.due.set(work, task.deadline.map_or(until, |deadline| deadline.min(until)));
@@ -81,13 +81,13 @@ impl RunningTasks {
             task.phase = Phase::Finished(request);
             match send_at {
                 Some(at) => self.due.set(work, at),
-                None => self.due.stop(work),
+                None => self.due.cancel(work),
             }
         }
     }
 
     pub(super) fn remove(&mut self, work: WorkId) -> Option<RunningTask> {
-        self.due.stop(work);
+        self.due.cancel(work);
         let task = self.table.remove(&work)?;
         self.by_lease.remove(&task.lease);
         Some(task)
@@ -123,10 +123,10 @@ impl RunningTasks {
     }
 
     pub(super) fn next_due(&self) -> Option<Time> {
-        self.due.first()
+        self.due.earliest()
     }
 
     pub(super) fn take_due(&mut self, now: Time) -> Option<WorkId> {
-        self.due.take(now)
+        self.due.pop_expired(now)
     }
 }

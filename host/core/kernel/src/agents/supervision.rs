@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use quorate_types::{TaskId, Time, TraceId};
 
-use crate::io::{CRASHES_MAX, CRASHES_WITHIN, RestartRule, Supervisor};
+use crate::io::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 
 /// Restarts within `RESTART_WINDOW` after which the next one suspends the group for that long.
 const RESTARTS_MAX: usize = 3;
@@ -60,7 +60,7 @@ impl Supervision {
             agents: vec![index],
             rule: RestartRule::One,
             crashes_max: CRASHES_MAX,
-            within: CRASHES_WITHIN,
+            window: CRASH_WINDOW,
         });
         let all: Vec<Supervisor> = supervisors.iter().cloned().chain(alone).collect();
         let groups = all.iter().enumerate();
@@ -102,7 +102,7 @@ impl Supervision {
         let group = self.group_index.get(&index).and_then(|group| self.groups.get_mut(*group))?;
         let Group { rules, crashes, restarts } = group;
         let own = crashes.entry(index).or_default();
-        own.retain(|(when, of)| *of != cause && now.since(*when) <= rules.within);
+        own.retain(|(when, of)| *of != cause && now.since(*when) <= rules.window);
         own.push((now, cause));
         if own.len() < usize::try_from(rules.crashes_max).unwrap_or(usize::MAX) {
             return None;
@@ -144,7 +144,7 @@ mod tests {
     fn group(rule: RestartRule) -> Supervision {
         let agents = vec![1, 0, 3];
         let within = Duration::from_secs(10);
-        Supervision::new(4, &[Supervisor { agents, rule, crashes_max: 2, within }])
+        Supervision::new(4, &[Supervisor { agents, rule, crashes_max: 2, window: within }])
     }
 
     #[test]

@@ -4,18 +4,18 @@
 use std::time::Duration;
 
 use quorate_signing::attestation;
-use quorate_types::attestation::{Failure, Found};
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
 use quorate_types::view::{LeaseGrant, LeaseView};
-use quorate_types::{AgentId, GroupId, Refusal, Reply, Request, TaskId, Token};
+use quorate_types::{AgentId, GroupId, Reply, Request, RequestError, TaskId, Token};
 
 use super::running_tasks::{LeaseKey, Phase};
 use super::supervision::CrashCause;
 use super::{Agents, REDELIVERY_DELAY_MIN};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{OpResult, OperationError, Response};
-use crate::io::{Effect, WorkFault, WorkId, WorkOrder, WorkResult};
+use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
 use crate::message::{Purpose, Target};
 
 /// The run timeout of a task that sets none, so that a stuck agent frees its slot.
@@ -80,7 +80,7 @@ impl Agents {
         let order = WorkOrder {
             agent: index,
             version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
-            life: lease.incarnation,
+            incarnation: lease.incarnation,
             task: Some(lease.task),
             id: lease.task.to_string(),
             attempt: lease.attempt,
@@ -119,20 +119,22 @@ impl Agents {
         let (now, index, (task, token)) = (cx.now.mono, running.agent, running.lease);
         if let Err(fault) = &result {
             let hold_until = running.received_at + OVERLOAD_HOLD;
-            if let Some(delay) = fault.again_after.filter(|_| !fault.crowded || now < hold_until) {
+            if let Some(delay) = fault.retry_after.filter(|_| !fault.overloaded || now < hold_until)
+            {
                 let until = now + delay.max(REDELIVERY_DELAY_MIN);
                 return self.tasks.pause(work, fault.clone(), until);
             }
-            if fault.crowded {
+            if fault.overloaded {
                 // Neither the agent nor the task failed. Returned at once, the task might come
                 // straight back.
-                let request = Request::GiveBack(task, token, fault.message.clone());
+                let request = Request::ReleaseTask(task, token, fault.message.clone());
                 return self.tasks.finish(work, request, Some(hold_until.max(now)));
             }
         }
         self.hosted.record(index, now.since(running.received_at), result.is_ok());
         self.supervise(cx, index, CrashCause::Task(task), &result);
-        let result = result.map_err(|fault| Failure { error: fault.message, retry: fault.retry });
+        let result =
+            result.map_err(|fault| AttemptFailure { error: fault.message, retry: fault.retry });
         let request = attested(cx, task, token, result);
         self.record_result(cx, work, request);
     }
@@ -140,7 +142,7 @@ impl Agents {
     fn record_result(&mut self, cx: &mut Ctx<'_>, work: WorkId, request: Request) {
         let Some(running) = self.tasks.get(work) else { return };
         // A leased task always belongs to a group of this cluster.
-        let group = cx.config.layout.of_task(running.lease.0).unwrap_or(GroupId::SYSTEM);
+        let group = cx.config.layout.group_of_task(running.lease.0).unwrap_or(GroupId::SYSTEM);
         self.tasks.finish(work, request.clone(), None);
         cx.request(Purpose::RecordResult(work), Target::Leader(group), request, INTERNAL_TIMEOUT);
     }
@@ -149,29 +151,31 @@ impl Agents {
         match result {
             Ok(Response::Api(reply)) if *reply == Reply::Done => self.drop_task(cx, work),
             Err(OperationError::Refused(
-                error @ (Refusal::Conflict(_) | Refusal::NotFound(_) | Refusal::Invalid(_)),
+                error @ (RequestError::Conflict(_)
+                | RequestError::NotFound(_)
+                | RequestError::Invalid(_)),
             )) => {
                 tracing::info!(%error, "task result rejected: the task was reassigned or removed");
                 self.drop_task(cx, work);
             }
             // An oversized result fails the task. Dropping it silently would leave the lease to be
             // renewed along with the agent's others.
-            Err(OperationError::Refused(error @ Refusal::TooLarge { .. })) => {
+            Err(OperationError::Refused(error @ RequestError::TooLarge { .. })) => {
                 tracing::error!(%error, "task result is too large to record");
-                let Some(Request::Complete(task, token, _) | Request::Vouch(task, token, ..)) =
+                let Some(Request::Complete(task, token, _) | Request::Attest(task, token, ..)) =
                     self.unrecorded(work)
                 else {
                     return self.drop_task(cx, work);
                 };
-                let failure = Failure { error: error.to_string(), retry: false };
+                let failure = AttemptFailure { error: error.to_string(), retry: false };
                 let request = attested(cx, task, token, Err(failure));
                 self.record_result(cx, work, request);
             }
             Ok(_) | Err(_) => {
                 let Some(mut request) = self.unrecorded(work) else { return };
                 // The leader may run an older binary, which cannot decode a returned task.
-                if let Request::GiveBack(task, token, error) = request {
-                    request = attested(cx, task, token, Err(Failure { error, retry: true }));
+                if let Request::ReleaseTask(task, token, error) = request {
+                    request = attested(cx, task, token, Err(AttemptFailure { error, retry: true }));
                 }
                 self.tasks.finish(work, request, Some(cx.now.mono + RECORD_RETRY_DELAY));
             }
@@ -191,13 +195,17 @@ impl Agents {
             match running.phase.clone() {
                 Phase::Finished(request) => self.record_result(cx, work, request),
                 Phase::Paused(fault) if timed_out => {
-                    self.on_work_finished(cx, work, Err(WorkFault { again_after: None, ..fault }));
+                    self.on_work_finished(
+                        cx,
+                        work,
+                        Err(WorkFailure { retry_after: None, ..fault }),
+                    );
                 }
                 Phase::Paused(_) => self.redeliver_task(cx, work),
                 Phase::Active => {
                     cx.emit(Effect::CancelWork(work));
                     let message = "the attempt ran longer than its run timeout".to_owned();
-                    self.on_work_finished(cx, work, Err(WorkFault::passing(message)));
+                    self.on_work_finished(cx, work, Err(WorkFailure::retryable(message)));
                 }
             }
         }
@@ -209,7 +217,7 @@ impl Agents {
         let (task, token, result) = match request {
             Request::Complete(task, token, output) => (task, token, Ok(output)),
             Request::Fail(task, token, error, retry) => {
-                (task, token, Err(Failure { error, retry }))
+                (task, token, Err(AttemptFailure { error, retry }))
             }
             Request::Register(mut spec) => {
                 spec.node = cx.config.node;
@@ -230,22 +238,22 @@ impl Agents {
 }
 
 /// Builds the request that records a result, signed by this node if the task compares results.
-fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: Found) -> Request {
-    let Some(claim) = cx.view.finding(task, token, &result) else {
+fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: AttemptResult) -> Request {
+    let Some(claim) = cx.view.attestation(task, token, &result) else {
         return unsigned(task, token, result);
     };
     let signed = attestation::sign(&cx.config.signer, task, claim, result.is_err());
-    Request::Vouch(task, token, result, signed.signature)
+    Request::Attest(task, token, result, signed.signature)
 }
 
-fn unsigned(task: TaskId, token: Token, result: Found) -> Request {
+fn unsigned(task: TaskId, token: Token, result: AttemptResult) -> Request {
     match result {
         Ok(output) => Request::Complete(task, token, output),
-        Err(Failure { error, retry }) => Request::Fail(task, token, error, retry),
+        Err(AttemptFailure { error, retry }) => Request::Fail(task, token, error, retry),
     }
 }
 
 /// Limits an agent's error message, which could otherwise exceed a frame and never be delivered.
-pub(super) fn truncate_message(fault: WorkFault) -> WorkFault {
-    WorkFault { message: clipped(fault.message, REASON_BYTES_MAX), ..fault }
+pub(super) fn truncate_message(fault: WorkFailure) -> WorkFailure {
+    WorkFailure { message: clipped(fault.message, REASON_BYTES_MAX), ..fault }
 }

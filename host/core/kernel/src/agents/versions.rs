@@ -11,14 +11,14 @@ use quorate_types::plugin::agent_slot;
 use quorate_types::{CapabilitySet, Digest, Time};
 
 use crate::context::Ctx;
-use crate::io::{KernelConfig, PREPARED_KEPT, Unfit};
+use crate::io::{KernelConfig, PREPARED_CACHE_SIZE, PreparationError};
 use crate::message::ToPlugins;
 
 /// The delay after a failed fetch, which doubles with each failure.
 const FETCH_BACKOFF: Duration = Duration::from_secs(1);
 const FETCH_BACKOFF_MAX: Duration = Duration::from_secs(64);
 /// Fewer than the runtime caches, so these are still there. Any other is prepared again first.
-const PREPARED_MAX: usize = PREPARED_KEPT / 2;
+const PREPARED_MAX: usize = PREPARED_CACHE_SIZE / 2;
 
 /// Versions by agent index. The all-zero digest is the component in the config file.
 #[derive(Debug, Default)]
@@ -72,7 +72,7 @@ impl AgentVersions {
 
     pub(super) fn capabilities(&self, config: &KernelConfig, index: usize) -> CapabilitySet {
         let Some(local) = config.agents.get(index) else { return CapabilitySet::default() };
-        let declared = self.capabilities.get(&index).filter(|_| !local.limited);
+        let declared = self.capabilities.get(&index).filter(|_| !local.fixed_capabilities);
         declared.unwrap_or(&local.capabilities).clone()
     }
 
@@ -137,7 +137,12 @@ impl AgentVersions {
         }
     }
 
-    pub(super) fn on_fetch_failed(&mut self, cx: &Ctx<'_>, version: Digest, error: &Unfit) {
+    pub(super) fn on_fetch_failed(
+        &mut self,
+        cx: &Ctx<'_>,
+        version: Digest,
+        error: &PreparationError,
+    ) {
         let backoff = self.fetching.get(&version).map_or(FETCH_BACKOFF, |(_at, backoff)| *backoff);
         tracing::warn!(version = %version.short(), %error, ?backoff, "cannot load an agent version; retrying");
         self.fetching.insert(version, (cx.now.mono + backoff, FETCH_BACKOFF_MAX.min(2 * backoff)));

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quorate_ledger::SystemCommand;
 use quorate_types::member::{MemberRequest, NewLevel};
 use quorate_types::view::NodeView;
-use quorate_types::{GroupId, NodeId, Refusal, Reply, Request, Time};
+use quorate_types::{GroupId, NodeId, Reply, Request, RequestError, Time};
 
 use super::Cluster;
 use crate::context::{Ctx, NodeState};
@@ -51,7 +51,9 @@ impl Bootstrap {
             return;
         }
         self.raise = match result {
-            Err(OperationError::Refused(Refusal::Timeout(_) | Refusal::Unavailable(_)))
+            Err(OperationError::Refused(
+                RequestError::Timeout(_) | RequestError::Unavailable(_),
+            ))
             | Err(OperationError::NotLeader(_)) => InitialRaise::DueAt(cx.now.mono + RETRY_DELAY),
             Err(OperationError::Refused(error)) => {
                 tracing::warn!(%error, "cannot raise the new cluster's feature level");
@@ -68,7 +70,7 @@ pub(super) fn raise(cx: &mut Ctx<'_>, id: PendingId, to: Option<u32>) {
     match to {
         Some(level) if level < current => {
             let reason = format!("the feature level is {current} and is never lowered");
-            cx.reject(id, Refusal::Conflict(reason));
+            cx.reject(id, RequestError::Conflict(reason));
         }
         Some(level) if level == current => cx.reply(id, Reply::Done),
         Some(_) | None => cx.post(Message::ClusterStatus(id)),
@@ -85,7 +87,7 @@ impl Cluster {
         to: Option<u32>,
         nodes: &[NodeView],
     ) {
-        let members = cx.view.roster().members().map(|member| member.id);
+        let members = cx.view.member_list().members().map(|member| member.id);
         let silent = members.filter(|id| nodes.iter().all(|view| view.node != *id)).collect();
         let current = cx.view.system().feature_level();
         match choose_level(nodes, silent, current, to) {
@@ -98,24 +100,26 @@ impl Cluster {
                 if is_transient && requests.has_purpose(id, Purpose::RaiseInitialLevel) {
                     self.bootstrap.raise = InitialRaise::DueAt(cx.now.mono + RETRY_DELAY);
                 }
-                cx.reject(id, Refusal::Conflict(reason));
+                cx.reject(id, RequestError::Conflict(reason));
             }
         }
     }
 
     pub(crate) fn is_bootstrapping(&self, state: &NodeState) -> bool {
-        let is_done = state.view.roster().begun() && self.bootstrap.raise == InitialRaise::Idle;
-        state.config.raises_when_founding && self.bootstrap.in_grace_period && !is_done
+        let is_done =
+            state.view.member_list().is_seeded() && self.bootstrap.raise == InitialRaise::Idle;
+        state.config.raise_level_on_bootstrap && self.bootstrap.in_grace_period && !is_done
     }
 
     /// Starts the initial raise when it is due.
     pub(crate) fn tick_bootstrap(&mut self, cx: &mut Ctx<'_>) {
         self.bootstrap.in_grace_period = cx.now.mono < Time::ZERO + GRACE_PERIOD;
-        let (InitialRaise::DueAt(at), true) = (self.bootstrap.raise, cx.view.roster().begun())
+        let (InitialRaise::DueAt(at), true) =
+            (self.bootstrap.raise, cx.view.member_list().is_seeded())
         else {
             return;
         };
-        if !cx.config.raises_when_founding || !cx.state.leads(GroupId::SYSTEM) {
+        if !cx.config.raise_level_on_bootstrap || !cx.state.leads(GroupId::SYSTEM) {
             self.bootstrap.raise = InitialRaise::Idle;
         } else if at <= cx.now.mono {
             self.bootstrap.raise = InitialRaise::InFlight;

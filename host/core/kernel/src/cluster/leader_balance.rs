@@ -107,7 +107,7 @@ impl Cluster {
 
     pub(crate) fn balance_leaders(&mut self, cx: &mut Ctx<'_>) {
         let (balance, now) = (&mut self.balance, cx.now.mono);
-        if !cx.config.spreads_leaders || cx.state.groups_led() < 2 || balance.transfer.is_some() {
+        if !cx.config.balance_leaders || cx.state.groups_led() < 2 || balance.transfer.is_some() {
             balance.check_at = None;
             return;
         }
@@ -124,7 +124,7 @@ impl Cluster {
         balance.pinned.retain(|_group, until| *until > now);
         let Some((group, to)) = self.find_imbalance(cx) else { return };
         tracing::info!(%group, %to, "transferring leadership to a node that leads fewer groups");
-        self.balance.transfer = Some(cx.change_group(group, GroupChange::HandOver(to)));
+        self.balance.transfer = Some(cx.change_group(group, GroupChange::Rebalance(to)));
     }
 
     fn find_imbalance(&self, cx: &Ctx<'_>) -> Option<(GroupId, NodeId)> {

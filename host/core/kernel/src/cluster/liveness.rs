@@ -3,7 +3,7 @@
 use quorate_dispatch::Candidate;
 use quorate_ledger::Agent;
 use quorate_membership::{self as gossip, Membership, Status};
-use quorate_types::{AgentId, Gone, Incarnation, Lane, LoadReading, NodeId};
+use quorate_types::{AgentId, DisconnectReason, Incarnation, Lane, LoadSample, NodeId};
 
 use super::Cluster;
 use crate::context::Ctx;
@@ -11,8 +11,8 @@ use crate::io::{Effect, KernelConfig, Now, WEIGHT_DEFAULT};
 use crate::message::Message;
 
 /// The load assumed for an agent without a sample: idle and healthy.
-const IDLE: LoadReading =
-    LoadReading { in_flight: 0, load: 0, latency_us: 0, success_ppm: 1_000_000 };
+const IDLE: LoadSample =
+    LoadSample { in_flight: 0, load: 0, latency_us: 0, success_ppm: 1_000_000 };
 
 /// Gossip uses the wall clock at startup as its incarnation, so that peers notice a restart before
 /// the log does.
@@ -29,7 +29,7 @@ impl Cluster {
         self.gossip.peer_up(cx.now.mono, peer);
     }
 
-    pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId, how: Gone) {
+    pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId, how: DisconnectReason) {
         self.balance.on_change(cx.now.mono);
         cx.post(Message::ReachabilityChanged);
         self.gossip.peer_gone(cx.now.mono, peer, how);
@@ -83,11 +83,11 @@ impl Cluster {
             || cx.state.connected.contains(&node) && self.gossip.status(node) == Some(Status::Alive)
     }
 
-    pub(super) fn load(&self, agent: AgentId) -> Option<LoadReading> {
+    pub(super) fn load(&self, agent: AgentId) -> Option<LoadSample> {
         self.gossip.reading(agent).map(|(load, _received)| load)
     }
 
-    pub(crate) fn load_or_idle(&self, agent: AgentId) -> LoadReading {
+    pub(crate) fn load_or_idle(&self, agent: AgentId) -> LoadSample {
         self.load(agent).unwrap_or(IDLE)
     }
 

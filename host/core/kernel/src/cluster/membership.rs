@@ -9,15 +9,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{Outcome, Reservation, Roster, RosterMember, SystemCommand};
+use quorate_ledger::{ClusterMember, MemberList, Outcome, Reservation, SystemCommand};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::quorum::check_voters;
-use quorate_types::{GroupId, NodeId, Refusal, Reply, Time};
+use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
 use super::{Cluster, feature_level};
 use crate::context::Ctx;
 use crate::frame::{OpResult, Operation, OperationError};
-use crate::io::{ChangeResult, GroupChange, GroupSetback, MemberInfo, ProposalResult, Ticket};
+use crate::io::{ChangeResult, GroupChange, GroupChangeError, MemberInfo, ProposalResult, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
 use crate::request::Requests;
 
@@ -34,7 +34,7 @@ enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Members {
     /// The member list that this node last adopted.
-    adopted: Arc<Roster>,
+    adopted: Arc<MemberList>,
     /// The voters and learners of each group, according to this node's Raft log.
     groups: BTreeMap<GroupId, (Vec<NodeId>, Vec<NodeId>)>,
     in_flight: BTreeMap<Ticket, Step>,
@@ -64,7 +64,7 @@ impl Members {
     }
 
     /// The next change that brings a group closer to the member list.
-    fn next_change(&self, list: &Roster, group: GroupId) -> Option<GroupChange> {
+    fn next_change(&self, list: &MemberList, group: GroupId) -> Option<GroupChange> {
         let (voters, learners) = self.groups.get(&group)?;
         let mut listed = list.members().map(|member| member.id);
         let missing = listed.find(|id| !voters.contains(id) && !learners.contains(id));
@@ -83,13 +83,13 @@ impl Cluster {
         led: GroupId,
         request: MemberRequest,
     ) {
-        if !cx.view.roster().begun() {
+        if !cx.view.member_list().is_seeded() {
             // A new leader seeds the list first. The request waits as if there were no leader.
             return cx.post(ToRequests::NotLeader(id));
         }
         let ticket = match request {
             MemberRequest::Add(NewMember { id: node, name, peer, address }) => {
-                let member = RosterMember { id: node, name, peer, address: address.to_string() };
+                let member = ClusterMember { id: node, name, peer, address: address.to_string() };
                 cx.propose(led, SystemCommand::AdmitMember(member))
             }
             MemberRequest::Remove(node) => {
@@ -98,7 +98,7 @@ impl Cluster {
                         "node {node} votes in group {group}, or is about to; first set the voters \
                          without it: `quorate cluster voters set A,B,C`"
                     );
-                    return cx.reject(id, Refusal::Conflict(reason));
+                    return cx.reject(id, RequestError::Conflict(reason));
                 }
                 // Only a connected node can hand over its blobs.
                 if node != cx.config.node && cx.state.connected.contains(&node) {
@@ -112,7 +112,7 @@ impl Cluster {
                 cx.propose(led, SystemCommand::ReserveVoters(Reservation { group, voters }))
             }
             MemberRequest::Lead(NewLeader { group, to }) => {
-                cx.change_group(group, GroupChange::Lead(to))
+                cx.change_group(group, GroupChange::TransferLeadership(to))
             }
             MemberRequest::Voters(change) => return self.set_voters(cx, requests, id, change),
             MemberRequest::Level(NewLevel { to }) => return feature_level::raise(cx, id, to),
@@ -130,11 +130,13 @@ impl Cluster {
     ) {
         let NewVoters { group, voters } = &change;
         if let Err(error) = check_voters(voters.len()) {
-            return cx.reject(id, Refusal::Invalid(error.to_string()));
+            return cx.reject(id, RequestError::Invalid(error.to_string()));
         }
-        if let Some(unknown) = voters.iter().find(|voter| cx.view.roster().get(**voter).is_none()) {
+        if let Some(unknown) =
+            voters.iter().find(|voter| cx.view.member_list().get(**voter).is_none())
+        {
             let reason = format!("{unknown} is not a member of the cluster; add it first");
-            return cx.reject(id, Refusal::Conflict(reason));
+            return cx.reject(id, RequestError::Conflict(reason));
         }
         let old = self.members.voters(*group);
         let is_up = |node: &NodeId| *node == cx.config.node || cx.state.connected.contains(node);
@@ -150,13 +152,14 @@ impl Cluster {
         } else {
             return self.reserve_and_change(cx, requests, id, change);
         };
-        cx.post(ToRequests::RetryOrReject(id, Refusal::Conflict(reason)));
+        cx.post(ToRequests::RetryOrReject(id, RequestError::Conflict(reason)));
     }
 
     /// A group in which `node` votes, or will once a change in flight completes.
     fn voter_in(&self, cx: &Ctx<'_>, node: NodeId) -> Option<GroupId> {
         // A reservation takes precedence, because this node's log of the group may be behind.
-        let votes = |group: GroupId, voters: &[NodeId]| match cx.view.roster().reserved(group) {
+        let votes = |group: GroupId, voters: &[NodeId]| match cx.view.member_list().reserved(group)
+        {
             Some(reserved) => reserved.contains(&node),
             None => voters.contains(&node),
         };
@@ -185,10 +188,10 @@ impl Cluster {
                     cx.reply(id, Reply::Done);
                 }
             },
-            Err(GroupSetback::NotLeader) => cx.post(ToRequests::NotLeader(id)),
-            Err(GroupSetback::Refused(error)) => cx.reject(id, error),
+            Err(GroupChangeError::NotLeader) => cx.post(ToRequests::NotLeader(id)),
+            Err(GroupChangeError::Refused(error)) => cx.reject(id, error),
             // For example, a new member becomes a learner only at the next reconciliation.
-            Err(GroupSetback::NotYet(error)) => {
+            Err(GroupChangeError::NotYet(error)) => {
                 cx.post(ToRequests::RejectAtDeadline(id, error.clone()));
                 cx.post(ToRequests::RetryOrReject(id, error));
             }
@@ -200,12 +203,12 @@ impl Cluster {
         &mut self,
         cx: &mut Ctx<'_>,
     ) -> Option<BTreeMap<NodeId, MemberInfo>> {
-        let (list, own, known) = (cx.view.roster(), cx.config.node, &cx.config.members);
-        if !list.begun() || Arc::ptr_eq(list, &self.members.adopted) {
+        let (list, own, known) = (cx.view.member_list(), cx.config.node, &cx.config.members);
+        if !list.is_seeded() || Arc::ptr_eq(list, &self.members.adopted) {
             return None;
         }
         let entry =
-            |RosterMember { id, name, peer, address }| (id, MemberInfo { name, peer, address });
+            |ClusterMember { id, name, peer, address }| (id, MemberInfo { name, peer, address });
         let mut members: BTreeMap<_, _> = list.members().cloned().map(entry).collect();
         if !members.contains_key(&own) {
             if self.members.adopted.get(own).is_some() {
@@ -225,13 +228,13 @@ impl Cluster {
 
     /// Seeds the member list, or makes at most one learner change in each group that it leads.
     pub(crate) fn reconcile(&mut self, cx: &mut Ctx<'_>) {
-        let (members, list) = (&mut self.members, cx.view.roster());
+        let (members, list) = (&mut self.members, cx.view.member_list());
         members.paused.retain(|_step, until| *until > cx.now.mono);
         members.in_flight.retain(|_ticket, step| match step {
             Step::Seed => cx.state.leads(GroupId::SYSTEM),
             Step::Learners(group) => cx.state.leads(*group),
         });
-        if list.begun() {
+        if list.is_seeded() {
             for group in cx.config.layout.groups() {
                 if cx.state.leads(group)
                     && members.may_start(Step::Learners(group))
@@ -241,8 +244,12 @@ impl Cluster {
                 }
             }
         } else if cx.state.leads(GroupId::SYSTEM) && members.may_start(Step::Seed) {
-            let member =
-                |(id, MemberInfo { name, peer, address })| RosterMember { id, name, peer, address };
+            let member = |(id, MemberInfo { name, peer, address })| ClusterMember {
+                id,
+                name,
+                peer,
+                address,
+            };
             let seed = cx.config.members.clone().into_iter().map(member).collect();
             let ticket = cx.propose(GroupId::SYSTEM, SystemCommand::SeedMembers(seed));
             members.in_flight.insert(ticket, Step::Seed);
@@ -280,12 +287,12 @@ impl Cluster {
 pub(super) fn on_leave_checked(cx: &mut Ctx<'_>, id: PendingId, node: NodeId, result: OpResult) {
     match result {
         // If the node went down meanwhile, blobs that only it stores remain on its disk.
-        Ok(_) | Err(OperationError::Refused(Refusal::Unavailable(_))) => {
+        Ok(_) | Err(OperationError::Refused(RequestError::Unavailable(_))) => {
             cx.propose_for(id, SystemCommand::RemoveMember(node));
         }
         Err(OperationError::Refused(error)) => {
             let reason = format!("node {node} stores blobs with too few other replicas: {error}");
-            cx.reject(id, Refusal::Conflict(reason));
+            cx.reject(id, RequestError::Conflict(reason));
         }
         Err(OperationError::NotLeader(_)) => cx.post(ToRequests::NotLeader(id)),
     }

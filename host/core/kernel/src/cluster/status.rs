@@ -42,7 +42,7 @@ impl Cluster {
             node: cx.config.node,
             groups: cx.config.layout.groups().map(group).collect(),
             feature_level: cx.view.system().feature_level(),
-            knows_level: cx.view.system().knows_level(),
+            knows_level: cx.view.system().supported_level(),
             policies: slots,
         }
     }
@@ -50,7 +50,7 @@ impl Cluster {
     pub(super) fn member_views(&self, cx: &Ctx<'_>) -> Vec<MemberView> {
         let member = |(&node, info): (&NodeId, &MemberInfo)| {
             let record = cx.view.node(node);
-            let status = self.gossip.status(node).unwrap_or(Status::Down).word();
+            let status = self.gossip.status(node).unwrap_or(Status::Down).as_str();
             MemberView {
                 node,
                 name: info.name.clone(),

@@ -6,7 +6,7 @@
 //! or the leader fails, extra nodes stay reserved until the next voter change. A group has one
 //! reservation, so its leader makes one change at a time.
 
-use quorate_ledger::FEATURE_LEVEL_RESERVES;
+use quorate_ledger::FEATURE_LEVEL_RESERVATIONS;
 use quorate_types::member::{MemberRequest, NewVoters};
 use quorate_types::{Reply, Request};
 
@@ -18,7 +18,7 @@ use crate::message::{PendingId, Purpose, Target, ToRequests};
 use crate::request::Requests;
 
 pub(super) fn is_enabled(cx: &Ctx<'_>) -> bool {
-    cx.supports(FEATURE_LEVEL_RESERVES)
+    cx.supports(FEATURE_LEVEL_RESERVATIONS)
 }
 
 impl Cluster {
@@ -35,7 +35,7 @@ impl Cluster {
         }
         change.voters.extend(self.members.voters(change.group));
         // A voter that was removed from the list at feature level 1 cannot be reserved or removed.
-        change.voters.retain(|voter| cx.view.roster().get(*voter).is_some());
+        change.voters.retain(|voter| cx.view.member_list().get(*voter).is_some());
         if let Some(timeout) = requests.time_left(cx, id) {
             let request = Request::Membership(MemberRequest::Reserve(change));
             cx.request(Purpose::ReserveVoters(id), Target::SYSTEM, request, timeout);

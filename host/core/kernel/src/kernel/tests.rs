@@ -25,22 +25,23 @@ use quorate_ledger::{Command, Ledger, NodeDown, Outcome, SystemCommand};
 use quorate_membership::Membership;
 use quorate_signing::council::Signer;
 use quorate_types::member::peer_of_key;
-use quorate_types::plugin::Seal;
-use quorate_types::progress::Word;
-use quorate_types::replay::{Ended, How, Work};
+use quorate_types::plugin::SignatureStatus;
+use quorate_types::progress::AgentUpdate;
+use quorate_types::replay::{AttemptOutcome, FinishedAttempt, WorkKind};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
 use quorate_types::view::{CallEvent, CallSpec, LeaseGrant};
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
-    Layout, NodeId, Payload, Refusal, Reply, Request, Submission, TaskId, TaskSpec, TaskState,
-    Term, Time, Timeouts, TraceId, WireEvent,
+    NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, Submission, TaskId,
+    TaskSpec, TaskState, Term, Time, Timeouts, TraceId,
 };
 
 use crate::frame::{self, ControlFrame};
 use crate::io::{
-    AskId, Effect, Fit, GroupChange, GroupSetback, Input, KernelConfig, LocalAgent, MemberInfo,
-    Now, Preparation, Ticket, Unfit, WEIGHT_DEFAULT, WorkId, WorkOrder,
+    ApiRequestId, Effect, GroupChange, GroupChangeError, Input, KernelConfig, LocalAgent,
+    MemberInfo, Now, Preparation, PreparationError, PreparedComponent, Ticket, WEIGHT_DEFAULT,
+    WorkId, WorkOrder,
 };
 use crate::kernel::Kernel;
 
@@ -59,8 +60,8 @@ struct Harness {
     ledgers: BTreeMap<GroupId, (Ledger, u64)>,
     now: Time,
     last_id: u64,
-    responses: Vec<(AskId, Result<Reply, Refusal>)>,
-    events: Vec<Result<CallEvent, Refusal>>,
+    responses: Vec<(ApiRequestId, Result<Reply, RequestError>)>,
+    events: Vec<Result<CallEvent, RequestError>>,
     /// While this is `Some`, proposals collect here instead of committing.
     held: Option<Vec<Effect>>,
     /// Whether entries are applied without their events, like a snapshot.
@@ -76,14 +77,14 @@ struct Harness {
     /// Frames sent to other nodes, except gossip.
     sent: Vec<(NodeId, Lane, Bytes)>,
     /// If set, every preparation fails with this error.
-    prepare_error: Option<Unfit>,
+    prepare_error: Option<PreparationError>,
     prepared: u32,
     /// A capability that agent versions prepared from now on have in addition.
     extra_capability: Option<String>,
     /// Requested group changes, which succeed immediately by default.
     changes: Vec<GroupChange>,
     /// Errors for the next group changes.
-    failures: Vec<GroupSetback>,
+    failures: Vec<GroupChangeError>,
     /// Whether group changes never complete.
     changes_hang: bool,
     stopped: Option<String>,
@@ -106,10 +107,10 @@ impl Harness {
 
     /// Creates a kernel that knows no leader yet, in a cluster of these members.
     fn with_members(agents: &[(&str, &str)], members: &[NodeId]) -> Self {
-        Self::with_layout(Layout::ONE, agents, members)
+        Self::with_layout(ShardLayout::ONE, agents, members)
     }
 
-    fn with_layout(layout: Layout, agents: &[(&str, &str)], members: &[NodeId]) -> Self {
+    fn with_layout(layout: ShardLayout, agents: &[(&str, &str)], members: &[NodeId]) -> Self {
         let info = |node: &NodeId| MemberInfo {
             name: format!("node-{}", node.0),
             peer: peer_of_key(&Digest(signer(*node).key().0)),
@@ -122,8 +123,8 @@ impl Harness {
             slots: 2,
             weight: WEIGHT_DEFAULT,
             plugin: (*capability).to_owned(),
-            seal: Seal::Needless,
-            limited: false,
+            signature: SignatureStatus::NotRequired,
+            fixed_capabilities: false,
         });
         let config = KernelConfig {
             node: NODE,
@@ -134,13 +135,13 @@ impl Harness {
             seed: 7,
             agents: agents.collect(),
             supervisors: Vec::new(),
-            lease_term: LEASE_TTL,
+            lease_ttl: LEASE_TTL,
             spans_sites: false,
-            raises_when_founding: false,
-            spreads_leaders: true,
+            raise_level_on_bootstrap: false,
+            balance_leaders: true,
             records_decisions: true,
             signer: signer(NODE),
-            learnt: Vec::new(),
+            policy_state: Vec::new(),
             faults: Faults::none(),
         };
         let now = Time::from_millis(1_000);
@@ -148,7 +149,7 @@ impl Harness {
             kernel: Kernel::new(config, Box::new(NativeSource), Now { mono: now, wall: now }),
             ledgers: layout
                 .groups()
-                .map(|group| (group, (Ledger::of(layout, group, &Faults::none()), 0)))
+                .map(|group| (group, (Ledger::for_group(layout, group, &Faults::none()), 0)))
                 .collect(),
             now,
             last_id: 0,
@@ -201,7 +202,7 @@ impl Harness {
             for input in inputs.drain(..) {
                 self.kernel.handle(self.now(), input);
             }
-            self.kernel.settle(self.now());
+            self.kernel.tick(self.now());
             inputs = self.run_effects();
         }
     }
@@ -221,18 +222,18 @@ impl Harness {
                     let (_ledger, index) = &self.ledgers[&group];
                     inputs.push(Input::Barrier(ticket, Ok(Index(*index))));
                 }
-                Effect::Answer(id, result) => self.responses.push((id, result)),
-                Effect::Tell(_call, event) => self.events.push(event),
+                Effect::Respond(id, result) => self.responses.push((id, result)),
+                Effect::CallEvent(_call, event) => self.events.push(event),
                 Effect::StartWork(work, order) => {
                     self.work.push((work, *order));
                     if !self.queue_work {
-                        inputs.push(Input::WorkSaid(work, Word::Begun));
+                        inputs.push(Input::WorkUpdate(work, AgentUpdate::Started));
                     }
                 }
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
-                Effect::KeepLearnt(state) => self.policy_state = Some(state),
+                Effect::SavePolicyState(state) => self.policy_state = Some(state),
                 Effect::Prepare(ticket, Preparation { digest, slot, .. }) => {
                     self.prepared += 1;
                     // An agent's plugin is named after its capability, and the test may add
@@ -240,7 +241,7 @@ impl Harness {
                     let name = slot.strip_prefix("agent:").unwrap_or_default().to_owned();
                     let capabilities = [name].into_iter().chain(self.extra_capability.clone());
                     let capabilities = CapabilitySet::from(capabilities.collect::<Vec<_>>());
-                    let fit = Fit { origin: None, capabilities };
+                    let fit = PreparedComponent { origin: None, capabilities };
                     let result = self.prepare_error.clone().map_or(Ok(fit), Err);
                     inputs.push(Input::Prepared(ticket, digest, result));
                 }
@@ -261,7 +262,7 @@ impl Harness {
 
     fn control(&mut self, from: NodeId, frame: &ControlFrame) {
         let frame = frame::encode(frame);
-        self.feed(Input::Wire(WireEvent::Frame { from, lane: Lane::Control, frame }));
+        self.feed(Input::Network(NetworkEvent::Frame { from, lane: Lane::Control, frame }));
     }
 
     /// Commits the held proposals.
@@ -306,21 +307,21 @@ impl Harness {
             let due = self.kernel.poll_timeout().unwrap_or(end);
             self.now = due.max(self.now + Duration::from_millis(1)).min(end);
             self.steps += 1;
-            self.kernel.settle(self.now());
+            self.kernel.tick(self.now());
             for input in self.run_effects() {
                 self.feed(input);
             }
         }
     }
 
-    fn request(&mut self, request: Request) -> AskId {
+    fn request(&mut self, request: Request) -> ApiRequestId {
         self.last_id += 1;
-        let id = AskId(self.last_id);
-        self.feed(Input::Ask { id, request, within: TIMEOUT });
+        let id = ApiRequestId(self.last_id);
+        self.feed(Input::Request { id, request, timeout: TIMEOUT });
         id
     }
 
-    fn response(&mut self, id: AskId) -> Option<Result<Reply, Refusal>> {
+    fn response(&mut self, id: ApiRequestId) -> Option<Result<Reply, RequestError>> {
         let at = self.responses.iter().position(|(other, _)| *other == id)?;
         Some(self.responses.remove(at).1)
     }
@@ -364,11 +365,11 @@ impl Harness {
         (agent, incarnation)
     }
 
-    fn take(&mut self, (agent, incarnation): (AgentId, Incarnation), wait_ms: u64) -> AskId {
+    fn take(&mut self, (agent, incarnation): (AgentId, Incarnation), wait_ms: u64) -> ApiRequestId {
         self.request(Request::Take { agent, incarnation, max: 1, wait_ms, holding: None })
     }
 
-    fn leases(&mut self, id: AskId) -> Vec<LeaseGrant> {
+    fn leases(&mut self, id: ApiRequestId) -> Vec<LeaseGrant> {
         let reply = self.response(id).expect("answered").expect("not refused");
         let Reply::Leases(grants) = reply else { panic!("{reply:?}") };
         grants
@@ -414,12 +415,18 @@ fn placement_is_recorded_with_its_outcome() {
         last.into_iter().next().expect("one decision")
     };
     let found = last(&mut env);
-    assert_eq!((found.work, found.pool.as_str()), (Work::Task, "[echo] in namespace `default`"));
+    assert_eq!(
+        (found.work, found.pool.as_str()),
+        (WorkKind::Task, "[echo] in namespace `default`")
+    );
     assert_eq!((found.chosen, found.endpoints[0].in_flight, found.ended), (AgentId(1), 0, None));
     env.advance(Duration::from_millis(3));
     let (work, _order) = env.work.pop().expect("work was started");
     env.feed(Input::WorkEnded(work, Ok(Payload::default())));
-    assert_eq!(last(&mut env).ended, Some(Ended { took_us: 3000, how: How::Ok }));
+    assert_eq!(
+        last(&mut env).ended,
+        Some(FinishedAttempt { took_us: 3000, how: AttemptOutcome::Ok })
+    );
 }
 
 #[test]
@@ -429,7 +436,9 @@ fn work_stays_in_its_namespace() {
     env.advance(LEASE_TTL);
     assert_eq!(env.state(ours), TaskState::Queued, "the capable agent stays idle");
     assert!(env.work.is_empty());
-    let Reply::Why(why) = env.reply(Request::Why(ours, Consistency::Linearizable)) else {
+    let Reply::RoutingHistory(why) =
+        env.reply(Request::RoutingHistory(ours, Consistency::Linearizable))
+    else {
         panic!("expected an explanation")
     };
     let waits = why.waits.expect("still waiting");
@@ -438,7 +447,7 @@ fn work_stays_in_its_namespace() {
     let foreign = CallSpec { namespace: "ours".to_owned(), ..call("echo") };
     env.feed(Input::Call { id: CallId(1), spec: Box::new(foreign) });
     env.advance(Duration::from_millis(600));
-    assert!(matches!(&env.events[..], [Err(Refusal::Timeout(why))] if why.contains("`ours`")));
+    assert!(matches!(&env.events[..], [Err(RequestError::Timeout(why))] if why.contains("`ours`")));
 
     let theirs = env.submit_spec(TaskSpec { namespace: "theirs".to_owned(), ..task("echo") });
     assert_eq!(env.state(theirs), TaskState::Leased, "a task of its namespace is assigned");
@@ -471,7 +480,7 @@ fn silent_worker_loses_lease_and_late_result_is_rejected() {
     let second = env.leases(poll).remove(0);
     assert!(second.lease.token > first.lease.token, "a newer token fences the older one");
     let late = env.request(Request::Complete(task, first.lease.token, Payload::default()));
-    assert!(matches!(env.response(late), Some(Err(Refusal::Conflict(_)))));
+    assert!(matches!(env.response(late), Some(Err(RequestError::Conflict(_)))));
     let Reply::Done = env.reply(Request::Complete(task, second.lease.token, Payload::default()))
     else {
         panic!("the holder completes");
@@ -489,7 +498,7 @@ fn heartbeats_renew_lease_without_log_entries() {
     let before = env.index(GroupId::SYSTEM);
     for _ in 0..5 {
         env.advance(LEASE_TTL / 2);
-        let Reply::Done = env.reply(Request::Beat(worker.0, worker.1, None)) else {
+        let Reply::Done = env.reply(Request::Heartbeat(worker.0, worker.1, None)) else {
             panic!("the heartbeat is accepted");
         };
     }
@@ -516,7 +525,7 @@ fn start_timeout_requeues_task_as_lost_attempt() {
     assert_eq!(env.state(task), TaskState::Leased);
 
     for _ in 0..3 {
-        let Reply::Done = env.reply(Request::Beat(worker.0, worker.1, None)) else {
+        let Reply::Done = env.reply(Request::Heartbeat(worker.0, worker.1, None)) else {
             panic!("the heartbeat is accepted");
         };
         env.advance(Duration::from_millis(120));
@@ -524,7 +533,9 @@ fn start_timeout_requeues_task_as_lost_attempt() {
     assert_eq!(env.state(task), TaskState::Queued, "heartbeats do not count as a start");
     let view = env.ledger().task(task).expect("a record");
     assert_eq!((view.attempts, view.failures), (1, 0), "the attempt is lost, and no failure");
-    let Reply::Why(why) = env.reply(Request::Why(task, Consistency::Linearizable)) else {
+    let Reply::RoutingHistory(why) =
+        env.reply(Request::RoutingHistory(task, Consistency::Linearizable))
+    else {
         panic!("expected an explanation")
     };
     let ended = why.decisions[0].ended.as_deref();
@@ -559,7 +570,7 @@ fn lease_committed_after_disconnect_waits_for_next_poll() {
     let task = env.submit("echo");
     env.held = Some(Vec::new());
     let gone = env.take(worker, 10_000);
-    env.feed(Input::Forget(gone));
+    env.feed(Input::CancelRequest(gone));
     env.release();
     assert_eq!(env.state(task), TaskState::Leased);
     let poll = env.take(worker, 1_000);
@@ -624,7 +635,7 @@ fn request_waits_for_leader_until_deadline() {
     env.lead(false);
     let lost = env.request(Request::Policies(Consistency::Linearizable));
     env.advance(TIMEOUT);
-    assert!(matches!(env.response(lost), Some(Err(Refusal::Unavailable(_)))));
+    assert!(matches!(env.response(lost), Some(Err(RequestError::Unavailable(_)))));
 }
 
 fn call(capability: &str) -> CallSpec {
@@ -660,5 +671,5 @@ fn call_without_agent_times_out() {
     env.feed(Input::Call { id: CallId(1), spec: Box::new(call("sing")) });
     assert!(env.events.is_empty());
     env.advance(Duration::from_millis(600));
-    assert!(matches!(&env.events[..], [Err(Refusal::Timeout(why))] if why.contains("sing")));
+    assert!(matches!(&env.events[..], [Err(RequestError::Timeout(why))] if why.contains("sing")));
 }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::{AgentId, GroupId, Incarnation, Index, Time};
 
 /// An offer expires unless it is repeated within this time.
@@ -22,7 +22,7 @@ struct Offer {
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     table: BTreeMap<AgentId, Offer>,
-    expiries: Clocks<AgentId>,
+    expiries: Deadlines<AgentId>,
 }
 
 impl Offers {
@@ -61,13 +61,13 @@ impl Offers {
     }
 
     pub(super) fn expire(&mut self, now: Time) {
-        while let Some(agent) = self.expiries.take(now) {
+        while let Some(agent) = self.expiries.pop_expired(now) {
             self.table.remove(&agent);
         }
     }
 
     fn remove(&mut self, agent: AgentId) -> Option<Offer> {
-        self.expiries.stop(agent);
+        self.expiries.cancel(agent);
         self.table.remove(&agent)
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_ledger::{Command, Ledger, NodeDown, Outcome, ShardCommand, SystemCommand};
 use quorate_types::kv::LeaseId;
-use quorate_types::{GroupId, NodeId, Role};
+use quorate_types::{GroupId, GroupRole, NodeId};
 
 use super::placement::AssignBatch;
 use super::{Leader, LedGroup, REPROPOSE_DELAY};
@@ -42,10 +42,10 @@ impl Leader {
                 continue;
             }
             let role = cx.config.layout.role(group);
-            if role != Role::Shard {
+            if role != GroupRole::Shard {
                 led.declare_down(cx, group, cluster);
             }
-            if role == Role::System {
+            if role == GroupRole::System {
                 continue;
             }
             led.adopt(cx, group);
@@ -138,7 +138,7 @@ impl LedGroup {
             (&mut self.run_timers, "the attempt ran longer than its run timeout"),
         ];
         for (timers, reason) in expired {
-            let leases = timers.run_out(now, now + REPROPOSE_DELAY, EXPIRE_BATCH);
+            let leases = timers.rearm_expired(now, now + REPROPOSE_DELAY, EXPIRE_BATCH);
             if !leases.is_empty() {
                 let command = ShardCommand::Expire { leases, reason: reason.to_owned() };
                 self.proposals.insert(cx.propose(group, command), Proposal::Expire);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate_ledger::Ledger;
 use quorate_types::Time;
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::kv::LeaseId;
 
 use super::REPROPOSE_DELAY;
@@ -20,7 +20,7 @@ const TIMERS_SLACK: usize = 1024;
 
 #[derive(Debug, Default)]
 pub(super) struct KvLeases {
-    timers: Clocks<LeaseId>,
+    timers: Deadlines<LeaseId>,
     /// The lowest id that has never had a timer. Ids are assigned in order.
     next_unseen: LeaseId,
     /// Leases whose expiry is proposed, and which can no longer be renewed.
@@ -29,7 +29,7 @@ pub(super) struct KvLeases {
 
 impl KvLeases {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.timers.first()
+        self.timers.earliest()
     }
 
     /// Starts timers for new leases.
@@ -55,13 +55,13 @@ impl KvLeases {
     pub(super) fn take_expired(&mut self, now: Time, ledger: &Ledger) -> Vec<LeaseId> {
         let mut expired = Vec::new();
         while let due =
-            self.timers.run_out(now, now + REPROPOSE_DELAY, EXPIRE_BATCH - expired.len())
+            self.timers.rearm_expired(now, now + REPROPOSE_DELAY, EXPIRE_BATCH - expired.len())
             && !due.is_empty()
         {
             for lease in due {
                 match ledger.kv_lease_ttl(lease) {
                     Some(_) => expired.push(lease),
-                    None => self.timers.stop(lease),
+                    None => self.timers.cancel(lease),
                 }
             }
         }

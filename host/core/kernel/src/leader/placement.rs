@@ -11,15 +11,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{
-    Candidate, Choice, Decided, PolicyRef, Pool, PoolId, Pools, Recorder, Versions,
+    Candidate, Choice, ChoiceToken, PolicyRef, Pool, PoolId, Pools, Recorder, Versions,
 };
-use quorate_ledger::{Agent, Assignment, Ledger, Unassigned};
+use quorate_ledger::{Agent, AssignError, Assignment, Ledger};
 use quorate_policy::{Outcome, Snapshot};
-use quorate_types::attestation::Witness;
+use quorate_types::attestation::Attester;
 use quorate_types::member::key_of_peer;
-use quorate_types::replay::Work;
+use quorate_types::replay::WorkKind;
 use quorate_types::time::micros;
-use quorate_types::{AgentId, GroupId, NodeId, TaskId, TaskState, Time, Token, Wanted};
+use quorate_types::{AgentId, GroupId, NodeId, Requirements, TaskId, TaskState, Time, Token};
 
 use super::Leader;
 use crate::cluster::Cluster;
@@ -43,9 +43,9 @@ pub(super) struct TaskBalancer {
 
 impl TaskBalancer {
     pub(super) fn new(config: &KernelConfig, versions: &Versions) -> Self {
-        let mut recorder = Recorder::of(Work::Task);
+        let mut recorder = Recorder::of(WorkKind::Task);
         if !config.records_decisions {
-            recorder.switch_off();
+            recorder.disable();
         }
         Self { pools: versions.clone().into(), recorder }
     }
@@ -62,9 +62,9 @@ impl TaskBalancer {
 /// A policy's choice whose outcome is not known yet.
 #[derive(Debug)]
 struct Pick {
-    wanted: Arc<Wanted>,
+    wanted: Arc<Requirements>,
     pool: PoolId,
-    decided: Decided,
+    decided: ChoiceToken,
     /// The choice's number in the recorder, if it was recorded.
     recorded: Option<u64>,
 }
@@ -112,7 +112,7 @@ impl Placement {
         balancer: &mut TaskBalancer,
         now: Time,
         batch: AssignBatch,
-        tokens: &[Result<Token, Unassigned>],
+        tokens: &[Result<Token, AssignError>],
     ) {
         self.stale = true;
         for (at, (assignment, pick)) in batch.assignments.iter().zip(batch.picks).enumerate() {
@@ -232,7 +232,7 @@ struct Round<'a> {
     shard: &'a Ledger,
     ledger_time: Time,
     /// The kinds of task that other shards have ready.
-    rivals: Vec<(GroupId, Vec<Arc<Wanted>>)>,
+    rivals: Vec<(GroupId, Vec<Arc<Requirements>>)>,
     /// Whether slots were left to other shards.
     yielded: bool,
 }
@@ -245,7 +245,8 @@ impl Round<'_> {
     /// ever granted. If the lag makes them disagree, the agent gets one lease too many, or a slot
     /// stays free until the next round.
     fn share(&self, cx: &Ctx<'_>, agent: &Agent, slots: u32) -> u32 {
-        let serves = |kinds: &[Arc<Wanted>]| kinds.iter().any(|wanted| agent.spec.serves(wanted));
+        let serves =
+            |kinds: &[Arc<Requirements>]| kinds.iter().any(|wanted| agent.spec.satisfies(wanted));
         let rivals = self.rivals.iter().filter(|(_group, kinds)| serves(kinds));
         let (shards, own) = rivals.fold((1, 0), |(shards, own), (group, _kinds)| {
             (shards + 1, own + u64::from(*group < self.group))
@@ -253,7 +254,7 @@ impl Round<'_> {
         if shards == 1 || slots == 0 {
             return slots;
         }
-        let first = agent.id.0.wrapping_add(cx.view.given(agent.id));
+        let first = agent.id.0.wrapping_add(cx.view.leases_granted(agent.id));
         slots_for_shard(first, u64::from(slots), own, shards)
     }
 }
@@ -291,7 +292,7 @@ impl Leader {
             return Vec::new();
         }
         placement.stale = false;
-        let ready = |shard: &Ledger| shard.wanted(ledger_time).cloned().collect::<Vec<_>>();
+        let ready = |shard: &Ledger| shard.ready_queues(ledger_time).cloned().collect::<Vec<_>>();
         let mut rivals = Vec::new();
         if placement.yielding_since.is_none_or(|since| now < since + YIELD_MAX) {
             let others = cx.view.shards().filter(|other| other.group() != group);
@@ -299,7 +300,7 @@ impl Leader {
         }
         let mut kinds = ready(shard);
         // Tasks that some nodes have already run go first, or new tasks would starve them.
-        kinds.sort_by_key(|wanted| Reverse(wanted.elsewhere.len()));
+        kinds.sort_by_key(|wanted| Reverse(wanted.excluded_nodes.len()));
         let mut round = Round { cluster, group, shard, ledger_time, rivals, yielded: false };
         let place = |wanted| self.place_kind(cx, routing, &mut round, wanted);
         let batches: Vec<AssignBatch> = kinds.into_iter().filter_map(place).collect();
@@ -314,7 +315,7 @@ impl Leader {
         cx: &Ctx<'_>,
         routing: &mut Routing,
         round: &mut Round<'_>,
-        mut wanted: Arc<Wanted>,
+        mut wanted: Arc<Requirements>,
     ) -> Option<AssignBatch> {
         let mut free = self.free_slots(cx, round, &wanted);
         if free.slots == 0 {
@@ -332,19 +333,22 @@ impl Leader {
             return None;
         }
         // All tasks of a kind share one pool and its state, whichever nodes they exclude.
-        if !wanted.elsewhere.is_empty() {
-            wanted = Arc::new(Wanted { elsewhere: Vec::new(), ..Wanted::clone(&wanted) });
+        if !wanted.excluded_nodes.is_empty() {
+            wanted = Arc::new(Requirements {
+                excluded_nodes: Vec::new(),
+                ..Requirements::clone(&wanted)
+            });
         }
         let instance = |policy: &PolicyRef, state: Option<&Snapshot>| {
             cx.state.source.open(policy, cx.config.seed, state)
         };
         let TaskBalancer { pools, recorder } = &mut self.balancer;
-        pools.take_up(&wanted, instance);
+        pools.switch_if_outdated(&wanted, instance);
         // Every round rebuilds the table, so its revision and its last shard do not matter.
         let (id, pool) =
             pools.open(&wanted, 0, |versions: &Versions| Pool::new(versions, 1, instance));
         start_round(pool, &free, tasks.len());
-        pool.forget_but(|agent, _open| cx.view.agent(agent).is_some());
+        pool.retain_agents(|agent, _open| cx.view.agent(agent).is_some());
         let mut batch = AssignBatch::default();
         for (at, task) in tasks.iter().copied().enumerate() {
             let Some(choice) = choose(pool, &mut free, tasks.len() - at) else { break };
@@ -362,9 +366,9 @@ impl Leader {
                 policy: self.policy.name.clone(),
                 fallback: choice.fallback,
                 candidates: choice.candidates,
-                reading: choice.reading,
-                term_ms: lease_ttl_ms(round.shard, task, cx.config.lease_term),
-                witness: attester,
+                load: choice.reading,
+                term_ms: lease_ttl_ms(round.shard, task, cx.config.lease_ttl),
+                attester,
             };
             trace_assignment(cx, &assignment);
             placement.in_flight.insert(task);
@@ -382,7 +386,7 @@ impl Leader {
         (!batch.assignments.is_empty()).then_some(batch)
     }
 
-    fn free_slots(&self, cx: &Ctx<'_>, round: &mut Round<'_>, wanted: &Wanted) -> FreeSlots {
+    fn free_slots(&self, cx: &Ctx<'_>, round: &mut Round<'_>, wanted: &Requirements) -> FreeSlots {
         let mut free = FreeSlots::default();
         for agent in cx.view.agents_for(wanted) {
             let is_current = round.shard.assignable(agent.id) == Some(agent.incarnation);
@@ -409,9 +413,9 @@ impl Leader {
 }
 
 /// The key that signs a node's results. Every peer id in the member list contains its key.
-fn attester(cx: &Ctx<'_>, node: NodeId) -> Option<Witness> {
-    let member = cx.view.roster().members().find(|member| member.id == node)?;
-    key_of_peer(&member.peer).ok().map(|key| Witness { node, key })
+fn attester(cx: &Ctx<'_>, node: NodeId) -> Option<Attester> {
+    let member = cx.view.member_list().members().find(|member| member.id == node)?;
+    key_of_peer(&member.peer).ok().map(|key| Attester { node, key })
 }
 
 fn lease_ttl_ms(shard: &Ledger, task: TaskId, default: Duration) -> u64 {
@@ -436,7 +440,7 @@ fn trace_assignment(cx: &Ctx<'_>, assignment: &Assignment) {
 #[cfg(test)]
 mod tests {
     use quorate_dispatch::{NativeSource, PolicySource as _};
-    use quorate_types::{Incarnation, LoadReading};
+    use quorate_types::{Incarnation, LoadSample};
 
     use super::*;
 
@@ -450,7 +454,7 @@ mod tests {
                 node: NodeId(1),
                 capacity: 10,
                 weight: 1,
-                reading: LoadReading::default(),
+                reading: LoadSample::default(),
             };
             free.add(candidate, *slots);
         }

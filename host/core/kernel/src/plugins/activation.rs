@@ -10,16 +10,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_ledger::{
     Activate, FEATURE_LEVEL_ROLLOUTS, Offer, SLOT_BALANCER, SystemCommand, check_plan,
 };
-use quorate_types::limits::PREPARE_WITHIN;
-use quorate_types::plugin::{AGENT_SLOTS, PluginOrigin};
+use quorate_types::limits::PREPARE_TIMEOUT;
+use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
 use quorate_types::view::PolicyView;
-use quorate_types::{Digest, NodeId, PolicyEpoch, Refusal, Reply, Request};
+use quorate_types::{Digest, NodeId, PolicyEpoch, Reply, Request, RequestError};
 
 use super::{Cause, Plugins, READY, dry_run, rollout, trust};
 use crate::agents::Agents;
 use crate::context::{Ctx, needs_upgrade};
 use crate::frame::{OpResult, OperationError, Response};
-use crate::io::{PREPARED_KEPT, Unfit};
+use crate::io::{PREPARED_CACHE_SIZE, PreparationError};
 use crate::message::{ApplySpec, PendingId, Purpose, Target, ToRequests};
 use crate::routing::Routing;
 
@@ -80,7 +80,7 @@ impl Activations {
         let Some(Activation { spec, .. }) = self.in_flight.remove(&id) else { return };
         let Some(mut view) = cx.view.policies().into_iter().find(|view| view.slot == spec.slot)
         else {
-            return cx.reject(id, Refusal::NotFound(format!("slot {}", spec.slot)));
+            return cx.reject(id, RequestError::NotFound(format!("slot {}", spec.slot)));
         };
         // Report on the requested component, even while another is still active.
         view.nodes = self.reports_of(cx, &spec.digest);
@@ -109,7 +109,7 @@ impl Plugins {
         id: PendingId,
         mut spec: ApplySpec,
     ) {
-        if spec.slot.starts_with(AGENT_SLOTS) {
+        if spec.slot.starts_with(AGENT_SLOT_PREFIX) {
             // Agent versions are not monitored, so they have no soak period.
             spec.plan.soak_ms = 0;
         }
@@ -118,9 +118,9 @@ impl Plugins {
         }
         // Every member compiles and caches each component. More activations than the cache holds
         // could evict one that was just activated.
-        if self.activations.in_flight.len() >= PREPARED_KEPT {
+        if self.activations.in_flight.len() >= PREPARED_CACHE_SIZE {
             let what = "the queue of plugin activations".to_owned();
-            return cx.reject(id, Refusal::Busy { what, retry_after_ms: 500 });
+            return cx.reject(id, RequestError::Busy { what, retry_after_ms: 500 });
         }
         let ApplySpec { slot, digest, allow_slow, config, .. } = &spec;
         let test = (*allow_slow, dry_run(routing, slot, config.clone()));
@@ -132,7 +132,7 @@ impl Plugins {
         for &peer in cx.config.members.keys().filter(|node| cx.state.connected.contains(node)) {
             waiting.insert(peer);
             let purpose = Purpose::Prepare(id, peer);
-            cx.request(purpose, Target::Node(peer), request.clone(), PREPARE_WITHIN);
+            cx.request(purpose, Target::Node(peer), request.clone(), PREPARE_TIMEOUT);
         }
         self.activations
             .in_flight
@@ -149,17 +149,23 @@ impl Plugins {
     ) {
         let result = match result {
             Ok(Response::Api(reply)) if *reply == Reply::Done => Ok(()),
-            Ok(_) => Err(Unfit::NotReady("unexpected response".to_owned())),
+            Ok(_) => Err(PreparationError::NotReady("unexpected response".to_owned())),
             // The node went down meanwhile, so it does not block.
-            Err(OperationError::Refused(Refusal::Unavailable(_))) => {
+            Err(OperationError::Refused(RequestError::Unavailable(_))) => {
                 return self.on_member_cleared(cx, agents, (id, node, "down".to_owned()));
             }
-            Err(OperationError::Refused(Refusal::Denied(reason))) => Err(Unfit::Denied(reason)),
-            Err(OperationError::Refused(Refusal::Conflict(reason))) => {
-                Err(Unfit::Misconfigured(reason))
+            Err(OperationError::Refused(RequestError::Denied(reason))) => {
+                Err(PreparationError::Denied(reason))
             }
-            Err(OperationError::Refused(error)) => Err(Unfit::NotReady(error.to_string())),
-            Err(OperationError::NotLeader(_)) => Err(Unfit::NotReady("no response".to_owned())),
+            Err(OperationError::Refused(RequestError::Conflict(reason))) => {
+                Err(PreparationError::Misconfigured(reason))
+            }
+            Err(OperationError::Refused(error)) => {
+                Err(PreparationError::NotReady(error.to_string()))
+            }
+            Err(OperationError::NotLeader(_)) => {
+                Err(PreparationError::NotReady("no response".to_owned()))
+            }
         };
         self.on_member_prepared(cx, agents, id, node, result);
     }
@@ -170,7 +176,7 @@ impl Plugins {
         agents: &Agents,
         id: PendingId,
         node: NodeId,
-        result: Result<(), Unfit>,
+        result: Result<(), PreparationError>,
     ) {
         let Some(activation) = self.activations.in_flight.get(&id) else { return };
         let Err(error) = result else {
@@ -179,22 +185,25 @@ impl Plugins {
         let next = match &error {
             // Force overrides neither trust, nor a configuration that no node can use, nor a
             // component that the leader could not check.
-            Unfit::Denied(reason) => {
+            PreparationError::Denied(reason) => {
                 self.store_report(cx, agents, (id, node, error.to_string()));
                 if let Some(Activation { spec, .. }) = self.activations.in_flight.remove(&id) {
                     trust::deny_activation(cx, id, spec, format!("node {node}: {reason}"));
                 }
                 return;
             }
-            Unfit::Misconfigured(_) => {
+            PreparationError::Misconfigured(_) => {
                 self.activations.in_flight.remove(&id);
-                return cx.reject(id, Refusal::Invalid(format!("{error}; correct `--config`")));
+                return cx
+                    .reject(id, RequestError::Invalid(format!("{error}; correct `--config`")));
             }
-            Unfit::Absent(_) if node == cx.config.node => "store it first",
-            Unfit::Absent(_) | Unfit::NotReady(_) if activation.spec.force => {
+            PreparationError::Absent(_) if node == cx.config.node => "store it first",
+            PreparationError::Absent(_) | PreparationError::NotReady(_)
+                if activation.spec.force =>
+            {
                 return self.on_member_cleared(cx, agents, (id, node, error.to_string()));
             }
-            Unfit::Absent(_) | Unfit::NotReady(_) => {
+            PreparationError::Absent(_) | PreparationError::NotReady(_) => {
                 "run `quorate plugin check` for details, or apply it with `--force`: a node that \
                  cannot run it then uses the native fallback, or keeps the agent's current version"
             }
@@ -202,7 +211,7 @@ impl Plugins {
         self.store_report(cx, agents, (id, node, error.to_string()));
         self.activations.in_flight.remove(&id);
         let reason = format!("node {node} is not ready for the component: {error}; {next}");
-        cx.reject(id, Refusal::Conflict(reason));
+        cx.reject(id, RequestError::Conflict(reason));
     }
 
     fn store_report(&mut self, cx: &Ctx<'_>, agents: &Agents, (id, node, status): Report) {
@@ -256,10 +265,10 @@ impl Plugins {
     }
 }
 
-fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), Refusal> {
+fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
     let ApplySpec { slot, name, digest, force, allow_slow: _, plan, config } = spec;
-    let invalid = |reason: &str| Err(Refusal::Invalid(reason.to_owned()));
-    let is_agent = slot.starts_with(AGENT_SLOTS);
+    let invalid = |reason: &str| Err(RequestError::Invalid(reason.to_owned()));
+    let is_agent = slot.starts_with(AGENT_SLOT_PREFIX);
     if is_agent && !config.is_empty() {
         return invalid(
             "an agent has no configuration; pass settings as input, or store them as keys",
@@ -267,7 +276,7 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), Refusal> {
     }
     if slot != SLOT_BALANCER && !is_agent {
         return invalid(&format!(
-            "there is no slot `{slot}`; use {SLOT_BALANCER}, or {AGENT_SLOTS}NAME for a plugin's agents"
+            "there is no slot `{slot}`; use {SLOT_BALANCER}, or {AGENT_SLOT_PREFIX}NAME for a plugin's agents"
         ));
     }
     if is_agent && !plan.stages.is_empty() {
@@ -283,7 +292,7 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), Refusal> {
         );
     }
     if rollout::is_quarantined(cx, digest) && !force {
-        return Err(Refusal::Conflict(format!(
+        return Err(RequestError::Conflict(format!(
             "`{name}` was rolled back automatically too often; see `quorate policy history`, or \
              apply it anyway with `--force`"
         )));

@@ -4,10 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::rollout::Arm;
+use quorate_types::rollout::VersionStats;
 use quorate_types::{NodeId, PolicyEpoch, Time};
 
-pub(super) type StatsByVersion = BTreeMap<PolicyEpoch, Arm>;
+pub(super) type StatsByVersion = BTreeMap<PolicyEpoch, VersionStats>;
 
 /// A report older than this no longer describes its member.
 const STALE: Duration = Duration::from_secs(2);
@@ -58,7 +58,7 @@ impl CanaryStats {
         for (epoch, counters) in
             self.reports.values().filter_map(|(_at, stats)| stats.as_ref()).flatten()
         {
-            all.entry(*epoch).or_default().join(counters);
+            all.entry(*epoch).or_default().merge(counters);
         }
         all
     }
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     fn stats(traps: u64) -> StatsByVersion {
-        StatsByVersion::from([(PolicyEpoch(1), Arm { traps, ..Arm::default() })])
+        StatsByVersion::from([(PolicyEpoch(1), VersionStats { traps, ..VersionStats::default() })])
     }
 
     fn traps(canary: &CanaryStats) -> u64 {

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use quorate_dispatch::{Beside, CONTROL_PPM, PolicyRef, Versions};
-use quorate_ledger::{Course, FEATURE_LEVEL_CAPABILITIES, Policy, SLOT_BALANCER};
-use quorate_types::limits::PREPARE_WITHIN;
+use quorate_dispatch::{CONTROL_PPM, PolicyRef, SecondaryVersion, Versions};
+use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, Policy, SLOT_BALANCER, SlotHistory};
+use quorate_types::limits::PREPARE_TIMEOUT;
 use quorate_types::rollout::WHOLE_PPM;
 use quorate_types::{Digest, PolicyEpoch, Time};
 
@@ -17,7 +17,7 @@ use super::rollout::{current_rollout, history};
 use super::{Cause, POLICY_DEFAULT, Plugins, is_loaded};
 use crate::agents::Agents;
 use crate::context::Ctx;
-use crate::io::{Now, Unfit};
+use crate::io::{Now, PreparationError};
 use crate::message::Message;
 
 /// The delay after a failed preparation. It doubles each time, because every attempt at a bad
@@ -76,7 +76,7 @@ impl Plugins {
             if let Some(missing) = candidate.take_if(|one| !is_loaded(cx, &one.policy.digest)) {
                 self.fetch_balancer(cx, agents, Cause::Candidate, missing.policy.digest);
             }
-            self.versions = Versions { active, beside: candidate };
+            self.versions = Versions { active, secondary: candidate };
             cx.post(Message::PolicyChanged);
         }
         self.activations.finish_adopted(cx);
@@ -86,10 +86,14 @@ impl Plugins {
         self.prepare(cx, agents, cause, (SLOT_BALANCER.to_owned(), digest), None);
     }
 
-    pub(super) fn on_active_fetched(&mut self, cx: &mut Ctx<'_>, result: Result<(), Unfit>) {
+    pub(super) fn on_active_fetched(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        result: Result<(), PreparationError>,
+    ) {
         let fetch = &mut self.fetch;
         // Waiting helps only if the component was not found. A failed check would fail again.
-        fetch.caught_up |= !matches!(result, Err(Unfit::Absent(_)));
+        fetch.caught_up |= !matches!(result, Err(PreparationError::Absent(_)));
         let Err(error) = result else {
             (fetch.active_retry, fetch.active_error) = (None, None);
             return cx.post(Message::PolicyLoaded);
@@ -100,7 +104,7 @@ impl Plugins {
         fetch.active_retry = Some((cx.now.mono + backoff, backoff));
         let policy = &self.versions.active.name;
         tracing::warn!(policy, %error, ?backoff, "cannot load the active policy; retrying");
-        if let Unfit::Denied(reason) = error
+        if let PreparationError::Denied(reason) = error
             && is_new
             && cx.supports(FEATURE_LEVEL_CAPABILITIES)
         {
@@ -112,7 +116,7 @@ impl Plugins {
         &mut self,
         cx: &mut Ctx<'_>,
         agents: &Agents,
-        result: Result<(), Unfit>,
+        result: Result<(), PreparationError>,
     ) {
         let Err(error) = result else {
             self.fetch.synced = None;
@@ -134,7 +138,8 @@ impl Plugins {
         let now = cx.now.mono;
         if !self.fetch.caught_up {
             // A component that embeds a language runtime takes long to compile.
-            let wait = if self.is_preparing(Cause::Active) { PREPARE_WITHIN } else { STARTUP_WAIT };
+            let wait =
+                if self.is_preparing(Cause::Active) { PREPARE_TIMEOUT } else { STARTUP_WAIT };
             self.fetch.caught_up = now >= Time::ZERO + wait || self.has_active_policy(cx, agents);
         }
         if let Some((retry_at, _)) = self.fetch.active_retry.as_mut().filter(|(at, _)| *at <= now) {
@@ -173,14 +178,14 @@ fn reference(policy: &Policy) -> PolicyRef {
 
 /// The version that runs next to the active one: a canary, or the previous version while the new
 /// one soaks. If the limits compare the two, the previous version always keeps a control share.
-fn candidate(history: &Course) -> Option<Beside> {
+fn candidate(history: &SlotHistory) -> Option<SecondaryVersion> {
     let rollout = history.rollout.as_ref()?;
     let control_ppm = if rollout.plan.limits.compare() { CONTROL_PPM } else { 0 };
     // The control share is the end of the key range, so the same keys stay on the previous version.
     let new_up_to = WHOLE_PPM - control_ppm;
-    let (policy, share) = match rollout.trial() {
+    let (policy, share) = match rollout.current_stage() {
         Some(stage) => (&rollout.policy, 0..stage.share_ppm.min(new_up_to)),
         None => (history.before.as_ref()?, new_up_to..WHOLE_PPM),
     };
-    Some(Beside { policy: reference(policy), share })
+    Some(SecondaryVersion { policy: reference(policy), share })
 }

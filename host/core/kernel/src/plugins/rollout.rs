@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
-use quorate_dispatch::{is_judged, verdict};
+use quorate_dispatch::{has_enough_calls, rollback_reason};
 use quorate_ledger::{
-    Advance, Course, FEATURE_LEVEL_ROLLOUTS, Revert, Rollout, SLOT_BALANCER, SystemCommand,
+    Advance, FEATURE_LEVEL_ROLLOUTS, Revert, Rollout, SLOT_BALANCER, SlotHistory, SystemCommand,
 };
-use quorate_types::rollout::Turn;
-use quorate_types::service::Steer;
-use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Refusal, Reply, Request, Time};
+use quorate_types::rollout::RolloutEvent;
+use quorate_types::service::RolloutAction;
+use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Reply, Request, RequestError, Time};
 
 use super::canary_stats::{CanaryStats, StatsByVersion};
 use super::{Cause, Plugins, is_loaded};
@@ -43,8 +43,8 @@ impl Evaluation {
     }
 }
 
-pub(super) fn history<'a>(cx: &Ctx<'a>) -> Option<&'a Course> {
-    cx.view.system().course(SLOT_BALANCER)
+pub(super) fn history<'a>(cx: &Ctx<'a>) -> Option<&'a SlotHistory> {
+    cx.view.system().slot_history(SLOT_BALANCER)
 }
 
 pub(super) fn current_rollout<'a>(cx: &Ctx<'a>) -> Option<&'a Rollout> {
@@ -53,7 +53,8 @@ pub(super) fn current_rollout<'a>(cx: &Ctx<'a>) -> Option<&'a Rollout> {
 
 pub(super) fn is_quarantined(cx: &Ctx<'_>, digest: &Digest) -> bool {
     let steps = history(cx).into_iter().flat_map(|history| &history.steps);
-    let rollbacks = steps.filter(|step| step.turn == Turn::RolledBack && step.digest == *digest);
+    let rollbacks =
+        steps.filter(|step| step.turn == RolloutEvent::RolledBack && step.digest == *digest);
     rollbacks.count() >= ROLLBACKS_MAX
 }
 
@@ -64,9 +65,9 @@ pub(super) fn local_stats(cx: &Ctx<'_>, routing: &Routing) -> StatsByVersion {
     // Calls on a node that lacks the new version would bias the comparison.
     let compares = new.is_none_or(|new| is_loaded(cx, &new.digest));
     let mut stats =
-        if compares { routing.calls().arms.all().clone() } else { StatsByVersion::new() };
+        if compares { routing.calls().version_stats.all().clone() } else { StatsByVersion::new() };
     // While the new version soaks, it may still be compared with the previous one.
-    let is_soaking = rollout.is_some_and(|rollout| rollout.trial().is_none());
+    let is_soaking = rollout.is_some_and(|rollout| rollout.current_stage().is_none());
     let previous = history(cx).filter(|_| is_soaking).and_then(|history| history.before.as_ref());
     for policy in cx.view.policy(SLOT_BALANCER).into_iter().chain(new).chain(previous) {
         if is_loaded(cx, &policy.digest) {
@@ -78,58 +79,68 @@ pub(super) fn local_stats(cx: &Ctx<'_>, routing: &Routing) -> StatsByVersion {
 
 /// The reason to stop a canary whose publisher is no longer trusted.
 fn distrust_reason(cx: &Ctx<'_>, rollout: &Rollout) -> Option<String> {
-    rollout.trial()?;
+    rollout.current_stage()?;
     let publisher = rollout.origin.as_ref()?.publisher;
-    let trusted = cx.view.system().trust().knows(publisher);
+    let trusted = cx.view.system().trust().trusts(publisher);
     (!trusted).then(|| format!("it is signed by {publisher}, who is trusted no more"))
 }
 
 /// Promotes, keeps or rolls back a version at an operator's request. A repeated request succeeds.
-pub(super) fn steer(cx: &mut Ctx<'_>, id: PendingId, slot: &str, epoch: PolicyEpoch, how: Steer) {
+pub(super) fn steer(
+    cx: &mut Ctx<'_>,
+    id: PendingId,
+    slot: &str,
+    epoch: PolicyEpoch,
+    how: RolloutAction,
+) {
     if !cx.supports(FEATURE_LEVEL_ROLLOUTS) {
         return cx.reject(id, needs_upgrade("a promotion or rollback"));
     }
-    let history = cx.view.system().course(slot);
+    let history = cx.view.system().slot_history(slot);
     let (rollout, other_canary) = match history.and_then(|history| history.rollout.as_ref()) {
         Some(rollout) if rollout.policy.epoch == epoch => (Some(rollout), None),
-        Some(other) => (None, other.trial().map(|_stage| other.policy.name.as_str())),
+        Some(other) => (None, other.current_stage().map(|_stage| other.policy.name.as_str())),
         None => (None, None),
     };
-    let is_canary = rollout.is_some_and(|rollout| rollout.trial().is_some());
+    let is_canary = rollout.is_some_and(|rollout| rollout.current_stage().is_some());
     let stages = rollout.map_or(0, |rollout| rollout.plan.stages.len());
     let stages = u32::try_from(stages).unwrap_or(u32::MAX - 1);
     let is_active = cx.view.policy(slot).is_some_and(|policy| policy.epoch == epoch);
     let advance =
         |stage| SystemCommand::AdvancePolicy(Advance { slot: slot.to_owned(), epoch, stage });
     let command = match how {
-        Steer::Promote if is_canary => rollout
+        RolloutAction::Promote if is_canary => rollout
             .and_then(|rollout| distrust_reason(cx, rollout))
             .map_or(Ok(advance(stages)), Err),
-        Steer::Keep if rollout.is_some() && !is_canary => Ok(advance(stages + 1)),
-        Steer::RollBack if is_active && other_canary.is_some() => Err(format!(
+        RolloutAction::Keep if rollout.is_some() && !is_canary => Ok(advance(stages + 1)),
+        RolloutAction::RollBack if is_active && other_canary.is_some() => Err(format!(
             "`{}` is a canary in slot `{slot}`; roll that back first: quorate policy rollback",
             other_canary.unwrap_or_default()
         )),
-        Steer::RollBack if is_canary || is_active => {
+        RolloutAction::RollBack if is_canary || is_active => {
             let (slot, reason) = (slot.to_owned(), "by command".to_owned());
-            Ok(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, measured: false }))
+            Ok(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, automatic: false }))
         }
-        Steer::Promote | Steer::Keep if is_active => return cx.reply(id, Reply::Done),
-        Steer::RollBack if history.is_some_and(|history| was_rolled_back(history, epoch)) => {
+        RolloutAction::Promote | RolloutAction::Keep if is_active => {
             return cx.reply(id, Reply::Done);
         }
-        Steer::Promote | Steer::Keep | Steer::RollBack => Err(format!(
+        RolloutAction::RollBack
+            if history.is_some_and(|history| was_rolled_back(history, epoch)) =>
+        {
+            return cx.reply(id, Reply::Done);
+        }
+        RolloutAction::Promote | RolloutAction::Keep | RolloutAction::RollBack => Err(format!(
             "epoch {epoch} is neither active nor a canary in slot `{slot}`; see `quorate policy history`"
         )),
     };
     match command {
         Ok(command) => cx.propose_for(id, command),
-        Err(reason) => cx.reject(id, Refusal::Conflict(reason)),
+        Err(reason) => cx.reject(id, RequestError::Conflict(reason)),
     }
 }
 
-fn was_rolled_back(history: &Course, epoch: PolicyEpoch) -> bool {
-    let is_rollback = |event| matches!(event, Turn::RolledBack | Turn::Withdrawn);
+fn was_rolled_back(history: &SlotHistory, epoch: PolicyEpoch) -> bool {
+    let is_rollback = |event| matches!(event, RolloutEvent::RolledBack | RolloutEvent::Withdrawn);
     history.steps.iter().any(|step| step.epoch == epoch && is_rollback(step.turn))
 }
 
@@ -158,7 +169,7 @@ impl Plugins {
         self.evaluate(cx, routing);
         for peer in self.evaluation.members.start_round(cx.now.mono, &cx.state.connected) {
             let purpose = Purpose::CanaryStats(peer);
-            cx.request(purpose, Target::Node(peer), Request::PolicyArms, STATS_TIMEOUT);
+            cx.request(purpose, Target::Node(peer), Request::PolicyStats, STATS_TIMEOUT);
         }
         if self.evaluation.members.is_complete() {
             self.evaluate(cx, routing);
@@ -174,7 +185,7 @@ impl Plugins {
     ) {
         let stats = result.ok().and_then(|response| {
             let Response::Api(reply) = response else { return None };
-            if let Reply::Arms(stats) = *reply { Some(stats) } else { None }
+            if let Reply::PolicyStats(stats) = *reply { Some(stats) } else { None }
         });
         self.evaluation.members.record(cx.now.mono, peer, stats);
         if self.evaluation.members.is_complete() {
@@ -195,11 +206,11 @@ impl Plugins {
 
     /// The command that advances or rolls back the rollout, if either is due.
     fn next_step(&self, cx: &Ctx<'_>) -> Option<SystemCommand> {
-        let Course { slot, before: previous, rollout, .. } = history(cx)?;
+        let SlotHistory { slot, before: previous, rollout, .. } = history(cx)?;
         let rollout = rollout.as_ref()?;
         let (slot, epoch) = (slot.clone(), rollout.policy.epoch);
         // The old version is active during the canary stages, and is the candidate afterwards.
-        let old_epoch = match rollout.trial() {
+        let old_epoch = match rollout.current_stage() {
             Some(_stage) => cx.view.policy(SLOT_BALANCER).map(|policy| policy.epoch),
             None => previous.as_ref().map(|previous| previous.epoch),
         };
@@ -207,14 +218,15 @@ impl Plugins {
         let (limits, old, new) =
             (&rollout.plan.limits, stats(old_epoch.unwrap_or_default()), stats(epoch));
         let age = cx.ledger_time(GroupId::SYSTEM).since(rollout.since);
-        let elapsed = age >= Duration::from_millis(rollout.span_ms());
+        let elapsed = age >= Duration::from_millis(rollout.duration_ms());
         // Only traps count against a shadow, or against a soaking version with no baseline left.
-        let compares = rollout.trial().map_or(old.nodes > 0, |stage| stage.share_ppm > 0);
+        let compares = rollout.current_stage().map_or(old.nodes > 0, |stage| stage.share_ppm > 0);
         // A version that has made no choice has not even shown that it does not trap.
-        let is_over = elapsed && new.choices > 0 && (!compares || is_judged(limits, &old, &new));
+        let is_over =
+            elapsed && new.choices > 0 && (!compares || has_enough_calls(limits, &old, &new));
         let distrust = distrust_reason(cx, rollout);
         let measured = distrust.is_none();
-        let reason = distrust.or_else(|| verdict(limits, &old, &new, is_over));
+        let reason = distrust.or_else(|| rollback_reason(limits, &old, &new, is_over));
         // The version may fail, or run, only on a distant member that has not reported yet.
         let is_partial = self.evaluation.members.is_partial(cx.now.mono);
         // A forced version may run nowhere. But one that is still being fetched may run soon.
@@ -223,7 +235,12 @@ impl Plugins {
         match reason.or_else(|| runs_nowhere.then(|| "no node can run it".to_owned())) {
             Some(reason) => {
                 tracing::warn!(policy = rollout.policy.name, reason, "rolling back a policy");
-                Some(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, measured }))
+                Some(SystemCommand::RevertPolicy(Revert {
+                    slot,
+                    epoch,
+                    reason,
+                    automatic: measured,
+                }))
             }
             None if is_over && new.nodes > 0 && !is_partial => {
                 Some(SystemCommand::AdvancePolicy(Advance {

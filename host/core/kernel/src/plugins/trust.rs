@@ -1,10 +1,10 @@
 //! Changes to the plugin registry, and auditing of denied components. A denial is committed to the
 //! audit log before the client hears of it.
 
-use quorate_ledger::{AuditNote, Command, FEATURE_LEVEL_LIBRARY, SystemCommand};
-use quorate_types::plugin::LibraryChange;
+use quorate_ledger::{AuditNote, Command, FEATURE_LEVEL_REGISTRY, SystemCommand};
+use quorate_types::plugin::RegistryChange;
 use quorate_types::text::clipped;
-use quorate_types::{Refusal, Reply};
+use quorate_types::{Reply, RequestError};
 
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::{ApplySpec, PendingId, ToRequests};
@@ -13,8 +13,8 @@ use crate::message::{ApplySpec, PendingId, ToRequests};
 /// denial out of it.
 const NAME_BYTES_MAX: usize = 128;
 
-pub(super) fn change_registry(cx: &mut Ctx<'_>, id: PendingId, change: LibraryChange) {
-    let command = Command::from(SystemCommand::ChangeLibrary(change));
+pub(super) fn change_registry(cx: &mut Ctx<'_>, id: PendingId, change: RegistryChange) {
+    let command = Command::from(SystemCommand::ChangeRegistry(change));
     if cx.supports(command.level()) {
         cx.propose_for(id, command);
     } else {
@@ -23,18 +23,18 @@ pub(super) fn change_registry(cx: &mut Ctx<'_>, id: PendingId, change: LibraryCh
 }
 
 pub(super) fn deny_activation(cx: &mut Ctx<'_>, id: PendingId, spec: ApplySpec, reason: String) {
-    if !cx.supports(FEATURE_LEVEL_LIBRARY) {
+    if !cx.supports(FEATURE_LEVEL_REGISTRY) {
         // There is no audit log at this level.
-        return cx.reject(id, Refusal::Denied(reason));
+        return cx.reject(id, RequestError::Denied(reason));
     }
     let [slot, name] = [spec.slot, spec.name].map(|text| clipped(text, NAME_BYTES_MAX));
     let note = AuditNote {
-        act: "apply policy".to_owned(),
+        operation: "apply policy".to_owned(),
         subject: format!("{name} ({}) to slot {slot}", spec.digest.short()),
         denied: Some(reason.clone()),
     };
-    cx.propose_for(id, SystemCommand::Note(note));
-    cx.post(ToRequests::RejectOnCommit(id, Refusal::Denied(reason)));
+    cx.propose_for(id, SystemCommand::Audit(note));
+    cx.post(ToRequests::RejectOnCommit(id, RequestError::Denied(reason)));
 }
 
 /// Records a denial that a node reported, unless it repeats the subject's latest audit entry.
@@ -43,9 +43,9 @@ pub(super) fn audit_denial(cx: &mut Ctx<'_>, id: PendingId, subject: String, rea
     let audit = cx.view.system().audit(usize::MAX);
     let latest = audit.iter().find(|entry| entry.subject == subject);
     let is_repeat = latest.is_some_and(|entry| entry.denied.as_ref() == Some(&reason));
-    if is_repeat || !cx.supports(FEATURE_LEVEL_LIBRARY) {
+    if is_repeat || !cx.supports(FEATURE_LEVEL_REGISTRY) {
         return cx.reply(id, Reply::Done);
     }
-    let note = AuditNote { act: "host agent".to_owned(), subject, denied: Some(reason) };
-    cx.propose_for(id, SystemCommand::Note(note));
+    let note = AuditNote { operation: "host agent".to_owned(), subject, denied: Some(reason) };
+    cx.propose_for(id, SystemCommand::Audit(note));
 }

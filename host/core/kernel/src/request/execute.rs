@@ -11,7 +11,7 @@ use quorate_ledger::{
 use quorate_types::service::Consistency;
 use quorate_types::view::TaskPage;
 use quorate_types::{
-    AgentId, GroupId, Incarnation, LoadReading, NodeId, Refusal, Reply, Request, TaskId,
+    AgentId, GroupId, Incarnation, LoadSample, NodeId, Reply, Request, RequestError, TaskId,
 };
 
 use super::pending::Origin;
@@ -49,7 +49,7 @@ impl Requests {
             }
             (Operation::Api(_) | Operation::NodeUp { .. }, Some(group)) => {
                 let reason = format!("the request does not belong to group {group}");
-                self.finish(cx, id, reject(Refusal::Invalid(reason)));
+                self.finish(cx, id, reject(RequestError::Invalid(reason)));
             }
             (Operation::Leave, _) => {
                 self.tickets.insert(cx.change_group(GroupId::SYSTEM, GroupChange::Leave), id);
@@ -84,7 +84,7 @@ impl Requests {
             // Requests that are split by group first.
             (Request::Submit(batch), None) => self.fan_out_tasks(cx, id, batch),
             (Request::Kv(requests), None) => self.fan_out_kv(cx, id, requests),
-            (Request::Beat(agent, incarnation, load), None) => {
+            (Request::Heartbeat(agent, incarnation, load), None) => {
                 self.heartbeat(cx, id, (agent, incarnation), load, false);
             }
 
@@ -92,8 +92,8 @@ impl Requests {
             (Request::KvRead(reads, consistency), _) => {
                 self.read(cx, id, consistency, reads.iter().flat_map(|read| read.groups(layout)));
             }
-            (Request::Task(task, consistency) | Request::Why(task, consistency), _) => {
-                match layout.of_task(task) {
+            (Request::Task(task, consistency) | Request::RoutingHistory(task, consistency), _) => {
+                match layout.group_of_task(task) {
                     Some(group) => self.read(cx, id, consistency, once(group)),
                     None => self.finish(cx, id, task_not_found(task)),
                 }
@@ -102,13 +102,13 @@ impl Requests {
             (Request::Agents(_, consistency) | Request::Policies(consistency), _) => {
                 self.read(cx, id, consistency, layout.groups());
             }
-            (Request::Library(consistency) | Request::Audit(_, consistency), _) => {
+            (Request::Registry(consistency) | Request::Audit(_, consistency), _) => {
                 self.read(cx, id, consistency, once(GroupId::SYSTEM));
             }
-            (Request::Fresh(groups), _) => {
+            (Request::ReadBarrier(groups), _) => {
                 match groups.iter().find(|group| layout.groups().all(|known| known != **group)) {
                     None => self.read(cx, id, Consistency::Linearizable, groups.into_iter()),
-                    Some(group) => cx.reject(id, Refusal::NotFound(format!("group {group}"))),
+                    Some(group) => cx.reject(id, RequestError::NotFound(format!("group {group}"))),
                 }
             }
             (Request::Take { agent, incarnation, max, wait_ms, holding }, _) => {
@@ -119,7 +119,7 @@ impl Requests {
             (Request::Members, _) => cx.post(ToCluster::ListMembers(id)),
             (Request::NodeStatus, _) => cx.post(Message::NodeStatus(id)),
             (Request::Cluster, _) => cx.post(Message::ClusterStatus(id)),
-            (Request::PolicyArms, _) => cx.post(ToPlugins::LocalStats(id)),
+            (Request::PolicyStats, _) => cx.post(ToPlugins::LocalStats(id)),
             (Request::Decisions(limit), _) => {
                 cx.post(Message::ListDecisions(id, usize::try_from(limit).unwrap_or(usize::MAX)));
             }
@@ -142,17 +142,17 @@ impl Requests {
             (Request::Complete(task, token, result), Some(group)) => {
                 self.propose(cx, id, group, ShardCommand::Complete { task, token, result });
             }
-            (Request::Vouch(task, token, found, signature), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::Vouch { task, token, found, signature });
+            (Request::Attest(task, token, found, signature), Some(group)) => {
+                self.propose(cx, id, group, ShardCommand::Attest { task, token, found, signature });
             }
             (Request::Fail(task, token, error, retry), Some(group)) => {
                 self.propose(cx, id, group, ShardCommand::Fail { task, token, error, retry });
             }
-            (Request::GiveBack(task, token, reason), Some(group)) => {
+            (Request::ReleaseTask(task, token, reason), Some(group)) => {
                 let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
                 if agent.is_some_and(|agent| agent.spec.node != from) {
                     let reason = format!("task {task} is leased to an agent of another node");
-                    return self.finish(cx, id, reject(Refusal::Conflict(reason)));
+                    return self.finish(cx, id, reject(RequestError::Conflict(reason)));
                 }
                 let leases = vec![(task, token)];
                 self.propose(cx, id, group, ShardCommand::Expire { leases, reason });
@@ -175,11 +175,11 @@ impl Requests {
                 let change = SetCapabilities { agent, incarnation, capabilities };
                 self.propose(cx, id, group, SystemCommand::SetCapabilities(change));
             }
-            (Request::NoteDenied { subject, why: reason }, _) => {
+            (Request::AuditDenial { subject, reason }, _) => {
                 cx.post(ToPlugins::AuditDenial { id, subject, reason });
             }
             (Request::Kv(_), Some(group)) => self.kv.enqueue(group, id),
-            (Request::KvKeep(lease), Some(group)) => {
+            (Request::KeepAlive(lease), Some(group)) => {
                 // Also renew before the barrier, which can be slow because it waits for all earlier
                 // entries. The client was in time, and a later expiry is harmless.
                 cx.post(ToLeader::RenewKvLease(None, lease));
@@ -188,7 +188,7 @@ impl Requests {
             (Request::Renew(task, token), Some(group)) => {
                 cx.post(ToLeader::RenewTask(id, group, task, token));
             }
-            (Request::Beat(agent, incarnation, _load), _) => {
+            (Request::Heartbeat(agent, incarnation, _load), _) => {
                 cx.post(Message::Control(ControlFrame::Alive(vec![(agent, incarnation)])));
                 self.finish(cx, id, reply(Reply::Done));
             }
@@ -199,11 +199,11 @@ impl Requests {
                 let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config };
                 cx.post(ToPlugins::Apply(id, Box::new(spec)));
             }
-            (Request::SteerPolicy { slot, epoch, steer }, _) => {
+            (Request::ControlRollout { slot, epoch, action: steer }, _) => {
                 cx.post(ToPlugins::Steer(id, slot, epoch, steer));
             }
-            (Request::PolicyTrial, _) => cx.post(ToPlugins::ClusterStats(id)),
-            (Request::ChangeLibrary(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),
+            (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id)),
+            (Request::ChangeRegistry(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),
         }
     }
 
@@ -234,7 +234,7 @@ impl Requests {
             Outcome::Submitted(each) => reply(Reply::Submitted(each)),
             Outcome::Activated(epoch, _) => return cx.post(ToPlugins::Committed(id, Some(epoch))),
             Outcome::Offered(_epoch) => return cx.post(ToPlugins::Committed(id, None)),
-            Outcome::Refused(error) => reject(error),
+            Outcome::Rejected(error) => reject(error),
             // Returning a task succeeds even if its lease had already ended.
             Outcome::Requeued { .. } => reply(Reply::Done),
             Outcome::Assigned(_) | Outcome::Swept { .. } | Outcome::Kv(_) => {
@@ -256,32 +256,32 @@ impl Requests {
         let result = match request.as_ref() {
             Request::Task(task, _) => match cx.view.task(*task) {
                 Some(view) => reply(Reply::Task(Box::new(view), stale)),
-                None if cx.view.was_forgotten(*task) => {
-                    reject(Refusal::NotFound(format!("task {task} (finished, record expired)")))
-                }
+                None if cx.view.was_purged(*task) => reject(RequestError::NotFound(format!(
+                    "task {task} (finished, record expired)"
+                ))),
                 None => task_not_found(*task),
             },
             Request::Tasks(filter, _) => match cx.view.tasks(filter) {
                 Ok(page) => reply(Reply::Tasks(TaskPage { stale, ..page })),
                 Err(error) => reject(error),
             },
-            Request::Why(task, _) => cx
+            Request::RoutingHistory(task, _) => cx
                 .view
-                .why(*task)
-                .map_or_else(|| task_not_found(*task), |why| reply(Reply::Why(why))),
-            Request::Library(_) => reply(Reply::Library(cx.view.system().library())),
+                .explain(*task)
+                .map_or_else(|| task_not_found(*task), |why| reply(Reply::RoutingHistory(why))),
+            Request::Registry(_) => reply(Reply::Registry(cx.view.system().plugin_registry())),
             Request::Audit(limit, _) => {
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
                 reply(Reply::Audit(cx.view.system().audit(limit)))
             }
             Request::KvRead(reads, _) => reply(kv::read(cx, reads, stale)),
-            Request::Fresh(_) => reply(Reply::Done),
+            Request::ReadBarrier(_) => reply(Reply::Done),
             Request::Agents(filter, _) => {
                 return cx.post(ToCluster::ListAgents(id, filter.clone()));
             }
             Request::Policies(_) => return cx.post(ToPlugins::ListPolicies(id)),
-            Request::KvKeep(lease) => return cx.post(ToLeader::RenewKvLease(Some(id), *lease)),
-            &Request::Beat(agent, incarnation, load) => {
+            Request::KeepAlive(lease) => return cx.post(ToLeader::RenewKvLease(Some(id), *lease)),
+            &Request::Heartbeat(agent, incarnation, load) => {
                 return self.heartbeat(cx, id, (agent, incarnation), load, true);
             }
             _ => unreachable!("request {id} is not a read"),
@@ -295,7 +295,7 @@ impl Requests {
         cx: &mut Ctx<'_>,
         id: PendingId,
         (agent, incarnation): (AgentId, Incarnation),
-        load: Option<LoadReading>,
+        load: Option<LoadSample>,
         after_barrier: bool,
     ) {
         let has_ended = |record: &Agent| {
@@ -313,12 +313,12 @@ impl Requests {
             record if !after_barrier && !record.is_some_and(has_ended) => {
                 self.reads.enqueue(id, once(GroupId::SYSTEM));
             }
-            None => self.finish(cx, id, reject(Refusal::NotFound(format!("agent {agent}")))),
+            None => self.finish(cx, id, reject(RequestError::NotFound(format!("agent {agent}")))),
             Some(_) => self.finish(cx, id, reject(registration_ended(agent, incarnation))),
         }
     }
 }
 
 fn task_not_found(task: TaskId) -> OpResult {
-    reject(Refusal::NotFound(format!("task {task}")))
+    reject(RequestError::NotFound(format!("task {task}")))
 }

@@ -5,9 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::kv::{self, Act, KvRequest};
+use quorate_types::kv::{self, KvOperation, KvRequest};
 use quorate_types::view::Submitted;
-use quorate_types::{AgentId, GroupId, Incarnation, Refusal, Reply, Request, Submission};
+use quorate_types::{AgentId, GroupId, Incarnation, Reply, Request, RequestError, Submission};
 
 use super::pending::Origin;
 use super::{Requests, into_reply};
@@ -17,7 +17,7 @@ use crate::message::{PendingId, Target};
 
 /// One result per item of the original request, in order.
 #[derive(Debug)]
-struct ItemResults<T>(Vec<Option<Result<T, Refusal>>>);
+struct ItemResults<T>(Vec<Option<Result<T, RequestError>>>);
 
 impl<T: std::fmt::Debug> ItemResults<T> {
     fn new(items: usize) -> Self {
@@ -25,7 +25,11 @@ impl<T: std::fmt::Debug> ItemResults<T> {
     }
 
     /// Stores a part's results. A wrong number of results fails all of the part's items.
-    fn fill(&mut self, indexes: &[usize], results: Result<Vec<Result<T, Refusal>>, Refusal>) {
+    fn fill(
+        &mut self,
+        indexes: &[usize],
+        results: Result<Vec<Result<T, RequestError>>, RequestError>,
+    ) {
         let error = match results {
             Ok(each) if each.len() == indexes.len() => {
                 return indexes
@@ -39,7 +43,7 @@ impl<T: std::fmt::Debug> ItemResults<T> {
         indexes.iter().for_each(|at| self.0[*at] = Some(Err(error.clone())));
     }
 
-    fn in_order(self) -> impl Iterator<Item = Result<T, Refusal>> {
+    fn in_order(self) -> impl Iterator<Item = Result<T, RequestError>> {
         self.0.into_iter().flatten()
     }
 }
@@ -48,9 +52,9 @@ impl<T: std::fmt::Debug> ItemResults<T> {
 enum Collected {
     Submit(ItemResults<Submitted>),
     /// The result of each operation, and the number of operations in each KV request.
-    Kv(ItemResults<kv::Done>, Vec<usize>),
+    Kv(ItemResults<kv::OperationResult>, Vec<usize>),
     /// The first error, if any.
-    Heartbeat(Option<Refusal>),
+    Heartbeat(Option<RequestError>),
 }
 
 #[derive(Debug)]
@@ -62,7 +66,7 @@ pub(super) struct FanOut {
 }
 
 impl FanOut {
-    fn collect(&mut self, part: usize, result: Result<Reply, Refusal>) {
+    fn collect(&mut self, part: usize, result: Result<Reply, RequestError>) {
         self.waiting -= 1;
         let indexes = &self.parts[part];
         match (&mut self.collected, result) {
@@ -108,7 +112,7 @@ impl Requests {
         let mut parts: BTreeMap<GroupId, (Vec<usize>, Vec<Submission>)> = BTreeMap::new();
         let collected = Collected::Submit(ItemResults::new(batch.len()));
         for (at, submission) in batch.into_iter().enumerate() {
-            let group = cx.config.layout.of_submission(&submission);
+            let group = cx.config.layout.group_of_submission(&submission);
             let (indexes, part) = parts.entry(group).or_default();
             indexes.push(at);
             part.push(submission);
@@ -120,19 +124,20 @@ impl Requests {
     /// Splits KV requests by shard. Operations of one request on the same shard stay together.
     pub(super) fn fan_out_kv(&mut self, cx: &mut Ctx<'_>, id: PendingId, requests: Vec<KvRequest>) {
         let mut parts: BTreeMap<GroupId, (Vec<usize>, Vec<KvRequest>)> = BTreeMap::new();
-        let lengths: Vec<usize> = requests.iter().map(|request| request.acts.len()).collect();
+        let lengths: Vec<usize> = requests.iter().map(|request| request.operations.len()).collect();
         let mut count = 0;
         for request in requests {
             let groups: Vec<GroupId> = request.groups(cx.config.layout).collect();
-            let KvRequest { namespace, nonce, acts: operations } = request;
-            let mut by_group: BTreeMap<GroupId, Vec<Act>> = BTreeMap::new();
+            let KvRequest { namespace, request_id: nonce, operations } = request;
+            let mut by_group: BTreeMap<GroupId, Vec<KvOperation>> = BTreeMap::new();
             for (group, operation) in groups.into_iter().zip(operations) {
                 parts.entry(group).or_default().0.push(count);
                 by_group.entry(group).or_default().push(operation);
                 count += 1;
             }
             for (group, operations) in by_group {
-                let part = KvRequest { namespace: namespace.clone(), nonce, acts: operations };
+                let part =
+                    KvRequest { namespace: namespace.clone(), request_id: nonce, operations };
                 parts.entry(group).or_default().1.push(part);
             }
         }
@@ -147,7 +152,7 @@ impl Requests {
         agent: AgentId,
         incarnation: Incarnation,
     ) {
-        let part = |group| (group, Vec::new(), Request::Beat(agent, incarnation, None));
+        let part = |group| (group, Vec::new(), Request::Heartbeat(agent, incarnation, None));
         let parts = cx.config.layout.shards().map(part).collect();
         self.fan_out(cx, id, Collected::Heartbeat(None), parts);
     }

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 
 use quorate_ledger::{Command, Outcome, ShardCommand};
-use quorate_types::kv::{self, KvAnswer, KvRead, KvRequest, OpDone};
+use quorate_types::kv::{self, KvRead, KvRequest, KvResponse, OpResult};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{GroupId, Reply, Request, cbor};
 
 use super::{Requests, too_large};
 use crate::context::Ctx;
 use crate::frame::{Operation, reply};
-use crate::io::{Effect, LogSetback, Ticket};
+use crate::io::{Effect, LogFailure, Ticket};
 use crate::message::PendingId;
 
 /// KV requests per entry. With `ENTRY_BYTES`, this keeps applying one below a few milliseconds.
@@ -101,14 +101,14 @@ impl Requests {
         &mut self,
         cx: &mut Ctx<'_>,
         ticket: Ticket,
-        result: Result<Outcome, LogSetback>,
+        result: Result<Outcome, LogFailure>,
     ) {
         let Some(batch) = self.kv.proposed.remove(&ticket) else { return };
         match result {
             Ok(Outcome::Kv(results)) => {
                 let mut results = results.into_iter();
                 for (id, count) in batch {
-                    let mut own: Vec<KvAnswer> = results.by_ref().take(count).collect();
+                    let mut own: Vec<KvResponse> = results.by_ref().take(count).collect();
                     assert_eq!(own.len(), count, "an entry must answer each of its requests");
                     truncate_values(&mut own);
                     self.finish(cx, id, reply(Reply::Kv(own)));
@@ -116,7 +116,7 @@ impl Requests {
             }
             Ok(other) => unreachable!("a KV entry produced {other:?}"),
             // Propose each request alone, so that none fails because of its neighbours.
-            Err(LogSetback::TooLarge) if batch.len() > 1 => {
+            Err(LogFailure::TooLarge) if batch.len() > 1 => {
                 for (id, count) in batch {
                     if let Some(group) = self.pending.get(id).and_then(|one| one.target.group()) {
                         self.propose_kv(cx, group, vec![(id, count)]);
@@ -142,23 +142,28 @@ pub(super) fn read(cx: &Ctx<'_>, reads: &[KvRead], stale: bool) -> Reply {
         }
         found
     };
-    Reply::KvFound(reads.iter().map(read).collect(), stale)
+    Reply::KvRead(reads.iter().map(read).collect(), stale)
 }
 
 /// Replaces results beyond [`WRITE_REPLY_BYTES`] with an error that says the operation was applied.
-fn truncate_values(results: &mut [KvAnswer]) {
+fn truncate_values(results: &mut [KvResponse]) {
     /// The size of a record without its key and value.
     const OVERHEAD: usize = 128;
-    let size = |done: &OpDone| match done {
-        OpDone::Got(Some(record)) => OVERHEAD + record.key.len() + record.value.0.len(),
-        OpDone::Got(None) | OpDone::Put { .. } | OpDone::Deleted { .. } => 0,
+    let size = |done: &OpResult| match done {
+        OpResult::Got(Some(record)) => OVERHEAD + record.key.len() + record.value.0.len(),
+        OpResult::Got(None) | OpResult::Put { .. } | OpResult::Deleted { .. } => 0,
     };
     let mut budget = WRITE_REPLY_BYTES;
     for outcome in results.iter_mut().flatten() {
         let bytes = match outcome {
-            Ok(kv::Done::Op(done)) => size(done),
-            Ok(kv::Done::Txn { results, .. }) => results.iter().map(size).sum(),
-            Ok(kv::Done::Granted(_) | kv::Done::Revoked | kv::Done::Seat(_)) | Err(_) => 0,
+            Ok(kv::OperationResult::Op(done)) => size(done),
+            Ok(kv::OperationResult::Txn { results, .. }) => results.iter().map(size).sum(),
+            Ok(
+                kv::OperationResult::Granted(_)
+                | kv::OperationResult::Revoked
+                | kv::OperationResult::Seat(_),
+            )
+            | Err(_) => 0,
         };
         match budget.checked_sub(bytes) {
             Some(left) => budget = left,

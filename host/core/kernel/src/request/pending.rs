@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::deadlines::Clocks;
+use quorate_types::deadlines::Deadlines;
 use quorate_types::member::{MemberRequest, NewLeader};
-use quorate_types::{GroupId, NodeId, Refusal, Time};
+use quorate_types::{GroupId, NodeId, RequestError, Time};
 
 use crate::frame::Operation;
-use crate::io::AskId;
+use crate::io::ApiRequestId;
 use crate::message::{PendingId, Purpose, Target};
 
 /// The first retry delay when a reachable leader declines a request. That leader was just elected
@@ -20,7 +20,7 @@ const RESEND_INTERVAL: Duration = Duration::from_secs(1);
 /// The recipient of a request's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
-    Client(AskId),
+    Client(ApiRequestId),
     /// A peer, with the id that the request has there.
     Peer(NodeId, u64),
     /// Another subsystem.
@@ -73,8 +73,8 @@ pub(super) struct Pending {
     pub(super) in_doubt: bool,
     pub(super) backoff: Duration,
     pub(super) step_down: Option<StepDown>,
-    pub(super) error_at_deadline: Option<Refusal>,
-    pub(super) error_on_commit: Option<Refusal>,
+    pub(super) error_at_deadline: Option<RequestError>,
+    pub(super) error_on_commit: Option<RequestError>,
 }
 
 impl Pending {
@@ -113,7 +113,7 @@ impl Pending {
 pub(super) struct PendingTable {
     by_id: BTreeMap<PendingId, Pending>,
     by_requester: BTreeMap<Requester, PendingId>,
-    due: Clocks<PendingId>,
+    due: Deadlines<PendingId>,
     last_id: PendingId,
 }
 
@@ -158,11 +158,11 @@ impl PendingTable {
     }
 
     pub(super) fn next_due(&self) -> Option<Time> {
-        self.due.first()
+        self.due.earliest()
     }
 
     pub(super) fn take_due(&mut self, now: Time) -> Option<PendingId> {
-        self.due.take(now)
+        self.due.pop_expired(now)
     }
 
     pub(super) fn insert(
@@ -195,7 +195,7 @@ impl PendingTable {
 
     pub(super) fn remove(&mut self, id: PendingId) -> Option<Pending> {
         let pending = self.by_id.remove(&id)?;
-        self.due.stop(id);
+        self.due.cancel(id);
         if let Some(requester) = pending.origin.requester() {
             self.by_requester.remove(&requester);
         }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::{GroupId, Index, Refusal, Time};
+use quorate_types::{GroupId, Index, RequestError, Time};
 
 use super::Requests;
 use super::pending::Origin;
@@ -90,7 +90,7 @@ impl Requests {
                 queue.awaiting_apply.extend(ids.map(|id| (index, id)));
                 self.serve_reads(cx, group);
             }
-            Err(OperationError::Refused(busy @ Refusal::Busy { .. })) => {
+            Err(OperationError::Refused(busy @ RequestError::Busy { .. })) => {
                 ids.for_each(|id| self.finish(cx, id, reject(busy.clone())));
             }
             Ok(_) | Err(_) => {

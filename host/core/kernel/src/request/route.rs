@@ -1,26 +1,26 @@
 //! Chooses the node that executes a request: the leader of the request's group, or the receiving
 //! node, which reads its own view or splits the request by group.
 
-use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COMPARED};
+use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES};
 use quorate_types::kv::{KvRequest, group_of_lease};
 use quorate_types::limits::KV_READS_MAX;
-use quorate_types::{GroupId, Refusal, Request};
+use quorate_types::{GroupId, Request, RequestError};
 
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::Target;
 
-pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Refusal> {
+pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, RequestError> {
     let layout = cx.config.layout;
     let local = Target::Node(cx.config.node);
     Ok(match request {
         Request::Submit(batch)
             if batch.iter().any(|one| one.spec.is_compared())
-                && !cx.supports(FEATURE_LEVEL_COMPARED) =>
+                && !cx.supports(FEATURE_LEVEL_ATTESTATION) =>
         {
             return Err(needs_upgrade("comparing results"));
         }
         Request::Submit(batch) => {
-            let mut groups = batch.iter().map(|one| layout.of_submission(one));
+            let mut groups = batch.iter().map(|one| layout.group_of_submission(one));
             match groups.next() {
                 Some(first) if groups.all(|group| group == first) => Target::Leader(first),
                 Some(_) | None => local,
@@ -37,21 +37,21 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Refus
         Request::KvRead(reads, _) if reads.len() > KV_READS_MAX => {
             let reason =
                 format!("{} reads in one request; the limit is {KV_READS_MAX}", reads.len());
-            return Err(Refusal::Invalid(reason));
+            return Err(RequestError::Invalid(reason));
         }
         Request::Membership(request) => match request.group() {
             group if layout.groups().any(|known| known == group) => Target::Leader(group),
-            group => return Err(Refusal::NotFound(format!("group {group}"))),
+            group => return Err(RequestError::NotFound(format!("group {group}"))),
         },
-        Request::KvKeep(lease) => Target::Leader(group_of_lease(layout, *lease)),
+        Request::KeepAlive(lease) => Target::Leader(group_of_lease(layout, *lease)),
         Request::Cancel(task)
         | Request::Renew(task, _)
         | Request::Complete(task, ..)
-        | Request::Vouch(task, ..)
+        | Request::Attest(task, ..)
         | Request::Fail(task, ..)
-        | Request::GiveBack(task, ..) => match layout.of_task(*task) {
+        | Request::ReleaseTask(task, ..) => match layout.group_of_task(*task) {
             Some(group) => Target::Leader(group),
-            None => return Err(Refusal::NotFound(format!("task {task}"))),
+            None => return Err(RequestError::NotFound(format!("task {task}"))),
         },
         Request::ApplyPolicy { config, .. }
             if !config.is_empty() && !cx.supports(FEATURE_LEVEL_CAPABILITIES) =>
@@ -62,11 +62,11 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Refus
         | Request::Deregister(..)
         | Request::Retire { .. }
         | Request::SetCapabilities { .. }
-        | Request::NoteDenied { .. }
+        | Request::AuditDenial { .. }
         | Request::ApplyPolicy { .. }
-        | Request::SteerPolicy { .. }
-        | Request::ChangeLibrary(_)
-        | Request::PolicyTrial => Target::SYSTEM,
+        | Request::ControlRollout { .. }
+        | Request::ChangeRegistry(_)
+        | Request::CanaryStats => Target::SYSTEM,
         // Only the node of the task's agent knows its progress.
         Request::Progress(task) => {
             let agent = cx.view.lease(*task).and_then(|lease| cx.view.agent(lease.agent));
@@ -75,19 +75,19 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Refus
         Request::Task(..)
         | Request::Tasks(..)
         | Request::Agents(..)
-        | Request::Why(..)
+        | Request::RoutingHistory(..)
         | Request::Policies(_)
-        | Request::Library(_)
+        | Request::Registry(_)
         | Request::Audit(..)
         | Request::Decisions(_)
         | Request::KvRead(..)
-        | Request::Fresh(_)
-        | Request::Beat(..)
+        | Request::ReadBarrier(_)
+        | Request::Heartbeat(..)
         | Request::Take { .. }
         | Request::Members
         | Request::Cluster
         | Request::NodeStatus
-        | Request::PolicyArms
+        | Request::PolicyStats
         | Request::PreparePolicy { .. } => local,
     })
 }

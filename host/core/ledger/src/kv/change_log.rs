@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use imbl::Vector;
 
-use quorate_types::kv::{Change, Holder, Revision, SeatKind, Subject, What};
+use quorate_types::kv::{Change, Holder, KvEvent, LockKind, Revision, WatchTarget};
 
 use super::{KeyEntry, Kv, record_size};
 use crate::set_hash::{Canonical, HashWriter, RecordHash};
@@ -18,7 +18,7 @@ const CHANGE_BYTES: u64 = 64;
 pub(crate) enum ChangeKind {
     Put(Arc<KeyEntry>),
     Deleted { key: Arc<str>, expired: bool },
-    Lock { kind: SeatKind, name: Arc<str>, holder: Option<Holder> },
+    Lock { kind: LockKind, name: Arc<str>, holder: Option<Holder> },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,31 +49,31 @@ impl ChangeKind {
             }
     }
 
-    fn matches(&self, subject: &Subject) -> bool {
+    fn matches(&self, subject: &WatchTarget) -> bool {
         match (self, subject) {
-            (Self::Put(stored), Subject::Key(wanted)) => *stored.record.key == **wanted,
-            (Self::Put(stored), Subject::Prefix(prefix)) => {
+            (Self::Put(stored), WatchTarget::Key(wanted)) => *stored.record.key == **wanted,
+            (Self::Put(stored), WatchTarget::Prefix(prefix)) => {
                 stored.record.key.starts_with(&**prefix)
             }
-            (Self::Deleted { key, .. }, Subject::Key(wanted)) => **key == **wanted,
-            (Self::Deleted { key, .. }, Subject::Prefix(prefix)) => key.starts_with(&**prefix),
-            (Self::Lock { kind, name, .. }, Subject::Seat(of, named)) => {
+            (Self::Deleted { key, .. }, WatchTarget::Key(wanted)) => **key == **wanted,
+            (Self::Deleted { key, .. }, WatchTarget::Prefix(prefix)) => key.starts_with(&**prefix),
+            (Self::Lock { kind, name, .. }, WatchTarget::Seat(of, named)) => {
                 kind == of && **name == **named
             }
-            (Self::Lock { .. }, Subject::Key(_) | Subject::Prefix(_))
-            | (Self::Put(_) | Self::Deleted { .. }, Subject::Seat(..)) => false,
+            (Self::Lock { .. }, WatchTarget::Key(_) | WatchTarget::Prefix(_))
+            | (Self::Put(_) | Self::Deleted { .. }, WatchTarget::Seat(..)) => false,
         }
     }
 
     /// Converts the change to the form that watchers receive.
-    pub(crate) fn to_event(&self) -> What {
+    pub(crate) fn to_event(&self) -> KvEvent {
         match self {
-            Self::Put(stored) => What::Put(stored.record.clone()),
+            Self::Put(stored) => KvEvent::Put(stored.record.clone()),
             Self::Deleted { key, expired } => {
-                What::Deleted { key: Arc::clone(key), expired: *expired }
+                KvEvent::Deleted { key: Arc::clone(key), expired: *expired }
             }
             Self::Lock { kind, name, holder } => {
-                What::Seat { kind: *kind, name: Arc::clone(name), holder: holder.clone() }
+                KvEvent::Seat { kind: *kind, name: Arc::clone(name), holder: holder.clone() }
             }
         }
     }
@@ -127,7 +127,7 @@ impl ChangeLog {
     pub(crate) fn after<'a>(
         &'a self,
         namespace: &'a str,
-        subject: &'a Subject,
+        subject: &'a WatchTarget,
         after: Revision,
     ) -> impl Iterator<Item = Change> + 'a {
         let position = self.changes.binary_search_by_key(&after, |(revision, _logged)| *revision);

@@ -15,8 +15,10 @@ use std::time::Duration;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::kv::{Act, ClientId, Done, KvAnswer, Nonce, Op, OpDone, SeatStand};
-use quorate_types::{Digest, Refusal, Time, cbor};
+use quorate_types::kv::{
+    ClientId, KvOperation, KvResponse, LockStatus, Op, OpResult, OperationResult, RequestId,
+};
+use quorate_types::{Digest, RequestError, Time, cbor};
 
 use super::{Kv, record_size};
 use crate::set_hash::{Canonical, HashWriter, RecordHash};
@@ -39,8 +41,8 @@ const RESPONSE_BYTES: u64 = 320;
 /// The memory overhead of a result, excluding its values.
 const OUTCOME_BYTES: u64 = 96;
 
-pub(super) fn response_too_large() -> Refusal {
-    Refusal::TooLarge {
+pub(super) fn response_too_large() -> RequestError {
+    RequestError::TooLarge {
         what: "the answer to this request so far".to_owned(),
         got: RESPONSE_BYTES_MAX + 1,
         limit: RESPONSE_BYTES_MAX,
@@ -51,7 +53,7 @@ pub(super) fn response_too_large() -> Refusal {
 #[serde(deny_unknown_fields)]
 pub(crate) struct CachedResponse {
     /// The request's nonce, with `below` as the session knew it then.
-    pub(crate) nonce: Nonce,
+    pub(crate) nonce: RequestId,
     /// The time on the session clock.
     pub(crate) at: Time,
     /// The digest of the operations, to detect reuse of an idempotency key for another request.
@@ -59,7 +61,7 @@ pub(crate) struct CachedResponse {
     pub(crate) body: Option<Digest>,
     /// Empty if the response was too large to cache.
     #[serde(rename = "answer")]
-    pub(crate) response: KvAnswer,
+    pub(crate) response: KvResponse,
 }
 
 impl CachedResponse {
@@ -72,42 +74,42 @@ impl CachedResponse {
     }
 }
 
-fn bytes_of(response: &KvAnswer) -> u64 {
-    let one = |outcome: &Result<Done, Refusal>| match outcome {
-        Ok(Done::Op(done)) => read_bytes(done),
-        Ok(Done::Txn { results, .. }) => {
+fn bytes_of(response: &KvResponse) -> u64 {
+    let one = |outcome: &Result<OperationResult, RequestError>| match outcome {
+        Ok(OperationResult::Op(done)) => read_bytes(done),
+        Ok(OperationResult::Txn { results, .. }) => {
             results.iter().map(|done| OUTCOME_BYTES + read_bytes(done)).sum()
         }
-        Ok(Done::Granted(_) | Done::Revoked | Done::Seat(_)) => 0,
+        Ok(OperationResult::Granted(_) | OperationResult::Revoked | OperationResult::Seat(_)) => 0,
         Err(error) => u64::try_from(error.to_string().len()).unwrap_or(u64::MAX),
     };
     response.iter().map(|outcome| OUTCOME_BYTES + one(outcome)).sum()
 }
 
-fn read_bytes(done: &OpDone) -> u64 {
+fn read_bytes(done: &OpResult) -> u64 {
     match done {
-        OpDone::Got(record) => record.as_ref().map_or(0, record_size),
-        OpDone::Put { .. } | OpDone::Deleted { .. } => 0,
+        OpResult::Got(record) => record.as_ref().map_or(0, record_size),
+        OpResult::Put { .. } | OpResult::Deleted { .. } => 0,
     }
 }
 
-pub(super) fn body_digest(acts: &[Act]) -> Digest {
+pub(super) fn body_digest(acts: &[KvOperation]) -> Digest {
     Digest::of(&cbor::encode(&acts))
 }
 
 /// Returns whether an operation is read-only in every branch.
-pub(super) fn is_read(act: &Act) -> bool {
+pub(super) fn is_read(act: &KvOperation) -> bool {
     let reads = |op: &Op| matches!(op, Op::Get { .. });
     match act {
-        Act::Op(op) => reads(op),
-        Act::Txn(txn) => txn.then.iter().chain(&txn.otherwise).all(reads),
-        Act::Grant { .. } | Act::Revoke(_) | Act::Seat { .. } => false,
+        KvOperation::Op(op) => reads(op),
+        KvOperation::Txn(txn) => txn.then.iter().chain(&txn.otherwise).all(reads),
+        KvOperation::Grant { .. } | KvOperation::Revoke(_) | KvOperation::Seat { .. } => false,
     }
 }
 
 /// Returns whether every operation failed for lack of capacity, so that a retry should execute.
-fn is_out_of_capacity(response: &KvAnswer) -> bool {
-    let is_full = |one| matches!(one, &Err(Refusal::Busy { .. } | Refusal::Full { .. }));
+fn is_out_of_capacity(response: &KvResponse) -> bool {
+    let is_full = |one| matches!(one, &Err(RequestError::Busy { .. } | RequestError::Full { .. }));
     response.iter().all(is_full)
 }
 
@@ -151,10 +153,10 @@ impl Kv {
     /// Returns the cached response to a retry, or an error if the request must not be executed.
     pub(super) fn cached_response(
         &self,
-        nonce: &Nonce,
+        nonce: &RequestId,
         body: Option<&Digest>,
         acts: usize,
-    ) -> Option<KvAnswer> {
+    ) -> Option<KvResponse> {
         let error = match self.responses.get(&(nonce.client, nonce.seq)) {
             Some(cached) if cached.0.body.as_ref() != body => key_reused(),
             Some(cached) if cached.0.response.is_empty() => response_evicted(nonce),
@@ -165,7 +167,7 @@ impl Kv {
     }
 
     /// Checks that a request without a cached response may be executed.
-    fn check_request(&self, nonce: &Nonce) -> Result<(), Refusal> {
+    fn check_request(&self, nonce: &RequestId) -> Result<(), RequestError> {
         let Some(session) = self.sessions.get(&nonce.client) else {
             return self.check_new_session(nonce);
         };
@@ -174,7 +176,8 @@ impl Kv {
         }
         let limit = self.limits.responses_max;
         // Responses that this request acknowledges are dropped later, but no longer count.
-        let waits = || self.responses.range((nonce.client, nonce.below)..=(nonce.client, u64::MAX));
+        let waits =
+            || self.responses.range((nonce.client, nonce.acked_below)..=(nonce.client, u64::MAX));
         if session.responses >= limit && waits().count() >= limit {
             return Err(super::busy("this client's response cache", limit));
         }
@@ -183,16 +186,16 @@ impl Kv {
 
     /// Checks that there is capacity for another session. Idempotency keys may use only seven
     /// eighths of the table, so that a flood of keys cannot lock out nodes and streams.
-    fn check_new_session(&self, nonce: &Nonce) -> Result<(), Refusal> {
+    fn check_new_session(&self, nonce: &RequestId) -> Result<(), RequestError> {
         let all = self.limits.sessions_max;
-        let limit = if nonce.is_of_key() { all - all / 8 } else { all };
+        let limit = if nonce.is_keyed() { all - all / 8 } else { all };
         if self.sessions.len() < limit {
             return Ok(());
         }
         let expires_at =
             self.longest_idle().map_or(0, |(used, _id)| used + SESSION_TTL.as_secs() + 1);
         let left_s = expires_at.saturating_sub(second(self.counters.clock)).max(1);
-        Err(Refusal::Busy {
+        Err(RequestError::Busy {
             what: format!("the deduplication table ({limit} clients at most)"),
             retry_after_ms: left_s * 1000,
         })
@@ -201,19 +204,19 @@ impl Kv {
     /// Caches a response. Errors are cached too, because the log may contain the request twice.
     pub(super) fn cache_response(
         &mut self,
-        nonce: Nonce,
+        nonce: RequestId,
         body: Option<Digest>,
-        response: &KvAnswer,
+        response: &KvResponse,
         read_only: bool,
     ) {
         let too_large = bytes_of(response) > CACHED_BYTES_MAX;
-        if (too_large && read_only) || (nonce.is_of_key() && is_out_of_capacity(response)) {
+        if (too_large && read_only) || (nonce.is_keyed() && is_out_of_capacity(response)) {
             return;
         }
-        let response = if too_large { KvAnswer::new() } else { response.clone() };
+        let response = if too_large { KvResponse::new() } else { response.clone() };
         let below = self.sessions.get(&nonce.client).map_or(0, |session| session.below);
         // A request cannot acknowledge itself.
-        let nonce = Nonce { below: nonce.below.min(nonce.seq).max(below), ..nonce };
+        let nonce = RequestId { acked_below: nonce.acked_below.min(nonce.seq).max(below), ..nonce };
         self.store_response(CachedResponse { nonce, at: self.counters.clock, body, response });
         while self.totals.response_bytes > self.limits.response_bytes_max {
             let others = self.idle.iter().find(|(_second, id)| *id != nonce.client);
@@ -224,7 +227,7 @@ impl Kv {
 
     /// Stores a new or restored response, and updates its session.
     pub(super) fn store_response(&mut self, cached: CachedResponse) {
-        let Nonce { client: id, seq, below } = cached.nonce;
+        let RequestId { client: id, seq, acked_below: below } = cached.nonce;
         let before = self.sessions.get(&id).copied();
         let mut session = before.unwrap_or_default();
         session.below = session.below.max(below);
@@ -327,18 +330,18 @@ impl Kv {
     }
 }
 
-fn key_reused() -> Refusal {
-    Refusal::Conflict(
+fn key_reused() -> RequestError {
+    RequestError::Conflict(
         "the idempotency key already belongs to another request; use another key, or resend the \
          original request"
             .to_owned(),
     )
 }
 
-fn response_evicted(nonce: &Nonce) -> Refusal {
+fn response_evicted(nonce: &RequestId) -> RequestError {
     let which =
-        if nonce.is_of_key() { "under this key".to_owned() } else { format!("{}", nonce.seq) };
-    Refusal::Conflict(format!(
+        if nonce.is_keyed() { "under this key".to_owned() } else { format!("{}", nonce.seq) };
+    RequestError::Conflict(format!(
         "request {which} is a duplicate or arrived too late, and its response is no longer \
          cached; it was not executed now, so read the keys to check"
     ))
@@ -346,7 +349,8 @@ fn response_evicted(nonce: &Nonce) -> Refusal {
 
 impl Canonical for CachedResponse {
     fn write(&self, out: &mut HashWriter) {
-        let Self { nonce: Nonce { client, seq, below }, at, body, response } = self;
+        let Self { nonce: RequestId { client, seq, acked_below: below }, at, body, response } =
+            self;
         (client.0, *seq, *below).write(out);
         at.write(out);
         body.write(out);
@@ -354,23 +358,23 @@ impl Canonical for CachedResponse {
     }
 }
 
-fn write_outcome(outcome: &Result<Done, Refusal>, out: &mut HashWriter) {
+fn write_outcome(outcome: &Result<OperationResult, RequestError>, out: &mut HashWriter) {
     match outcome {
-        Ok(Done::Op(done)) => {
+        Ok(OperationResult::Op(done)) => {
             0_u8.write(out);
             write_op(done, out);
         }
-        Ok(Done::Txn { held, results }) => {
+        Ok(OperationResult::Txn { held, results }) => {
             (1_u8, *held).write(out);
             results.iter().for_each(|done| write_op(done, out));
         }
-        Ok(Done::Granted(info)) => (2_u8, info.lease).write(out),
-        Ok(Done::Revoked) => 3_u8.write(out),
-        Ok(Done::Seat(SeatStand::Holds { token, revision })) => {
+        Ok(OperationResult::Granted(info)) => (2_u8, info.lease).write(out),
+        Ok(OperationResult::Revoked) => 3_u8.write(out),
+        Ok(OperationResult::Seat(LockStatus::Holds { token, revision })) => {
             (4_u8, *token, *revision).write(out);
         }
-        Ok(Done::Seat(SeatStand::Waits { before })) => (5_u8, *before).write(out),
-        Ok(Done::Seat(SeatStand::Gone)) => 6_u8.write(out),
+        Ok(OperationResult::Seat(LockStatus::Waits { before })) => (5_u8, *before).write(out),
+        Ok(OperationResult::Seat(LockStatus::Gone)) => 6_u8.write(out),
         Err(error) => {
             7_u8.write(out);
             error.to_string().write(out);
@@ -378,14 +382,14 @@ fn write_outcome(outcome: &Result<Done, Refusal>, out: &mut HashWriter) {
     }
 }
 
-fn write_op(done: &OpDone, out: &mut HashWriter) {
+fn write_op(done: &OpResult, out: &mut HashWriter) {
     match done {
-        OpDone::Got(record) => {
+        OpResult::Got(record) => {
             0_u8.write(out);
             record.write(out);
         }
-        OpDone::Put { revision, version } => (1_u8, *revision, *version).write(out),
-        OpDone::Deleted { count, revision } => {
+        OpResult::Put { revision, version } => (1_u8, *revision, *version).write(out),
+        OpResult::Deleted { count, revision } => {
             (2_u8, *count).write(out);
             revision.write(out);
         }

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use imbl::OrdSet;
 
-use quorate_types::kv::{Done, LeaseId, LeaseInfo, Revision};
-use quorate_types::{Refusal, Token};
+use quorate_types::kv::{LeaseId, LeaseInfo, OperationResult, Revision};
+use quorate_types::{RequestError, Token};
 
 use super::{Attached, Batch, Kv, KvLease, busy, full};
 use crate::entry::ApplyAt;
-use crate::limits::LEAP;
+use crate::limits::GENERATION_GAP;
 
 impl Kv {
     pub(super) fn grant(
@@ -19,7 +19,7 @@ impl Kv {
         namespace: &Arc<str>,
         segment: String,
         ttl_ms: u64,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<OperationResult, RequestError> {
         if self.leases.len() >= self.limits.leases_max {
             return Err(busy("the table of leases", self.limits.leases_max));
         }
@@ -29,7 +29,7 @@ impl Kv {
         let lease = KvLease { id, namespace: Arc::clone(namespace), segment, ttl_ms, granted };
         let info = self.describe(&lease);
         self.store_lease(lease);
-        Ok(Done::Granted(info))
+        Ok(OperationResult::Granted(info))
     }
 
     pub(super) fn revoke(
@@ -37,13 +37,13 @@ impl Kv {
         batch: &mut Batch,
         namespace: &str,
         id: LeaseId,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<OperationResult, RequestError> {
         // Revoking is idempotent: a lease that is already gone is not an error.
         if self.leases.get(&id).is_some_and(|lease| &*lease.namespace != namespace) {
             return Err(missing(id));
         }
         self.end_lease(batch, id);
-        Ok(Done::Revoked)
+        Ok(OperationResult::Revoked)
     }
 
     /// Ends a lease, if it exists.
@@ -69,20 +69,20 @@ impl Kv {
         namespace: &str,
         segment: &str,
         id: LeaseId,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let lease = self.leases.get(&id).filter(|lease| &*lease.namespace == namespace);
         let lease = lease.ok_or_else(|| missing(id))?;
         if lease.segment == segment {
             return Ok(());
         }
-        Err(Refusal::Across(format!(
+        Err(RequestError::Across(format!(
             "lease {id} is for `{}`; ask for another for `{segment}`",
             lease.segment
         )))
     }
 
     /// Checks that another key or lock can be attached to the lease.
-    pub(super) fn check_attachable(&self, id: LeaseId) -> Result<(), Refusal> {
+    pub(super) fn check_attachable(&self, id: LeaseId) -> Result<(), RequestError> {
         if self.attached.get(&id).map_or(0, OrdSet::len) >= self.limits.attached_max {
             let next = "grant another lease for what else shall end with it";
             return Err(full(&format!("lease {id}"), self.limits.attached_max, next));
@@ -93,8 +93,8 @@ impl Kv {
     /// Starts a new generation: ends all leases and advances the counters past any used number.
     pub(crate) fn reset_generation(&mut self, at: ApplyAt) {
         let mut batch = Batch::at(at.index);
-        self.counters.leases += LEAP;
-        self.counters.token = Token(self.counters.token.0 + LEAP);
+        self.counters.leases += GENERATION_GAP;
+        self.counters.token = Token(self.counters.token.0 + GENERATION_GAP);
         let held: Vec<LeaseId> = self.leases.keys().copied().collect();
         for lease in held {
             self.end_lease(&mut batch, lease);
@@ -116,6 +116,6 @@ impl Kv {
     }
 }
 
-pub(super) fn missing(id: LeaseId) -> Refusal {
-    Refusal::NotFound(format!("lease {id} (any more)"))
+pub(super) fn missing(id: LeaseId) -> RequestError {
+    RequestError::NotFound(format!("lease {id} (any more)"))
 }

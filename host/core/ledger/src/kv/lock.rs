@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use quorate_types::kv::{Holder, LeaseId, SeatAct, SeatKind, SeatStand, Value, segment};
-use quorate_types::{Refusal, Token};
+use quorate_types::kv::{Holder, LeaseId, LockKind, LockOp, LockStatus, Value, partition_key};
+use quorate_types::{RequestError, Token};
 
 use super::change_log::ChangeKind;
 use super::{Attached, Batch, Kv, busy};
@@ -18,7 +18,7 @@ use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 const HOLDER_BYTES: u64 = 64;
 
 /// Identifies a lock within a namespace.
-pub(super) type LockKey = (SeatKind, Arc<str>);
+pub(super) type LockKey = (LockKind, Arc<str>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -43,7 +43,7 @@ pub(crate) struct Hashed<T> {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Lock {
     pub(crate) namespace: Arc<str>,
-    pub(crate) kind: SeatKind,
+    pub(crate) kind: LockKind,
     pub(crate) name: Arc<str>,
     pub(crate) holder: Hashed<Holder>,
     /// In arrival order.
@@ -132,23 +132,23 @@ impl Kv {
         namespace: &Arc<str>,
         at: LockKey,
         lease: LeaseId,
-        act: SeatAct,
-    ) -> Result<SeatStand, Refusal> {
+        act: LockOp,
+    ) -> Result<LockStatus, RequestError> {
         match act {
-            SeatAct::Acquire { value } => self.acquire(batch, namespace, at, lease, value),
-            SeatAct::Release => {
+            LockOp::Acquire { value } => self.acquire(batch, namespace, at, lease, value),
+            LockOp::Release => {
                 self.leave(batch, namespace, &at, lease);
-                Ok(SeatStand::Gone)
+                Ok(LockStatus::Gone)
             }
-            SeatAct::Withdraw => {
+            LockOp::Withdraw => {
                 let held = self.lock_at(namespace, &at).filter(|lock| lock.holder.lease == lease);
                 if let Some(lock) = held {
                     return Ok(status(lock, lease));
                 }
                 self.leave(batch, namespace, &at, lease);
-                Ok(SeatStand::Gone)
+                Ok(LockStatus::Gone)
             }
-            SeatAct::Proclaim { value } => self.proclaim(batch, namespace, &at, lease, value),
+            LockOp::Proclaim { value } => self.proclaim(batch, namespace, &at, lease, value),
         }
     }
 
@@ -163,17 +163,17 @@ impl Kv {
         at: LockKey,
         lease: LeaseId,
         value: Value,
-    ) -> Result<SeatStand, Refusal> {
-        self.lease_for(namespace, segment(&at.1), lease)?;
+    ) -> Result<LockStatus, RequestError> {
+        self.lease_for(namespace, partition_key(&at.1), lease)?;
         let Some(lock) = self.lock_at(namespace, &at).cloned() else {
             return self.acquire_free(batch, namespace, at, lease, value);
         };
         match status(&lock, lease) {
-            known @ (SeatStand::Holds { .. } | SeatStand::Waits { .. }) => return Ok(known),
-            SeatStand::Gone if self.faults.seat_usurped => {
+            known @ (LockStatus::Holds { .. } | LockStatus::Waits { .. }) => return Ok(known),
+            LockStatus::Gone if self.faults.lock_stolen => {
                 return Ok(self.steal(batch, at, &lock, (lease, value)));
             }
-            SeatStand::Gone => {}
+            LockStatus::Gone => {}
         }
         if lock.waiting.len() >= self.limits.waiting_max {
             return Err(busy(
@@ -199,7 +199,7 @@ impl Kv {
         (kind, name): LockKey,
         lease: LeaseId,
         value: Value,
-    ) -> Result<SeatStand, Refusal> {
+    ) -> Result<LockStatus, RequestError> {
         if self.totals.locks >= self.limits.locks_max {
             return Err(busy("the table of locks and elections", self.limits.locks_max));
         }
@@ -207,7 +207,7 @@ impl Kv {
         self.check_bytes(name_bytes(&name) + value_bytes(&value), 0)?;
         self.attach(Some(lease), Attached::Lock(kind, Arc::clone(&name)));
         let holder = self.promote(batch, (lease, value));
-        let status = SeatStand::Holds { token: holder.token, revision: holder.revision };
+        let status = LockStatus::Holds { token: holder.token, revision: holder.revision };
         let namespace = Arc::clone(namespace);
         self.install(Lock { namespace, kind, name, holder, waiting: Vec::new() });
         Ok(status)
@@ -220,7 +220,7 @@ impl Kv {
         at: LockKey,
         lock: &Lock,
         by: (LeaseId, Value),
-    ) -> SeatStand {
+    ) -> LockStatus {
         let (holder, lease) = (lock.holder.lease, by.0);
         let mut lock = Lock::clone(lock);
         lock.holder = self.promote(batch, by);
@@ -256,10 +256,10 @@ impl Kv {
         at: &LockKey,
         lease: LeaseId,
         value: Value,
-    ) -> Result<SeatStand, Refusal> {
+    ) -> Result<LockStatus, RequestError> {
         let lock = self.lock_at(namespace, at).filter(|lock| lock.holder.lease == lease);
         let Some(lock) = lock else {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "lease {lease} does not hold {} `{}`",
                 at.0, at.1
             )));
@@ -286,13 +286,13 @@ impl Kv {
     ) {
         let Some(lock) = self.lock_at(namespace, at).cloned() else { return };
         match status(&lock, lease) {
-            SeatStand::Gone => return,
-            SeatStand::Waits { .. } => {
+            LockStatus::Gone => return,
+            LockStatus::Waits { .. } => {
                 let mut lock = Lock::clone(&lock);
                 lock.waiting.retain(|waiter| waiter.lease != lease);
                 self.store_lock(lock);
             }
-            SeatStand::Holds { .. } => self.hand_over(batch, namespace, at, &lock),
+            LockStatus::Holds { .. } => self.hand_over(batch, namespace, at, &lock),
         }
         self.detach(Some(lease), &Attached::Lock(at.0, Arc::clone(&at.1)));
     }
@@ -320,13 +320,13 @@ fn value_bytes(value: &Value) -> u64 {
     HOLDER_BYTES + u64::try_from(value.0.len()).unwrap_or(u64::MAX)
 }
 
-fn status(lock: &Lock, lease: LeaseId) -> SeatStand {
+fn status(lock: &Lock, lease: LeaseId) -> LockStatus {
     let Holder { lease: holder, token, revision, .. } = &lock.holder.of;
     if *holder == lease {
-        return SeatStand::Holds { token: *token, revision: *revision };
+        return LockStatus::Holds { token: *token, revision: *revision };
     }
     let position = lock.waiting.iter().position(|waiter| waiter.lease == lease);
-    position.map_or(SeatStand::Gone, |position| SeatStand::Waits {
+    position.map_or(LockStatus::Gone, |position| LockStatus::Waits {
         before: u64::try_from(position + 1).unwrap_or(u64::MAX),
     })
 }

@@ -31,10 +31,10 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::kv::{
-    ClientId, Done, Holder, KvAnswer, KvRecord, KvRequest, LeaseId, Revision, SeatKind,
+    ClientId, Holder, KvRecord, KvRequest, KvResponse, LeaseId, LockKind, OperationResult, Revision,
 };
-use quorate_types::limits::KV_OPEN_MAX;
-use quorate_types::{Faults, Index, Refusal, Time, Token};
+use quorate_types::limits::KV_UNACKED_MAX;
+use quorate_types::{Faults, Index, RequestError, Time, Token};
 
 use crate::entry::ApplyAt;
 use crate::outcome::Outcome;
@@ -82,7 +82,7 @@ impl Default for KvLimits {
             locks_max: 1 << 16,
             waiting_max: 1024,
             sessions_max: 1 << 20,
-            responses_max: usize::try_from(KV_OPEN_MAX).unwrap_or(usize::MAX),
+            responses_max: usize::try_from(KV_UNACKED_MAX).unwrap_or(usize::MAX),
             response_bytes_max: 128 << 20,
             changes_max: 1 << 17,
             change_bytes_max: 32 << 20,
@@ -125,17 +125,17 @@ pub(crate) struct KvLease {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Attached {
     Key(Arc<str>),
-    Lock(SeatKind, Arc<str>),
+    Lock(LockKind, Arc<str>),
 }
 
 /// The keys and locks of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Space {
     pub(crate) keys: OrdMap<Arc<str>, Arc<KeyEntry>>,
-    pub(crate) locks: OrdMap<(SeatKind, Arc<str>), Arc<Lock>>,
+    pub(crate) locks: OrdMap<(LockKind, Arc<str>), Arc<Lock>>,
 }
 
-impl Canonical for SeatKind {
+impl Canonical for LockKind {
     fn write(&self, out: &mut HashWriter) {
         match self {
             Self::Lock => 0_u8,
@@ -238,9 +238,9 @@ impl Kv {
         Outcome::Done
     }
 
-    fn request(&mut self, batch: &mut Batch, request: KvRequest) -> KvAnswer {
-        let KvRequest { namespace, nonce, acts } = request;
-        let of_key = nonce.is_some_and(|nonce| nonce.is_of_key());
+    fn request(&mut self, batch: &mut Batch, request: KvRequest) -> KvResponse {
+        let KvRequest { namespace, request_id: nonce, operations: acts } = request;
+        let of_key = nonce.is_some_and(|nonce| nonce.is_keyed());
         let body = of_key.then(|| dedup::body_digest(&acts));
         if let Some(nonce) = &nonce
             && let Some(response) = self.cached_response(nonce, body.as_ref(), acts.len())
@@ -252,7 +252,7 @@ impl Kv {
         let mut budget = dedup::RESPONSE_BYTES_MAX;
         batch.deleted.0 = 0;
         let acts = acts.into_iter();
-        let response: KvAnswer =
+        let response: KvResponse =
             acts.map(|act| self.act(batch, &namespace, act, &mut budget)).collect();
         if let Some(nonce) = nonce {
             self.cache_response(nonce, body, &response, read_only);
@@ -264,19 +264,19 @@ impl Kv {
         &mut self,
         batch: &mut Batch,
         namespace: &Arc<str>,
-        act: quorate_types::kv::Act,
+        act: quorate_types::kv::KvOperation,
         budget: &mut u64,
-    ) -> Result<Done, Refusal> {
-        use quorate_types::kv::Act;
+    ) -> Result<OperationResult, RequestError> {
+        use quorate_types::kv::KvOperation;
         act.check()?;
         match act {
-            Act::Op(op) => self.op(batch, namespace, op, budget).map(Done::Op),
-            Act::Txn(txn) => self.txn(batch, namespace, txn, budget),
-            Act::Grant { segment, ttl_ms } => self.grant(batch, namespace, segment, ttl_ms),
-            Act::Revoke(lease) => self.revoke(batch, namespace, lease),
-            Act::Seat { kind, name, lease, act } => {
-                self.lock(batch, namespace, (kind, name.into()), lease, act).map(Done::Seat)
-            }
+            KvOperation::Op(op) => self.op(batch, namespace, op, budget).map(OperationResult::Op),
+            KvOperation::Txn(txn) => self.txn(batch, namespace, txn, budget),
+            KvOperation::Grant { segment, ttl_ms } => self.grant(batch, namespace, segment, ttl_ms),
+            KvOperation::Revoke(lease) => self.revoke(batch, namespace, lease),
+            KvOperation::Seat { kind, name, lease, act } => self
+                .lock(batch, namespace, (kind, name.into()), lease, act)
+                .map(OperationResult::Seat),
         }
     }
 
@@ -412,13 +412,13 @@ fn record_size(record: &KvRecord) -> u64 {
 const FREE_SPACE_HINT: &str = "delete keys that nobody needs, or let them end with a lease";
 
 /// The error for a limit that waiting does not resolve, with the remedy.
-fn full(what: &str, limit: impl std::fmt::Display, next: &str) -> Refusal {
-    Refusal::Full { what: format!("{what} ({limit} at most)"), next: next.to_owned() }
+fn full(what: &str, limit: impl std::fmt::Display, next: &str) -> RequestError {
+    RequestError::Full { what: format!("{what} ({limit} at most)"), next: next.to_owned() }
 }
 
 /// The error for a limit that other clients will free eventually.
-fn busy(what: &str, limit: usize) -> Refusal {
-    Refusal::Busy {
+fn busy(what: &str, limit: usize) -> RequestError {
+    RequestError::Busy {
         what: format!("{what} ({limit} at most)"),
         retry_after_ms: crate::limits::BUSY_RETRY_MS,
     }

@@ -3,9 +3,10 @@
 
 use std::sync::Arc;
 
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::kv::{
-    Compare, Done, Expect, KvRecord, LeaseId, Op, OpDone, Revision, Txn, Value, segment,
+    Compare, Expect, KvRecord, LeaseId, Op, OpResult, OperationResult, Revision, Txn, Value,
+    partition_key,
 };
 
 use super::change_log::ChangeKind;
@@ -26,13 +27,13 @@ impl Kv {
         namespace: &Arc<str>,
         op: Op,
         budget: &mut u64,
-    ) -> Result<OpDone, Refusal> {
+    ) -> Result<OpResult, RequestError> {
         match op {
             Op::Get { key } => {
                 let record = self.get(namespace, &key).map(|stored| stored.record.clone());
                 let bytes = record.as_ref().map_or(0, record_size);
                 *budget = budget.checked_sub(bytes).ok_or_else(super::dedup::response_too_large)?;
-                Ok(OpDone::Got(record))
+                Ok(OpResult::Got(record))
             }
             Op::Put { key, value, lease, expect } => {
                 self.put(batch, namespace, key, value, lease, expect.as_ref())
@@ -40,7 +41,7 @@ impl Kv {
             Op::Delete { key, expect } => {
                 self.expect(namespace, &key, expect.as_ref())?;
                 let revision = self.delete(batch, namespace, &key, false);
-                Ok(OpDone::Deleted { count: u64::from(revision.is_some()), revision })
+                Ok(OpResult::Deleted { count: u64::from(revision.is_some()), revision })
             }
             Op::DeleteRange { prefix } => self.delete_range(batch, namespace, &prefix),
         }
@@ -54,7 +55,7 @@ impl Kv {
         value: Value,
         lease: Option<LeaseId>,
         expect: Option<&Expect>,
-    ) -> Result<OpDone, Refusal> {
+    ) -> Result<OpResult, RequestError> {
         self.expect(namespace, &key, expect)?;
         let before = self.get(namespace, &key).cloned();
         self.check_space(before.as_deref(), &key, &value)?;
@@ -73,10 +74,15 @@ impl Kv {
         let record = KvRecord { key, value, created, modified: revision, version, lease };
         let stored = self.store_key(namespace, record);
         self.publish(namespace, revision, ChangeKind::Put(stored));
-        Ok(OpDone::Put { revision, version })
+        Ok(OpResult::Put { revision, version })
     }
 
-    fn check_space(&self, old: Option<&KeyEntry>, key: &str, value: &Value) -> Result<(), Refusal> {
+    fn check_space(
+        &self,
+        old: Option<&KeyEntry>,
+        key: &str,
+        value: &Value,
+    ) -> Result<(), RequestError> {
         if old.is_none() && self.totals.keys >= self.limits.keys_max {
             return Err(full(STORE, self.limits.keys_max, FREE_SPACE_HINT));
         }
@@ -85,7 +91,7 @@ impl Kv {
     }
 
     /// Checks that the store has capacity for `added` bytes once `removed` bytes are freed.
-    pub(super) fn check_bytes(&self, added: u64, removed: u64) -> Result<(), Refusal> {
+    pub(super) fn check_bytes(&self, added: u64, removed: u64) -> Result<(), RequestError> {
         if added > removed && self.totals.bytes - removed + added > self.limits.bytes_max {
             let limit = format!("{} bytes", self.limits.bytes_max);
             return Err(full(STORE, limit, FREE_SPACE_HINT));
@@ -114,7 +120,7 @@ impl Kv {
         batch: &mut Batch,
         namespace: &Arc<str>,
         prefix: &str,
-    ) -> Result<OpDone, Refusal> {
+    ) -> Result<OpResult, RequestError> {
         if batch.deleted.1 >= ENTRY_DELETED_MAX {
             return Err(busy("the room for keys that ranges delete at once", ENTRY_DELETED_MAX));
         }
@@ -126,7 +132,7 @@ impl Kv {
         batch.deleted.0 += keys.len();
         batch.deleted.1 += keys.len();
         if batch.deleted.0 > DELETED_MAX {
-            return Err(Refusal::Invalid(format!(
+            return Err(RequestError::Invalid(format!(
                 "with those under `{prefix}` it is more than {DELETED_MAX} keys that this request \
                  deletes; delete them by longer prefixes, in requests of their own"
             )));
@@ -136,7 +142,7 @@ impl Kv {
             last = self.delete(batch, namespace, key, false);
         }
         let count = u64::try_from(keys.len()).unwrap_or(u64::MAX);
-        Ok(OpDone::Deleted { count, revision: last })
+        Ok(OpResult::Deleted { count, revision: last })
     }
 
     pub(super) fn txn(
@@ -145,16 +151,16 @@ impl Kv {
         namespace: &Arc<str>,
         txn: Txn,
         budget: &mut u64,
-    ) -> Result<Done, Refusal> {
+    ) -> Result<OperationResult, RequestError> {
         let Txn { compare, then, otherwise } = txn;
         let holds = |Compare { key, is }: &Compare| self.holds(namespace, key, is);
         let held = compare.iter().all(holds);
         let (before, first, spare) = (self.clone(), batch.next, *budget);
         let ops = if held { then } else { otherwise };
-        let results: Result<Vec<OpDone>, Refusal> =
+        let results: Result<Vec<OpResult>, RequestError> =
             ops.into_iter().map(|op| self.op(batch, namespace, op, budget)).collect();
         match results {
-            Ok(results) => Ok(Done::Txn { held, results }),
+            Ok(results) => Ok(OperationResult::Txn { held, results }),
             Err(error) => {
                 *self = before;
                 (batch.next, *budget) = (first, spare);
@@ -176,7 +182,12 @@ impl Kv {
         }
     }
 
-    fn expect(&self, namespace: &str, key: &str, expect: Option<&Expect>) -> Result<(), Refusal> {
+    fn expect(
+        &self,
+        namespace: &str,
+        key: &str,
+        expect: Option<&Expect>,
+    ) -> Result<(), RequestError> {
         let Some(expect) = expect else { return Ok(()) };
         if self.holds(namespace, key, expect) {
             return Ok(());
@@ -187,13 +198,18 @@ impl Kv {
                 format!("it has version {}, of revision {}", record.version, record.modified)
             }
         };
-        Err(Refusal::Conflict(format!("key `{key}` is not as expected: {now}")))
+        Err(RequestError::Conflict(format!("key `{key}` is not as expected: {now}")))
     }
 
     /// Checks that the key may be attached to the lease, if one is given.
-    fn check_attach(&self, namespace: &str, key: &str, id: Option<LeaseId>) -> Result<(), Refusal> {
+    fn check_attach(
+        &self,
+        namespace: &str,
+        key: &str,
+        id: Option<LeaseId>,
+    ) -> Result<(), RequestError> {
         let Some(id) = id else { return Ok(()) };
-        self.lease_for(namespace, segment(key), id)?;
+        self.lease_for(namespace, partition_key(key), id)?;
         self.check_attachable(id)
     }
 }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
-use quorate_types::Refusal;
-use quorate_types::kv::{AGENTS, KvRecord, segment};
+use quorate_types::RequestError;
+use quorate_types::kv::{AGENT_KEY_PREFIX, KvRecord, partition_key};
 use quorate_types::limits::{AGENT_KEYS_BYTES_MAX, AGENT_KEYS_MAX};
 
 use super::{FREE_SPACE_HINT, Kv, record_size};
@@ -47,7 +47,7 @@ impl Kv {
         namespace: &str,
         key: &str,
         bytes: usize,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         let (keys, all) = self.quotas.of(namespace, key);
         let before = self.get(namespace, key).map(|stored| record_size(&stored.record));
         let added = u64::try_from(key.len() + bytes).unwrap_or(u64::MAX);
@@ -56,13 +56,13 @@ impl Kv {
         if !is_over && (before.is_some() || keys < AGENT_KEYS_MAX) {
             return Ok(());
         }
-        let (agent, mib) = (segment(key), AGENT_KEYS_BYTES_MAX >> 20);
+        let (agent, mib) = (partition_key(key), AGENT_KEYS_BYTES_MAX >> 20);
         let what = format!("the quota of `{agent}/` ({AGENT_KEYS_MAX} keys, {mib} MiB)");
-        Err(Refusal::Full { what, next: FREE_SPACE_HINT.to_owned() })
+        Err(RequestError::Full { what, next: FREE_SPACE_HINT.to_owned() })
     }
 }
 
 /// The agent that owns `key`, if any.
 fn owner_of(namespace: &Arc<str>, key: &str) -> Option<(Arc<str>, Box<str>)> {
-    key.starts_with(AGENTS).then(|| (Arc::clone(namespace), segment(key).into()))
+    key.starts_with(AGENT_KEY_PREFIX).then(|| (Arc::clone(namespace), partition_key(key).into()))
 }

@@ -3,10 +3,10 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::kv::{
-    Changes, KvFound, KvRead, KvWatch, LeaseId, RangePage, Revision, SeatInfo, SeatKind, SeatPage,
-    Subject, check_key, check_prefix,
+    Changes, KvRead, KvReadResult, KvWatch, LeaseId, LockInfo, LockKind, LockPage, RangePage,
+    Revision, WatchTarget, check_key, check_prefix,
 };
 
 use super::{KeyEntry, Kv, KvLease, Lock, lease, record_size};
@@ -43,36 +43,40 @@ impl PageBudget {
 }
 
 impl Kv {
-    pub(crate) fn read(&self, read: &KvRead, as_of: Revision) -> Result<KvFound, Refusal> {
+    pub(crate) fn read(
+        &self,
+        read: &KvRead,
+        as_of: Revision,
+    ) -> Result<KvReadResult, RequestError> {
         match read {
             KvRead::Get { namespace, key } => {
                 check_key(key)?;
                 let record = self.get(namespace, key).map(|stored| stored.record.clone());
-                Ok(KvFound::Get(record, as_of))
+                Ok(KvReadResult::Get(record, as_of))
             }
             KvRead::Range { namespace, prefix, cursor, limit } => {
                 check_prefix(prefix)?;
                 let page = self.range(namespace, prefix, cursor.as_deref(), *limit, as_of);
-                Ok(KvFound::Range(page))
+                Ok(KvReadResult::Range(page))
             }
             KvRead::Lease(id) => {
                 let found = self.leases.get(id).map(|lease| self.describe(lease));
-                found.map(KvFound::Lease).ok_or_else(|| lease::missing(*id))
+                found.map(KvReadResult::Lease).ok_or_else(|| lease::missing(*id))
             }
             KvRead::Leases { namespace, after, limit } => {
                 let leases = self.leases_after(namespace, *after).take(page_of(*limit));
-                Ok(KvFound::Leases(leases.map(|lease| self.describe(lease)).collect()))
+                Ok(KvReadResult::Leases(leases.map(|lease| self.describe(lease)).collect()))
             }
-            KvRead::Seat { namespace, kind, name } => {
+            KvRead::Lock { namespace, kind, name } => {
                 check_key(name)?;
                 let at = (*kind, Arc::from(name.as_str()));
                 let lock = self.lock_at(namespace, &at).map(|lock| info(lock));
                 let free =
-                    || SeatInfo { kind: *kind, name: at.1, holder: None, waiting: Vec::new() };
-                Ok(KvFound::Seat(lock.unwrap_or_else(free), as_of))
+                    || LockInfo { kind: *kind, name: at.1, holder: None, waiting: Vec::new() };
+                Ok(KvReadResult::Lock(lock.unwrap_or_else(free), as_of))
             }
-            KvRead::Seats { namespace, kind, cursor, limit } => {
-                Ok(KvFound::Seats(self.locks(namespace, *kind, cursor.as_deref(), *limit)))
+            KvRead::Locks { namespace, kind, cursor, limit } => {
+                Ok(KvReadResult::Locks(self.locks(namespace, *kind, cursor.as_deref(), *limit)))
             }
         }
     }
@@ -82,16 +86,18 @@ impl Kv {
         watch: &KvWatch,
         limit: usize,
         as_of: Revision,
-    ) -> Result<Changes, Refusal> {
+    ) -> Result<Changes, RequestError> {
         match &watch.subject {
-            Subject::Key(key) | Subject::Seat(_, key) => check_key(key)?,
-            Subject::Prefix(prefix) => check_prefix(prefix)?,
+            WatchTarget::Key(key) | WatchTarget::Seat(_, key) => check_key(key)?,
+            WatchTarget::Prefix(prefix) => check_prefix(prefix)?,
         }
         let Some(after) = watch.after else {
             return Ok(Changes { changes: Vec::new(), seen: as_of });
         };
-        if after < self.counters.compacted && !self.faults.compaction_untold {
-            return Err(Refusal::Compacted(format!("the change history after revision {after}")));
+        if after < self.counters.compacted && !self.faults.compaction_unreported {
+            return Err(RequestError::Compacted(format!(
+                "the change history after revision {after}"
+            )));
         }
         let mut budget = PageBudget::of(limit);
         let mut changes = Vec::new();
@@ -163,8 +169,8 @@ impl Kv {
         ours.filter_map(|(_of, id)| self.leases.get(id))
     }
 
-    fn locks(&self, namespace: &str, kind: SeatKind, cursor: Option<&str>, limit: u32) -> SeatPage {
-        let mut page = SeatPage::default();
+    fn locks(&self, namespace: &str, kind: LockKind, cursor: Option<&str>, limit: u32) -> LockPage {
+        let mut page = LockPage::default();
         let Some(space) = self.spaces.get(namespace) else { return page };
         let from = match cursor {
             Some(after) => Bound::Excluded((kind, Arc::from(after))),
@@ -188,36 +194,40 @@ impl Kv {
 }
 
 /// Merges two shards' results for a read that spans a namespace.
-pub(crate) fn merge_reads(read: &KvRead, one: KvFound, other: KvFound) -> KvFound {
+pub(crate) fn merge_reads(read: &KvRead, one: KvReadResult, other: KvReadResult) -> KvReadResult {
     match (read, one, other) {
-        (KvRead::Leases { limit, .. }, KvFound::Leases(mut one), KvFound::Leases(other)) => {
+        (
+            KvRead::Leases { limit, .. },
+            KvReadResult::Leases(mut one),
+            KvReadResult::Leases(other),
+        ) => {
             one.extend(other);
             one.sort_unstable_by_key(|info| info.lease);
             one.truncate(page_of(*limit));
-            KvFound::Leases(one)
+            KvReadResult::Leases(one)
         }
-        (KvRead::Seats { limit, .. }, KvFound::Seats(one), KvFound::Seats(other)) => {
-            KvFound::Seats(merge_lock_pages(page_of(*limit), one, other))
+        (KvRead::Locks { limit, .. }, KvReadResult::Locks(one), KvReadResult::Locks(other)) => {
+            KvReadResult::Locks(merge_lock_pages(page_of(*limit), one, other))
         }
         (_of_one_group, one, _other) => one,
     }
 }
 
-fn merge_lock_pages(limit: usize, one: SeatPage, other: SeatPage) -> SeatPage {
+fn merge_lock_pages(limit: usize, one: LockPage, other: LockPage) -> LockPage {
     // Stop at the lowest cursor, because that shard's later locks are missing from its page.
     let end = [one.cursor, other.cursor].into_iter().flatten().min();
     let mut locks = one.seats;
     locks.extend(other.seats);
     locks.sort_by(|one, other| one.name.cmp(&other.name));
     let mut budget = PageBudget::of(limit);
-    let fits = |lock: &&SeatInfo| {
+    let fits = |lock: &&LockInfo| {
         end.as_ref().is_none_or(|end| *lock.name <= **end) && budget.reserve(lock_bytes(lock))
     };
     let count = locks.iter().take_while(fits).count();
     let more = end.is_some() || count < locks.len();
     locks.truncate(count);
     let cursor = locks.last().filter(|_last| more).map(|lock| lock.name.to_string());
-    SeatPage { seats: locks, cursor }
+    LockPage { seats: locks, cursor }
 }
 
 fn page_of(limit: u32) -> usize {
@@ -225,15 +235,15 @@ fn page_of(limit: u32) -> usize {
 }
 
 /// The bytes that a lock counts against a page.
-fn lock_bytes(lock: &SeatInfo) -> u64 {
+fn lock_bytes(lock: &LockInfo) -> u64 {
     const WAITER_BYTES: usize = 9;
     let value = lock.holder.as_ref().map_or(0, |holder| holder.value.0.len());
     let bytes = lock.name.len() + value + WAITER_BYTES * lock.waiting.len();
     RECORD_BYTES + u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-fn info(lock: &Lock) -> SeatInfo {
-    SeatInfo {
+fn info(lock: &Lock) -> LockInfo {
+    LockInfo {
         kind: lock.kind,
         name: Arc::clone(&lock.name),
         holder: Some(lock.holder.of.clone()),
@@ -241,12 +251,12 @@ fn info(lock: &Lock) -> SeatInfo {
     }
 }
 
-fn value_bytes(what: &quorate_types::kv::What) -> u64 {
-    use quorate_types::kv::What;
+fn value_bytes(what: &quorate_types::kv::KvEvent) -> u64 {
+    use quorate_types::kv::KvEvent;
     match what {
-        What::Put(record) => record_size(record),
-        What::Deleted { key, .. } => u64::try_from(key.len()).unwrap_or(u64::MAX),
-        What::Seat { holder, .. } => {
+        KvEvent::Put(record) => record_size(record),
+        KvEvent::Deleted { key, .. } => u64::try_from(key.len()).unwrap_or(u64::MAX),
+        KvEvent::Seat { holder, .. } => {
             let size = holder.as_ref().map_or(0, |holder| holder.value.0.len());
             u64::try_from(size).unwrap_or(u64::MAX)
         }

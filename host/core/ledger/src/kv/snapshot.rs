@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::kv::{ClientId, Holder, KvRecord, Revision, SeatKind};
+use quorate_types::kv::{ClientId, Holder, KvRecord, LockKind, Revision};
 
 use super::change_log::ChangeKind;
 use super::dedup::{CachedResponse, Session};
@@ -40,7 +40,7 @@ pub(crate) enum StoredChange {
     Was(KvRecord),
     Deleted(Arc<str>, bool),
     #[serde(rename = "Seat")]
-    Lock(SeatKind, Arc<str>, Option<Holder>),
+    Lock(LockKind, Arc<str>, Option<Holder>),
 }
 
 impl Kv {

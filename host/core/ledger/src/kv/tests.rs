@@ -14,10 +14,10 @@ mod reads;
 use std::time::Duration;
 
 use quorate_types::kv::{
-    Act, ClientId, Done, Expect, KvAnswer, KvRead, KvRequest, LeaseId, Nonce, Op, SeatAct,
-    SeatKind, Value,
+    ClientId, Expect, KvOperation, KvRead, KvRequest, KvResponse, LeaseId, LockKind, LockOp, Op,
+    OperationResult, RequestId, Value,
 };
-use quorate_types::{Faults, Index, Refusal, Time};
+use quorate_types::{Faults, Index, RequestError, Time};
 
 use super::{Kv, KvLimits};
 use crate::{Command, Ledger, Outcome, ShardCommand};
@@ -56,24 +56,29 @@ impl Store {
         }
     }
 
-    pub(super) fn request(&mut self, nonce: Option<Nonce>, acts: Vec<Act>) -> KvAnswer {
-        let request = KvRequest { namespace: SPACE.to_owned(), nonce, acts };
+    pub(super) fn request(
+        &mut self,
+        nonce: Option<RequestId>,
+        acts: Vec<KvOperation>,
+    ) -> KvResponse {
+        let request =
+            KvRequest { namespace: SPACE.to_owned(), request_id: nonce, operations: acts };
         let outcome = self.apply(ShardCommand::Kv(vec![request]));
         let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0)
     }
 
-    pub(super) fn act(&mut self, act: Act) -> Result<Done, Refusal> {
+    pub(super) fn act(&mut self, act: KvOperation) -> Result<OperationResult, RequestError> {
         self.request(None, vec![act]).remove(0)
     }
 
-    pub(super) fn put(&mut self, key: &str, value: &str) -> Result<Done, Refusal> {
+    pub(super) fn put(&mut self, key: &str, value: &str) -> Result<OperationResult, RequestError> {
         self.act(put(key, value, None, None))
     }
 
     pub(super) fn grant(&mut self, segment: &str) -> LeaseId {
-        let done = self.act(Act::Grant { segment: segment.to_owned(), ttl_ms: 1000 });
-        let Ok(Done::Granted(info)) = done else { panic!("{done:?}") };
+        let done = self.act(KvOperation::Grant { segment: segment.to_owned(), ttl_ms: 1000 });
+        let Ok(OperationResult::Granted(info)) = done else { panic!("{done:?}") };
         info.lease
     }
 
@@ -94,7 +99,9 @@ impl Store {
     pub(super) fn found(&self, key: &str) -> Option<(String, u64)> {
         let read = KvRead::Get { namespace: SPACE.to_owned(), key: key.to_owned() };
         let found = self.ledger.kv_read(&read);
-        let Ok(quorate_types::kv::KvFound::Get(record, _)) = found else { panic!("{found:?}") };
+        let Ok(quorate_types::kv::KvReadResult::Get(record, _)) = found else {
+            panic!("{found:?}")
+        };
         record.map(|record| (text(&record.value), record.version))
     }
 }
@@ -103,18 +110,18 @@ fn text(value: &Value) -> String {
     String::from_utf8(value.0.to_vec()).expect("text")
 }
 
-fn put(key: &str, value: &str, lease: Option<LeaseId>, expect: Option<Expect>) -> Act {
-    Act::Op(Op::Put { key: key.to_owned(), value: value.into(), lease, expect })
+fn put(key: &str, value: &str, lease: Option<LeaseId>, expect: Option<Expect>) -> KvOperation {
+    KvOperation::Op(Op::Put { key: key.to_owned(), value: value.into(), lease, expect })
 }
 
-fn lock(kind: SeatKind, name: &str, lease: LeaseId, act: SeatAct) -> Act {
-    Act::Seat { kind, name: name.to_owned(), lease, act }
+fn lock(kind: LockKind, name: &str, lease: LeaseId, act: LockOp) -> KvOperation {
+    KvOperation::Seat { kind, name: name.to_owned(), lease, act }
 }
 
-fn acquire(name: &str, lease: LeaseId) -> Act {
-    lock(SeatKind::Lock, name, lease, SeatAct::Acquire { value: "".into() })
+fn acquire(name: &str, lease: LeaseId) -> KvOperation {
+    lock(LockKind::Lock, name, lease, LockOp::Acquire { value: "".into() })
 }
 
-fn nonce(client: u128, seq: u64, below: u64) -> Option<Nonce> {
-    Some(Nonce { client: ClientId(client), seq, below })
+fn nonce(client: u128, seq: u64, below: u64) -> Option<RequestId> {
+    Some(RequestId { client: ClientId(client), seq, acked_below: below })
 }

@@ -4,9 +4,9 @@
 use quorate_types::{AgentId, EventKind, Incarnation, Index, PolicyEpoch, TaskId, Token};
 
 use super::{AdoptedAgent, AdoptedPolicy, Shard};
-use crate::command::{AgentAdoption, PolicyAdoption, SLOT_BALANCER, Standing};
+use crate::command::{AdoptedStatus, AgentAdoption, PolicyAdoption, SLOT_BALANCER};
 use crate::entry::ApplyAt;
-use crate::limits::{LEAP, clip};
+use crate::limits::{GENERATION_GAP, clip};
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::RecordHash;
 
@@ -79,21 +79,21 @@ impl Shard {
             recorded.incarnation > adoption.incarnation
                 || recorded.incarnation == adoption.incarnation
                     && !recorded.live
-                    && adoption.standing == Standing::Live
+                    && adoption.status == AdoptedStatus::Live
         })
     }
 
     fn record(&mut self, adoption: &AgentAdoption) {
         let (agent, incarnation) = (adoption.agent, adoption.incarnation);
         let given = self.given(agent);
-        match adoption.standing {
-            Standing::Live => {
+        match adoption.status {
+            AdoptedStatus::Live => {
                 self.store_agent(AdoptedAgent { agent, incarnation, live: true, given })
             }
-            Standing::Retired => {
+            AdoptedStatus::Retired => {
                 self.store_agent(AdoptedAgent { agent, incarnation, live: false, given });
             }
-            Standing::Forgotten => {
+            AdoptedStatus::Evicted => {
                 if let Some(before) = self.agents.remove(&agent) {
                     self.sum.remove(RecordHash::of("adopted-agent", &before));
                 }
@@ -120,7 +120,7 @@ impl Shard {
     /// Retires every adopted agent and advances its incarnation, for a generation reset.
     pub(crate) fn retire_recorded(&mut self) {
         for adopted in self.agents.clone().values() {
-            let incarnation = Incarnation(adopted.incarnation.0 + LEAP);
+            let incarnation = Incarnation(adopted.incarnation.0 + GENERATION_GAP);
             self.store_agent(AdoptedAgent { incarnation, live: false, ..*adopted });
         }
     }

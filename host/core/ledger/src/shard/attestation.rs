@@ -9,8 +9,8 @@
 //! attempts of the others. The task is dead-lettered once more than N nodes have failed it.
 
 use quorate_signing::attestation::is_signed;
-use quorate_types::attestation::{Failure, Finding, Found};
-use quorate_types::{Digest, NodeId, Payload, Refusal, TaskId, Token};
+use quorate_types::attestation::{AttemptFailure, AttemptResult, Attestation};
+use quorate_types::{Digest, NodeId, Payload, RequestError, TaskId, Token};
 
 use super::Shard;
 use super::task::{NodeFailures, Phase, Task, TaskLease};
@@ -23,15 +23,19 @@ const NODE_TRIES_MAX: u32 = 3;
 
 impl Task {
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
-    pub(crate) fn attestation(&self, lease: &TaskLease, found: &Found) -> Option<Finding> {
-        Some(Finding {
+    pub(crate) fn attestation(
+        &self,
+        lease: &TaskLease,
+        found: &AttemptResult,
+    ) -> Option<Attestation> {
+        Some(Attestation {
             witness: lease.attester?,
             agent: lease.agent,
             token: lease.token,
             spec: self.body,
             result: match found {
                 Ok(result) => result.digest(),
-                Err(Failure { error, retry }) => {
+                Err(AttemptFailure { error, retry }) => {
                     Digest::of(&[&[u8::from(*retry)], error.as_bytes()].concat())
                 }
             },
@@ -61,7 +65,7 @@ impl Task {
     /// Describes the results that differ from `expected`. The text is stored in the task's error.
     fn dissent(&self, expected: Digest) -> Option<String> {
         let others = self.attestations.iter().filter(|attestation| attestation.result != expected);
-        let describe = |attestation: &Finding| {
+        let describe = |attestation: &Attestation| {
             format!("{} found {}", attestation.witness.node, attestation.result.short())
         };
         let parts: Vec<String> = others.map(describe).collect();
@@ -76,7 +80,7 @@ impl Shard {
         at: ApplyAt,
         id: TaskId,
         token: Token,
-        (found, signature): (Found, [Digest; 2]),
+        (found, signature): (AttemptResult, [Digest; 2]),
         events: &mut Events,
     ) -> StepResult {
         let task = self.find(id)?;
@@ -89,12 +93,14 @@ impl Shard {
         }
         let lease = self.check_token(&task, token)?.clone();
         let Some(attestation) = task.attestation(&lease, &found) else {
-            return Err(Refusal::Conflict(format!("the results of task {id} are not compared")));
+            return Err(RequestError::Conflict(format!(
+                "the results of task {id} are not compared"
+            )));
         };
-        let attestation = Finding { signature, ..attestation };
+        let attestation = Attestation { signature, ..attestation };
         if !is_signed(id, &attestation, found.is_err()) {
             let node = attestation.witness.node;
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "task {id} compares results, so this report must be signed by {node}, the agent's \
                  node; send it to that node"
             )));
@@ -112,7 +118,7 @@ impl Shard {
         at: ApplyAt,
         mut task: Task,
         lease: &TaskLease,
-        (attestation, result): (Finding, Payload),
+        (attestation, result): (Attestation, Payload),
         events: &mut Events,
     ) {
         task.attestations.push(attestation);

@@ -25,7 +25,7 @@ impl Shard {
             }
         }
         let more = self.overdue(at.now).or_else(|| self.purgeable(at.now)).is_some();
-        Outcome::Swept { dead, forgotten, more }
+        Outcome::Swept { dead, purged: forgotten, more }
     }
 
     /// The earliest time at which a sweep has work to do.

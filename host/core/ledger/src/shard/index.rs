@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-use quorate_types::{AgentId, Digest, Payload, TaskId, TaskState, Time, Wanted};
+use quorate_types::{AgentId, Digest, Payload, Requirements, TaskId, TaskState, Time};
 
 use super::task::{SubmitNonce, Task};
 
@@ -78,7 +78,7 @@ pub(crate) struct TaskIndex {
     now: Time,
     /// One queue per set of requirements, ordered by namespace first. Tasks that need different
     /// agents never share a queue. Empty queues are removed.
-    pub(crate) queues: OrdMap<Arc<Wanted>, Queue>,
+    pub(crate) queues: OrdMap<Arc<Requirements>, Queue>,
     /// All delayed tasks, by the time that they become ready.
     pub(crate) wakes: OrdSet<(Time, TaskId)>,
     /// Tasks with a deadline or a queue timeout, by the time that it passes.
@@ -178,7 +178,7 @@ impl TaskIndex {
     }
 
     /// Returns the queue's shared copy of the requirements, or a new `Arc` if there is no queue.
-    pub(super) fn shared(&self, wanted: Wanted) -> Arc<Wanted> {
+    pub(super) fn shared(&self, wanted: Requirements) -> Arc<Requirements> {
         let known = self.queues.get_key_value(&wanted).map(|(known, _queue)| Arc::clone(known));
         known.unwrap_or_else(|| Arc::new(wanted))
     }

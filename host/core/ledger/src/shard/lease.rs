@@ -3,17 +3,17 @@
 
 use std::time::Duration;
 
-use quorate_types::attestation::{Failure, Witness};
+use quorate_types::attestation::{AttemptFailure, Attester};
 use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
-use quorate_types::{Payload, PolicyEpoch, Refusal, Retry, TaskId, TaskState, Token};
+use quorate_types::{Payload, PolicyEpoch, RequestError, Retry, TaskId, TaskState, Token};
 
 use super::task::{Phase, Task, TaskLease};
 use super::{EpochCount, Shard};
 use crate::command::{Assignment, SLOT_BALANCER};
 use crate::entry::ApplyAt;
 use crate::limits::{EPOCHS_MAX, LOST_MAX, check_payload, clip};
-use crate::outcome::{Events, Outcome, StepResult, Unassigned};
+use crate::outcome::{AssignError, Events, Outcome, StepResult};
 
 impl Shard {
     pub(super) fn assign(
@@ -31,27 +31,27 @@ impl Shard {
         at: ApplyAt,
         assignment: Assignment,
         events: &mut Events,
-    ) -> Result<Token, Unassigned> {
-        let task = self.task(assignment.task).ok_or(Unassigned::NoTask)?;
-        let from = task.ready_from().ok_or_else(|| Unassigned::NotWaiting(task.state()))?;
+    ) -> Result<Token, AssignError> {
+        let task = self.task(assignment.task).ok_or(AssignError::NoTask)?;
+        let from = task.ready_from().ok_or_else(|| AssignError::NotWaiting(task.state()))?;
         if from > at.now {
-            return Err(Unassigned::TooEarly(from));
+            return Err(AssignError::TooEarly(from));
         }
         let recorded = self.assignable(assignment.agent);
         if recorded != Some(assignment.incarnation) {
-            return Err(Unassigned::Agent { recorded });
+            return Err(AssignError::Agent { recorded });
         }
         if !self.assigns_under(assignment.policy_epoch) {
             let recorded = self.adopted_epoch(SLOT_BALANCER);
-            return Err(Unassigned::Policy { recorded });
+            return Err(AssignError::Policy { recorded });
         }
         if assignment.term_ms == 0 {
-            return Err(Unassigned::Term);
+            return Err(AssignError::Term);
         }
-        let attester = assignment.witness.filter(|_node| task.spec.liars_max > 0);
-        let is_new = |one: &Witness| !task.wanted.elsewhere.contains(&one.node);
+        let attester = assignment.attester.filter(|_node| task.spec.liars_max > 0);
+        let is_new = |one: &Attester| !task.wanted.excluded_nodes.contains(&one.node);
         if task.spec.liars_max > 0 && !attester.as_ref().is_some_and(is_new) {
-            return Err(Unassigned::Witness);
+            return Err(AssignError::Attester);
         }
         let mut task = Task::clone(task);
         let step = u64::from(!self.faults.token_reused || self.counters.token == Token(0));
@@ -75,7 +75,7 @@ impl Shard {
             policy: assignment.policy,
             fallback: assignment.fallback,
             candidates: assignment.candidates,
-            reading: assignment.reading,
+            reading: assignment.load,
             token,
             at: at.now,
             ended: None,
@@ -150,7 +150,13 @@ impl Shard {
         }
         let lease = self.check_token(&task, token)?.clone();
         reject_unsigned(&lease, id)?;
-        self.failed(at, Task::clone(&task), &lease, (token, Failure { error, retry }), events);
+        self.failed(
+            at,
+            Task::clone(&task),
+            &lease,
+            (token, AttemptFailure { error, retry }),
+            events,
+        );
         Ok(Outcome::Done)
     }
 
@@ -160,7 +166,7 @@ impl Shard {
         at: ApplyAt,
         mut task: Task,
         lease: &TaskLease,
-        (token, Failure { error, retry }): (Token, Failure),
+        (token, AttemptFailure { error, retry }): (Token, AttemptFailure),
         events: &mut Events,
     ) {
         let error = clip(error);
@@ -252,7 +258,7 @@ impl Shard {
         &self,
         task: &'a Task,
         token: Token,
-    ) -> Result<&'a TaskLease, Refusal> {
+    ) -> Result<&'a TaskLease, RequestError> {
         match task.lease() {
             Some(lease) if self.faults.fence_ignored => Ok(lease),
             Some(_) | None => check_token(task, token, self.counters.token),
@@ -270,7 +276,7 @@ impl Shard {
             TaskState::Queued | TaskState::Leased | TaskState::Retrying => {}
             TaskState::Cancelled => return Ok(Outcome::Done),
             TaskState::Completed | TaskState::DeadLetter => {
-                return Err(Refusal::Conflict(format!(
+                return Err(RequestError::Conflict(format!(
                     "task {id} has already ended: {}",
                     task.state()
                 )));
@@ -305,16 +311,16 @@ impl Shard {
 }
 
 /// Rejects an unsigned completion or failure of a task whose results are compared.
-fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), Refusal> {
+fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), RequestError> {
     let Some(attester) = lease.attester else { return Ok(()) };
-    Err(Refusal::Conflict(format!(
+    Err(RequestError::Conflict(format!(
         "task {id} compares results, so this report must be signed by {}, the agent's node",
         attester.node
     )))
 }
 
 /// Returns the task's lease if `token` matches, or an error that explains the mismatch.
-fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, Refusal> {
+fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, RequestError> {
     let now = match &task.stage {
         Phase::Leased(lease) if lease.token == token => return Ok(lease),
         Phase::Leased(lease) => format!("the task is leased under token {}", lease.token),
@@ -327,9 +333,9 @@ fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, R
         }
     };
     if token > newest {
-        return Err(Refusal::Conflict(format!("token {token} was never issued; {now}")));
+        return Err(RequestError::Conflict(format!("token {token} was never issued; {now}")));
     }
-    Err(Refusal::Conflict(format!("token {token} is stale for task {}: {now}", task.id)))
+    Err(RequestError::Conflict(format!("token {token} is stale for task {}: {now}", task.id)))
 }
 
 /// Exponential backoff with a cap, minus jitter. The jitter is seeded by the task id, so every

@@ -23,7 +23,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::{
-    AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, Refusal, TaskId, Time, Token,
+    AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
 use self::task::Task;
@@ -146,7 +146,7 @@ impl Shard {
             ShardCommand::Complete { task, token, result } => {
                 self.complete(at, task, token, result, events)
             }
-            ShardCommand::Vouch { task, token, found, signature } => {
+            ShardCommand::Attest { task, token, found, signature } => {
                 self.attest(at, task, token, (found, signature), events)
             }
             ShardCommand::Fail { task, token, error, retry } => {
@@ -162,7 +162,7 @@ impl Shard {
             ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
             ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
         };
-        step.unwrap_or_else(Outcome::Refused)
+        step.unwrap_or_else(Outcome::Rejected)
     }
 
     pub(crate) fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
@@ -184,10 +184,10 @@ impl Shard {
         self.tasks.len() - self.indexes.expires.len()
     }
 
-    fn find(&self, id: TaskId) -> Result<Arc<Task>, Refusal> {
+    fn find(&self, id: TaskId) -> Result<Arc<Task>, RequestError> {
         self.task(id).cloned().ok_or_else(|| {
             let note = if self.allocated(id) { " (finished and purged)" } else { "" };
-            Refusal::NotFound(format!("task {id}{note}"))
+            RequestError::NotFound(format!("task {id}{note}"))
         })
     }
 

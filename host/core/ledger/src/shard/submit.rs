@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_types::view::Submitted;
-use quorate_types::{Digest, Refusal, Submission, TaskId, TaskSpec, Time};
+use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
 use super::task::{Phase, SubmitNonce, Task};
@@ -45,7 +45,7 @@ impl Shard {
         at: ApplyAt,
         Submission { spec, nonce }: Submission,
         events: &mut Events,
-    ) -> Result<Submitted, Refusal> {
+    ) -> Result<Submitted, RequestError> {
         check_task(&spec)?;
         let body = body_digest(&spec);
         if let Some(Duplicate { id, by_key }) = self.prior(&spec, nonce, body)? {
@@ -54,7 +54,7 @@ impl Shard {
         self.admit(&spec, at.now)?;
         let task = Task {
             id: TaskId::new(self.number, self.counters.tasks),
-            wanted: self.indexes.shared(spec.wanted()),
+            wanted: self.indexes.shared(spec.requirements()),
             nonce: spec.idempotency_key.is_none().then_some(nonce),
             spec: Arc::new(spec),
             body,
@@ -82,7 +82,7 @@ impl Shard {
         spec: &TaskSpec,
         nonce: SubmitNonce,
         body: Digest,
-    ) -> Result<Option<Duplicate>, Refusal> {
+    ) -> Result<Option<Duplicate>, RequestError> {
         let Some(key) = &spec.idempotency_key else {
             let prior = self.indexes.nonces.get(&nonce);
             return Ok(prior.map(|id| Duplicate { id: *id, by_key: false }));
@@ -92,7 +92,7 @@ impl Shard {
             return Ok(None);
         };
         if task.body != body && !same_but_trace(&task.spec, spec) {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "idempotency key `{key}` already belongs to task {} with another body; use \
                  another key, or resend the original request",
                 task.id
@@ -102,14 +102,16 @@ impl Shard {
     }
 
     /// Checks that the deadline has not passed and that the queue has capacity.
-    fn admit(&self, spec: &TaskSpec, now: Time) -> Result<(), Refusal> {
+    fn admit(&self, spec: &TaskSpec, now: Time) -> Result<(), RequestError> {
         if spec.deadline.is_some_and(|deadline| deadline <= now) {
-            return Err(Refusal::Invalid(format!(
+            return Err(RequestError::Invalid(format!(
                 "the deadline has passed; the time is now {now}"
             )));
         }
-        let full =
-            |what: &str| Refusal::Busy { what: what.to_owned(), retry_after_ms: BUSY_RETRY_MS };
+        let full = |what: &str| RequestError::Busy {
+            what: what.to_owned(),
+            retry_after_ms: BUSY_RETRY_MS,
+        };
         if self.open_count() >= self.limits.open_max {
             return Err(full("the queue"));
         }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::attestation::{Finding, Witness};
+use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::view::{Decision, LeaseView, TaskView};
 use quorate_types::{
-    AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, TaskId, TaskSpec,
-    TaskState, Time, Token, Wanted,
+    AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements, TaskId,
+    TaskSpec, TaskState, Time, Token,
 };
 
 use crate::limits::DECISIONS_MAX;
@@ -49,7 +49,7 @@ pub(crate) struct TaskLease {
     pub(crate) term_ms: u64,
     /// The node that must sign the result, if results are compared.
     #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
-    pub(crate) attester: Option<Witness>,
+    pub(crate) attester: Option<Attester>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ pub(crate) struct Task {
     pub(crate) body: Digest,
     /// The requirements on the next agent, shared with the task's queue.
     #[serde(skip)]
-    pub(crate) wanted: Arc<Wanted>,
+    pub(crate) wanted: Arc<Requirements>,
     /// The submitting node's nonce, if there is no idempotency key.
     pub(crate) nonce: Option<SubmitNonce>,
     pub(crate) created: Time,
@@ -81,7 +81,7 @@ pub(crate) struct Task {
     pub(crate) decisions: Vec<Decision>,
     /// The signed results so far, if results are compared.
     #[serde(rename = "found", default, skip_serializing_if = "Vec::is_empty")]
-    pub(crate) attestations: Vec<Finding>,
+    pub(crate) attestations: Vec<Attestation>,
     /// Attested blobs that may become the result, retained until the task finishes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) blobs: Vec<Digest>,
@@ -177,7 +177,7 @@ impl Task {
     }
 
     /// Computes the requirements on the next agent, excluding nodes that may not run it again.
-    pub(crate) fn requirements(&self) -> Wanted {
+    pub(crate) fn requirements(&self) -> Requirements {
         let mut elsewhere: Vec<NodeId> = self
             .attestations
             .iter()
@@ -186,7 +186,7 @@ impl Task {
             .collect();
         elsewhere.sort_unstable();
         elsewhere.dedup();
-        Wanted { elsewhere, ..self.spec.wanted() }
+        Requirements { excluded_nodes: elsewhere, ..self.spec.requirements() }
     }
 
     pub(crate) const fn state(&self) -> TaskState {

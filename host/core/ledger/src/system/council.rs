@@ -8,8 +8,8 @@
 
 use quorate_signing::decision::Decision;
 use quorate_signing::members::{Genesis, Members};
-use quorate_types::council::{Followed, Heed};
-use quorate_types::{PolicyEpoch, Refusal, cbor};
+use quorate_types::council::{ApplyDecision, FollowedCouncil};
+use quorate_types::{PolicyEpoch, RequestError, cbor};
 
 use super::plugin_registry::{Item, ItemKey};
 use super::{Policy, System};
@@ -18,8 +18,8 @@ use crate::entry::ApplyAt;
 use crate::outcome::{Events, Outcome, StepResult};
 
 /// Builds a denial. The audit log stores the text, so it must be the same in every release.
-fn denied(reason: &str) -> Refusal {
-    Refusal::Denied(format!("the council did not decide this: {reason}"))
+fn denied(reason: &str) -> RequestError {
+    RequestError::Denied(format!("the council did not decide this: {reason}"))
 }
 
 impl System {
@@ -27,7 +27,7 @@ impl System {
     pub(crate) fn apply_decision(
         &mut self,
         at: ApplyAt,
-        proof: &Heed,
+        proof: &ApplyDecision,
         events: &mut Events,
     ) -> StepResult {
         let decision = decode_decision(proof).ok_or_else(|| denied("it is no decision"))?;
@@ -38,7 +38,7 @@ impl System {
         if decision.certificate.epoch < known.council().epoch {
             // The signers may no longer be members, and their keys may have leaked.
             let reason = "stale decision: the cluster already follows a later council epoch";
-            return Err(Refusal::Conflict(reason.to_owned()));
+            return Err(RequestError::Conflict(reason.to_owned()));
         }
         let members = known
             .after(&decision)
@@ -49,18 +49,18 @@ impl System {
     }
 
     /// Checks that the council has not pinned the slot to another policy.
-    pub(crate) fn check_pinned(&self, policy: &Policy) -> Result<(), Refusal> {
+    pub(crate) fn check_pinned(&self, policy: &Policy) -> Result<(), RequestError> {
         let Policy { slot, name, digest, config, epoch, .. } = policy;
         if *epoch == PolicyEpoch(0) && slot == SLOT_BALANCER {
             // The native default is part of every binary, so it is always allowed.
             return Ok(());
         }
-        let pin = self.members().and_then(|members| members.mandates().get(slot));
+        let pin = self.members().and_then(|members| members.pins().get(slot));
         let Some(pin) = pin.filter(|pin| !pin.allows(*digest, config)) else {
             return Ok(());
         };
         let pinned = pin.component.unwrap_or_default().short();
-        Err(Refusal::Denied(format!(
+        Err(RequestError::Denied(format!(
             "slot `{slot}` takes what the council has decided, which is {pinned}, and not `{name}` ({}): \
              `quorate bft slot` has it decide again",
             digest.short()
@@ -72,23 +72,27 @@ impl System {
         if let Item::Members(members) = item { Some(members) } else { None }
     }
 
-    pub(crate) fn followed(&self) -> Option<Followed> {
+    pub(crate) fn followed(&self) -> Option<FollowedCouncil> {
         let members = self.members()?;
-        let (council, mandates) = (members.council(), members.mandates().values().cloned());
-        Some(Followed { council: council.id, epoch: council.epoch, mandates: mandates.collect() })
+        let (council, mandates) = (members.council(), members.pins().values().cloned());
+        Some(FollowedCouncil {
+            council: council.id,
+            epoch: council.epoch,
+            mandates: mandates.collect(),
+        })
     }
 }
 
-fn decode_decision(proof: &Heed) -> Option<Decision> {
+fn decode_decision(proof: &ApplyDecision) -> Option<Decision> {
     cbor::decode(&proof.decision.0, usize::MAX).ok()
 }
 
-fn genesis_members(proof: &Heed) -> Option<Members> {
-    cbor::decode::<Genesis>(&proof.genesis.0, usize::MAX).ok()?.begin().ok()
+fn genesis_members(proof: &ApplyDecision) -> Option<Members> {
+    cbor::decode::<Genesis>(&proof.genesis.0, usize::MAX).ok()?.initial_members().ok()
 }
 
 /// Describes a decision for the audit log.
-pub(crate) fn describe(proof: &Heed) -> String {
+pub(crate) fn describe(proof: &ApplyDecision) -> String {
     decode_decision(proof).map_or("which nobody can read".to_owned(), |decision| {
         let certificate = decision.certificate;
         format!("of height {} in epoch {}", certificate.height, certificate.epoch)

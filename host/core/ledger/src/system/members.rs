@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{GroupId, NodeId, Refusal};
+use quorate_types::{GroupId, NodeId, RequestError};
 
 use super::{Node, System};
-use crate::command::{Reservation, RosterMember};
+use crate::command::{ClusterMember, Reservation};
 use crate::entry::ApplyAt;
 use crate::limits::check_name;
 use crate::outcome::{Events, Outcome, StepResult};
@@ -29,9 +29,8 @@ const MEMBERS_MAX: usize = 64;
 /// The cluster's members and voter reservations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: MemberList
-pub struct Roster {
-    members: BTreeMap<NodeId, RosterMember>,
+pub struct MemberList {
+    members: BTreeMap<NodeId, ClusterMember>,
     /// The highest id ever used, or 0 before the list is seeded.
     last_id: NodeId,
     /// The current and future voters of each group whose voters have ever changed. Never written at
@@ -40,10 +39,10 @@ pub struct Roster {
     reserved: BTreeMap<GroupId, BTreeSet<NodeId>>,
 }
 
-canonical!(RosterMember { id, name, peer, address });
+canonical!(ClusterMember { id, name, peer, address });
 
 /// Excludes the reservations, which are hashed separately.
-impl Canonical for Roster {
+impl Canonical for MemberList {
     fn write(&self, out: &mut HashWriter) {
         let Self { members, last_id, reserved: _ } = self;
         members.write(out);
@@ -51,9 +50,9 @@ impl Canonical for Roster {
     }
 }
 
-impl Roster {
+impl MemberList {
     /// Creates a list in which ids up to `max_node_id` count as used.
-    pub(crate) fn of(members: Vec<RosterMember>, max_node_id: NodeId) -> Self {
+    pub(crate) fn of(members: Vec<ClusterMember>, max_node_id: NodeId) -> Self {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|member| (member.id, member)).collect();
         let last_id = members.keys().copied().fold(max_node_id, NodeId::max);
@@ -61,13 +60,12 @@ impl Roster {
     }
 
     /// Returns whether the list is seeded. Until then, the members in the config file apply.
-    // RENAME: is_seeded
-    pub const fn begun(&self) -> bool {
+    pub const fn is_seeded(&self) -> bool {
         self.last_id.0 > 0
     }
 
     /// Looks up a member.
-    pub fn get(&self, id: NodeId) -> Option<&RosterMember> {
+    pub fn get(&self, id: NodeId) -> Option<&ClusterMember> {
         self.members.get(&id)
     }
 
@@ -77,7 +75,7 @@ impl Roster {
     }
 
     /// All members, ordered by id.
-    pub fn members(&self) -> impl Iterator<Item = &RosterMember> {
+    pub fn members(&self) -> impl Iterator<Item = &ClusterMember> {
         self.members.values()
     }
 
@@ -102,10 +100,13 @@ impl Roster {
         let reserved = self.reserved.iter().map(|(group, voters)| {
             RecordHash::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
         });
-        self.begun().then(|| reserved.chain([RecordHash::of("roster", self)])).into_iter().flatten()
+        self.is_seeded()
+            .then(|| reserved.chain([RecordHash::of("roster", self)]))
+            .into_iter()
+            .flatten()
     }
 
-    fn seed(&mut self, members: Vec<RosterMember>) -> Result<(), Refusal> {
+    fn seed(&mut self, members: Vec<ClusterMember>) -> Result<(), RequestError> {
         for member in members {
             self.last_id = self.last_id.max(member.id);
             self.check(&member)?;
@@ -114,11 +115,11 @@ impl Roster {
         Ok(())
     }
 
-    fn admit(&mut self, member: RosterMember) -> Result<(), Refusal> {
+    fn admit(&mut self, member: ClusterMember) -> Result<(), RequestError> {
         self.check(&member)?;
         match self.members.get(&member.id) {
             Some(known) if known.peer != member.peer => {
-                return Err(Refusal::Conflict(format!(
+                return Err(RequestError::Conflict(format!(
                     "node {} is already a member with peer id {}; a different key needs a new \
                      node id, and the next free id is {}",
                     member.id,
@@ -128,7 +129,7 @@ impl Roster {
             }
             Some(_known) => {}
             None if self.is_former(member.id) => {
-                return Err(Refusal::Conflict(format!(
+                return Err(RequestError::Conflict(format!(
                     "node id {} was already used or skipped, and ids are never reused; the next \
                      free id is {}",
                     member.id,
@@ -136,7 +137,7 @@ impl Roster {
                 )));
             }
             None if self.members.len() >= MEMBERS_MAX => {
-                return Err(Refusal::Invalid(format!(
+                return Err(RequestError::Invalid(format!(
                     "a cluster has at most {MEMBERS_MAX} members; remove one first"
                 )));
             }
@@ -146,12 +147,15 @@ impl Roster {
         Ok(())
     }
 
-    fn check(&self, member: &RosterMember) -> Result<(), Refusal> {
+    fn check(&self, member: &ClusterMember) -> Result<(), RequestError> {
         check_name("name", &member.name)?;
         check_name("peer", &member.peer)?;
         check_name("address", &member.address)?;
         if member.id.0 == 0 || member.id.0 == u64::MAX {
-            return Err(Refusal::Invalid(format!("invalid node id {}; ids start at 1", member.id)));
+            return Err(RequestError::Invalid(format!(
+                "invalid node id {}; ids start at 1",
+                member.id
+            )));
         }
         let others = self.members.values().filter(|other| other.id != member.id);
         let duplicates = others.filter_map(|other| {
@@ -164,7 +168,7 @@ impl Roster {
         });
         match duplicates.min_by_key(|(_what, id)| *id) {
             None => Ok(()),
-            Some((what, id)) => Err(Refusal::Conflict(format!(
+            Some((what, id)) => Err(RequestError::Conflict(format!(
                 "node {id} already has the {what} of node {}",
                 member.id
             ))),
@@ -173,19 +177,19 @@ impl Roster {
 }
 
 impl System {
-    pub(crate) fn seed_members(&mut self, members: Vec<RosterMember>) -> StepResult {
-        if self.member_list.begun() {
+    pub(crate) fn seed_members(&mut self, members: Vec<ClusterMember>) -> StepResult {
+        if self.member_list.is_seeded() {
             return Ok(Outcome::Done);
         }
-        let mut list = Roster::default();
+        let mut list = MemberList::default();
         list.seed(members)?;
         self.store_member_list(list);
         Ok(Outcome::Done)
     }
 
-    pub(crate) fn admit_member(&mut self, member: RosterMember) -> StepResult {
+    pub(crate) fn admit_member(&mut self, member: ClusterMember) -> StepResult {
         self.check_seeded()?;
-        let mut list = Roster::clone(&self.member_list);
+        let mut list = MemberList::clone(&self.member_list);
         list.admit(member)?;
         if list != *self.member_list {
             self.store_member_list(list);
@@ -202,23 +206,23 @@ impl System {
     ) -> StepResult {
         self.check_seeded()?;
         if id > self.member_list.last_id || id.0 == 0 {
-            return Err(Refusal::NotFound(format!("node {id}")));
+            return Err(RequestError::NotFound(format!("node {id}")));
         }
         if self.member_list.get(id).is_none() {
             return Ok(Outcome::Done);
         }
         if self.member_list.members.len() == 1 {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "node {id} is the last member and cannot be removed"
             )));
         }
         if let Some(group) = self.member_list.reserved_in(id) {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "node {id} votes in group {group}, or is about to; set the voters without it \
                  first"
             )));
         }
-        let mut list = Roster::clone(&self.member_list);
+        let mut list = MemberList::clone(&self.member_list);
         list.members.remove(&id);
         self.store_member_list(list);
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
@@ -235,12 +239,12 @@ impl System {
         self.check_seeded()?;
         let Reservation { group, voters } = reservation;
         if let Some(unknown) = voters.iter().find(|voter| self.member_list.get(**voter).is_none()) {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "{unknown} is not a member of the cluster; add it first"
             )));
         }
         if self.member_list.reserved(group) != Some(&voters) {
-            let mut list = Roster::clone(&self.member_list);
+            let mut list = MemberList::clone(&self.member_list);
             list.reserved.insert(group, voters);
             self.store_member_list(list);
         }
@@ -248,26 +252,26 @@ impl System {
     }
 
     /// Rejects a node that was removed or never admitted.
-    pub(crate) fn check_member(&self, id: NodeId) -> Result<(), Refusal> {
-        if !self.member_list.begun() || self.member_list.get(id).is_some() {
+    pub(crate) fn check_member(&self, id: NodeId) -> Result<(), RequestError> {
+        if !self.member_list.is_seeded() || self.member_list.get(id).is_some() {
             return Ok(());
         }
-        Err(Refusal::Conflict(format!(
+        Err(RequestError::Conflict(format!(
             "node {id} is not a member of the cluster; add it with id {}",
             self.member_list.next_id()
         )))
     }
 
-    pub(crate) fn store_member_list(&mut self, list: Roster) {
+    pub(crate) fn store_member_list(&mut self, list: MemberList) {
         self.member_list.hashes().for_each(|hash| self.sum.remove(hash));
         list.hashes().for_each(|hash| self.sum.add(hash));
         self.member_list = Arc::new(list);
     }
 
-    fn check_seeded(&self) -> Result<(), Refusal> {
-        if self.member_list.begun() {
+    fn check_seeded(&self) -> Result<(), RequestError> {
+        if self.member_list.is_seeded() {
             return Ok(());
         }
-        Err(Refusal::Conflict("the member list is not committed yet; try again".to_owned()))
+        Err(RequestError::Conflict("the member list is not committed yet; try again".to_owned()))
     }
 }

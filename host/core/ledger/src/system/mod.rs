@@ -15,20 +15,20 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use quorate_types::plugin::LibraryChange;
+use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::Plan;
 use quorate_types::{
     AgentId, AgentSpec, Digest, EventKind, GroupId, Incarnation, Index, NodeId, PolicyEpoch,
-    Refusal, Time,
+    RequestError, Time,
 };
 
-use self::members::Roster;
+use self::members::MemberList;
 use self::plugin_registry::{Item, ItemKey};
-use self::rollout::Course;
+use self::rollout::SlotHistory;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::feature_level::{
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST, FEATURE_LEVEL_LIBRARY,
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST, FEATURE_LEVEL_REGISTRY,
 };
 use crate::limits::{Limits, check_policy, slots_max};
 use crate::outcome::{Events, Outcome, StepResult};
@@ -119,10 +119,10 @@ pub(crate) struct System {
     pub(crate) agents: OrdMap<AgentId, Arc<Agent>>,
     pub(crate) policies: OrdMap<String, Arc<Policy>>,
     /// Only for slots that were offered a version, which requires feature level 3.
-    pub(crate) rollouts: OrdMap<String, Arc<Course>>,
+    pub(crate) rollouts: OrdMap<String, Arc<SlotHistory>>,
     /// Empty below feature level 4.
     pub(crate) registry: OrdMap<ItemKey, Arc<Item>>,
-    pub(crate) member_list: Arc<Roster>,
+    pub(crate) member_list: Arc<MemberList>,
     /// Derived: agents by namespace and name.
     pub(crate) names: OrdMap<Arc<(String, String)>, AgentId>,
     /// Derived: the live agents.
@@ -149,7 +149,7 @@ impl System {
         // From the council's level on, only a proposer that bypasses rollouts uses
         // `ActivatePolicy`.
         let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
-        let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_LIBRARY };
+        let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
         let entry = audit_note(&command);
         let result = match command {
             SystemCommand::NodeUp(up) => self.node_up(at, up, events),
@@ -165,21 +165,21 @@ impl System {
             SystemCommand::OfferPolicy(offer) => self.offer(at, offer, events),
             SystemCommand::AdvancePolicy(advance) => self.advance(at, advance, events),
             SystemCommand::RevertPolicy(revert) => self.revert(at, revert, events),
-            SystemCommand::ChangeLibrary(change) => self.change_registry(at, change, events),
-            SystemCommand::Note(note) => self.audit(at, note),
+            SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
+            SystemCommand::Audit(note) => self.audit(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
         // Use the level after the command, as the first releases with an audit log did.
         let entry = entry.filter(|_note| self.counters.feature_level >= audit_from);
         let result = match (result, entry) {
             (Ok(outcome), Some(note)) => self.audit(at, note).map(|_entry| outcome),
-            (Err(Refusal::Denied(reason)), Some(note)) => {
+            (Err(RequestError::Denied(reason)), Some(note)) => {
                 let note = AuditNote { denied: Some(reason.clone()), ..note };
-                self.audit(at, note).and(Err(Refusal::Denied(reason)))
+                self.audit(at, note).and(Err(RequestError::Denied(reason)))
             }
             (result, _) => result,
         };
-        result.unwrap_or_else(Outcome::Refused)
+        result.unwrap_or_else(Outcome::Rejected)
     }
 
     fn activate(&mut self, at: ApplyAt, activate: Activate, events: &mut Events) -> StepResult {
@@ -204,11 +204,15 @@ impl System {
     }
 
     /// Validates a policy and gives it the slot's next epoch.
-    pub(crate) fn next_version(&self, at: ApplyAt, activate: Activate) -> Result<Policy, Refusal> {
+    pub(crate) fn next_version(
+        &self,
+        at: ApplyAt,
+        activate: Activate,
+    ) -> Result<Policy, RequestError> {
         check_policy(&activate)?;
         let limit = slots_max(self.counters.feature_level);
         if !self.policies.contains_key(&activate.slot) && self.policies.len() >= limit {
-            return Err(Refusal::Invalid(format!("all {limit} policy slots are in use")));
+            return Err(RequestError::Invalid(format!("all {limit} policy slots are in use")));
         }
         let epoch = PolicyEpoch(self.last_epoch(&activate.slot).0 + 1);
         let Activate { slot, name, digest, world, config } = activate;
@@ -228,7 +232,7 @@ impl System {
     fn raise(&mut self, level: u32) -> StepResult {
         let current = self.counters.feature_level;
         if level < current {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "the feature level is {current} and is never lowered"
             )));
         }
@@ -255,19 +259,19 @@ fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
                 format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
             ("take policy back", subject)
         }
-        SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)) => {
+        SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)) => {
             ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
         }
-        SystemCommand::ChangeLibrary(LibraryChange::Distrust(key)) => {
+        SystemCommand::ChangeRegistry(RegistryChange::Distrust(key)) => {
             ("distrust publisher", key.to_string())
         }
-        SystemCommand::ChangeLibrary(LibraryChange::Add(release)) => {
+        SystemCommand::ChangeRegistry(RegistryChange::Add(release)) => {
             ("add plugin", format!("{}@{}", release.name, release.version))
         }
-        SystemCommand::ChangeLibrary(LibraryChange::Remove(name, version)) => {
+        SystemCommand::ChangeRegistry(RegistryChange::Remove(name, version)) => {
             ("remove plugin", format!("{name}@{version}"))
         }
-        SystemCommand::ChangeLibrary(LibraryChange::Heed(decision)) => {
+        SystemCommand::ChangeRegistry(RegistryChange::Heed(decision)) => {
             ("follow decision", council::describe(decision))
         }
         SystemCommand::AdmitMember(member) => {
@@ -283,9 +287,9 @@ fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
         | SystemCommand::SeedMembers(_)
         | SystemCommand::ReserveVoters(_)
         | SystemCommand::AdvancePolicy(_)
-        | SystemCommand::Note(_) => return None,
+        | SystemCommand::Audit(_) => return None,
     };
-    Some(AuditNote { act: act.to_owned(), subject, denied: None })
+    Some(AuditNote { operation: act.to_owned(), subject, denied: None })
 }
 
 fn name_of(agent: &Agent) -> (String, String) {
@@ -330,7 +334,7 @@ impl System {
         }
     }
 
-    pub(crate) fn store_history(&mut self, mut history: Course) {
+    pub(crate) fn store_history(&mut self, mut history: SlotHistory) {
         history.trim(self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES);
         self.sum.add(RecordHash::of("course", &history));
         if let Some(before) = self.rollouts.insert(history.slot.clone(), Arc::new(history)) {

@@ -12,10 +12,10 @@ use serde::{Deserialize, Serialize};
 
 use quorate_signing::members::Members;
 use quorate_types::plugin::{
-    AuditEntry, LibraryChange, PluginOrigin, Publisher, PublisherKey, Release, Trust, Version,
+    AuditEntry, PluginOrigin, Publisher, PublisherKey, RegistryChange, Release, Trust, Version,
 };
 use quorate_types::text::printable;
-use quorate_types::{Digest, Index, Refusal, cbor};
+use quorate_types::{Digest, Index, RequestError, cbor};
 
 use super::System;
 use crate::command::AuditNote;
@@ -99,44 +99,44 @@ impl System {
     pub(crate) fn change_registry(
         &mut self,
         at: ApplyAt,
-        change: LibraryChange,
+        change: RegistryChange,
         events: &mut Events,
     ) -> StepResult {
         match change {
-            LibraryChange::Trust(publisher) => {
+            RegistryChange::Trust(publisher) => {
                 check_name("the publisher's name", &publisher.name)?;
                 if publisher.grants.len() > GRANTS_MAX {
-                    return Err(Refusal::Invalid(format!(
+                    return Err(RequestError::Invalid(format!(
                         "too many grants; the limit is {GRANTS_MAX}"
                     )));
                 }
                 publisher.grants.iter().try_for_each(|grant| check_name("a grant", grant))?;
                 self.insert_item(Item::Publisher(publisher), PUBLISHERS_MAX, "publishers")?;
             }
-            LibraryChange::Distrust(key) => {
-                let what = || Refusal::NotFound(format!("publisher {key}"));
+            RegistryChange::Distrust(key) => {
+                let what = || RequestError::NotFound(format!("publisher {key}"));
                 self.remove_item(&ItemKey::Publisher(key)).ok_or_else(what)?;
             }
-            LibraryChange::Add(release) => {
+            RegistryChange::Add(release) => {
                 check_name("the plugin's name", &release.name)?;
                 self.check_release(&release)?;
                 self.insert_item(Item::Release(release), RELEASES_MAX, "plugins")?;
             }
-            LibraryChange::Remove(name, version) => {
+            RegistryChange::Remove(name, version) => {
                 let what = format!("plugin `{name}` {version}");
                 let key = ItemKey::Release(name, version);
-                self.remove_item(&key).ok_or(Refusal::NotFound(what))?;
+                self.remove_item(&key).ok_or(RequestError::NotFound(what))?;
             }
-            LibraryChange::Heed(decision) => return self.apply_decision(at, &decision, events),
+            RegistryChange::Heed(decision) => return self.apply_decision(at, &decision, events),
         }
         Ok(Outcome::Done)
     }
 
-    fn check_release(&self, release: &Release) -> Result<(), Refusal> {
+    fn check_release(&self, release: &Release) -> Result<(), RequestError> {
         let Release { name, version, publisher, .. } = release;
         self.check_trusted(*publisher, name, *version)?;
         match self.release(name, *version) {
-            Some(stored) if stored != release => Err(Refusal::Conflict(format!(
+            Some(stored) if stored != release => Err(RequestError::Conflict(format!(
                 "`{name}` {version} is already registered with another component; versions are \
                  immutable, so use a new version"
             ))),
@@ -149,11 +149,11 @@ impl System {
         publisher: PublisherKey,
         name: &str,
         version: Version,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), RequestError> {
         if self.registry.contains_key(&ItemKey::Publisher(publisher)) {
             return Ok(());
         }
-        Err(Refusal::Denied(format!(
+        Err(RequestError::Denied(format!(
             "`{name}` {version} is signed by {publisher}, whom this cluster does not trust"
         )))
     }
@@ -163,7 +163,11 @@ impl System {
     /// # Errors
     /// `Denied` if the publisher is not trusted, a newer version was in use, or this version is
     /// registered with another component.
-    pub(crate) fn check_offer(&self, origin: &PluginOrigin, digest: Digest) -> Result<(), Refusal> {
+    pub(crate) fn check_offer(
+        &self,
+        origin: &PluginOrigin,
+        digest: Digest,
+    ) -> Result<(), RequestError> {
         let PluginOrigin { publisher, name, version } = origin;
         // The publisher may have lost trust while the members compiled the plugin.
         self.check_trusted(*publisher, name, *version)?;
@@ -173,11 +177,11 @@ impl System {
                 "`{name}` {version} is older than {newest}, which was in use; `quorate policy rollback` \
                  goes back to the last one that was watched to its end"
             );
-            return Err(Refusal::Denied(reason));
+            return Err(RequestError::Denied(reason));
         }
         match self.release(name, *version).filter(|stored| stored.digest != digest) {
             Some(stored) if self.counters.feature_level >= FEATURE_LEVEL_CAPABILITIES => {
-                Err(Refusal::Denied(format!(
+                Err(RequestError::Denied(format!(
                     "the cluster holds `{name}` {version}, which is another component ({}): sign this one \
                      with a new version",
                     stored.digest.short()
@@ -195,7 +199,7 @@ impl System {
     ///
     /// # Errors
     /// `Full` if no more plugins can be remembered.
-    pub(crate) fn remember_newest(&mut self, origin: PluginOrigin) -> Result<(), Refusal> {
+    pub(crate) fn remember_newest(&mut self, origin: PluginOrigin) -> Result<(), RequestError> {
         if self.trust().newer_than(&origin).is_some() {
             // A newer version was activated in another slot during this version's canary.
             return Ok(());
@@ -223,7 +227,7 @@ impl System {
 
     /// Appends a completed or denied operation to the audit log.
     pub(crate) fn audit(&mut self, at: ApplyAt, note: AuditNote) -> StepResult {
-        let AuditNote { act, subject, denied } = note;
+        let AuditNote { operation: act, subject, denied } = note;
         let (index, at) = (at.index, at.now);
         let sanitize = |text: String| printable(&clip(text));
         let (act, subject, denied) = (sanitize(act), sanitize(subject), denied.map(sanitize));
@@ -244,7 +248,7 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    fn insert_item(&mut self, item: Item, limit: usize, what: &str) -> Result<(), Refusal> {
+    fn insert_item(&mut self, item: Item, limit: usize, what: &str) -> Result<(), RequestError> {
         let key = item.key();
         let same_kind =
             |other: &&ItemKey| std::mem::discriminant(*other) == std::mem::discriminant(&key);
@@ -253,7 +257,7 @@ impl System {
         {
             let what = format!("the cluster's list of {what}");
             let next = "remove a plugin or distrust a publisher first".to_owned();
-            return Err(Refusal::Full { what, next });
+            return Err(RequestError::Full { what, next });
         }
         self.store_item(item);
         Ok(())
@@ -269,7 +273,7 @@ impl System {
             }
         }
         let rollouts = self.rollouts.values().filter_map(|history| history.rollout.as_ref());
-        trust.on_trial = rollouts.filter_map(|rollout| rollout.origin.clone()).collect();
+        trust.in_canary = rollouts.filter_map(|rollout| rollout.origin.clone()).collect();
         trust
     }
 

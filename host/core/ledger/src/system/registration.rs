@@ -1,6 +1,6 @@
 //! Registration and retirement of nodes and agents. An agent never outlives its node's incarnation.
 
-use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, Refusal};
+use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
 use super::{Agent, Node, Retired, System, name_of};
 use crate::command::{NodeDown, NodeUp, RetireAgent, SetCapabilities};
@@ -14,7 +14,7 @@ impl System {
         self.check_member(up.node)?;
         let fixed = self.counters.shards;
         if fixed != 0 && fixed != up.shards {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "the cluster's shard count is fixed at {fixed}, but node {} is configured with \
                  {}; set `shards = {fixed}` under [cluster] in its config file",
                 up.node, up.shards
@@ -39,9 +39,10 @@ impl System {
         events: &mut Events,
     ) -> StepResult {
         let NodeDown { node: id, incarnation, reason } = down;
-        let node = self.nodes.get(&id).ok_or_else(|| Refusal::NotFound(format!("node {id}")))?;
+        let node =
+            self.nodes.get(&id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?;
         if node.incarnation != incarnation {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "node {id} is at incarnation {}, not {incarnation}",
                 node.incarnation
             )));
@@ -109,17 +110,18 @@ impl System {
     }
 
     /// Checks that the agent's node is up, in the incarnation that the specification names.
-    fn check_node_is_up(&self, spec: &AgentSpec) -> Result<(), Refusal> {
+    fn check_node_is_up(&self, spec: &AgentSpec) -> Result<(), RequestError> {
         let id = spec.node;
-        let node = self.nodes.get(&id).ok_or_else(|| Refusal::NotFound(format!("node {id}")))?;
+        let node =
+            self.nodes.get(&id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?;
         if node.incarnation != spec.node_incarnation {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "node {id} is at incarnation {}, not {}",
                 node.incarnation, spec.node_incarnation
             )));
         }
         match &node.down {
-            Some(reason) => Err(Refusal::Conflict(format!(
+            Some(reason) => Err(RequestError::Conflict(format!(
                 "node {id} was declared down in incarnation {}: {reason}; it must register again",
                 node.incarnation
             ))),
@@ -128,12 +130,12 @@ impl System {
     }
 
     /// Evicts the longest-retired agent if the table is full.
-    fn evict_if_full(&mut self) -> Result<(), Refusal> {
+    fn evict_if_full(&mut self) -> Result<(), RequestError> {
         if self.agents.len() < self.limits.agents_max {
             return Ok(());
         }
         let Some((_at, oldest)) = self.retired.get_min().copied() else {
-            return Err(Refusal::Busy {
+            return Err(RequestError::Busy {
                 what: "the agent registry".to_owned(),
                 retry_after_ms: BUSY_RETRY_MS,
             });
@@ -154,9 +156,9 @@ impl System {
     ) -> StepResult {
         let RetireAgent { agent: id, incarnation, reason } = retire;
         let agent = self.agents.get(&id).cloned();
-        let agent = agent.ok_or_else(|| Refusal::NotFound(format!("agent {id}")))?;
+        let agent = agent.ok_or_else(|| RequestError::NotFound(format!("agent {id}")))?;
         if agent.incarnation != incarnation {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "agent {id} is at incarnation {}, not {incarnation}",
                 agent.incarnation
             )));
@@ -173,9 +175,10 @@ impl System {
         events: &mut Events,
     ) -> StepResult {
         let SetCapabilities { agent: id, incarnation, capabilities } = change;
-        let agent = self.agents.get(&id).ok_or_else(|| Refusal::NotFound(format!("agent {id}")))?;
+        let agent =
+            self.agents.get(&id).ok_or_else(|| RequestError::NotFound(format!("agent {id}")))?;
         if agent.incarnation != incarnation || agent.retired.is_some() {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "incarnation {incarnation} of agent {id} has ended; register it again"
             )));
         }

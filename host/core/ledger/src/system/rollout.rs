@@ -12,8 +12,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::plugin::PluginOrigin;
-use quorate_types::rollout::{Limits, Plan, Stage, Step, Turn, share_text};
-use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, Refusal, Time};
+use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage, Step, share_text};
+use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, RequestError, Time};
 
 use super::{Policy, System};
 use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER};
@@ -46,29 +46,25 @@ pub struct Rollout {
 
 impl Rollout {
     /// The current shadow or canary stage. `None` once the version is active.
-    // RENAME: current_stage
-    pub fn trial(&self) -> Option<&Stage> {
+    pub fn current_stage(&self) -> Option<&Stage> {
         usize::try_from(self.stage).ok().and_then(|stage| self.plan.stages.get(stage))
     }
 
     /// The duration of the current stage or soak period, in milliseconds.
-    // RENAME: duration_ms
-    pub fn span_ms(&self) -> u64 {
-        self.trial().map_or(self.plan.soak_ms, |stage| stage.span_ms)
+    pub fn duration_ms(&self) -> u64 {
+        self.current_stage().map_or(self.plan.soak_ms, |stage| stage.span_ms)
     }
 }
 
 /// A slot's current rollout, rollback target and past rollout events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: SlotHistory
-pub struct Course {
+pub struct SlotHistory {
     /// The slot.
     pub slot: String,
     /// The highest epoch allocated.
     #[serde(rename = "given")]
-    // RENAME: last_epoch
-    pub given: PolicyEpoch,
+    pub last_epoch: PolicyEpoch,
     /// The version that is in a canary stage or soaking.
     pub rollout: Option<Rollout>,
     /// The policy that a rollback restores.
@@ -77,7 +73,7 @@ pub struct Course {
     pub steps: Vec<Step>,
 }
 
-impl Canonical for Turn {
+impl Canonical for RolloutEvent {
     fn write(&self, out: &mut HashWriter) {
         match self {
             Self::OnTrial => 0_u8,
@@ -94,7 +90,7 @@ canonical!(Stage { share_ppm, span_ms });
 canonical!(Limits { error_ppm, p99_percent, traps });
 canonical!(Plan { stages, soak_ms, limits });
 canonical!(Step { index, at, turn, name, digest, epoch, note });
-canonical!(Course { slot, given, rollout, before, steps });
+canonical!(SlotHistory { slot, last_epoch, rollout, before, steps });
 
 impl Canonical for Rollout {
     fn write(&self, out: &mut HashWriter) {
@@ -125,18 +121,24 @@ impl Policy {
     }
 }
 
-const fn step_name(turn: Turn) -> &'static str {
+const fn step_name(turn: RolloutEvent) -> &'static str {
     match turn {
-        Turn::OnTrial => "on-trial",
-        Turn::Activated => "activated",
-        Turn::Kept => "kept",
-        Turn::RolledBack => "rolled-back",
-        Turn::Withdrawn => "withdrawn",
+        RolloutEvent::OnTrial => "on-trial",
+        RolloutEvent::Activated => "activated",
+        RolloutEvent::Kept => "kept",
+        RolloutEvent::RolledBack => "rolled-back",
+        RolloutEvent::Withdrawn => "withdrawn",
     }
 }
 
-impl Course {
-    fn record(&mut self, at: ApplyAt, turn: Turn, policy: &Policy, note: String) -> EventKind {
+impl SlotHistory {
+    fn record(
+        &mut self,
+        at: ApplyAt,
+        turn: RolloutEvent,
+        policy: &Policy,
+        note: String,
+    ) -> EventKind {
         let Policy { slot, name, digest, epoch, .. } = policy.clone();
         let (index, at) = (at.index, at.now);
         self.steps.push(Step { index, at, turn, name: name.clone(), digest, epoch, note });
@@ -149,7 +151,8 @@ impl Course {
     pub(crate) fn trim(&mut self, keep_rollbacks: bool) {
         while self.steps.len() > HISTORY_MAX {
             let mut older = self.steps.iter().take(HISTORY_MAX / 2);
-            let first = older.position(|step| keep_rollbacks && step.turn != Turn::RolledBack);
+            let first =
+                older.position(|step| keep_rollbacks && step.turn != RolloutEvent::RolledBack);
             self.steps.remove(first.unwrap_or(0));
         }
     }
@@ -158,10 +161,10 @@ impl Course {
     fn start_stage(&mut self, at: ApplyAt) -> Option<EventKind> {
         let rollout = self.rollout.as_mut()?;
         rollout.since = at.now;
-        let share = rollout.trial()?.share_ppm;
+        let share = rollout.current_stage()?.share_ppm;
         let note = if share == 0 { "shadow".to_owned() } else { share_text(share) };
         let policy = rollout.policy.clone();
-        Some(self.record(at, Turn::OnTrial, &policy, note))
+        Some(self.record(at, RolloutEvent::OnTrial, &policy, note))
     }
 }
 
@@ -173,7 +176,7 @@ impl System {
         let policy = self.next_version(at, activate)?;
         let mut history = self.history_of(&policy.slot);
         if let Some(rollout) = &history.rollout
-            && rollout.trial().is_some()
+            && rollout.current_stage().is_some()
         {
             let current = &rollout.policy;
             let same = Policy { epoch: current.epoch, index: current.index, ..policy.clone() };
@@ -181,7 +184,7 @@ impl System {
                 // This is a retry of the same offer.
                 return Ok(Outcome::Offered(current.epoch));
             }
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "`{}` is on trial in slot `{}`; promote it or roll it back first",
                 current.name, history.slot
             )));
@@ -192,7 +195,7 @@ impl System {
         if let Some(rollout) = &history.rollout
             && !plan.stages.is_empty()
         {
-            return Err(Refusal::Conflict(format!(
+            return Err(RequestError::Conflict(format!(
                 "`{}` is still soaking in slot `{}`; wait, or run: quorate policy promote",
                 rollout.policy.name, history.slot
             )));
@@ -207,7 +210,7 @@ impl System {
             self.remember_newest(origin)?;
         }
         let epoch = policy.epoch;
-        history.given = epoch;
+        history.last_epoch = epoch;
         // A version that is still soaking is unproven, so the rollback target stays the same.
         let proven = history.rollout.take().and(history.before.clone());
         history.rollout = Some(Rollout { policy, plan, stage: 0, since: at.now, origin });
@@ -217,7 +220,7 @@ impl System {
         }
         history.before = proven.or(history.before);
         let outcome = match &history.rollout {
-            Some(rollout) if rollout.trial().is_some() => Outcome::Offered(epoch),
+            Some(rollout) if rollout.current_stage().is_some() => Outcome::Offered(epoch),
             Some(_) | None => Outcome::Activated(epoch, at.index),
         };
         self.store_history(history);
@@ -237,13 +240,13 @@ impl System {
         if stage <= rollout.stage {
             return Ok(Outcome::Done);
         }
-        if rollout.trial().is_none() {
+        if rollout.current_stage().is_none() {
             let policy = rollout.policy.clone();
             history.rollout = None;
-            events.push(history.record(at, Turn::Kept, &policy, String::new()));
+            events.push(history.record(at, RolloutEvent::Kept, &policy, String::new()));
         } else {
             rollout.stage = stage;
-            let promotes = rollout.trial().is_none();
+            let promotes = rollout.current_stage().is_none();
             if let Some(origin) = rollout.origin.take_if(|_origin| promotes) {
                 self.remember_newest(origin)?;
             }
@@ -262,7 +265,7 @@ impl System {
             && self.counters.feature_level >= FEATURE_LEVEL_STAGE_AUDIT
         {
             let act = "advance policy".to_owned();
-            self.audit(at, AuditNote { act, subject, denied: None })?;
+            self.audit(at, AuditNote { operation: act, subject, denied: None })?;
         }
         Ok(Outcome::Done)
     }
@@ -271,13 +274,13 @@ impl System {
     pub(crate) fn revert(
         &mut self,
         at: ApplyAt,
-        Revert { slot, epoch, reason, measured }: Revert,
+        Revert { slot, epoch, reason, automatic: measured }: Revert,
         events: &mut Events,
     ) -> StepResult {
         let mut history = self.history_of(&slot);
-        let turn = if measured { Turn::RolledBack } else { Turn::Withdrawn };
+        let turn = if measured { RolloutEvent::RolledBack } else { RolloutEvent::Withdrawn };
         if let Some(rollout) = history.rollout.take()
-            && rollout.trial().is_some()
+            && rollout.current_stage().is_some()
         {
             if rollout.policy.epoch != epoch {
                 return Err(stale_epoch(&slot, epoch));
@@ -290,7 +293,7 @@ impl System {
         let current = current.ok_or_else(|| stale_epoch(&slot, epoch))?;
         let Some(before) = history.before.take() else {
             let reason = format!("slot `{slot}` has no previous policy to roll back to");
-            return Err(Refusal::Conflict(reason));
+            return Err(RequestError::Conflict(reason));
         };
         let before = match self.check_pinned(&before) {
             Ok(()) => before,
@@ -299,10 +302,10 @@ impl System {
             Err(disallowed) => return Err(disallowed),
         };
         events.push(history.record(at, turn, &current, clip(reason)));
-        history.given = PolicyEpoch(history.given.0 + 1);
-        let restored = Policy { epoch: history.given, index: at.index, ..before };
+        history.last_epoch = PolicyEpoch(history.last_epoch.0 + 1);
+        let restored = Policy { epoch: history.last_epoch, index: at.index, ..before };
         let note = format!("in the place of `{}`", current.name);
-        events.push(history.record(at, Turn::Activated, &restored, note));
+        events.push(history.record(at, RolloutEvent::Activated, &restored, note));
         self.store_policy(restored);
         self.store_history(history);
         Ok(Outcome::Done)
@@ -311,24 +314,25 @@ impl System {
     /// Aborts the canaries that conflict with the council's pinned policies.
     pub(crate) fn withdraw_disallowed(&mut self, at: ApplyAt, events: &mut Events) {
         let on_trial = |rollout: &Rollout| {
-            rollout.trial().is_some() && self.check_pinned(&rollout.policy).is_err()
+            rollout.current_stage().is_some() && self.check_pinned(&rollout.policy).is_err()
         };
-        let disallowed = |history: &&Arc<Course>| history.rollout.as_ref().is_some_and(on_trial);
-        let disallowed: Vec<Course> = self
+        let disallowed =
+            |history: &&Arc<SlotHistory>| history.rollout.as_ref().is_some_and(on_trial);
+        let disallowed: Vec<SlotHistory> = self
             .rollouts
             .values()
             .filter(disallowed)
-            .map(|history| Course::clone(history))
+            .map(|history| SlotHistory::clone(history))
             .collect();
         for mut history in disallowed {
             let Some(rollout) = history.rollout.take() else { continue };
             let reason = "the council has decided otherwise".to_owned();
-            events.push(history.record(at, Turn::Withdrawn, &rollout.policy, reason));
+            events.push(history.record(at, RolloutEvent::Withdrawn, &rollout.policy, reason));
             self.store_history(history);
         }
     }
 
-    fn promote(&mut self, at: ApplyAt, history: &mut Course, events: &mut Events) {
+    fn promote(&mut self, at: ApplyAt, history: &mut SlotHistory, events: &mut Events) {
         let Some(mut rollout) = history.rollout.take() else { return };
         rollout.policy.index = at.index;
         let trials = rollout.plan.stages.len();
@@ -340,26 +344,26 @@ impl System {
             .filter(|before| history.slot != SLOT_BALANCER || self.check_pinned(before).is_ok());
         history.before = Some(before.unwrap_or_else(|| Policy::native(&history.slot)));
         history.rollout = (rollout.plan.soak_ms > 0).then_some(rollout);
-        events.push(history.record(at, Turn::Activated, &policy, String::new()));
+        events.push(history.record(at, RolloutEvent::Activated, &policy, String::new()));
         self.store_policy(policy);
     }
 
     /// The highest epoch allocated for a slot.
     pub(crate) fn last_epoch(&self, slot: &str) -> PolicyEpoch {
         let current = self.policies.get(slot).map_or(PolicyEpoch(0), |policy| policy.epoch);
-        current.max(self.rollouts.get(slot).map_or(PolicyEpoch(0), |history| history.given))
+        current.max(self.rollouts.get(slot).map_or(PolicyEpoch(0), |history| history.last_epoch))
     }
 
-    fn history_of(&self, slot: &str) -> Course {
-        let history = self.rollouts.get(slot).map(|history| Course::clone(history));
-        let history =
-            history.unwrap_or_else(|| Course { slot: slot.to_owned(), ..Course::default() });
-        Course { given: self.last_epoch(slot), ..history }
+    fn history_of(&self, slot: &str) -> SlotHistory {
+        let history = self.rollouts.get(slot).map(|history| SlotHistory::clone(history));
+        let history = history
+            .unwrap_or_else(|| SlotHistory { slot: slot.to_owned(), ..SlotHistory::default() });
+        SlotHistory { last_epoch: self.last_epoch(slot), ..history }
     }
 }
 
-fn stale_epoch(slot: &str, epoch: PolicyEpoch) -> Refusal {
-    Refusal::Conflict(format!(
+fn stale_epoch(slot: &str, epoch: PolicyEpoch) -> RequestError {
+    RequestError::Conflict(format!(
         "epoch {epoch} is not current in slot `{slot}`; see: quorate policy ls"
     ))
 }

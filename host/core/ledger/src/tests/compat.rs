@@ -11,13 +11,13 @@ use quorate_types::plugin::PluginOrigin;
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
 use crate::{
-    Activate, Advance, AgentAdoption, Assignment, AuditNote, Command, NodeDown, NodeUp, Offer,
-    PolicyAdoption, Reservation, RetireAgent, Revert, RosterMember, SetCapabilities, ShardCommand,
-    Standing, SystemCommand,
+    Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterMember, Command,
+    NodeDown, NodeUp, Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SetCapabilities,
+    ShardCommand, SystemCommand,
 };
 
 fn system_commands() -> Samples<SystemCommand> {
-    let member = || RosterMember {
+    let member = || ClusterMember {
         id: NODE,
         name: "node-3".into(),
         peer: "peer-3".into(),
@@ -62,17 +62,17 @@ fn system_commands() -> Samples<SystemCommand> {
             slot: "balancer".into(), epoch: EPOCH, stage: 1,
         }),
         "revert-policy" => RevertPolicy(Revert {
-            slot: "balancer".into(), epoch: EPOCH, reason: "why".into(), measured: true,
+            slot: "balancer".into(), epoch: EPOCH, reason: "why".into(), automatic: true,
         }),
-        "change-library" => ChangeLibrary(all(library_changes()).remove(0)),
-        "note" => Note(AuditNote {
-            act: "apply".into(), subject: "fewest".into(), denied: Some("why".into()),
+        "change-library" => ChangeRegistry(all(library_changes()).remove(0)),
+        "note" => Audit(AuditNote {
+            operation: "apply".into(), subject: "fewest".into(), denied: Some("why".into()),
         }),
         "set-capabilities" => SetCapabilities(SetCapabilities {
             agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
         }),
     );
-    commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeLibrary));
+    commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeRegistry));
     commands
 }
 
@@ -85,28 +85,29 @@ fn shard_commands() -> Samples<ShardCommand> {
         policy: "fewest".into(),
         fallback: true,
         candidates: 3,
-        reading: READING,
+        load: READING,
         term_ms: 10_000,
-        witness,
+        attester: witness,
     };
     let adoption = |standing| AgentAdoption {
         agent: AGENT,
         incarnation: INCARNATION,
-        standing,
+        status: standing,
         reason: "why".into(),
     };
     let states =
-        variants!(Standing; "live" => Live, "retired" => Retired, "forgotten" => Forgotten);
+        variants!(AdoptedStatus; "live" => Live, "retired" => Retired, "forgotten" => Evicted);
     let agents = all(states).into_iter().map(adoption).collect();
-    let anonymous = KvRequest { namespace: "team".into(), nonce: None, acts: Vec::new() };
+    let anonymous =
+        KvRequest { namespace: "team".into(), request_id: None, operations: Vec::new() };
     variants!(ShardCommand;
         "submit" => Submit(submissions()),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
         "complete" => Complete { task: task(), token: TOKEN, result: inline() },
-        "attest-result" => Vouch {
+        "attest-result" => Attest {
             task: task(), token: TOKEN, found: Ok(BLOB), signature: SIGNATURE,
         },
-        "attest-failure" => Vouch {
+        "attest-failure" => Attest {
             task: task(), token: TOKEN, found: failure(), signature: SIGNATURE,
         },
         "fail" => Fail { task: task(), token: TOKEN, error: "failed".into(), retry: true },

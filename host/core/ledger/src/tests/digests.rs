@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_types::attestation::{Finding, Witness};
+use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
-use quorate_types::rollout::{Plan, Stage, Step, Turn};
+use quorate_types::rollout::{Plan, RolloutEvent, Stage, Step};
 use quorate_types::view::Decision;
 use quorate_types::{
-    AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, LoadReading, NodeId, Payload,
-    PolicyEpoch, TaskId, TaskSpec, Time, Token, TraceId, Wanted,
+    AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, LoadSample, NodeId, Payload,
+    PolicyEpoch, Requirements, TaskId, TaskSpec, Time, Token, TraceId,
 };
 
 use super::fixture::{N1, World, agent, member, text};
 use crate::set_hash::{Canonical, digest_of};
 use crate::shard::task::{NodeFailures, Phase, Task, TaskLease};
 use crate::system::plugin_registry::Item;
-use crate::{Course, Policy, Rebirth, Reservation, Rollout, SystemCommand};
+use crate::{GenerationReset, Policy, Reservation, Rollout, SlotHistory, SystemCommand};
 
 /// Asserts that the record and each changed copy of it all have different hashes.
 pub(crate) fn assert_distinct<T: Canonical + Clone>(record: &T, changes: &[&dyn Fn(&mut T)]) {
@@ -71,7 +71,7 @@ fn task_state_and_history_affect_digest() {
         policy: "round-robin".to_owned(),
         fallback: false,
         candidates: 2,
-        reading: LoadReading::default(),
+        reading: LoadSample::default(),
         token: Token(1),
         at: Time(1),
         ended: None,
@@ -84,8 +84,8 @@ fn task_state_and_history_affect_digest() {
         term_ms: 5,
         attester: None,
     };
-    let witness = Witness { node: N1, key: Digest::default() };
-    let finding = Finding {
+    let witness = Attester { node: N1, key: Digest::default() };
+    let finding = Attestation {
         witness,
         agent: AgentId(1),
         token: Token(1),
@@ -97,7 +97,7 @@ fn task_state_and_history_affect_digest() {
         id: TaskId::new(0, 1),
         spec: Arc::new(TaskSpec::default()),
         body: Digest::default(),
-        wanted: Arc::new(Wanted::default()),
+        wanted: Arc::new(Requirements::default()),
         nonce: None,
         created: Time(1),
         stage: Phase::Queued,
@@ -145,7 +145,7 @@ fn task_state_and_history_affect_digest() {
                 task.stage = Phase::Leased(TaskLease { attester: Some(witness), ..lease.clone() });
             },
             &|task| task.attestations = vec![finding],
-            &|task| task.attestations = vec![Finding { result: Digest::of(b"x"), ..finding }],
+            &|task| task.attestations = vec![Attestation { result: Digest::of(b"x"), ..finding }],
             &|task| task.attestations = vec![finding; 2],
             &|task| task.blobs = vec![Digest::of(b"x")],
             &|task| task.node_failures = vec![NodeFailures { node: N1, times: 1 }],
@@ -194,8 +194,9 @@ fn members_and_reservations_affect_digest() {
         let world = seeded(&[1, 2]);
         let last = world.ledger.index();
         let members = vec![member(1), member(2)];
-        let reset = Rebirth { members, ids_given: NodeId(ids_given), reason: "x".to_owned() };
-        world.ledger.reborn(last, &reset).system.sum()
+        let reset =
+            GenerationReset { members, max_node_id: NodeId(ids_given), reason: "x".to_owned() };
+        world.ledger.reset_generation(last, &reset).system.sum()
     };
     let sums = [
         World::new().ledger.system.sum(),
@@ -283,12 +284,16 @@ fn rollout_history_affects_digest() {
     };
     let trial = Stage { share_ppm: 5, span_ms: 6 };
     let with_rollout = |change: fn(&mut Rollout)| {
-        move |history: &mut Course| history.rollout.iter_mut().for_each(change)
+        move |history: &mut SlotHistory| history.rollout.iter_mut().for_each(change)
     };
-    assert_distinct::<Course>(
-        &Course { slot: "balancer".to_owned(), rollout: Some(rollout), ..Course::default() },
+    assert_distinct::<SlotHistory>(
+        &SlotHistory {
+            slot: "balancer".to_owned(),
+            rollout: Some(rollout),
+            ..SlotHistory::default()
+        },
         &[
-            &|history| history.given = PolicyEpoch(3),
+            &|history| history.last_epoch = PolicyEpoch(3),
             &|history| history.before = Some(policy.clone()),
             &|history| history.rollout = None,
             &with_rollout(|rollout| rollout.policy.epoch = PolicyEpoch(4)),
@@ -298,11 +303,11 @@ fn rollout_history_affects_digest() {
             &with_rollout(|rollout| rollout.since = Time(9)),
             &|history| history.rollout.iter_mut().for_each(|on| on.plan.stages = vec![trial]),
             &|history| history.rollout.iter_mut().for_each(|on| on.origin = Some(origin.clone())),
-            &|history| history.steps = vec![step(Turn::OnTrial)],
-            &|history| history.steps = vec![step(Turn::Activated)],
-            &|history| history.steps = vec![step(Turn::Kept)],
-            &|history| history.steps = vec![step(Turn::RolledBack)],
-            &|history| history.steps = vec![step(Turn::Withdrawn)],
+            &|history| history.steps = vec![step(RolloutEvent::OnTrial)],
+            &|history| history.steps = vec![step(RolloutEvent::Activated)],
+            &|history| history.steps = vec![step(RolloutEvent::Kept)],
+            &|history| history.steps = vec![step(RolloutEvent::RolledBack)],
+            &|history| history.steps = vec![step(RolloutEvent::Withdrawn)],
         ],
     );
 }

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
-use quorate_types::{Faults, Incarnation, NodeId, Refusal, TaskSpec, TaskState, Time, Timeouts};
+use quorate_types::{
+    Faults, Incarnation, NodeId, RequestError, TaskSpec, TaskState, Time, Timeouts,
+};
 
 use super::fixture::{World, assignment, member, task};
 use crate::limits::Limits;
 use crate::set_hash::digest_of;
 use crate::{
-    AgentAdoption, Outcome, RosterMember, ShardCommand, Standing, SystemCommand, Unassigned,
+    AdoptedStatus, AgentAdoption, AssignError, ClusterMember, Outcome, ShardCommand, SystemCommand,
 };
 
 #[test]
@@ -20,7 +22,7 @@ fn finished_tasks_free_queue_capacity() {
     }
     let (_one, _two) = (world.submit(task(&[])), world.submit(task(&[])));
     let busy = world.submit_with_nonce(task(&[]), 99);
-    assert!(matches!(busy, Err(Refusal::Busy { .. })), "{busy:?}");
+    assert!(matches!(busy, Err(RequestError::Busy { .. })), "{busy:?}");
 }
 
 #[test]
@@ -42,8 +44,9 @@ fn delayed_task_reports_remaining_wait() {
     world.apply(ShardCommand::Sweep);
     let not_before = Some(world.now + Duration::from_millis(700));
     let id = world.submit(TaskSpec { not_before, ..task(&[]) });
-    let waits =
-        |world: &World| world.views().why(id).and_then(|why| why.waits).expect("a waiting task");
+    let waits = |world: &World| {
+        world.views().explain(id).and_then(|why| why.waits).expect("a waiting task")
+    };
     assert!(waits(&world).contains("for another 700 ms"), "{}", waits(&world));
     world.wait(Duration::from_millis(700)).apply(ShardCommand::Sweep);
     assert!(waits(&world).contains("no live agent"), "{}", waits(&world));
@@ -58,7 +61,7 @@ fn only_allocated_ids_count_as_purged() {
     let next = world.submit(task(&[]));
     let never = quorate_types::TaskId::new(0, next.sequence() + 1);
     let views = world.views();
-    assert_eq!([id, next, never].map(|id| views.was_forgotten(id)), [true, false, false]);
+    assert_eq!([id, next, never].map(|id| views.was_purged(id)), [true, false, false]);
     let page = views.tasks(&quorate_types::service::TaskFilter::default()).expect("a page");
     assert_eq!(page.counts, [(TaskState::Queued, 1)].into());
 }
@@ -71,23 +74,23 @@ fn retired_incarnation_is_never_revived() {
     for id in tasks {
         world.assign(id, worker);
     }
-    assert_eq!(world.views().given(worker.0), 2);
+    assert_eq!(world.views().leases_granted(worker.0), 2);
     let adopt = |world: &mut World, incarnation: u64, standing| {
         let from = world.ledger.index();
         let reason = "from a deposed leader".to_owned();
         let incarnation = Incarnation(incarnation);
-        let agents = vec![AgentAdoption { agent: worker.0, incarnation, standing, reason }];
+        let agents = vec![AgentAdoption { agent: worker.0, incarnation, status: standing, reason }];
         world.outcome(ShardCommand::AdoptAgents { from, agents })
     };
-    let requeued = adopt(&mut world, 1, Standing::Retired);
+    let requeued = adopt(&mut world, 1, AdoptedStatus::Retired);
     assert_eq!(requeued, Outcome::Requeued { requeued: 2, dead: 0 });
-    adopt(&mut world, 1, Standing::Live);
+    adopt(&mut world, 1, AdoptedStatus::Live);
     assert_eq!(world.ledger.assignable(worker.0), None);
     let epoch = world.ledger.adopted_epoch(crate::SLOT_BALANCER);
     let rejected = world.try_assign(assignment(tasks[0], worker, epoch));
-    assert_eq!(rejected, Err(Unassigned::Agent { recorded: None }));
-    adopt(&mut world, 3, Standing::Live);
-    adopt(&mut world, 2, Standing::Retired);
+    assert_eq!(rejected, Err(AssignError::Agent { recorded: None }));
+    adopt(&mut world, 3, AdoptedStatus::Live);
+    adopt(&mut world, 2, AdoptedStatus::Retired);
     assert_eq!(world.ledger.assignable(worker.0), Some(Incarnation(3)), "older ones are ignored");
 }
 
@@ -96,12 +99,12 @@ fn member_count_and_ids_are_limited() {
     let mut world = World::new();
     world.apply(SystemCommand::SeedMembers((1..=64).map(member).collect()));
     let full = world.refusal(SystemCommand::AdmitMember(member(65)));
-    assert!(matches!(full, Refusal::Invalid(_)), "{full}");
+    assert!(matches!(full, RequestError::Invalid(_)), "{full}");
     world.apply(SystemCommand::RemoveMember(NodeId(9)));
     for none in [0, u64::MAX] {
-        let invalid = RosterMember { id: NodeId(none), ..member(65) };
+        let invalid = ClusterMember { id: NodeId(none), ..member(65) };
         let rejected = world.refusal(SystemCommand::AdmitMember(invalid));
-        assert!(matches!(rejected, Refusal::Invalid(_)), "{rejected}");
+        assert!(matches!(rejected, RequestError::Invalid(_)), "{rejected}");
     }
     assert_eq!(world.outcome(SystemCommand::AdmitMember(member(65))), Outcome::Done);
 }

@@ -1,17 +1,19 @@
 //! Encoding of entries and snapshots: round trips, and errors for unknown or corrupt data.
 
-use quorate_types::kv::{Act, ClientId, Compare, Expect, KvRequest, LeaseId, Nonce, Op, Txn};
+use quorate_types::kv::{
+    ClientId, Compare, Expect, KvOperation, KvRequest, LeaseId, Op, RequestId, Txn,
+};
 use quorate_types::service::AgentFilter;
 use quorate_types::{
-    AgentId, Faults, GroupId, Incarnation, Index, Layout, NodeId, PolicyEpoch, Submission, TaskId,
-    Time, Token,
+    AgentId, Faults, GroupId, Incarnation, Index, NodeId, PolicyEpoch, ShardLayout, Submission,
+    TaskId, Time, Token,
 };
 
 use super::fixture::{N1, World, activation, agent, assignment, complete, fail, member, task};
 use crate::feature_level::FEATURE_LEVEL_FIRST;
 use crate::{
-    AgentAdoption, ApplyError, Command, Ledger, NodeDown, NodeUp, PolicyAdoption, RestoreError,
-    RetireAgent, SetCapabilities, ShardCommand, Standing, SystemCommand,
+    AdoptedStatus, AgentAdoption, ApplyError, Command, Ledger, NodeDown, NodeUp, PolicyAdoption,
+    RestoreError, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
 };
 
 fn one_of_each() -> Vec<Command> {
@@ -48,7 +50,7 @@ fn one_of_each() -> Vec<Command> {
         ShardCommand::Submit(vec![Submission { spec: task(&["x"]), nonce: (1, 2, 3) }]),
         ShardCommand::Assign(vec![assignment(id, (agent_id, incarnation), PolicyEpoch(1))]),
         complete(id, token, "x"),
-        ShardCommand::Vouch {
+        ShardCommand::Attest {
             task: id,
             token,
             found: Ok(super::fixture::text("x")),
@@ -62,7 +64,7 @@ fn one_of_each() -> Vec<Command> {
             agents: vec![AgentAdoption {
                 agent: agent_id,
                 incarnation,
-                standing: Standing::Retired,
+                status: AdoptedStatus::Retired,
                 reason,
             }],
         },
@@ -74,15 +76,15 @@ fn one_of_each() -> Vec<Command> {
         ShardCommand::Sweep,
         ShardCommand::Kv(vec![KvRequest {
             namespace: "default".to_owned(),
-            nonce: Some(Nonce { client: ClientId(7), seq: 2, below: 1 }),
-            acts: vec![
-                Act::Op(Op::Put {
+            request_id: Some(RequestId { client: ClientId(7), seq: 2, acked_below: 1 }),
+            operations: vec![
+                KvOperation::Op(Op::Put {
                     key: "app/a".to_owned(),
                     value: "x".into(),
                     lease: Some(LeaseId::new(0, 1)),
                     expect: Some(Expect::Version(3)),
                 }),
-                Act::Txn(Txn {
+                KvOperation::Txn(Txn {
                     compare: vec![Compare { key: "app/a".to_owned(), is: Expect::Absent }],
                     then: vec![Op::Get { key: "app/a".to_owned() }],
                     otherwise: vec![Op::DeleteRange { prefix: "app/".to_owned() }],
@@ -198,8 +200,8 @@ fn corrupt_snapshot_is_rejected_or_equivalent() {
 
 #[test]
 fn group_rejects_other_roles_commands_and_snapshots() {
-    let layout = Layout::new(2).expect("a number of shards");
-    let of = |group| Ledger::of(layout, GroupId(group), &Faults::none());
+    let layout = ShardLayout::new(2).expect("a number of shards");
+    let of = |group| Ledger::for_group(layout, GroupId(group), &Faults::none());
     // A new cluster rejects higher-level commands before it checks the group's role.
     let known = one_of_each().into_iter().filter(|command| command.level() == FEATURE_LEVEL_FIRST);
     for command in known {

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{
-    AgentId, AgentSpec, EventKind, Faults, GroupId, Incarnation, Index, Layout, LoadReading,
-    NodeId, Payload, PolicyEpoch, Refusal, Submission, TaskId, TaskSpec, TaskState, Time, Token,
+    AgentId, AgentSpec, EventKind, Faults, GroupId, Incarnation, Index, LoadSample, NodeId,
+    Payload, PolicyEpoch, RequestError, ShardLayout, Submission, TaskId, TaskSpec, TaskState, Time,
+    Token,
 };
 
 use crate::limits::Limits;
 use crate::{
-    Activate, Applied, Assignment, Command, Ledger, NodeUp, Outcome, RosterMember, SLOT_BALANCER,
-    ShardCommand, SystemCommand, Unassigned, Views,
+    Activate, Applied, AssignError, Assignment, ClusterMember, Command, Ledger, NodeUp, Outcome,
+    SLOT_BALANCER, ShardCommand, SystemCommand, Views,
 };
 
 pub(super) const N1: NodeId = NodeId(1);
@@ -61,11 +62,11 @@ impl World {
         self.apply(command).outcome
     }
 
-    pub(super) fn refusal(&mut self, command: impl Into<Command>) -> Refusal {
+    pub(super) fn refusal(&mut self, command: impl Into<Command>) -> RequestError {
         let mut before = self.ledger.clone();
         // A rejected entry advances time too.
         before.advance(self.now);
-        let Applied { outcome: Outcome::Refused(error), events } = self.apply(command) else {
+        let Applied { outcome: Outcome::Rejected(error), events } = self.apply(command) else {
             panic!("the command was not rejected");
         };
         assert!(events.is_empty(), "a rejection emits no events");
@@ -94,7 +95,7 @@ impl World {
 
     /// The views of a single-group cluster with this ledger.
     pub(super) fn views(&self) -> Views {
-        let mut views = Views::new(Layout::ONE);
+        let mut views = Views::new(ShardLayout::ONE);
         views.set(GroupId::SYSTEM, Arc::new(self.ledger.clone()));
         views
     }
@@ -123,7 +124,7 @@ impl World {
         &mut self,
         spec: TaskSpec,
         nonce: u64,
-    ) -> Result<Submitted, Refusal> {
+    ) -> Result<Submitted, RequestError> {
         let submission = Submission { spec, nonce: (1, 1, nonce) };
         let outcome = self.outcome(ShardCommand::Submit(vec![submission]));
         let Outcome::Submitted(mut responses) = outcome else { panic!("{outcome:?}") };
@@ -135,7 +136,7 @@ impl World {
         self.submit_with_nonce(spec, self.nonce).expect("a valid task").id
     }
 
-    pub(super) fn try_assign(&mut self, assignment: Assignment) -> Result<Token, Unassigned> {
+    pub(super) fn try_assign(&mut self, assignment: Assignment) -> Result<Token, AssignError> {
         let outcome = self.outcome(ShardCommand::Assign(vec![assignment]));
         let Outcome::Assigned(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0)
@@ -162,8 +163,8 @@ impl World {
     }
 }
 
-pub(super) fn member(id: u64) -> RosterMember {
-    RosterMember {
+pub(super) fn member(id: u64) -> ClusterMember {
+    ClusterMember {
         id: NodeId(id),
         name: format!("node-{id}"),
         peer: format!("peer-{id}"),
@@ -218,9 +219,9 @@ pub(super) fn assignment(
         policy: "peak-ewma".to_owned(),
         fallback: false,
         candidates: 3,
-        reading: LoadReading::default(),
+        load: LoadSample::default(),
         term_ms: 5000,
-        witness: None,
+        attester: None,
     }
 }
 

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::{Faults, GroupId, Index, NodeId, Refusal, Time};
+use quorate_types::{Faults, GroupId, Index, NodeId, RequestError, Time};
 
 use super::fixture::{World, activation, member, task};
-use crate::feature_level::FEATURE_LEVEL_KNOWN;
+use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::Limits;
 use crate::{
     ApplyError, Command, Ledger, Outcome, Reservation, RestoreError, ShardCommand, SystemCommand,
@@ -92,7 +92,7 @@ fn command_above_agreed_level_is_an_error() {
     let early = newer.apply(index, &Command::from(reserve(1, &[1])).encode(Time(8_000_000)));
     assert_eq!(early, Err(ApplyError::Early { level: 2, agreed: 1 }));
     let known = Ledger::new(&Faults::none());
-    assert_eq!((known.feature_level(), known.knows_level()), (1, FEATURE_LEVEL_KNOWN));
+    assert_eq!((known.feature_level(), known.supported_level()), (1, FEATURE_LEVEL_SUPPORTED));
 }
 
 #[test]
@@ -103,13 +103,13 @@ fn reservation_and_removal_exclude_each_other() {
     assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done);
     assert_eq!(world.outcome(reserve(1, &[1, 2, 4])), Outcome::Done, "again");
     let votes = world.refusal(SystemCommand::RemoveMember(NodeId(4)));
-    let Refusal::Conflict(why) = &votes else { panic!("{votes:?}") };
+    let RequestError::Conflict(why) = &votes else { panic!("{votes:?}") };
     assert!(why.contains("votes in group g1") && why.contains("set the voters"), "{why}");
     assert_eq!(world.outcome(reserve(1, &[1, 2, 3])), Outcome::Done, "a new reservation");
     assert_eq!(world.outcome(SystemCommand::RemoveMember(NodeId(4))), Outcome::Done);
     let late = world.refusal(reserve(2, &[1, 2, 4]));
-    assert!(matches!(&late, Refusal::Conflict(why) if why.contains("not a member")), "{late}");
-    let list = world.ledger.roster();
+    assert!(matches!(&late, RequestError::Conflict(why) if why.contains("not a member")), "{late}");
+    let list = world.ledger.member_list();
     assert_eq!(list.reserved(GroupId(1)), Some(&BTreeSet::from([1, 2, 3].map(NodeId))));
     assert_eq!(
         (list.reserved_in(NodeId(3)), list.reserved_in(NodeId(4))),

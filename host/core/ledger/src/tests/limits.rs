@@ -1,7 +1,7 @@
 //! Validation: a field at its limit is accepted, and one step beyond is rejected by name.
 
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
-use quorate_types::{AgentSpec, Digest, Incarnation, Payload, Refusal, TaskSpec};
+use quorate_types::{AgentSpec, Digest, Incarnation, Payload, RequestError, TaskSpec};
 
 use super::fixture::{N1, World, activation, agent, fail, task};
 use crate::{Activate, Outcome, ShardCommand, SystemCommand, check_agent, check_task};
@@ -25,7 +25,11 @@ fn long(count: usize) -> u64 {
 }
 
 /// Asserts that each field is accepted at its limit and rejected one step beyond.
-fn assert_limit<T: Clone>(valid: &T, fills: &[Fill<T>], check: impl Fn(&T) -> Result<(), Refusal>) {
+fn assert_limit<T: Clone>(
+    valid: &T,
+    fills: &[Fill<T>],
+    check: impl Fn(&T) -> Result<(), RequestError>,
+) {
     for (name, fill) in fills {
         let with = |beyond| {
             let mut value = valid.clone();
@@ -42,7 +46,7 @@ fn assert_limit<T: Clone>(valid: &T, fills: &[Fill<T>], check: impl Fn(&T) -> Re
 fn assert_rejected<T: Clone>(
     valid: &T,
     wrong: &[Invalidate<T>],
-    check: impl Fn(&T) -> Result<(), Refusal>,
+    check: impl Fn(&T) -> Result<(), RequestError>,
 ) {
     for (name, invalidate) in wrong {
         let mut value = valid.clone();
@@ -127,7 +131,7 @@ fn policy_is_accepted_up_to_limits() {
     assert_limit(&valid, &fills, |policy| {
         let activate = SystemCommand::ActivatePolicy(policy.clone());
         let outcome = World::new().outcome(activate);
-        if let Outcome::Refused(error) = &outcome {
+        if let Outcome::Rejected(error) = &outcome {
             return Err(error.clone());
         }
         assert!(matches!(outcome, Outcome::Activated(..)), "{outcome:?}");

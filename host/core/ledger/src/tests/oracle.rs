@@ -6,7 +6,7 @@ use quorate_types::{
     AgentId, EventKind, Incarnation, Index, PolicyEpoch, TaskId, TaskState, Time, Token,
 };
 
-use crate::{Assignment, Ledger, Outcome, SLOT_BALANCER, ShardCommand, Standing, Unassigned};
+use crate::{AdoptedStatus, AssignError, Assignment, Ledger, Outcome, SLOT_BALANCER, ShardCommand};
 
 #[derive(Default)]
 pub(super) struct Oracle {
@@ -65,7 +65,7 @@ impl Oracle {
             (Some(ShardCommand::AdoptAgents { from, agents }), _) if *from >= self.adopted_from => {
                 self.adopted_from = *from;
                 for adoption in agents {
-                    let ended = adoption.standing != Standing::Live;
+                    let ended = adoption.status != AdoptedStatus::Live;
                     let incarnation = (adoption.incarnation, ended);
                     let newest = self.incarnations.entry(adoption.agent).or_default();
                     *newest = (*newest).max(incarnation);
@@ -82,7 +82,7 @@ impl Oracle {
         }
     }
 
-    fn assigned(&mut self, chosen: &Assignment, response: &Result<Token, Unassigned>) {
+    fn assigned(&mut self, chosen: &Assignment, response: &Result<Token, AssignError>) {
         let Ok(token) = response else { return };
         assert!(*token > self.newest_token, "tokens grow");
         self.newest_token = *token;
@@ -102,7 +102,7 @@ impl Oracle {
         for (id, state) in &self.states {
             match ledger.task(*id) {
                 Some(task) => assert_eq!(task.state, *state, "the events of {id}"),
-                None => assert!(state.is_final() && ledger.was_forgotten(*id), "{id} was lost"),
+                None => assert!(state.is_final() && ledger.was_purged(*id), "{id} was lost"),
             }
         }
         assert_eq!(ledger.adopted_epoch(SLOT_BALANCER), self.epoch);

@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_types::kv::{
-    Act, Done, KvFound, KvRead, KvRequest, LeaseId, SeatAct, SeatKind, SeatStand,
+    KvOperation, KvRead, KvReadResult, KvRequest, LeaseId, LockKind, LockOp, LockStatus,
+    OperationResult,
 };
 use quorate_types::service::{AgentFilter, TaskFilter};
 use quorate_types::{
-    AgentId, Digest, Faults, GroupId, Incarnation, Index, Layout, Payload, PolicyEpoch, Submission,
-    TaskId, TaskSpec, TaskState, Time, Timeouts, Token, TraceId,
+    AgentId, Digest, Faults, GroupId, Incarnation, Index, Payload, PolicyEpoch, ShardLayout,
+    Submission, TaskId, TaskSpec, TaskState, Time, Timeouts, Token, TraceId,
 };
 
 use super::fixture::{N1, activation, agent, assignment, member, task};
@@ -22,14 +23,14 @@ const TWO: GroupId = GroupId(2);
 /// The system group and two shards.
 struct Groups {
     ledgers: BTreeMap<GroupId, Ledger>,
-    layout: Layout,
+    layout: ShardLayout,
     nonce: u64,
 }
 
 impl Groups {
     fn new() -> Self {
-        let layout = Layout::new(2).expect("a number of shards");
-        let of = |group| (group, Ledger::of(layout, group, &Faults::none()));
+        let layout = ShardLayout::new(2).expect("a number of shards");
+        let of = |group| (group, Ledger::for_group(layout, group, &Faults::none()));
         Self { ledgers: layout.groups().map(of).collect(), layout, nonce: 0 }
     }
 
@@ -74,8 +75,9 @@ impl Groups {
         *responses[0].as_ref().expect("a lease")
     }
 
-    fn act(&mut self, shard: GroupId, act: Act) -> Done {
-        let request = KvRequest { namespace: "default".to_owned(), nonce: None, acts: vec![act] };
+    fn act(&mut self, shard: GroupId, act: KvOperation) -> OperationResult {
+        let request =
+            KvRequest { namespace: "default".to_owned(), request_id: None, operations: vec![act] };
         let outcome = self.apply(shard, ShardCommand::Kv(vec![request]));
         let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0).remove(0).expect("done")
@@ -83,12 +85,13 @@ impl Groups {
 
     /// Grants a lease and acquires a lock with it.
     fn lock(&mut self, shard: GroupId, segment: &str) -> LeaseId {
-        let done = self.act(shard, Act::Grant { segment: segment.to_owned(), ttl_ms: 1000 });
-        let Done::Granted(info) = done else { panic!("{done:?}") };
-        let (kind, name, lease) = (SeatKind::Lock, segment.to_owned(), info.lease);
-        let act = SeatAct::Acquire { value: "".into() };
-        let done = self.act(shard, Act::Seat { kind, name, lease, act });
-        assert!(matches!(done, Done::Seat(SeatStand::Holds { .. })), "{done:?}");
+        let done =
+            self.act(shard, KvOperation::Grant { segment: segment.to_owned(), ttl_ms: 1000 });
+        let OperationResult::Granted(info) = done else { panic!("{done:?}") };
+        let (kind, name, lease) = (LockKind::Lock, segment.to_owned(), info.lease);
+        let act = LockOp::Acquire { value: "".into() };
+        let done = self.act(shard, KvOperation::Seat { kind, name, lease, act });
+        assert!(matches!(done, OperationResult::Seat(LockStatus::Holds { .. })), "{done:?}");
         lease
     }
 
@@ -125,17 +128,20 @@ fn task_is_found_by_id_in_any_shard() {
     assert_eq!((views.lease(waiting), views.grant(waiting)), (None, None));
     let of_another_cluster = TaskId::new(9, 0);
     assert_eq!(views.task(of_another_cluster), None);
-    assert!(!views.was_forgotten(of_another_cluster) && !views.was_forgotten(first));
+    assert!(!views.was_purged(of_another_cluster) && !views.was_purged(first));
 
     let held: Vec<_> = views.leases_of(worker.0).map(|lease| lease.task).collect();
     assert_eq!(held, [first, second]);
-    assert_eq!((views.leases_count(worker.0), views.given(worker.0)), (2, 2));
+    assert_eq!((views.leases_count(worker.0), views.leases_granted(worker.0)), (2, 2));
     assert_eq!(views.leases_count(AgentId(99)), 0);
     let [shown] = views.agent_views(&AgentFilter::default()).try_into().expect("one agent");
     assert_eq!((shown.id, shown.leases), (worker.0, 2));
     let counts = [(TaskState::Queued, 1), (TaskState::Leased, 2)].into();
     assert_eq!(views.counts("default"), counts);
-    assert_eq!(views.why(waiting).map(|why| (why.task, why.trace)), Some((waiting, TraceId(7))));
+    assert_eq!(
+        views.explain(waiting).map(|why| (why.task, why.trace)),
+        Some((waiting, TraceId(7)))
+    );
 }
 
 #[test]
@@ -211,7 +217,7 @@ fn nodes_and_members_come_from_system_group() {
     assert_eq!(views.nodes().map(|node| node.id).collect::<Vec<_>>(), [N1]);
     assert_eq!(views.node(N1).map(|node| node.name.as_str()), Some("one"));
     assert_eq!(views.agent(worker.0).map(|agent| agent.spec.node), Some(N1));
-    assert_eq!(views.roster().members().count(), 2);
+    assert_eq!(views.member_list().members().count(), 2);
     assert_eq!(views.shards().map(|shard| shard.group()).collect::<Vec<_>>(), [ONE, TWO]);
     assert_eq!(views.group(GroupId(3)).map(|group| group.group()), None);
 }
@@ -228,7 +234,7 @@ fn lease_and_lock_lists_merge_all_shards() {
     let namespace = || "default".to_owned();
     let listed = |limit| {
         let found = views.kv_read(&KvRead::Leases { namespace: namespace(), after: None, limit });
-        let Ok(KvFound::Leases(found)) = found else { panic!("{found:?}") };
+        let Ok(KvReadResult::Leases(found)) = found else { panic!("{found:?}") };
         found.into_iter().map(|info| info.lease).collect::<Vec<_>>()
     };
     let mut wanted = leases.clone();
@@ -236,14 +242,17 @@ fn lease_and_lock_lists_merge_all_shards() {
     assert_eq!((listed(1000), listed(3)), (wanted.clone(), wanted[..3].to_vec()));
     for lease in leases {
         let found = views.kv_read(&KvRead::Lease(lease));
-        assert!(matches!(&found, Ok(KvFound::Lease(info)) if info.lease == lease), "{found:?}");
+        assert!(
+            matches!(&found, Ok(KvReadResult::Lease(info)) if info.lease == lease),
+            "{found:?}"
+        );
     }
 
     let (mut seen, mut cursor) = (Vec::new(), None);
     loop {
-        let (namespace, kind, limit) = (namespace(), SeatKind::Lock, 2);
-        let found = views.kv_read(&KvRead::Seats { namespace, kind, cursor, limit });
-        let Ok(KvFound::Seats(page)) = found else { panic!("{found:?}") };
+        let (namespace, kind, limit) = (namespace(), LockKind::Lock, 2);
+        let found = views.kv_read(&KvRead::Locks { namespace, kind, cursor, limit });
+        let Ok(KvReadResult::Locks(page)) = found else { panic!("{found:?}") };
         assert!(page.seats.len() <= 2);
         seen.extend(page.seats.iter().map(|lock| lock.name.to_string()));
         cursor = page.cursor;

@@ -126,7 +126,7 @@ proptest! {
     ) {
         let History { owner, mut deltas } = history(steps);
         let mut rng = quorate_types::rng::Rng::new(lost);
-        deltas.retain(|_delta| !rng.chance(400_000));
+        deltas.retain(|_delta| !rng.bernoulli(400_000));
         let mut table = merged(&deltas);
         // After any loss, the delta from the watermark completes the table.
         let since = if table.incarnation() == owner.incarnation() { table.seen().counter } else { 0 };
@@ -185,9 +185,9 @@ fn impossible_deltas_are_rejected() {
     assert!(table.check(&delta(INCARNATION_MAX, 0, 1, vec![]), Origin::Owner).is_err());
 
     let backward = vec![record(9, 1, None), record(9, 2, None)];
-    assert_eq!(fault(&delta(INCARNATION, 7, 9, backward)), DeltaFault::Disorder);
-    assert_eq!(fault(&delta(INCARNATION, 7, 9, vec![record(7, 1, None)])), DeltaFault::Disorder);
-    assert_eq!(fault(&delta(INCARNATION, 7, 6, vec![])), DeltaFault::Disorder);
+    assert_eq!(fault(&delta(INCARNATION, 7, 9, backward)), DeltaFault::OutOfOrder);
+    assert_eq!(fault(&delta(INCARNATION, 7, 9, vec![record(7, 1, None)])), DeltaFault::OutOfOrder);
+    assert_eq!(fault(&delta(INCARNATION, 7, 6, vec![])), DeltaFault::OutOfOrder);
 
     let large = vec![0; VALUE_BYTES_MAX + 1];
     let too_large = DeltaFault::ValueTooLarge { bytes: large.len() };

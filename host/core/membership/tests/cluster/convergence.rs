@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_membership::VALUE_BYTES_MAX;
-use quorate_types::{AgentId, Gone};
+use quorate_types::{AgentId, DisconnectReason};
 
 use crate::harness::{Cluster, ms, n, named};
 
@@ -110,7 +110,7 @@ fn healed_partition_merges_both_sides() {
     for one in sides.0 {
         for other in sides.1 {
             cluster.cut(one, other);
-            cluster.disconnect(one, other, Gone::Timeout);
+            cluster.disconnect(one, other, DisconnectReason::Timeout);
         }
     }
     cluster.publish(n(1), 1, 11);
@@ -131,7 +131,7 @@ fn healed_partition_merges_both_sides() {
 #[test]
 fn records_are_relayed_around_cut_link() {
     let mut cluster = Cluster::settled(5, 5);
-    cluster.disconnect(n(1), n(2), Gone::Closed);
+    cluster.disconnect(n(1), n(2), DisconnectReason::Closed);
     cluster.cut(n(1), n(2));
     cluster.run(ms(100));
     for round in 1..=5 {

@@ -1,7 +1,7 @@
 //! Failure detection: when members become alive, suspect or down.
 
 use quorate_membership::{Reason, Status};
-use quorate_types::{AgentId, Gone, Incarnation};
+use quorate_types::{AgentId, DisconnectReason, Incarnation};
 
 use crate::harness::{Cluster, StatusChange, ms, n, named};
 
@@ -87,7 +87,7 @@ fn indirect_probes_mask_one_cut_link() {
     let mut cluster = Cluster::settled(3, 22);
     cluster.cut(n(1), n(2));
     cluster.run(ms(10_000));
-    cluster.disconnect(n(1), n(2), Gone::Timeout);
+    cluster.disconnect(n(1), n(2), DisconnectReason::Timeout);
     cluster.run(ms(10_000));
     assert_eq!(cluster.status_changes, []);
 }
@@ -213,7 +213,7 @@ fn down_node_recovers_once_any_peer_reaches_it() {
     let mut cluster = Cluster::settled(4, 29);
     for peer in [1, 3, 4] {
         cluster.cut(n(2), n(peer));
-        cluster.disconnect(n(2), n(peer), Gone::Timeout);
+        cluster.disconnect(n(2), n(peer), DisconnectReason::Timeout);
     }
     cluster.run(ms(15_000));
     assert!(cluster.all_report(n(2), Status::Down) && cluster.status(n(2), n(1)) == Status::Down);
@@ -225,8 +225,8 @@ fn down_node_recovers_once_any_peer_reaches_it() {
     println!("reachable through one node again after {took:?}");
     let received =
         cluster.status_changes_of(n(2)).map(|verdict| verdict.reason).collect::<Vec<_>>();
-    assert_eq!(received[0], Reason::Heard, "by the one that is connected");
-    assert_eq!(received[1..], [Reason::HeardByOthers; 2]);
+    assert_eq!(received[0], Reason::FrameReceived, "by the one that is connected");
+    assert_eq!(received[1..], [Reason::IndirectAck; 2]);
 }
 
 #[test]

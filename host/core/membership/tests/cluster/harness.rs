@@ -10,7 +10,7 @@ use quorate_membership::{
     Config, Effect, GOSSIP_FRAME_BYTES_MAX, Input, Membership, Presence, Reason, Status,
 };
 use quorate_types::rng::Rng;
-use quorate_types::{AgentId, Gone, Incarnation, LoadReading, NodeId, Time};
+use quorate_types::{AgentId, DisconnectReason, Incarnation, LoadSample, NodeId, Time};
 
 pub(crate) fn ms(ms: u64) -> Duration {
     Duration::from_millis(ms)
@@ -20,8 +20,8 @@ pub(crate) fn n(id: u64) -> NodeId {
     NodeId(id)
 }
 
-pub(crate) fn reading(in_flight: u32) -> LoadReading {
-    LoadReading { in_flight, load: in_flight, latency_us: 1000, success_ppm: 1_000_000 }
+pub(crate) fn reading(in_flight: u32) -> LoadSample {
+    LoadSample { in_flight, load: in_flight, latency_us: 1000, success_ppm: 1_000_000 }
 }
 
 pub(crate) fn named(name: &str) -> Presence {
@@ -171,7 +171,7 @@ impl Cluster {
     }
 
     /// Both ends of a connection learn that it ended.
-    pub(crate) fn disconnect(&mut self, one: NodeId, other: NodeId, how: Gone) {
+    pub(crate) fn disconnect(&mut self, one: NodeId, other: NodeId, how: DisconnectReason) {
         let how = how as u8;
         let at = self.now + ms(1);
         self.push(at, Event::Gone { at: one, peer: other, how });
@@ -192,7 +192,10 @@ impl Cluster {
         self.nodes.get_mut(&node).unwrap().running = false;
         let at = self.now + ms(1);
         for peer in self.members().filter(|peer| *peer != node) {
-            self.push(at, Event::Gone { at: peer, peer: node, how: Gone::Refused as u8 });
+            self.push(
+                at,
+                Event::Gone { at: peer, peer: node, how: DisconnectReason::Refused as u8 },
+            );
         }
     }
 
@@ -335,9 +338,9 @@ impl Cluster {
             Event::Frame { boot, .. } if *boot != state.boot => return,
             Event::Frame { from, frame, .. } => Input::Frame(*from, frame),
             Event::Up { peer, .. } => Input::PeerUp(*peer),
-            Event::Gone { peer, how: 0, .. } => Input::PeerGone(*peer, Gone::Refused),
-            Event::Gone { peer, how: 1, .. } => Input::PeerGone(*peer, Gone::Timeout),
-            Event::Gone { peer, .. } => Input::PeerGone(*peer, Gone::Closed),
+            Event::Gone { peer, how: 0, .. } => Input::PeerGone(*peer, DisconnectReason::Refused),
+            Event::Gone { peer, how: 1, .. } => Input::PeerGone(*peer, DisconnectReason::Timeout),
+            Event::Gone { peer, .. } => Input::PeerGone(*peer, DisconnectReason::Closed),
             Event::Tick { .. } | Event::Wake { .. } => Input::Tick,
         };
         if let Err(error) = state.core.handle(now, input) {
@@ -358,7 +361,7 @@ impl Cluster {
             }
             Effect::StatusChanged { node: of, from, to, incarnation, reason } => {
                 assert_ne!(from, to, "{by} reports an unchanged status of {of}");
-                self.hash(to.word().as_bytes());
+                self.hash(to.as_str().as_bytes());
                 let at = self.now;
                 self.status_changes.push(StatusChange { at, by, of, to, incarnation, reason });
             }
@@ -372,7 +375,7 @@ impl Cluster {
 
     fn send(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
         let delay = self.delay();
-        let lost = self.rng.chance(self.loss_ppm);
+        let lost = self.rng.bernoulli(self.loss_ppm);
         if lost || self.cuts.contains(&(from, to)) {
             return;
         }

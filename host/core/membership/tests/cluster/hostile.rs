@@ -331,7 +331,7 @@ fn frame_after_disconnect_does_not_revive_peer() {
     core.peer_up(Time::ZERO, n(2));
     core.handle_frame(Time::ZERO, n(2), &digest(&[])).unwrap();
     assert_eq!(core.status(n(2)), Some(Status::Alive));
-    core.peer_gone(Time(5), n(2), quorate_types::Gone::Refused);
+    core.peer_gone(Time(5), n(2), quorate_types::DisconnectReason::Refused);
     assert_eq!(core.status(n(2)), Some(Status::Down));
     core.handle_frame(Time(6), n(2), &digest(&[])).unwrap();
     assert_eq!(core.status(n(2)), Some(Status::Down));

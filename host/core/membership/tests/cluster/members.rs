@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use quorate_membership::{Config, Effect, Membership, Status};
-use quorate_types::{AgentId, Gone, Incarnation, LoadReading, NodeId, Time};
+use quorate_types::{AgentId, DisconnectReason, Incarnation, LoadSample, NodeId, Time};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -44,7 +44,7 @@ fn members_can_be_added_and_removed() {
         assert_eq!(node.status(other), Some(Status::Suspect), "it has not answered yet");
         node.peer_up(now, other);
     }
-    let reading = LoadReading { in_flight: 3, ..LoadReading::default() };
+    let reading = LoadSample { in_flight: 3, ..LoadSample::default() };
     two.publish_reading(AgentId(7), reading);
     two.publish_weight(AgentId(7), 3);
     for _ in 0..200 {
@@ -56,7 +56,7 @@ fn members_can_be_added_and_removed() {
     assert_eq!((one.weight(N2, AgentId(7)), one.weight(N2, AgentId(8))), (Some(3), None));
 
     one.set_members(now, set(&[1]));
-    one.peer_gone(now, N2, Gone::Closed);
+    one.peer_gone(now, N2, DisconnectReason::Closed);
     assert_eq!((one.status(N2), one.reading(AgentId(7))), (None, None));
     assert!(one.members().map(|member| member.node).eq([N1]));
     one.tick(now + Duration::from_secs(60));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::rng::Rng;
 
-use super::{Action, Cause, Failure, FailurePolicy, Heard, config_u32, parse_config};
+use super::{Action, Cause, Failure, FailurePolicy, HeartbeatStats, config_u32, parse_config};
 use crate::balancer::{Fault, Snapshot};
 use crate::endpoint_table::wrong_length;
 
@@ -77,8 +77,8 @@ fn decode_state(body: &[u8]) -> Result<(Rng, BTreeMap<u64, u32>), Fault> {
     Ok((Rng::new(number(state)), endpoints.chunks(12).map(endpoint).collect()))
 }
 
-fn suspicion(heartbeats: &Heard) -> u32 {
-    let Heard { silent_ms, mean_ms, deviation_ms } = *heartbeats;
+fn suspicion(heartbeats: &HeartbeatStats) -> u32 {
+    let HeartbeatStats { silent_ms, mean_ms, deviation_ms } = *heartbeats;
     if silent_ms <= mean_ms {
         return 0;
     }
@@ -93,7 +93,7 @@ fn suspicion(heartbeats: &Heard) -> u32 {
 }
 
 impl FailurePolicy for AdaptiveRetry {
-    fn assess(&mut self, heartbeats: &[Heard]) -> Result<Vec<u32>, Fault> {
+    fn assess(&mut self, heartbeats: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
         Ok(heartbeats.iter().map(suspicion).collect())
     }
 
@@ -142,7 +142,7 @@ mod tests {
     #[test]
     fn suspicion_depends_on_heartbeat_statistics() {
         let of = |silent_ms, mean_ms, deviation_ms| {
-            suspicion(&Heard { silent_ms, mean_ms, deviation_ms })
+            suspicion(&HeartbeatStats { silent_ms, mean_ms, deviation_ms })
         };
         assert_eq!([of(100, 100, 10), of(110, 100, 10), of(115, 100, 10)], [0, 841_345, 933_193]);
         assert_eq!(of(112, 100, 10), 841_345 + (933_193 - 841_345) * 200 / 500);

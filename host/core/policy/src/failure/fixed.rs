@@ -1,6 +1,6 @@
 //! A fixed retry delay and silence threshold, as specified in `plugins/fixed-retry/README.md`.
 
-use super::{Action, Failure, FailurePolicy, Heard, config_u32, parse_config};
+use super::{Action, Failure, FailurePolicy, HeartbeatStats, config_u32, parse_config};
 use crate::balancer::{Fault, Snapshot};
 
 const SCHEMA: u32 = 0x4652_0001;
@@ -24,8 +24,8 @@ impl FixedRetry {
 }
 
 impl FailurePolicy for FixedRetry {
-    fn assess(&mut self, heartbeats: &[Heard]) -> Result<Vec<u32>, Fault> {
-        let dead = |heartbeats: &Heard| heartbeats.silent_ms >= self.silence_ms;
+    fn assess(&mut self, heartbeats: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
+        let dead = |heartbeats: &HeartbeatStats| heartbeats.silent_ms >= self.silence_ms;
         Ok(heartbeats.iter().map(|heartbeats| u32::from(dead(heartbeats)) * 1_000_000).collect())
     }
 

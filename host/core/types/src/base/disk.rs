@@ -11,8 +11,7 @@ use bytes::Bytes;
 
 /// The way to open a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: OpenMode
-pub enum Open {
+pub enum OpenMode {
     /// Open an existing file.
     Existing,
     /// Create a new file. The name is durable only after `sync_dir` of its directory.
@@ -27,7 +26,11 @@ pub trait Disk: Clone + Send + Sync + 'static {
     type File: DiskFile;
 
     /// Opens the file at `path` for reading and writing.
-    fn open(&self, path: &str, mode: Open) -> impl Future<Output = io::Result<Self::File>> + Send;
+    fn open(
+        &self,
+        path: &str,
+        mode: OpenMode,
+    ) -> impl Future<Output = io::Result<Self::File>> + Send;
 
     /// Lists the file names in `dir`, sorted. A missing directory is empty.
     fn list(&self, dir: &str) -> impl Future<Output = io::Result<Vec<String>>> + Send;

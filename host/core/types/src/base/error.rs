@@ -7,8 +7,7 @@ use serde::{Deserialize, Serialize};
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-// RENAME: RequestError
-pub enum Refusal {
+pub enum RequestError {
     /// The request is invalid.
     #[error("{0}")]
     Invalid(String),
@@ -65,10 +64,10 @@ pub enum Refusal {
 }
 
 /// Fails with `TooLarge` if `bytes` exceeds `limit`. `what` names the checked part in the error.
-pub fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Refusal> {
+pub fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), RequestError> {
     if bytes <= limit {
         return Ok(());
     }
     let [got, limit] = [bytes, limit].map(|size| u64::try_from(size).unwrap_or(u64::MAX));
-    Err(Refusal::TooLarge { what: what.to_owned(), got, limit })
+    Err(RequestError::TooLarge { what: what.to_owned(), got, limit })
 }

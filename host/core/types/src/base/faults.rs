@@ -48,18 +48,15 @@ pub struct Faults {
     /// raft: the first command after each start is applied twice.
     pub applied_twice: bool,
     /// raft: recovery treats the whole log as committed.
-    // RENAME: uncommitted_applied
-    pub committed_unasked: bool,
+    pub uncommitted_applied: bool,
     /// raft: a removed voter keeps its vote.
     pub removed_voter_kept: bool,
     /// raft: openraft's `enable_leader_restore` is on.
     pub leader_restore: bool,
     /// bft-runtime: this validator shows the given Byzantine behaviour.
-    // RENAME: byzantine
-    pub character: Option<Character>,
+    pub byzantine: Option<ByzantineBehaviour>,
     /// node: the results of its agents' tasks are falsified.
-    // RENAME: forges_results
-    pub forges: bool,
+    pub forges_results: bool,
     /// ledger: the node acts as an older binary that supports feature levels up to this one.
     pub feature_level_known: Option<u32>,
     /// ledger: the n-th completion (from 1) is acknowledged and forgotten.
@@ -85,13 +82,11 @@ pub struct Faults {
     /// ledger: the leader expires a key-value lease after half its TTL.
     pub lease_halved: bool,
     /// ledger: a lock or election is granted even while it is held.
-    // RENAME: lock_stolen
-    pub seat_usurped: bool,
+    pub lock_stolen: bool,
     /// ledger: a watch receives only the last of several changes.
     pub changes_skipped: bool,
     /// ledger: a watch on a compacted revision continues without an error.
-    // RENAME: compaction_unreported
-    pub compaction_untold: bool,
+    pub compaction_unreported: bool,
 }
 
 impl Faults {
@@ -112,8 +107,7 @@ impl Faults {
 
 /// A way in which a Byzantine validator misbehaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: ByzantineBehaviour
-pub enum Character {
+pub enum ByzantineBehaviour {
     /// Sends conflicting messages to different validators.
     Equivocator,
     /// Sends nothing.
@@ -144,7 +138,7 @@ pub enum Character {
     Twin,
 }
 
-impl Character {
+impl ByzantineBehaviour {
     /// Every behaviour.
     pub const ALL: [Self; 14] = [
         Self::Equivocator,
@@ -184,8 +178,7 @@ impl Character {
     }
 
     /// Looks up a behaviour by name.
-    // RENAME: from_name
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|behaviour| behaviour.name() == name)
     }
 }
@@ -214,9 +207,9 @@ mod tests {
 
     #[test]
     fn byzantine_behaviours_round_trip_by_name() {
-        for behaviour in Character::ALL {
-            assert_eq!(Character::named(behaviour.name()), Some(behaviour));
+        for behaviour in ByzantineBehaviour::ALL {
+            assert_eq!(ByzantineBehaviour::from_name(behaviour.name()), Some(behaviour));
         }
-        assert_eq!(Character::named("honest"), None);
+        assert_eq!(ByzantineBehaviour::from_name("honest"), None);
     }
 }

@@ -7,43 +7,41 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::id::BadId;
+use crate::id::ParseIdError;
 
 /// A cluster generation. The text form is the number, then a colon and the nonce: `0`, `1:3f…`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-// RENAME: Generation
-pub struct Era {
+pub struct Generation {
     /// 0 at bootstrap, incremented by each restore or recovery.
     pub number: u32,
     /// A random value that tells apart two restores of the same state. 0 in the first generation.
-    // RENAME: nonce
-    pub mark: u128,
+    pub nonce: u128,
 }
 
-impl Era {
+impl Generation {
     /// The generation of a newly bootstrapped cluster.
-    pub const FIRST: Self = Self { number: 0, mark: 0 };
+    pub const FIRST: Self = Self { number: 0, nonce: 0 };
 
     /// The generation after this one.
     pub const fn next(self, mark: u128) -> Self {
-        Self { number: self.number.saturating_add(1), mark }
+        Self { number: self.number.saturating_add(1), nonce: mark }
     }
 }
 
-impl fmt::Display for Era {
+impl fmt::Display for Generation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self { number, mark: 0 } => write!(f, "{number}"),
-            Self { number, mark } => write!(f, "{number}:{mark:032x}"),
+            Self { number, nonce: 0 } => write!(f, "{number}"),
+            Self { number, nonce: mark } => write!(f, "{number}:{mark:032x}"),
         }
     }
 }
 
-impl FromStr for Era {
-    type Err = BadId;
+impl FromStr for Generation {
+    type Err = ParseIdError;
 
-    fn from_str(text: &str) -> Result<Self, BadId> {
-        let bad = || BadId { kind: "cluster generation", text: text.to_owned() };
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let bad = || ParseIdError { kind: "cluster generation", text: text.to_owned() };
         let (number, mark) = match text.split_once(':') {
             None => (text, 0),
             Some((number, mark)) => {
@@ -52,17 +50,17 @@ impl FromStr for Era {
                 (number, mark.filter(|mark| *mark > 0).ok_or_else(bad)?)
             }
         };
-        Ok(Self { number: number.parse().map_err(|_source| bad())?, mark })
+        Ok(Self { number: number.parse().map_err(|_source| bad())?, nonce: mark })
     }
 }
 
-impl Serialize for Era {
+impl Serialize for Generation {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Era {
+impl<'de> Deserialize<'de> for Generation {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
@@ -74,18 +72,18 @@ mod tests {
 
     #[test]
     fn generation_round_trips_and_increases() {
-        let second = Era::FIRST.next(0xab);
-        for generation in [Era::FIRST, second, second.next(u128::MAX)] {
-            assert_eq!(generation.to_string().parse::<Era>().ok(), Some(generation));
+        let second = Generation::FIRST.next(0xab);
+        for generation in [Generation::FIRST, second, second.next(u128::MAX)] {
+            assert_eq!(generation.to_string().parse::<Generation>().ok(), Some(generation));
         }
-        assert!(second > Era::FIRST && second.next(1) > second);
-        assert_eq!(Era::FIRST.to_string(), "0");
+        assert!(second > Generation::FIRST && second.next(1) > second);
+        assert_eq!(Generation::FIRST.to_string(), "0");
         let zero_nonce = format!("1:{:032x}", 0);
         let plus = "1:+0000000000000000000000000000001";
         for other in ["", "x", "1:", "1:ab", plus, "-1", &zero_nonce] {
-            assert!(other.parse::<Era>().is_err(), "{other}");
+            assert!(other.parse::<Generation>().is_err(), "{other}");
         }
         let sent = crate::cbor::encode(&second);
-        assert_eq!(crate::cbor::decode::<Era>(&sent, 64).ok(), Some(second));
+        assert_eq!(crate::cbor::decode::<Generation>(&sent, 64).ok(), Some(second));
     }
 }

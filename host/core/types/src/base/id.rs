@@ -24,13 +24,13 @@ macro_rules! number {
         }
 
         impl FromStr for $name {
-            type Err = BadId;
-            fn from_str(text: &str) -> Result<Self, BadId> {
+            type Err = ParseIdError;
+            fn from_str(text: &str) -> Result<Self, ParseIdError> {
                 text.strip_prefix($prefix)
                     .unwrap_or(text)
                     .parse()
                     .map($name)
-                    .map_err(|_source| BadId { kind: stringify!($name), text: text.to_owned() })
+                    .map_err(|_source| ParseIdError { kind: stringify!($name), text: text.to_owned() })
             }
         }
     };
@@ -39,8 +39,7 @@ macro_rules! number {
 /// An error from parsing an identifier.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("`{text}` is not {} {kind}", article(kind))]
-// RENAME: ParseIdError
-pub struct BadId {
+pub struct ParseIdError {
     /// The expected kind of identifier.
     pub kind: &'static str,
     /// The rejected input.
@@ -128,13 +127,13 @@ impl fmt::Display for TaskId {
 }
 
 impl FromStr for TaskId {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Self, BadId> {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         text.strip_prefix('t')
             .filter(|hex| hex.len() == 16)
             .and_then(|hex| u64::from_str_radix(hex, 16).ok())
             .map(Self)
-            .ok_or_else(|| BadId {
+            .ok_or_else(|| ParseIdError {
                 kind: "task id, which is t and 16 hexadecimal digits",
                 text: text.to_owned(),
             })
@@ -152,13 +151,13 @@ impl fmt::Display for TraceId {
 }
 
 impl FromStr for TraceId {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Self, BadId> {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         (text.len() == 32)
             .then(|| u128::from_str_radix(text, 16).ok())
             .flatten()
             .map(Self)
-            .ok_or_else(|| BadId { kind: "TraceId", text: text.to_owned() })
+            .ok_or_else(|| ParseIdError { kind: "TraceId", text: text.to_owned() })
     }
 }
 
@@ -190,8 +189,7 @@ impl Digest {
 
     /// Computes the digest, yielding to other tasks between chunks. A large blob takes tens of
     /// milliseconds, which must not delay heartbeats.
-    // RENAME: of_yielding
-    pub async fn in_turns(content: &[u8]) -> Self {
+    pub async fn of_yielding(content: &[u8]) -> Self {
         let mut hash = Sha256::new();
         for (index, chunk) in content.chunks(CHUNK_BYTES).enumerate() {
             if index > 0 {
@@ -200,6 +198,12 @@ impl Digest {
             hash.update(chunk);
         }
         Self(hash.finalize().into())
+    }
+
+    /// Renamed to [`Digest::of_yielding`].
+    #[deprecated(note = "renamed to `of_yielding`")]
+    pub async fn in_turns(content: &[u8]) -> Self {
+        Self::of_yielding(content).await
     }
 
     /// The first twelve hexadecimal digits, for display.
@@ -221,9 +225,10 @@ impl fmt::Debug for Digest {
 }
 
 impl FromStr for Digest {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Self, BadId> {
-        let bad = || BadId { kind: "digest of 64 hexadecimal digits", text: text.to_owned() };
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let bad =
+            || ParseIdError { kind: "digest of 64 hexadecimal digits", text: text.to_owned() };
         if text.len() != 64 || !text.is_ascii() {
             return Err(bad());
         }
@@ -278,6 +283,8 @@ text_or_compact_serde!(
     |bytes| Digest(bytes.into_array())
 );
 
+renamed! { BadId => ParseIdError }
+
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
@@ -288,7 +295,7 @@ mod tests {
     #[test]
     fn yielding_digest_matches_and_yields_between_chunks() {
         let content = vec![7; 3 * CHUNK_BYTES + 1];
-        let mut hashing = pin!(Digest::in_turns(&content));
+        let mut hashing = pin!(Digest::of_yielding(&content));
         let mut context = Context::from_waker(Waker::noop());
         let mut polls = 1;
         let digest = loop {

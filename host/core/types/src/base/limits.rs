@@ -7,11 +7,10 @@ pub const DEADLINE_MS_MAX: u64 = 300_000;
 
 /// Time for a node to fetch, compile and test a component. The slowest components embed a language
 /// runtime and are compiled at the lowest priority.
-// RENAME: PREPARE_TIMEOUT
-pub const PREPARE_WITHIN: Duration = Duration::from_secs(290);
+pub const PREPARE_TIMEOUT: Duration = Duration::from_secs(290);
 
 // The client that applies a policy must be able to wait that long.
-const _: () = assert!(PREPARE_WITHIN.as_secs() * 1000 < DEADLINE_MS_MAX);
+const _: () = assert!(PREPARE_TIMEOUT.as_secs() * 1000 < DEADLINE_MS_MAX);
 
 /// Maximum frame on any lane, bytes. An append of 1,024 small commands or a 64 KiB blob chunk fits
 /// many times over. A longer frame is rejected before anything is allocated.
@@ -58,20 +57,17 @@ pub const AGENT_KEYS_MAX: usize = 1 << 16;
 pub const AGENT_KEYS_BYTES_MAX: u64 = 32 << 20;
 
 /// Maximum conditions and operations in one transaction.
-// RENAME: TXN_OPS_MAX
-pub const KV_OPS_MAX: usize = 128;
+pub const TXN_OPS_MAX: usize = 128;
 
 /// Maximum operations in one request. The command size limit admits only 16 of the largest.
-// RENAME: KV_OPERATIONS_MAX
-pub const KV_ACTS_MAX: usize = 128;
+pub const KV_OPERATIONS_MAX: usize = 128;
 
 /// Maximum key-value reads in one request.
 pub const KV_READS_MAX: usize = 128;
 
 /// Maximum key-value requests of a client, counted from its oldest unacknowledged one. The ledger
 /// stores that many responses and rejects further requests until the client acknowledges some.
-// RENAME: KV_UNACKED_MAX
-pub const KV_OPEN_MAX: u64 = 4096;
+pub const KV_UNACKED_MAX: u64 = 4096;
 
 /// Minimum lease TTL, milliseconds. One late packet would expire a shorter lease.
 pub const LEASE_MS_MIN: u64 = 500;

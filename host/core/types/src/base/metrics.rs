@@ -44,8 +44,7 @@ impl Page {
     }
 
     /// A counter if the name ends in `_total`, and a gauge otherwise.
-    // RENAME: metric
-    pub fn figure(&mut self, name: &str, help: &str, value: u64) {
+    pub fn metric(&mut self, name: &str, help: &str, value: u64) {
         if name.ends_with("_total") {
             self.counter(name, help, value);
         } else {
@@ -101,7 +100,7 @@ mod tests {
             "Frames.",
             [([("lane", "a\"b\\\n")], 1), ([("lane", "c")], 2)],
         );
-        page.figure("q_leads", "Whether it leads.", 1);
+        page.metric("q_leads", "Whether it leads.", 1);
         assert_eq!(
             page.into_text(),
             "# HELP q_frames_total Frames.\n# TYPE q_frames_total counter\n\

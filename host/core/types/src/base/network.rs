@@ -61,8 +61,7 @@ impl Lane {
 
 /// The cause of a peer's disconnection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: DisconnectReason
-pub enum Gone {
+pub enum DisconnectReason {
     /// The connection broke and a new one was refused: the process is not running.
     Refused,
     /// The connection broke, or pings failed, and the peer does not answer.
@@ -73,8 +72,7 @@ pub enum Gone {
 
 /// An event from the network.
 #[derive(Clone, Debug)]
-// RENAME: NetworkEvent
-pub enum WireEvent {
+pub enum NetworkEvent {
     /// A frame from an authenticated peer.
     Frame {
         /// The sender.
@@ -87,8 +85,7 @@ pub enum WireEvent {
     /// Frames can be exchanged with this peer from now on.
     PeerUp(NodeId),
     /// The peer is disconnected.
-    // RENAME: PeerDown
-    PeerGone(NodeId, Gone),
+    PeerDown(NodeId, DisconnectReason),
 }
 
 /// An error from queueing a frame. The frame is lost, and the network does not retry.
@@ -106,8 +103,7 @@ pub enum SendError {
 }
 
 /// The sending half of the network.
-// RENAME: Network
-pub trait Wire: Clone + Send + Sync + 'static {
+pub trait Network: Clone + Send + Sync + 'static {
     /// Queues `frame` for `to` and returns at once.
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError>;
 }
@@ -115,7 +111,7 @@ pub trait Wire: Clone + Send + Sync + 'static {
 /// The receiving half, passed to the network when it is created.
 pub trait Inbox: Send + Sync + 'static {
     /// Delivers one event. A pending future applies backpressure to this peer's lane only.
-    fn deliver(&self, event: WireEvent) -> impl Future<Output = ()> + Send;
+    fn deliver(&self, event: NetworkEvent) -> impl Future<Output = ()> + Send;
 }
 
 #[cfg(test)]

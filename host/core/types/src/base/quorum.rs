@@ -36,8 +36,7 @@ pub const fn majority(voters: usize) -> usize {
 }
 
 /// The number of crashes that leave a majority. `voters` must be at least 1.
-// RENAME: fault_tolerance
-pub const fn spare(voters: usize) -> usize {
+pub const fn fault_tolerance(voters: usize) -> usize {
     voters - majority(voters)
 }
 
@@ -72,6 +71,6 @@ mod tests {
 
     #[test]
     fn fault_tolerance_leaves_a_majority() {
-        assert_eq!([1, 2, 3, 4, 5, 7].map(spare), [0, 0, 1, 1, 2, 3]);
+        assert_eq!([1, 2, 3, 4, 5, 7].map(fault_tolerance), [0, 0, 1, 1, 2, 3]);
     }
 }

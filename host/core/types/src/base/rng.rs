@@ -34,8 +34,7 @@ impl Rng {
     }
 
     /// Returns true with a probability of `ppm` parts per million.
-    // RENAME: bernoulli
-    pub fn chance(&mut self, ppm: u32) -> bool {
+    pub fn bernoulli(&mut self, ppm: u32) -> bool {
         self.below(1_000_000) < u64::from(ppm)
     }
 
@@ -63,7 +62,7 @@ mod tests {
     #[test]
     fn bernoulli_matches_its_probability() {
         let mut rng = Rng::new(7);
-        let mut hits = |ppm, samples: u32| (0..samples).filter(|_| rng.chance(ppm)).count();
+        let mut hits = |ppm, samples: u32| (0..samples).filter(|_| rng.bernoulli(ppm)).count();
         assert_eq!(hits(0, 10_000_000), 0, "never");
         assert_eq!(hits(1_000_000, 100_000), 100_000, "always");
         assert!((4_700..5_300).contains(&hits(50_000, 100_000)), "one in twenty");

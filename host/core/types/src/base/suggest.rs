@@ -3,8 +3,7 @@
 /// Returns the first candidate with the smallest edit distance to `word`, if that distance is at
 /// most a third of the word's length. An edit inserts, deletes or replaces a character, or swaps
 /// two adjacent ones (optimal string alignment).
-// RENAME: closest_match
-pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+pub fn closest_match<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let letters: Vec<char> = word.chars().flat_map(char::to_lowercase).collect();
     let (distance, found) = known
         .into_iter()
@@ -35,16 +34,16 @@ fn edit_distance(from: &[char], to: &[char]) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use super::{edit_distance, nearest};
+    use super::{closest_match, edit_distance};
 
     #[test]
     fn suggests_only_close_matches() {
         let known = ["namespace", "queue", "priority", "input"];
-        assert_eq!(nearest("prioritty", known), Some("priority"));
-        assert_eq!(nearest("qeueu", known), Some("queue"), "two swaps are two edits");
-        assert_eq!(nearest("Input", known), Some("input"), "case is ignored");
-        assert_eq!(nearest("colour", known), None);
-        assert_eq!(nearest("x", []), None);
+        assert_eq!(closest_match("prioritty", known), Some("priority"));
+        assert_eq!(closest_match("qeueu", known), Some("queue"), "two swaps are two edits");
+        assert_eq!(closest_match("Input", known), Some("input"), "case is ignored");
+        assert_eq!(closest_match("colour", known), None);
+        assert_eq!(closest_match("x", []), None);
     }
 
     /// The recursive definition of the distance.

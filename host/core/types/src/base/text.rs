@@ -18,8 +18,7 @@ pub fn printable(text: &str) -> String {
 }
 
 /// Formats an error and its sources on one line: `error: cause: root cause`.
-// RENAME: error_chain
-pub fn told(error: &dyn std::error::Error) -> String {
+pub fn error_chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
 }
@@ -37,7 +36,7 @@ mod tests {
     #[test]
     fn error_chain_includes_sources() {
         let cause = "x".parse::<u16>().expect_err("no number");
-        assert_eq!(told(&NoPort(cause)), "no port: invalid digit found in string");
+        assert_eq!(error_chain(&NoPort(cause)), "no port: invalid digit found in string");
     }
 
     #[test]

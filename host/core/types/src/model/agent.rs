@@ -43,8 +43,7 @@ impl FromIterator<String> for CapabilitySet {
 
 /// The conditions that an agent must meet to run a task or call. Work never crosses namespaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-// RENAME: Requirements
-pub struct Wanted {
+pub struct Requirements {
     /// The namespace that the agent must belong to.
     pub namespace: String,
     /// The capabilities that the agent must have.
@@ -52,13 +51,12 @@ pub struct Wanted {
     /// Nodes that already ran this task and must not run it again, in ascending order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "elsewhere")]
-    // RENAME: excluded_nodes
-    pub elsewhere: Vec<NodeId>,
+    pub excluded_nodes: Vec<NodeId>,
 }
 
-impl std::fmt::Display for Wanted {
+impl std::fmt::Display for Requirements {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { namespace, capabilities, elsewhere } = self;
+        let Self { namespace, capabilities, excluded_nodes: elsewhere } = self;
         write!(f, "[{}] in namespace `{namespace}`", capabilities.names().join(", "))?;
         for (index, node) in elsewhere.iter().enumerate() {
             write!(f, "{}{node}", if index == 0 { ", at another node than " } else { ", " })?;
@@ -90,18 +88,16 @@ pub struct AgentSpec {
 
 impl AgentSpec {
     /// Whether the agent meets these requirements.
-    // RENAME: satisfies
-    pub fn serves(&self, required: &Wanted) -> bool {
+    pub fn satisfies(&self, required: &Requirements) -> bool {
         self.namespace == required.namespace
             && self.capabilities.covers(&required.capabilities)
-            && !required.elsewhere.contains(&self.node)
+            && !required.excluded_nodes.contains(&self.node)
     }
 }
 
 /// A sample of an agent's load. Samples travel by gossip and may be stale.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: LoadSample
-pub struct LoadReading {
+pub struct LoadSample {
     /// Leases and calls in flight.
     pub in_flight: u32,
     /// Utilisation, from 0 (idle) to 10 (at capacity). The value may exceed 10.
@@ -111,6 +107,8 @@ pub struct LoadReading {
     /// Exponentially weighted success rate, parts per million.
     pub success_ppm: u32,
 }
+
+renamed! { LoadReading => LoadSample }
 
 #[cfg(test)]
 mod tests {
@@ -131,25 +129,26 @@ mod tests {
             slots: 1,
             hosted: false,
         };
-        let required = |namespace: &str, capabilities: &[&str]| Wanted {
+        let required = |namespace: &str, capabilities: &[&str]| Requirements {
             namespace: namespace.to_owned(),
             capabilities: names(capabilities),
-            elsewhere: Vec::new(),
+            excluded_nodes: Vec::new(),
         };
         for capabilities in [&[][..], &["write"], &["write", "read"]] {
-            assert!(agent.serves(&required("a", capabilities)), "{capabilities:?}");
+            assert!(agent.satisfies(&required("a", capabilities)), "{capabilities:?}");
             assert!(
-                !agent.serves(&required("b", capabilities)),
+                !agent.satisfies(&required("b", capabilities)),
                 "wrong namespace: {capabilities:?}"
             );
         }
         for capabilities in [&["erase"][..], &["read", "erase"]] {
-            assert!(!agent.serves(&required("a", capabilities)), "{capabilities:?}");
+            assert!(!agent.satisfies(&required("a", capabilities)), "{capabilities:?}");
         }
         let text = required("a", &["write", "read"]).to_string();
         assert_eq!(text, "[read, write] in namespace `a`");
-        let excluding = |node| Wanted { elsewhere: vec![NodeId(node)], ..required("a", &["read"]) };
-        assert!(agent.serves(&excluding(2)) && !agent.serves(&excluding(1)));
+        let excluding =
+            |node| Requirements { excluded_nodes: vec![NodeId(node)], ..required("a", &["read"]) };
+        assert!(agent.satisfies(&excluding(2)) && !agent.satisfies(&excluding(1)));
         assert_eq!(excluding(2).to_string(), "[read] in namespace `a`, at another node than n2");
     }
 

@@ -9,8 +9,7 @@ use crate::task::Payload;
 /// The node that must sign the result of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: Attester
-pub struct Witness {
+pub struct Attester {
     /// The node.
     pub node: NodeId,
     /// The node's ed25519 public key, from which its peer id is derived.
@@ -20,10 +19,9 @@ pub struct Witness {
 /// The result of one attempt, signed by the node that ran it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: Attestation
-pub struct Finding {
+pub struct Attestation {
     /// The node that signed.
-    pub witness: Witness,
+    pub witness: Attester,
     /// The agent that produced the result.
     pub agent: AgentId,
     /// The token of the attempt's lease.
@@ -37,14 +35,12 @@ pub struct Finding {
 }
 
 /// The outcome of an attempt.
-// RENAME: AttemptResult
-pub type Found = Result<Payload, Failure>;
+pub type AttemptResult = Result<Payload, AttemptFailure>;
 
 /// A failed attempt.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: AttemptFailure
-pub struct Failure {
+pub struct AttemptFailure {
     /// The error message.
     pub error: String,
     /// Whether a retry may succeed.
@@ -63,3 +59,5 @@ impl Payload {
         }
     }
 }
+
+renamed! { Finding => Attestation, Witness => Attester }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor;
-use crate::error::{Refusal, check_size};
+use crate::error::{RequestError, check_size};
 use crate::id::{Digest, NodeId};
 use crate::kv::Value;
 
@@ -19,8 +19,7 @@ pub const DECISIONS_MAX: u32 = 1_000;
 /// A value submitted to the council for a decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: Proposal
-pub struct Motion {
+pub struct Proposal {
     /// The topic, by which readers can filter decisions.
     pub topic: String,
     /// The value to decide.
@@ -29,12 +28,12 @@ pub struct Motion {
     pub key: String,
 }
 
-impl Motion {
+impl Proposal {
     /// Validates the proposal. Fails with `Invalid` or `TooLarge`.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), RequestError> {
         let Self { topic, value, key } = self;
         if topic.is_empty() {
-            return Err(Refusal::Invalid("the proposal's topic is empty".to_owned()));
+            return Err(RequestError::Invalid("the proposal's topic is empty".to_owned()));
         }
         check_size("the topic", topic.len(), TOPIC_BYTES_MAX)?;
         check_size("the key", key.len(), TOPIC_BYTES_MAX)?;
@@ -51,7 +50,7 @@ pub struct Decided {
     pub place: u32,
     /// The proposal.
     #[serde(flatten)]
-    pub motion: Motion,
+    pub motion: Proposal,
 }
 
 impl Decided {
@@ -76,17 +75,16 @@ pub struct Decisions {
 }
 
 /// The error for a council request to a node that has no council.
-pub fn no_council() -> Refusal {
+pub fn no_council() -> RequestError {
     let message = "no council is configured on this node: create one with `quorate bft init` and set its \
                directory under [council] in the config file, or run `quorate dev --nodes 4`";
-    Refusal::Conflict(message.to_owned())
+    RequestError::Conflict(message.to_owned())
 }
 
 /// A council reconfiguration: the body of `POST /v1/council/members`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: ReconfigureRequest
-pub struct Amend {
+pub struct ReconfigureRequest {
     /// The change and its authorisation, in CBOR.
     pub amendment: Value,
 }
@@ -95,7 +93,7 @@ pub struct Amend {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CouncilRequest {
     /// Submits a proposal.
-    Decide(Motion),
+    Decide(Proposal),
     /// Lists decisions.
     Decisions {
         /// List decisions above this height.
@@ -113,11 +111,9 @@ pub enum CouncilRequest {
     /// Fetches the proof of every height that reconfigured the council, in order.
     Chain,
     /// Reads the council's status as this node sees it.
-    // RENAME: Status
-    Standing,
+    Status,
     /// Reconfigures the council.
-    // RENAME: Reconfigure
-    Amend(Amend),
+    Reconfigure(ReconfigureRequest),
 }
 
 /// The reply to a [`CouncilRequest`].
@@ -132,14 +128,12 @@ pub enum CouncilReply {
     /// To `Chain`.
     Chain(Vec<Bytes>),
     /// To `Status`, and to `Reconfigure` once the change is decided.
-    // RENAME: Status
-    Standing(Box<Standing>),
+    Status(Box<CouncilStatus>),
 }
 
 /// A council's status as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: CouncilStatus
-pub struct Standing {
+pub struct CouncilStatus {
     /// The council's id: the SHA-256 of its genesis.
     pub council: Digest,
     /// The epoch, which increases with each reconfiguration.
@@ -147,7 +141,7 @@ pub struct Standing {
     /// The last decided height, or 0 before the first decision.
     pub height: u64,
     /// The validators, by index.
-    pub members: Vec<MemberSeat>,
+    pub members: Vec<CouncilMember>,
     /// This node's validator index, if it votes.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub seat: Option<u8>,
@@ -155,13 +149,12 @@ pub struct Standing {
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub barred: Option<String>,
     /// Validators that were caught signing conflicting statements.
-    pub liars: Vec<Liar>,
+    pub liars: Vec<Equivocation>,
 }
 
 /// A validator of the council.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: CouncilMember
-pub struct MemberSeat {
+pub struct CouncilMember {
     /// The public key that verifies the validator's votes.
     pub key: Digest,
     /// The validator's node, if connected.
@@ -171,8 +164,7 @@ pub struct MemberSeat {
 
 /// Proof that a validator signed two conflicting statements for one consensus step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: Equivocation
-pub struct Liar {
+pub struct Equivocation {
     /// The validator's public key.
     pub key: Digest,
     /// The validator's node, if known.
@@ -190,8 +182,7 @@ pub const FEATURE_LEVEL: u32 = 8;
 /// A council decision that pins a policy slot to one component and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: PolicyPin
-pub struct Mandate {
+pub struct PolicyPin {
     /// The slot.
     pub slot: String,
     /// The only component that the slot accepts. `None` unpins the slot.
@@ -200,7 +191,7 @@ pub struct Mandate {
     pub config: String,
 }
 
-impl Mandate {
+impl PolicyPin {
     /// Whether the pin allows this component with this configuration.
     pub fn allows(&self, component: Digest, config: &[u8]) -> bool {
         let is_pinned = |pinned| pinned == component && self.config.as_bytes() == config;
@@ -211,8 +202,7 @@ impl Mandate {
 /// A request that the cluster apply a council decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: ApplyDecision
-pub struct Heed {
+pub struct ApplyDecision {
     /// The council's genesis, in CBOR. Used only if the cluster follows no council yet.
     pub genesis: Value,
     /// A decision from `GET /v1/council/chain`.
@@ -221,14 +211,19 @@ pub struct Heed {
 
 /// The council state that the cluster has applied so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: FollowedCouncil
-pub struct Followed {
+pub struct FollowedCouncil {
     /// The council's id: the SHA-256 of its genesis.
     pub council: Digest,
     /// The epoch, which increases with each applied change.
     pub epoch: u64,
     /// The pinned slots.
-    pub mandates: Vec<Mandate>,
+    pub mandates: Vec<PolicyPin>,
+}
+
+renamed! {
+    Amend => ReconfigureRequest, Followed => FollowedCouncil, Heed => ApplyDecision,
+    Liar => Equivocation, Mandate => PolicyPin, MemberSeat => CouncilMember, Motion => Proposal,
+    Standing => CouncilStatus,
 }
 
 #[cfg(test)]
@@ -238,13 +233,13 @@ mod tests {
     #[test]
     fn pin_allows_only_its_component_and_config() {
         let [pinned, other] = [b"named", b"other"].map(|content| Digest::of(content));
-        let of = |component| Mandate {
+        let of = |component| PolicyPin {
             slot: "balancer".to_owned(),
             component,
             config: "seed=7".to_owned(),
         };
         let allowed = [(pinned, "seed=7"), (pinned, "seed=8"), (other, "seed=7")];
-        let by = |pin: Mandate| {
+        let by = |pin: PolicyPin| {
             allowed.map(|(component, config)| pin.allows(component, config.as_bytes()))
         };
         assert_eq!(by(of(Some(pinned))), [true, false, false]);
@@ -253,15 +248,15 @@ mod tests {
 
     #[test]
     fn proposal_needs_a_topic_and_respects_size_limits() {
-        let proposal = |topic: &str, bytes: usize| Motion {
+        let proposal = |topic: &str, bytes: usize| Proposal {
             topic: topic.to_owned(),
             value: Value(vec![7; bytes].into()),
             key: String::new(),
         };
         assert_eq!(proposal("budget", VALUE_BYTES_MAX).check(), Ok(()));
-        assert!(matches!(proposal("", 1).check(), Err(Refusal::Invalid(_))));
+        assert!(matches!(proposal("", 1).check(), Err(RequestError::Invalid(_))));
         for large in [proposal("budget", VALUE_BYTES_MAX + 1), proposal(&"x".repeat(257), 1)] {
-            assert!(matches!(large.check(), Err(Refusal::TooLarge { .. })));
+            assert!(matches!(large.check(), Err(RequestError::TooLarge { .. })));
         }
     }
 }

@@ -10,8 +10,7 @@ use crate::time::Time;
 /// A request on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: Invocation
-pub enum Asked {
+pub enum Invocation {
     /// Reads the key.
     Get,
     /// Writes this value.
@@ -30,8 +29,7 @@ pub enum Asked {
 /// The outcome of an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: Completion
-pub enum End {
+pub enum Completion {
     /// To `Get`: the value and version, if the key existed.
     Found(Option<(String, u64)>),
     /// To `Put` and `PutIf`: the key's new version.
@@ -55,16 +53,14 @@ pub struct Operation {
     pub key: String,
     /// The request.
     #[serde(rename = "asked")]
-    // RENAME: invocation
-    pub asked: Asked,
+    pub invocation: Invocation,
     /// The time of the call.
     pub called: Time,
     /// The time of the return; `None` while the outcome is `Unknown`.
     pub returned: Option<Time>,
     /// The outcome.
     #[serde(rename = "end")]
-    // RENAME: completion
-    pub end: End,
+    pub completion: Completion,
 }
 
 /// Operations in the order of their calls.
@@ -76,23 +72,28 @@ pub struct History {
 
 impl History {
     /// Records a call and returns its index for `complete`.
-    // RENAME: invoke
-    pub fn call(&mut self, client: u32, key: &str, asked: Asked, now: Time) -> usize {
+    pub fn invoke(&mut self, client: u32, key: &str, asked: Invocation, now: Time) -> usize {
         let key = key.to_owned();
-        let (returned, end) = (None, End::Unknown);
-        self.operations.push(Operation { client, key, asked, called: now, returned, end });
+        let (returned, end) = (None, Completion::Unknown);
+        self.operations.push(Operation {
+            client,
+            key,
+            invocation: asked,
+            called: now,
+            returned,
+            completion: end,
+        });
         self.operations.len() - 1
     }
 
     /// Records the outcome of the call at `index`.
-    // RENAME: complete
-    pub fn end(&mut self, index: usize, end: End, now: Time) {
+    pub fn complete(&mut self, index: usize, end: Completion, now: Time) {
         let Some(operation) = self.operations.get_mut(index) else {
             unreachable!("operation {index} was never called")
         };
         assert!(operation.returned.is_none(), "operation {index} completed twice");
-        operation.returned = (end != End::Unknown).then_some(now);
-        operation.end = end;
+        operation.returned = (end != Completion::Unknown).then_some(now);
+        operation.completion = end;
     }
 
     /// Groups the operations by key. A history is linearizable if each key's history is (locality).
@@ -112,12 +113,12 @@ mod tests {
     #[test]
     fn unknown_outcome_stays_open_and_keys_are_separate() {
         let mut history = History::default();
-        let put = history.call(1, "a", Asked::Put("x".to_owned()), Time(1));
-        let get = history.call(2, "b", Asked::Get, Time(2));
-        let lost = history.call(3, "a", Asked::Delete, Time(3));
-        history.end(get, End::Found(None), Time(4));
-        history.end(put, End::Put(1), Time(5));
-        history.end(lost, End::Unknown, Time(6));
+        let put = history.invoke(1, "a", Invocation::Put("x".to_owned()), Time(1));
+        let get = history.invoke(2, "b", Invocation::Get, Time(2));
+        let lost = history.invoke(3, "a", Invocation::Delete, Time(3));
+        history.complete(get, Completion::Found(None), Time(4));
+        history.complete(put, Completion::Put(1), Time(5));
+        history.complete(lost, Completion::Unknown, Time(6));
         assert_eq!(history.operations[lost].returned, None, "it may still take effect");
         assert_eq!(history.operations[put].returned, Some(Time(5)));
         let keys = history.by_key();

@@ -19,19 +19,20 @@ use std::str::FromStr;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::id::{BadId, Index, text_or_compact_serde};
+use crate::id::{Index, ParseIdError, text_or_compact_serde};
 
-pub use key::{AGENTS, check_key, check_prefix, group_of, group_of_lease, segment};
+pub use key::{AGENT_KEY_PREFIX, check_key, check_prefix, group_of, group_of_lease, partition_key};
 #[doc(hidden)]
 pub use operation as act;
 pub use operation::{
-    Act, Compare, Done, Expect, KvAnswer, KvRequest, Nonce, Op, OpDone, SeatAct, SeatStand, Txn,
+    Compare, Expect, KvOperation, KvRequest, KvResponse, LockOp, LockStatus, Op, OpResult,
+    OperationResult, RequestId, Txn,
 };
 pub use read::{
-    Change, Changes, Holder, KvFound, KvRead, KvRecord, KvWatch, LeaseInfo, RangePage, SeatInfo,
-    SeatPage, Subject, What,
+    Change, Changes, Holder, KvEvent, KvRead, KvReadResult, KvRecord, KvWatch, LeaseInfo, LockInfo,
+    LockPage, RangePage, WatchTarget,
 };
-pub use request_id::Numbers;
+pub use request_id::RequestIdAllocator;
 
 /// A position in a group's history: a log index and a change within that entry. The text form is 24
 /// hexadecimal digits and sorts in revision order.
@@ -57,14 +58,14 @@ impl fmt::Display for Revision {
 }
 
 impl FromStr for Revision {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Self, BadId> {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let parts = (text.len() == 24).then(|| text.split_at_checked(16)).flatten();
         let read = |(index, ordinal)| {
             let index = Index(u64::from_str_radix(index, 16).ok()?);
             Some(Self { index, ordinal: u32::from_str_radix(ordinal, 16).ok()? })
         };
-        parts.and_then(read).ok_or_else(|| BadId { kind: "Revision", text: text.to_owned() })
+        parts.and_then(read).ok_or_else(|| ParseIdError { kind: "Revision", text: text.to_owned() })
     }
 }
 
@@ -95,13 +96,13 @@ impl fmt::Display for LeaseId {
 }
 
 impl FromStr for LeaseId {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Self, BadId> {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         text.strip_prefix('l')
             .filter(|hex| hex.len() == 16)
             .and_then(|hex| u64::from_str_radix(hex, 16).ok())
             .map(Self)
-            .ok_or_else(|| BadId {
+            .ok_or_else(|| ParseIdError {
                 kind: "lease id, which is l and 16 hexadecimal digits",
                 text: text.to_owned(),
             })
@@ -189,15 +190,14 @@ text_or_compact_serde!(Revision, (u64, u32), |at| (at.index.0, at.ordinal), |(in
 /// A lock or an election. One lease holds either kind while other leases wait in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: LockKind
-pub enum SeatKind {
+pub enum LockKind {
     /// A lock.
     Lock,
     /// A leader election, whose holder can change its published value.
     Election,
 }
 
-impl fmt::Display for SeatKind {
+impl fmt::Display for LockKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Lock => "lock",
@@ -205,6 +205,13 @@ impl fmt::Display for SeatKind {
         })
     }
 }
+
+renamed! { KvAnswer => KvResponse, SeatInfo => LockInfo, SeatPage => LockPage }
+#[doc(hidden)]
+pub use self::{
+    KvEvent as What, KvOperation as Act, LockKind as SeatKind, LockOp as SeatAct,
+    LockStatus as SeatStand, OpResult as OpDone, OperationResult as Done, WatchTarget as Subject,
+};
 
 #[cfg(test)]
 mod tests {
@@ -239,7 +246,7 @@ mod tests {
         let secret = Value::from("secret");
         assert_eq!((secret.0.as_ref(), &*format!("{secret:?}")), (&b"secret"[..], "Value(6 B)"));
         assert_eq!(
-            [SeatKind::Lock, SeatKind::Election].map(|kind| kind.to_string()),
+            [LockKind::Lock, LockKind::Election].map(|kind| kind.to_string()),
             ["lock", "election"]
         );
     }

@@ -7,8 +7,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::council::{Followed, Heed};
-use crate::id::{BadId, Digest, Index};
+use crate::council::{ApplyDecision, FollowedCouncil};
+use crate::id::{Digest, Index, ParseIdError};
 use crate::time::Time;
 
 /// A publisher's ed25519 public key; shown as 64 hexadecimal digits.
@@ -35,11 +35,11 @@ impl fmt::Display for PublisherKey {
 }
 
 impl FromStr for PublisherKey {
-    type Err = BadId;
+    type Err = ParseIdError;
 
-    fn from_str(text: &str) -> Result<Self, BadId> {
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let kind = "key of 64 hexadecimal digits";
-        text.parse().map(Self).map_err(|bad: BadId| BadId { kind, ..bad })
+        text.parse().map(Self).map_err(|bad: ParseIdError| ParseIdError { kind, ..bad })
     }
 }
 
@@ -69,14 +69,13 @@ impl fmt::Display for Version {
 /// An error from parsing a [`Version`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid version `{0}`; use three numbers, such as 1.2.0")]
-// RENAME: ParseVersionError
-pub struct BadVersion(String);
+pub struct ParseVersionError(String);
 
 impl FromStr for Version {
-    type Err = BadVersion;
+    type Err = ParseVersionError;
 
-    fn from_str(text: &str) -> Result<Self, BadVersion> {
-        let bad = || BadVersion(text.to_owned());
+    fn from_str(text: &str) -> Result<Self, ParseVersionError> {
+        let bad = || ParseVersionError(text.to_owned());
         let numbers: Vec<u32> = text
             .split('.')
             .map(|number| number.parse().ok().filter(|read: &u32| read.to_string() == number))
@@ -93,9 +92,9 @@ impl From<Version> for String {
 }
 
 impl TryFrom<String> for Version {
-    type Error = BadVersion;
+    type Error = ParseVersionError;
 
-    fn try_from(text: String) -> Result<Self, BadVersion> {
+    fn try_from(text: String) -> Result<Self, ParseVersionError> {
         text.parse()
     }
 }
@@ -126,11 +125,9 @@ impl Manifest {
 
 /// The signature status of a component named in a config file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: SignatureStatus
-pub enum Seal {
+pub enum SignatureStatus {
     /// No signature is needed: the component is built in, or the node allows unsigned plugins.
-    // RENAME: NotRequired
-    Needless,
+    NotRequired,
     /// The component is unsigned.
     Missing,
     /// The component has a valid signature over this manifest.
@@ -139,12 +136,11 @@ pub enum Seal {
 
 /// The name of the slot that holds the active version of an agent plugin.
 pub fn agent_slot(plugin: &str) -> String {
-    format!("{AGENT_SLOTS}{plugin}")
+    format!("{AGENT_SLOT_PREFIX}{plugin}")
 }
 
 /// The prefix of every agent plugin's slot name.
-// RENAME: AGENT_SLOT_PREFIX
-pub const AGENT_SLOTS: &str = "agent:";
+pub const AGENT_SLOT_PREFIX: &str = "agent:";
 
 /// The identity of a plugin version.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,8 +186,7 @@ pub struct Release {
 /// A change to the plugin registry. Every change is idempotent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: RegistryChange
-pub enum LibraryChange {
+pub enum RegistryChange {
     /// Trusts a publisher, or updates a trusted publisher's name and grants.
     Trust(Publisher),
     /// Stops trusting a publisher. Active plugins and their rollback targets stay.
@@ -201,20 +196,19 @@ pub enum LibraryChange {
     /// Removes a release.
     Remove(String, Version),
     /// Applies a council decision, which every node verifies: a policy pin or a validator change.
-    Heed(Heed),
+    Heed(ApplyDecision),
 }
 
 /// The contents of the plugin registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: PluginRegistry
-pub struct Library {
+pub struct PluginRegistry {
     /// The trusted publishers, ordered by key.
     pub publishers: Vec<Publisher>,
     /// The stored releases, ordered by name and version.
     pub releases: Vec<Release>,
     /// The applied council state; `None` until the cluster applies its first decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub council: Option<Followed>,
+    pub council: Option<FollowedCouncil>,
 }
 
 /// An audit log entry: a change to the cluster's members or code, or a denied attempt at one.
@@ -242,8 +236,7 @@ pub struct Trust {
     /// The newest version of each plugin that was ever in a slot.
     pub newest: Vec<PluginOrigin>,
     /// The plugins in a canary rollout.
-    // RENAME: in_canary
-    pub on_trial: Vec<PluginOrigin>,
+    pub in_canary: Vec<PluginOrigin>,
 }
 
 impl Trust {
@@ -313,11 +306,10 @@ impl Trust {
     /// Checks a plugin that the log has already put in a slot, for a node that missed its
     /// validation. The publisher must be trusted now, or have been trusted when the plugin was
     /// offered.
-    // RENAME: check_committed
-    pub fn check_agreed(&self, manifest: &Manifest) -> Result<(), String> {
+    pub fn check_committed(&self, manifest: &Manifest) -> Result<(), String> {
         let Manifest { name, version, publisher: key, .. } = manifest;
         let was_validated = |used: &PluginOrigin| (&used.publisher, &used.name) == (key, name);
-        let mut used = self.newest.iter().chain(&self.on_trial);
+        let mut used = self.newest.iter().chain(&self.in_canary);
         if self.publishers.iter().any(|known| known.key == *key) || used.any(was_validated) {
             return Ok(());
         }
@@ -336,11 +328,14 @@ impl Trust {
     }
 
     /// Whether the publisher is trusted.
-    // RENAME: trusts
-    pub fn knows(&self, publisher: PublisherKey) -> bool {
+    pub fn trusts(&self, publisher: PublisherKey) -> bool {
         self.publishers.iter().any(|known| known.key == publisher)
     }
 }
+
+renamed! { BadVersion => ParseVersionError, Library => PluginRegistry }
+#[doc(hidden)]
+pub use RegistryChange as LibraryChange;
 
 #[cfg(test)]
 mod tests {
@@ -370,7 +365,7 @@ mod tests {
         assert_eq!(key.bytes(), &[0xa7; 32]);
         let bad = "a7".parse::<PublisherKey>().expect_err("too short").to_string();
         assert!(bad.contains("key of 64 hexadecimal digits"), "{bad}");
-        assert_eq!(agent_slot("coder"), format!("{AGENT_SLOTS}coder"));
+        assert_eq!(agent_slot("coder"), format!("{AGENT_SLOT_PREFIX}coder"));
     }
 
     #[test]
@@ -386,7 +381,7 @@ mod tests {
             publisher: key,
         };
         let newest = vec![manifest("1.2.0").origin()];
-        let trust = Trust { publishers: vec![publisher], newest, on_trial: Vec::new() };
+        let trust = Trust { publishers: vec![publisher], newest, in_canary: Vec::new() };
         assert_eq!(trust.check(&manifest("1.2.0")), Ok(manifest("1.2.0").origin()));
         let denied = |manifest: Manifest| trust.check(&manifest).expect_err("denied");
         assert!(denied(manifest("1.1.9")).contains("older than 1.2.0"));
@@ -410,14 +405,14 @@ mod tests {
         let unknown = PublisherKey::new([8; 32]);
         let message = denied(Manifest { publisher: unknown, ..manifest("2.0.0") });
         assert!(message.contains("does not trust"), "{message}");
-        assert!(trust.knows(key) && !trust.knows(unknown));
+        assert!(trust.trusts(key) && !trust.trusts(unknown));
         // A node that missed the validation runs the plugin although its publisher is distrusted.
         let since = Trust { publishers: Vec::new(), ..trust };
-        assert_eq!(since.check_agreed(&manifest("1.2.0")), Ok(()));
+        assert_eq!(since.check_committed(&manifest("1.2.0")), Ok(()));
         let other = Manifest { publisher: unknown, ..manifest("1.2.0") };
-        assert!(since.check_agreed(&other).is_err());
+        assert!(since.check_committed(&other).is_err());
         let known = Trust { publishers: both.publishers, ..Trust::default() };
-        assert_eq!(known.check_agreed(&manifest("1.2.0")), Ok(()), "it was never in use");
-        assert!(known.check_agreed(&other).is_err());
+        assert_eq!(known.check_committed(&manifest("1.2.0")), Ok(()), "it was never in use");
+        assert!(known.check_committed(&other).is_err());
     }
 }

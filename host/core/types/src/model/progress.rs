@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Refusal;
+use crate::error::RequestError;
 
 /// A task's progress report.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,17 +18,14 @@ pub struct Progress {
 
 /// An update from a running agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: AgentUpdate
-pub enum Word {
+pub enum AgentUpdate {
     /// The work has left the agent's queue and started.
-    // RENAME: Started
-    Begun,
+    Started,
     /// A chunk of a call's reply.
-    // RENAME: Chunk
-    Part(Bytes),
+    Chunk(Bytes),
     /// A task's progress.
     Progress(Progress),
 }
 
 /// A callback that receives an agent's updates. An error means that the update was dropped.
-pub type Listener = Arc<dyn Fn(Word) -> Result<(), Refusal> + Send + Sync>;
+pub type Listener = Arc<dyn Fn(AgentUpdate) -> Result<(), RequestError> + Send + Sync>;

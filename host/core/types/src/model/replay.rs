@@ -3,18 +3,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::LoadReading;
+use crate::agent::LoadSample;
 use crate::id::{AgentId, PolicyEpoch};
 
 /// A recorded routing decision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: RecordedDecision
-pub struct Recorded {
+pub struct RecordedDecision {
     /// The decision's age, milliseconds.
     pub ago_ms: u64,
     /// The kind of work that was routed.
     #[serde(default)]
-    pub work: Work,
+    pub work: WorkKind,
     /// The work's requirements. Decisions with equal `work` and `pool` share one policy instance.
     pub pool: String,
     /// The version that decided.
@@ -22,16 +21,15 @@ pub struct Recorded {
     /// The chosen agent.
     pub chosen: AgentId,
     /// The candidates, ordered by id.
-    pub endpoints: Vec<Seen>,
+    pub endpoints: Vec<EndpointSnapshot>,
     /// The outcome; `None` while the attempt is in flight.
-    pub ended: Option<Ended>,
+    pub ended: Option<FinishedAttempt>,
 }
 
 /// The kind of work that a policy routes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-// RENAME: WorkKind
-pub enum Work {
+pub enum WorkKind {
     /// A call that this node received.
     #[default]
     Call,
@@ -39,7 +37,7 @@ pub enum Work {
     Task,
 }
 
-impl std::fmt::Display for Work {
+impl std::fmt::Display for WorkKind {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             Self::Call => "call",
@@ -50,8 +48,7 @@ impl std::fmt::Display for Work {
 
 /// An endpoint as the policy saw it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: EndpointSnapshot
-pub struct Seen {
+pub struct EndpointSnapshot {
     /// The agent.
     pub agent: AgentId,
     /// The agent's maximum concurrency.
@@ -59,24 +56,22 @@ pub struct Seen {
     /// The agent's work in flight, as known to the deciding node.
     pub in_flight: i64,
     /// The latest load sample from gossip.
-    pub reading: LoadReading,
+    pub reading: LoadSample,
 }
 
 /// The duration and outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: FinishedAttempt
-pub struct Ended {
+pub struct FinishedAttempt {
     /// The duration, microseconds; 0 if the attempt never started.
     pub took_us: u64,
     /// The outcome.
-    pub how: How,
+    pub how: AttemptOutcome,
 }
 
 /// The outcome of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-// RENAME: AttemptOutcome
-pub enum How {
+pub enum AttemptOutcome {
     /// The agent replied.
     Ok,
     /// The agent failed.
@@ -88,3 +83,7 @@ pub enum How {
     /// The attempt was no longer needed.
     Unused,
 }
+
+renamed! { Ended => FinishedAttempt, Recorded => RecordedDecision, Seen => EndpointSnapshot }
+#[doc(hidden)]
+pub use self::{AttemptOutcome as How, WorkKind as Work};

@@ -9,37 +9,34 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::id::{BadId, GroupId, Index};
+use crate::id::{GroupId, Index, ParseIdError};
 
 /// An event's position in its group's log: the entry's index and the ordinal within the entry.
-// RENAME: EventPosition
-pub type Place = (Index, u32);
+pub type EventPosition = (Index, u32);
 
 /// The position of the last seen event in each group that has had one.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME: EventRevision
-pub struct Revision(BTreeMap<GroupId, Place>);
+pub struct EventRevision(BTreeMap<GroupId, EventPosition>);
 
-impl Revision {
+impl EventRevision {
     /// The position of the group's last seen event.
-    pub fn at(&self, group: GroupId) -> Option<Place> {
+    pub fn at(&self, group: GroupId) -> Option<EventPosition> {
         self.0.get(&group).copied()
     }
 
     /// Advances the group's position. The position never moves back.
-    pub fn advance(&mut self, group: GroupId, position: Place) {
+    pub fn advance(&mut self, group: GroupId, position: EventPosition) {
         let seen = self.0.entry(group).or_insert(position);
         *seen = (*seen).max(position);
     }
 
     /// Each group's position.
-    // RENAME: positions
-    pub fn places(&self) -> impl Iterator<Item = (GroupId, Place)> {
+    pub fn positions(&self) -> impl Iterator<Item = (GroupId, EventPosition)> {
         self.0.iter().map(|(group, position)| (*group, *position))
     }
 }
 
-impl fmt::Display for Revision {
+impl fmt::Display for EventRevision {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (at, (GroupId(group), (index, ordinal))) in self.0.iter().enumerate() {
             let separator = if at == 0 { "" } else { "_" };
@@ -49,9 +46,9 @@ impl fmt::Display for Revision {
     }
 }
 
-impl FromStr for Revision {
-    type Err = BadId;
-    fn from_str(text: &str) -> Result<Self, BadId> {
+impl FromStr for EventRevision {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let position = |part: &str| {
             let (group, position) = part.split_once('-')?;
             let (index, ordinal) = position.split_once('.')?;
@@ -67,17 +64,17 @@ impl FromStr for Revision {
         // Accept only the canonical form, so that revisions can be compared as text.
         revision
             .filter(|revision| revision.to_string() == text)
-            .ok_or_else(|| BadId { kind: "revision", text: text.to_owned() })
+            .ok_or_else(|| ParseIdError { kind: "revision", text: text.to_owned() })
     }
 }
 
-impl Serialize for Revision {
+impl Serialize for EventRevision {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
     }
 }
 
-impl<'de> Deserialize<'de> for Revision {
+impl<'de> Deserialize<'de> for EventRevision {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
@@ -89,7 +86,7 @@ mod tests {
 
     #[test]
     fn revision_round_trips_and_rejects_non_canonical_text() {
-        let mut revision = Revision::default();
+        let mut revision = EventRevision::default();
         revision.advance(GroupId(2), (Index(u64::MAX), 7));
         revision.advance(GroupId(0), (Index(12), 0));
         revision.advance(GroupId(0), (Index(11), 9));
@@ -97,12 +94,12 @@ mod tests {
         let at = [0, 1, 2].map(|group| revision.at(GroupId(group)));
         assert_eq!(at, [Some((Index(12), 0)), None, Some((Index(u64::MAX), 7))]);
         let sent = crate::cbor::encode(&revision);
-        assert_eq!(crate::cbor::decode::<Revision>(&sent, 64).ok().as_ref(), Some(&revision));
+        assert_eq!(crate::cbor::decode::<EventRevision>(&sent, 64).ok().as_ref(), Some(&revision));
         assert_eq!(revision.to_string().parse(), Ok(revision));
         for other in
             ["", "7", "0-1", "0-1.0_", "1-1.0_0-1.0", "0-01.0", "0-1.0_0-2.0", "é-1.0", "0-+1.0"]
         {
-            assert!(other.parse::<Revision>().is_err(), "{other}");
+            assert!(other.parse::<EventRevision>().is_err(), "{other}");
         }
     }
 }

@@ -90,8 +90,7 @@ impl Default for Plan {
 /// An event in a slot's rollout history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: RolloutEvent
-pub enum Turn {
+pub enum RolloutEvent {
     /// A new version started a canary stage.
     OnTrial,
     /// The version became active.
@@ -113,7 +112,7 @@ pub struct Step {
     /// The ledger time of the event.
     pub at: Time,
     /// The event.
-    pub turn: Turn,
+    pub turn: RolloutEvent,
     /// The policy.
     pub name: String,
     /// The policy's component.
@@ -143,8 +142,7 @@ pub struct RolloutView {
 
 /// Statistics of the calls that one policy version routed, kept for both versions in a rollout.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: VersionStats
-pub struct Arm {
+pub struct VersionStats {
     /// Choices that the version made without the fallback, including shadow choices.
     #[serde(default)]
     pub choices: u64,
@@ -157,16 +155,15 @@ pub struct Arm {
     /// Decisions in which the other version would have chosen another agent.
     pub differed: u64,
     /// Call latencies, including failed calls.
-    pub latencies: Latencies,
+    pub latencies: LatencyHistogram,
     /// Nodes that can currently run the version.
     #[serde(default)]
     pub nodes: u64,
 }
 
-impl Arm {
+impl VersionStats {
     /// Adds another node's statistics.
-    // RENAME: merge
-    pub fn join(&mut self, other: &Self) {
+    pub fn merge(&mut self, other: &Self) {
         self.choices += other.choices;
         self.calls += other.calls;
         self.errors += other.errors;
@@ -179,8 +176,7 @@ impl Arm {
     }
 
     /// Halves all counts, so that older calls weigh less.
-    // RENAME: decay
-    pub fn fade(&mut self) {
+    pub fn decay(&mut self) {
         let Self { choices, calls, errors, traps, differed, .. } = self;
         for count in [choices, calls, errors, traps, differed] {
             *count /= 2;
@@ -197,15 +193,13 @@ impl Arm {
 
 /// A latency histogram with buckets at most 1 % wide, so that a 20 % difference is visible.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: LatencyHistogram
-pub struct Latencies(BTreeMap<u16, u64>);
+pub struct LatencyHistogram(BTreeMap<u16, u64>);
 
-impl Latencies {
+impl LatencyHistogram {
     const SUB_BUCKET_BITS: u32 = 7;
 
     /// Records a duration in microseconds.
-    // RENAME: record
-    pub fn note(&mut self, us: u64) {
+    pub fn record(&mut self, us: u64) {
         *self.0.entry(Self::bucket(us)).or_insert(0) += 1;
     }
 
@@ -244,21 +238,20 @@ impl Latencies {
 /// An error from parsing rollback thresholds or a share.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid value `{text}`: expected {expected}")]
-// RENAME: ParsePlanError
-pub struct BadPlan {
+pub struct ParsePlanError {
     text: String,
     expected: &'static str,
 }
 
-impl BadPlan {
+impl ParsePlanError {
     fn new(text: &str, expected: &'static str) -> Self {
         Self { text: text.to_owned(), expected }
     }
 }
 
 /// Parses a percentage of at most 100 % with up to four decimals into parts per million.
-pub fn parse_share(text: &str) -> Result<u32, BadPlan> {
-    let invalid = || BadPlan::new(text, "a share such as 5% or 0.5%");
+pub fn parse_share(text: &str) -> Result<u32, ParsePlanError> {
+    let invalid = || ParsePlanError::new(text, "a share such as 5% or 0.5%");
     let number = text.trim().strip_suffix('%').ok_or_else(invalid)?;
     let (whole, part) = number.split_once('.').unwrap_or((number, "0"));
     let digits = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -276,12 +269,13 @@ pub fn share_text(ppm: u32) -> String {
 }
 
 impl FromStr for Limits {
-    type Err = BadPlan;
+    type Err = ParsePlanError;
 
     /// Parses a list such as `error>0.5%,p99>+20%,traps>0`, or `none`. The default `traps`
     /// threshold applies unless the list overrides it.
-    fn from_str(text: &str) -> Result<Self, BadPlan> {
-        let invalid = |item| BadPlan::new(item, "a limit such as error>0.5%, p99>+20% or traps>0");
+    fn from_str(text: &str) -> Result<Self, ParsePlanError> {
+        let invalid =
+            |item| ParsePlanError::new(item, "a limit such as error>0.5%, p99>+20% or traps>0");
         let mut limits = Self::default();
         if text.trim() == "none" {
             return Ok(Self::NONE);
@@ -318,6 +312,10 @@ impl fmt::Display for Limits {
     }
 }
 
+renamed! { BadPlan => ParsePlanError }
+#[doc(hidden)]
+pub use RolloutEvent as Turn;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -335,15 +333,15 @@ mod tests {
     }
 
     /// Counts the durations above the limit.
-    fn above(latencies: &Latencies, limit_us: u64) -> u64 {
+    fn above(latencies: &LatencyHistogram, limit_us: u64) -> u64 {
         latencies.counts().filter(|(us, _count)| *us > limit_us).map(|(_us, count)| count).sum()
     }
 
     #[test]
     fn percentiles_are_accurate_to_one_percent() {
-        let mut latencies = Latencies::default();
+        let mut latencies = LatencyHistogram::default();
         assert_eq!(latencies.percentile(990_000), None);
-        (1..=100_000).for_each(|us| latencies.note(us));
+        (1..=100_000).for_each(|us| latencies.record(us));
         for (ppm, exact) in
             [(0, 1), (10, 1), (500_000, 50_000), (990_000, 99_000), (WHOLE_PPM, 100_000)]
         {
@@ -352,7 +350,7 @@ mod tests {
         }
         assert_eq!(above(&latencies, 101_000), 0);
         assert!(above(&latencies, 50_000).abs_diff(50_000) < 50_000 / 100);
-        latencies.note(u64::MAX);
+        latencies.record(u64::MAX);
         assert_eq!(latencies.percentile(WHOLE_PPM), Some(u64::MAX));
     }
 
@@ -385,31 +383,31 @@ mod tests {
         let seen = |by: u64| {
             let [choices, calls, errors, traps, differed, nodes] =
                 [1, 2, 3, 4, 5, 6].map(|part| part * by);
-            let latencies = Latencies(BTreeMap::from([(7, by)]));
-            Arm { choices, calls, errors, traps, differed, latencies, nodes }
+            let latencies = LatencyHistogram(BTreeMap::from([(7, by)]));
+            VersionStats { choices, calls, errors, traps, differed, latencies, nodes }
         };
         let mut all = seen(1);
-        all.join(&seen(10));
+        all.merge(&seen(10));
         assert_eq!(all, seen(11));
     }
 
     #[test]
     fn decay_halves_all_counts() {
-        let mut once = Arm::default();
-        once.latencies.note(3);
-        once.fade();
-        assert_eq!(once, Arm::default());
-        let mut stats = Arm { calls: 9, errors: 1, ..Arm::default() };
-        stats.latencies.note(3);
+        let mut once = VersionStats::default();
+        once.latencies.record(3);
+        once.decay();
+        assert_eq!(once, VersionStats::default());
+        let mut stats = VersionStats { calls: 9, errors: 1, ..VersionStats::default() };
+        stats.latencies.record(3);
         let before = stats.clone();
-        stats.join(&before);
+        stats.merge(&before);
         assert_eq!((stats.calls, above(&stats.latencies, 2)), (18, 2));
-        stats.fade();
+        stats.decay();
         assert_eq!((stats.calls, stats.errors, above(&stats.latencies, 2)), (9, 1, 1));
-        let mut stats = Arm::default();
-        (0..1000).for_each(|_| stats.latencies.note(100));
-        (1..=100).for_each(|slow| stats.latencies.note(10_000 * slow));
-        (0..4).for_each(|_| stats.fade());
+        let mut stats = VersionStats::default();
+        (0..1000).for_each(|_| stats.latencies.record(100));
+        (1..=100).for_each(|slow| stats.latencies.record(10_000 * slow));
+        (0..4).for_each(|_| stats.decay());
         assert!(above(&stats.latencies, 100).abs_diff(6) <= 1, "slow calls decay at the same rate");
     }
 }

@@ -18,8 +18,7 @@ const KEYLESS_RUN: u64 = 64;
 
 /// The state machines that a group runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: GroupRole
-pub enum Role {
+pub enum GroupRole {
     /// Both the system and the shard state machine.
     Both,
     /// Members, agent registrations and slots.
@@ -30,18 +29,17 @@ pub enum Role {
 
 /// The number of groups and the role of each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: ShardLayout
-pub struct Layout {
+pub struct ShardLayout {
     shards: NonZeroU16,
 }
 
-impl Default for Layout {
+impl Default for ShardLayout {
     fn default() -> Self {
         Self::ONE
     }
 }
 
-impl Layout {
+impl ShardLayout {
     /// The single-group layout.
     pub const ONE: Self = Self { shards: NonZeroU16::MIN };
 
@@ -53,8 +51,7 @@ impl Layout {
     }
 
     /// The number of shards.
-    // RENAME: shard_count
-    pub const fn shards_count(self) -> u16 {
+    pub const fn shard_count(self) -> u16 {
         self.shards.get()
     }
 
@@ -66,32 +63,30 @@ impl Layout {
 
     /// The groups that run a shard.
     pub fn shards(self) -> impl Iterator<Item = GroupId> + Clone {
-        self.groups().filter(move |group| self.role(*group) != Role::System)
+        self.groups().filter(move |group| self.role(*group) != GroupRole::System)
     }
 
     /// The role of a group.
-    pub fn role(self, group: GroupId) -> Role {
+    pub fn role(self, group: GroupId) -> GroupRole {
         match group {
-            GroupId::SYSTEM if self == Self::ONE => Role::Both,
-            GroupId::SYSTEM => Role::System,
-            GroupId(_) => Role::Shard,
+            GroupId::SYSTEM if self == Self::ONE => GroupRole::Both,
+            GroupId::SYSTEM => GroupRole::System,
+            GroupId(_) => GroupRole::Shard,
         }
     }
 
     /// The group that owns a task, or `None` if the id names no shard of this cluster.
-    // RENAME: group_of_task
-    pub fn of_task(self, task: TaskId) -> Option<GroupId> {
+    pub fn group_of_task(self, task: TaskId) -> Option<GroupId> {
         let group = GroupId(u32::from(task.shard()));
         self.shards().any(|shard| shard == group).then_some(group)
     }
 
     /// The group for a submission. A retry maps to the same group, which can then deduplicate it.
-    // RENAME: group_of_submission
-    pub fn of_submission(self, submission: &Submission) -> GroupId {
+    pub fn group_of_submission(self, submission: &Submission) -> GroupId {
         let (node, incarnation, count) = submission.nonce;
         match &submission.spec.idempotency_key {
-            Some(key) => self.of_key(&[submission.spec.namespace.as_bytes(), key.as_bytes()]),
-            None => self.of_key(&[
+            Some(key) => self.group_of_key(&[submission.spec.namespace.as_bytes(), key.as_bytes()]),
+            None => self.group_of_key(&[
                 &node.to_be_bytes(),
                 &incarnation.to_be_bytes(),
                 &(count / KEYLESS_RUN).to_be_bytes(),
@@ -100,8 +95,7 @@ impl Layout {
     }
 
     /// The group for a composite key. Each part is hashed with its length to keep parts distinct.
-    // RENAME: group_of_key
-    pub fn of_key(self, parts: &[&[u8]]) -> GroupId {
+    pub fn group_of_key(self, parts: &[&[u8]]) -> GroupId {
         let hash = parts.iter().fold(FNV_OFFSET, |hash, part| {
             let length = u64::try_from(part.len()).unwrap_or(u64::MAX);
             fnv(fnv(hash, &length.to_be_bytes()), part)
@@ -127,41 +121,41 @@ mod tests {
 
     #[test]
     fn one_shard_shares_the_system_group_and_more_get_their_own() {
-        let groups = |layout: Layout| layout.groups().map(|group| group.0).collect::<Vec<_>>();
-        let shards = |layout: Layout| layout.shards().map(|group| group.0).collect::<Vec<_>>();
-        assert_eq!((groups(Layout::ONE), shards(Layout::ONE)), (vec![0], vec![0]));
-        assert_eq!(Layout::ONE.role(GroupId::SYSTEM), Role::Both);
-        let three = Layout::new(3).expect("valid shard count");
+        let groups = |layout: ShardLayout| layout.groups().map(|group| group.0).collect::<Vec<_>>();
+        let shards = |layout: ShardLayout| layout.shards().map(|group| group.0).collect::<Vec<_>>();
+        assert_eq!((groups(ShardLayout::ONE), shards(ShardLayout::ONE)), (vec![0], vec![0]));
+        assert_eq!(ShardLayout::ONE.role(GroupId::SYSTEM), GroupRole::Both);
+        let three = ShardLayout::new(3).expect("valid shard count");
         assert_eq!((groups(three), shards(three)), (vec![0, 1, 2, 3], vec![1, 2, 3]));
-        assert_eq!(three.shards_count(), 3);
+        assert_eq!(three.shard_count(), 3);
         assert_eq!(
             (three.role(GroupId::SYSTEM), three.role(GroupId(2))),
-            (Role::System, Role::Shard)
+            (GroupRole::System, GroupRole::Shard)
         );
-        assert_eq!((Layout::new(0), Layout::new(SHARDS_MAX + 1)), (None, None));
+        assert_eq!((ShardLayout::new(0), ShardLayout::new(SHARDS_MAX + 1)), (None, None));
     }
 
     #[test]
     fn task_id_maps_to_its_group_unless_the_shard_is_unknown() {
-        let three = Layout::new(3).expect("valid shard count");
-        assert_eq!(three.of_task(TaskId::new(3, 9)), Some(GroupId(3)));
-        assert_eq!(three.of_task(TaskId::new(0, 9)), None, "the system group has no tasks");
-        assert_eq!(three.of_task(TaskId::new(4, 9)), None);
-        assert_eq!(Layout::ONE.of_task(TaskId::new(0, 9)), Some(GroupId::SYSTEM));
+        let three = ShardLayout::new(3).expect("valid shard count");
+        assert_eq!(three.group_of_task(TaskId::new(3, 9)), Some(GroupId(3)));
+        assert_eq!(three.group_of_task(TaskId::new(0, 9)), None, "the system group has no tasks");
+        assert_eq!(three.group_of_task(TaskId::new(4, 9)), None);
+        assert_eq!(ShardLayout::ONE.group_of_task(TaskId::new(0, 9)), Some(GroupId::SYSTEM));
     }
 
     /// The mapping is a stored format: later versions must find existing keys.
     #[test]
     fn keys_spread_evenly_and_the_mapping_is_stable() {
-        let four = Layout::new(4).expect("valid shard count");
+        let four = ShardLayout::new(4).expect("valid shard count");
         let mut counts = BTreeMap::new();
         for number in 0..4_000 {
             let key = format!("key-{number}");
-            *counts.entry(four.of_key(&[b"default", key.as_bytes()])).or_insert(0) += 1;
+            *counts.entry(four.group_of_key(&[b"default", key.as_bytes()])).or_insert(0) += 1;
         }
         assert_eq!(counts.len(), 4);
         assert!(counts.values().all(|count| (850..1_150).contains(count)), "{counts:?}");
-        let of = |parts: &[&[u8]]| four.of_key(parts).0;
+        let of = |parts: &[&[u8]]| four.group_of_key(parts).0;
         let groups = [
             of(&[b"default", b"a"]),
             of(&[b"default", b"b"]),
@@ -174,7 +168,7 @@ mod tests {
 
     #[test]
     fn retried_submission_maps_to_the_same_group() {
-        let many = Layout::new(16).expect("valid shard count");
+        let many = ShardLayout::new(16).expect("valid shard count");
         let submission = |namespace: &str, key: Option<&str>, nonce| Submission {
             spec: crate::task::TaskSpec {
                 namespace: namespace.to_owned(),
@@ -184,11 +178,11 @@ mod tests {
             nonce,
         };
         // An idempotency key decides the group, whichever node sends the submission.
-        let first = many.of_submission(&submission("a", Some("key"), (1, 1, 1)));
-        let again = many.of_submission(&submission("a", Some("key"), (2, 9, 640)));
-        assert_eq!((first, first == many.of_key(&[b"a", b"key"])), (again, true));
+        let first = many.group_of_submission(&submission("a", Some("key"), (1, 1, 1)));
+        let again = many.group_of_submission(&submission("a", Some("key"), (2, 9, 640)));
+        assert_eq!((first, first == many.group_of_key(&[b"a", b"key"])), (again, true));
         // Without a key, by its nonce: runs of 64 stay together, and runs spread.
-        let group = |count| many.of_submission(&submission("a", None, (1, 7, count)));
+        let group = |count| many.group_of_submission(&submission("a", None, (1, 7, count)));
         for run in 0..32 {
             let start = run * KEYLESS_RUN;
             assert_eq!(group(start), group(start + KEYLESS_RUN - 1), "run {run}");

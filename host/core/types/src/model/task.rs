@@ -6,7 +6,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::agent::Wanted;
+use crate::agent::Requirements;
 use crate::id::{Digest, TraceId};
 use crate::time::Time;
 
@@ -213,12 +213,11 @@ const fn is_zero(number: &u8) -> bool {
 
 impl TaskSpec {
     /// The conditions that the task's agent must meet.
-    // RENAME: requirements
-    pub fn wanted(&self) -> Wanted {
-        Wanted {
+    pub fn requirements(&self) -> Requirements {
+        Requirements {
             namespace: self.namespace.clone(),
             capabilities: self.capabilities.iter().cloned().collect(),
-            elsewhere: Vec::new(),
+            excluded_nodes: Vec::new(),
         }
     }
 
@@ -354,7 +353,7 @@ mod tests {
             capabilities: vec!["b".to_owned(), "a".to_owned()],
             ..TaskSpec::default()
         };
-        assert_eq!(spec.wanted().to_string(), "[a, b] in namespace `a`");
+        assert_eq!(spec.requirements().to_string(), "[a, b] in namespace `a`");
         let input = Payload::Inline(Bytes::from_static(b"secret"));
         let blob = Payload::Blob { digest: Digest::of(b"abc"), size: 3 };
         assert_eq!(format!("{input:?} {blob:?}"), "Inline(6 B) Blob(ba7816bf8f01, 3 B)");

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::{AgentSpec, LoadReading, Wanted};
-use crate::attestation::Finding;
+use crate::agent::{AgentSpec, LoadSample, Requirements};
+use crate::attestation::Attestation;
 use crate::id::{
     AgentId, Digest, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Term, Token, TraceId,
 };
@@ -52,12 +52,12 @@ pub struct TaskView {
     pub finished: Option<Time>,
     /// The attested results, for a task whose results are compared.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
-    pub found: Vec<Finding>,
+    pub found: Vec<Attestation>,
 }
 
 impl TaskView {
     /// Whether the task's accepted result differs from this attested one.
-    pub fn is_outvoted(&self, finding: &Finding) -> bool {
+    pub fn is_outvoted(&self, finding: &Attestation) -> bool {
         self.result.as_ref().is_some_and(|result| result.digest() != finding.result)
     }
 }
@@ -104,7 +104,7 @@ pub struct Decision {
     /// The number of eligible agents.
     pub candidates: u32,
     /// The chosen agent's load as the policy saw it.
-    pub reading: LoadReading,
+    pub reading: LoadSample,
     /// The token of the lease that followed.
     pub token: Token,
     /// Ledger time.
@@ -116,8 +116,7 @@ pub struct Decision {
 
 /// The history of a task's routing, oldest first; bounded to the last 16 attempts.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: RoutingHistory
-pub struct Why {
+pub struct RoutingHistory {
     /// The task.
     pub task: TaskId,
     /// The task's trace id.
@@ -156,7 +155,7 @@ pub struct AgentView {
     pub leases: u32,
     /// The latest load sample from gossip, if any.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub reading: Option<LoadReading>,
+    pub reading: Option<LoadSample>,
 }
 
 /// A member as this node sees it.
@@ -273,12 +272,11 @@ pub struct CallSpec {
 
 impl CallSpec {
     /// The conditions that the call's agent must meet.
-    // RENAME: requirements
-    pub fn wanted(&self) -> Wanted {
-        Wanted {
+    pub fn requirements(&self) -> Requirements {
+        Requirements {
             namespace: self.namespace.clone(),
             capabilities: self.capabilities.iter().cloned().collect(),
-            elsewhere: Vec::new(),
+            excluded_nodes: Vec::new(),
         }
     }
 }
@@ -299,6 +297,8 @@ pub enum CallEvent {
     },
 }
 
+renamed! { Why => RoutingHistory }
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -315,6 +315,6 @@ mod tests {
             trace: TraceId::default(),
             key: None,
         };
-        assert_eq!(call.wanted().to_string(), "[a, b] in namespace `a`");
+        assert_eq!(call.requirements().to_string(), "[a, b] in namespace `a`");
     }
 }

@@ -3,18 +3,18 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::agent::LoadReading;
+use crate::agent::LoadSample;
 use crate::id::{AgentId, Digest, Incarnation, PolicyEpoch, Token, TraceId};
-use crate::kv::{KvRecord, LeaseId, LeaseInfo, Op, OpDone, RangePage, Revision, SeatInfo, Value};
+use crate::kv::{KvRecord, LeaseId, LeaseInfo, LockInfo, Op, OpResult, RangePage, Revision, Value};
 pub use crate::limits::DEADLINE_MS_MAX;
 use crate::plugin::AuditEntry;
 use crate::problem::Problem;
 use crate::progress::Progress;
-use crate::replay::Recorded;
-use crate::rollout::{Arm, Plan};
+use crate::replay::RecordedDecision;
+use crate::rollout::{Plan, VersionStats};
 use crate::task::{NAMESPACE_DEFAULT, Payload, TaskSpec};
 use crate::view::{
-    AgentView, LeaseGrant, MemberView, NodeView, PolicyView, Submitted, TaskView, Why,
+    AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskView,
 };
 
 /// The request's timeout, milliseconds. The node sends a response or a typed error by then.
@@ -55,8 +55,7 @@ pub struct SubmittedMany {
 
 /// The response to `GET /v1/tasks/{id}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: TaskResponse
-pub struct TaskAnswer {
+pub struct TaskResponse {
     /// The task.
     #[serde(flatten)]
     pub task: TaskView,
@@ -66,19 +65,17 @@ pub struct TaskAnswer {
 
 /// The response to `GET /v1/tasks/{id}/progress`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: ProgressResponse
-pub struct ProgressAnswer {
+pub struct ProgressResponse {
     /// The agent's latest report, if any.
     pub progress: Option<Progress>,
 }
 
 /// The response to `GET /v1/tasks/{id}/why`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: WhyResponse
-pub struct WhyAnswer {
+pub struct WhyResponse {
     /// The routing history.
     #[serde(flatten)]
-    pub why: Why,
+    pub why: RoutingHistory,
     /// Whether the read skipped the leader and may be stale.
     #[serde(default)]
     pub stale: bool,
@@ -115,13 +112,12 @@ pub struct Registered {
 /// A worker's heartbeat: `POST /v1/agents/{id}/heartbeat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-// RENAME: Heartbeat
-pub struct Beat {
+pub struct Heartbeat {
     /// The worker's incarnation.
     pub incarnation: Incarnation,
     /// The worker's current load, if reported.
     #[serde(skip_serializing_if = "Option::is_none", default)]
-    pub reading: Option<LoadReading>,
+    pub reading: Option<LoadSample>,
 }
 
 /// A long poll for work: `POST /v1/agents/{id}/leases`.
@@ -232,10 +228,9 @@ pub struct Policies {
 
 /// The response to `GET /v1/policies/{slot}/decisions`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: PolicyDecisions
-pub struct Decisions {
+pub struct PolicyDecisions {
     /// The responding node's decisions, oldest first.
-    pub decisions: Vec<Recorded>,
+    pub decisions: Vec<RecordedDecision>,
 }
 
 /// The response to `GET /v1/audit`.
@@ -280,16 +275,14 @@ pub struct ApplyPolicy {
 
 /// The response to `GET /v1/policies/{slot}/trial`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: CanaryReport
-pub struct Trial {
+pub struct CanaryReport {
     /// Statistics per policy version, ordered by epoch.
-    pub arms: Vec<ArmView>,
+    pub arms: Vec<VersionStatsView>,
 }
 
 /// Statistics of the calls that one policy version routed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: VersionStatsView
-pub struct ArmView {
+pub struct VersionStatsView {
     /// The version.
     pub epoch: PolicyEpoch,
     /// Choices that the version made itself, including shadow choices.
@@ -309,11 +302,11 @@ pub struct ArmView {
     pub p99_us: Option<u64>,
 }
 
-impl ArmView {
+impl VersionStatsView {
     /// Summarises the statistics of one epoch.
-    // RENAME: new
-    pub fn of(epoch: PolicyEpoch, stats: &Arm) -> Self {
-        let Arm { choices, calls, errors, traps, differed, ref latencies, nodes: _ } = *stats;
+    pub fn new(epoch: PolicyEpoch, stats: &VersionStats) -> Self {
+        let VersionStats { choices, calls, errors, traps, differed, ref latencies, nodes: _ } =
+            *stats;
         let (p50_us, p99_us) = (latencies.percentile(500_000), latencies.percentile(990_000));
         Self { epoch, choices, calls, errors, traps, differed, p50_us, p99_us }
     }
@@ -335,6 +328,11 @@ pub fn trace_of(traceparent: &str) -> Option<TraceId> {
         && u64::from_str_radix(span, 16).is_ok_and(|span| span != 0)
         && parts.next().is_some_and(|flags| flags.len() == 2);
     trace.parse().ok().filter(|trace: &TraceId| plausible && trace.0 != 0)
+}
+
+renamed! {
+    ArmView => VersionStatsView, TaskAnswer => TaskResponse, Trial => CanaryReport,
+    WhyAnswer => WhyResponse,
 }
 
 #[cfg(test)]
@@ -375,8 +373,7 @@ mod tests {
 
 /// The response to `GET /v1/kv/{key}`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: KvGetResponse
-pub struct KvGot {
+pub struct KvGetResponse {
     /// The key.
     #[serde(flatten)]
     pub record: KvRecord,
@@ -409,7 +406,7 @@ pub struct KvBatch {
 #[serde(rename_all = "lowercase")]
 pub enum KvOutcome {
     /// The operation succeeded.
-    Done(OpDone),
+    Done(OpResult),
     /// The operation failed.
     Problem(Problem),
 }
@@ -423,12 +420,11 @@ pub struct KvOutcomes {
 
 /// The response to `POST /v1/kv:txn`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: TxnResponse
-pub struct TxnDone {
+pub struct TxnResponse {
     /// Whether all conditions held.
     pub held: bool,
     /// One result per operation of the branch that ran.
-    pub results: Vec<OpDone>,
+    pub results: Vec<OpResult>,
 }
 
 /// A request for a lease: `POST /v1/leases`.
@@ -486,12 +482,10 @@ pub struct Proclaim {
 
 /// The state of a lock or an election at one revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: LockResponse
-pub struct SeatGot {
+pub struct LockResponse {
     /// The lock or the election.
     #[serde(flatten)]
-    // RENAME: lock
-    pub seat: SeatInfo,
+    pub lock: LockInfo,
     /// The revision of the read. A watch that starts here misses no change.
     pub as_of: Revision,
 }

@@ -3,13 +3,11 @@
 use bytes::Bytes;
 
 /// Maximum request or response body, bytes.
-// RENAME: EGRESS_BYTES_MAX
-pub const WEB_BYTES_MAX: usize = 8 << 20;
+pub const EGRESS_BYTES_MAX: usize = 8 << 20;
 
 /// An outbound HTTP request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: EgressRequest
-pub struct WebRequest {
+pub struct EgressRequest {
     /// `GET`, `POST` and so on.
     pub method: String,
     /// `http://…` or `https://…`
@@ -19,14 +17,12 @@ pub struct WebRequest {
     /// At most [`EGRESS_BYTES_MAX`].
     pub body: Bytes,
     /// The timeout, milliseconds.
-    // RENAME: timeout_ms
-    pub within_ms: u64,
+    pub timeout_ms: u64,
 }
 
 /// The response to an outbound request, with any status.
 #[derive(Clone, Debug, PartialEq, Eq)]
-// RENAME: EgressResponse
-pub struct WebResponse {
+pub struct EgressResponse {
     /// The HTTP status.
     pub status: u16,
     /// Header names and values. Values that are not text are omitted.

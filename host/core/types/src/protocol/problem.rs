@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::Refusal;
+use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
@@ -127,24 +127,24 @@ impl Problem {
     }
 }
 
-impl From<Refusal> for Problem {
-    fn from(error: Refusal) -> Self {
+impl From<RequestError> for Problem {
+    fn from(error: RequestError) -> Self {
         let detail = error.to_string();
         match error {
-            Refusal::Invalid(_) => Self::new(
+            RequestError::Invalid(_) => Self::new(
                 ProblemKind::Invalid,
                 detail,
                 "correct the request; GET /v1 lists the routes",
             ),
-            Refusal::NotFound(_) => Self::new(
+            RequestError::NotFound(_) => Self::new(
                 ProblemKind::NotFound,
                 detail,
                 "check the id, or list the existing resources",
             ),
-            Refusal::Conflict(_) => {
+            RequestError::Conflict(_) => {
                 Self::new(ProblemKind::Conflict, detail, "read the current state before retrying")
             }
-            Refusal::Busy { retry_after_ms, .. } => Self {
+            RequestError::Busy { retry_after_ms, .. } => Self {
                 retry_after_ms: Some(retry_after_ms),
                 ..Self::new(
                     ProblemKind::Busy,
@@ -152,8 +152,8 @@ impl From<Refusal> for Problem {
                     "the request was not accepted; wait and retry",
                 )
             },
-            Refusal::Full { next, .. } => Self::new(ProblemKind::Full, detail, next),
-            Refusal::Unavailable(_) => Self {
+            RequestError::Full { next, .. } => Self::new(ProblemKind::Full, detail, next),
+            RequestError::Unavailable(_) => Self {
                 // Longer than an election (150-300 ms) takes in the default profile.
                 retry_after_ms: Some(500),
                 ..Self::new(
@@ -162,31 +162,31 @@ impl From<Refusal> for Problem {
                     "retry, on another node if possible; check that a majority of voters is running",
                 )
             },
-            Refusal::Timeout(_) => Self::new(
+            RequestError::Timeout(_) => Self::new(
                 ProblemKind::Timeout,
                 detail,
                 "retry, with a longer quorate-deadline-ms if the deadline was short",
             ),
-            Refusal::Agent(_) => Self::new(
+            RequestError::Agent(_) => Self::new(
                 ProblemKind::Agent,
                 detail,
                 "check the input; GET /v1/agents lists the agents and their capabilities",
             ),
-            Refusal::TooLarge { limit, .. } => Self {
+            RequestError::TooLarge { limit, .. } => Self {
                 limit_bytes: Some(limit),
                 ..Self::new(ProblemKind::TooLarge, detail, too_large_advice(limit))
             },
-            Refusal::Across(_) => Self::new(
+            RequestError::Across(_) => Self::new(
                 ProblemKind::Across,
                 detail,
                 "split the request by partition key (a key's first segment), or use one partition key",
             ),
-            Refusal::Denied(_) => Self::new(
+            RequestError::Denied(_) => Self::new(
                 ProblemKind::Denied,
                 detail,
                 "GET /v1/audit records the denial; GET /v1/plugins lists the trusted publishers",
             ),
-            Refusal::Compacted(_) => Self::new(
+            RequestError::Compacted(_) => Self::new(
                 ProblemKind::Compacted,
                 detail,
                 "list again, then watch from the list's revision",
@@ -214,16 +214,16 @@ mod tests {
 
     #[test]
     fn problem_keeps_the_retry_delay_and_limit() {
-        let busy = Refusal::Busy { what: "queue `a`".to_owned(), retry_after_ms: 70 };
+        let busy = RequestError::Busy { what: "queue `a`".to_owned(), retry_after_ms: 70 };
         let problem = Problem::from(busy);
         assert_eq!((problem.status, problem.retry_after_ms), (429, Some(70)));
-        let unavailable = Problem::from(Refusal::Unavailable("no leader".to_owned()));
+        let unavailable = Problem::from(RequestError::Unavailable("no leader".to_owned()));
         assert_eq!(
             (unavailable.status, unavailable.retry_after_ms),
             (503, Some(500)),
             "after an election"
         );
-        let large = Refusal::TooLarge { what: "input".to_owned(), got: 9, limit: 8 };
+        let large = RequestError::TooLarge { what: "input".to_owned(), got: 9, limit: 8 };
         let problem = Problem::from(large);
         assert_eq!((problem.status, problem.limit_bytes), (413, Some(8)));
         assert!(problem.detail.contains("the limit is 8"), "{}", problem.detail);
@@ -233,7 +233,8 @@ mod tests {
     fn too_large_advice_depends_on_the_limit() {
         let next = |limit: usize| {
             let limit = u64::try_from(limit).expect("small");
-            Problem::from(Refusal::TooLarge { what: "it".to_owned(), got: limit + 1, limit }).next
+            Problem::from(RequestError::TooLarge { what: "it".to_owned(), got: limit + 1, limit })
+                .next
         };
         for name in [KEY_BYTES_MAX, NAMESPACE_BYTES_MAX] {
             assert!(next(name).contains("shorter"), "a name cannot be a blob: {}", next(name));
@@ -249,7 +250,8 @@ mod tests {
     #[test]
     fn full_error_has_a_next_step_and_no_retry_delay() {
         let next = || "delete some".to_owned();
-        let problem = Problem::from(Refusal::Full { what: "the store".to_owned(), next: next() });
+        let problem =
+            Problem::from(RequestError::Full { what: "the store".to_owned(), next: next() });
         assert_eq!((problem.status, problem.retry_after_ms, problem.next), (507, None, next()));
         assert_eq!(problem.detail, "the store is full; delete some");
     }

@@ -11,22 +11,22 @@ use std::pin::Pin;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::{AgentSpec, CapabilitySet, LoadReading};
-use crate::attestation::Found;
+use crate::agent::{AgentSpec, CapabilitySet, LoadSample};
+use crate::attestation::AttemptResult;
 use crate::council::{CouncilReply, CouncilRequest};
-pub use crate::error::Refusal;
+pub use crate::error::RequestError;
 use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
-use crate::kv::{Changes, KvAnswer, KvFound, KvRead, KvRequest, KvWatch, LeaseId};
-use crate::plugin::{AuditEntry, Library, LibraryChange};
+use crate::kv::{Changes, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, LeaseId};
+use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use crate::progress::Progress;
-use crate::replay::Recorded;
-use crate::revision::Revision;
-use crate::rollout::{Arm, Plan};
-use crate::sharding::Layout;
+use crate::replay::RecordedDecision;
+use crate::revision::EventRevision;
+use crate::rollout::{Plan, VersionStats};
+use crate::sharding::ShardLayout;
 use crate::task::{Payload, Submission, TaskState};
 use crate::view::{
-    AgentView, CallEvent, CallSpec, LeaseGrant, MemberView, NodeView, PolicyView, Submitted,
-    TaskPage, TaskView, Why,
+    AgentView, CallEvent, CallSpec, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory,
+    Submitted, TaskPage, TaskView,
 };
 
 /// The consistency level of a read.
@@ -75,16 +75,14 @@ pub enum Request {
     Tasks(TaskFilter, Consistency),
     /// Reads a task's routing history.
     #[serde(rename = "Why")]
-    // RENAME: RoutingHistory
-    Why(TaskId, Consistency),
+    RoutingHistory(TaskId, Consistency),
     /// Cancels a task.
     Cancel(TaskId),
     /// Registers an agent, or a new incarnation of it.
     Register(AgentSpec),
     /// Reports that an external worker is alive, and renews all its leases.
     #[serde(rename = "Beat")]
-    // RENAME: Heartbeat
-    Beat(AgentId, Incarnation, Option<LoadReading>),
+    Heartbeat(AgentId, Incarnation, Option<LoadSample>),
     /// Removes an agent and requeues its leased tasks.
     Deregister(AgentId, Incarnation),
     /// Reports that a hosted agent has stopped. The agent's node sends this.
@@ -108,14 +106,12 @@ pub enum Request {
     /// Records in the audit log that a node did not start an agent from its config file, because no
     /// trusted publisher signed it.
     #[serde(rename = "NoteDenied")]
-    // RENAME: AuditDenial
-    NoteDenied {
+    AuditDenial {
         /// The agent and its node.
         subject: String,
         /// The reason for the denial.
         #[serde(rename = "why")]
-        // RENAME: reason
-        why: String,
+        reason: String,
     },
     /// Reads the progress that a task's agent last reported.
     Progress(TaskId),
@@ -141,14 +137,12 @@ pub enum Request {
     /// Ends an attempt of a task whose results are compared, with the signature of the agent's
     /// node. Requires feature level 9.
     #[serde(rename = "Vouch")]
-    // RENAME: Attest
-    Vouch(TaskId, Token, Found, [Digest; 2]),
+    Attest(TaskId, Token, AttemptResult, [Digest; 2]),
     /// Reports a failed attempt. `true` requests a retry.
     Fail(TaskId, Token, String, bool),
     /// Returns an unfinished task with a reason. The attempt counts as lost, not as failed.
     #[serde(rename = "GiveBack")]
-    // RENAME: ReleaseTask
-    GiveBack(TaskId, Token, String),
+    ReleaseTask(TaskId, Token, String),
     /// Changes the members, voters, leader or feature level.
     Membership(crate::member::MemberRequest),
     /// Lists the members as this node sees them.
@@ -165,12 +159,10 @@ pub enum Request {
     KvRead(Vec<KvRead>, Consistency),
     /// Renews a key-value lease.
     #[serde(rename = "KvKeep")]
-    // RENAME: KeepAlive
-    KvKeep(LeaseId),
+    KeepAlive(LeaseId),
     /// Waits until this node has applied every write acknowledged so far in these groups.
     #[serde(rename = "Fresh")]
-    // RENAME: ReadBarrier
-    Fresh(Vec<GroupId>),
+    ReadBarrier(Vec<GroupId>),
     /// Installs a component in a slot. The cluster must already store the component as a blob.
     ApplyPolicy {
         /// The slot, e.g. `balancer`.
@@ -193,35 +185,29 @@ pub enum Request {
     },
     /// Promotes, keeps or rolls back a policy version.
     #[serde(rename = "SteerPolicy")]
-    // RENAME: ControlRollout
-    SteerPolicy {
+    ControlRollout {
         /// The slot.
         slot: String,
         /// The target version, so that a repeated or late request cannot affect another one.
         epoch: PolicyEpoch,
         /// The action to take.
         #[serde(rename = "steer")]
-        // RENAME: action
-        steer: Steer,
+        action: RolloutAction,
     },
     /// Reads this node's call statistics per policy version. The leader sends this to each member.
     #[serde(rename = "PolicyArms")]
-    // RENAME: PolicyStats
-    PolicyArms,
+    PolicyStats,
     /// Reads those statistics as the leader has aggregated them over all nodes.
     #[serde(rename = "PolicyTrial")]
-    // RENAME: CanaryStats
-    PolicyTrial,
+    CanaryStats,
     /// Lists up to this many of the latest decisions of this node's policy, oldest first.
     Decisions(u32),
     /// Changes the trusted publishers or the stored plugins.
     #[serde(rename = "ChangeLibrary")]
-    // RENAME: ChangeRegistry
-    ChangeLibrary(LibraryChange),
+    ChangeRegistry(RegistryChange),
     /// Reads the plugin registry.
     #[serde(rename = "Library")]
-    // RENAME: Registry
-    Library(Consistency),
+    Registry(Consistency),
     /// Lists up to this many of the latest audit entries.
     Audit(u32, Consistency),
     /// Compiles a component and reports whether it can run. The leader sends this to each member.
@@ -242,8 +228,7 @@ pub enum Request {
 /// An operator's action on a rollout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: RolloutAction
-pub enum Steer {
+pub enum RolloutAction {
     /// Activates the version and skips the remaining stages.
     Promote,
     /// Ends the soak period and keeps the version.
@@ -256,15 +241,14 @@ pub enum Steer {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// To `Submit`: one result per submission, in order.
-    Submitted(Vec<Result<Submitted, Refusal>>),
+    Submitted(Vec<Result<Submitted, RequestError>>),
     /// To `Task`; the flag marks a stale read.
     Task(Box<TaskView>, bool),
     /// To `Tasks`.
     Tasks(TaskPage),
     /// To `RoutingHistory`.
     #[serde(rename = "Why")]
-    // RENAME: RoutingHistory
-    Why(Why),
+    RoutingHistory(RoutingHistory),
     /// To `Register`.
     Registered(AgentId, Incarnation),
     /// To `Progress`; `None` if the agent has reported nothing.
@@ -276,11 +260,10 @@ pub enum Reply {
     /// To `Renew` and `KeepAlive`: the lease's TTL from now, milliseconds.
     Renewed(u64),
     /// To `Kv`: one response per request, in order.
-    Kv(Vec<KvAnswer>),
+    Kv(Vec<KvResponse>),
     /// To `KvRead`: one result per read, in order; the flag marks a stale read.
     #[serde(rename = "KvFound")]
-    // RENAME: KvRead
-    KvFound(Vec<Result<KvFound, Refusal>>, bool),
+    KvRead(Vec<Result<KvReadResult, RequestError>>, bool),
     /// To `Members`.
     Members(Vec<MemberView>),
     /// To `Cluster`.
@@ -293,14 +276,12 @@ pub enum Reply {
     Applied(Box<PolicyView>),
     /// To `PolicyStats` and `CanaryStats`, by epoch.
     #[serde(rename = "Arms")]
-    // RENAME: PolicyStats
-    Arms(BTreeMap<PolicyEpoch, Arm>),
+    PolicyStats(BTreeMap<PolicyEpoch, VersionStats>),
     /// To `Decisions`.
-    Decisions(Vec<Recorded>),
+    Decisions(Vec<RecordedDecision>),
     /// To `Registry`.
     #[serde(rename = "Library")]
-    // RENAME: Registry
-    Library(Library),
+    Registry(PluginRegistry),
     /// To `Audit`, the newest first.
     Audit(Vec<AuditEntry>),
     /// To every other request: success.
@@ -311,7 +292,7 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
     /// The position of this event and all earlier ones. A watch resumes from here.
-    pub revision: Revision,
+    pub revision: EventRevision,
     /// The event's content.
     pub kind: EventKind,
 }
@@ -385,74 +366,79 @@ pub enum EventKind {
 }
 
 /// A boxed future returned by a [`NodeService`].
-// RENAME: ReplyFuture
-pub type Pending<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type ReplyFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// An asynchronous stream that ends with `None`. Dropping the stream cancels it.
 pub trait Source<T>: Send {
     /// The next item.
-    fn next(&mut self) -> Borrowed<'_, Option<T>>;
+    fn next(&mut self) -> BorrowedFuture<'_, Option<T>>;
 }
 
 /// A boxed future that borrows from its source.
-// RENAME: BorrowedFuture
-pub type Borrowed<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+pub type BorrowedFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// The operations that a node offers to its clients.
-// RENAME: NodeService
-pub trait Door: Send + Sync + 'static {
+pub trait NodeService: Send + Sync + 'static {
     /// Sends a request and waits until its effect is committed, for at most `deadline_ms`.
-    // RENAME: request
-    fn ask(&self, request: Request, deadline_ms: u64) -> Pending<Result<Reply, Refusal>>;
+    fn request(
+        &self,
+        request: Request,
+        deadline_ms: u64,
+    ) -> ReplyFuture<Result<Reply, RequestError>>;
 
     /// Sends a request to the council that this node votes in or follows.
     fn council(
         &self,
         request: CouncilRequest,
         deadline_ms: u64,
-    ) -> Pending<Result<CouncilReply, Refusal>> {
+    ) -> ReplyFuture<Result<CouncilReply, RequestError>> {
         let _unused = (request, deadline_ms);
         Box::pin(std::future::ready(Err(crate::council::no_council())))
     }
 
     /// Routes a call. The first error ends the stream, and dropping the stream cancels the call.
-    fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, Refusal>>>;
+    fn call(&self, call: CallSpec) -> Box<dyn Source<Result<CallEvent, RequestError>>>;
 
     /// Stores a blob durably on at least two nodes (one, in a cluster of one).
-    fn put_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>>;
+    fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>>;
 
     /// Stores a blob for an agent. On a nearly full disk, this fails earlier than `put_blob`.
-    fn put_agents_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn put_agents_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         self.put_blob(content)
     }
 
     /// Checks that a value of this size fits the agent's key quota, and fails with `Full` if not.
     /// Writes in flight can exceed the quota slightly.
-    fn check_agents_key(&self, _namespace: &str, _key: &str, _bytes: usize) -> Result<(), Refusal> {
+    fn check_agents_key(
+        &self,
+        _namespace: &str,
+        _key: &str,
+        _bytes: usize,
+    ) -> Result<(), RequestError> {
         Ok(())
     }
 
     /// Returns a blob's length in bytes. For a remote blob, a peer's unverified answer is returned.
-    fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>>;
+    fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>>;
 
     /// Reads a blob, from a peer if it is not stored locally, and verifies its digest.
-    fn get_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>>;
+    fn get_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>>;
 
     /// Streams events after a revision, or from now on. The stream ends with an error if the reader
     /// is too slow or the revision has been compacted.
-    fn events(&self, after: Option<Revision>) -> Box<dyn Source<Result<Event, Refusal>>>;
+    fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>>;
 
     /// Returns the cluster's shard layout.
-    fn layout(&self) -> Layout;
+    fn layout(&self) -> ShardLayout;
 
     /// Streams changes to keys or a lock in log order, from this node's applied state. Periodic
     /// empty batches report progress. The stream ends with an error if the watch is invalid or its
     /// start revision has been compacted.
-    fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, Refusal>>>;
+    fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, RequestError>>>;
 
     /// Streams a backup file of the whole cluster, optionally with blobs. The backup holds the
     /// state as of the first chunk or later. An error ends the stream and invalidates the file.
-    fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, Refusal>>>;
+    fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>>;
 
     /// Checks that this node knows a leader and that its state machine has caught up.
     fn ready(&self) -> Result<(), String>;
@@ -460,3 +446,6 @@ pub trait Door: Send + Sync + 'static {
     /// Counters and gauges in the Prometheus text format, version 0.0.4.
     fn metrics(&self) -> String;
 }
+
+#[doc(hidden)]
+pub use self::{RequestError as Refusal, RolloutAction as Steer};

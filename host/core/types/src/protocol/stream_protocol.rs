@@ -13,9 +13,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, DecodeError};
-use crate::kv::{Changes, KvAnswer, KvFound, KvRead, KvRequest, KvWatch, LeaseId};
+use crate::kv::{Changes, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, LeaseId};
 use crate::limits::FRAME_BYTES_MAX;
-use crate::service::{Consistency, Refusal};
+use crate::service::{Consistency, RequestError};
 use crate::task::TaskSpec;
 use crate::view::Submitted;
 
@@ -26,23 +26,19 @@ pub const PROTOCOL: &str = "quorate/1";
 /// The length before each frame, bytes.
 const HEADER_BYTES: usize = 4;
 /// The empty frame, which an idle node sends as a heartbeat.
-// RENAME: HEARTBEAT
-pub const BEAT: &[u8] = &[0; HEADER_BYTES];
+pub const HEARTBEAT: &[u8] = &[0; HEADER_BYTES];
 /// The longest time between two frames from a node.
-// RENAME: HEARTBEAT_INTERVAL
-pub const BEAT_EVERY: Duration = Duration::from_millis(500);
+pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A frame from client to node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: ClientFrame
-pub enum Asked {
+pub enum ClientFrame {
     /// Key-value operations, answered by `ServerFrame::Kv`.
     #[serde(rename = "k")]
     Kv {
         /// The request number, and the timeout in milliseconds.
         #[serde(rename = "i")]
-        // RENAME: header
-        ask: (u64, u64),
+        header: (u64, u64),
         /// The operations.
         #[serde(rename = "r")]
         request: KvRequest,
@@ -52,8 +48,7 @@ pub enum Asked {
     Read {
         /// The request number, and the timeout in milliseconds.
         #[serde(rename = "i")]
-        // RENAME: header
-        ask: (u64, u64),
+        header: (u64, u64),
         /// The reads.
         reads: Vec<KvRead>,
         /// The consistency level.
@@ -61,12 +56,10 @@ pub enum Asked {
     },
     /// A lease keepalive, answered by `ServerFrame::Renewed`.
     #[serde(rename = "Keep")]
-    // RENAME: KeepAlive
-    Keep {
+    KeepAlive {
         /// The request number, and the timeout in milliseconds.
         #[serde(rename = "ask")]
-        // RENAME: header
-        ask: (u64, u64),
+        header: (u64, u64),
         /// The lease.
         lease: LeaseId,
     },
@@ -86,8 +79,7 @@ pub enum Asked {
     Submit {
         /// The request number, and the timeout in milliseconds.
         #[serde(rename = "ask")]
-        // RENAME: header
-        ask: (u64, u64),
+        header: (u64, u64),
         /// The tasks, each with an idempotency key.
         specs: Vec<TaskSpec>,
     },
@@ -107,29 +99,25 @@ pub enum Asked {
 
 /// A frame from node to client. The first field is the number of the request or watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: ServerFrame
-pub enum Said {
+pub enum ServerFrame {
     /// To `Kv`.
     #[serde(rename = "k")]
-    Kv(u64, Result<KvAnswer, Refusal>),
+    Kv(u64, Result<KvResponse, RequestError>),
     /// To `Read`; the flag marks a stale read.
     #[serde(rename = "r")]
-    // RENAME: Read
-    Found(u64, Result<(Vec<Result<KvFound, Refusal>>, bool), Refusal>),
+    Read(u64, Result<(Vec<Result<KvReadResult, RequestError>>, bool), RequestError>),
     /// To `KeepAlive`: the lease's TTL from now, milliseconds.
     #[serde(rename = "Kept")]
-    // RENAME: Renewed
-    Kept(u64, Result<u64, Refusal>),
+    Renewed(u64, Result<u64, RequestError>),
     /// To `Submit`, in order.
-    Submitted(u64, Result<Vec<Result<Submitted, Refusal>>, Refusal>),
+    Submitted(u64, Result<Vec<Result<Submitted, RequestError>>, RequestError>),
     /// To `Watch`.
-    Changed(u64, Result<Changes, Refusal>),
+    Changed(u64, Result<Changes, RequestError>),
 }
 
 /// An error from encoding or decoding a frame.
 #[derive(Debug, thiserror::Error)]
-// RENAME: FrameError
-pub enum LinkError {
+pub enum FrameError {
     /// The frame exceeds the limit. Nothing was allocated for it.
     #[error("frame too large: {got} bytes, limit {FRAME_BYTES_MAX}")]
     TooLong {
@@ -138,12 +126,11 @@ pub enum LinkError {
     },
     /// The frame's body does not decode.
     #[error("cannot decode frame: {0}")]
-    // RENAME: Malformed
-    Garbled(#[from] DecodeError),
+    Malformed(#[from] DecodeError),
 }
 
 /// Appends a frame to `out`. On `TooLong`, `out` is unchanged.
-pub fn put_frame<T: Serialize>(out: &mut BytesMut, body: &T) -> Result<(), LinkError> {
+pub fn put_frame<T: Serialize>(out: &mut BytesMut, body: &T) -> Result<(), FrameError> {
     let start = out.len();
     out.put_u32(0);
     cbor::append(out, body);
@@ -157,17 +144,17 @@ pub fn put_frame<T: Serialize>(out: &mut BytesMut, body: &T) -> Result<(), LinkE
         }
         Ok(_) | Err(_) => {
             out.truncate(start);
-            Err(LinkError::TooLong { got })
+            Err(FrameError::TooLong { got })
         }
     }
 }
 
 /// Removes the first frame if it is complete. An oversized length fails before its body arrives.
-pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Bytes>, LinkError> {
+pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
     let Some(head) = buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let got = usize::try_from(u32::from_be_bytes(*head)).unwrap_or(usize::MAX);
     if got > FRAME_BYTES_MAX {
-        return Err(LinkError::TooLong { got });
+        return Err(FrameError::TooLong { got });
     }
     if buffer.len() < HEADER_BYTES + got {
         buffer.reserve(HEADER_BYTES + got - buffer.len());
@@ -178,7 +165,7 @@ pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Bytes>, LinkError> {
 }
 
 /// Decodes a frame's body.
-pub fn read_frame<T: DeserializeOwned>(frame: &[u8]) -> Result<T, LinkError> {
+pub fn read_frame<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
     Ok(cbor::decode(frame, FRAME_BYTES_MAX)?)
 }
 
@@ -189,8 +176,8 @@ mod tests {
     #[test]
     fn frames_decode_when_split_at_any_byte() {
         let frames = [
-            Asked::Keep { ask: (1, 2), lease: LeaseId::new(0, 3) },
-            Asked::Unwatch { id: u64::MAX },
+            ClientFrame::KeepAlive { header: (1, 2), lease: LeaseId::new(0, 3) },
+            ClientFrame::Unwatch { id: u64::MAX },
         ];
         let mut whole = BytesMut::new();
         for frame in &frames {
@@ -201,7 +188,7 @@ mod tests {
         for byte in whole {
             buffer.put_u8(byte);
             while let Some(frame) = take_frame(&mut buffer).expect("within the limit") {
-                read.push(read_frame::<Asked>(&frame).expect("decodes"));
+                read.push(read_frame::<ClientFrame>(&frame).expect("decodes"));
             }
         }
         assert_eq!(read, frames);
@@ -210,10 +197,10 @@ mod tests {
     #[test]
     fn oversized_length_is_rejected_before_the_body_arrives() {
         let mut buffer = BytesMut::from(u32::MAX.to_be_bytes().as_slice());
-        assert!(matches!(take_frame(&mut buffer), Err(LinkError::TooLong { .. })));
+        assert!(matches!(take_frame(&mut buffer), Err(FrameError::TooLong { .. })));
         let value = crate::kv::Value(vec![7; FRAME_BYTES_MAX].into());
         let mut out = BytesMut::new();
-        assert!(matches!(put_frame(&mut out, &value), Err(LinkError::TooLong { .. })));
+        assert!(matches!(put_frame(&mut out, &value), Err(FrameError::TooLong { .. })));
         assert!(out.is_empty(), "no partial frame remains");
     }
 

@@ -4,12 +4,12 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_bft::Message;
 use quorate_signing::council::VoteKey;
-use quorate_types::{Lane, NodeId, Wire, cbor};
+use quorate_types::{Lane, Network, NodeId, cbor};
 
 use super::EventLoop;
 use crate::peer_auth::lane_of;
 
-impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
+impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
     /// Sends `message` to the holder of the key `to`, after any injected tampering.
     pub(super) fn send_message(&mut self, to: VoteKey, message: Message) {
         match self.tampered(to, &message) {
@@ -24,8 +24,8 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
     fn tampered(&mut self, to: VoteKey, message: &Message) -> Option<Vec<Message>> {
         let tamperer = self.tamperer.as_mut()?;
         let members = self.replica.members();
-        let (from, to) = (members.seat_of(self.signer.key())?, members.seat_of(to)?);
-        Some(tamperer.says(members.council(), from, to, message.clone()))
+        let (from, to) = (members.index_of(self.signer.key())?, members.index_of(to)?);
+        Some(tamperer.tamper(members.council(), from, to, message.clone()))
     }
 
     fn send_encoded(&mut self, to: VoteKey, message: Message) {

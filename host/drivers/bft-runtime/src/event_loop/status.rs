@@ -1,17 +1,17 @@
 //! The council's status as this member sees it: validators, equivocators and metrics.
 
 use openraft_rt::AsyncRuntime;
-use quorate_bft::{Amendment, Decision};
+use quorate_bft::{Decision, Reconfiguration};
 use quorate_signing::council::{Evidence, VoteKey};
-use quorate_types::council::{CouncilReply, Liar, MemberSeat, Standing};
+use quorate_types::council::{CouncilMember, CouncilReply, CouncilStatus, Equivocation};
 use quorate_types::kv::Value;
-use quorate_types::{Refusal, Wire, cbor};
+use quorate_types::{Network, RequestError, cbor};
 
 use super::{EQUIVOCATORS_MAX, EventLoop};
 use crate::inbox::{CouncilResult, Responder};
-use crate::metrics::Counts;
+use crate::metrics::CouncilMetrics;
 
-impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
+impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
     pub(super) fn accuse(&mut self, key: VoteKey, evidence: &Evidence) {
         let stmt = evidence.one.statement;
         let node = self.sessions.node_of(key);
@@ -19,56 +19,57 @@ impl<RT: AsyncRuntime, W: Wire> EventLoop<RT, W> {
         if self.accused.len() < EQUIVOCATORS_MAX || self.accused.contains_key(&key) {
             let evidence = Value(cbor::encode(evidence).into());
             // Retain the newest evidence, since evidence is valid only in its own epoch.
-            self.accused.insert(key, Liar { key: key.into(), node, height: stmt.height, evidence });
+            self.accused
+                .insert(key, Equivocation { key: key.into(), node, height: stmt.height, evidence });
         }
     }
 
-    pub(super) fn current_metrics(&self) -> Counts {
+    pub(super) fn current_metrics(&self) -> CouncilMetrics {
         let members = self.replica.members();
-        Counts {
+        CouncilMetrics {
             height: self.replica.height() - 1,
             epoch: members.council().epoch,
-            votes: members.seat_of(self.signer.key()).is_some() && self.non_voting.is_none(),
-            liars: self.accused.len() as u64,
+            votes: members.index_of(self.signer.key()).is_some() && self.non_voting.is_none(),
+            equivocators: self.accused.len() as u64,
             signatures: self.replica.signatures_checked(),
             ..self.counts
         }
     }
 
-    pub(super) fn status(&self) -> Standing {
+    pub(super) fn status(&self) -> CouncilStatus {
         let members = self.replica.members();
         let own = self.signer.key();
-        let member = |key: &VoteKey| MemberSeat {
+        let member = |key: &VoteKey| CouncilMember {
             key: (*key).into(),
             node: if *key == own { Some(self.node) } else { self.sessions.node_of(*key) },
         };
         let council = members.council();
-        Standing {
+        CouncilStatus {
             council: council.id,
             epoch: council.epoch,
             height: self.replica.height() - 1,
             members: council.members.iter().map(member).collect(),
-            seat: members.seat_of(own).map(|index| index.0),
+            seat: members.index_of(own).map(|index| index.0),
             barred: self.non_voting.clone(),
             liars: self.accused.iter().map(|(key, entry)| self.with_node(*key, entry)).collect(),
         }
     }
 
     /// Fills in the node id, which is unknown when evidence is replayed after a restart.
-    fn with_node(&self, key: VoteKey, entry: &Liar) -> Liar {
-        Liar { node: entry.node.or_else(|| self.sessions.node_of(key)), ..entry.clone() }
+    fn with_node(&self, key: VoteKey, entry: &Equivocation) -> Equivocation {
+        Equivocation { node: entry.node.or_else(|| self.sessions.node_of(key)), ..entry.clone() }
     }
 
     /// Builds the replies for all pending reconfigurations after one has been decided.
     pub(super) fn reconfigured(&mut self, decision: &Decision) -> Vec<(Responder, CouncilResult)> {
-        let (decided, status) = (decision.amendment(), Box::new(self.status()));
-        let answer = |amendment: Amendment| {
+        let (decided, status) = (decision.reconfiguration(), Box::new(self.status()));
+        let answer = |amendment: Reconfiguration| {
             if decided == Some(amendment) {
-                return Ok(CouncilReply::Standing(status.clone()));
+                return Ok(CouncilReply::Status(status.clone()));
             }
             let why =
                 "another reconfiguration was decided first; sign this change again".to_owned();
-            Err(Refusal::Conflict(why))
+            Err(RequestError::Conflict(why))
         };
         let all = std::mem::take(&mut self.reconfiguring).into_iter();
         all.map(|(amendment, reply_to)| (reply_to, answer(amendment))).collect()

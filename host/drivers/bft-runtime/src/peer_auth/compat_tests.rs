@@ -9,11 +9,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_bft::{Message, Status};
 use quorate_signing::council::{
-    Certificate, Evidence, Seat, Signature, Signed, Signer, Statement, Step, VoteKey,
+    Certificate, Evidence, Signature, Signed, Signer, Statement, Step, ValidatorIndex, VoteKey,
 };
 use quorate_signing::decision::{Batch, Decision};
-use quorate_signing::members::{Amendment, Change, Warrant};
-use quorate_types::council::Mandate;
+use quorate_signing::members::{Authorization, Change, Reconfiguration};
+use quorate_types::council::PolicyPin;
 use quorate_types::{Digest, Lane, NodeId, cbor};
 
 use self::samples::{check, check_bytes, variants, wrap};
@@ -24,12 +24,13 @@ const SIGNATURE: Signature = Signature([0x51; 64]);
 
 fn signed(step: Step, value: Option<Digest>) -> Signed {
     let lock = value.map(|_value| 1);
-    let statement = Statement { seat: Seat(3), height: 300, round: 2, step, value, lock };
+    let statement =
+        Statement { validator: ValidatorIndex(3), height: 300, round: 2, step, value, lock };
     Signed { statement, signature: SIGNATURE }
 }
 
 fn certificate(step: Step) -> Certificate {
-    let signatures = vec![(Seat(3), SIGNATURE)];
+    let signatures = vec![(ValidatorIndex(3), SIGNATURE)];
     Certificate { epoch: 1, height: 300, round: 2, step, value: DIGEST, signatures }
 }
 
@@ -40,41 +41,46 @@ fn messages_match_frozen_samples() {
         one: signed(Step::Prevote, Some(DIGEST)),
         other: signed(Step::Prevote, None),
     };
-    let eviction = || Amendment { change: Change::Evict(key), warrant: Warrant::Liar(evidence()) };
+    let eviction = || Reconfiguration {
+        change: Change::Evict(key),
+        authorization: Authorization::Equivocation(evidence()),
+    };
     let batch = |amendment| -> Bytes {
-        cbor::encode(&Batch { parent: DIGEST, commands: commands(), amendment }).into()
+        cbor::encode(&Batch { parent: DIGEST, commands: commands(), reconfiguration: amendment })
+            .into()
     };
     let (proposal, polka) = (signed(Step::Propose, Some(DIGEST)), certificate(Step::Prevote));
     let mut messages = variants!(Message;
         "commands" => Commands(commands()),
-        "reconfigure" => Amend(eviction()),
+        "reconfigure" => Reconfigure(eviction()),
         "proposal" => Proposal {
             signed: proposal, body: batch(Some(eviction())), polka: Some(polka.clone()),
         },
-        "compact-proposal" => Outline {
+        "compact-proposal" => CompactProposal {
             signed: proposal,
             digests: vec![DIGEST],
-            amendment: Some(Box::new(eviction())),
+            reconfiguration: Some(Box::new(eviction())),
             polka: Some(polka),
         },
         "vote" => Vote(signed(Step::Precommit, Some(DIGEST))),
-        "status" => Status(Status { height: 300, heard: vec![(2, [1, 3, 7])], named: 8 }),
-        "status-bare" => Status(Status { height: 300, heard: Vec::new(), named: 0 }),
+        "status" => Status(Status { height: 300, received: vec![(2, [1, 3, 7])], accused: 8 }),
+        "status-bare" => Status(Status { height: 300, received: Vec::new(), accused: 0 }),
         "decided" => Decided(Decision {
             certificate: certificate(Step::Precommit), body: batch(None),
         }),
-        "evidence" => Lie(evidence()),
+        "evidence" => Evidence(evidence()),
     );
-    let pinned = Mandate { slot: "balancer".into(), component: Some(DIGEST), config: "{}".into() };
+    let pinned =
+        PolicyPin { slot: "balancer".into(), component: Some(DIGEST), config: "{}".into() };
     let changes = variants!(Change;
         "admit" => Admit(key),
         "evict" => Evict(key),
         "replace" => Replace(key, VoteKey([0xa2; 32])),
-        "pin-policy" => Mandate(pinned),
+        "pin-policy" => Pin(pinned),
     );
     messages.extend(wrap("reconfigure", changes, |change| {
-        let warrant = Warrant::Operators(certificate(Step::Precommit));
-        Message::Amend(Amendment { change, warrant })
+        let warrant = Authorization::Operators(certificate(Step::Precommit));
+        Message::Reconfigure(Reconfiguration { change, authorization: warrant })
     }));
     check("bft-messages", &messages, cbor::encode, |bytes| {
         cbor::decode(bytes, bytes.len()).expect("a message")

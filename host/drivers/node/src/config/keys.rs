@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use quorate_types::suggest::nearest;
+use quorate_types::suggest::closest_match;
 
 use super::ConfigError;
 
@@ -69,7 +69,7 @@ fn check_section(file: &Path, section: &str, table: &toml::Table) -> Result<(), 
     };
     let at =
         |name: &str| if section.is_empty() { name.to_owned() } else { format!("{section}.{name}") };
-    let hint = match nearest(key, known.iter().copied()) {
+    let hint = match closest_match(key, known.iter().copied()) {
         Some(name) => format!("did you mean `{}`?", at(name)),
         None => format!("valid keys are: {}", known.join(", ")),
     };

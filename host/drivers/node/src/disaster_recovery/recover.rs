@@ -10,15 +10,16 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_ledger::{ApplyError, Ledger, RestoreError, RosterMember};
+use quorate_ledger::{ApplyError, ClusterMember, Ledger, RestoreError};
 use quorate_raft::{LogEntry, log_committed, log_entry, snapshot_voters};
-use quorate_storage::{DataDir, Identity, LogOptions, LogSurvey, Snapshots};
-use quorate_types::service::Borrowed;
-use quorate_types::{Era, Faults, GroupId, Index, NodeId};
+use quorate_storage::{DataDir, Identity, LogOptions, LogReport, Snapshots};
+use quorate_types::service::BorrowedFuture;
+use quorate_types::{Faults, Generation, GroupId, Index, NodeId};
 use serde::Serialize;
 
 use super::{
-    Begun, BoxError, FORMER_MEMBERS_FILE, GroupState, LayOutError, Place, Plan, RECOVERED,
+    BoxError, CreateDirError, FORMER_MEMBERS_FILE, GroupState, LogPosition, NewGeneration, Plan,
+    RECOVERED,
 };
 use super::{
     check_replaceable, clear, create_dir, max_node_id, member_list_of, members_of, new_nonce,
@@ -45,8 +46,7 @@ pub enum RecoverError {
     },
     /// The directory has no log to recover from.
     #[error("`{}` has no log for group {group}: the node never took part", dir.display())]
-    // RENAME: NoLog
-    Nothing {
+    NoLog {
         /// The directory.
         dir: PathBuf,
         /// The group without a log.
@@ -54,8 +54,7 @@ pub enum RecoverError {
     },
     /// The directory is corrupt.
     #[error("cannot recover from `{}`: the directory is corrupt", dir.display())]
-    // RENAME: Corrupt
-    Unsound {
+    Corrupt {
         /// The directory.
         dir: PathBuf,
         /// The cause.
@@ -70,18 +69,15 @@ pub enum RecoverError {
     },
     /// The new directory cannot be written.
     #[error(transparent)]
-    // RENAME: CreateDir
-    LayOut(#[from] LayOutError),
+    CreateDir(#[from] CreateDirError),
 }
 
 /// A survivor's status in one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-// RENAME: SurvivorGroup
-pub struct Standing {
+pub struct SurvivorGroup {
     /// The end of the log.
     #[serde(flatten)]
-    // RENAME: position
-    pub place: Place,
+    pub position: LogPosition,
     /// The highest index known to be committed.
     pub committed: Index,
     /// The voters according to the log.
@@ -97,10 +93,9 @@ pub struct Survivor {
     pub cluster: String,
     /// The cluster generation.
     #[serde(rename = "era")]
-    // RENAME: generation
-    pub era: Era,
+    pub generation: Generation,
     /// The status of each group.
-    pub groups: Vec<Standing>,
+    pub groups: Vec<SurvivorGroup>,
     /// The data directory.
     pub dir: PathBuf,
 }
@@ -113,13 +108,12 @@ struct Replayed {
 }
 
 /// Inspects the configured node's data directory without changing it.
-// RENAME: inspect_survivor
-pub fn survey(config: &NodeConfig) -> Borrowed<'_, Result<Survivor, RecoverError>> {
+pub fn inspect_survivor(config: &NodeConfig) -> BorrowedFuture<'_, Result<Survivor, RecoverError>> {
     Box::pin(async move { Ok(find(config).await?.survivor) })
 }
 
 /// Starts a new generation from this node's data, with this node as the only voter.
-pub fn recover(config: &NodeConfig) -> Borrowed<'_, Result<Begun, RecoverError>> {
+pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, RecoverError>> {
     Box::pin(async move {
         let dir = &config.node.data_dir;
         let staging = sibling(dir, RECOVERED);
@@ -132,34 +126,26 @@ pub fn recover(config: &NodeConfig) -> Borrowed<'_, Result<Begun, RecoverError>>
             return Err(RecoverError::Alone { node });
         }
         check_replaceable(dir)?;
-        let generation = survivor.era.next(new_nonce());
+        let generation = survivor.generation.next(new_nonce());
         let plan = plan(config, generation, &states);
         let groups = states.iter().map(|state| state.position).collect();
-        let written = |error: io::Error| LayOutError::at(&staging)(error.into());
+        let written = |error: io::Error| CreateDirError::at(&staging)(error.into());
         clear(&staging).map_err(written)?;
         drop(create_dir(&staging, &plan, states).await?);
         link_blobs(&dir.join("blobs"), &staging.join("blobs")).map_err(written)?;
-        let old_dir = sibling(dir, &format!("era-{}", survivor.era.number));
+        let old_dir = sibling(dir, &format!("era-{}", survivor.generation.number));
         let placed = put_in_place(&staging, dir, &old_dir);
         drop(disk);
-        placed.map_err(|error| LayOutError::at(dir)(error.into()))?;
+        placed.map_err(|error| CreateDirError::at(dir)(error.into()))?;
         let (cluster, dir, old_dir) = (survivor.cluster, dir.clone(), Some(old_dir));
-        Ok(Begun {
-            node,
-            cluster,
-            era: generation,
-            voters: vec![node],
-            groups,
-            dir,
-            aside: old_dir,
-        })
+        Ok(NewGeneration { node, cluster, generation, voters: vec![node], groups, dir, old_dir })
     })
 }
 
 /// Plans a generation in which all other nodes are former members.
-fn plan<'a>(config: &'a NodeConfig, generation: Era, states: &[GroupState]) -> Plan<'a> {
+fn plan<'a>(config: &'a NodeConfig, generation: Generation, states: &[GroupState]) -> Plan<'a> {
     let node = config.id();
-    let listed: Vec<RosterMember> = match member_list_of(states).filter(|list| list.begun()) {
+    let listed: Vec<ClusterMember> = match member_list_of(states).filter(|list| list.is_seeded()) {
         Some(list) => list.members().cloned().collect(),
         None => members_of(config),
     };
@@ -173,45 +159,45 @@ fn plan<'a>(config: &'a NodeConfig, generation: Era, states: &[GroupState]) -> P
 
 async fn find(config: &NodeConfig) -> Result<Replayed, RecoverError> {
     let dir = &config.node.data_dir;
-    let corrupt = |source: BoxError| RecoverError::Unsound { dir: dir.clone(), source };
+    let corrupt = |source: BoxError| RecoverError::Corrupt { dir: dir.clone(), source };
     let disk = FileDisk::open_to_read(dir)?;
     let identity = DataDir::read(&disk).await.map_err(|error| corrupt(error.into()))?;
     let identity = identity.ok_or_else(|| corrupt("the identity file is missing".into()))?;
-    let Identity { cluster, node, directory, era: generation, .. } = identity;
+    let Identity { cluster, node, directory, generation, .. } = identity;
     if (&cluster, node) != (&config.cluster.id, config.id()) {
         let found = format!("node {node} of `{cluster}`");
         let wanted = format!("node {} of `{}`", config.id(), config.cluster.id);
         return Err(RecoverError::Foreign { dir: dir.clone(), found, wanted });
     }
-    let log = LogSurvey::take(&disk, &LogOptions::new(directory)).await;
+    let log = LogReport::inspect(&disk, &LogOptions::new(directory)).await;
     let log = log.map_err(|error| corrupt(error.into()))?;
     if let Err(corruption) = log.recovered {
         return Err(corrupt(corruption.into()));
     }
-    let snapshots = Snapshots::as_they_lie(disk.clone());
+    let snapshots = Snapshots::open_read_only(disk.clone());
     let (mut statuses, mut states) = (Vec::new(), Vec::new());
     for group in config.layout().groups() {
         let (status, state) = replay(config, &log, &snapshots, group).await.map_err(corrupt)?;
-        if status.place.last == Index(0) {
-            return Err(RecoverError::Nothing { dir: dir.clone(), group });
+        if status.position.last == Index(0) {
+            return Err(RecoverError::NoLog { dir: dir.clone(), group });
         }
         statuses.push(status);
         states.push(state);
     }
     let (generation, dir) = (generation.unwrap_or_default(), dir.clone());
-    let survivor = Survivor { node, cluster, era: generation, groups: statuses, dir };
+    let survivor = Survivor { node, cluster, generation, groups: statuses, dir };
     Ok(Replayed { survivor, states, disk })
 }
 
 /// Applies a group's entire log to its latest snapshot.
 async fn replay(
     config: &NodeConfig,
-    log: &LogSurvey,
+    log: &LogReport,
     snapshots: &Snapshots<FileDisk>,
     group: GroupId,
-) -> Result<(Standing, GroupState), BoxError> {
-    let mut ledger = Ledger::of(config.layout(), group, &Faults::none());
-    let mut position = Place { group, last: Index(0), term: quorate_types::Term(0) };
+) -> Result<(SurvivorGroup, GroupState), BoxError> {
+    let mut ledger = Ledger::for_group(config.layout(), group, &Faults::none());
+    let mut position = LogPosition { group, last: Index(0), term: quorate_types::Term(0) };
     let (mut voters, mut committed) = (Vec::new(), Index(0));
     if let Some((meta, body)) = snapshots.latest(group).await? {
         ledger = Ledger::restore(ledger, &body).map_err(|error: RestoreError| error)?;
@@ -247,7 +233,7 @@ async fn replay(
         }
         (position.last, position.term) = (index, record.term);
     }
-    Ok((Standing { place: position, committed, voters }, GroupState { position, ledger }))
+    Ok((SurvivorGroup { position, committed, voters }, GroupState { position, ledger }))
 }
 
 /// Hard-links or copies the blobs into another directory. Blobs are never modified in place, so
@@ -284,24 +270,16 @@ async fn finish(
     config: &NodeConfig,
     staging: &Path,
     dir: &Path,
-) -> Result<Option<Begun>, RecoverError> {
+) -> Result<Option<NewGeneration>, RecoverError> {
     // `former` is the last file written to a new directory.
     if dir.exists() || !staging.join(FORMER_MEMBERS_FILE).exists() {
         return Ok(None);
     }
     let placed = fs::rename(staging, dir).and_then(|()| sync_name(dir));
-    placed.map_err(|error| LayOutError::at(dir)(error.into()))?;
-    let Survivor { node, cluster, era: generation, groups, dir } = survey(config).await?;
-    let groups = groups.into_iter().map(|group| group.place).collect();
+    placed.map_err(|error| CreateDirError::at(dir)(error.into()))?;
+    let Survivor { node, cluster, generation, groups, dir } = inspect_survivor(config).await?;
+    let groups = groups.into_iter().map(|group| group.position).collect();
     let old_dir =
         generation.number.checked_sub(1).map(|number| sibling(&dir, &format!("era-{number}")));
-    Ok(Some(Begun {
-        node,
-        cluster,
-        era: generation,
-        voters: vec![node],
-        groups,
-        dir,
-        aside: old_dir,
-    }))
+    Ok(Some(NewGeneration { node, cluster, generation, voters: vec![node], groups, dir, old_dir }))
 }

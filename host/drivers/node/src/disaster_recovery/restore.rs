@@ -11,17 +11,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_KNOWN, RosterMember};
-use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, join_anew};
-use quorate_types::service::Borrowed;
-use quorate_types::{Digest, Era, NodeId};
+use quorate_ledger::{ClusterMember, FEATURE_LEVEL_SUPPORTED};
+use quorate_storage::{BackupError, BackupItem, BackupReader, Blobs, DataDir, rejoin_hint};
+use quorate_types::service::BorrowedFuture;
+use quorate_types::{Digest, Generation, NodeId};
 
 use super::new_nonce;
-use super::{Begun, GroupState, LayOutError, Place, Plan, RESTORED};
+use super::{CreateDirError, GroupState, LogPosition, NewGeneration, Plan, RESTORED};
 use super::{check_replaceable, clear, create_dir, max_node_id, members_of, sibling};
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
-use crate::storage::{BackedUp, look_at_backup, read_group};
+use crate::storage::{BackupReport, inspect_backup, read_group};
 
 /// A running node accepts a connection well within this time.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,8 +34,7 @@ pub enum RestoreError {
     Backup(#[from] BackupError),
     /// The backup is readable, but its content is corrupt.
     #[error("{what} in the backup is corrupt: {found}")]
-    // RENAME: Corrupt
-    Unsound {
+    Corrupt {
         /// The corrupt item.
         what: String,
         /// The check's finding.
@@ -75,12 +74,11 @@ pub enum RestoreError {
         "generation {requested} does not follow the backup's generation {backup}; pass the value that \
          the first `restore` printed, or omit it"
     )]
-    // RENAME: Generation
-    Era {
+    Generation {
         /// The requested generation.
-        requested: Era,
+        requested: Generation,
         /// The backup's generation.
-        backup: Era,
+        backup: Generation,
     },
     /// The requested generation was restored from a different backup.
     #[error(
@@ -89,7 +87,7 @@ pub enum RestoreError {
     )]
     OtherBackup {
         /// The requested generation.
-        requested: Era,
+        requested: Generation,
         /// The backup.
         file: PathBuf,
     },
@@ -124,8 +122,7 @@ pub enum RestoreError {
     Disk(#[from] FileDiskError),
     /// The new directory cannot be written.
     #[error(transparent)]
-    // RENAME: CreateDir
-    LayOut(#[from] LayOutError),
+    CreateDir(#[from] CreateDirError),
 }
 
 /// Creates this node's data directory from a backup. The first node passes no generation and gets a
@@ -133,10 +130,10 @@ pub enum RestoreError {
 pub fn restore<'a>(
     file: &'a Path,
     config: &'a NodeConfig,
-    generation: Option<Era>,
-) -> Borrowed<'a, Result<(Begun, BackedUp), RestoreError>> {
+    generation: Option<Generation>,
+) -> BorrowedFuture<'a, Result<(NewGeneration, BackupReport), RestoreError>> {
     Box::pin(async move {
-        let (found, is_first) = (look_at_backup(file)?, generation.is_none());
+        let (found, is_first) = (inspect_backup(file)?, generation.is_none());
         let generation = check(&found, file, config, generation)?;
         let dir = &config.node.data_dir;
         check_replaceable(dir)?;
@@ -145,7 +142,7 @@ pub fn restore<'a>(
             check_members_stopped(config).await?;
         }
         let staging = sibling(dir, RESTORED);
-        let written = LayOutError::at(&staging);
+        let written = CreateDirError::at(&staging);
         clear(&staging).map_err(|error| written(error.into()))?;
         let members = members_of(config);
         let (mut reader, head) = BackupReader::open(BufReader::new(open(file)?))?;
@@ -153,14 +150,14 @@ pub fn restore<'a>(
         while let Some(BackupItem::Group(group, body)) = next {
             let ledger = read_group(config.layout(), &group, &body);
             let what = format!("group {}", group.group);
-            let ledger = ledger.map_err(|found| RestoreError::Unsound { what, found })?;
-            let position = Place { group: group.group, last: group.index, term: group.term };
+            let ledger = ledger.map_err(|found| RestoreError::Corrupt { what, found })?;
+            let position = LogPosition { group: group.group, last: group.index, term: group.term };
             states.push(GroupState { position, ledger });
             next = reader.next_item()?;
         }
         let former = former_members_of(&states, &members);
         let groups = states.iter().map(|state| state.position).collect();
-        let reason = format!("the cluster was restored from a backup of era {}", head.era);
+        let reason = format!("the cluster was restored from a backup of era {}", head.generation);
         let plan =
             Plan { config, generation, members, max_node_id: max_node_id(&states), reason, former };
         let disk = create_dir(&staging, &plan, states).await?;
@@ -173,11 +170,19 @@ pub fn restore<'a>(
             next = reader.next_item()?;
         }
         drop((store, disk));
-        put_in_place(&staging, dir).map_err(|error| LayOutError::at(dir)(error.into()))?;
+        put_in_place(&staging, dir).map_err(|error| CreateDirError::at(dir)(error.into()))?;
         let voters = plan.members.iter().map(|member| member.id).collect();
         let (node, cluster) = (config.id(), config.cluster.id.clone());
         Ok((
-            Begun { node, cluster, era: generation, voters, groups, dir: dir.clone(), aside: None },
+            NewGeneration {
+                node,
+                cluster,
+                generation,
+                voters,
+                groups,
+                dir: dir.clone(),
+                old_dir: None,
+            },
             found,
         ))
     })
@@ -189,33 +194,35 @@ fn open(file: &Path) -> Result<File, BackupError> {
 
 /// Checks that the backup can be restored with this config, and returns the new generation.
 fn check(
-    found: &BackedUp,
+    found: &BackupReport,
     file: &Path,
     config: &NodeConfig,
-    generation: Option<Era>,
-) -> Result<Era, RestoreError> {
+    generation: Option<Generation>,
+) -> Result<Generation, RestoreError> {
     let head = &found.head;
     if config.node.join {
         return Err(RestoreError::Joins);
     }
-    if head.feature_level > FEATURE_LEVEL_KNOWN {
-        let (backup, known) = (head.feature_level, FEATURE_LEVEL_KNOWN);
+    if head.feature_level > FEATURE_LEVEL_SUPPORTED {
+        let (backup, known) = (head.feature_level, FEATURE_LEVEL_SUPPORTED);
         return Err(RestoreError::Level { backup, known });
     }
     if head.shards != config.cluster.shards {
         let (backup, file) = (head.shards, config.cluster.shards);
         return Err(RestoreError::Shards { backup, file });
     }
-    if let Some(check) = found.unsound() {
+    if let Some(check) = found.fatal_check() {
         let (what, found) = (check.what.clone(), check.found.clone());
-        return Err(RestoreError::Unsound { what, found });
+        return Err(RestoreError::Corrupt { what, found });
     }
     match generation {
-        None => Ok(head.era.next(backup_bits(found.digest) | new_nonce() & RANDOM_BITS)),
-        Some(requested) if requested != head.era.next(requested.mark) || requested.mark == 0 => {
-            Err(RestoreError::Era { requested, backup: head.era })
+        None => Ok(head.generation.next(backup_bits(found.digest) | new_nonce() & RANDOM_BITS)),
+        Some(requested)
+            if requested != head.generation.next(requested.nonce) || requested.nonce == 0 =>
+        {
+            Err(RestoreError::Generation { requested, backup: head.generation })
         }
-        Some(requested) if requested.mark & !RANDOM_BITS != backup_bits(found.digest) => {
+        Some(requested) if requested.nonce & !RANDOM_BITS != backup_bits(found.digest) => {
             Err(RestoreError::OtherBackup { requested, file: file.to_owned() })
         }
         Some(generation) => Ok(generation),
@@ -233,13 +240,13 @@ async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
     let names = match fs::read_dir(dir) {
         Ok(names) => names.filter_map(Result::ok).map(|name| name.file_name()).collect::<Vec<_>>(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(LayOutError::at(dir)(error.into()).into()),
+        Err(error) => return Err(CreateDirError::at(dir)(error.into()).into()),
     };
     let Some(first) = names.first() else { return Ok(()) };
     let found = match FileDisk::open_to_read(dir) {
         Ok(disk) => match DataDir::read(&disk).await {
             Ok(Some(identity)) => {
-                let generation = identity.era.unwrap_or_default();
+                let generation = identity.generation.unwrap_or_default();
                 format!("node {} of `{}`, generation {generation}", identity.node, identity.cluster)
             }
             Ok(None) | Err(_) => format!("`{}`", first.display()),
@@ -264,9 +271,10 @@ async fn check_members_stopped(config: &NodeConfig) -> Result<(), RestoreError> 
 }
 
 /// Returns the backup's members that are not in the new cluster.
-fn former_members_of(states: &[GroupState], members: &[RosterMember]) -> Vec<RosterMember> {
-    let before = states.iter().flat_map(|state| state.ledger.roster().members());
-    let is_member = |former: &RosterMember| members.iter().any(|member| member.peer == former.peer);
+fn former_members_of(states: &[GroupState], members: &[ClusterMember]) -> Vec<ClusterMember> {
+    let before = states.iter().flat_map(|state| state.ledger.member_list().members());
+    let is_member =
+        |former: &ClusterMember| members.iter().any(|member| member.peer == former.peer);
     before.filter(|former| !is_member(former)).cloned().collect()
 }
 

@@ -16,7 +16,7 @@ fn fresh() -> (TempDir, FileDisk) {
 #[tokio::test]
 async fn reads_return_written_bytes_and_stop_at_end() {
     let (_dir, disk) = fresh();
-    let file = disk.open("a.bin", Open::New).await.expect("new");
+    let file = disk.open("a.bin", OpenMode::New).await.expect("new");
     file.write_at(3, Bytes::from_static(b"abc")).await.expect("written");
     file.write_and_sync(6, Bytes::from_static(b"def")).await.expect("written");
     assert_eq!(file.read_at(0, 100).await.expect("read")[..], b"\0\0\0abcdef"[..]);
@@ -29,7 +29,7 @@ async fn reads_return_written_bytes_and_stop_at_end() {
 #[tokio::test]
 async fn set_len_zero_fills_and_truncates() {
     let (_dir, disk) = fresh();
-    let file = disk.open("a.bin", Open::Any).await.expect("any");
+    let file = disk.open("a.bin", OpenMode::Any).await.expect("any");
     let size = 2 * u64::try_from(ZEROES_BYTES).expect("fits") + 5;
     file.set_len(size).await.expect("grown");
     file.sync().await.expect("synced");
@@ -42,16 +42,16 @@ async fn set_len_zero_fills_and_truncates() {
 #[tokio::test]
 async fn open_modes_and_directory_operations() {
     let (_dir, disk) = fresh();
-    let absent = disk.open("x", Open::Existing).await.expect_err("absent");
+    let absent = disk.open("x", OpenMode::Existing).await.expect_err("absent");
     assert_eq!(absent.kind(), io::ErrorKind::NotFound);
-    drop(disk.open("x", Open::New).await.expect("new"));
-    let present = disk.open("x", Open::New).await.expect_err("present");
+    drop(disk.open("x", OpenMode::New).await.expect("new"));
+    let present = disk.open("x", OpenMode::New).await.expect_err("present");
     assert_eq!(present.kind(), io::ErrorKind::AlreadyExists);
     disk.create_dir("deep/er").await.expect("made");
     assert!(disk.list("deep").await.expect("listed").is_empty(), "folders are not files");
     assert!(disk.list("nowhere").await.expect("listed").is_empty());
     disk.rename("x", "deep/y").await.expect("renamed");
-    drop(disk.open("deep/a", Open::New).await.expect("new"));
+    drop(disk.open("deep/a", OpenMode::New).await.expect("new"));
     for dir in ["deep", ""] {
         disk.sync_dir(dir).await.expect("synced");
     }
@@ -66,7 +66,7 @@ async fn paths_cannot_escape_root() {
     let (dir, disk) = fresh();
     std::fs::write(dir.path().join("secret"), "x").expect("written");
     for path in ["../secret", "/etc/passwd", "a/../../secret", "a//b", "./a", "a\\b", "a\0", "a/"] {
-        let refused = disk.open(path, Open::Any).await.expect_err(path);
+        let refused = disk.open(path, OpenMode::Any).await.expect_err(path);
         assert_eq!(refused.kind(), io::ErrorKind::InvalidInput, "{path}");
         let refused = disk.remove(path).await.expect_err(path);
         assert_eq!(refused.kind(), io::ErrorKind::InvalidInput, "{path}");
@@ -82,7 +82,7 @@ async fn directory_lock_is_exclusive() {
     let root = dir.path().join("data");
     let refused = FileDisk::open(&root).expect_err("in use");
     assert!(matches!(&refused, FileDiskError::InUse { root: named } if *named == root));
-    let file = disk.open("a", Open::New).await.expect("new");
+    let file = disk.open("a", OpenMode::New).await.expect("new");
     drop(disk);
     assert!(FileDisk::open(&root).is_err(), "an open file keeps the directory");
     drop(file);
@@ -97,7 +97,7 @@ async fn directory_lock_is_exclusive() {
 #[tokio::test]
 async fn failed_sync_blocks_all_writes() {
     let (_dir, disk) = fresh();
-    let file = disk.open("a", Open::New).await.expect("new");
+    let file = disk.open("a", OpenMode::New).await.expect("new");
     file.write_and_sync(0, Bytes::from_static(b"kept")).await.expect("durable");
     // Syncing a missing directory fails like a sync on a broken disk.
     let failed = disk.sync_dir("nowhere").await.expect_err("no such folder");
@@ -122,7 +122,7 @@ async fn failed_sync_blocks_all_writes() {
 async fn files_are_owner_only() {
     use std::os::unix::fs::PermissionsExt as _;
     let (dir, disk) = fresh();
-    drop(disk.open("a", Open::New).await.expect("new"));
+    drop(disk.open("a", OpenMode::New).await.expect("new"));
     let mode = |path: &Path| std::fs::metadata(path).expect("exists").permissions().mode() & 0o777;
     let root = dir.path().join("data");
     assert_eq!((mode(&root), mode(&root.join("a"))), (0o700, 0o600));
@@ -132,7 +132,7 @@ async fn files_are_owner_only() {
 async fn read_only_disk_rejects_writes() {
     let (dir, disk) = fresh();
     let root = dir.path().join("data");
-    let file = disk.open("a", Open::New).await.expect("new");
+    let file = disk.open("a", OpenMode::New).await.expect("new");
     file.write_and_sync(0, Bytes::from_static(b"kept")).await.expect("durable");
     assert!(matches!(FileDisk::open_to_read(&root), Err(FileDiskError::InUse { .. })));
     drop((file, disk));
@@ -144,7 +144,7 @@ async fn read_only_disk_rejects_writes() {
         }
         tokio::task::yield_now().await;
     };
-    let file = disk.open("a", Open::Any).await.expect("exists");
+    let file = disk.open("a", OpenMode::Any).await.expect("exists");
     assert_eq!(file.read_at(0, 10).await.expect("read")[..], b"kept"[..]);
     for refused in [
         file.write_at(0, Bytes::from_static(b"x")).await,
@@ -157,7 +157,7 @@ async fn read_only_disk_rejects_writes() {
         let kind = refused.expect_err("read-only").kind();
         assert_eq!(kind, io::ErrorKind::ReadOnlyFilesystem);
     }
-    assert!(disk.open("b", Open::New).await.is_err());
+    assert!(disk.open("b", OpenMode::New).await.is_err());
     assert!(FileDisk::open_to_read(&dir.path().join("nowhere")).is_err());
     assert!(!dir.path().join("nowhere").exists());
 }

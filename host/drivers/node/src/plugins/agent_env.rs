@@ -4,15 +4,15 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
-use quorate_http_egress::Web;
-use quorate_types::http_egress::{WEB_BYTES_MAX, WebRequest, WebResponse};
+use quorate_http_egress::HttpEgress;
+use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
 use quorate_types::kv::{
-    AGENTS, Act, ClientId, Done, Expect, KvFound, KvRead, KvRequest, Nonce, Numbers, Op, OpDone,
-    Revision, Value,
+    AGENT_KEY_PREFIX, ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, Op, OpResult,
+    OperationResult, RequestId, RequestIdAllocator, Revision, Value,
 };
-use quorate_types::service::{Consistency, Pending};
+use quorate_types::service::{Consistency, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{Digest, Door, Refusal, Reply, Request};
+use quorate_types::{Digest, NodeService, Reply, Request, RequestError};
 use quorate_wasm::{AgentCall, AgentEnv};
 
 use crate::secrets::entropy;
@@ -23,15 +23,16 @@ const KV_TIMEOUT_MS: u64 = 10_000;
 /// State shared by all agents of a node.
 pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
-    service: OnceLock<Weak<dyn Door>>,
-    request_ids: Mutex<Numbers>,
-    web: Web,
+    service: OnceLock<Weak<dyn NodeService>>,
+    request_ids: Mutex<RequestIdAllocator>,
+    web: HttpEgress,
 }
 
 impl Default for SharedEnv {
     fn default() -> Self {
-        let (service, request_ids) = (OnceLock::new(), Mutex::new(Numbers::new(client())));
-        Self { service, request_ids, web: Web::default() }
+        let (service, request_ids) =
+            (OnceLock::new(), Mutex::new(RequestIdAllocator::new(client())));
+        Self { service, request_ids, web: HttpEgress::default() }
     }
 }
 
@@ -40,56 +41,59 @@ fn client() -> ClientId {
 }
 
 impl SharedEnv {
-    pub(crate) fn open(&self, service: &Arc<dyn Door>) {
+    pub(crate) fn open(&self, service: &Arc<dyn NodeService>) {
         assert!(
             self.service.set(Arc::downgrade(service)).is_ok(),
             "the service is attached only once"
         );
     }
 
-    fn service(&self) -> Result<Arc<dyn Door>, Refusal> {
-        let away = |what: &str| Refusal::Unavailable(format!("the node {what}"));
+    fn service(&self) -> Result<Arc<dyn NodeService>, RequestError> {
+        let away = |what: &str| RequestError::Unavailable(format!("the node {what}"));
         let service = self.service.get().ok_or_else(|| away("is starting"))?;
         service.upgrade().ok_or_else(|| away("has stopped"))
     }
 
-    async fn read(&self, read: KvRead) -> Result<KvFound, Refusal> {
+    async fn read(&self, read: KvRead) -> Result<KvReadResult, RequestError> {
         let request = Request::KvRead(vec![read], Consistency::Linearizable);
-        let reply = self.service()?.ask(request, KV_TIMEOUT_MS).await?;
-        let Reply::KvFound(mut found, _stale) = reply else { return Err(unexpected_reply()) };
+        let reply = self.service()?.request(request, KV_TIMEOUT_MS).await?;
+        let Reply::KvRead(mut found, _stale) = reply else { return Err(unexpected_reply()) };
         found.pop().unwrap_or_else(|| Err(unexpected_reply()))
     }
 
-    async fn change(&self, namespace: String, op: Op) -> Result<OpDone, Refusal> {
+    async fn change(&self, namespace: String, op: Op) -> Result<OpResult, RequestError> {
         let service = self.service()?;
         if let Op::Put { key, value, .. } = &op {
             service.check_agents_key(&namespace, key, value.0.len())?;
         }
         let number = RequestIdGuard::next(&self.request_ids);
-        let request =
-            KvRequest { namespace, nonce: Some(number.request_id), acts: vec![Act::Op(op)] };
-        let reply = service.ask(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?;
+        let request = KvRequest {
+            namespace,
+            request_id: Some(number.request_id),
+            operations: vec![KvOperation::Op(op)],
+        };
+        let reply = service.request(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?;
         let Reply::Kv(mut answers) = reply else { return Err(unexpected_reply()) };
         match answers.pop().and_then(|mut each| each.pop()) {
-            Some(Ok(Done::Op(done))) => Ok(done),
+            Some(Ok(OperationResult::Op(done))) => Ok(done),
             Some(Err(error)) => Err(error),
             Some(Ok(_)) | None => Err(unexpected_reply()),
         }
     }
 }
 
-fn unexpected_reply() -> Refusal {
-    Refusal::Unavailable("unexpected reply from the node".to_owned())
+fn unexpected_reply() -> RequestError {
+    RequestError::Unavailable("unexpected reply from the node".to_owned())
 }
 
 /// A request id that is released on drop, so that the log can forget it.
 struct RequestIdGuard<'a> {
-    request_ids: &'a Mutex<Numbers>,
-    request_id: Nonce,
+    request_ids: &'a Mutex<RequestIdAllocator>,
+    request_id: RequestId,
 }
 
 impl<'a> RequestIdGuard<'a> {
-    fn next(request_ids: &'a Mutex<Numbers>) -> Self {
+    fn next(request_ids: &'a Mutex<RequestIdAllocator>) -> Self {
         let request_id = request_ids.lock().unwrap_or_else(PoisonError::into_inner).next(client);
         Self { request_ids, request_id }
     }
@@ -115,7 +119,7 @@ pub(crate) struct AgentEnvironment {
 impl AgentEnvironment {
     /// The prefix of the agent's keys. Plugin names contain no `/`.
     fn root(&self) -> String {
-        format!("{AGENTS}{}/", self.plugin)
+        format!("{AGENT_KEY_PREFIX}{}/", self.plugin)
     }
 }
 
@@ -125,27 +129,27 @@ impl AgentEnv for AgentEnvironment {
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
     }
 
-    fn blob_bytes(&self, digest: Digest) -> Pending<Result<u64, Refusal>> {
+    fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
         let service = self.shared_env.service();
         Box::pin(async move { service?.blob_bytes(digest).await })
     }
 
-    fn read_blob(&self, digest: Digest) -> Pending<Result<Bytes, Refusal>> {
+    fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
         let service = self.shared_env.service();
         Box::pin(async move { service?.get_blob(digest).await })
     }
 
-    fn write_blob(&self, content: Bytes) -> Pending<Result<Digest, Refusal>> {
+    fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let service = self.shared_env.service();
         Box::pin(async move { service?.put_agents_blob(content).await })
     }
 
-    fn get_key(&self, key: String) -> Pending<Result<Option<(Bytes, Revision)>, Refusal>> {
+    fn get_key(&self, key: String) -> ReplyFuture<Result<Option<(Bytes, Revision)>, RequestError>> {
         let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let key = self.root() + &key;
         Box::pin(async move {
             let found = shared_env.read(KvRead::Get { namespace, key }).await?;
-            let KvFound::Get(record, _as_of) = found else { return Err(unexpected_reply()) };
+            let KvReadResult::Get(record, _as_of) = found else { return Err(unexpected_reply()) };
             Ok(record.map(|record| (record.value.0, record.modified)))
         })
     }
@@ -155,7 +159,7 @@ impl AgentEnv for AgentEnvironment {
         key: String,
         value: Option<Bytes>,
         expect: Option<Expect>,
-    ) -> Pending<Result<Option<Revision>, Refusal>> {
+    ) -> ReplyFuture<Result<Option<Revision>, RequestError>> {
         let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let key = self.root() + &key;
         let is_guarded = expect.is_some();
@@ -165,10 +169,10 @@ impl AgentEnv for AgentEnvironment {
         };
         Box::pin(async move {
             match shared_env.change(namespace, op).await {
-                Ok(OpDone::Put { revision, .. }) => Ok(Some(revision)),
-                Ok(OpDone::Deleted { revision, .. }) => Ok(Some(revision.unwrap_or_default())),
-                Ok(OpDone::Got(_)) => Err(unexpected_reply()),
-                Err(Refusal::Conflict(_not_as_expected)) if is_guarded => Ok(None),
+                Ok(OpResult::Put { revision, .. }) => Ok(Some(revision)),
+                Ok(OpResult::Deleted { revision, .. }) => Ok(Some(revision.unwrap_or_default())),
+                Ok(OpResult::Got(_)) => Err(unexpected_reply()),
+                Err(RequestError::Conflict(_not_as_expected)) if is_guarded => Ok(None),
                 Err(error) => Err(error),
             }
         })
@@ -179,7 +183,7 @@ impl AgentEnv for AgentEnvironment {
         prefix: String,
         after: Option<String>,
         limit: u32,
-    ) -> Pending<Result<Vec<String>, Refusal>> {
+    ) -> ReplyFuture<Result<Vec<String>, RequestError>> {
         let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let root = self.root();
         let prefix = format!("{root}{prefix}");
@@ -191,7 +195,7 @@ impl AgentEnv for AgentEnvironment {
                 let left = limit - u32::try_from(found.len()).unwrap_or(limit);
                 let (namespace, prefix) = (namespace.clone(), prefix.clone());
                 let range = KvRead::Range { namespace, prefix, cursor, limit: left };
-                let KvFound::Range(page) = shared_env.read(range).await? else {
+                let KvReadResult::Range(page) = shared_env.read(range).await? else {
                     return Err(unexpected_reply());
                 };
                 let own = |key: &str| key.strip_prefix(&root).map(str::to_owned);
@@ -204,7 +208,7 @@ impl AgentEnv for AgentEnvironment {
         })
     }
 
-    fn call(&self, call: AgentCall) -> Pending<Result<Bytes, Refusal>> {
+    fn call(&self, call: AgentCall) -> ReplyFuture<Result<Bytes, RequestError>> {
         let service = self.shared_env.service();
         let AgentCall { capability, content_type, body, deadline_ms, idempotent, trace } = call;
         let spec = CallSpec {
@@ -222,18 +226,25 @@ impl AgentEnv for AgentEnvironment {
             let mut reply = BytesMut::new();
             while let Some(event) = events.next().await {
                 let CallEvent::Chunk(chunk) = event? else { return Ok(reply.freeze()) };
-                if reply.len() + chunk.len() > WEB_BYTES_MAX {
+                if reply.len() + chunk.len() > EGRESS_BYTES_MAX {
                     let bytes = |count| u64::try_from(count).unwrap_or(u64::MAX);
-                    let (got, limit) = (bytes(reply.len() + chunk.len()), bytes(WEB_BYTES_MAX));
-                    return Err(Refusal::TooLarge { what: "the reply".to_owned(), got, limit });
+                    let (got, limit) = (bytes(reply.len() + chunk.len()), bytes(EGRESS_BYTES_MAX));
+                    return Err(RequestError::TooLarge {
+                        what: "the reply".to_owned(),
+                        got,
+                        limit,
+                    });
                 }
                 reply.extend_from_slice(&chunk);
             }
-            Err(Refusal::Agent("the reply stream ended unexpectedly".to_owned()))
+            Err(RequestError::Agent("the reply stream ended unexpectedly".to_owned()))
         })
     }
 
-    fn send_http(&self, request: WebRequest) -> Pending<Result<WebResponse, Refusal>> {
+    fn send_http(
+        &self,
+        request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
         let (shared_env, hosts) = (Arc::clone(&self.shared_env), Arc::clone(&self.hosts));
         Box::pin(async move { shared_env.web.send(&hosts, request).await })
     }

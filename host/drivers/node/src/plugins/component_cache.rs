@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_kernel::PREPARED_KEPT;
+use quorate_kernel::PREPARED_CACHE_SIZE;
 use quorate_types::Digest;
 
 /// The versions of one slot, the newest last.
@@ -36,7 +36,7 @@ impl<T> ComponentCache<T> {
                 && Arc::strong_count(component) == 1
         };
         let spares = versions.iter().filter(|version| is_spare(version)).count();
-        let mut gone = spares.saturating_sub(PREPARED_KEPT);
+        let mut gone = spares.saturating_sub(PREPARED_CACHE_SIZE);
         versions.retain(|version| {
             let goes = gone > 0 && is_spare(version);
             gone -= usize::from(goes);

@@ -9,9 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_kernel::{Unfit, WorkFault, WorkOrder};
-use quorate_types::plugin::{Manifest, PluginOrigin, Seal, Trust};
-use quorate_types::progress::{Listener, Word};
+use quorate_kernel::{PreparationError, WorkFailure, WorkOrder};
+use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
+use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
 use quorate_wasm::{
     AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, LogLimit, Work, WorkKind,
@@ -41,7 +41,7 @@ pub(crate) struct HostedAgent {
     slots: u32,
     /// The component that the config file names.
     own: Arc<AgentComponent>,
-    pub(crate) signature: Seal,
+    pub(crate) signature: SignatureStatus,
     /// Versions that the log has deployed to the agent's slot, or is about to.
     versions: ComponentCache<AgentComponent>,
     log: LogLimit,
@@ -73,7 +73,7 @@ impl Idle {
 
     /// Counts the idle instances that share a pool with `component`.
     fn count_in_pool_of(&self, component: &AgentComponent) -> usize {
-        let shares = |one: &&AgentInstance| one.component().shares_places(component);
+        let shares = |one: &&AgentInstance| one.component().shares_instance_pool(component);
         self.instances.iter().filter(shares).count()
     }
 }
@@ -117,12 +117,15 @@ impl HostedAgent {
             })?),
         };
         let signature = trust_policy.signature(&component)?;
-        let manifest =
-            if let Seal::Signed(manifest) = &signature { Some(&**manifest) } else { None };
+        let manifest = if let SignatureStatus::Signed(manifest) = &signature {
+            Some(&**manifest)
+        } else {
+            None
+        };
         let limit = manifest.map_or(Grants::ALL, granted);
         let own = hosts.admit(&component, grants.and(limit)).map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
-        let beside = others.iter().filter(|other| other.own.shares_places(&own));
+        let beside = others.iter().filter(|other| other.own.shares_instance_pool(&own));
         check_slots(section.slots, beside.map(|other| other.slots).sum(), own.slots_max())?;
         let env = AgentEnvironment {
             shared_env: Arc::clone(shared_env),
@@ -160,8 +163,8 @@ impl HostedAgent {
     /// trusted.
     pub(crate) fn check_owner(&self, origin: &PluginOrigin, trust: &Trust) -> Result<(), String> {
         match &self.signature {
-            Seal::Signed(own)
-                if own.publisher != origin.publisher && trust.knows(own.publisher) =>
+            SignatureStatus::Signed(own)
+                if own.publisher != origin.publisher && trust.trusts(own.publisher) =>
             {
                 Err(format!(
                     "this node already hosts a plugin `{}` from publisher {}; give yours another \
@@ -169,7 +172,9 @@ impl HostedAgent {
                     origin.name, own.publisher
                 ))
             }
-            Seal::Signed(_) | Seal::Needless | Seal::Missing => Ok(()),
+            SignatureStatus::Signed(_)
+            | SignatureStatus::NotRequired
+            | SignatureStatus::Missing => Ok(()),
         }
     }
 
@@ -186,11 +191,11 @@ impl HostedAgent {
         &self,
         component: Arc<AgentComponent>,
         in_use: &BTreeSet<Digest>,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), PreparationError> {
         let (descriptor, own) = (component.descriptor(), self.own.descriptor());
         if !descriptor.capabilities.covers(&own.capabilities) {
             let (now, before) = (&descriptor.capabilities, &own.capabilities);
-            return Err(Unfit::NotReady(format!(
+            return Err(PreparationError::NotReady(format!(
                 "the new version provides {}, but the cluster relies on {}; host it under another \
                  plugin name",
                 now.names().join(", "),
@@ -198,7 +203,7 @@ impl HostedAgent {
             )));
         }
         // The version may use another class's pool, whose use by other agents varies over time.
-        check_slots(self.slots, 0, component.slots_max()).map_err(Unfit::NotReady)?;
+        check_slots(self.slots, 0, component.slots_max()).map_err(PreparationError::NotReady)?;
         self.versions.put(component.digest(), component, in_use);
         Ok(())
     }
@@ -214,7 +219,7 @@ impl HostedAgent {
         let Ok(_permit) = self.free.acquire().await else {
             return Err(AgentFault::Unavailable(0));
         };
-        let of = (order.version, order.life);
+        let of = (order.version, order.incarnation);
         let waiting = self.idle().take(of);
         let mut instance = waiting.unwrap_or_else(|| self.instantiate(&component));
         while let Err(fault) = instance.ready(READY_TIMEOUT_MS).await {
@@ -223,9 +228,9 @@ impl HostedAgent {
             }
         }
         // The notification fails only if the node is stopping.
-        listener(Word::Begun).ok();
-        let result = instance.handle_telling(work_of(order), Some(listener)).await;
-        if !self.fresh && instance.component().may_wait() {
+        listener(AgentUpdate::Started).ok();
+        let result = instance.handle_with_listener(work_of(order), Some(listener)).await;
+        if !self.fresh && instance.component().may_keep_idle() {
             self.idle().give_back(of, instance);
         }
         result
@@ -234,7 +239,7 @@ impl HostedAgent {
     fn instantiate(&self, component: &Arc<AgentComponent>) -> AgentInstance {
         // Every instance gets its own random seed.
         let seed = u64::from_le_bytes(entropy());
-        component.start(Arc::new(self.env.clone()), seed).logging_within(self.log.clone())
+        component.start(Arc::new(self.env.clone()), seed).with_log_limit(self.log.clone())
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {
@@ -283,7 +288,7 @@ fn work_of(order: WorkOrder) -> Work {
 }
 
 /// Converts an agent fault for the kernel.
-pub(crate) fn fault_of(fault: &AgentFault) -> WorkFault {
+pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
     let again_after = match fault {
         AgentFault::Full => Some(FULL_RETRY_DELAY),
         AgentFault::Unavailable(ms) if *ms > 0 => Some(Duration::from_millis(*ms)),
@@ -298,7 +303,13 @@ pub(crate) fn fault_of(fault: &AgentFault) -> WorkFault {
     };
     let (retry, crashed) = (fault.is_retryable(), fault.is_crash());
     let crowded = matches!(fault, AgentFault::Full | AgentFault::OutOfMemory);
-    WorkFault { message: fault.to_string(), retry, crashed, again_after, crowded }
+    WorkFailure {
+        message: fault.to_string(),
+        retry,
+        crashed,
+        retry_after: again_after,
+        overloaded: crowded,
+    }
 }
 
 #[cfg(test)]

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
-use quorate_dispatch::{Guarded, NativeSource, PolicyRef, PolicySource};
-use quorate_kernel::{Preparation, Rehearsal, Unfit};
+use quorate_dispatch::{GuardedPolicy, NativeSource, PolicyRef, PolicySource};
+use quorate_kernel::{DryRun, Preparation, PreparationError};
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::Digest;
 use quorate_types::plugin::PluginOrigin;
-use quorate_wasm::conformance::{Unrehearsed, rehearse};
+use quorate_wasm::conformance::{SmokeTestError, smoke_test};
 use quorate_wasm::{
     CompileCounts, GuardCounters, GuardCounts, GuardedBalancer, OpenError, PolicyComponent,
     PolicyHosts,
@@ -52,15 +52,15 @@ impl Policies {
         trust_policy: &TrustPolicy,
         preparation: &Preparation,
         component: &Bytes,
-    ) -> Result<Option<PluginOrigin>, Unfit> {
+    ) -> Result<Option<PluginOrigin>, PreparationError> {
         let provenance = trust_policy.verify(BALANCER, preparation, component)?;
-        let Preparation { digest, allow_slow, in_use, rehearsal, .. } = preparation;
+        let Preparation { digest, allow_slow, in_use, dry_run: rehearsal, .. } = preparation;
         let admitted = self.admit(*digest, component, *allow_slow, in_use);
-        let admitted = admitted.map_err(Unfit::NotReady)?;
-        if let Some(Rehearsal { config, learnt: policy_state }) = rehearsal {
-            rehearse(&admitted, config, policy_state.as_ref()).map_err(|error| match error {
-                Unrehearsed::Configuration(reason) => Unfit::Misconfigured(reason),
-                Unrehearsed::Conduct(reason) => Unfit::NotReady(reason),
+        let admitted = admitted.map_err(PreparationError::NotReady)?;
+        if let Some(DryRun { config, policy_state }) = rehearsal {
+            smoke_test(&admitted, config, policy_state.as_ref()).map_err(|error| match error {
+                SmokeTestError::Configuration(reason) => PreparationError::Misconfigured(reason),
+                SmokeTestError::ContractViolation(reason) => PreparationError::NotReady(reason),
             })?;
         }
         Ok(provenance.origin)
@@ -111,7 +111,7 @@ impl Policies {
         seed: u64,
         policy_state: Option<&Snapshot>,
         failed: bool,
-    ) -> Box<dyn Guarded> {
+    ) -> Box<dyn GuardedPolicy> {
         self.fallback_pools.fetch_add(1, Ordering::Relaxed);
         Box::new(NativeFallback(NativeSource.open(policy, seed, policy_state), failed))
     }
@@ -123,7 +123,7 @@ impl PolicySource for Policies {
         policy: &PolicyRef,
         seed: u64,
         policy_state: Option<&Snapshot>,
-    ) -> Box<dyn Guarded> {
+    ) -> Box<dyn GuardedPolicy> {
         let component = self.compiled.get(&policy.digest);
         match component.map(|component| instantiate(component, policy, seed, policy_state)) {
             Some(Ok((guarded, restored))) => {
@@ -172,9 +172,9 @@ fn instantiate(
 struct Component(GuardedBalancer, bool);
 
 /// The native fallback in place of a component, and whether that component failed.
-struct NativeFallback(Box<dyn Guarded>, bool);
+struct NativeFallback(Box<dyn GuardedPolicy>, bool);
 
-impl Guarded for Component {
+impl GuardedPolicy for Component {
     fn balancer(&mut self) -> &mut dyn Balancer {
         &mut self.0
     }
@@ -184,12 +184,12 @@ impl Guarded for Component {
     fn failed(&self) -> bool {
         self.0.last_had_failed()
     }
-    fn goes_on(&self) -> bool {
+    fn restored_state(&self) -> bool {
         self.1
     }
 }
 
-impl Guarded for NativeFallback {
+impl GuardedPolicy for NativeFallback {
     fn balancer(&mut self) -> &mut dyn Balancer {
         self.0.balancer()
     }
@@ -199,7 +199,7 @@ impl Guarded for NativeFallback {
     fn failed(&self) -> bool {
         self.1
     }
-    fn goes_on(&self) -> bool {
-        self.0.goes_on()
+    fn restored_state(&self) -> bool {
+        self.0.restored_state()
     }
 }

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_kernel::{Preparation, Unfit};
+use quorate_kernel::{Preparation, PreparationError};
 use quorate_types::Digest;
-use quorate_types::plugin::{Manifest, PluginOrigin, Seal};
+use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus};
 use quorate_wasm::builtin::{self, World};
 use quorate_wasm::conformance::world_of;
 
@@ -64,8 +64,8 @@ impl TrustPolicy {
         world: &str,
         preparation: &Preparation,
         component: &[u8],
-    ) -> Result<Provenance, Unfit> {
-        let denied = |reason: String| Err(Unfit::Denied(reason));
+    ) -> Result<Provenance, PreparationError> {
+        let denied = |reason: String| Err(PreparationError::Denied(reason));
         if let Ok(found) = world_of(component)
             && found.name() != world
         {
@@ -81,14 +81,14 @@ impl TrustPolicy {
         }
         let digest = &preparation.digest;
         let is_builtin = self.builtins.contains(digest)
-            || preparation.is_agreed() && self.earlier.contains(digest);
+            || preparation.is_committed() && self.earlier.contains(digest);
         let Some(trust) = &preparation.trust else {
             // Before publishers exist, components already in use stay, and new ones need an
             // exemption.
-            let accepted = self.unsigned || is_builtin || preparation.is_agreed();
+            let accepted = self.unsigned || is_builtin || preparation.is_committed();
             return if accepted { Ok(Provenance::default()) } else { denied(TOO_EARLY.to_owned()) };
         };
-        let manifest = match quorate_signing::open(component) {
+        let manifest = match quorate_signing::verify_plugin(component) {
             Ok(manifest) => manifest,
             Err(error) => return denied(error.to_string()),
         };
@@ -106,22 +106,25 @@ impl TrustPolicy {
         if self.unsigned {
             return Ok(Provenance { origin: trust.check(&manifest).ok(), manifest: None });
         }
-        let origin = if preparation.is_agreed() {
-            trust.check_agreed(&manifest).map(|()| None)
+        let origin = if preparation.is_committed() {
+            trust.check_committed(&manifest).map(|()| None)
         } else {
             trust.check(&manifest).map(Some)
         };
-        let origin = origin.map_err(Unfit::Denied)?;
+        let origin = origin.map_err(PreparationError::Denied)?;
         Ok(Provenance { origin, manifest: Some(manifest) })
     }
 
     /// Returns the signature status of a component that the config file names.
-    pub(crate) fn signature(&self, component: &[u8]) -> Result<Seal, String> {
+    pub(crate) fn signature(&self, component: &[u8]) -> Result<SignatureStatus, String> {
         if self.unsigned || self.builtins.contains(&Digest::of(component)) {
-            return Ok(Seal::Needless);
+            return Ok(SignatureStatus::NotRequired);
         }
-        let manifest = quorate_signing::open(component).map_err(|error| error.to_string())?;
-        Ok(manifest.map_or(Seal::Missing, |manifest| Seal::Signed(Box::new(manifest))))
+        let manifest =
+            quorate_signing::verify_plugin(component).map_err(|error| error.to_string())?;
+        Ok(manifest.map_or(SignatureStatus::Missing, |manifest| {
+            SignatureStatus::Signed(Box::new(manifest))
+        }))
     }
 }
 
@@ -129,7 +132,7 @@ impl TrustPolicy {
 mod tests {
     use std::path::Path;
 
-    use quorate_kernel::Rehearsal;
+    use quorate_kernel::DryRun;
     use quorate_types::plugin::Trust;
 
     use super::*;
@@ -142,13 +145,13 @@ mod tests {
         state_file(dir.path()).write(&earlier.0).expect("written");
         let trust_policy = || TrustPolicy::new(false).with_state_file(&state_file(dir.path()));
         let component = builtin::find("least-used").expect("built in").bytes;
-        let provenance = |trust_policy: &TrustPolicy, rehearsal: Option<Rehearsal>| {
+        let provenance = |trust_policy: &TrustPolicy, rehearsal: Option<DryRun>| {
             let preparation = Preparation {
                 slot: "balancer".to_owned(),
                 digest: earlier,
                 allow_slow: false,
                 trust: Some(Trust::default()),
-                rehearsal,
+                dry_run: rehearsal,
                 in_use: BTreeSet::new(),
             };
             trust_policy.verify("balancer", &preparation, component).is_ok()
@@ -157,7 +160,7 @@ mod tests {
         for trust_policy in [trust_policy(), trust_policy()] {
             assert!(provenance(&trust_policy, None), "a deployed component stays");
             assert!(
-                !provenance(&trust_policy, Some(Rehearsal::default())),
+                !provenance(&trust_policy, Some(DryRun::default())),
                 "a new deployment is denied"
             );
         }

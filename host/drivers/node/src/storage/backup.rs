@@ -10,8 +10,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_ledger::Ledger;
-use quorate_storage::{BackupError, BackupGroup, BackupHead, BackupItem, BackupReader};
-use quorate_types::{Digest, Faults, Layout};
+use quorate_storage::{BackupError, BackupGroup, BackupHeader, BackupItem, BackupReader};
+use quorate_types::{Digest, Faults, ShardLayout};
 use serde::Serialize;
 
 use super::Check;
@@ -21,11 +21,10 @@ const BLOBS: &str = "blobs";
 
 /// The content of a backup and the results of its checks.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-// RENAME: BackupReport
-pub struct BackedUp {
+pub struct BackupReport {
     /// The backup's header.
     #[serde(flatten)]
-    pub head: BackupHead,
+    pub head: BackupHeader,
     /// The groups.
     pub groups: Vec<BackupGroup>,
     /// The number of blobs.
@@ -38,20 +37,18 @@ pub struct BackedUp {
     pub checks: Vec<Check>,
 }
 
-impl BackedUp {
+impl BackupReport {
     /// Returns the first failed check that prevents a restore. Missing blobs do not: no node had
     /// them, so a restored cluster is no worse off.
-    // RENAME: fatal_check
-    pub fn unsound(&self) -> Option<&Check> {
-        self.checks.iter().find(|check| !check.sound && check.what != BLOBS)
+    pub fn fatal_check(&self) -> Option<&Check> {
+        self.checks.iter().find(|check| !check.valid && check.what != BLOBS)
     }
 }
 
 /// Reads and verifies a whole backup.
-// RENAME: inspect_backup
-pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
+pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
     let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
-    let layout = Layout::new(head.shards).unwrap_or(Layout::ONE);
+    let layout = ShardLayout::new(head.shards).unwrap_or(ShardLayout::ONE);
     let (mut groups, mut checks) = (Vec::new(), Vec::new());
     let (mut wanted, mut named, mut there) = (BTreeSet::new(), BTreeSet::new(), 0);
     let mut digest = Digest::default();
@@ -61,7 +58,7 @@ pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
                 let read = read_group(layout, &group, &body);
                 if let Ok(ledger) = &read {
                     wanted.extend(ledger.blobs());
-                    named.extend(ledger.named_by_keys());
+                    named.extend(ledger.kv_blob_refs());
                 }
                 let found = read.map(|_ledger| {
                     format!(
@@ -84,16 +81,16 @@ pub fn look_at_backup(file: &Path) -> Result<BackedUp, BackupError> {
     checks.push(Check::of("groups", complete(layout, &groups)));
     checks.push(Check::of(BLOBS, blobs(&head, there, &wanted, named.len())));
     let missing = wanted.into_iter().collect();
-    Ok(BackedUp { head, groups, blobs: there, missing, digest, checks })
+    Ok(BackupReport { head, groups, blobs: there, missing, digest, checks })
 }
 
 /// Decodes a group's snapshot, and checks it against its own digest and the backup's.
 pub(crate) fn read_group(
-    layout: Layout,
+    layout: ShardLayout,
     group: &BackupGroup,
     body: &Bytes,
 ) -> Result<Ledger, String> {
-    let empty = Ledger::of(layout, group.group, &Faults::none());
+    let empty = Ledger::for_group(layout, group.group, &Faults::none());
     let ledger = Ledger::restore(empty, body).map_err(|error| error.to_string())?;
     let recomputed = ledger.recompute_digest();
     if recomputed != group.digest || ledger.digest() != recomputed {
@@ -108,11 +105,11 @@ pub(crate) fn read_group(
     Ok(ledger)
 }
 
-fn complete(layout: Layout, groups: &[BackupGroup]) -> Result<String, String> {
+fn complete(layout: ShardLayout, groups: &[BackupGroup]) -> Result<String, String> {
     let found: Vec<_> = groups.iter().map(|group| group.group).collect();
     let due: Vec<_> = layout.groups().collect();
     if found == due {
-        return Ok(format!("all {} of {} shards", due.len(), layout.shards_count()));
+        return Ok(format!("all {} of {} shards", due.len(), layout.shard_count()));
     }
     let shown: Vec<String> = found.iter().map(ToString::to_string).collect();
     Err(format!("expected {} groups, found: {}", due.len(), shown.join(", ")))
@@ -121,7 +118,7 @@ fn complete(layout: Layout, groups: &[BackupGroup]) -> Result<String, String> {
 /// Checks the blobs. `named` counts digests in key values that match no blob in the backup; those
 /// may not be blob references at all.
 fn blobs(
-    head: &BackupHead,
+    head: &BackupHeader,
     there: u64,
     missing: &BTreeSet<Digest>,
     named: usize,
@@ -141,14 +138,14 @@ fn blobs(
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{Era, NodeId, Time};
+    use quorate_types::{Generation, NodeId, Time};
 
     use super::*;
 
-    fn found(checks: Vec<Check>) -> BackedUp {
-        let head = BackupHead {
+    fn found(checks: Vec<Check>) -> BackupReport {
+        let head = BackupHeader {
             cluster: "harbour".to_owned(),
-            era: Era::FIRST,
+            generation: Generation::FIRST,
             shards: 1,
             feature_level: 1,
             node: NodeId(1),
@@ -156,14 +153,14 @@ mod tests {
             blobs: true,
         };
         let (missing, digest) = (vec![Digest::of(b"lost")], Digest::default());
-        BackedUp { head, groups: Vec::new(), blobs: 0, missing, digest, checks }
+        BackupReport { head, groups: Vec::new(), blobs: 0, missing, digest, checks }
     }
 
     #[test]
     fn corrupt_state_is_reported_despite_missing_blob() {
         let lost = || Check::of(BLOBS, Err::<String, _>("one is missing"));
-        assert_eq!(found(vec![lost()]).unsound(), None);
+        assert_eq!(found(vec![lost()]).fatal_check(), None);
         let state = || Check::of("group g0", Err::<String, _>("another digest"));
-        assert_eq!(found(vec![lost(), state()]).unsound(), Some(&state()));
+        assert_eq!(found(vec![lost(), state()]).fatal_check(), Some(&state()));
     }
 }

@@ -5,11 +5,11 @@ use std::path::Path;
 use quorate_ledger::Ledger;
 use quorate_raft::{LogEntry, log_committed, log_entry, log_vote};
 use quorate_storage::{
-    BlobError, Blobs, DataDir, Directories, Identity, LogOptions, LogSurvey, RecoveredGroup,
-    SnapshotFile, Snapshots, lives,
+    BlobError, Blobs, DataDir, Identity, LogOptions, LogReport, RecoveredGroup, SnapshotFile,
+    Snapshots, VoterDirectories, read_boot_count,
 };
-use quorate_types::service::Borrowed;
-use quorate_types::{Digest, Faults, GroupId, Index, Layout};
+use quorate_types::service::BorrowedFuture;
+use quorate_types::{Digest, Faults, GroupId, Index, ShardLayout};
 use serde::Serialize;
 
 use super::{InspectError, read_error};
@@ -22,8 +22,7 @@ pub struct Check {
     pub what: String,
     /// Whether the check passed.
     #[serde(rename = "sound")]
-    // RENAME: valid
-    pub sound: bool,
+    pub valid: bool,
     /// A summary of the item, or the problem and its remedy.
     pub found: String,
 }
@@ -35,15 +34,15 @@ impl Check {
     ) -> Self {
         let what = what.into();
         match result {
-            Ok(found) => Self { what, sound: true, found },
-            Err(error) => Self { what, sound: false, found: error.to_string() },
+            Ok(found) => Self { what, valid: true, found },
+            Err(error) => Self { what, valid: false, found: error.to_string() },
         }
     }
 }
 
 /// Verifies a whole data directory. An unreadable item is a failed check; an unreadable directory
 /// is an error.
-pub fn verify(root: &Path) -> Borrowed<'_, Result<Vec<Check>, InspectError>> {
+pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Vec<Check>, InspectError>> {
     Box::pin(async move {
         let disk = FileDisk::open_to_read(root)?;
         let mut checks = Vec::new();
@@ -56,12 +55,16 @@ pub fn verify(root: &Path) -> Borrowed<'_, Result<Vec<Check>, InspectError>> {
         let Identity { cluster, node, directory, .. } = &identity;
         let found = format!("{node} of `{cluster}`, directory {directory}");
         checks.push(Check::of("identity", Ok::<_, InspectError>(found)));
-        checks.push(Check::of("life", lives(&disk).await.map(|count| format!("{count} so far"))));
-        let others = Directories::open(disk.clone()).await;
+        checks.push(Check::of(
+            "life",
+            read_boot_count(&disk).await.map(|count| format!("{count} so far")),
+        ));
+        let others = VoterDirectories::open(disk.clone()).await;
         checks.push(Check::of("directories", others.map(|_valid| "of peers".to_owned())));
-        let log = LogSurvey::take(&disk, &LogOptions::new(*directory)).await.map_err(read_error)?;
+        let log =
+            LogReport::inspect(&disk, &LogOptions::new(*directory)).await.map_err(read_error)?;
         checks.push(check_log(&log));
-        let files = Snapshots::as_they_lie(disk.clone()).list().await.map_err(read_error)?;
+        let files = Snapshots::open_read_only(disk.clone()).list().await.map_err(read_error)?;
         let layout = layout_of(&log, &files);
         let ledgers = check_snapshots(&disk, &files, layout, &mut checks).await?;
         check_groups(&log, layout, ledgers, &mut checks);
@@ -70,7 +73,7 @@ pub fn verify(root: &Path) -> Borrowed<'_, Result<Vec<Check>, InspectError>> {
     })
 }
 
-fn check_log(log: &LogSurvey) -> Check {
+fn check_log(log: &LogReport) -> Check {
     let frames: u64 = log.segments.iter().map(|segment| segment.frames).sum();
     let found = |found: &quorate_storage::Recovered| {
         let torn = match found.torn_bytes {
@@ -84,23 +87,23 @@ fn check_log(log: &LogSurvey) -> Check {
 
 /// Infers the shard layout from the groups on disk: all groups exist from bootstrap, and shards are
 /// numbered from 1. The council shares the log but is no shard.
-fn layout_of(log: &LogSurvey, snapshots: &[SnapshotFile]) -> Layout {
+fn layout_of(log: &LogReport, snapshots: &[SnapshotFile]) -> ShardLayout {
     let written = log.segments.iter().flat_map(|segment| segment.entries.keys());
     let found = log.recovered.iter().flat_map(|found| found.groups.keys());
     let groups = written.chain(found).copied().chain(snapshots.iter().map(|file| file.group));
     let groups = groups.filter(|group| *group != GroupId::COUNCIL);
     let shards = groups.max().and_then(|last| u16::try_from(last.0).ok());
-    shards.and_then(Layout::new).unwrap_or(Layout::ONE)
+    shards.and_then(ShardLayout::new).unwrap_or(ShardLayout::ONE)
 }
 
 /// Checks every snapshot, and returns the valid ledgers.
 async fn check_snapshots(
     disk: &FileDisk,
     files: &[SnapshotFile],
-    layout: Layout,
+    layout: ShardLayout,
     checks: &mut Vec<Check>,
 ) -> Result<Vec<(GroupId, Index, Ledger)>, InspectError> {
-    let snapshots = Snapshots::as_they_lie(disk.clone());
+    let snapshots = Snapshots::open_read_only(disk.clone());
     let mut ledgers = Vec::new();
     for file in files {
         let what = format!("snapshot {} at {}", file.group, file.index);
@@ -114,7 +117,7 @@ async fn check_snapshots(
             }
         };
         // `restore` rejects a body that does not match its stated digest.
-        let empty = Ledger::of(layout, file.group, &Faults::none());
+        let empty = Ledger::for_group(layout, file.group, &Faults::none());
         let ledger = Ledger::restore(empty, &body);
         checks.push(Check::of(what, ledger.as_ref().map(digest_of)));
         if let Ok(ledger) = ledger {
@@ -129,8 +132,8 @@ fn digest_of(ledger: &Ledger) -> String {
 }
 
 fn check_groups(
-    log: &LogSurvey,
-    layout: Layout,
+    log: &LogReport,
+    layout: ShardLayout,
     ledgers: Vec<(GroupId, Index, Ledger)>,
     checks: &mut Vec<Check>,
 ) {
@@ -142,7 +145,7 @@ fn check_groups(
         let start = match newest {
             Some((_, at, ledger)) => Some((*at, ledger.clone())),
             None if found.purged.is_none() => {
-                Some((Index(0), Ledger::of(layout, *group, &Faults::none())))
+                Some((Index(0), Ledger::for_group(layout, *group, &Faults::none())))
             }
             None => None,
         };
@@ -157,7 +160,7 @@ fn check_groups(
 
 /// Applies the entries after a snapshot that are known to be committed.
 fn replay(
-    log: &LogSurvey,
+    log: &LogReport,
     group: GroupId,
     found: &RecoveredGroup,
     snapshot: Index,
@@ -194,7 +197,7 @@ fn replay(
 }
 
 async fn check_blobs(disk: &FileDisk) -> Result<Check, InspectError> {
-    let blobs = Blobs::as_they_lie(disk.clone());
+    let blobs = Blobs::open_read_only(disk.clone());
     let (mut count, mut bytes, mut bad) = (0_u64, 0_usize, Vec::new());
     for digest in blobs.list().await.map_err(read_error)? {
         match blobs.get(digest).await {

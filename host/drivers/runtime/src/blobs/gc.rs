@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
-use quorate_types::{Digest, Disk, Wire};
+use quorate_types::{Digest, Disk, Network};
 
 use super::BlobExchange;
 
@@ -64,7 +64,7 @@ impl<I: Instant> Candidates<I> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Scans one folder, and returns the blobs that have been unreferenced for `GRACE`.
     pub(crate) async fn expired(
         &self,

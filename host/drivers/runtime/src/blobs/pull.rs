@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use openraft_rt::AsyncRuntime;
 use quorate_types::limits::BLOB_BYTES_MAX;
-use quorate_types::{Digest, Disk, NodeId, Refusal, Wire};
+use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 
 use super::{BlobExchange, COPIES, Frame, Outcome, REQUEST_TIMEOUT, size_of};
 
@@ -32,9 +32,9 @@ pub(super) enum Pulled {
     TimedOut,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Fetches a blob that is not stored locally.
-    pub(super) async fn fetch(&self, digest: Digest) -> Result<Bytes, Refusal> {
+    pub(super) async fn fetch(&self, digest: Digest) -> Result<Bytes, RequestError> {
         let mut received = BytesMut::new();
         let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from([self.0.node]));
         for round in 1..=ROUNDS {
@@ -50,7 +50,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             }
             let unasked = self.0.members.load(Ordering::Relaxed).saturating_sub(without.len());
             if silent.is_empty() && unasked < COPIES {
-                return Err(Refusal::NotFound(format!("blob {digest}")));
+                return Err(RequestError::NotFound(format!("blob {digest}")));
             }
             if round < ROUNDS {
                 RT::sleep(PAUSE).await;
@@ -58,7 +58,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         }
         let nodes: Vec<String> = silent.iter().map(ToString::to_string).collect();
         let who = if nodes.is_empty() { "nodes that may have it".into() } else { nodes.join(", ") };
-        Err(Refusal::Unavailable(format!("blob {}: no answer from {who}", digest.short())))
+        Err(RequestError::Unavailable(format!("blob {}: no answer from {who}", digest.short())))
     }
 
     /// Resumes a transfer from `received`, which other peers may have filled. The buffer is
@@ -89,7 +89,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
                 continue;
             }
             let content = received.split().freeze();
-            if Digest::in_turns(&content).await == digest {
+            if Digest::of_yielding(&content).await == digest {
                 return Pulled::Whole(content);
             }
             if !std::mem::take(&mut is_mixed) {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use openraft_rt::AsyncRuntime;
-use quorate_types::{Digest, Disk, NodeId, Refusal, Wire};
+use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 
 use super::server::SERVED_MAX;
 use super::{BlobExchange, ExchangeShared, Frame, Outcome, REQUEST_TIMEOUT};
@@ -40,7 +40,7 @@ pub(super) struct Holders {
     safe: u64,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Sets the holders. If any was removed, starts re-replication in the background.
     pub(crate) fn set_holders(&self, nodes: BTreeSet<NodeId>) {
         let round = {
@@ -58,7 +58,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 
     /// Succeeds once this node is not a holder and all its blobs have enough copies elsewhere, so
     /// that it can be removed.
-    pub(crate) async fn leave(&self) -> Result<(), Refusal> {
+    pub(crate) async fn leave(&self) -> Result<(), RequestError> {
         let is_over = || {
             let holders = &self.lock().holders;
             !holders.nodes.is_empty()
@@ -69,7 +69,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
         while !is_over() {
             if waited >= LEAVE_TIMEOUT {
                 let what = "the node's blobs are still being copied to other members; try again";
-                return Err(Refusal::Conflict(what.to_owned()));
+                return Err(RequestError::Conflict(what.to_owned()));
             }
             waited += LEAVE_POLL;
             RT::sleep(LEAVE_POLL).await;
@@ -166,7 +166,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
 }
 
 /// Scans periodically until a new round starts or the node stops.
-async fn scan<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn scan<RT: AsyncRuntime, D: Disk, W: Network>(
     node: Weak<ExchangeShared<RT, D, W>>,
     round: u64,
 ) {
@@ -179,7 +179,7 @@ async fn scan<RT: AsyncRuntime, D: Disk, W: Wire>(
 }
 
 /// Scans every local blob, then retries the under-replicated ones until none is left.
-async fn scan_once<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn scan_once<RT: AsyncRuntime, D: Disk, W: Network>(
     node: &Weak<ExchangeShared<RT, D, W>>,
     round: u64,
 ) {
@@ -206,7 +206,7 @@ async fn scan_once<RT: AsyncRuntime, D: Disk, W: Wire>(
 }
 
 /// Replicates the blobs, and returns those that remain under-replicated.
-async fn replicate_all<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn replicate_all<RT: AsyncRuntime, D: Disk, W: Network>(
     current: &impl Fn() -> Option<BlobExchange<RT, D, W>>,
     blobs: Vec<Digest>,
 ) -> Vec<Digest> {

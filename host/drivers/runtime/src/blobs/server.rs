@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use openraft_rt::AsyncRuntime;
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES};
-use quorate_types::{Digest, Disk, NodeId, Wire};
+use quorate_types::{Digest, Disk, Network, NodeId};
 
 use super::pull::Pulled;
 use super::{BlobExchange, ChunkRequest, Frame};
@@ -16,7 +16,7 @@ const QUEUED_MAX: usize = 1024;
 /// Limit on concurrently accepted offers. It is separate from the read limit so that two nodes
 /// pulling from each other cannot starve each other's reads.
 const ACCEPTED_MAX: usize = 256;
-impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     pub(super) fn serve(&self, pending: ChunkRequest) {
         {
             let mut state = self.lock();
@@ -90,7 +90,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> BlobExchange<RT, D, W> {
             };
         }
         let pulled = match inline {
-            Some(content) if Digest::in_turns(&content).await == digest => Pulled::Whole(content),
+            Some(content) if Digest::of_yielding(&content).await == digest => {
+                Pulled::Whole(content)
+            }
             Some(_another) => Pulled::Absent,
             None => self.pull(from, digest, &mut BytesMut::new()).await,
         };

@@ -1,14 +1,14 @@
 //! The frames that exchange member lists keep the encoding of their frozen samples.
 
-use quorate_ledger::RosterMember;
-use quorate_types::{Era, Index, NodeId, cbor};
+use quorate_ledger::ClusterMember;
+use quorate_types::{Generation, Index, NodeId, cbor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{LIST, PeerList, REQUEST, frame_prefix};
 use crate::samples::check;
 
-const GENERATION: Option<Era> = Some(Era { number: 2, mark: u128::MAX - 1 });
+const GENERATION: Option<Generation> = Some(Generation { number: 2, nonce: u128::MAX - 1 });
 
 fn check_frame<T: std::fmt::Debug + Serialize + DeserializeOwned>(name: &str, kind: u8, body: T) {
     let head = frame_prefix(kind);
@@ -21,7 +21,7 @@ fn check_frame<T: std::fmt::Debug + Serialize + DeserializeOwned>(name: &str, ki
 
 #[test]
 fn frames_match_frozen_samples() {
-    let member = RosterMember {
+    let member = ClusterMember {
         id: NodeId(3),
         name: "node-3".into(),
         peer: "peer-3".into(),

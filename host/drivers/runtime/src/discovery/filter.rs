@@ -1,6 +1,6 @@
 //! The outermost inbound filter, which handles member discovery.
 
-use quorate_types::{Inbox, Lane, Wire, WireEvent};
+use quorate_types::{Inbox, Lane, Network, NetworkEvent};
 
 use super::{CLUSTER, Discovery, MAGIC};
 
@@ -13,11 +13,11 @@ pub struct DiscoveryFilter<I, W> {
     pub inner: I,
 }
 
-impl<I: Inbox, W: Wire> Inbox for DiscoveryFilter<I, W> {
-    async fn deliver(&self, event: WireEvent) {
+impl<I: Inbox, W: Network> Inbox for DiscoveryFilter<I, W> {
+    async fn deliver(&self, event: NetworkEvent) {
         let discovery = &self.discovery.0;
         match &event {
-            WireEvent::Frame { from, lane, frame } => {
+            NetworkEvent::Frame { from, lane, frame } => {
                 if *lane == Lane::Control
                     && let Some((kind, body)) =
                         frame.strip_prefix(&MAGIC).and_then(<[u8]>::split_first)
@@ -25,7 +25,7 @@ impl<I: Inbox, W: Wire> Inbox for DiscoveryFilter<I, W> {
                 {
                     discovery.handle_message(*from, *kind, body);
                     if discovery.reveal(*from) {
-                        self.inner.deliver(WireEvent::PeerUp(*from)).await;
+                        self.inner.deliver(NetworkEvent::PeerUp(*from)).await;
                     }
                     return;
                 }
@@ -33,14 +33,14 @@ impl<I: Inbox, W: Wire> Inbox for DiscoveryFilter<I, W> {
                     return;
                 }
             }
-            WireEvent::PeerUp(peer) => {
+            NetworkEvent::PeerUp(peer) => {
                 let is_unlisted = discovery.peer_up(*peer);
                 discovery.request(*peer);
                 if is_unlisted {
                     return;
                 }
             }
-            WireEvent::PeerGone(peer, _how) => {
+            NetworkEvent::PeerDown(peer, _how) => {
                 if discovery.peer_down(*peer) {
                     return;
                 }

@@ -4,22 +4,21 @@ use std::sync::Arc;
 
 use quorate_ledger::Ledger;
 use quorate_raft::Observer;
-use quorate_types::{EventKind, GroupId, Index, NodeId, Term, Wire};
+use quorate_types::{EventKind, GroupId, Index, Network, NodeId, Term};
 
 use super::Discovery;
 use crate::inbox::Mailbox;
 
 /// A Raft observer that updates member discovery, then forwards each event to the kernel.
 #[derive(Debug)]
-// RENAME: DiscoveryObserver
-pub struct Listener<W> {
+pub struct DiscoveryObserver<W> {
     /// The discovery state to update.
     pub discovery: Discovery<W>,
     /// The kernel's mailbox.
     pub inner: Mailbox,
 }
 
-impl<W: Wire> Listener<W> {
+impl<W: Network> DiscoveryObserver<W> {
     fn update(&self, group: GroupId, view: &Ledger) {
         if group == GroupId::SYSTEM {
             self.discovery.follow(view);
@@ -27,7 +26,7 @@ impl<W: Wire> Listener<W> {
     }
 }
 
-impl<W: Wire> Observer for Listener<W> {
+impl<W: Network> Observer for DiscoveryObserver<W> {
     fn applied(&self, group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
         self.update(group, view);
         self.inner.applied(group, index, events, view);

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use quorate_types::{Lane, NodeId, SendError, Wire};
+use quorate_types::{Lane, Network, NodeId, SendError};
 
 /// Buffer limit per peer: two of the largest replies. Further frames are dropped, and their calls
 /// fail as if the peer were lost.
@@ -28,7 +28,7 @@ impl Backlog {
     }
 
     /// Sends a frame, or queues it behind those already buffered.
-    pub(crate) fn send(&mut self, network: &impl Wire, to: NodeId, frame: Bytes) {
+    pub(crate) fn send(&mut self, network: &impl Network, to: NodeId, frame: Bytes) {
         if !self.0.contains_key(&to) {
             match network.send(to, Lane::Call, frame.clone()) {
                 Err(SendError::Full) => {}
@@ -45,7 +45,7 @@ impl Backlog {
     }
 
     /// Sends buffered frames until the lanes are full.
-    pub(crate) fn flush(&mut self, network: &impl Wire) {
+    pub(crate) fn flush(&mut self, network: &impl Network) {
         self.0.retain(|to, buffer| {
             while let Some(frame) = buffer.frames.front() {
                 match network.send(*to, Lane::Call, frame.clone()) {
@@ -72,7 +72,7 @@ mod tests {
     #[derive(Clone, Default)]
     struct TinyNetwork(Arc<Mutex<Vec<Bytes>>>);
 
-    impl Wire for TinyNetwork {
+    impl Network for TinyNetwork {
         fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
             let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             match () {

@@ -10,10 +10,11 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::Ledger;
-use quorate_storage::{BackupGroup, BackupHead, BackupWriter};
-use quorate_types::service::{Borrowed, Source};
+use quorate_storage::{BackupGroup, BackupHeader, BackupWriter};
+use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{
-    Digest, Disk, Door as _, Era, GroupId, Index, NodeId, Refusal, Request, Term, Wire,
+    Digest, Disk, Generation, GroupId, Index, Network, NodeId, NodeService as _, Request,
+    RequestError, Term,
 };
 
 use super::Handle;
@@ -27,8 +28,7 @@ pub struct Origin {
     /// The cluster's id.
     pub cluster: String,
     /// The cluster generation.
-    // RENAME: generation
-    pub era: Era,
+    pub generation: Generation,
     /// This node.
     pub node: NodeId,
 }
@@ -56,18 +56,18 @@ enum Stage {
 }
 
 /// A backup in progress.
-pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Wire> {
+pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Network> {
     handle: Handle<RT, D, W>,
     with_blobs: bool,
     stage: Stage,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
     pub(crate) fn new(handle: Handle<RT, D, W>, with_blobs: bool) -> Self {
         Self { handle, with_blobs, stage: Stage::Header }
     }
 
-    async fn next_chunk(&mut self) -> Option<Result<Bytes, Refusal>> {
+    async fn next_chunk(&mut self) -> Option<Result<Bytes, RequestError>> {
         // An error or a cancellation leaves the stream ended.
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Header => Some(self.header().await),
@@ -83,7 +83,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
                             content.rest = found;
                             content.writer.blob(digest, content.rest.len())
                         }
-                        Err(Refusal::NotFound(_)) => content.writer.absent(digest),
+                        Err(RequestError::NotFound(_)) => content.writer.absent(digest),
                         Err(error) => return Some(Err(error)),
                     }
                 } else {
@@ -96,9 +96,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
         }
     }
 
-    async fn header(&mut self) -> Result<Bytes, Refusal> {
+    async fn header(&mut self) -> Result<Bytes, RequestError> {
         let Some(origin) = self.handle.origin() else {
-            return Err(Refusal::Unavailable("this node is starting".to_owned()));
+            return Err(RequestError::Unavailable("this node is starting".to_owned()));
         };
         let layout = self.handle.layout();
         let shards: Vec<GroupId> =
@@ -109,28 +109,28 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Backup<RT, D, W> {
         let mut blobs = BTreeSet::new();
         if self.with_blobs {
             let ledgers = || groups.iter().map(|captured| &captured.ledger);
-            let named = ledgers().flat_map(Ledger::named_by_keys).collect();
+            let named = ledgers().flat_map(Ledger::kv_blob_refs).collect();
             blobs = self.handle.parts().blobs.existing(named).await;
             blobs.extend(ledgers().flat_map(Ledger::blobs));
         }
-        let head = BackupHead {
+        let head = BackupHeader {
             cluster: origin.cluster,
-            era: origin.era,
-            shards: layout.shards_count(),
+            generation: origin.generation,
+            shards: layout.shard_count(),
             feature_level: groups.first().map_or(0, |captured| captured.ledger.feature_level()),
             node: origin.node,
             taken: (self.handle.parts().wall)(),
             blobs: self.with_blobs,
         };
-        let (writer, first) = BackupWriter::begin(&head);
+        let (writer, first) = BackupWriter::start(&head);
         let (groups, rest) = (groups.into(), Bytes::new());
         self.stage = Stage::Writing(Box::new(Content { writer, groups, blobs, rest }));
         Ok(first)
     }
 
     /// Captures the groups after a read barrier.
-    async fn capture(&self, groups: Vec<GroupId>) -> Result<Vec<CapturedGroup>, Refusal> {
-        self.handle.ask(Request::Fresh(groups.clone()), BARRIER_MS).await?;
+    async fn capture(&self, groups: Vec<GroupId>) -> Result<Vec<CapturedGroup>, RequestError> {
+        self.handle.request(Request::ReadBarrier(groups.clone()), BARRIER_MS).await?;
         let rafts = &self.handle.parts().groups;
         let captured = groups.into_iter().filter_map(|group| {
             let (index, term, ledger) = rafts.get(group)?.image();
@@ -150,8 +150,10 @@ fn group_header(captured: &CapturedGroup, snapshot: &Bytes) -> BackupGroup {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Source<Result<Bytes, Refusal>> for Backup<RT, D, W> {
-    fn next(&mut self) -> Borrowed<'_, Option<Result<Bytes, Refusal>>> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Source<Result<Bytes, RequestError>>
+    for Backup<RT, D, W>
+{
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Bytes, RequestError>>> {
         Box::pin(self.next_chunk())
     }
 }

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 
 use quorate_ledger::Ledger;
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::kv::{Changes, KvWatch, Revision};
-use quorate_types::service::{Borrowed, Source};
+use quorate_types::service::{BorrowedFuture, Source};
 
 use crate::inbox::notify::{Notifier, Subscription};
 
@@ -39,7 +39,7 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
         }
     }
 
-    async fn changes(&mut self) -> Option<Result<Changes, Refusal>> {
+    async fn changes(&mut self) -> Option<Result<Changes, RequestError>> {
         while !self.ended {
             self.subscription.mark_seen();
             let view = (self.view)();
@@ -69,13 +69,13 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
 
 /// Whether compaction has started and the reported revision is in the older half of what remains.
 fn is_nearly_compacted(view: &Ledger, reported: Revision, seen: Revision) -> bool {
-    let compacted = view.kv_forgotten().index.0;
+    let compacted = view.kv_compacted().index.0;
     let retained = |until: Revision| until.index.0.saturating_sub(compacted);
     compacted > 0 && 2 * retained(reported) < retained(seen)
 }
 
-impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, Refusal>> for KvWatchStream<F> {
-    fn next(&mut self) -> Borrowed<'_, Option<Result<Changes, Refusal>>> {
+impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, RequestError>> for KvWatchStream<F> {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Changes, RequestError>>> {
         Box::pin(self.changes())
     }
 }
@@ -87,7 +87,7 @@ mod tests {
     use std::task::{Context, Poll, Waker};
 
     use quorate_ledger::{Command, ShardCommand};
-    use quorate_types::kv::{Act, KvRequest, Op, Subject};
+    use quorate_types::kv::{KvOperation, KvRequest, Op, WatchTarget};
     use quorate_types::{Faults, GroupId, Index, Time};
 
     use super::*;
@@ -108,7 +108,8 @@ mod tests {
             let mut ledger = Ledger::clone(&held);
             let op = Op::Put { key: key.to_owned(), value: "x".into(), lease: None, expect: None };
             let namespace = "default".to_owned();
-            let request = KvRequest { namespace, nonce: None, acts: vec![Act::Op(op)] };
+            let request =
+                KvRequest { namespace, request_id: None, operations: vec![KvOperation::Op(op)] };
             let entry = Command::from(ShardCommand::Kv(vec![request])).encode(Time(1));
             ledger.apply(Index(index), &entry).expect("a valid entry");
             *held = Arc::new(ledger);
@@ -120,14 +121,14 @@ mod tests {
             after: Option<Revision>,
         ) -> KvWatchStream<impl Fn() -> Arc<Ledger> + use<>> {
             let ledger = Arc::clone(&self.ledger);
-            let subject = Subject::Prefix("app/".to_owned());
+            let subject = WatchTarget::Prefix("app/".to_owned());
             let watch = KvWatch { namespace: "default".to_owned(), subject, after };
             let view = move || Arc::clone(&ledger.lock().expect("not poisoned"));
             KvWatchStream::new(watch, self.notifier.clone(), view)
         }
     }
 
-    fn poll<F>(watch: &mut KvWatchStream<F>) -> Poll<Option<Result<Changes, Refusal>>>
+    fn poll<F>(watch: &mut KvWatchStream<F>) -> Poll<Option<Result<Changes, RequestError>>>
     where
         F: Fn() -> Arc<Ledger> + Send,
     {
@@ -135,7 +136,7 @@ mod tests {
         next.poll(&mut Context::from_waker(Waker::noop()))
     }
 
-    fn count(polled: Poll<Option<Result<Changes, Refusal>>>) -> usize {
+    fn count(polled: Poll<Option<Result<Changes, RequestError>>>) -> usize {
         let Poll::Ready(Some(Ok(changes))) = polled else { panic!("{polled:?}") };
         changes.changes.len()
     }
@@ -165,7 +166,7 @@ mod tests {
         let node = Node::new();
         {
             let mut held = node.ledger.lock().expect("not poisoned");
-            *held = Arc::new(Ledger::clone(&held).keeping_changes(16));
+            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(16));
         }
         node.put(1, "app/a");
         let mut watch = node.watch(Some(Revision::default()));

@@ -6,9 +6,9 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_types::revision::Place;
-use quorate_types::service::{Borrowed, Source};
-use quorate_types::{Event, EventKind, GroupId, Index, Refusal, Revision};
+use quorate_types::revision::EventPosition;
+use quorate_types::service::{BorrowedFuture, Source};
+use quorate_types::{Event, EventKind, EventRevision, GroupId, Index, RequestError};
 
 use crate::queue::Queue;
 
@@ -17,17 +17,17 @@ const RETAINED_MAX: usize = 65_536;
 /// Events that a watcher may lag behind before it must list again.
 const WATCHER_LAG: usize = 16_384;
 
-type Item = Result<Event, Refusal>;
+type Item = Result<Event, RequestError>;
 
 struct RetainedEvent {
     group: GroupId,
-    position: Place,
+    position: EventPosition,
     kind: EventKind,
 }
 
 /// A subscriber. It receives only events after `seen`, since a lagging node applies older ones.
 struct Watcher {
-    seen: Revision,
+    seen: EventRevision,
     queue: Queue<Item>,
 }
 
@@ -35,9 +35,9 @@ struct Watcher {
 struct EventLogState {
     retained: VecDeque<RetainedEvent>,
     /// The newest event of each group.
-    newest: Revision,
+    newest: EventRevision,
     /// Events up to and including this revision are no longer retained.
-    compacted: Revision,
+    compacted: EventRevision,
     watchers: Vec<Watcher>,
 }
 
@@ -90,11 +90,11 @@ impl EventLog {
     }
 
     /// Watches the events after a revision, or from now on if it is `None`.
-    pub fn watch(&self, after: Option<Revision>) -> Watch {
+    pub fn watch(&self, after: Option<EventRevision>) -> Watch {
         let queue = Queue::new(RETAINED_MAX + WATCHER_LAG);
         let mut state = self.lock();
         let seen = after.unwrap_or_else(|| state.newest.clone());
-        if state.compacted.places().any(|(group, position)| seen.at(group) < Some(position)) {
+        if state.compacted.positions().any(|(group, position)| seen.at(group) < Some(position)) {
             end(&queue, "the event history after that revision");
             return Watch(queue);
         }
@@ -131,7 +131,7 @@ impl Watcher {
 }
 
 fn end(watcher: &Queue<Item>, what: &str) {
-    watcher.push_always(Err(Refusal::Compacted(what.to_owned())));
+    watcher.push_always(Err(RequestError::Compacted(what.to_owned())));
     watcher.close();
 }
 
@@ -140,7 +140,7 @@ fn end(watcher: &Queue<Item>, what: &str) {
 pub struct Watch(Queue<Item>);
 
 impl Source<Item> for Watch {
-    fn next(&mut self) -> Borrowed<'_, Option<Item>> {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Item>> {
         Box::pin(self.0.pop())
     }
 }
@@ -165,7 +165,7 @@ mod tests {
         EventKind::AgentDown { agent: AgentId(agent), incarnation: Incarnation(1), reason }
     }
 
-    fn revision(text: &str) -> Option<Revision> {
+    fn revision(text: &str) -> Option<EventRevision> {
         Some(text.parse().expect("a revision"))
     }
 
@@ -228,11 +228,11 @@ mod tests {
         let log = EventLog::default();
         log.skip_to(G0, Index(5));
         let watch = log.watch(revision("0-3.0"));
-        assert!(matches!(watch.0.try_pop(), Some(Err(Refusal::Compacted(_)))));
+        assert!(matches!(watch.0.try_pop(), Some(Err(RequestError::Compacted(_)))));
         assert!(watch.0.is_closed());
         let other = log.watch(revision("1-9.0"));
         assert!(
-            matches!(other.0.try_pop(), Some(Err(Refusal::Compacted(_)))),
+            matches!(other.0.try_pop(), Some(Err(RequestError::Compacted(_)))),
             "nothing seen of g0"
         );
         let ahead = log.watch(revision("0-6.0"));

@@ -36,9 +36,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Mutex, Select2};
-use quorate_storage::{Directories, DirectoryId, Life, Verdict};
+use quorate_storage::{ClaimVerdict, DirectoryId, VoterClaim, VoterDirectories};
 use quorate_types::quorum::majority;
-use quorate_types::{Disk, Gone, Lane, NodeId, Wire};
+use quorate_types::{DisconnectReason, Disk, Lane, Network, NodeId};
 
 use crate::discovery::Listing;
 use crate::generation::LocalGeneration;
@@ -100,9 +100,14 @@ pub struct LocalNode {
 }
 
 impl LocalNode {
-    fn claim(&self) -> Life {
+    fn claim(&self) -> VoterClaim {
         let position = (self.position)();
-        Life { directory: self.directory, life: self.boot_count, boot: self.boot, position }
+        VoterClaim {
+            directory: self.directory,
+            boot_count: self.boot_count,
+            boot_id: self.boot,
+            position,
+        }
     }
 }
 
@@ -115,12 +120,11 @@ struct LastHeartbeat<I> {
 }
 
 /// Checks the peers' claims and sends this node's own. Clones share state.
-// RENAME: Admission
-pub struct Desk<RT: AsyncRuntime, D: Disk, W>(Arc<AdmissionState<RT, D, W>>);
+pub struct Admission<RT: AsyncRuntime, D: Disk, W>(Arc<AdmissionState<RT, D, W>>);
 
 struct AdmissionState<RT: AsyncRuntime, D: Disk, W> {
     own: LocalNode,
-    directories: RT::Mutex<Directories<D>>,
+    directories: RT::Mutex<VoterDirectories<D>>,
     network: OnceLock<W>,
     /// Peers that have accepted this incarnation.
     accepted: StdMutex<BTreeSet<NodeId>>,
@@ -136,13 +140,13 @@ struct AdmissionState<RT: AsyncRuntime, D: Disk, W> {
     former: Arc<StdMutex<BTreeSet<NodeId>>>,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W> Clone for Desk<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W> Clone for Admission<RT, D, W> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for Desk<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for Admission<RT, D, W> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Admission").field("node", &self.0.own.node).finish_non_exhaustive()
     }
@@ -152,9 +156,9 @@ fn lock<T>(table: &StdMutex<T>) -> MutexGuard<'_, T> {
     table.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     /// Creates the admission state from this node's identity and its records of the peers.
-    pub fn new(own: LocalNode, directories: Directories<D>) -> Self {
+    pub fn new(own: LocalNode, directories: VoterDirectories<D>) -> Self {
         let foreign = StdMutex::new(ForeignPeers::new(own.generation.clone()));
         Self(Arc::new(AdmissionState {
             own,
@@ -196,7 +200,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         listing: impl Fn() -> Listing,
     ) -> Result<(), AdmissionError> {
         let (node, own) = (self.0.own.node, self.0.own.claim());
-        let before = self.0.directories.lock().await.of(node);
+        let before = self.0.directories.lock().await.get(node);
         let is_known = before.is_some_and(|before| before.directory == own.directory);
         if !is_known {
             // Only a new directory trusts the config file; otherwise the voters may have changed.
@@ -241,10 +245,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
             if let Listing::As(listed) = listing() {
                 return Err(AdmissionError::OtherId { node, listed });
             }
-            let settled = self.0.directories.lock().await.settle(node, own).await;
+            let settled = self.0.directories.lock().await.check_and_record(node, own).await;
             settled.map_err(|error| AdmissionError::Disk(Arc::new(error)))?;
         }
-        tracing::info!(%node, directory = %own.directory, boot_count = own.life, "admitted to vote");
+        tracing::info!(%node, directory = %own.directory, boot_count = own.boot_count, "admitted to vote");
         Ok(())
     }
 
@@ -254,10 +258,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Handles a disconnect. Returns whether the peer had accepted this node.
-    fn peer_gone(&self, peer: NodeId, gone: Gone) -> bool {
+    fn peer_gone(&self, peer: NodeId, gone: DisconnectReason) -> bool {
         lock(&self.0.up).remove(&peer);
         lock(&self.0.foreign).forget(peer);
-        if gone == Gone::Refused {
+        if gone == DisconnectReason::Refused {
             // The process is known to be dead, so its successor need not wait.
             lock(&self.0.heartbeats).remove(&peer);
         }
@@ -276,20 +280,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
                     return false;
                 }
                 if let Some((verdict, known)) = self.0.check_claim(from, claim).await
-                    && (lock(&self.0.unanswered).remove(&from) || verdict != Verdict::Sound)
+                    && (lock(&self.0.unanswered).remove(&from) || verdict != ClaimVerdict::Valid)
                 {
-                    self.0.send_to(from, Message::Response { boot: claim.boot, verdict, known });
+                    self.0.send_to(from, Message::Response { boot: claim.boot_id, verdict, known });
                 }
                 false
             }
             // Addressed to another process with the same key.
             Message::Response { boot, .. } if boot != self.0.own.boot => false,
-            Message::Response { verdict: Verdict::Sound, .. } => {
+            Message::Response { verdict: ClaimVerdict::Valid, .. } => {
                 !self.is_former(from)
                     && self.adopt_generation(generation).await
                     && self.0.record_acceptance(from)
             }
-            Message::Response { verdict: Verdict::OtherEra, .. } => {
+            Message::Response { verdict: ClaimVerdict::OtherGeneration, .. } => {
                 self.handle_survivor(from, generation).await;
                 false
             }
@@ -308,19 +312,24 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
     /// Checks a claim. Returns `None` while two incarnations may overlap, or if the claim cannot be
     /// persisted.
-    async fn check_claim(&self, from: NodeId, claim: Life) -> Option<(Verdict, Life)> {
+    async fn check_claim(
+        &self,
+        from: NodeId,
+        claim: VoterClaim,
+    ) -> Option<(ClaimVerdict, VoterClaim)> {
         let mut directories = self.directories.lock().await;
-        let known = directories.of(from);
-        if let Some(known) = known.filter(|_| directories.judge(from, &claim) == Verdict::Sound)
+        let known = directories.get(from);
+        if let Some(known) =
+            known.filter(|_| directories.check(from, &claim) == ClaimVerdict::Valid)
             && let Some(outcome) = self.overlap(from, &known, &claim)
         {
             return outcome.map(|verdict| (verdict, known));
         }
-        match directories.settle(from, claim).await {
-            Ok(Verdict::Sound) => Some((Verdict::Sound, claim)),
+        match directories.check_and_record(from, claim).await {
+            Ok(ClaimVerdict::Valid) => Some((ClaimVerdict::Valid, claim)),
             Ok(verdict) => {
                 let known = known.unwrap_or(claim);
                 tracing::warn!(node = %from, ?verdict, ?known, ?claim, "rejected a member's data directory");
@@ -335,39 +344,44 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
 
     /// Records a heartbeat and detects overlapping incarnations. Returns `None` if there is no
     /// overlap, and `Some(None)` while that is undecided.
-    fn overlap(&self, from: NodeId, known: &Life, claim: &Life) -> Option<Option<Verdict>> {
+    fn overlap(
+        &self,
+        from: NodeId,
+        known: &VoterClaim,
+        claim: &VoterClaim,
+    ) -> Option<Option<ClaimVerdict>> {
         let now = RT::Instant::now();
         let mut heartbeats = lock(&self.heartbeats);
-        if claim.boot == known.boot {
+        if claim.boot_id == known.boot_id {
             let next = heartbeats.get(&from).and_then(|heartbeats| heartbeats.next);
             let next = next.map(|(boot, count)| (boot, count + 1));
-            heartbeats.insert(from, LastHeartbeat { boot: claim.boot, at: now, next });
+            heartbeats.insert(from, LastHeartbeat { boot: claim.boot_id, at: now, next });
             return None;
         }
         let former =
-            heartbeats.get_mut(&from).filter(|heartbeats| heartbeats.boot == known.boot)?;
+            heartbeats.get_mut(&from).filter(|heartbeats| heartbeats.boot == known.boot_id)?;
         if now >= former.at + HEARTBEAT_TIMEOUT {
             heartbeats.remove(&from);
             return None;
         }
-        let next = former.next.filter(|(boot, _)| *boot == claim.boot);
-        let (_, count) = *former.next.insert(next.unwrap_or((claim.boot, 0)));
-        Some((count >= OVERLAP_MESSAGES).then_some(Verdict::Elsewhere))
+        let next = former.next.filter(|(boot, _)| *boot == claim.boot_id);
+        let (_, count) = *former.next.insert(next.unwrap_or((claim.boot_id, 0)));
+        Some((count >= OVERLAP_MESSAGES).then_some(ClaimVerdict::Duplicate))
     }
 
-    fn fail_with_verdict(&self, witness: NodeId, verdict: Verdict, known: Life) {
+    fn fail_with_verdict(&self, witness: NodeId, verdict: ClaimVerdict, known: VoterClaim) {
         let (node, own) = (self.own.node, self.own.claim());
         self.fail(match verdict {
-            Verdict::Sound | Verdict::OtherEra => return,
-            Verdict::OtherDirectory => {
+            ClaimVerdict::Valid | ClaimVerdict::OtherGeneration => return,
+            ClaimVerdict::OtherDirectory => {
                 let (known, own) = (known.directory, own.directory);
                 AdmissionError::OtherDirectory { node, witness, known, own }
             }
-            Verdict::Behind => {
+            ClaimVerdict::Stale => {
                 let (known, own) = (Box::new(known), Box::new(own));
                 AdmissionError::Behind { node, witness, known, own }
             }
-            Verdict::Elsewhere => AdmissionError::DuplicateProcess { node, witness },
+            ClaimVerdict::Duplicate => AdmissionError::DuplicateProcess { node, witness },
         });
     }
 
@@ -420,7 +434,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
 }
 
 /// Sends this node's claim to its peers until the admission state is dropped.
-async fn send_heartbeats<RT: AsyncRuntime, D: Disk, W: Wire>(
+async fn send_heartbeats<RT: AsyncRuntime, D: Disk, W: Network>(
     admission: Weak<AdmissionState<RT, D, W>>,
 ) {
     let mut flushed_at = RT::Instant::now();
@@ -438,7 +452,7 @@ async fn send_heartbeats<RT: AsyncRuntime, D: Disk, W: Wire>(
         peers.into_iter().for_each(|peer| admission.send_claim(peer));
         if now >= flushed_at + FLUSH_INTERVAL {
             flushed_at = now;
-            if let Err(error) = admission.directories.lock().await.keep().await {
+            if let Err(error) = admission.directories.lock().await.flush().await {
                 tracing::warn!(%error, "cannot persist the voters' log positions");
             }
         }

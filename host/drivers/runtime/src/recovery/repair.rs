@@ -28,13 +28,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2};
-use quorate_raft::{log_vote, vote_for_itself};
+use quorate_raft::{log_vote, self_vote};
 use quorate_storage::{
-    Anew, DiskError, LogOptions, OpenError, REJOIN_HINT, RewriteError, Salvage, SnapshotError,
-    Snapshots,
+    DiskError, GroupContents, LogOptions, OpenError, REJOIN_HINT, RewriteError, Salvage,
+    SnapshotError, Snapshots,
 };
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{Disk, Era, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireEvent, cbor};
+use quorate_types::{
+    Disk, Generation, GroupId, Inbox, Index, Lane, Network, NetworkEvent, NodeId, Term, cbor,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::generation::differ;
@@ -100,7 +102,7 @@ pub struct ClusterIdentity {
     pub cluster: String,
     /// The generation, which a joining node may not know yet.
     #[serde(rename = "era")]
-    pub generation: Option<Era>,
+    pub generation: Option<Generation>,
 }
 
 impl std::fmt::Display for ClusterIdentity {
@@ -183,18 +185,17 @@ impl RepairMessage {
 
 /// Collects repair responses for a [`RepairClient`]. Clones share the queue.
 #[derive(Clone, Debug)]
-// RENAME: RepairInbox
-pub struct Ear(Queue<(NodeId, RepairMessage)>);
+pub struct RepairInbox(Queue<(NodeId, RepairMessage)>);
 
-impl Default for Ear {
+impl Default for RepairInbox {
     fn default() -> Self {
         Self(Queue::new(RESPONSES_MAX))
     }
 }
 
-impl Inbox for Ear {
-    async fn deliver(&self, event: WireEvent) {
-        if let WireEvent::Frame { from, lane: Lane::Blob, frame } = event
+impl Inbox for RepairInbox {
+    async fn deliver(&self, event: NetworkEvent) {
+        if let NetworkEvent::Frame { from, lane: Lane::Blob, frame } = event
             && let Some(message) = RepairMessage::read(&frame)
             && self.0.push((from, message)).is_err()
         {
@@ -211,7 +212,7 @@ pub struct RepairClient<RT, D, W> {
     options: LogOptions,
     snapshots: Snapshots<D>,
     network: W,
-    inbox: Ear,
+    inbox: RepairInbox,
     runtime: PhantomData<fn() -> RT>,
 }
 
@@ -221,12 +222,12 @@ impl<RT, D, W> std::fmt::Debug for RepairClient<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> RepairClient<RT, D, W> {
     /// Creates a client. The network must deliver its events to `inbox`.
     pub fn new(
         (node, origin): (NodeId, ClusterIdentity),
         (disk, options, snapshots): (D, LogOptions, Snapshots<D>),
-        (network, inbox): (W, Ear),
+        (network, inbox): (W, RepairInbox),
     ) -> Self {
         Self { node, origin, disk, options, snapshots, network, inbox, runtime: PhantomData }
     }
@@ -245,7 +246,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
             let responses = self.collect_statuses(&listed).await?;
             // The member list may have just shrunk to this node.
             if responses.is_empty() || self.others(listed()).is_empty() {
-                return Err(salvage.damage.into());
+                return Err(salvage.error.into());
             }
             if let Some(contents) = self.copy_all(&salvage, &responses).await? {
                 return Ok(salvage
@@ -266,7 +267,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
         &self,
         salvage: &Salvage,
         responses: &BTreeMap<NodeId, Vec<LogStatus>>,
-    ) -> Result<Option<BTreeMap<GroupId, Anew>>, RepairError> {
+    ) -> Result<Option<BTreeMap<GroupId, GroupContents>>, RepairError> {
         let of_others = responses.values().flatten().map(|status| status.group);
         let groups: BTreeSet<GroupId> = of_others.chain(salvage.groups.keys().copied()).collect();
         let mut all = BTreeMap::new();
@@ -284,7 +285,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
         salvage: &Salvage,
         responses: &BTreeMap<NodeId, Vec<LogStatus>>,
         group: GroupId,
-    ) -> Result<Option<Anew>, RepairError> {
+    ) -> Result<Option<GroupContents>, RepairError> {
         let statuses = || {
             responses.iter().flat_map(|(node, statuses)| {
                 statuses.iter().filter(|one| one.group == group).map(|one| (*node, one))
@@ -298,14 +299,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
         let best = statuses().max_by_key(|(_, one)| recency(one.last));
         let copied = match best {
             Some((from, status)) => Transfer { client: self, from, group }.run(status.last).await?,
-            None => Some(Anew::default()),
+            None => Some(GroupContents::default()),
         };
         let Some(mut contents) = copied else { return Ok(None) };
         // The copy may include a term that started after the status was sent.
         let last = contents.records.last().map_or(term_of(contents.purged), |record| record.term);
         let term = term.max(last);
         tracing::info!(%group, %term, from = ?best.map(|(node, _)| node), entries = contents.records.len(), "fetched a replacement log");
-        contents.vote = Some(vote_for_itself(term, self.node));
+        contents.vote = Some(self_vote(term, self.node));
         Ok(Some(contents))
     }
 

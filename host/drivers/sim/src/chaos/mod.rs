@@ -11,7 +11,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::quorum::majority;
-use quorate_types::{Door as _, GroupId, NodeId, Request};
+use quorate_types::{GroupId, NodeId, NodeService as _, Request};
 
 use crate::chaos::schedule::{Fault, FaultKind, Shape, Target};
 use crate::cluster::Cluster;
@@ -304,7 +304,7 @@ impl FaultInjector {
         self.note(fault, node);
         let to = to.map(|to| self.target(Target::Index(to)));
         let lead = MemberRequest::Lead(NewLeader { group: self.group(), to });
-        let pending = handle.ask(Request::Membership(lead), TRANSFER_TIMEOUT_MS);
+        let pending = handle.request(Request::Membership(lead), TRANSFER_TIMEOUT_MS);
         drop(runtime::spawn_at(node, pending));
     }
 

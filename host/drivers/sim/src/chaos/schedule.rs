@@ -183,7 +183,7 @@ enum Category {
 /// Enables each kind with probability 3/4, and at least one. Each is repeated by its weight.
 fn swarm(rng: &mut Rng) -> Vec<Category> {
     loop {
-        let drawn = CATEGORIES.iter().filter(|_| rng.chance(750_000));
+        let drawn = CATEGORIES.iter().filter(|_| rng.bernoulli(750_000));
         let categories: Vec<Category> =
             drawn.flat_map(|(category, weight)| (0..*weight).map(|_| *category)).collect();
         if !categories.is_empty() {
@@ -214,7 +214,7 @@ impl Draw<'_> {
 
     fn target(&mut self) -> Target {
         let index = self.index();
-        if self.rng.chance(500_000) { Target::Leader(index) } else { Target::Index(index) }
+        if self.rng.bernoulli(500_000) { Target::Leader(index) } else { Target::Index(index) }
     }
 
     fn after_write(&mut self) -> Duration {
@@ -238,7 +238,7 @@ impl Draw<'_> {
             }
             Category::Isolate => (FaultKind::Cut(target, Shape::Isolated), self.ms(100, 5_000)),
             Category::OneWay => {
-                let shape = if self.rng.chance(500_000) { Shape::Deaf } else { Shape::Mute };
+                let shape = if self.rng.bernoulli(500_000) { Shape::Deaf } else { Shape::Mute };
                 (FaultKind::Cut(target, shape), self.ms(100, 5_000))
             }
             Category::Partial => {
@@ -260,7 +260,7 @@ impl Draw<'_> {
                 )
             }
             Category::TransferLeader => {
-                let to = self.rng.chance(500_000).then(|| self.index());
+                let to = self.rng.bernoulli(500_000).then(|| self.index());
                 (FaultKind::TransferLeader { target, to }, Duration::ZERO)
             }
             Category::Stall => (FaultKind::Disk(target, DiskFault::Stall), self.ms(200, 4_000)),
@@ -301,7 +301,7 @@ fn draw_corruption(draw: &mut Draw<'_>, plan: &Plan, planned: &mut Vec<Fault>) {
     let most = usize::try_from((draw.nodes - 1) / 2).unwrap_or(0);
     let first = draw.index();
     for fault_index in 0..most {
-        if !draw.rng.chance(300_000) {
+        if !draw.rng.bernoulli(300_000) {
             continue;
         }
         let target = Target::Index(first + fault_index);

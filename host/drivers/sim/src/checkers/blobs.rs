@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::{Digest, NodeId, Refusal};
+use quorate_types::{Digest, NodeId, RequestError};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 /// How many acknowledged blobs are read at the end of a run.
 const READ_MAX: usize = 12;
@@ -23,14 +23,19 @@ impl Blobs {
     }
 
     /// Checks the result of reading an acknowledged blob from `node`.
-    pub(crate) fn read(&self, node: NodeId, of: Digest, got: Result<Digest, Refusal>) -> Verdict {
+    pub(crate) fn read(
+        &self,
+        node: NodeId,
+        of: Digest,
+        got: Result<Digest, RequestError>,
+    ) -> Verdict {
         match got {
             Ok(digest) if digest == of => Ok(()),
             Ok(_other) => {
-                Law::Blob.violated(format!("{node} returned wrong content for blob {of}"))
+                Invariant::Blob.violated(format!("{node} returned wrong content for blob {of}"))
             }
             Err(error) => {
-                Law::Blob.violated(format!("{node} lost acknowledged blob {of}: {error}"))
+                Invariant::Blob.violated(format!("{node} lost acknowledged blob {of}: {error}"))
             }
         }
     }
@@ -47,8 +52,8 @@ mod tests {
         checker.stored(a);
         assert_eq!(checker.sample(), [a]);
         assert_eq!(checker.read(NodeId(1), a, Ok(a)), Ok(()));
-        assert_violates(checker.read(NodeId(1), a, Ok(b)), Law::Blob);
-        let gone = Err(Refusal::NotFound("it".to_owned()));
-        assert_violates(checker.read(NodeId(1), a, gone), Law::Blob);
+        assert_violates(checker.read(NodeId(1), a, Ok(b)), Invariant::Blob);
+        let gone = Err(RequestError::NotFound("it".to_owned()));
+        assert_violates(checker.read(NodeId(1), a, gone), Invariant::Blob);
     }
 }

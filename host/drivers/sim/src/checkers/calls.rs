@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 /// The body prefix of a non-idempotent call.
 pub(crate) const ONCE: &str = "once-";
@@ -25,12 +25,12 @@ impl Calls {
         ran.push(attempt);
         let name = String::from_utf8_lossy(body);
         if before.contains(&attempt) {
-            return Law::Call.violated(format!("attempt {attempt} of call {name} ran twice"));
+            return Invariant::Call.violated(format!("attempt {attempt} of call {name} ran twice"));
         }
         if body.starts_with(ONCE.as_bytes()) && !before.is_empty() {
             let message =
                 format!("non-idempotent call {name} ran as attempts {before:?}, {attempt}");
-            return Law::Call.violated(message);
+            return Invariant::Call.violated(message);
         }
         Ok(())
     }
@@ -39,11 +39,11 @@ impl Calls {
         let name = String::from_utf8_lossy(body);
         if reply != expected {
             let (got, of) = (reply.len(), expected.len());
-            return Law::Call
+            return Invariant::Call
                 .violated(format!("wrong reply to call {name}: {got} bytes, expected {of}"));
         }
         if !self.ran.contains_key(body) {
-            return Law::Call.violated(format!("call {name} was answered but never ran"));
+            return Invariant::Call.violated(format!("call {name} was answered but never ran"));
         }
         Ok(())
     }
@@ -58,12 +58,12 @@ mod tests {
     fn detects_repeated_calls_and_wrong_replies() {
         let mut checker = Calls::default();
         let (once, again) = (Bytes::from_static(b"once-1"), Bytes::from_static(b"again-2"));
-        assert_violates(checker.answered(&once, &again, &again), Law::Call); // The call never ran.
+        assert_violates(checker.answered(&once, &again, &again), Invariant::Call); // The call never ran.
         assert_eq!(checker.ran(&once, 2), Ok(()));
-        assert_violates(checker.ran(&once, 3), Law::Call);
+        assert_violates(checker.ran(&once, 3), Invariant::Call);
         assert_eq!((checker.ran(&again, 1), checker.ran(&again, 2)), (Ok(()), Ok(())));
-        assert_violates(checker.ran(&again, 2), Law::Call);
+        assert_violates(checker.ran(&again, 2), Invariant::Call);
         assert_eq!(checker.answered(&once, &again, &again), Ok(()));
-        assert_violates(checker.answered(&once, &again, &once), Law::Call);
+        assert_violates(checker.answered(&once, &again, &once), Invariant::Call);
     }
 }

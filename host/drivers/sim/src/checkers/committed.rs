@@ -16,7 +16,7 @@ use quorate_types::{Index, NodeId, Term};
 
 use super::LogView;
 use super::voters::{Voters, voters_in};
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 use crate::trace::bytes_hash;
 
 /// How many of the newest committed entries are looked up in a log.
@@ -49,7 +49,7 @@ impl Committed {
         };
         match applied {
             Some(applied) if applied >= covered => Ok(()),
-            Some(_) | None => Law::Durability
+            Some(_) | None => Invariant::Durability
                 .violated(format!("{node} restarted without its snapshot at index {covered}")),
         }
     }
@@ -73,7 +73,7 @@ impl Committed {
             if first != entry {
                 let at = record.index;
                 let message = format!("{node} applied a different entry at index {at}");
-                return Law::StateMachineSafety.violated(message);
+                return Invariant::StateMachineSafety.violated(message);
             }
         }
         Ok(())
@@ -83,7 +83,7 @@ impl Committed {
     pub(crate) fn check_leader(&self, node: NodeId, term: Term, log: &impl LogView) -> Verdict {
         for (index, (committed_in, _)) in self.entries.iter().rev().take(NEWEST) {
             if *committed_in < term && !self.has(node, log, *index, *committed_in) {
-                return Law::LeaderCompleteness.violated(format!(
+                return Invariant::LeaderCompleteness.violated(format!(
                     "{node} leads term {term} without entry {index} of term {committed_in}"
                 ));
             }
@@ -128,7 +128,7 @@ impl Committed {
             return Ok(());
         }
         let message = format!("committed entry {index} is missing on {lacking:?}");
-        Law::Durability.violated(format!("{message}, so no quorum has it"))
+        Invariant::Durability.violated(format!("{message}, so no quorum has it"))
     }
 
     /// Whether the entry is in the node's log, applied state or snapshot.
@@ -175,11 +175,11 @@ mod tests {
         // The first entry of a batch is checked like the last.
         let other = fake_log(&[(1, 1, "x"), (2, 1, "b")]);
         let verdict = checker.observe(N3, Index(2), &other, &mut three());
-        assert_violates(verdict, Law::StateMachineSafety);
+        assert_violates(verdict, Invariant::StateMachineSafety);
         let later = fake_log(&[(1, 1, "a"), (2, 2, "b")]);
         checker.forget(N3);
         let verdict = checker.observe(N3, Index(2), &later, &mut three());
-        assert_violates(verdict, Law::StateMachineSafety);
+        assert_violates(verdict, Invariant::StateMachineSafety);
     }
 
     #[test]
@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(checker.observe(N2, Index(3), &stale, &mut three()), Ok(()));
         let other = fake_log(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "x")]);
         let verdict = checker.observe(N1, Index(3), &other, &mut three());
-        assert_violates(verdict, Law::StateMachineSafety);
+        assert_violates(verdict, Invariant::StateMachineSafety);
     }
 
     #[test]
@@ -198,7 +198,7 @@ mod tests {
         let (checker, log) = two_applied();
         assert_eq!(checker.check_leader(N2, Term(2), &log), Ok(()));
         let short = fake_log(&[(1, 1, "a")]);
-        assert_violates(checker.check_leader(N2, Term(2), &short), Law::LeaderCompleteness);
+        assert_violates(checker.check_leader(N2, Term(2), &short), Invariant::LeaderCompleteness);
         assert_eq!(
             checker.check_leader(N2, Term(1), &short),
             Ok(()),
@@ -216,8 +216,11 @@ mod tests {
             BTreeMap::from([(N1, log.clone()), (N2, short.clone()), (N3, third.clone())])
         };
         assert_eq!(checker.check_all_durable(&logs(&log), &three()), Ok(()));
-        assert_violates(checker.check_all_durable(&logs(&short), &three()), Law::Durability);
-        assert_violates(checker.check_durable(Index(2), &logs(&short), &three()), Law::Durability);
+        assert_violates(checker.check_all_durable(&logs(&short), &three()), Invariant::Durability);
+        assert_violates(
+            checker.check_durable(Index(2), &logs(&short), &three()),
+            Invariant::Durability,
+        );
         assert_eq!(checker.check_durable(Index(1), &logs(&short), &three()), Ok(()));
         checker.restored(N3, Index(2));
         assert_eq!(
@@ -233,9 +236,9 @@ mod tests {
         checker.restored(N1, Index(7));
         assert_eq!(checker.started(N1), Ok(()));
         checker.forget(N1);
-        assert_violates(checker.started(N1), Law::Durability);
+        assert_violates(checker.started(N1), Invariant::Durability);
         checker.restored(N1, Index(6));
-        assert_violates(checker.started(N1), Law::Durability);
+        assert_violates(checker.started(N1), Invariant::Durability);
         checker.restored(N1, Index(8));
         assert_eq!((checker.started(N1), checker.started(N2)), (Ok(()), Ok(())));
     }

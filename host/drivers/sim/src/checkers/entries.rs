@@ -7,7 +7,7 @@ use quorate_types::{Index, NodeId, Term};
 
 use super::LogView;
 use super::voters::{Sets, voters_in};
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 use crate::trace::bytes_hash;
 
 /// How many entries are checked again when a log may have been truncated.
@@ -55,7 +55,7 @@ impl Entries {
                 let (index, term) = (record.index, record.term);
                 let message =
                     format!("{node} has entry {index} of term {term} after term {before}");
-                return Law::LogMatching.violated(message);
+                return Invariant::LogMatching.violated(message);
             }
             before = Some((record.index, record.term));
             let key = (record.index, record.term);
@@ -65,11 +65,11 @@ impl Entries {
             let (index, term) = key;
             if first.hash != entry.hash {
                 let message = format!("{node} has a different entry {index} of term {term}");
-                return Law::LogMatching.violated(message);
+                return Invariant::LogMatching.violated(message);
             }
             match (first.previous, entry.previous) {
                 (Some(one), Some(other)) if one != other => {
-                    return Law::LogMatching.violated(format!(
+                    return Invariant::LogMatching.violated(format!(
                         "entry {index} of term {term} follows {other} on {node}, not {one}"
                     ));
                 }
@@ -93,7 +93,7 @@ mod tests {
         assert_eq!(checker.observe(NodeId(1), &fake_log(&[(1, 1, "a"), (2, 1, "b")])), Ok(()));
         assert_eq!(checker.observe(NodeId(2), &fake_log(&[(1, 1, "a"), (2, 2, "x")])), Ok(()));
         let other = fake_log(&[(1, 1, "a"), (2, 1, "x")]);
-        assert_violates(checker.observe(NodeId(3), &other), Law::LogMatching);
+        assert_violates(checker.observe(NodeId(3), &other), Invariant::LogMatching);
     }
 
     #[test]
@@ -101,13 +101,13 @@ mod tests {
         let mut checker = Entries::default();
         assert_eq!(checker.observe(NodeId(1), &fake_log(&[(1, 1, "a"), (2, 3, "b")])), Ok(()));
         let other = fake_log(&[(1, 2, "c"), (2, 3, "b")]);
-        assert_violates(checker.observe(NodeId(2), &other), Law::LogMatching);
+        assert_violates(checker.observe(NodeId(2), &other), Invariant::LogMatching);
     }
 
     #[test]
     fn detects_decreasing_terms_in_one_log() {
         let left = fake_log(&[(1, 1, "a"), (2, 3, "b"), (3, 2, "old")]);
-        assert_violates(Entries::default().observe(NodeId(1), &left), Law::LogMatching);
+        assert_violates(Entries::default().observe(NodeId(1), &left), Invariant::LogMatching);
     }
 
     #[test]
@@ -119,6 +119,6 @@ mod tests {
         );
         // The log is truncated to its first entry and rewritten in the same term.
         let again = fake_log(&[(1, 1, "a"), (2, 1, "x")]);
-        assert_violates(checker.observe(NodeId(1), &again), Law::LogMatching);
+        assert_violates(checker.observe(NodeId(1), &again), Invariant::LogMatching);
     }
 }

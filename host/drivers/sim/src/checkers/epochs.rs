@@ -12,12 +12,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_ledger::{AgentAdoption, Assignment, Command, Ledger, ShardCommand, Standing};
+use quorate_ledger::{AdoptedStatus, AgentAdoption, Assignment, Command, Ledger, ShardCommand};
 use quorate_types::{
     AgentId, EventKind, GroupId, Incarnation, Index, PolicyEpoch, TaskId, TaskState,
 };
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 /// An agent's newest incarnation, and whether it is live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl Epochs {
                 ShardCommand::AdoptAgents { .. } => shard.is_new = true,
                 ShardCommand::AdoptPolicy(policy) if policy.epoch > self.activated => {
                     let (epoch, newest) = (policy.epoch, self.activated);
-                    return Law::Adoption.violated(format!(
+                    return Invariant::Adoption.violated(format!(
                         "epoch {epoch} was adopted at {index}, but the newest activated is {newest}"
                     ));
                 }
@@ -79,7 +79,7 @@ impl Epochs {
                 ShardCommand::AdoptPolicy(_)
                 | ShardCommand::Submit(_)
                 | ShardCommand::Complete { .. }
-                | ShardCommand::Vouch { .. }
+                | ShardCommand::Attest { .. }
                 | ShardCommand::Fail { .. }
                 | ShardCommand::Expire { .. }
                 | ShardCommand::Cancel(_)
@@ -118,7 +118,7 @@ impl Epochs {
                 (state.live.then_some(state.incarnation), view.assignable(*agent));
             if expected != got {
                 let at = view.index();
-                return Law::Adoption.violated(format!(
+                return Invariant::Adoption.violated(format!(
                     "{agent} is assignable as {got:?} at {at}, but was adopted as {expected:?}"
                 ));
             }
@@ -138,15 +138,17 @@ impl ShardModel {
         let history = decided.get(&agent);
         let expected =
             history.and_then(|agents| agents.range(..=from).next_back()).map(|(_, state)| *state);
-        let adopted = match adoption.standing {
-            Standing::Live => Some(AgentState { incarnation: adoption.incarnation, live: true }),
-            Standing::Retired => {
+        let adopted = match adoption.status {
+            AdoptedStatus::Live => {
+                Some(AgentState { incarnation: adoption.incarnation, live: true })
+            }
+            AdoptedStatus::Retired => {
                 Some(AgentState { incarnation: adoption.incarnation, live: false })
             }
-            Standing::Forgotten => None,
+            AdoptedStatus::Evicted => None,
         };
         if adopted != expected {
-            return Law::Adoption.violated(format!(
+            return Invariant::Adoption.violated(format!(
                 "{agent} was adopted at {index} as {adopted:?}, but was {expected:?} at {from}"
             ));
         }
@@ -160,7 +162,7 @@ impl ShardModel {
             before.incarnation > state.incarnation || ended
         });
         if regresses {
-            return Law::Adoption
+            return Invariant::Adoption
                 .violated(format!("{agent} regressed at {index} from {before:?} to {state:?}"));
         }
         Ok(())
@@ -175,11 +177,11 @@ impl ShardModel {
         let matches_lease = |one: &&Assignment| one.task == *task && one.agent == *agent;
         let Some(incarnation) = chosen.iter().find(matches_lease).map(|one| one.incarnation) else {
             let message = format!("{task} was leased to {agent} at {index} without an assignment");
-            return Law::Adoption.violated(message);
+            return Invariant::Adoption.violated(message);
         };
         let recorded = self.agents.get(agent).copied();
         if recorded != Some(AgentState { incarnation, live: true }) {
-            return Law::Adoption.violated(format!(
+            return Invariant::Adoption.violated(format!(
                 "{task} was leased at {index} to {agent} as {incarnation}, not {recorded:?}"
             ));
         }
@@ -197,7 +199,7 @@ impl ShardModel {
             .find(|(_, (holder, state))| *holder == agent && Some(*state) != covered);
         match stray {
             None => Ok(()),
-            Some((task, (_, state))) => Law::Adoption.violated(format!(
+            Some((task, (_, state))) => Invariant::Adoption.violated(format!(
                 "{task} is still leased to {agent} as {state} after {covered:?} was adopted at \
                  {index}"
             )),

@@ -9,10 +9,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::{Command, ShardCommand};
-use quorate_types::kv::{ClientId, Nonce, Revision};
+use quorate_types::kv::{ClientId, RequestId, Revision};
 
-use crate::invariant::{Law, Verdict};
-use crate::linearizability::{Counterexample, Model, Operation, check_within};
+use crate::invariant::{Invariant, Verdict};
+use crate::linearizability::{Counterexample, Model, Operation, check_bounded};
 
 pub(crate) const KEYS: usize = 3;
 /// A longer search is abandoned and fails its seed. Valid histories take a few steps per operation.
@@ -49,7 +49,7 @@ pub(crate) enum Action {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OpResult {
+pub(crate) enum KeyResult {
     Got(Cell),
     /// The new version.
     Put(u64),
@@ -59,10 +59,10 @@ pub(crate) enum OpResult {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Answer {
-    One(OpResult),
+    One(KeyResult),
     Txn {
         held: bool,
-        results: Vec<OpResult>,
+        results: Vec<KeyResult>,
     },
     Range(Cells),
     /// A condition failed, and nothing changed.
@@ -80,7 +80,7 @@ pub(crate) struct SegmentModel;
 
 impl Model for SegmentModel {
     type State = Cells;
-    type Act = Batch;
+    type Op = Batch;
 
     fn initial() -> Cells {
         [None; KEYS]
@@ -106,7 +106,7 @@ fn perform(cells: &mut Cells, action: &Action) -> Answer {
             let held = compare.iter().all(|(key, condition)| holds(cells[*key], *condition));
             let ops = if held { then } else { otherwise };
             let mut after = *cells;
-            let results: Option<Vec<OpResult>> =
+            let results: Option<Vec<KeyResult>> =
                 ops.iter().map(|op| perform_one(&mut after, *op)).collect();
             let Some(results) = results else { return Answer::Conflict };
             *cells = after;
@@ -116,22 +116,22 @@ fn perform(cells: &mut Cells, action: &Action) -> Answer {
 }
 
 /// Returns `None` if the operation's condition fails.
-fn perform_one(cells: &mut Cells, op: KeyOp) -> Option<OpResult> {
+fn perform_one(cells: &mut Cells, op: KeyOp) -> Option<KeyResult> {
     let expected = |cell: Cell, condition: Option<Condition>| {
         condition.is_none_or(|condition| holds(cell, condition))
     };
     match op {
-        KeyOp::Get(key) => Some(OpResult::Got(cells[key])),
+        KeyOp::Get(key) => Some(KeyResult::Got(cells[key])),
         KeyOp::Put(key, value, condition) => expected(cells[key], condition).then(|| {
             let version = cells[key].map_or(0, |(_, version)| version) + 1;
             cells[key] = Some((value, version));
-            OpResult::Put(version)
+            KeyResult::Put(version)
         }),
         KeyOp::Delete(key, condition) => expected(cells[key], condition)
-            .then(|| OpResult::Deleted(u64::from(cells[key].take().is_some()))),
+            .then(|| KeyResult::Deleted(u64::from(cells[key].take().is_some()))),
         KeyOp::DeleteAll => {
             let gone = cells.iter_mut().filter_map(Option::take).count();
-            Some(OpResult::Deleted(u64::try_from(gone).unwrap_or(u64::MAX)))
+            Some(KeyResult::Deleted(u64::try_from(gone).unwrap_or(u64::MAX)))
         }
     }
 }
@@ -146,7 +146,7 @@ fn holds(cell: Cell, condition: Condition) -> bool {
 }
 
 /// An operation with its request id, if it has one.
-type HistoryEntry = (Operation<Batch>, Option<Nonce>);
+type HistoryEntry = (Operation<Batch>, Option<RequestId>);
 
 #[derive(Default)]
 pub(crate) struct Keys {
@@ -158,10 +158,10 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// Adds an operation, answered or not, to a segment's history.
-    pub(crate) fn done(&mut self, segment: &str, op: Operation<Batch>, nonce: Option<Nonce>) {
+    pub(crate) fn done(&mut self, segment: &str, op: Operation<Batch>, nonce: Option<RequestId>) {
         let reads = |action: &Action| matches!(action, Action::Range | Action::One(KeyOp::Get(_)));
         // An unanswered read constrains nothing.
-        if op.end.is_some() || !op.act.actions.iter().all(reads) {
+        if op.end.is_some() || !op.op.actions.iter().all(reads) {
             self.histories.entry(segment.to_owned()).or_default().push((op, nonce));
         }
     }
@@ -169,7 +169,7 @@ impl Keys {
     /// Records the request ids in an applied command.
     pub(crate) fn applied(&mut self, command: &Command) {
         if let Command::Shard(ShardCommand::Kv(requests)) = command {
-            let nonces = requests.iter().filter_map(|request| request.nonce);
+            let nonces = requests.iter().filter_map(|request| request.request_id);
             self.applied.extend(nonces.map(|nonce| (nonce.client, nonce.seq)));
         }
     }
@@ -186,7 +186,7 @@ impl Keys {
         if first == value {
             return Ok(());
         }
-        Law::Linearizable
+        Invariant::Linearizable
             .violated(format!("{segment}/{key} has both {first} and {value} at revision {at}"))
     }
 
@@ -197,7 +197,7 @@ impl Keys {
     /// Checks all histories. A non-linearizable history takes precedence over an abandoned search.
     pub(crate) fn end(&mut self) -> Verdict {
         let is_likely = |(operation, nonce): &HistoryEntry| {
-            let is_applied = |nonce: Nonce| self.applied.contains(&(nonce.client, nonce.seq));
+            let is_applied = |nonce: RequestId| self.applied.contains(&(nonce.client, nonce.seq));
             operation.end.is_some() || nonce.is_none_or(is_applied)
         };
         let mut verdict = Ok(());
@@ -207,7 +207,7 @@ impl Keys {
             let all: Vec<_> = likely.into_iter().chain(others).map(|(one, _nonce)| one).collect();
             match search(&segment, &all, guessed) {
                 Ok(()) => {}
-                Err(error) if error.invariant == Law::Checkable => verdict = Err(error),
+                Err(error) if error.invariant == Invariant::Checkable => verdict = Err(error),
                 refuted => return refuted,
             }
         }
@@ -217,18 +217,18 @@ impl Keys {
 
 /// Searches the first `guessed` operations, then all of them. The rest are unanswered.
 fn search(segment: &str, all: &[Operation<Batch>], guessed: usize) -> Verdict {
-    let check = |operations| check_within::<SegmentModel>(operations, STEPS_MAX);
+    let check = |operations| check_bounded::<SegmentModel>(operations, STEPS_MAX);
     let guess = check(&all[..guessed]);
     let is_conclusive = guess == Some(Ok(())) || guessed == all.len();
     match if is_conclusive { guess.clone() } else { check(all) } {
         Some(Ok(())) => Ok(()),
-        Some(Err(stuck)) => Law::Linearizable.violated(explain(segment, all, &stuck)),
+        Some(Err(stuck)) => Invariant::Linearizable.violated(explain(segment, all, &stuck)),
         None => {
             let mut message = format!("search of `{segment}` abandoned after {STEPS_MAX} steps");
             if let Some(Err(stuck)) = guess {
                 message += &format!("; applied operations only: {}", explain(segment, all, &stuck));
             }
-            Law::Checkable.violated(message)
+            Invariant::Checkable.violated(message)
         }
     }
 }
@@ -237,7 +237,7 @@ fn search(segment: &str, all: &[Operation<Batch>], guessed: usize) -> Verdict {
 fn explain(segment: &str, operations: &[Operation<Batch>], stuck: &Counterexample) -> String {
     const SHOWN: usize = 4;
     let describe = |number: &usize| {
-        operations.get(*number).map(|Operation { begin: start, end, act: action }| {
+        operations.get(*number).map(|Operation { start, end, op: action }| {
             let ms = |at: u64| at / 1_000_000;
             let end = end.map_or_else(|| "?".to_owned(), |end| ms(end).to_string());
             format!("{}..{end} ms {:?} -> {:?}", ms(*start), action.actions, action.answers)
@@ -245,7 +245,7 @@ fn explain(segment: &str, operations: &[Operation<Batch>], stuck: &Counterexampl
     };
     let from = stuck.order.len().saturating_sub(SHOWN);
     let before: Vec<String> = stuck.order.iter().skip(from).filter_map(describe).collect();
-    let rejected = describe(&stuck.on).unwrap_or_default();
+    let rejected = describe(&stuck.rejected).unwrap_or_default();
     format!("`{segment}` is not linearizable: {rejected} cannot follow {before:?}")
 }
 
@@ -255,10 +255,10 @@ mod tests {
 
     fn done(start: u64, end: u64, action: Action, answer: Answer) -> Operation<Batch> {
         let op = Batch { actions: vec![action], answers: Some(vec![answer]) };
-        Operation { begin: start, end: Some(end), act: op }
+        Operation { start, end: Some(end), op }
     }
 
-    fn violated(operations: &[Operation<Batch>]) -> Option<Law> {
+    fn violated(operations: &[Operation<Batch>]) -> Option<Invariant> {
         let mut checker = Keys::default();
         operations.iter().for_each(|operation| checker.done("s", operation.clone(), None));
         checker.end().err().map(|error| error.invariant)
@@ -267,16 +267,16 @@ mod tests {
     #[test]
     fn detects_stale_range_and_duplicate_put() {
         let put = |start, value, version| {
-            let (op, result) = (KeyOp::Put(0, value, None), OpResult::Put(version));
+            let (op, result) = (KeyOp::Put(0, value, None), KeyResult::Put(version));
             done(start, start + 1, Action::One(op), Answer::One(result))
         };
         let range =
             |start, cell| done(start, start + 1, Action::Range, Answer::Range([cell, None, None]));
         assert_eq!(violated(&[put(1, 7, 1), range(3, Some((7, 1)))]), None);
-        assert_eq!(violated(&[put(1, 7, 1), range(3, None)]), Some(Law::Linearizable));
-        assert_eq!(violated(&[put(1, 7, 1), put(3, 8, 3)]), Some(Law::Linearizable));
+        assert_eq!(violated(&[put(1, 7, 1), range(3, None)]), Some(Invariant::Linearizable));
+        assert_eq!(violated(&[put(1, 7, 1), put(3, 8, 3)]), Some(Invariant::Linearizable));
         let maybe = Batch { actions: vec![Action::One(KeyOp::Put(0, 9, None))], answers: None };
-        let maybe = Operation { begin: 2, end: None, act: maybe };
+        let maybe = Operation { start: 2, end: None, op: maybe };
         assert_eq!(violated(&[put(1, 7, 1), maybe.clone(), put(3, 8, 3)]), None, "applied");
         assert_eq!(violated(&[put(1, 7, 1), maybe, range(9, Some((7, 1)))]), None, "lost");
     }
@@ -286,27 +286,28 @@ mod tests {
         let compare = vec![(0, Condition::Version(0)), (1, Condition::Absent)];
         let then = vec![KeyOp::Put(0, 1, None), KeyOp::Put(1, 2, Some(Condition::Present))];
         let txn = Action::Txn { compare, then, otherwise: vec![KeyOp::DeleteAll] };
-        let get = |value| done(3, 4, Action::One(KeyOp::Get(0)), Answer::One(OpResult::Got(value)));
+        let get =
+            |value| done(3, 4, Action::One(KeyOp::Get(0)), Answer::One(KeyResult::Got(value)));
         let refused = done(1, 2, txn.clone(), Answer::Conflict);
         assert_eq!(violated(&[refused.clone(), get(None)]), None);
-        assert_eq!(violated(&[refused, get(Some((1, 1)))]), Some(Law::Linearizable));
+        assert_eq!(violated(&[refused, get(Some((1, 1)))]), Some(Invariant::Linearizable));
         let put = Action::One(KeyOp::Put(0, 5, Some(Condition::Absent)));
-        let put = done(1, 2, put, Answer::One(OpResult::Put(1)));
-        let results = vec![OpResult::Deleted(1)];
+        let put = done(1, 2, put, Answer::One(KeyResult::Put(1)));
+        let results = vec![KeyResult::Deleted(1)];
         let other = done(3, 4, txn, Answer::Txn { held: false, results });
         assert_eq!(violated(&[put, other]), None);
     }
 
     /// Checks forty puts that no log was seen to apply, then a read of `cell` from the first key.
-    fn after_an_outage(cell: Cell) -> Option<Law> {
+    fn after_an_outage(cell: Cell) -> Option<Invariant> {
         let mut checker = Keys::default();
         for (seq, key) in (1..=40).zip((0..KEYS).cycle()) {
             let op =
                 Batch { actions: vec![Action::One(KeyOp::Put(key, seq, None))], answers: None };
-            let nonce = Nonce { client: ClientId(1), seq, below: seq };
-            checker.done("s", Operation { begin: seq, end: None, act: op }, Some(nonce));
+            let nonce = RequestId { client: ClientId(1), seq, acked_below: seq };
+            checker.done("s", Operation { start: seq, end: None, op }, Some(nonce));
         }
-        let get = done(50, 51, Action::One(KeyOp::Get(0)), Answer::One(OpResult::Got(cell)));
+        let get = done(50, 51, Action::One(KeyOp::Get(0)), Answer::One(KeyResult::Got(cell)));
         checker.done("s", get, None);
         checker.end().err().map(|error| error.invariant)
     }
@@ -315,7 +316,7 @@ mod tests {
     fn retries_with_all_requests_and_reports_abandoned_search() {
         assert_eq!(after_an_outage(None), None, "no put happened");
         assert_eq!(after_an_outage(Some((40, 14))), None, "the second search includes all puts");
-        assert_eq!(after_an_outage(Some((99, 1))), Some(Law::Checkable));
+        assert_eq!(after_an_outage(Some((99, 1))), Some(Invariant::Checkable));
     }
 
     #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, Term};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Leaders(BTreeMap<Term, NodeId>);
@@ -15,7 +15,7 @@ impl Leaders {
         if first == leader {
             return Ok(());
         }
-        Law::ElectionSafety.violated(format!("{first} and {leader} both lead term {term}"))
+        Invariant::ElectionSafety.violated(format!("{first} and {leader} both lead term {term}"))
     }
 }
 
@@ -31,6 +31,6 @@ mod tests {
         assert_eq!(checker.observe(Term(1), NodeId(1)), Ok(()));
         assert_eq!(checker.observe(Term(2), NodeId(2)), Ok(()));
         let second = checker.observe(Term(1), NodeId(2));
-        assert_violates(second, Law::ElectionSafety);
+        assert_violates(second, Invariant::ElectionSafety);
     }
 }

@@ -9,15 +9,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_ledger::Ledger;
-use quorate_types::kv::{KvWatch, LeaseId, Revision, SeatKind, Subject, What};
+use quorate_types::kv::{KvEvent, KvWatch, LeaseId, LockKind, Revision, WatchTarget};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{GroupId, Token};
 
-use crate::invariant::{CheckError, Law, Verdict};
+use crate::invariant::{CheckError, Invariant, Verdict};
 
 /// The lock and the election that the workload contends for.
-pub(crate) const LOCK_NAMES: [(SeatKind, &str); 2] =
-    [(SeatKind::Lock, "m0/lock"), (SeatKind::Election, "m1/chair")];
+pub(crate) const LOCK_NAMES: [(LockKind, &str); 2] =
+    [(LockKind::Lock, "m0/lock"), (LockKind::Election, "m1/chair")];
 
 /// A lease may end early by its TTL divided by this, to allow for the leader's clock skew.
 const SLACK_PART: u32 = 32;
@@ -60,7 +60,7 @@ pub(crate) struct Locks {
 impl Default for Locks {
     fn default() -> Self {
         let watches = LOCK_NAMES.map(|(kind, name)| {
-            let subject = Subject::Seat(kind, name.to_owned());
+            let subject = WatchTarget::Seat(kind, name.to_owned());
             (name, KvWatch { namespace: NAMESPACE_DEFAULT.to_owned(), subject, after: None })
         });
         let locks = LOCK_NAMES.map(|(_, name)| (name, LockState::default())).into();
@@ -95,11 +95,11 @@ impl Locks {
             }
         }
         found.into_iter().try_for_each(|(name, change)| match change.what {
-            What::Seat { holder, .. } => {
+            KvEvent::Seat { holder, .. } => {
                 let holder = holder.map(|holder| (holder.lease, holder.token));
                 self.changes(name, change.revision, holder, now)
             }
-            What::Put(_) | What::Deleted { .. } => Ok(()),
+            KvEvent::Put(_) | KvEvent::Deleted { .. } => Ok(()),
         })
     }
 
@@ -144,7 +144,7 @@ impl Locks {
         if let Some((lease, token)) = holder {
             let newest = std::mem::replace(&mut lock.token, token);
             if token <= newest {
-                return Law::Lock
+                return Invariant::Lock
                     .violated(format!("{name} went to {lease} with token {token} after {newest}"));
             }
         }
@@ -168,9 +168,8 @@ impl Locks {
         };
         match lock.holders.get(&since) {
             Some(Some(known)) if *known == holder => Ok(()),
-            other => {
-                Law::Lock.violated(format!("{holder:?} was granted {name}, held by {other:?}"))
-            }
+            other => Invariant::Lock
+                .violated(format!("{holder:?} was granted {name}, held by {other:?}")),
         }
     }
 
@@ -181,7 +180,7 @@ impl Locks {
         };
         match lock.holders.range(..at).next_back() {
             Some((_, Some((_, holds)))) if *holds == token => Ok(()),
-            other => Law::Lock.violated(format!(
+            other => Invariant::Lock.violated(format!(
                 "a write guarded by {name} used token {token} at {at}, but the holder was {other:?}"
             )),
         }
@@ -196,7 +195,7 @@ impl Locks {
         if before || after {
             let message =
                 format!("a write guarded by {name} used token {token} out of order at {at}");
-            return Law::Lock.violated(message);
+            return Invariant::Lock.violated(message);
         }
         Ok(())
     }
@@ -209,7 +208,7 @@ impl LeaseState {
             return Ok(());
         }
         let (now, until) = (now.as_secs_f64(), self.until.as_secs_f64());
-        Law::Lock.violated(format!("lease {lease} ended at {now:.3} s, before {until:.3} s"))
+        Invariant::Lock.violated(format!("lease {lease} ended at {now:.3} s, before {until:.3} s"))
     }
 }
 
@@ -237,23 +236,29 @@ mod tests {
         let mut checker = Locks::default();
         assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
         assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
-        assert_violates(checker.changes(LOCK, at(2), Some((B, Token(2))), secs(12)), Law::Lock);
+        assert_violates(
+            checker.changes(LOCK, at(2), Some((B, Token(2))), secs(12)),
+            Invariant::Lock,
+        );
         let mut checker = Locks::default();
         assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
         assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
         assert_eq!(checker.changes(LOCK, at(2), Some((B, Token(2))), secs(13)), Ok(()));
-        assert_violates(checker.changes(LOCK, at(3), Some((A, Token(2))), secs(14)), Law::Lock);
+        assert_violates(
+            checker.changes(LOCK, at(3), Some((A, Token(2))), secs(14)),
+            Invariant::Lock,
+        );
     }
 
     #[test]
     fn detects_early_expiry_even_if_keepalive_is_reported_late() {
         let mut checker = Locks::default();
         assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
-        assert_violates(checker.expired(A, secs(12)), Law::Lock);
+        assert_violates(checker.expired(A, secs(12)), Invariant::Lock);
         let mut checker = Locks::default();
         assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
         assert_eq!(checker.expired(A, secs(13)), Ok(()));
-        assert_violates(checker.renewed(A, secs(11), secs(3)), Law::Lock);
+        assert_violates(checker.renewed(A, secs(11), secs(3)), Invariant::Lock);
         checker.released(A);
         assert_eq!(checker.expired(A, secs(11)), Ok(()), "the holder may have revoked the lease");
     }
@@ -263,8 +268,8 @@ mod tests {
         let mut checker = Locks::default();
         assert_eq!(checker.changes(LOCK, at(4), Some((A, Token(2))), secs(1)), Ok(()));
         assert_eq!(checker.holds(LOCK, (A, Token(2)), at(4)), Ok(()));
-        assert_violates(checker.holds(LOCK, (B, Token(2)), at(4)), Law::Lock);
-        assert_violates(checker.holds(LOCK, (A, Token(2)), at(5)), Law::Lock);
+        assert_violates(checker.holds(LOCK, (B, Token(2)), at(4)), Invariant::Lock);
+        assert_violates(checker.holds(LOCK, (A, Token(2)), at(5)), Invariant::Lock);
     }
 
     #[test]
@@ -274,8 +279,8 @@ mod tests {
         assert_eq!(checker.changes(LOCK, at(5), Some((B, Token(2))), secs(2)), Ok(()));
         assert_eq!(checker.guarded(LOCK, Token(1), at(4)), Ok(()));
         assert_eq!(checker.guarded(LOCK, Token(2), at(6)), Ok(()));
-        assert_violates(checker.guarded(LOCK, Token(1), at(6)), Law::Lock);
-        assert_violates(checker.guarded(LOCK, Token(1), at(1)), Law::Lock);
+        assert_violates(checker.guarded(LOCK, Token(1), at(6)), Invariant::Lock);
+        assert_violates(checker.guarded(LOCK, Token(1), at(1)), Invariant::Lock);
     }
 
     #[test]
@@ -284,6 +289,6 @@ mod tests {
         assert_eq!(checker.written(LOCK, Token(1), at(1)), Ok(()));
         assert_eq!(checker.written(LOCK, Token(2), at(3)), Ok(()));
         assert_eq!(checker.written(LOCK, Token(1), at(2)), Ok(()), "a late report is valid");
-        assert_violates(checker.written(LOCK, Token(1), at(4)), Law::Lock);
+        assert_violates(checker.written(LOCK, Token(1), at(4)), Invariant::Lock);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{EventKind, GroupId, Index, PolicyEpoch};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Policies {
@@ -21,7 +21,7 @@ impl Policies {
                     let message = format!(
                         "group {group} adopted epoch {epoch} at {index}, after epoch {adopted}"
                     );
-                    return Law::PolicyEpoch.violated(message);
+                    return Invariant::PolicyEpoch.violated(message);
                 }
                 *adopted = *epoch;
                 Ok(())
@@ -31,7 +31,7 @@ impl Policies {
                 state: quorate_types::TaskState::Leased,
                 policy_epoch: Some(epoch),
                 ..
-            } if epoch != adopted => Law::PolicyEpoch.violated(format!(
+            } if epoch != adopted => Invariant::PolicyEpoch.violated(format!(
                 "{task} was assigned at {index} under epoch {epoch}, but {adopted} is adopted"
             )),
             EventKind::Policy { .. }
@@ -50,7 +50,7 @@ impl Policies {
         let adopted = |group| self.adopted.get(&group).copied().unwrap_or_default();
         match shards.find(|group| adopted(*group) < epoch) {
             None => Ok(()),
-            Some(group) => Law::ReadYourWrites.violated(format!(
+            Some(group) => Invariant::ReadYourWrites.violated(format!(
                 "epoch {epoch} was acknowledged, but group {group} has adopted {}",
                 adopted(group)
             )),
@@ -96,18 +96,21 @@ mod tests {
     fn detects_assignment_under_old_epoch() {
         let mut checker = Policies::default();
         assert_eq!(checker.observe(G, Index(1), &leased(0)), Ok(()));
-        assert_violates(checker.applied(PolicyEpoch(2), [G].into_iter()), Law::ReadYourWrites);
+        assert_violates(
+            checker.applied(PolicyEpoch(2), [G].into_iter()),
+            Invariant::ReadYourWrites,
+        );
         assert_eq!(checker.observe(G, Index(2), &adopted(2)), Ok(()));
         assert_eq!(checker.applied(PolicyEpoch(2), [G].into_iter()), Ok(()));
         let both = [G, GroupId(1)].into_iter();
-        assert_violates(checker.applied(PolicyEpoch(2), both), Law::ReadYourWrites);
+        assert_violates(checker.applied(PolicyEpoch(2), both), Invariant::ReadYourWrites);
         assert_eq!(
             checker.observe(GroupId(1), Index(2), &leased(0)),
             Ok(()),
             "groups are independent"
         );
         assert_eq!(checker.observe(G, Index(3), &leased(2)), Ok(()));
-        assert_violates(checker.observe(G, Index(4), &leased(1)), Law::PolicyEpoch);
-        assert_violates(checker.observe(G, Index(5), &adopted(2)), Law::PolicyEpoch);
+        assert_violates(checker.observe(G, Index(4), &leased(1)), Invariant::PolicyEpoch);
+        assert_violates(checker.observe(G, Index(5), &adopted(2)), Invariant::PolicyEpoch);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{Digest, Index, NodeId};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 #[derive(Default)]
 pub(crate) struct States(BTreeMap<Index, Digest>);
@@ -16,7 +16,7 @@ impl States {
         if first == digest {
             return Ok(());
         }
-        Law::StateDigest.violated(format!("the state of {node} diverges at index {index}"))
+        Invariant::StateDigest.violated(format!("the state of {node} diverges at index {index}"))
     }
 
     /// Checks that the incremental digest equals the recomputed one.
@@ -24,7 +24,7 @@ impl States {
         if stored == actual {
             return Ok(());
         }
-        Law::StateDigest.violated(format!("the digest of {node} does not match its state"))
+        Invariant::StateDigest.violated(format!("the digest of {node} does not match its state"))
     }
 }
 
@@ -39,8 +39,8 @@ mod tests {
         assert_eq!(checker.observe(NodeId(1), Index(1), a), Ok(()));
         assert_eq!(checker.observe(NodeId(1), Index(2), b), Ok(()));
         assert_eq!(checker.observe(NodeId(2), Index(2), b), Ok(()));
-        assert_violates(checker.observe(NodeId(2), Index(1), b), Law::StateDigest);
+        assert_violates(checker.observe(NodeId(2), Index(1), b), Invariant::StateDigest);
         assert_eq!(checker.recompute(NodeId(1), a, a), Ok(()));
-        assert_violates(checker.recompute(NodeId(1), a, b), Law::StateDigest);
+        assert_violates(checker.recompute(NodeId(1), a, b), Invariant::StateDigest);
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use quorate_types::view::TaskView;
 use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
 
-use crate::invariant::{Law, Verdict};
-use crate::stats::Tally;
+use crate::invariant::{Invariant, Verdict};
+use crate::stats::Stats;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct TaskEntry {
@@ -48,7 +48,7 @@ const fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
 
 impl Tasks {
     /// Checks one event. Called once per event, in log order.
-    pub(crate) fn observe(&mut self, at: Index, event: &EventKind, stats: &mut Tally) -> Verdict {
+    pub(crate) fn observe(&mut self, at: Index, event: &EventKind, stats: &mut Stats) -> Verdict {
         let EventKind::Task { task, state, token, .. } = event else { return Ok(()) };
         let (task, state) = (*task, *state);
         let Some(before) = self.entries.get(&task).copied() else {
@@ -59,14 +59,13 @@ impl Tasks {
                 | TaskState::Retrying
                 | TaskState::Completed
                 | TaskState::DeadLetter
-                | TaskState::Cancelled => {
-                    Law::Conservation.violated(format!("{task} first appears at {at} as {state}"))
-                }
+                | TaskState::Cancelled => Invariant::Conservation
+                    .violated(format!("{task} first appears at {at} as {state}")),
             };
         };
         if !is_valid_transition(before.state, state) {
             let was = before.state;
-            return Law::Conservation
+            return Invariant::Conservation
                 .violated(format!("{task} went from {was} to {state} at {at}"));
         }
         let named = token.unwrap_or_default();
@@ -75,14 +74,14 @@ impl Tasks {
             if named <= *newest {
                 let message =
                     format!("{task} is leased at {at} under {named}, after token {newest}");
-                return Law::Fencing.violated(message);
+                return Invariant::Fencing.violated(message);
             }
             *newest = named;
         } else if before.state == TaskState::Leased && named != before.token {
             let held = before.token;
             let message =
                 format!("{task} is {state} at {at} by token {named}; it was leased as {held}");
-            return Law::Fencing.violated(message);
+            return Invariant::Fencing.violated(message);
         }
         if state.is_final() {
             self.awaited.remove(&task);
@@ -102,13 +101,14 @@ impl Tasks {
     pub(crate) fn acknowledged(&mut self, key: &str, task: TaskId, result: Payload) -> Verdict {
         let first = *self.acknowledged.entry(key.to_owned()).or_insert(task);
         if first != task {
-            return Law::Idempotency.violated(format!("key {key} maps to {first} and {task}"));
+            return Invariant::Idempotency
+                .violated(format!("key {key} maps to {first} and {task}"));
         }
         self.expected.insert(task, result);
         if self.entries.contains_key(&task) {
             return Ok(());
         }
-        Law::ReadYourWrites.violated(format!("{task} was acknowledged but is not in the log"))
+        Invariant::ReadYourWrites.violated(format!("{task} was acknowledged but is not in the log"))
     }
 
     /// Records that the task should finish promptly.
@@ -128,10 +128,11 @@ impl Tasks {
     pub(crate) fn completed(&self, task: TaskId, token: Token) -> Verdict {
         match self.entries.get(&task) {
             Some(TaskEntry { state: TaskState::Completed, token: by }) if *by == token => Ok(()),
-            Some(TaskEntry { state, token: by }) => Law::Fencing.violated(format!(
+            Some(TaskEntry { state, token: by }) => Invariant::Fencing.violated(format!(
                 "{task} was reported completed by token {token}, but is {state} by token {by}"
             )),
-            None => Law::Conservation.violated(format!("{task} completed but was never submitted")),
+            None => Invariant::Conservation
+                .violated(format!("{task} completed but was never submitted")),
         }
     }
 
@@ -139,7 +140,7 @@ impl Tasks {
     pub(crate) fn cancelled(&self, task: TaskId) -> Verdict {
         match self.entries.get(&task).map(|entry| entry.state) {
             Some(TaskState::Cancelled) => Ok(()),
-            other => Law::ReadYourWrites
+            other => Invariant::ReadYourWrites
                 .violated(format!("{task} was acknowledged as cancelled but is {other:?}")),
         }
     }
@@ -149,7 +150,7 @@ impl Tasks {
         let stale = since.is_some_and(|since| since.is_final() && since != got);
         if stale || !self.entries.contains_key(&task) {
             let message = format!("stale read: {task} was {since:?} but was read as {got}");
-            return Law::ReadYourWrites.violated(message);
+            return Invariant::ReadYourWrites.violated(message);
         }
         Ok(())
     }
@@ -168,30 +169,30 @@ impl Tasks {
         let distinct: BTreeSet<TaskId> = self.acknowledged.values().copied().collect();
         for id in &distinct {
             let Some(task) = find(*id) else {
-                return Law::Conservation.violated(format!("acknowledged task {id} is lost"));
+                return Invariant::Conservation.violated(format!("acknowledged task {id} is lost"));
             };
             if !task.state.is_final() {
                 let message = format!("acknowledged task {id} is still {}", task.state);
-                return Law::Liveness.violated(message);
+                return Invariant::Liveness.violated(message);
             }
             if self.state(*id) != Some(task.state) {
                 let message = format!("{id} is {}, which contradicts its events", task.state);
-                return Law::Conservation.violated(message);
+                return Invariant::Conservation.violated(message);
             }
             // With result attestation, each node has its own attempt limit.
             if task.spec.liars_max == 0 && task.failures > task.spec.retry.attempts_max {
                 let message = format!("{id} failed {} times", task.failures);
-                return Law::Conservation.violated(message);
+                return Invariant::Conservation.violated(message);
             }
             if task.state == TaskState::Completed && task.result.as_ref() != self.expected.get(id) {
                 let message = format!("{id} has the result of another input");
-                return Law::Conservation.violated(message);
+                return Invariant::Conservation.violated(message);
             }
         }
         let known = u64::try_from(self.entries.len()).unwrap_or(u64::MAX);
         if counted != known {
             let message = format!("the state counts {counted} tasks, but the log has {known}");
-            return Law::Conservation.violated(message);
+            return Invariant::Conservation.violated(message);
         }
         Ok(())
     }

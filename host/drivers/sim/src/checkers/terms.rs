@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_types::{NodeId, Term};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Terms(BTreeMap<NodeId, Term>);
@@ -18,7 +18,7 @@ impl Terms {
 
     pub(crate) fn started(&self, node: NodeId, term: Term) -> Verdict {
         match self.0.get(&node) {
-            Some(known) if *known > term => Law::DurableVote
+            Some(known) if *known > term => Invariant::DurableVote
                 .violated(format!("{node} was in term {known} but restarted in term {term}")),
             Some(_) | None => Ok(()),
         }
@@ -39,6 +39,6 @@ mod tests {
         assert_eq!(checker.started(NodeId(1), Term(3)), Ok(()));
         assert_eq!(checker.started(NodeId(2), Term(0)), Ok(()));
         let back = checker.started(NodeId(1), Term(2));
-        assert_violates(back, Law::DurableVote);
+        assert_violates(back, Invariant::DurableVote);
     }
 }

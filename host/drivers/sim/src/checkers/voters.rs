@@ -13,7 +13,7 @@ use quorate_storage::Record;
 use quorate_types::quorum::majority;
 use quorate_types::{Index, NodeId, Term};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 /// One voter set, or two during joint consensus.
 pub(crate) type Sets = Vec<BTreeSet<NodeId>>;
@@ -67,7 +67,8 @@ impl Voters {
         if follows {
             return Ok(());
         }
-        Law::Membership.violated(format!("voters changed from {before:?} to {sets:?} at {index}"))
+        Invariant::Membership
+            .violated(format!("voters changed from {before:?} to {sets:?} at {index}"))
     }
 
     /// Checks a node's reply that the voters are exactly `voters`.
@@ -76,7 +77,8 @@ impl Voters {
             return Ok(());
         }
         let now = &self.current.1;
-        Law::ReadYourWrites.violated(format!("acknowledged voters {voters:?}, but found {now:?}"))
+        Invariant::ReadYourWrites
+            .violated(format!("acknowledged voters {voters:?}, but found {now:?}"))
     }
 
     /// Checks that a leader is or was a voter.
@@ -85,7 +87,8 @@ impl Voters {
             return Ok(());
         }
         let now = &self.current.1;
-        Law::Membership.violated(format!("{node} leads term {term}, but the voters are {now:?}"))
+        Invariant::Membership
+            .violated(format!("{node} leads term {term}, but the voters are {now:?}"))
     }
 
     /// The configurations that may be in effect.
@@ -118,14 +121,14 @@ mod tests {
         let (three, five) = (set([1, 2, 3]), set([1, 2, 3, 4, 5]));
         let mut checker = Voters::new(three.clone());
         assert_eq!(checker.applied(Index(1), &vec![three.clone()]), Ok(()));
-        assert_violates(checker.acknowledged(&five), Law::ReadYourWrites);
+        assert_violates(checker.acknowledged(&five), Invariant::ReadYourWrites);
         assert_eq!(checker.applied(Index(5), &vec![three.clone(), five.clone()]), Ok(()));
         assert_eq!(checker.applied(Index(6), &vec![five.clone()]), Ok(()));
         assert_eq!(checker.acknowledged(&five), Ok(()));
         let at_once = vec![set([3, 4, 5])];
-        assert_violates(checker.applied(Index(7), &at_once), Law::Membership);
+        assert_violates(checker.applied(Index(7), &at_once), Invariant::Membership);
         let even = vec![set([3, 4, 5]), set([1, 2])];
-        assert_violates(checker.applied(Index(8), &even), Law::Membership);
+        assert_violates(checker.applied(Index(8), &even), Invariant::Membership);
     }
 
     #[test]
@@ -140,6 +143,6 @@ mod tests {
         assert!(checker.have_quorum_without(&set([1, 2])), "the later set has a quorum");
         assert!(!checker.have_quorum_without(&set([4, 5])));
         assert_eq!(checker.check_leader(NodeId(4), Term(2)), Ok(()));
-        assert_violates(checker.check_leader(NodeId(9), Term(2)), Law::Membership);
+        assert_violates(checker.check_leader(NodeId(9), Term(2)), Invariant::Membership);
     }
 }

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::GroupId;
-use quorate_types::kv::{Changes, Revision, What};
+use quorate_types::kv::{Changes, KvEvent, Revision};
 
-use crate::invariant::{Law, Verdict};
+use crate::invariant::{Invariant, Verdict};
 
 /// One watch, across all the nodes that it resumes on.
 struct Watcher {
@@ -59,13 +59,13 @@ impl Watches {
             return Ok(());
         }
         let (subject, seen) = (&watcher.subject, watcher.seen);
-        Law::Watch.violated(format!(
+        Invariant::Watch.violated(format!(
             "a watch of {subject} at {seen} got a compaction error, but is past {compacted}"
         ))
     }
 
     /// Checks a listed record against the change that wrote it.
-    pub(crate) fn listed(&mut self, subject: &str, at: Revision, what: &What) -> Verdict {
+    pub(crate) fn listed(&mut self, subject: &str, at: Revision, what: &KvEvent) -> Verdict {
         check_same(&mut self.first_seen, subject, at, what)
     }
 
@@ -80,7 +80,7 @@ impl Watches {
             let (at, subject) = (change.revision, &watcher.subject);
             if at <= watcher.seen || at > changes.seen {
                 let message = format!("a watch of {subject} received {at} after {}", watcher.seen);
-                return Law::Watch.violated(message);
+                return Invariant::Watch.violated(message);
             }
             watcher.seen = at;
             watcher.delivered.insert(at);
@@ -88,7 +88,7 @@ impl Watches {
         }
         if changes.seen < watcher.seen {
             let message = format!("a watch of {} regressed to {}", watcher.subject, changes.seen);
-            return Law::Watch.violated(message);
+            return Invariant::Watch.violated(message);
         }
         watcher.seen = changes.seen;
         Ok(())
@@ -106,7 +106,7 @@ impl Watches {
             for at in due.chain(all).filter(is_due) {
                 if !delivered.contains(at) {
                     let problem = if at <= seen { "skipped" } else { "not reached" };
-                    return Law::Watch
+                    return Invariant::Watch
                         .violated(format!("a watch of {subject} has {problem} change {at}"));
                 }
             }
@@ -116,20 +116,25 @@ impl Watches {
 }
 
 /// Checks that a change equals its first delivery.
-fn check_same(first_seen: &mut ChangeTexts, subject: &str, at: Revision, what: &What) -> Verdict {
+fn check_same(
+    first_seen: &mut ChangeTexts,
+    subject: &str,
+    at: Revision,
+    what: &KvEvent,
+) -> Verdict {
     let text = describe(what);
     let first = first_seen.entry((subject.to_owned(), at)).or_insert_with(|| text.clone());
     if *first == text {
         return Ok(());
     }
-    Law::Watch.violated(format!("change {at} of {subject} is both {first} and {text}"))
+    Invariant::Watch.violated(format!("change {at} of {subject} is both {first} and {text}"))
 }
 
-fn describe(what: &What) -> String {
+fn describe(what: &KvEvent) -> String {
     match what {
-        What::Put(record) => format!("{}={:?}", record.key, record.value.0),
-        What::Deleted { key, expired } => format!("{key} gone, {expired}"),
-        What::Seat { name, holder, .. } => {
+        KvEvent::Put(record) => format!("{}={:?}", record.key, record.value.0),
+        KvEvent::Deleted { key, expired } => format!("{key} gone, {expired}"),
+        KvEvent::Seat { name, holder, .. } => {
             let holder = holder.as_ref().map(|holder| (holder.lease, holder.token));
             format!("{name} held by {holder:?}")
         }
@@ -150,7 +155,7 @@ mod tests {
 
     fn changes(keys: &[(u64, &str)], seen: u64) -> Changes {
         let one = |(index, key): &(u64, &str)| {
-            let what = What::Deleted { key: (*key).into(), expired: false };
+            let what = KvEvent::Deleted { key: (*key).into(), expired: false };
             Change { revision: at(*index), what }
         };
         Changes { changes: keys.iter().map(one).collect(), seen: at(seen) }
@@ -161,11 +166,11 @@ mod tests {
         let mut checker = Watches::default();
         checker.started(1, "s", at(0));
         assert_eq!(checker.delivered(1, &changes(&[(1, "a"), (3, "b")], 4)), Ok(()));
-        assert_violates(checker.delivered(1, &changes(&[(3, "b")], 5)), Law::Watch);
+        assert_violates(checker.delivered(1, &changes(&[(3, "b")], 5)), Invariant::Watch);
         checker.started(2, "s", at(2));
-        assert_violates(checker.delivered(2, &changes(&[(3, "c")], 3)), Law::Watch);
+        assert_violates(checker.delivered(2, &changes(&[(3, "c")], 3)), Invariant::Watch);
         checker.started(3, "s", at(9));
-        assert_violates(checker.delivered(3, &changes(&[], 8)), Law::Watch);
+        assert_violates(checker.delivered(3, &changes(&[], 8)), Invariant::Watch);
     }
 
     #[test]
@@ -174,11 +179,11 @@ mod tests {
         checker.started(1, "s", at(0));
         checker.started(2, "s", at(2));
         checker.acknowledged("s", at(2));
-        assert_violates(checker.end(), Law::Watch); // Not delivered yet.
+        assert_violates(checker.end(), Invariant::Watch); // Not delivered yet.
         assert_eq!(checker.delivered(1, &changes(&[(2, "a")], 4)), Ok(()));
         assert_eq!(checker.end(), Ok(()));
         assert_eq!(checker.delivered(1, &changes(&[(5, "b")], 6)), Ok(()));
-        assert_violates(checker.end(), Law::Watch); // Watcher 2 missed the change.
+        assert_violates(checker.end(), Invariant::Watch); // Watcher 2 missed the change.
     }
 
     #[test]
@@ -189,14 +194,14 @@ mod tests {
         let deleted = changes(&[(4, "a")], 4);
         assert_eq!(checker.delivered(1, &changes(&[(2, "a"), (4, "a")], 4)), Ok(()));
         checker.compacted(GroupId(0), at(3));
-        assert_violates(checker.falls_behind(1, GroupId(0)), Law::Watch); // Not behind.
+        assert_violates(checker.falls_behind(1, GroupId(0)), Invariant::Watch); // Not behind.
         assert_eq!(checker.falls_behind(2, GroupId(0)), Ok(()));
         assert_eq!(checker.listed("s", at(4), &deleted.changes[0].what), Ok(()));
         let verdict = checker.listed("s", at(2), &changes(&[(2, "b")], 2).changes[0].what);
-        assert_violates(verdict, Law::Watch);
+        assert_violates(verdict, Invariant::Watch);
         checker.started(2, "s", at(4));
         assert_eq!(checker.end(), Ok(()), "the list covers the gap");
         assert_eq!(checker.delivered(1, &changes(&[(5, "a")], 5)), Ok(()));
-        assert_violates(checker.end(), Law::Watch); // Later changes must be delivered.
+        assert_violates(checker.end(), Invariant::Watch); // Later changes must be delivered.
     }
 }

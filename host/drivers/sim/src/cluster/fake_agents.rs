@@ -7,13 +7,13 @@ use std::time::Duration;
 use crate::runtime::SimRuntime;
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_kernel::{Fit, Preparation, Unfit, WorkFault, WorkOrder};
-use quorate_runtime::{BlobExchange, Guests};
+use quorate_kernel::{Preparation, PreparationError, PreparedComponent, WorkFailure, WorkOrder};
+use quorate_runtime::{BlobExchange, PluginHost};
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::progress::{Listener, Word};
+use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::rng::Rng;
-use quorate_types::service::Pending;
-use quorate_types::{Digest, Payload, Refusal};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{Digest, Payload, RequestError};
 
 use crate::disk::SimDisk;
 use crate::network::SimTransport;
@@ -66,11 +66,15 @@ impl FakeAgents {
     }
 }
 
-impl Guests for FakeAgents {
-    fn run(&self, order: WorkOrder, listener: Listener) -> Pending<Result<Payload, WorkFault>> {
+impl PluginHost for FakeAgents {
+    fn run(
+        &self,
+        order: WorkOrder,
+        listener: Listener,
+    ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let (duration_ms, fails, retry) = {
             let mut rng = locked(&self.rng);
-            (5 + rng.below(96), rng.chance(self.fault_ppm), rng.chance(900_000))
+            (5 + rng.below(96), rng.bernoulli(self.fault_ppm), rng.bernoulli(900_000))
         };
         if let (None, Payload::Inline(body), false) =
             (order.task, &order.input, self.ended.load(Ordering::Relaxed))
@@ -79,15 +83,18 @@ impl Guests for FakeAgents {
         }
         let blobs = self.blobs.clone();
         Box::pin(async move {
-            listener(Word::Begun).ok();
+            listener(AgentUpdate::Started).ok();
             SimRuntime::sleep(Duration::from_millis(duration_ms)).await;
             if fails {
-                return Err(WorkFault { retry, ..WorkFault::passing("drawn to fail".to_owned()) });
+                return Err(WorkFailure {
+                    retry,
+                    ..WorkFailure::retryable("drawn to fail".to_owned())
+                });
             }
             let input = match order.input {
                 Payload::Inline(input) => input,
                 Payload::Blob { digest, .. } => {
-                    let absent = |error: Refusal| WorkFault::passing(error.to_string());
+                    let absent = |error: RequestError| WorkFailure::retryable(error.to_string());
                     blobs.get(digest).await.map_err(absent)?
                 }
             };
@@ -95,11 +102,15 @@ impl Guests for FakeAgents {
         })
     }
 
-    fn prepare(&self, _preparation: Preparation, _component: Bytes) -> Pending<Result<Fit, Unfit>> {
-        Box::pin(async { Ok(Fit::default()) })
+    fn prepare(
+        &self,
+        _preparation: Preparation,
+        _component: Bytes,
+    ) -> ReplyFuture<Result<PreparedComponent, PreparationError>> {
+        Box::pin(async { Ok(PreparedComponent::default()) })
     }
 
-    fn keep_learnt(&self, _state: Bytes) -> Pending<()> {
+    fn save_policy_state(&self, _state: Bytes) -> ReplyFuture<()> {
         Box::pin(async {})
     }
 }

@@ -8,19 +8,22 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_dispatch::NativeSource;
-use quorate_kernel::{Kernel, KernelConfig, LEASE_TERM, LocalAgent, MemberInfo, WEIGHT_DEFAULT};
+use quorate_kernel::{
+    Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo, WEIGHT_DEFAULT,
+};
 use quorate_ledger::Ledger;
 use quorate_raft::{Observer, Profile, RaftOptions};
-use quorate_runtime::boot::{Admitted, Kept, Network, NoteFormers};
+use quorate_runtime::boot::{Admitted, Connector, OnFormerMembers, OpenedDir};
 use quorate_runtime::queue::Queue;
-use quorate_runtime::{Contact, Crank, Dial, Listener, Parts};
+use quorate_runtime::{Contact, Dial, DiscoveryObserver, EventLoop, Parts};
 use quorate_storage::{DirectoryId, Identity};
-use quorate_types::plugin::Seal;
+use quorate_types::plugin::SignatureStatus;
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::text::told;
+use quorate_types::text::error_chain;
 use quorate_types::{
-    CapabilitySet, Door as _, Era, EventKind, Faults, GroupId, Inbox, Index, NodeId, Term,
+    CapabilitySet, EventKind, Faults, Generation, GroupId, Inbox, Index, NodeId, NodeService as _,
+    Term,
 };
 
 use super::node::{
@@ -28,7 +31,7 @@ use super::node::{
 };
 use crate::cluster::fake_agents::FakeAgents;
 use crate::disk::SimDisk;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::network::SimTransport;
 use crate::runtime::{self, SimRuntime};
 use crate::sync::locked;
@@ -73,7 +76,7 @@ impl NodeIncarnation {
             world.count(|stats| stats.rejected += 1);
             *locked(&self.health) = Health::Unrecoverable;
         } else {
-            world.report(Law::Recovery, format!("{id} exited unexpectedly: {reason}"));
+            world.report(Invariant::Recovery, format!("{id} exited unexpectedly: {reason}"));
         }
         self.ended.store(true, Ordering::Relaxed);
         self.env.end_process(id);
@@ -84,16 +87,16 @@ impl NodeIncarnation {
         self.log.get_or_init(|| storage.log.clone());
         let boot = self.rng.next_u64();
         let admitted =
-            storage.admit(self, boot, |post| post).await.map_err(|error| told(&error))?;
+            storage.admit(self, boot, |post| post).await.map_err(|error| error_chain(&error))?;
         self.may_be_rejected.store(false, Ordering::Relaxed);
         let before = std::mem::replace(&mut *locked(&self.health), Health::Healthy);
         let handle = self.start(&admitted).await?;
         self.env.world.count(|stats| stats.repaired += u64::from(before == Health::Repairing));
         locked(&self.env.all_handles).insert(self.id, (self.number, handle.clone()));
         let check_running = || {
-            let refused = admitted.desk.failure().map(|error| told(error));
+            let refused = admitted.admission.failure().map(|error| error_chain(error));
             refused
-                .or_else(|| admitted.log.failure().map(|error| told(&*error)))
+                .or_else(|| admitted.log.failure().map(|error| error_chain(&*error)))
                 .map_or(Ok(()), Err)
         };
         // A load balancer checks readiness before it routes clients to a node.
@@ -111,7 +114,7 @@ impl NodeIncarnation {
         *locked(&self.health) = Health::Stopped;
         drop(locked(&self.env.handles).remove(&self.id));
         handle.stop().await;
-        admitted.log.close().await.map_err(|error| told(&error))?;
+        admitted.log.close().await.map_err(|error| error_chain(&error))?;
         self.signal.close();
         std::future::pending().await
     }
@@ -120,19 +123,20 @@ impl NodeIncarnation {
         !self.env.initial_voters.contains(&self.id)
     }
 
-    async fn open(&mut self) -> Result<Kept<SimRuntime, SimDisk>, String> {
+    async fn open(&mut self) -> Result<OpenedDir<SimRuntime, SimDisk>, String> {
         let identity = Identity {
             cluster: "sim".to_owned(),
             node: self.id,
             peer: peer_of(self.id),
             directory: DirectoryId(u128::from(self.rng.next_u64()).to_le_bytes()),
-            era: (!self.joins()).then_some(Era::FIRST),
+            generation: (!self.joins()).then_some(Generation::FIRST),
         };
         let (dir, incarnation) = ((self.disk.clone(), identity), &*self);
-        let storage = Kept::open(dir, SEGMENT_BYTES, &incarnation.faults, incarnation, |damage| {
-            incarnation.report_corruption(damage)
-        });
-        storage.await.map_err(|error| told(&error))
+        let storage =
+            OpenedDir::open(dir, SEGMENT_BYTES, &incarnation.faults, incarnation, |damage| {
+                incarnation.report_corruption(damage)
+            });
+        storage.await.map_err(|error| error_chain(&error))
     }
 
     /// Records corruption. If the node caused it, a repair must not hide the violation.
@@ -141,7 +145,7 @@ impl NodeIncarnation {
         if self.disk.is_corrupt() {
             world.fault(&message, 0);
         } else {
-            world.report(Law::Recovery, message);
+            world.report(Invariant::Recovery, message);
         }
         world.set_stable(BTreeSet::new());
         self.may_be_rejected.store(false, Ordering::Relaxed);
@@ -168,7 +172,7 @@ impl NodeIncarnation {
         let (ended, disk, health) =
             (Arc::clone(&self.ended), self.disk.clone(), Arc::clone(&self.health));
         let tap = |inner| CheckedObserver { inner, world: world.clone(), id, ended, disk, health };
-        let groups = admitted.start(options, tap).await.map_err(|error| told(&error))?;
+        let groups = admitted.start(options, tap).await.map_err(|error| error_chain(&error))?;
         for raft in knobs.layout.groups().filter_map(|group| groups.get(group)) {
             let status = raft.status();
             world.started(id, status.group, status.term);
@@ -176,11 +180,13 @@ impl NodeIncarnation {
         let (ended, blobs, seed) =
             (Arc::clone(&self.ended), admitted.blobs.clone(), self.rng.next_u64());
         let guests = Arc::new(FakeAgents::new(world, ended, blobs.clone(), seed, knobs.fault_ppm));
-        let (mailbox, wire) = (admitted.mailbox.clone(), admitted.wire.clone());
+        let (mailbox, wire) = (admitted.mailbox.clone(), admitted.network.clone());
         let wall = Arc::new(move || runtime::wall(id));
-        let (parts, config) =
-            (Parts { mailbox, groups, blobs, wire, guests, wall }, self.kernel_config());
-        Ok(Crank::start(parts, |now| Kernel::new(config, Box::new(NativeSource), now)))
+        let (parts, config) = (
+            Parts { mailbox, groups, blobs, network: wire, plugins: guests, wall },
+            self.kernel_config(),
+        );
+        Ok(EventLoop::start(parts, |now| Kernel::new(config, Box::new(NativeSource), now)))
     }
 
     fn kernel_config(&mut self) -> KernelConfig {
@@ -196,8 +202,8 @@ impl NodeIncarnation {
             slots: SLOTS,
             weight: WEIGHT_DEFAULT,
             plugin: "worker".to_owned(),
-            seal: Seal::Needless,
-            limited: false,
+            signature: SignatureStatus::NotRequired,
+            fixed_capabilities: false,
         };
         KernelConfig {
             node: self.id,
@@ -208,23 +214,23 @@ impl NodeIncarnation {
             seed: self.rng.next_u64(),
             agents: vec![agent],
             supervisors: Vec::new(),
-            lease_term: LEASE_TERM,
+            lease_ttl: LEASE_TTL_DEFAULT,
             spans_sites: self.env.knobs.profile == Profile::Wan,
-            raises_when_founding: true,
-            spreads_leaders: true,
+            raise_level_on_bootstrap: true,
+            balance_leaders: true,
             records_decisions: true,
             signer: signer_of(self.id),
-            learnt: Vec::new(),
+            policy_state: Vec::new(),
             faults: self.faults.clone(),
         }
     }
 }
 
-impl Network for NodeIncarnation {
-    type Wire = SimTransport;
+impl Connector for NodeIncarnation {
+    type Network = SimTransport;
     type Error = Infallible;
 
-    fn file(&self) -> BTreeMap<NodeId, Contact> {
+    fn configured_members(&self) -> BTreeMap<NodeId, Contact> {
         let contact = |id| Contact { peer: peer_of(id), address: address_of(id).to_string() };
         self.config_members.iter().map(|id| (*id, contact(*id))).collect()
     }
@@ -232,7 +238,7 @@ impl Network for NodeIncarnation {
     async fn connect(
         &self,
         inbox: impl Inbox,
-        _note_formers: NoteFormers,
+        _note_formers: OnFormerMembers,
     ) -> Result<(SimTransport, Dial), Infallible> {
         let (id, network) = (self.id, self.env.network.clone());
         let wire = network.transport(id);
@@ -248,7 +254,7 @@ impl Network for NodeIncarnation {
 
 /// Copies Raft's notifications for the event loop to the checkers, until the incarnation ends.
 struct CheckedObserver {
-    inner: Listener<SimTransport>,
+    inner: DiscoveryObserver<SimTransport>,
     world: World,
     id: NodeId,
     ended: Arc<AtomicBool>,
@@ -303,7 +309,7 @@ impl Observer for CheckedObserver {
             if self.disk.has_failed() {
                 self.world.fault(&message, 0);
             } else {
-                self.world.report(Law::Stopped, message);
+                self.world.report(Invariant::Stopped, message);
             }
             self.world.set_stable(BTreeSet::new());
             *locked(&self.health) = Health::Stopped;

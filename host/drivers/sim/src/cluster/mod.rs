@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use quorate_types::NodeId;
-use quorate_types::quorum::spare;
+use quorate_types::quorum::fault_tolerance;
 
 use crate::cluster::node::{SimHandle, SimNode};
 use crate::sync::locked;
@@ -84,7 +84,7 @@ impl Cluster {
         !is_needed
             && state.sets.iter().all(|set| {
                 let lost = set.iter().filter(|other| is_lost(other)).count();
-                lost == 0 || lost <= spare(set.len())
+                lost == 0 || lost <= fault_tolerance(set.len())
             })
     }
 }

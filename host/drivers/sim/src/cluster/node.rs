@@ -161,8 +161,9 @@ impl SimNode {
     /// The members in the node's log, or the last known ones if it has no member list yet.
     fn logged(&self) -> BTreeSet<NodeId> {
         let views = self.handle().map(|handle| handle.views());
-        let named = views.filter(|views| views.roster().begun());
-        let ids = named.map(|views| views.roster().members().map(|member| member.id).collect());
+        let named = views.filter(|views| views.member_list().is_seeded());
+        let ids =
+            named.map(|views| views.member_list().members().map(|member| member.id).collect());
         ids.unwrap_or_else(|| self.logged.clone())
     }
 
@@ -180,7 +181,8 @@ impl SimNode {
     }
 
     pub(crate) fn leads(&self, group: GroupId) -> bool {
-        let leads = |handle: SimHandle| handle.groups().get(group)?.status().leads.then_some(());
+        let leads =
+            |handle: SimHandle| handle.groups().get(group)?.status().is_leader.then_some(());
         self.handle().and_then(leads).is_some()
     }
 

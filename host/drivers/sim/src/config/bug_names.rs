@@ -5,8 +5,7 @@ use quorate_types::Faults;
 /// An unknown name of an injected bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown injected bug `{name}`; choose one of: {}", names().join(", "))]
-// RENAME: UnknownBug
-pub struct UnknownFault {
+pub struct UnknownBug {
     name: String,
 }
 
@@ -36,7 +35,7 @@ pub(crate) const FLAGS: [(&str, Flag); 36] = [
     ("swapped-apply", |faults| &mut faults.apply_swapped),
     ("clock-in-apply", |faults| &mut faults.clock_in_apply),
     ("applied-twice", |faults| &mut faults.applied_twice),
-    ("committed-unasked", |faults| &mut faults.committed_unasked),
+    ("committed-unasked", |faults| &mut faults.uncommitted_applied),
     ("removed-voter-counts", |faults| &mut faults.removed_voter_kept),
     ("lost-requeue", |faults| &mut faults.requeue_lost),
     ("ignored-fence", |faults| &mut faults.fence_ignored),
@@ -47,9 +46,9 @@ pub(crate) const FLAGS: [(&str, Flag); 36] = [
     ("keys-not-restored", |faults| &mut faults.keys_not_restored),
     ("ignored-version", |faults| &mut faults.version_ignored),
     ("halved-lease", |faults| &mut faults.lease_halved),
-    ("usurped-seat", |faults| &mut faults.seat_usurped),
+    ("usurped-seat", |faults| &mut faults.lock_stolen),
     ("skipped-changes", |faults| &mut faults.changes_skipped),
-    ("untold-compaction", |faults| &mut faults.compaction_untold),
+    ("untold-compaction", |faults| &mut faults.compaction_unreported),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;
@@ -66,8 +65,7 @@ fn names() -> Vec<String> {
 }
 
 /// Enables the bug called `name` in `faults`.
-// RENAME: inject_bug
-pub fn plant(faults: &mut Faults, name: &str) -> Result<(), UnknownFault> {
+pub fn inject_bug(faults: &mut Faults, name: &str) -> Result<(), UnknownBug> {
     if let Some((_, flag)) = FLAGS.iter().find(|(known, _)| *known == name) {
         *flag(faults) = true;
         return Ok(());
@@ -76,7 +74,7 @@ pub fn plant(faults: &mut Faults, name: &str) -> Result<(), UnknownFault> {
         let (_, field) = COUNTED.iter().find(|(known, _)| *known == name)?;
         Some((field, count.parse::<u64>().ok().filter(|count| *count > 0)?))
     });
-    let (field, count) = counted.ok_or_else(|| UnknownFault { name: name.to_owned() })?;
+    let (field, count) = counted.ok_or_else(|| UnknownBug { name: name.to_owned() })?;
     *field(faults) = Some(count);
     Ok(())
 }
@@ -102,7 +100,7 @@ mod tests {
         let names: Vec<&str> = FLAGS.iter().map(|(name, _)| *name).chain(counted).collect();
         let mut faults = Faults::none();
         for name in &names {
-            plant(&mut faults, name).unwrap();
+            inject_bug(&mut faults, name).unwrap();
         }
         assert_eq!(enabled_bugs(&faults), names);
         assert_eq!(enabled_bugs(&Faults::none()), [""; 0]);
@@ -112,8 +110,8 @@ mod tests {
     fn unknown_bug_names_are_rejected() {
         for name in ["", "late-vote", "drop-completion", "drop-completion=0", "early-vote=1x"] {
             let mut faults = Faults::none();
-            let error = UnknownFault { name: name.to_owned() };
-            assert_eq!(plant(&mut faults, name), Err(error));
+            let error = UnknownBug { name: name.to_owned() };
+            assert_eq!(inject_bug(&mut faults, name), Err(error));
             assert_eq!(faults, Faults::none());
         }
     }

@@ -4,10 +4,10 @@ pub(crate) mod bug_names;
 
 use std::collections::BTreeSet;
 
-use quorate_ledger::FEATURE_LEVEL_KNOWN;
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
-use quorate_types::{Faults, Layout};
+use quorate_types::{Faults, ShardLayout};
 
 use self::bug_names::enabled_bugs;
 use crate::runtime::Clock;
@@ -104,7 +104,7 @@ pub(crate) struct Knobs {
     pub(crate) nodes: u64,
     pub(crate) rate: u64,
     /// Either one combined group, or the system group and two or three shards.
-    pub(crate) layout: Layout,
+    pub(crate) layout: ShardLayout,
     pub(crate) sync_us_max: u64,
     pub(crate) delay_us_max: u64,
     pub(crate) loss_ppm: u32,
@@ -152,15 +152,15 @@ impl Knobs {
         let nodes = plan.nodes.unwrap_or(drawn);
         let older = match side_rng.below(16) {
             0 => Some(1),
-            1 => Some(FEATURE_LEVEL_KNOWN - 1),
+            1 => Some(FEATURE_LEVEL_SUPPORTED - 1),
             _newest => None,
         };
-        let wan = side_rng.chance(60_000) && plan.profile.is_none();
+        let wan = side_rng.bernoulli(60_000) && plan.profile.is_none();
         // Timers cost more than requests, so most KV-only seeds use the slowest profile.
-        let slow = plan.store_only && side_rng.chance(800_000);
+        let slow = plan.store_only && side_rng.bernoulli(800_000);
         let changes_kept =
             [None, None, Some(16), Some(64)][usize::try_from(side_rng.below(4)).unwrap_or(0)];
-        let log_size = if side_rng.chance(200_000) { LOG_SMALL } else { LogSize::default() };
+        let log_size = if side_rng.bernoulli(200_000) { LOG_SMALL } else { LogSize::default() };
         let drawn = 1 + rng.below(6);
         let mut pick = |choices: [u64; 3]| {
             let [a, b, c] = choices;
@@ -171,7 +171,7 @@ impl Knobs {
         let drawn = Self {
             nodes,
             rate: plan.rate.unwrap_or(drawn),
-            layout: Layout::new(shards).unwrap_or(Layout::ONE),
+            layout: ShardLayout::new(shards).unwrap_or(ShardLayout::ONE),
             sync_us_max: pick([500, 2_000, 8_000]),
             delay_us_max: pick([600, 1_500, 3_000]),
             loss_ppm: narrow(pick([0, 1_000, 10_000])),
@@ -203,7 +203,7 @@ impl Knobs {
         Self {
             nodes: 3,
             rate: 1,
-            layout: Layout::ONE,
+            layout: ShardLayout::ONE,
             sync_us_max: 1_000,
             delay_us_max: 1_500,
             loss_ppm: 0,

@@ -181,7 +181,7 @@ impl Content {
                 let mut from = 0;
                 while from < change.new.len() {
                     let to = sector_end(change.offset, from).min(change.new.len());
-                    if rng.chance(500_000) {
+                    if rng.bernoulli(500_000) {
                         put(&mut self.now, change.offset + from, &change.new[from..to]);
                     }
                     from = to;

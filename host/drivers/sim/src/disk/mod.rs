@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::{Disk, DiskFile, Faults, Open};
+use quorate_types::{Disk, DiskFile, Faults, OpenMode};
 
 use self::content::Content;
 use self::state::{DiskState, entries_in};
@@ -166,7 +166,7 @@ impl SimDisk {
 impl Disk for SimDisk {
     type File = SimFile;
 
-    async fn open(&self, path: &str, how: Open) -> io::Result<SimFile> {
+    async fn open(&self, path: &str, how: OpenMode) -> io::Result<SimFile> {
         let id = self.lock_state()?.open(path, how)?;
         let unsynced = self.skips_sync(path);
         Ok(SimFile { disk: self.clone(), id, unsynced })

@@ -5,7 +5,7 @@ use std::io;
 use std::ops::Bound;
 use std::time::Duration;
 
-use quorate_types::Open;
+use quorate_types::OpenMode;
 use quorate_types::rng::Rng;
 
 use super::content::{Content, Loss};
@@ -88,12 +88,12 @@ impl DiskState {
         Duration::from_micros(50 + self.rng.below(most)) + self.active.stall
     }
 
-    pub(super) fn open(&mut self, path: &str, how: Open) -> io::Result<u64> {
+    pub(super) fn open(&mut self, path: &str, how: OpenMode) -> io::Result<u64> {
         match (self.names.get(path).copied(), how) {
-            (Some(_), Open::New) => Err(io::ErrorKind::AlreadyExists.into()),
-            (None, Open::Existing) => Err(io::ErrorKind::NotFound.into()),
-            (Some(id), Open::Existing | Open::Any) => Ok(id),
-            (None, Open::New | Open::Any) => {
+            (Some(_), OpenMode::New) => Err(io::ErrorKind::AlreadyExists.into()),
+            (None, OpenMode::Existing) => Err(io::ErrorKind::NotFound.into()),
+            (Some(id), OpenMode::Existing | OpenMode::Any) => Ok(id),
+            (None, OpenMode::New | OpenMode::Any) => {
                 self.check_space(true)?;
                 let id = self.number();
                 self.names.insert(path.to_owned(), id);
@@ -164,7 +164,7 @@ impl DiskState {
         self.names = self.durable.clone();
         let mut numbers: Vec<u64> = self.contents.values().flat_map(Content::unsynced).collect();
         numbers.sort_unstable();
-        let loss = if self.rng.chance(500_000) {
+        let loss = if self.rng.bernoulli(500_000) {
             Loss::Scattered
         } else {
             let kept = self.rng.below(u64::try_from(numbers.len()).unwrap_or(0) + 1);
@@ -258,11 +258,11 @@ mod tests {
     fn power_loss_keeps_prefix_of_directory_changes() {
         let left = |seed: u64| {
             let mut state = DiskState::new(seed, 100);
-            state.open("dir/kept", Open::New).unwrap();
+            state.open("dir/kept", OpenMode::New).unwrap();
             state.sync_dir("dir");
-            state.open("dir/new", Open::New).unwrap();
+            state.open("dir/new", OpenMode::New).unwrap();
             state.rename("dir/new", "dir/kept").unwrap();
-            state.open("other/new", Open::New).unwrap();
+            state.open("other/new", OpenMode::New).unwrap();
             state.sync_dir("elsewhere");
             state.crash();
             state.names.into_iter().map(|(name, id)| format!("{name} {id}")).collect::<Vec<_>>()

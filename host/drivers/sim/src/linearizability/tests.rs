@@ -16,7 +16,7 @@ struct Register;
 
 impl Model for Register {
     type State = u8;
-    type Act = RegisterOp;
+    type Op = RegisterOp;
 
     fn initial() -> u8 {
         0
@@ -49,7 +49,7 @@ impl Specification for Oracle {
 }
 
 fn done(start: u64, end: u64, op: RegisterOp) -> Operation<RegisterOp> {
-    Operation { begin: start, end: Some(end), act: op }
+    Operation { start, end: Some(end), op }
 }
 
 #[test]
@@ -59,7 +59,7 @@ fn read_may_see_concurrent_write_and_must_see_finished_one() {
     assert_eq!(check::<Register>(&[write, done(2, 3, RegisterOp::Read(7))]), Ok(()));
     assert_eq!(check::<Register>(&[write, done(5, 6, RegisterOp::Read(7))]), Ok(()));
     let stale = check::<Register>(&[write, done(5, 6, RegisterOp::Read(0))]);
-    assert_eq!(stale, Err(Counterexample { order: vec![0], on: 1 }));
+    assert_eq!(stale, Err(Counterexample { order: vec![0], rejected: 1 }));
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn two_reads_do_not_go_back_in_time() {
 
 #[test]
 fn unanswered_write_may_happen_late_or_never() {
-    let write = Operation { begin: 1, end: None, act: RegisterOp::Write(7) };
+    let write = Operation { start: 1, end: None, op: RegisterOp::Write(7) };
     let reads = |values: [u8; 2]| {
         [write, done(2, 3, RegisterOp::Read(values[0])), done(8, 9, RegisterOp::Read(values[1]))]
     };
@@ -86,7 +86,7 @@ fn unanswered_write_may_happen_late_or_never() {
 
 #[test]
 fn unanswered_no_op_may_take_effect_later() {
-    let late = Operation { begin: 1, end: None, act: RegisterOp::Write(0) };
+    let late = Operation { start: 1, end: None, op: RegisterOp::Write(0) };
     let operations = [late, done(2, 3, RegisterOp::Write(7)), done(4, 5, RegisterOp::Read(0))];
     assert_eq!(check::<Register>(&operations), Ok(()));
 }
@@ -117,7 +117,7 @@ fn drawn(rng: &mut Rng) -> (Vec<Operation<RegisterOp>>, Actions) {
             }
         };
         state = Register::step(&state, &op).unwrap();
-        if rng.chance(60_000) {
+        if rng.bernoulli(60_000) {
             op = match op {
                 RegisterOp::Read(_) => RegisterOp::Read(small(rng)),
                 RegisterOp::Exchange { from, to, done } => {
@@ -133,7 +133,7 @@ fn drawn(rng: &mut Rng) -> (Vec<Operation<RegisterOp>>, Actions) {
         if let Some((start, op)) = left {
             // A final write is always valid, so for the reference checker it equals a lost one.
             let end = (!matches!(op, RegisterOp::Write(_))).then_some(1_000);
-            operations.push(Operation { begin: start, end, act: op });
+            operations.push(Operation { start, end, op });
             actions.push((caller, Action::Response(op)));
         }
     }
@@ -171,21 +171,21 @@ fn checks_long_history_quickly() {
 #[test]
 fn step_limit_is_distinct_from_invalid_history() {
     let writes =
-        (0..16).map(|value| Operation { begin: 1, end: None, act: RegisterOp::Write(value) });
+        (0..16).map(|value| Operation { start: 1, end: None, op: RegisterOp::Write(value) });
     let mut operations: Vec<_> = writes.collect();
     operations.push(done(20, 21, RegisterOp::Read(99)));
-    assert_eq!(check_within::<Register>(&operations, 10_000), None);
+    assert_eq!(check_bounded::<Register>(&operations, 10_000), None);
     operations.truncate(3);
     operations.push(done(20, 21, RegisterOp::Read(99)));
-    let found = check_within::<Register>(&operations, 10_000);
-    assert_eq!(found.map(|found| found.map_err(|best| best.on)), Some(Err(3)));
+    let found = check_bounded::<Register>(&operations, 10_000);
+    assert_eq!(found.map(|found| found.map_err(|best| best.rejected)), Some(Err(3)));
 }
 
 #[test]
 fn unanswered_operations_that_change_nothing_do_not_hide_a_bad_history() {
-    let idle = Operation { begin: 1, end: None, act: RegisterOp::Write(0) };
+    let idle = Operation { start: 1, end: None, op: RegisterOp::Write(0) };
     let mut operations = vec![idle; 40];
     operations.push(done(20, 21, RegisterOp::Read(99)));
-    let found = check_within::<Register>(&operations, 100);
-    assert_eq!(found, Some(Err(Counterexample { order: Vec::new(), on: 40 })));
+    let found = check_bounded::<Register>(&operations, 100);
+    assert_eq!(found, Some(Err(Counterexample { order: Vec::new(), rejected: 40 })));
 }

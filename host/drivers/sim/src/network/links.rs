@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_types::rng::Rng;
-use quorate_types::{Gone, Lane, NodeId, SendError, WireEvent};
+use quorate_types::{DisconnectReason, Lane, NetworkEvent, NodeId, SendError};
 
 use super::{DELAY_US_MIN, SharedInbox};
 use crate::config::Knobs;
@@ -38,7 +38,7 @@ pub(super) struct Port {
     pub(super) incarnation: u64,
     pub(super) inbox: Option<SharedInbox>,
     /// Connection events not yet delivered to the node, in order.
-    pub(super) events: VecDeque<WireEvent>,
+    pub(super) events: VecDeque<NetworkEvent>,
 }
 
 pub(super) struct Links {
@@ -115,7 +115,7 @@ impl Links {
         let rejected: Vec<NodeId> = rejected.collect();
         let mut notified: BTreeSet<NodeId> = rejected
             .into_iter()
-            .flat_map(|other| self.disconnect((node, other), Gone::Closed))
+            .flat_map(|other| self.disconnect((node, other), DisconnectReason::Closed))
             .collect();
         notified.append(&mut self.connect());
         notified
@@ -133,7 +133,7 @@ impl Links {
                 self.connections += 1;
                 for (node, peer) in links {
                     self.up.insert((node, peer), self.connections);
-                    self.push_event(node, WireEvent::PeerUp(peer));
+                    self.push_event(node, NetworkEvent::PeerUp(peer));
                     notified.insert(node);
                 }
             }
@@ -166,7 +166,12 @@ impl Links {
     }
 
     /// Closes one end of a connection, unless it is already closed.
-    pub(super) fn break_end(&mut self, link: Link, connection: u64, how: Gone) -> BTreeSet<NodeId> {
+    pub(super) fn break_end(
+        &mut self,
+        link: Link,
+        connection: u64,
+        how: DisconnectReason,
+    ) -> BTreeSet<NodeId> {
         let (node, peer) = link;
         if self.up.get(&link) != Some(&connection) {
             return BTreeSet::new();
@@ -174,17 +179,25 @@ impl Links {
         self.up.remove(&link);
         // If the peer has restarted, a redial reaches it instead of being refused.
         let is_back = self.ports.get(&peer).is_some_and(|port| port.inbox.is_some());
-        let how = if how == Gone::Refused && is_back { Gone::Closed } else { how };
-        self.push_event(node, WireEvent::PeerGone(peer, how));
+        let how = if how == DisconnectReason::Refused && is_back {
+            DisconnectReason::Closed
+        } else {
+            how
+        };
+        self.push_event(node, NetworkEvent::PeerDown(peer, how));
         BTreeSet::from([node])
     }
 
     /// Closes both ends of a connection, if there is one.
-    pub(super) fn disconnect(&mut self, (one, other): Link, how: Gone) -> BTreeSet<NodeId> {
+    pub(super) fn disconnect(
+        &mut self,
+        (one, other): Link,
+        how: DisconnectReason,
+    ) -> BTreeSet<NodeId> {
         let mut notified = BTreeSet::new();
         for (node, peer) in [(one, other), (other, one)] {
             if self.up.remove(&(node, peer)).is_some() {
-                self.push_event(node, WireEvent::PeerGone(peer, how));
+                self.push_event(node, NetworkEvent::PeerDown(peer, how));
                 notified.insert(node);
             }
         }
@@ -192,12 +205,16 @@ impl Links {
     }
 
     /// Closes the peers' ends of all connections to `node`, which does not notice yet.
-    pub(super) fn close_at_peers(&mut self, node: NodeId, how: Gone) -> BTreeSet<NodeId> {
+    pub(super) fn close_at_peers(
+        &mut self,
+        node: NodeId,
+        how: DisconnectReason,
+    ) -> BTreeSet<NodeId> {
         let ends = self.ends_at_peers(node);
         ends.into_iter().flat_map(|end| self.break_end(end.link, end.connection, how)).collect()
     }
 
-    fn push_event(&mut self, node: NodeId, event: WireEvent) {
+    fn push_event(&mut self, node: NodeId, event: NetworkEvent) {
         if let Some(port) = self.ports.get_mut(&node)
             && port.inbox.is_some()
         {
@@ -219,14 +236,14 @@ impl Links {
         };
         let is_there = self.ports.get(&to).is_some_and(|port| port.inbox.is_some());
         let loss_ppm = self.loss_ppm;
-        if !is_there || self.cuts.contains(&(from, to)) || self.rng.chance(loss_ppm) {
+        if !is_there || self.cuts.contains(&(from, to)) || self.rng.bernoulli(loss_ppm) {
             return Ok(None);
         }
         let repeat_ppm = match lane {
             Lane::Append | Lane::Vote | Lane::Snapshot => self.repeat_ppm,
             Lane::Gossip | Lane::Call | Lane::Control | Lane::Blob => 0,
         };
-        let copies = 1 + usize::from(self.rng.chance(repeat_ppm));
+        let copies = 1 + usize::from(self.rng.bernoulli(repeat_ppm));
         let more_us = self.slow.get(&(from, to)).copied().unwrap_or(0);
         let spread = self.delay_us_max - DELAY_US_MIN + more_us;
         let delay = DELAY_US_MIN + more_us + self.rng.below(spread);

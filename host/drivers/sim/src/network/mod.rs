@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime as _, Mpsc as _, MpscReceiver as _};
-use quorate_types::service::Borrowed;
-use quorate_types::{Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
+use quorate_types::service::BorrowedFuture;
+use quorate_types::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, NodeId, SendError};
 
 use self::links::{ConnectionEnd, LaneId, Link, Links, Packet};
 use crate::config::Knobs;
@@ -30,11 +30,11 @@ type SharedInbox = Arc<dyn AnyInbox>;
 
 /// A type-erased inbox, because a node uses a different inbox type during repair.
 trait AnyInbox: Send + Sync {
-    fn take(&self, event: WireEvent) -> Borrowed<'_, ()>;
+    fn take(&self, event: NetworkEvent) -> BorrowedFuture<'_, ()>;
 }
 
 impl<I: Inbox> AnyInbox for I {
-    fn take(&self, event: WireEvent) -> Borrowed<'_, ()> {
+    fn take(&self, event: NetworkEvent) -> BorrowedFuture<'_, ()> {
         Box::pin(self.deliver(event))
     }
 }
@@ -99,12 +99,16 @@ impl SimNetwork {
         };
         drop((inbox, lanes)); // Outside the lock: an inbox holds a transport of this network.
         for end in ends {
-            self.close_later(end, Gone::Refused);
+            self.close_later(end, DisconnectReason::Refused);
         }
     }
 
     /// Closes one end of a connection after the frames in flight, unless its node is paused.
-    fn close_later(&self, ConnectionEnd { link, connection, latency }: ConnectionEnd, how: Gone) {
+    fn close_later(
+        &self,
+        ConnectionEnd { link, connection, latency }: ConnectionEnd,
+        how: DisconnectReason,
+    ) {
         let network = self.clone();
         drop(runtime::spawn_at(link.0, async move {
             // Two sleeps, so that a resumed node first reads the frames that arrived meanwhile.
@@ -151,7 +155,7 @@ impl SimNetwork {
                 let mut state = locked(&network.state);
                 for link in links {
                     if state.generation >= generation && state.cuts.contains(&link) {
-                        notified.append(&mut state.disconnect(link, Gone::Timeout));
+                        notified.append(&mut state.disconnect(link, DisconnectReason::Timeout));
                     }
                 }
             }
@@ -214,12 +218,12 @@ impl SimNetwork {
                 if state.generation < generation || !state.paused.contains(&node) {
                     return;
                 }
-                (state.close_at_peers(node, Gone::Timeout), state.ends_of(node))
+                (state.close_at_peers(node, DisconnectReason::Timeout), state.ends_of(node))
             };
             network.notify(notified);
             // The node first reads the frames that arrived before the timeout.
             for end in ends {
-                network.close_later(end, Gone::Timeout);
+                network.close_later(end, DisconnectReason::Timeout);
             }
         }));
     }
@@ -260,9 +264,9 @@ impl SimNetwork {
                 (event, inbox)
             };
             let kind = match &event {
-                WireEvent::PeerUp(_) => "peer-up",
-                WireEvent::PeerGone(..) => "peer-gone",
-                WireEvent::Frame { .. } => "frame",
+                NetworkEvent::PeerUp(_) => "peer-up",
+                NetworkEvent::PeerDown(..) => "peer-gone",
+                NetworkEvent::Frame { .. } => "frame",
             };
             self.world.note(node, kind, (0, 0));
             inbox.take(event).await;
@@ -306,7 +310,7 @@ impl SimNetwork {
             let size = u64::try_from(packet.frame.len()).unwrap_or(u64::MAX);
             let link = from.0 * 16 + u64::from(lane.number());
             self.world.note(to, "frame", (link, size));
-            inbox.take(WireEvent::Frame { from, lane, frame: packet.frame }).await;
+            inbox.take(NetworkEvent::Frame { from, lane, frame: packet.frame }).await;
         }
     }
 
@@ -329,7 +333,7 @@ pub(crate) struct SimTransport {
     incarnation: u64,
 }
 
-impl Wire for SimTransport {
+impl Network for SimTransport {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         self.network.send(self, to, lane, frame)?;
         // Check each entry before it leaves the node's memory: here, or on its way to the disk.
@@ -343,7 +347,7 @@ impl Wire for SimTransport {
 #[cfg(test)]
 mod tests {
     use quorate_raft::Profile;
-    use quorate_runtime::repair::Ear;
+    use quorate_runtime::repair::RepairInbox;
 
     use super::*;
     use crate::config::Plan;
@@ -356,7 +360,7 @@ mod tests {
     /// Attaches an incarnation that runs no node.
     fn attach(network: &SimNetwork, node: NodeId) -> SimTransport {
         let transport = network.transport(node);
-        network.attach(node, Ear::default());
+        network.attach(node, RepairInbox::default());
         transport
     }
 
@@ -388,7 +392,7 @@ mod tests {
         };
         let plan = Plan { nodes: Some(2), ..Plan::default() };
         let (outcome, lines) = simulate(1, &plan, true, play);
-        assert_eq!(outcome.complaints, []);
+        assert_eq!(outcome.violations, []);
         let kinds = ["peer-up", "peer-gone", "frame"];
         let of_n2 = lines.iter().filter(|line| line.contains(" n2 "));
         let kinds = of_n2.filter_map(|line| kinds.iter().find(|kind| line.contains(**kind)));

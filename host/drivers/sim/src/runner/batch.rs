@@ -8,10 +8,10 @@ use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::config::Plan;
-use crate::invariant::{Law, Violation};
+use crate::invariant::{Invariant, Violation};
 use crate::runner::watchdog::Watchdog;
 use crate::runner::{Outcome, replay_hint, run_seed};
-use crate::stats::Tally;
+use crate::stats::Stats;
 use crate::sync::locked;
 
 /// One seed in this many runs twice, to check determinism.
@@ -38,8 +38,7 @@ pub struct Summary {
     /// Injected faults, excluding repeated runs.
     pub faults: u64,
     /// Workload counters, excluding repeated runs.
-    // RENAME: stats
-    pub tally: Tally,
+    pub stats: Stats,
     /// Trace events, excluding repeated runs.
     pub events: u64,
     /// The seeds that violated an invariant or were not deterministic, in ascending order.
@@ -52,17 +51,15 @@ pub struct Failure {
     /// The seed.
     pub seed: u64,
     /// The violations found.
-    // RENAME: violations
-    pub complaints: Vec<Violation>,
+    pub violations: Vec<Violation>,
     /// The command that replays the seed.
     pub command: String,
 }
 
 impl Failure {
     /// Whether the seed violated any of `invariants`.
-    // RENAME: violates
-    pub fn breaks(&self, invariants: &[Law]) -> bool {
-        self.complaints.iter().any(|violation| invariants.contains(&violation.law))
+    pub fn violates(&self, invariants: &[Invariant]) -> bool {
+        self.violations.iter().any(|violation| invariants.contains(&violation.invariant))
     }
 }
 
@@ -70,7 +67,7 @@ impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seed, command, .. } = self;
         write!(f, "seed {seed} failed; {}", replay_hint(command))?;
-        self.complaints.iter().try_for_each(|violation| write!(f, "\n  {violation}"))
+        self.violations.iter().try_for_each(|violation| write!(f, "\n  {violation}"))
     }
 }
 
@@ -78,7 +75,7 @@ impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let hours = self.simulated.as_secs_f64() / 3600.0;
         let (seeds, repeated, failed) = (self.seeds, self.repeated, self.failed.len());
-        let (faults, events, stats) = (self.faults, self.events, self.tally);
+        let (faults, events, stats) = (self.faults, self.events, self.stats);
         write!(
             f,
             "{seeds} seeds, {hours:.2} cluster-hours, {faults} faults, {repeated} runs repeated, \
@@ -92,15 +89,15 @@ impl Summary {
         self.seeds += 1;
         self.simulated += outcome.lasted;
         self.faults += outcome.faults;
-        self.tally += outcome.tally;
+        self.stats += outcome.stats;
         self.events += outcome.events;
         if let Some(again) = again {
             self.repeated += 1;
             outcome.compare(&again);
         }
-        let Outcome { seed, complaints: violations, .. } = outcome;
+        let Outcome { seed, violations, .. } = outcome;
         if !violations.is_empty() {
-            self.failed.push(Failure { seed, complaints: violations, command: plan.command(seed) });
+            self.failed.push(Failure { seed, violations, command: plan.command(seed) });
             self.failed.sort_by_key(|failure| failure.seed);
         }
     }
@@ -109,8 +106,7 @@ impl Summary {
 /// Runs `seeds` in order. `stop` is called after each seed, and can end the batch early.
 ///
 /// If a seed hangs, the process prints the replay command and aborts.
-// RENAME: run_batch
-pub fn run_many(
+pub fn run_batch(
     seeds: Range<u64>,
     plan: &Plan,
     budget: Budget,

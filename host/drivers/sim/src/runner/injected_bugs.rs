@@ -4,17 +4,16 @@
 use quorate_types::Faults;
 
 use crate::config::Plan;
-use crate::config::bug_names::plant;
-use crate::invariant::Law;
-use crate::runner::batch::{Budget, Failure, run_many};
+use crate::config::bug_names::inject_bug;
+use crate::invariant::Invariant;
+use crate::runner::batch::{Budget, Failure, run_batch};
 use crate::runner::run_seed;
 
 /// One `name seed` pair per line, written by `quorate sim injected-bugs --record`. Any change to the
 /// simulated code can alter what a seed does, and the seeds must then be recorded again.
 const RECORDED: &str = include_str!("../planted.seeds");
 /// The path of the recorded seeds, relative to the repository root.
-// RENAME: RECORDED_SEEDS_PATH
-pub const RECORD: &str = "host/drivers/sim/src/planted.seeds";
+pub const RECORDED_SEEDS_PATH: &str = "host/drivers/sim/src/planted.seeds";
 
 /// An injected bug, and the settings that expose it.
 #[derive(Clone, Copy, Debug)]
@@ -22,8 +21,7 @@ pub struct Bug {
     /// The name that `--fault` accepts.
     pub name: &'static str,
     /// The bug must violate one of these. Other violations do not count as detecting it.
-    // RENAME: invariants
-    pub laws: &'static [Law],
+    pub invariants: &'static [Invariant],
     /// Requests per second, if the seed's own rate does not expose the bug.
     pub rate: Option<u64>,
     /// Simulated seconds of fault injection.
@@ -42,7 +40,7 @@ impl Bug {
     pub fn plan(&self) -> Plan {
         let mut faults = Faults::none();
         // A test checks that every name in the table is known.
-        let known = plant(&mut faults, self.name);
+        let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
         Plan { faults, rate: self.rate, seconds: self.seconds, ..Plan::default() }
     }
@@ -52,8 +50,7 @@ impl Bug {
 #[derive(Clone, Debug)]
 pub struct Detection {
     /// The first of the bug's invariants to be violated.
-    // RENAME: invariant
-    pub law: Law,
+    pub invariant: Invariant,
     /// The lowest detecting seed among those that ran.
     pub seed: u64,
     /// The command that replays the seed.
@@ -62,12 +59,11 @@ pub struct Detection {
 
 impl Bug {
     /// Searches seeds 1 to `seeds_max` for one that detects the bug and passes without it.
-    // RENAME: find_seed
-    pub fn hunt(&self, seeds_max: u64, threads: usize) -> Option<Detection> {
+    pub fn find_seed(&self, seeds_max: u64, threads: usize) -> Option<Detection> {
         let mut first = 1;
         while first <= seeds_max {
             let found = self.first_detection(first, seeds_max, threads)?;
-            if run_seed(found.seed, &self.control()).complaints.is_empty() {
+            if run_seed(found.seed, &self.control()).violations.is_empty() {
                 return Some(found);
             }
             first = found.seed + 1;
@@ -77,15 +73,15 @@ impl Bug {
 
     fn first_detection(&self, first: u64, seeds_max: u64, threads: usize) -> Option<Detection> {
         let budget = Budget { wall: None, threads };
-        let detects = |failure: &&Failure| failure.breaks(self.laws);
-        let summary = run_many(first..seeds_max + 1, &self.plan(), budget, |summary| {
+        let detects = |failure: &&Failure| failure.violates(self.invariants);
+        let summary = run_batch(first..seeds_max + 1, &self.plan(), budget, |summary| {
             summary.failed.iter().any(|failure| detects(&failure))
         });
         let failure = summary.failed.into_iter().find(|failure| detects(&failure))?;
-        let is_expected = |invariant: &Law| self.laws.contains(invariant);
+        let is_expected = |invariant: &Invariant| self.invariants.contains(invariant);
         let invariant =
-            failure.complaints.iter().map(|violation| violation.law).find(is_expected)?;
-        Some(Detection { law: invariant, seed: failure.seed, command: failure.command })
+            failure.violations.iter().map(|violation| violation.invariant).find(is_expected)?;
+        Some(Detection { invariant, seed: failure.seed, command: failure.command })
     }
 
     /// The same plan without the bug.
@@ -94,60 +90,84 @@ impl Bug {
     }
 }
 
-const fn bug(name: &'static str, invariants: &'static [Law]) -> Bug {
-    Bug { name, laws: invariants, rate: None, seconds: 72 }
+const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { name, invariants, rate: None, seconds: 72 }
 }
 
-const fn busy(name: &'static str, invariants: &'static [Law]) -> Bug {
-    Bug { name, laws: invariants, rate: Some(100), seconds: 30 }
+const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
+    Bug { name, invariants, rate: Some(100), seconds: 30 }
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
 pub const BUGS: [Bug; 38] = [
-    bug("early-vote", &[Law::DurableVote, Law::ElectionSafety]),
-    bug("early-append", &[Law::Durability, Law::LeaderCompleteness]),
-    bug("lossy-recovery", &[Law::Durability, Law::LeaderCompleteness]),
-    busy("leader-restore", &[Law::LogMatching]),
-    bug("dropped-vote", &[Law::DurableVote, Law::ElectionSafety]),
-    busy("vote-not-carried", &[Law::DurableVote, Law::Recovery]),
-    bug("mixed-groups", &[Law::DurableVote, Law::ElectionSafety]),
-    bug("truncated-too-far", &[Law::Recovery, Law::Durability, Law::LeaderCompleteness]),
-    busy("truncated-too-little", &[Law::LogMatching]),
-    busy("recycled-as-new", &[Law::LogMatching, Law::Recovery, Law::Durability, Law::DurableVote]),
+    bug("early-vote", &[Invariant::DurableVote, Invariant::ElectionSafety]),
+    bug("early-append", &[Invariant::Durability, Invariant::LeaderCompleteness]),
+    bug("lossy-recovery", &[Invariant::Durability, Invariant::LeaderCompleteness]),
+    busy("leader-restore", &[Invariant::LogMatching]),
+    bug("dropped-vote", &[Invariant::DurableVote, Invariant::ElectionSafety]),
+    busy("vote-not-carried", &[Invariant::DurableVote, Invariant::Recovery]),
+    bug("mixed-groups", &[Invariant::DurableVote, Invariant::ElectionSafety]),
+    bug(
+        "truncated-too-far",
+        &[Invariant::Recovery, Invariant::Durability, Invariant::LeaderCompleteness],
+    ),
+    busy("truncated-too-little", &[Invariant::LogMatching]),
+    busy(
+        "recycled-as-new",
+        &[
+            Invariant::LogMatching,
+            Invariant::Recovery,
+            Invariant::Durability,
+            Invariant::DurableVote,
+        ],
+    ),
     bug(
         "trusted-cache",
-        &[Law::Durability, Law::DurableVote, Law::Recovery, Law::LeaderCompleteness],
+        &[
+            Invariant::Durability,
+            Invariant::DurableVote,
+            Invariant::Recovery,
+            Invariant::LeaderCompleteness,
+        ],
     ),
-    bug("late-redial", &[Law::Liveness]),
+    bug("late-redial", &[Invariant::Liveness]),
     bug(
         "wiped-node-votes",
-        &[Law::DurableVote, Law::Durability, Law::LeaderCompleteness, Law::ElectionSafety],
+        &[
+            Invariant::DurableVote,
+            Invariant::Durability,
+            Invariant::LeaderCompleteness,
+            Invariant::ElectionSafety,
+        ],
     ),
-    bug("unsynced-log", &[Law::Durability, Law::DurableVote, Law::Recovery]),
-    bug("unsynced-snapshot", &[Law::Recovery, Law::Durability]),
-    bug("unsynced-blob", &[Law::Blob]),
-    bug("unsynced-names", &[Law::Recovery, Law::Durability, Law::Blob]),
-    bug("snapshot-without-members", &[Law::Liveness, Law::Panic, Law::Stopped]),
-    bug("unconfirmed-read", &[Law::ReadYourWrites, Law::Linearizable]),
-    bug("swapped-apply", &[Law::StateDigest, Law::Conservation]),
-    bug("clock-in-apply", &[Law::StateDigest]),
-    bug("applied-twice", &[Law::StateDigest]),
-    bug("committed-unasked", &[Law::StateMachineSafety]),
-    bug("removed-voter-counts", &[Law::Membership]),
-    bug("lost-requeue", &[Law::Liveness, Law::Adoption]),
-    bug("ignored-fence", &[Law::Fencing]),
-    bug("reused-token", &[Law::Fencing]),
-    busy("old-epoch", &[Law::PolicyEpoch]),
-    bug("forgotten-cancel", &[Law::ReadYourWrites]),
-    bug("stale-digest", &[Law::StateDigest, Law::Recovery, Law::Stopped]),
-    Bug { rate: Some(40), ..bug("keys-not-restored", &[Law::StateDigest, Law::Idempotency]) },
-    bug("ignored-version", &[Law::Linearizable]),
-    bug("halved-lease", &[Law::Lock]),
-    bug("usurped-seat", &[Law::Lock]),
-    bug("skipped-changes", &[Law::Watch]),
-    bug("untold-compaction", &[Law::Watch]),
-    bug("drop-completion=20", &[Law::Conservation, Law::Fencing]),
-    bug("double-completion=20", &[Law::Conservation]),
+    bug("unsynced-log", &[Invariant::Durability, Invariant::DurableVote, Invariant::Recovery]),
+    bug("unsynced-snapshot", &[Invariant::Recovery, Invariant::Durability]),
+    bug("unsynced-blob", &[Invariant::Blob]),
+    bug("unsynced-names", &[Invariant::Recovery, Invariant::Durability, Invariant::Blob]),
+    bug("snapshot-without-members", &[Invariant::Liveness, Invariant::Panic, Invariant::Stopped]),
+    bug("unconfirmed-read", &[Invariant::ReadYourWrites, Invariant::Linearizable]),
+    bug("swapped-apply", &[Invariant::StateDigest, Invariant::Conservation]),
+    bug("clock-in-apply", &[Invariant::StateDigest]),
+    bug("applied-twice", &[Invariant::StateDigest]),
+    bug("committed-unasked", &[Invariant::StateMachineSafety]),
+    bug("removed-voter-counts", &[Invariant::Membership]),
+    bug("lost-requeue", &[Invariant::Liveness, Invariant::Adoption]),
+    bug("ignored-fence", &[Invariant::Fencing]),
+    bug("reused-token", &[Invariant::Fencing]),
+    busy("old-epoch", &[Invariant::PolicyEpoch]),
+    bug("forgotten-cancel", &[Invariant::ReadYourWrites]),
+    bug("stale-digest", &[Invariant::StateDigest, Invariant::Recovery, Invariant::Stopped]),
+    Bug {
+        rate: Some(40),
+        ..bug("keys-not-restored", &[Invariant::StateDigest, Invariant::Idempotency])
+    },
+    bug("ignored-version", &[Invariant::Linearizable]),
+    bug("halved-lease", &[Invariant::Lock]),
+    bug("usurped-seat", &[Invariant::Lock]),
+    bug("skipped-changes", &[Invariant::Watch]),
+    bug("untold-compaction", &[Invariant::Watch]),
+    bug("drop-completion=20", &[Invariant::Conservation, Invariant::Fencing]),
+    bug("double-completion=20", &[Invariant::Conservation]),
 ];
 
 #[cfg(test)]

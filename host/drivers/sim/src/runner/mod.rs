@@ -16,16 +16,16 @@ use crate::runtime::{SimInstant, SimRuntime, TIME_STALLED, elapsed, set_clock, s
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
-use quorate_types::{Digest, Door as _, NodeId, Request};
+use quorate_types::{Digest, NodeId, NodeService as _, Request};
 
 use crate::chaos::FaultInjector;
 use crate::chaos::schedule::{self, Fault};
 use crate::cluster::Cluster;
 use crate::cluster::node::{ClusterEnv, Handles, SimHandle, SimNode};
 use crate::config::{Knobs, Plan};
-use crate::invariant::{Law, Violation};
+use crate::invariant::{Invariant, Violation};
 use crate::network::SimNetwork;
-use crate::stats::Tally;
+use crate::stats::Stats;
 use crate::workload::rolling_upgrade::{self, RollingUpgrade};
 use crate::workload::{self, Api, membership};
 use crate::world::World;
@@ -65,11 +65,9 @@ pub struct Outcome {
     /// The number of injected faults.
     pub faults: u64,
     /// Workload counters.
-    // RENAME: stats
-    pub tally: Tally,
+    pub stats: Stats,
     /// The violations found. Empty if the seed passed.
-    // RENAME: violations
-    pub complaints: Vec<Violation>,
+    pub violations: Vec<Violation>,
 }
 
 impl Outcome {
@@ -77,7 +75,11 @@ impl Outcome {
     pub fn compare(&mut self, again: &Self) {
         if again != self {
             let message = format!("two runs differ: {:x} and {:x}", self.hash, again.hash);
-            self.complaints.push(Violation { at: self.lasted, law: Law::Determinism, message });
+            self.violations.push(Violation {
+                at: self.lasted,
+                invariant: Invariant::Determinism,
+                message,
+            });
         }
     }
 }
@@ -113,7 +115,7 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
         runtime.block_on(async move {
             result.await;
             for panic in PANICS.take() {
-                shared.report(Law::Panic, panic);
+                shared.report(Invariant::Panic, panic);
             }
             elapsed()
         })
@@ -123,8 +125,9 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
     let lasted = result.unwrap_or_else(|_panic| {
         results.lines.extend(runtime.take_steps());
         results.violations.extend(PANICS.take().into_iter().map(|message| {
-            let invariant = if message.contains(TIME_STALLED) { Law::Busy } else { Law::Panic };
-            Violation { at: Duration::ZERO, law: invariant, message }
+            let invariant =
+                if message.contains(TIME_STALLED) { Invariant::Busy } else { Invariant::Panic };
+            Violation { at: Duration::ZERO, invariant, message }
         }));
         Duration::ZERO
     });
@@ -137,8 +140,8 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
         events: results.events,
         lasted,
         faults: results.faults,
-        tally: results.stats,
-        complaints: results.violations,
+        stats: results.stats,
+        violations: results.violations,
     };
     (outcome, results.lines)
 }
@@ -191,7 +194,7 @@ async fn run(seed: u64, plan: Plan, world: World) {
         set_clock(id, knobs.clock(&mut rng));
         let mut node = SimNode::new(env.clone(), id, rng.fork());
         // Node 1 always runs the older binary, and the newer one may or may not have a majority.
-        let older = knobs.older.filter(|_| id == NodeId(1) || rng.chance(500_000));
+        let older = knobs.older.filter(|_| id == NodeId(1) || rng.bernoulli(500_000));
         node.set_binary(older);
         node.boot();
         nodes.push(node);
@@ -252,7 +255,7 @@ pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mu
     for (node, handle) in live_members(cluster) {
         match handle {
             Some(handle) => world.check_final(node, &handle.views()),
-            None => world.report(Law::Liveness, format!("{node} is down")),
+            None => world.report(Invariant::Liveness, format!("{node} is down")),
         }
     }
 }
@@ -285,9 +288,9 @@ fn live_members(cluster: &Cluster) -> Vec<(NodeId, Option<SimHandle>)> {
     }
     let views = handles.iter().filter_map(|(_, handle)| Some(handle.as_ref()?.views()));
     if let Some(newest) = views.max_by_key(|views| views.system().index())
-        && newest.roster().begun()
+        && newest.member_list().is_seeded()
     {
-        handles.retain(|(node, _)| newest.roster().get(*node).is_some());
+        handles.retain(|(node, _)| newest.member_list().get(*node).is_some());
     }
     handles.retain(|(node, _)| !lost.contains(node));
     handles
@@ -298,10 +301,10 @@ async fn read_all_groups(world: &World, cluster: &Cluster) {
     for (node, handle) in live_members(cluster) {
         let Some(handle) = handle else { continue };
         let everywhere = Request::Policies(Consistency::Linearizable);
-        let answer = spawn_at(node, handle.ask(everywhere, READ_TIMEOUT_MS)).await;
+        let answer = spawn_at(node, handle.request(everywhere, READ_TIMEOUT_MS)).await;
         if let Ok(Err(error)) = answer {
             let message = format!("{node} cannot read all groups: {error}");
-            world.report(Law::Liveness, message);
+            world.report(Invariant::Liveness, message);
         }
     }
 }
@@ -322,8 +325,8 @@ async fn read_blobs(world: &World, cluster: &Cluster) {
 mod tests {
     use super::*;
 
-    fn violated(outcome: &Outcome) -> Vec<Law> {
-        outcome.complaints.iter().map(|violation| violation.law).collect()
+    fn violated(outcome: &Outcome) -> Vec<Invariant> {
+        outcome.violations.iter().map(|violation| violation.invariant).collect()
     }
 
     #[test]
@@ -334,10 +337,10 @@ mod tests {
             SimRuntime::sleep(Duration::from_secs(1)).await;
         };
         let (outcome, _) = simulate(41, &plan, false, in_a_task);
-        assert_eq!((outcome.seed, violated(&outcome)), (41, vec![Law::Panic]));
-        assert!(outcome.complaints[0].message.contains("test panic in a task"));
+        assert_eq!((outcome.seed, violated(&outcome)), (41, vec![Invariant::Panic]));
+        assert!(outcome.violations[0].message.contains("test panic in a task"));
         let (outcome, _) = simulate(42, &plan, false, |_world| async { panic!("in the scenario") });
-        assert_eq!(violated(&outcome), [Law::Panic]);
+        assert_eq!(violated(&outcome), [Invariant::Panic]);
         let (outcome, _) = simulate(43, &plan, false, |_world| async {});
         assert_eq!(violated(&outcome), []);
     }
@@ -351,7 +354,7 @@ mod tests {
             })
         };
         let (outcome, lines) = simulate(44, &Plan::default(), true, spin);
-        assert_eq!((outcome.seed, violated(&outcome)), (44, vec![Law::Busy]));
+        assert_eq!((outcome.seed, violated(&outcome)), (44, vec![Invariant::Busy]));
         assert!(!lines.is_empty(), "the last steps are reported");
     }
 }

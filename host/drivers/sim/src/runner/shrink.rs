@@ -5,20 +5,18 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use crate::config::Plan;
-use crate::invariant::{Law, Violation};
+use crate::invariant::{Invariant, Violation};
 use crate::runner::{draw_faults, run_seed};
 
 /// A minimised fault schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shrunk {
     /// The invariant that both the full and the minimised schedule violate.
-    // RENAME: invariant
-    pub law: Law,
+    pub invariant: Invariant,
     /// The number of faults in the full schedule.
     pub faults: usize,
     /// The index and description of each remaining fault.
-    // RENAME: remaining
-    pub kept: Vec<(usize, String)>,
+    pub remaining: Vec<(usize, String)>,
     /// The number of runs that the search took.
     pub runs: u64,
     /// The command that replays the seed with only the remaining faults.
@@ -30,12 +28,12 @@ pub fn shrink(seed: u64, plan: &Plan, wall: Duration) -> Option<Shrunk> {
     let started = Instant::now();
     let all = draw_faults(seed, plan);
     let only = |kept: &BTreeSet<usize>| Plan { only: Some(kept.clone()), ..plan.clone() };
-    let first = run_seed(seed, plan).complaints.first().cloned()?;
+    let first = run_seed(seed, plan).violations.first().cloned()?;
     let mut runs = 1;
     let mut still = |kept: &BTreeSet<usize>| {
         runs += 1;
-        let violations = run_seed(seed, &only(kept)).complaints;
-        violations.iter().any(|violation: &Violation| violation.law == first.law)
+        let violations = run_seed(seed, &only(kept)).violations;
+        violations.iter().any(|violation: &Violation| violation.invariant == first.invariant)
     };
     let chosen = |number: &usize| plan.only.as_ref().is_none_or(|only| only.contains(number));
     let mut kept: BTreeSet<usize> = (0..all.len()).filter(chosen).collect();
@@ -61,10 +59,10 @@ pub fn shrink(seed: u64, plan: &Plan, wall: Duration) -> Option<Shrunk> {
     }
     let told = |number: &usize| Some((*number, all.get(*number)?.to_string()));
     Some(Shrunk {
-        law: first.law,
+        invariant: first.invariant,
         faults: all.len(),
         command: only(&kept).command(seed),
-        kept: kept.iter().filter_map(told).collect(),
+        remaining: kept.iter().filter_map(told).collect(),
         runs,
     })
 }

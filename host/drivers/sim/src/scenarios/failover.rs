@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_raft::Profile;
-use quorate_types::kv::{Act, KvRequest, Op, Value};
+use quorate_types::kv::{KvOperation, KvRequest, Op, Value};
 use quorate_types::member::{MemberRequest, NewLeader};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Door as _, GroupId, NodeId, Reply, Request};
+use quorate_types::{GroupId, NodeId, NodeService as _, Reply, Request};
 
 use crate::chaos::schedule::{Shape, Target};
 use crate::cluster::node::{SimHandle, SimNode};
 use crate::config::{Knobs, Plan};
-use crate::invariant::{Law, Violation};
+use crate::invariant::{Invariant, Violation};
 use crate::runner::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
 use crate::scenarios::Fixture;
@@ -37,8 +37,7 @@ const AFTER: usize = 25;
 
 /// The way in which a leader goes away.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: LeaderExit
-pub enum Exit {
+pub enum LeaderExit {
     /// The process is killed, and its machine refuses connections.
     Killed,
     /// The leader goes silent without closing connections, as in a power loss or a partition.
@@ -53,7 +52,7 @@ pub enum Exit {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Failover {
     /// The way in which the leader goes away.
-    pub exit: Exit,
+    pub exit: LeaderExit,
     /// The number of voters.
     pub nodes: u64,
     /// The number of followers killed beforehand. A quorum must remain without them and the leader.
@@ -69,8 +68,7 @@ type Acks = Arc<Mutex<Vec<(Duration, Duration)>>>;
 
 /// Runs a failover scenario. Returns the longest virtual time between two acknowledgements, and any
 /// violations.
-// RENAME: run_failover
-pub fn play_failover(scenario: Failover) -> (Duration, Vec<Violation>) {
+pub fn run_failover(scenario: Failover) -> (Duration, Vec<Violation>) {
     let plan = Plan { nodes: Some(scenario.nodes), ..Plan::default() };
     let acks = Acks::default();
     let recorded = Arc::clone(&acks);
@@ -78,7 +76,7 @@ pub fn play_failover(scenario: Failover) -> (Duration, Vec<Violation>) {
         simulate(scenario.seed, &plan, false, move |world| run(scenario, world, recorded));
     let acks = locked(&acks);
     let gaps = acks.array_windows().map(|[(_, before), (_, after)]| *after - *before);
-    (gaps.max().unwrap_or(Duration::MAX), outcome.complaints)
+    (gaps.max().unwrap_or(Duration::MAX), outcome.violations)
 }
 
 async fn run(scenario: Failover, world: World, acks: Acks) {
@@ -95,14 +93,15 @@ async fn run(scenario: Failover, world: World, acks: Acks) {
     }
     let handle = |node: &NodeId| Some((*node, fixture.cluster.on(*node, |it| it.handle())??));
     let Some((node, handle)) = followers.iter().find_map(handle) else {
-        return world.report(Law::Liveness, format!("no follower is available in {scenario:?}"));
+        return world
+            .report(Invariant::Liveness, format!("no follower is available in {scenario:?}"));
     };
     drop(spawn_at(node, put(handle.clone(), Arc::clone(&acks))));
     SimRuntime::sleep(Duration::from_micros(BEFORE_US + rng.below(BEFORE_US))).await;
 
-    if scenario.exit == Exit::Killed {
+    if scenario.exit == LeaderExit::Killed {
         // Frames that a process has not yet written to a socket die with it.
-        followers.retain(|_node| rng.chance(500_000));
+        followers.retain(|_node| rng.bernoulli(500_000));
         fixture.env.network.cut_silently(&Vec::from_iter(followers.iter().map(|to| (leader, *to))));
         SimRuntime::sleep(Duration::from_micros(rng.below(UNWRITTEN_US))).await;
     }
@@ -111,27 +110,32 @@ async fn run(scenario: Failover, world: World, acks: Acks) {
     exit_now(&fixture, scenario.exit, leader, (node, &handle));
     while locked(&acks).iter().filter(|(sent, _)| *sent > exited_at).count() < AFTER {
         if elapsed() > exited_at + Duration::from_millis(TIMEOUT_MS) {
-            world.report(Law::Liveness, format!("puts did not resume in {scenario:?}"));
+            world.report(Invariant::Liveness, format!("puts did not resume in {scenario:?}"));
             break;
         }
         SimRuntime::sleep(PUT_INTERVAL).await;
     }
     if fixture.cluster.ids_where(|it| it.id != leader && it.leads(GroupId::SYSTEM)).is_empty() {
-        world.report(Law::Liveness, format!("no node replaced {leader} in {scenario:?}"));
+        world.report(Invariant::Liveness, format!("no node replaced {leader} in {scenario:?}"));
     }
     fixture.end();
 }
 
-fn exit_now(fixture: &Fixture, exit: Exit, leader: NodeId, (node, handle): (NodeId, &SimHandle)) {
+fn exit_now(
+    fixture: &Fixture,
+    exit: LeaderExit,
+    leader: NodeId,
+    (node, handle): (NodeId, &SimHandle),
+) {
     match exit {
-        Exit::Killed => drop(fixture.cluster.on(leader, SimNode::kill)),
-        Exit::Silent => {
+        LeaderExit::Killed => drop(fixture.cluster.on(leader, SimNode::kill)),
+        LeaderExit::Silent => {
             fixture.env.network.cut_silently(&fixture.chaos.cut_links(leader, Shape::Isolated))
         }
-        Exit::Stopped => drop(fixture.cluster.on(leader, SimNode::terminate)),
-        Exit::Transferred => {
+        LeaderExit::Stopped => drop(fixture.cluster.on(leader, SimNode::terminate)),
+        LeaderExit::Transferred => {
             let lead = MemberRequest::Lead(NewLeader { group: GroupId::SYSTEM, to: None });
-            drop(spawn_at(node, handle.ask(Request::Membership(lead), TIMEOUT_MS)));
+            drop(spawn_at(node, handle.request(Request::Membership(lead), TIMEOUT_MS)));
         }
     }
 }
@@ -140,10 +144,14 @@ fn exit_now(fixture: &Fixture, exit: Exit, leader: NodeId, (node, handle): (Node
 async fn put(handle: SimHandle, acks: Acks) {
     loop {
         let (key, value) = ("failover/x".to_owned(), Value::from("x"));
-        let acts = vec![Act::Op(Op::Put { key, value, lease: None, expect: None })];
-        let request = KvRequest { namespace: NAMESPACE_DEFAULT.to_owned(), nonce: None, acts };
+        let acts = vec![KvOperation::Op(Op::Put { key, value, lease: None, expect: None })];
+        let request = KvRequest {
+            namespace: NAMESPACE_DEFAULT.to_owned(),
+            request_id: None,
+            operations: acts,
+        };
         let (sent, acks) = (elapsed(), Arc::clone(&acks));
-        let pending = handle.ask(Request::Kv(vec![request]), TIMEOUT_MS);
+        let pending = handle.request(Request::Kv(vec![request]), TIMEOUT_MS);
         drop(SimRuntime::spawn(async move {
             if let Ok(Reply::Kv(each)) = pending.await
                 && each.iter().flatten().all(Result::is_ok)

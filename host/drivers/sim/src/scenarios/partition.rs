@@ -14,7 +14,7 @@ use quorate_types::{GroupId, NodeId, Payload, Reply, Request, Submission, TaskSp
 
 use crate::chaos::schedule::{Shape, Target};
 use crate::config::{Knobs, Plan};
-use crate::invariant::{Law, Violation};
+use crate::invariant::{Invariant, Violation};
 use crate::network::SimNetwork;
 use crate::runner::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
@@ -35,8 +35,7 @@ const IDLE_NODES: usize = 3;
 
 /// A network partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: Partition
-pub enum Trap {
+pub enum Partition {
     /// The leader can send but not receive.
     DeafLeader,
     /// The leader can receive but not send.
@@ -57,7 +56,7 @@ pub enum Trap {
     ForeignLeader,
 }
 
-impl Trap {
+impl Partition {
     /// All partitions.
     pub const ALL: [Self; 9] = [
         Self::DeafLeader,
@@ -87,11 +86,9 @@ impl Trap {
 
 /// A partition and the cluster that it applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-// RENAME: PartitionScenario
-pub struct Scene {
+pub struct PartitionScenario {
     /// The partition.
-    // RENAME: partition
-    pub trap: Trap,
+    pub partition: Partition,
     /// The number of voters.
     pub nodes: u64,
     /// The Raft timing profile.
@@ -104,27 +101,24 @@ pub struct Scene {
 
 /// The measurements of a partition scenario.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-// RENAME: PartitionReport
-pub struct Seen {
+pub struct PartitionReport {
     /// The longest time without a leader that a quorum follows and can reply to.
     pub leaderless: Duration,
     /// The longest time without an acknowledged write. Idle scenarios write only at the end.
     pub unserved: Duration,
     /// The violations found.
-    // RENAME: violations
-    pub complaints: Vec<Violation>,
+    pub violations: Vec<Violation>,
 }
 
 /// Runs a partition scenario.
-// RENAME: run_partition
-pub fn play_trap(scenario: Scene) -> Seen {
+pub fn run_partition(scenario: PartitionScenario) -> PartitionReport {
     let plan = Plan { nodes: Some(scenario.nodes), ..Plan::default() };
-    let report = Arc::new(Mutex::new(Seen::default()));
+    let report = Arc::new(Mutex::new(PartitionReport::default()));
     let found = Arc::clone(&report);
     let (outcome, _lines) =
         simulate(scenario.seed, &plan, false, move |world| run(scenario, world, found));
     let report = locked(&report).clone();
-    Seen { complaints: outcome.complaints, ..report }
+    PartitionReport { violations: outcome.violations, ..report }
 }
 
 /// Runs three idle nodes for `duration`, with frame delays of up to `jitter_us` microseconds.
@@ -146,13 +140,13 @@ pub fn idle_elections(
         SimRuntime::sleep(duration).await;
         *locked(&found) = fixture.term().0 - first.0;
         if !fixture.has_leader() {
-            fixture.env.world.report(Law::Liveness, "no leader at the end of the run");
+            fixture.env.world.report(Invariant::Liveness, "no leader at the end of the run");
         }
         fixture.end();
     };
     let (outcome, _lines) = simulate(seed, &plan, false, idle);
     let elections = *locked(&elections);
-    (elections, outcome.complaints)
+    (elections, outcome.violations)
 }
 
 impl Fixture {
@@ -176,7 +170,7 @@ impl Fixture {
                 node == leader || agrees && self.env.network.is_healthy((*leader, *node))
             };
             let quorum = majority(self.nodes);
-            own.leads && statuses.iter().filter(follows).count() >= quorum
+            own.is_leader && statuses.iter().filter(follows).count() >= quorum
         };
         statuses.iter().any(leads)
     }
@@ -185,7 +179,7 @@ impl Fixture {
 /// The time of the last acknowledged write, and the longest gap between two.
 type AckGaps = Arc<Mutex<(Duration, Duration)>>;
 
-async fn run(scenario: Scene, world: World, found: Arc<Mutex<Seen>>) {
+async fn run(scenario: PartitionScenario, world: World, found: Arc<Mutex<PartitionReport>>) {
     let mut rng = Rng::new(scenario.seed);
     let levels: Vec<_> = (0..scenario.nodes).map(|_node| None).collect();
     let knobs = Knobs::calm(scenario.profile);
@@ -195,17 +189,17 @@ async fn run(scenario: Scene, world: World, found: Arc<Mutex<Seen>>) {
         write_everywhere(&fixture, &acks, BUSY + HOLD);
         SimRuntime::sleep(BUSY).await;
     }
-    let (leads, shape) = scenario.trap.shape();
+    let (leads, shape) = scenario.partition.shape();
     let leader = fixture.chaos.target(Target::Leader(0));
     let drawn = rng.below(scenario.nodes - 1);
     let node = if leads { leader } else { NodeId(1 + (leader.0 + drawn) % scenario.nodes) };
-    let cut_links = if scenario.trap == Trap::ForeignLeader {
+    let cut_links = if scenario.partition == Partition::ForeignLeader {
         SimNetwork::make_incompatible
     } else {
         SimNetwork::cut_silently
     };
     cut_links(&fixture.env.network, &fixture.chaos.cut_links(node, shape));
-    fixture.env.world.fault(&format!("{:?} at {node}", scenario.trap), 1);
+    fixture.env.world.fault(&format!("{:?} at {node}", scenario.partition), 1);
 
     let (cut, mut led, mut leaderless) = (elapsed(), elapsed(), Duration::ZERO);
     while elapsed() < cut + HOLD {
@@ -221,14 +215,14 @@ async fn run(scenario: Scene, world: World, found: Arc<Mutex<Seen>>) {
     }
     let (last, longest) = *locked(&acks);
     let unserved = longest.max(elapsed() - last);
-    *locked(&found) = Seen { leaderless, unserved, complaints: Vec::new() };
+    *locked(&found) = PartitionReport { leaderless, unserved, violations: Vec::new() };
     if leaderless > LEADERLESS_MAX {
         let message = format!("a connected quorum had no leader for {leaderless:?}: {scenario:?}");
-        fixture.env.world.report(Law::Liveness, message);
+        fixture.env.world.report(Invariant::Liveness, message);
     }
     if unserved > LEADERLESS_MAX {
         let message = format!("no write succeeded for {unserved:?} in {scenario:?}");
-        fixture.env.world.report(Law::Liveness, message);
+        fixture.env.world.report(Invariant::Liveness, message);
     }
     fixture.end();
 }
@@ -249,7 +243,8 @@ async fn write(api: Api, node: NodeId, acks: AckGaps) {
         let spec =
             TaskSpec { capabilities: vec!["nobody".to_owned()], input, ..TaskSpec::default() };
         let request = Request::Submit(vec![Submission { spec, nonce: (0, 0, 0) }]);
-        let pending = spawn_at(node, quorate_types::Door::ask(&handle, request, TIMEOUT_MS));
+        let pending =
+            spawn_at(node, quorate_types::NodeService::request(&handle, request, TIMEOUT_MS));
         if let Ok(Ok(Reply::Submitted(each))) = pending.await
             && each.iter().all(Result::is_ok)
         {

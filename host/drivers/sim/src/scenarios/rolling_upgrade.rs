@@ -25,19 +25,17 @@ pub struct UpgradeReport {
     /// The number of task submissions acknowledged.
     pub acks: u64,
     /// The violations found.
-    // RENAME: violations
-    pub complaints: Vec<Violation>,
+    pub violations: Vec<Violation>,
 }
 
 /// Upgrades three nodes under load. `known` is each node's initial feature level (`None`: newest).
-// RENAME: run_rolling_upgrade
-pub fn play_updates(known: [Option<u32>; 3]) -> UpgradeReport {
+pub fn run_rolling_upgrade(known: [Option<u32>; 3]) -> UpgradeReport {
     let levels = Arc::new(Mutex::new([0; 2]));
     let found = Arc::clone(&levels);
     let plan = Plan { nodes: Some(3), ..Plan::default() };
     let (outcome, _lines) = simulate(1, &plan, false, move |world| run(world, known, found));
     let levels = *locked(&levels);
-    UpgradeReport { levels, acks: outcome.tally.acks, complaints: outcome.complaints }
+    UpgradeReport { levels, acks: outcome.stats.acks, violations: outcome.violations }
 }
 
 async fn run(world: World, known: [Option<u32>; 3], levels: Arc<Mutex<[u32; 2]>>) {

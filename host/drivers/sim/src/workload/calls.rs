@@ -6,17 +6,17 @@ use openraft_rt::{AsyncRuntime as _, Instant as _};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{Door as _, Refusal, TraceId};
+use quorate_types::{NodeService as _, RequestError, TraceId};
 
 use super::{Api, with_slack};
 use crate::checkers::{AGAIN, ONCE};
 use crate::cluster::fake_agents::output_of;
 use crate::cluster::node::CAPABILITY;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 
 enum CallEnd {
     Reply(Bytes),
-    Failed(Refusal),
+    Failed(RequestError),
     /// The stream ended without a final event.
     NoResult,
     Late,
@@ -24,7 +24,7 @@ enum CallEnd {
 
 pub(super) async fn call(api: Api, mut rng: Rng, count: u64) {
     let Some(endpoint) = api.any(&mut rng) else { return };
-    let idempotent = rng.chance(500_000);
+    let idempotent = rng.bernoulli(500_000);
     let body = Bytes::from(format!("{}{count}", if idempotent { AGAIN } else { ONCE }));
     let deadline_ms = 300 + rng.below(3_000);
     let spec = CallSpec {
@@ -64,22 +64,24 @@ fn check_outcome(api: &Api, body: &Bytes, end: CallEnd) {
             api.world().check(|checkers| checkers.calls.answered(body, &reply, &output_of(body)));
         }
         CallEnd::Failed(
-            Refusal::Timeout(_)
-            | Refusal::Unavailable(_)
-            | Refusal::Agent(_)
-            | Refusal::Busy { .. },
+            RequestError::Timeout(_)
+            | RequestError::Unavailable(_)
+            | RequestError::Agent(_)
+            | RequestError::Busy { .. },
         ) => api.world().count(|stats| stats.calls_failed += 1),
         CallEnd::Failed(
-            error @ (Refusal::Invalid(_)
-            | Refusal::NotFound(_)
-            | Refusal::Conflict(_)
-            | Refusal::Across(_)
-            | Refusal::Denied(_)
-            | Refusal::Full { .. }
-            | Refusal::TooLarge { .. }
-            | Refusal::Compacted(_)),
-        ) => api.world().report(Law::Call, format!("call {name} failed: {error}")),
-        CallEnd::NoResult => api.world().report(Law::Call, format!("call {name} has no result")),
-        CallEnd::Late => api.world().report(Law::Deadline, format!("call {name} timed out")),
+            error @ (RequestError::Invalid(_)
+            | RequestError::NotFound(_)
+            | RequestError::Conflict(_)
+            | RequestError::Across(_)
+            | RequestError::Denied(_)
+            | RequestError::Full { .. }
+            | RequestError::TooLarge { .. }
+            | RequestError::Compacted(_)),
+        ) => api.world().report(Invariant::Call, format!("call {name} failed: {error}")),
+        CallEnd::NoResult => {
+            api.world().report(Invariant::Call, format!("call {name} has no result"))
+        }
+        CallEnd::Late => api.world().report(Invariant::Deadline, format!("call {name} timed out")),
     }
 }

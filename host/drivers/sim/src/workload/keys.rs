@@ -10,17 +10,19 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::kv::{
-    self, ClientId, Done, KvFound, KvRead, KvRecord, KvRequest, Nonce, OpDone,
+    self, ClientId, KvRead, KvReadResult, KvRecord, KvRequest, OpResult, OperationResult, RequestId,
 };
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Refusal, Reply, Request};
+use quorate_types::{Reply, Request, RequestError};
 
 use self::operations::{NAMES, path, prefix, to_request};
 use super::{Api, TIMEOUT_MS, number_in};
-use crate::checkers::keys::{Action, Answer, Batch, Cell, Cells, Condition, KEYS, KeyOp, OpResult};
-use crate::invariant::Law;
+use crate::checkers::keys::{
+    Action, Answer, Batch, Cell, Cells, Condition, KEYS, KeyOp, KeyResult,
+};
+use crate::invariant::Invariant;
 use crate::linearizability::Operation;
 use crate::runtime::{SimRuntime, elapsed};
 
@@ -64,7 +66,7 @@ pub(super) async fn client(api: Api, mut rng: Rng, number: u64, pause: Duration)
         if client.api.is_over() {
             return;
         }
-        if client.rng.chance(250_000) { client.read().await } else { client.write().await }
+        if client.rng.bernoulli(250_000) { client.read().await } else { client.write().await }
     }
 }
 
@@ -81,11 +83,11 @@ pub(crate) async fn read_all(api: &Api, rng: &mut Rng) {
         }
         let Some(cells) = found else {
             let message = format!("cannot read `{segment}` after all faults were healed");
-            api.world().report(Law::Liveness, message);
+            api.world().report(Invariant::Liveness, message);
             continue;
         };
         let op = Batch { actions: vec![Action::Range], answers: Some(vec![Answer::Range(cells)]) };
-        let operation = Operation { begin: start, end: Some(now_ns()), act: op };
+        let operation = Operation { start, end: Some(now_ns()), op };
         api.world().update(|checkers| checkers.keys.done(&segment, operation, None));
     }
     api.world().check(|checkers| checkers.keys.end());
@@ -101,7 +103,7 @@ async fn range(api: &Api, rng: &mut Rng, segment: &str) -> Option<Cells> {
     let (namespace, prefix) = (NAMESPACE_DEFAULT.to_owned(), prefix(segment));
     let read = KvRead::Range { namespace, prefix, cursor: None, limit: 100 };
     let found = send_read(api, rng, read).await?;
-    let KvFound::Range(page) = &found else { return unexpected_reply(api, &found) };
+    let KvReadResult::Range(page) = &found else { return unexpected_reply(api, &found) };
     let mut cells = [None; KEYS];
     for record in &page.keys {
         let (key, cell) = decode_record(api, segment, record)?;
@@ -110,11 +112,11 @@ async fn range(api: &Api, rng: &mut Rng, segment: &str) -> Option<Cells> {
     Some(cells)
 }
 
-async fn send_read(api: &Api, rng: &mut Rng, read: KvRead) -> Option<KvFound> {
+async fn send_read(api: &Api, rng: &mut Rng, read: KvRead) -> Option<KvReadResult> {
     let endpoint = api.any(rng)?;
     let request = Request::KvRead(vec![read], Consistency::Linearizable);
     match api.request(&endpoint, "kv read", request, TIMEOUT_MS).await? {
-        Ok(Reply::KvFound(mut each, false)) if each.len() == 1 => each.pop()?.ok(),
+        Ok(Reply::KvRead(mut each, false)) if each.len() == 1 => each.pop()?.ok(),
         Ok(other) => unexpected_reply(api, &other),
         Err(error) => {
             expect_transient(api, &error);
@@ -134,24 +136,24 @@ fn decode_record(api: &Api, segment: &str, record: &KvRecord) -> Option<(usize, 
 }
 
 fn unexpected_reply<T>(api: &Api, got: &impl std::fmt::Debug) -> Option<T> {
-    api.world().report(Law::Linearizable, format!("unexpected reply: {got:?}"));
+    api.world().report(Invariant::Linearizable, format!("unexpected reply: {got:?}"));
     None
 }
 
 /// The workload's requests are valid, so only transient errors are allowed.
-fn expect_transient(api: &Api, error: &Refusal) {
+fn expect_transient(api: &Api, error: &RequestError) {
     match error {
-        Refusal::Unavailable(_) | Refusal::Timeout(_) | Refusal::Busy { .. } => {}
-        Refusal::Invalid(_)
-        | Refusal::NotFound(_)
-        | Refusal::Conflict(_)
-        | Refusal::Agent(_)
-        | Refusal::Full { .. }
-        | Refusal::TooLarge { .. }
-        | Refusal::Compacted(_)
-        | Refusal::Across(_)
-        | Refusal::Denied(_) => {
-            api.world().report(Law::Linearizable, format!("valid request failed: {error}"));
+        RequestError::Unavailable(_) | RequestError::Timeout(_) | RequestError::Busy { .. } => {}
+        RequestError::Invalid(_)
+        | RequestError::NotFound(_)
+        | RequestError::Conflict(_)
+        | RequestError::Agent(_)
+        | RequestError::Full { .. }
+        | RequestError::TooLarge { .. }
+        | RequestError::Compacted(_)
+        | RequestError::Across(_)
+        | RequestError::Denied(_) => {
+            api.world().report(Invariant::Linearizable, format!("valid request failed: {error}"));
         }
     }
 }
@@ -167,7 +169,7 @@ impl Client {
 
     async fn read(&mut self) {
         let (segment, start) = (self.segment(), now_ns());
-        let (action, answer) = if self.rng.chance(500_000) {
+        let (action, answer) = if self.rng.bernoulli(500_000) {
             let cells = range(&self.api, &mut self.rng, &segment).await;
             (Action::Range, cells.map(Answer::Range))
         } else {
@@ -177,32 +179,34 @@ impl Client {
         let Some(answer) = answer else { return };
         self.api.world().count(|stats| stats.keys += 1);
         let op = Batch { actions: vec![action], answers: Some(vec![answer]) };
-        self.note(&segment, Operation { begin: start, end: Some(now_ns()), act: op }, None);
+        self.note(&segment, Operation { start, end: Some(now_ns()), op }, None);
     }
 
     async fn get(&mut self, segment: &str, key: usize) -> Option<Answer> {
         let namespace = NAMESPACE_DEFAULT.to_owned();
         let read = KvRead::Get { namespace, key: path(segment, key) };
         let found = send_read(&self.api, &mut self.rng, read).await?;
-        let KvFound::Get(record, _) = &found else { return unexpected_reply(&self.api, &found) };
+        let KvReadResult::Get(record, _) = &found else {
+            return unexpected_reply(&self.api, &found);
+        };
         let cell = match record {
             Some(record) => decode_record(&self.api, segment, record)?.1,
             None => None,
         };
-        Some(Answer::One(OpResult::Got(cell)))
+        Some(Answer::One(KeyResult::Got(cell)))
     }
 
-    fn note(&self, segment: &str, operation: Operation<Batch>, nonce: Option<Nonce>) {
+    fn note(&self, segment: &str, operation: Operation<Batch>, nonce: Option<RequestId>) {
         self.api.world().update(|checkers| checkers.keys.done(segment, operation, nonce));
     }
 
     /// Draws one to three actions, sometimes in two segments.
     fn draw(&mut self) -> Vec<(String, Action)> {
         let segment = self.segment();
-        let count = if self.rng.chance(200_000) { 2 + self.rng.below(2) } else { 1 };
+        let count = if self.rng.bernoulli(200_000) { 2 + self.rng.below(2) } else { 1 };
         (0..count)
             .map(|_| {
-                let other_segment = self.rng.chance(200_000);
+                let other_segment = self.rng.bernoulli(200_000);
                 let segment = if other_segment { self.segment() } else { segment.clone() };
                 (segment, self.draw_action())
             })
@@ -210,7 +214,7 @@ impl Client {
     }
 
     fn draw_action(&mut self) -> Action {
-        if self.rng.chance(850_000) {
+        if self.rng.bernoulli(850_000) {
             return Action::One(self.draw_op(300_000));
         }
         let compare =
@@ -223,11 +227,11 @@ impl Client {
 
     fn draw_op(&mut self, expects_ppm: u32) -> KeyOp {
         let key = self.key();
-        let condition = self.rng.chance(expects_ppm).then(|| self.draw_condition());
+        let condition = self.rng.bernoulli(expects_ppm).then(|| self.draw_condition());
         match self.rng.below(10) {
             0 | 1 => KeyOp::Get(key),
             2 => KeyOp::Delete(key, condition),
-            3 if self.rng.chance(300_000) => KeyOp::DeleteAll,
+            3 if self.rng.bernoulli(300_000) => KeyOp::DeleteAll,
             _put => {
                 self.values_written += 1;
                 KeyOp::Put(key, self.number * 1_000_000 + self.values_written, condition)
@@ -247,10 +251,10 @@ impl Client {
     async fn write(&mut self) {
         let actions = self.draw();
         self.seq += 1;
-        let nonce = Nonce { client: self.id, seq: self.seq, below: self.seq };
+        let nonce = RequestId { client: self.id, seq: self.seq, acked_below: self.seq };
         let encoded = actions.iter().map(|(segment, action)| to_request(segment, action)).collect();
         let namespace = NAMESPACE_DEFAULT.to_owned();
-        let request = KvRequest { namespace, nonce: Some(nonce), acts: encoded };
+        let request = KvRequest { namespace, request_id: Some(nonce), operations: encoded };
         let start = now_ns();
         let answers = match self.send(&request, &actions).await {
             Sent::NotApplied => return,
@@ -264,7 +268,7 @@ impl Client {
     /// Records one operation per segment, with a known outcome if all its actions were answered.
     fn record_operations(
         &mut self,
-        nonce: Nonce,
+        nonce: RequestId,
         actions: &[(String, Action)],
         answers: Vec<Option<(Answer, Vec<ObservedValue>)>>,
         (start, end): (u64, u64),
@@ -298,7 +302,7 @@ impl Client {
                 stats.keys_unknown += u64::from(!known);
             });
             let op = Batch { actions: own, answers: reply };
-            let operation = Operation { begin: start, end: known.then_some(end), act: op };
+            let operation = Operation { start, end: known.then_some(end), op };
             self.note(segment, operation, Some(nonce));
         }
     }
@@ -330,7 +334,7 @@ impl Client {
                     return end;
                 }
                 // This was the first attempt, so nothing can have been applied.
-                Some(Err(Refusal::Busy { .. })) if nth == 0 && self.rng.chance(500_000) => {
+                Some(Err(RequestError::Busy { .. })) if nth == 0 && self.rng.bernoulli(500_000) => {
                     return Sent::NotApplied;
                 }
                 Some(Err(error)) => expect_transient(&self.api, &error),
@@ -342,8 +346,8 @@ impl Client {
     }
 
     /// Sometimes resends a request, as if its reply was lost. The second reply must be the same.
-    async fn repeat(&mut self, request: &KvRequest, first: &kv::KvAnswer) {
-        if !self.rng.chance(100_000) {
+    async fn repeat(&mut self, request: &KvRequest, first: &kv::KvResponse) {
+        if !self.rng.bernoulli(100_000) {
             return;
         }
         SimRuntime::sleep(Duration::from_millis(self.rng.below(500))).await;
@@ -353,12 +357,17 @@ impl Client {
             return;
         };
         let again = each.first().cloned().unwrap_or_default();
-        let is_transient = |one: &Result<Done, Refusal>| {
-            matches!(one, Err(Refusal::Unavailable(_) | Refusal::Timeout(_) | Refusal::Busy { .. }))
+        let is_transient = |one: &Result<OperationResult, RequestError>| {
+            matches!(
+                one,
+                Err(RequestError::Unavailable(_)
+                    | RequestError::Timeout(_)
+                    | RequestError::Busy { .. })
+            )
         };
         if !again.iter().any(is_transient) && again != *first {
             let message = format!("{request:?} was answered by {first:?} and then by {again:?}");
-            self.api.world().report(Law::Idempotency, message);
+            self.api.world().report(Invariant::Idempotency, message);
         }
     }
 
@@ -366,19 +375,24 @@ impl Client {
     fn action_result(
         &self,
         action: &Action,
-        reply: &Result<Done, Refusal>,
+        reply: &Result<OperationResult, RequestError>,
     ) -> Option<(Answer, Vec<ObservedValue>)> {
         let mut held = Vec::new();
         let answer = match (action, reply) {
-            (Action::One(op), Ok(Done::Op(done))) => Answer::One(self.reply(*op, done, &mut held)?),
-            (Action::Txn { then, otherwise, .. }, Ok(Done::Txn { held: yes, results })) => {
+            (Action::One(op), Ok(OperationResult::Op(done))) => {
+                Answer::One(self.reply(*op, done, &mut held)?)
+            }
+            (
+                Action::Txn { then, otherwise, .. },
+                Ok(OperationResult::Txn { held: yes, results }),
+            ) => {
                 let ops = if *yes { then } else { otherwise };
                 let reply = ops.iter().zip(results);
-                let results: Option<Vec<OpResult>> =
+                let results: Option<Vec<KeyResult>> =
                     reply.map(|(op, done)| self.reply(*op, done, &mut held)).collect();
                 Answer::Txn { held: *yes, results: results? }
             }
-            (_, Err(Refusal::Conflict(_))) => Answer::Conflict,
+            (_, Err(RequestError::Conflict(_))) => Answer::Conflict,
             (_, Err(error)) => {
                 expect_transient(&self.api, error);
                 return None;
@@ -388,20 +402,25 @@ impl Client {
         Some((answer, held))
     }
 
-    fn reply(&self, op: KeyOp, done: &OpDone, held: &mut Vec<ObservedValue>) -> Option<OpResult> {
+    fn reply(
+        &self,
+        op: KeyOp,
+        done: &OpResult,
+        held: &mut Vec<ObservedValue>,
+    ) -> Option<KeyResult> {
         match (op, done) {
-            (KeyOp::Get(_), OpDone::Got(None)) => Some(OpResult::Got(None)),
-            (KeyOp::Get(key), OpDone::Got(Some(record))) => {
+            (KeyOp::Get(_), OpResult::Got(None)) => Some(KeyResult::Got(None)),
+            (KeyOp::Get(key), OpResult::Got(Some(record))) => {
                 let value = number_in(record)?;
                 held.push((key, record.modified, value));
-                Some(OpResult::Got(Some((value, record.version))))
+                Some(KeyResult::Got(Some((value, record.version))))
             }
-            (KeyOp::Put(key, value, _), OpDone::Put { revision, version }) => {
+            (KeyOp::Put(key, value, _), OpResult::Put { revision, version }) => {
                 held.push((key, *revision, value));
-                Some(OpResult::Put(*version))
+                Some(KeyResult::Put(*version))
             }
-            (KeyOp::Delete(..) | KeyOp::DeleteAll, OpDone::Deleted { count, .. }) => {
-                Some(OpResult::Deleted(*count))
+            (KeyOp::Delete(..) | KeyOp::DeleteAll, OpResult::Deleted { count, .. }) => {
+                Some(KeyResult::Deleted(*count))
             }
             (_, other) => unexpected_reply(&self.api, other),
         }

@@ -8,17 +8,19 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use quorate_raft::Profile;
 use quorate_types::kv::{
-    Act, ClientId, Done, KvFound, KvRead, KvRequest, Nonce, Op, OpDone, Value, group_of,
+    ClientId, KvOperation, KvRead, KvReadResult, KvRequest, Op, OpResult, OperationResult,
+    RequestId, Value, group_of,
 };
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{
-    AgentSpec, CapabilitySet, Door as _, GroupId, Incarnation, Refusal, Reply, Request, Role,
+    AgentSpec, CapabilitySet, GroupId, GroupRole, Incarnation, NodeService as _, Reply, Request,
+    RequestError,
 };
 
 use super::{Api, Endpoint, number_in};
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, elapsed};
 use crate::world::StablePeriod;
 
@@ -92,7 +94,7 @@ impl Probe {
                 let (at, since) = (via.map(|via| via.node), stable.since.as_secs_f64());
                 let message =
                     format!("{at:?} has had a quorum since {since:.3} s, but fails: {error}");
-                self.api.world().report(Law::Liveness, message);
+                self.api.world().report(Invariant::Liveness, message);
                 return true;
             }
             SimRuntime::sleep(PAUSE).await;
@@ -103,7 +105,7 @@ impl Probe {
     async fn probe_all(&mut self, via: &Endpoint, due: Duration) -> Result<(), String> {
         let layout = via.handle.layout();
         for group in layout.groups() {
-            if layout.role(group) == Role::System {
+            if layout.role(group) == GroupRole::System {
                 self.probe_system(via, due).await?;
                 continue;
             }
@@ -141,7 +143,7 @@ impl Probe {
             hosted: false,
         };
         self.request(via, due, Request::Register(spec)).await?;
-        self.request(via, due, Request::Fresh(vec![GroupId::SYSTEM])).await.map(drop)
+        self.request(via, due, Request::ReadBarrier(vec![GroupId::SYSTEM])).await.map(drop)
     }
 
     async fn probe_shard(
@@ -153,29 +155,32 @@ impl Probe {
         self.seq += 1;
         let (namespace, seq) = (NAMESPACE_DEFAULT.to_owned(), self.seq);
         let value = Value::from(seq.to_string().as_str());
-        let put = Act::Op(Op::Put { key: key.clone(), value, lease: None, expect: None });
-        let nonce = Some(Nonce { client: self.id, seq, below: seq });
-        let request = KvRequest { namespace: namespace.clone(), nonce, acts: vec![put] };
+        let put = KvOperation::Op(Op::Put { key: key.clone(), value, lease: None, expect: None });
+        let nonce = Some(RequestId { client: self.id, seq, acked_below: seq });
+        let request =
+            KvRequest { namespace: namespace.clone(), request_id: nonce, operations: vec![put] };
         let Reply::Kv(each) = self.request(via, due, Request::Kv(vec![request])).await? else {
             return Err("unexpected reply to a write".to_owned());
         };
         match each.into_iter().flatten().next() {
-            Some(Ok(Done::Op(OpDone::Put { .. }))) => {}
+            Some(Ok(OperationResult::Op(OpResult::Put { .. }))) => {}
             Some(Err(error)) => return Err(error.to_string()),
             other => return Err(format!("{other:?}")),
         }
         let read = Request::KvRead(vec![KvRead::Get { namespace, key }], Consistency::Linearizable);
-        let Reply::KvFound(each, _) = self.request(via, due, read).await? else {
+        let Reply::KvRead(each, _) = self.request(via, due, read).await? else {
             return Err("unexpected reply to a read".to_owned());
         };
         let found = match each.into_iter().next() {
-            Some(Ok(KvFound::Get(record, _))) => record.as_ref().and_then(number_in),
-            Some(Err(Refusal::Unavailable(error) | Refusal::Timeout(error))) => return Err(error),
+            Some(Ok(KvReadResult::Get(record, _))) => record.as_ref().and_then(number_in),
+            Some(Err(RequestError::Unavailable(error) | RequestError::Timeout(error))) => {
+                return Err(error);
+            }
             other => return Err(format!("{other:?}")),
         };
         if found != Some(seq) {
             let message = format!("{} read {found:?} after writing {seq}", via.node);
-            self.api.world().report(Law::ReadYourWrites, message);
+            self.api.world().report(Invariant::ReadYourWrites, message);
         }
         Ok(())
     }
@@ -187,7 +192,7 @@ impl Probe {
                 "{task} was acknowledged before {:.3} s and is still {state:?} despite a quorum",
                 stable.since.as_secs_f64()
             );
-            self.api.world().report(Law::Liveness, message);
+            self.api.world().report(Invariant::Liveness, message);
         }
     }
 }

@@ -6,24 +6,24 @@ use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::kv::{
-    Act, ClientId, Done, Expect, KvFound, KvRead, KvRequest, LeaseId, Nonce, Op, OpDone, SeatAct,
-    SeatKind, SeatStand, Value,
+    ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, LeaseId, LockKind, LockOp,
+    LockStatus, Op, OpResult, OperationResult, RequestId, Value,
 };
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Refusal, Reply, Request, Token};
+use quorate_types::{Reply, Request, RequestError, Token};
 
 use super::{Api, number_in};
 use crate::checkers::LOCK_NAMES;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, elapsed};
 
 /// A lock and the two keys that it guards. The holder checks the token in `guarded` before writing,
 /// and writes `leased` unconditionally, attached to its lease.
 #[derive(Clone, Copy)]
 pub(super) struct Lock {
-    pub(super) kind: SeatKind,
+    pub(super) kind: LockKind,
     pub(super) segment: &'static str,
     pub(super) name: &'static str,
     pub(super) guarded: &'static str,
@@ -71,7 +71,7 @@ pub(crate) async fn take_all(api: &Api, rng: &mut Rng) {
         while !contender.try_acquire(lock, &mut lease).await {
             if elapsed() >= end {
                 let message = format!("cannot acquire {} within {ACQUIRE_TIMEOUT:?}", lock.name);
-                return api.world().report(Law::Liveness, message);
+                return api.world().report(Invariant::Liveness, message);
             }
             contender.pause(200).await;
         }
@@ -84,10 +84,14 @@ impl Contender {
     }
 
     /// Sends an operation up to twice under one request id. `None` if the outcome is unknown.
-    async fn send(&mut self, act: Act) -> Option<Result<Done, Refusal>> {
+    async fn send(&mut self, act: KvOperation) -> Option<Result<OperationResult, RequestError>> {
         self.seq += 1;
-        let nonce = Some(Nonce { client: self.id, seq: self.seq, below: self.seq });
-        let request = KvRequest { namespace: NAMESPACE_DEFAULT.to_owned(), nonce, acts: vec![act] };
+        let nonce = Some(RequestId { client: self.id, seq: self.seq, acked_below: self.seq });
+        let request = KvRequest {
+            namespace: NAMESPACE_DEFAULT.to_owned(),
+            request_id: nonce,
+            operations: vec![act],
+        };
         for _ in 0..2 {
             let sent = Request::Kv(vec![request.clone()]);
             let answer = self.api.request_any(&mut self.rng, "kv act", sent).await;
@@ -102,8 +106,8 @@ impl Contender {
     async fn grant(&mut self, lock: Lock, ttl_ms: u64) -> Option<LeaseId> {
         let start = elapsed();
         let segment = lock.segment.to_owned();
-        match self.send(Act::Grant { segment, ttl_ms }).await? {
-            Ok(Done::Granted(info)) => {
+        match self.send(KvOperation::Grant { segment, ttl_ms }).await? {
+            Ok(OperationResult::Granted(info)) => {
                 self.record_renewal(info.lease, start, ttl_ms);
                 Some(info.lease)
             }
@@ -119,12 +123,12 @@ impl Contender {
     /// Sends a keepalive. Returns false if the lease is known to have ended.
     async fn keep_alive(&mut self, lease: LeaseId) -> bool {
         let start = elapsed();
-        match self.api.request_any(&mut self.rng, "keep", Request::KvKeep(lease)).await {
+        match self.api.request_any(&mut self.rng, "keep", Request::KeepAlive(lease)).await {
             Some(Ok(Reply::Renewed(ttl_ms))) => {
                 self.record_renewal(lease, start, ttl_ms);
                 true
             }
-            Some(Err(Refusal::NotFound(_))) => {
+            Some(Err(RequestError::NotFound(_))) => {
                 self.record_expiry(lease);
                 false
             }
@@ -136,12 +140,16 @@ impl Contender {
         self.api.world().check(|checkers| checkers.locks.expired(lease, elapsed()));
     }
 
-    async fn acquire(&mut self, lock: Lock, lease: LeaseId) -> Option<Result<SeatStand, Refusal>> {
+    async fn acquire(
+        &mut self,
+        lock: Lock,
+        lease: LeaseId,
+    ) -> Option<Result<LockStatus, RequestError>> {
         let (name, value) = (lock.name.to_owned(), Value::from("here"));
-        let act = SeatAct::Acquire { value };
-        match self.send(Act::Seat { kind: lock.kind, name, lease, act }).await? {
-            Ok(Done::Seat(stand)) => {
-                if let SeatStand::Holds { token, revision } = stand {
+        let act = LockOp::Acquire { value };
+        match self.send(KvOperation::Seat { kind: lock.kind, name, lease, act }).await? {
+            Ok(OperationResult::Seat(stand)) => {
+                if let LockStatus::Holds { token, revision } = stand {
                     self.api.world().count(|stats| stats.locks += 1);
                     self.api.world().check(|checkers| {
                         checkers.watches.acknowledged(lock.name, revision);
@@ -152,7 +160,7 @@ impl Contender {
             }
             Ok(_) => None,
             Err(error) => {
-                if let Refusal::NotFound(_) = error {
+                if let RequestError::NotFound(_) = error {
                     self.record_expiry(lease);
                 }
                 Some(Err(error))
@@ -163,15 +171,15 @@ impl Contender {
     async fn round(&mut self, lock: Lock) {
         let ttl_ms = TTLS[usize::try_from(self.rng.below(3)).unwrap_or(0)];
         let Some(lease) = self.grant(lock, ttl_ms).await else { return };
-        let sends_keepalives = self.rng.chance(800_000);
+        let sends_keepalives = self.rng.bernoulli(800_000);
         for _ in 0..12 {
             match self.acquire(lock, lease).await {
-                Some(Ok(SeatStand::Holds { token, .. })) => {
+                Some(Ok(LockStatus::Holds { token, .. })) => {
                     self.hold(lock, lease, token, sends_keepalives).await;
                     break;
                 }
-                Some(Ok(SeatStand::Waits { .. })) | None => {}
-                Some(Ok(SeatStand::Gone) | Err(_)) => return,
+                Some(Ok(LockStatus::Waits { .. })) | None => {}
+                Some(Ok(LockStatus::Gone) | Err(_)) => return,
             }
             self.pause(300).await;
             if sends_keepalives && !self.keep_alive(lease).await {
@@ -183,7 +191,7 @@ impl Contender {
 
     async fn hold(&mut self, lock: Lock, lease: LeaseId, token: Token, sends_keepalives: bool) {
         for _ in 0..self.rng.below(5) {
-            let may_continue = if self.rng.chance(500_000) {
+            let may_continue = if self.rng.bernoulli(500_000) {
                 self.write(lock, token).await
             } else {
                 self.write_unchecked(lock, lease, token).await
@@ -201,10 +209,12 @@ impl Contender {
             self.api.world().update(|checkers| checkers.locks.released(lease));
         }
         let name = lock.name.to_owned();
-        let release = SeatAct::Release;
+        let release = LockOp::Release;
         match choice {
-            0 => drop(self.send(Act::Seat { kind: lock.kind, name, lease, act: release }).await),
-            1 => drop(self.send(Act::Revoke(lease)).await),
+            0 => drop(
+                self.send(KvOperation::Seat { kind: lock.kind, name, lease, act: release }).await,
+            ),
+            1 => drop(self.send(KvOperation::Revoke(lease)).await),
             _silence => {}
         }
     }
@@ -215,20 +225,21 @@ impl Contender {
         let read = vec![KvRead::Get { namespace, key: key.clone() }];
         let read = Request::KvRead(read, Consistency::Linearizable);
         let answer = self.api.request_any(&mut self.rng, "read guarded", read).await;
-        let Some(Ok(Reply::KvFound(found, _))) = answer else { return true };
-        let Some(Ok(KvFound::Get(record, _))) = found.into_iter().next() else { return true };
+        let Some(Ok(Reply::KvRead(found, _))) = answer else { return true };
+        let Some(Ok(KvReadResult::Get(record, _))) = found.into_iter().next() else { return true };
         if record.as_ref().and_then(number_in).map(Token) > Some(token) {
             return false;
         }
         let version = record.map_or(0, |record| record.version);
         // Some holders pause for longer than their lease lasts.
-        if self.rng.chance(200_000) {
+        if self.rng.bernoulli(200_000) {
             self.pause(3_000).await;
         }
         let (value, lease) = (Value::from(token.0.to_string().as_str()), None);
         let expect = Some(Expect::Version(version));
-        let put = Act::Op(Op::Put { key, value, lease, expect });
-        if let Some(Ok(Done::Op(OpDone::Put { revision, .. }))) = self.send(put).await {
+        let put = KvOperation::Op(Op::Put { key, value, lease, expect });
+        if let Some(Ok(OperationResult::Op(OpResult::Put { revision, .. }))) = self.send(put).await
+        {
             self.api.world().check(|checkers| {
                 checkers.watches.acknowledged(lock.segment, revision);
                 checkers.locks.written(lock.name, token, revision)
@@ -240,16 +251,16 @@ impl Contender {
     /// Writes without checking the token. The store must reject the write if the lease has ended.
     async fn write_unchecked(&mut self, lock: Lock, lease: LeaseId, token: Token) -> bool {
         let (key, value) = (lock.leased.to_owned(), Value::from(token.0.to_string().as_str()));
-        let put = Act::Op(Op::Put { key, value, lease: Some(lease), expect: None });
+        let put = KvOperation::Op(Op::Put { key, value, lease: Some(lease), expect: None });
         match self.send(put).await {
-            Some(Ok(Done::Op(OpDone::Put { revision, .. }))) => {
+            Some(Ok(OperationResult::Op(OpResult::Put { revision, .. }))) => {
                 self.api.world().check(|checkers| {
                     checkers.watches.acknowledged(lock.segment, revision);
                     checkers.locks.guarded(lock.name, token, revision)
                 });
                 true
             }
-            Some(Err(Refusal::NotFound(_))) => {
+            Some(Err(RequestError::NotFound(_))) => {
                 self.record_expiry(lease);
                 false
             }
@@ -264,9 +275,9 @@ impl Contender {
             return false;
         };
         match self.acquire(lock, id).await {
-            Some(Ok(SeatStand::Holds { .. })) => return true,
-            Some(Err(Refusal::NotFound(_)) | Ok(SeatStand::Gone)) => *lease = None,
-            Some(Ok(SeatStand::Waits { .. }) | Err(_)) | None => {
+            Some(Ok(LockStatus::Holds { .. })) => return true,
+            Some(Err(RequestError::NotFound(_)) | Ok(LockStatus::Gone)) => *lease = None,
+            Some(Ok(LockStatus::Waits { .. }) | Err(_)) | None => {
                 _ = self.keep_alive(id).await;
             }
         }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::member::{MemberRequest, NewMember, NewVoters};
 use quorate_types::rng::Rng;
-use quorate_types::{GroupId, NodeId, Refusal, Reply, Request};
+use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
 
 use crate::cluster::Cluster;
 use crate::cluster::node::{ClusterEnv, SimHandle, SimNode, address_of, peer_of};
@@ -101,8 +101,8 @@ impl Operator {
             voters.extend(status.voters);
         }
         let views = self.leader_of(GroupId::SYSTEM)?.views();
-        let roster = views.roster();
-        roster.begun().then(|| Membership {
+        let roster = views.member_list();
+        roster.is_seeded().then(|| Membership {
             members: roster.members().map(|member| member.id).collect(),
             next_id: roster.next_id().0,
             voters,
@@ -191,7 +191,7 @@ impl Operator {
         }
         if self.set_voters(voters).await {
             for id in leave {
-                if self.rng.chance(700_000) {
+                if self.rng.bernoulli(700_000) {
                     self.remove(id).await;
                 }
             }
@@ -264,7 +264,7 @@ impl Operator {
             let request = Request::Membership(request.clone());
             match self.api.request_with_timeout(&mut self.rng, label, request, TIMEOUT_MS).await {
                 Some(Ok(Reply::Done)) => return true,
-                Some(Err(Refusal::Invalid(_) | Refusal::NotFound(_))) => return false,
+                Some(Err(RequestError::Invalid(_) | RequestError::NotFound(_))) => return false,
                 Some(Ok(_) | Err(_)) | None => {}
             }
             if self.api.is_over() {
@@ -314,6 +314,6 @@ mod tests {
     #[test]
     fn node_rejoins_after_all_its_peers_were_replaced() {
         let (outcome, _lines) = simulate(1, &Plan::default(), false, replace_all_it_knows);
-        assert_eq!((outcome.complaints, outcome.tally.joined), (Vec::new(), 2));
+        assert_eq!((outcome.violations, outcome.stats.joined), (Vec::new(), 2));
     }
 }

@@ -22,10 +22,10 @@ use openraft_rt::{AsyncRuntime as _, Instant as _};
 use quorate_raft::Profile;
 use quorate_types::kv::KvRecord;
 use quorate_types::rng::Rng;
-use quorate_types::{Digest, Door as _, NodeId, Refusal, Reply, Request};
+use quorate_types::{Digest, NodeId, NodeService as _, Reply, Request, RequestError};
 
 use crate::cluster::node::{Handles, SimHandle};
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::sync::locked;
 use crate::world::World;
 
@@ -130,10 +130,10 @@ impl Api {
         label: &str,
         request: Request,
         timeout_ms: u64,
-    ) -> Option<Result<Reply, Refusal>> {
+    ) -> Option<Result<Reply, RequestError>> {
         let timeout = with_slack(timeout_ms);
         // The request runs as a task of the node, so it uses the node's clock and dies with it.
-        let mut pending = spawn_at(endpoint.node, endpoint.handle.ask(request, timeout_ms));
+        let mut pending = spawn_at(endpoint.node, endpoint.handle.request(request, timeout_ms));
         let mut answer = SimRuntime::timeout(timeout, &mut pending).await;
         if answer.is_err() && endpoint.was_paused() {
             answer = SimRuntime::timeout(RESUME_TIMEOUT, pending).await;
@@ -143,7 +143,7 @@ impl Api {
         }
         if answer.is_err() && !endpoint.was_paused() {
             let message = format!("{} did not answer `{label}` in {timeout:?}", endpoint.node);
-            self.world().report(Law::Deadline, message);
+            self.world().report(Invariant::Deadline, message);
         }
         answer.ok()?.ok()
     }
@@ -153,7 +153,7 @@ impl Api {
         rng: &mut Rng,
         label: &str,
         request: Request,
-    ) -> Option<Result<Reply, Refusal>> {
+    ) -> Option<Result<Reply, RequestError>> {
         self.request_with_timeout(rng, label, request, TIMEOUT_MS).await
     }
 
@@ -164,7 +164,7 @@ impl Api {
         label: &str,
         request: Request,
         timeout_ms: u64,
-    ) -> Option<Result<Reply, Refusal>> {
+    ) -> Option<Result<Reply, RequestError>> {
         let endpoint = self.any(rng)?;
         self.request(&endpoint, label, request, timeout_ms).await
     }
@@ -180,7 +180,7 @@ impl Api {
         };
         if digest != Digest::of(content) {
             let message = format!("{} returned the wrong digest {digest}", endpoint.node);
-            self.world().report(Law::Blob, message);
+            self.world().report(Invariant::Blob, message);
         }
         self.world().update(|checkers| checkers.blobs.stored(digest));
         self.world().count(|stats| stats.blobs += 1);

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::rollout::{Plan, Stage};
-use quorate_types::{Digest, Door as _, Reply, Request};
+use quorate_types::{Digest, NodeService as _, Reply, Request};
 
 use super::Api;
 
@@ -19,7 +19,7 @@ const TIMEOUT_MS: u64 = 10_000;
 /// Draws a rollout plan: immediate or with shadow and canary stages, with or without a soak period.
 fn plan(rng: &mut Rng) -> Plan {
     let stage = |share_ppm| Stage { share_ppm, span_ms: 500 };
-    let stages = if rng.chance(300_000) { vec![stage(0), stage(250_000)] } else { Vec::new() };
+    let stages = if rng.bernoulli(300_000) { vec![stage(0), stage(250_000)] } else { Vec::new() };
     Plan { stages, soak_ms: 2_000 * rng.below(2), ..Plan::default() }
 }
 
@@ -41,7 +41,7 @@ pub(super) async fn run(api: Api, mut rng: Rng) {
             slot: SLOT.to_owned(),
             name: name.to_owned(),
             digest: Digest::of(&component),
-            force: rng.chance(500_000),
+            force: rng.bernoulli(500_000),
             allow_slow: false,
             plan: plan(&mut rng),
         };

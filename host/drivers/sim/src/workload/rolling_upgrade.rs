@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_KNOWN;
+use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::member::{MemberRequest, NewLevel};
 use quorate_types::rng::Rng;
 use quorate_types::{NodeId, Reply, Request};
 
 use crate::cluster::Cluster;
 use crate::cluster::node::SimNode;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, elapsed};
 use crate::workload::Api;
 use crate::world::World;
@@ -46,11 +46,11 @@ impl RollingUpgrade {
             }
             self.upgrade(node).await;
             // Usually too early: the request fails, or raises the level as far as all support.
-            if self.rng.chance(400_000) {
+            if self.rng.bernoulli(400_000) {
                 self.raise().await;
             }
         }
-        while level(&self.cluster) < FEATURE_LEVEL_KNOWN {
+        while level(&self.cluster) < FEATURE_LEVEL_SUPPORTED {
             self.raise().await;
             SimRuntime::sleep(RETRY_DELAY).await;
         }
@@ -66,7 +66,7 @@ impl RollingUpgrade {
     async fn upgrade(&mut self, id: NodeId) {
         let world = self.api.world();
         world.fault(&format!("{id} is upgraded"), 0);
-        if self.rng.chance(700_000)
+        if self.rng.bernoulli(700_000)
             && let Some(has_stopped) = self.cluster.on(id, SimNode::terminate)
         {
             let killed_at = elapsed() + STOP_TIMEOUT;
@@ -116,8 +116,8 @@ pub(crate) fn level(cluster: &Cluster) -> u32 {
 pub(crate) fn check_final(world: &World, cluster: &Cluster) {
     let lost = cluster.ids_where(|node| !node.is_healthy());
     let agreed = level(cluster);
-    if lost.is_empty() && agreed < FEATURE_LEVEL_KNOWN {
+    if lost.is_empty() && agreed < FEATURE_LEVEL_SUPPORTED {
         let message = format!("all nodes were upgraded, but the feature level is still {agreed}");
-        world.report(Law::Liveness, message);
+        world.report(Invariant::Liveness, message);
     }
 }

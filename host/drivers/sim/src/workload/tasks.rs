@@ -9,14 +9,14 @@ use openraft_rt::AsyncRuntime as _;
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
 use quorate_types::{
-    Digest, Payload, Refusal, Reply, Request, Retry, Submission, TaskId, TaskSpec,
+    Digest, Payload, Reply, Request, RequestError, Retry, Submission, TaskId, TaskSpec,
 };
 
 use super::workers::EXTERNAL;
 use super::{Api, TIMEOUT_MS};
 use crate::cluster::fake_agents::{LARGE, result_of};
 use crate::cluster::node::CAPABILITY;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 
 /// How many times an owner submits a task before it gives up.
 const TRIES: usize = 12;
@@ -37,9 +37,9 @@ pub(super) async fn external(api: Api, rng: Rng, count: u64) {
 
 /// Submits a task whose input is a blob. Sometimes the result is a blob too.
 pub(super) async fn with_blob(api: Api, mut rng: Rng, count: u64) {
-    let mut content = if rng.chance(150_000) { LARGE.to_vec() } else { Vec::new() };
+    let mut content = if rng.bernoulli(150_000) { LARGE.to_vec() } else { Vec::new() };
     content.extend_from_slice(format!("blob-{count}-").as_bytes());
-    let most = if rng.chance(200_000) { BLOB_BYTES_MAX } else { SMALL_BLOB_BYTES_MAX };
+    let most = if rng.bernoulli(200_000) { BLOB_BYTES_MAX } else { SMALL_BLOB_BYTES_MAX };
     let size = usize::try_from(rng.below(most)).unwrap_or(0);
     content.resize(content.len() + size, b'.');
     let content = Bytes::from(content);
@@ -71,7 +71,7 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
         capabilities: vec![capability.to_owned()],
         input,
         priority: u8::try_from(rng.below(10)).unwrap_or(5),
-        deadline: rng.chance(50_000).then(|| wall(WORLD) + in_a_while),
+        deadline: rng.bernoulli(50_000).then(|| wall(WORLD) + in_a_while),
         retry: Retry { attempts_max, backoff_ms: 50, ..Retry::default() },
         idempotency_key: Some(key.clone()),
         deterministic: is_attested,
@@ -97,7 +97,7 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
                 checkers.tasks.acknowledged(&key, task, result)
             });
             // Sometimes resubmit, as if the reply was lost. The same task must be returned.
-            if resubmits == 0 && rng.chance(150_000) {
+            if resubmits == 0 && rng.bernoulli(150_000) {
                 resubmits += 1;
                 SimRuntime::sleep(Duration::from_millis(rng.below(15_000))).await;
                 continue;
@@ -152,7 +152,7 @@ async fn read(api: &Api, rng: &mut Rng, task: TaskId) {
         }
         Some(Ok(other)) => {
             let message = format!("unexpected reply to a linearizable read of {task}: {other:?}");
-            api.world().report(Law::ReadYourWrites, message);
+            api.world().report(Invariant::ReadYourWrites, message);
         }
         Some(Err(error)) => expect_known(api, task, &error),
         None => {}
@@ -160,8 +160,8 @@ async fn read(api: &Api, rng: &mut Rng, task: TaskId) {
 }
 
 /// Any error is allowed except `NotFound`, because an acknowledged task exists.
-fn expect_known(api: &Api, task: TaskId, error: &Refusal) {
-    if let Refusal::NotFound(message) = error {
-        api.world().report(Law::ReadYourWrites, format!("{task} was not found: {message}"));
+fn expect_known(api: &Api, task: TaskId, error: &RequestError) {
+    if let RequestError::NotFound(message) = error {
+        api.world().report(Invariant::ReadYourWrites, format!("{task} was not found: {message}"));
     }
 }

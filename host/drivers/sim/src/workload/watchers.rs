@@ -5,15 +5,15 @@
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_types::kv::{KvFound, KvRead, KvRecord, KvWatch, Revision, Subject, What};
+use quorate_types::kv::{KvEvent, KvRead, KvReadResult, KvRecord, KvWatch, Revision, WatchTarget};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{Door as _, Refusal, Reply, Request};
+use quorate_types::{NodeService as _, Reply, Request, RequestError};
 
 use super::Api;
 use super::locks::LOCKS;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 use crate::runtime::SimRuntime;
 
 /// The delay before resuming. A stopping node ends watches at once but stays reachable for a while.
@@ -29,12 +29,12 @@ pub(crate) const CAUGHT_UP: Duration = Duration::from_secs(3);
 pub(super) async fn watch(api: Api, mut rng: Rng, number: u64) {
     let lock = LOCKS[usize::try_from(number % 2).unwrap_or(0)];
     let (subject, name) = if number < 2 {
-        (Subject::Prefix(format!("{}/", lock.segment)), lock.segment)
+        (WatchTarget::Prefix(format!("{}/", lock.segment)), lock.segment)
     } else {
-        (Subject::Seat(lock.kind, lock.name.to_owned()), lock.name)
+        (WatchTarget::Seat(lock.kind, lock.name.to_owned()), lock.name)
     };
     // Some watchers start at the first revision, and others at the current one.
-    let mut after = rng.chance(500_000).then(Revision::default);
+    let mut after = rng.bernoulli(500_000).then(Revision::default);
     if let Some(after) = after {
         record_start(&api, number, name, after);
     } else {
@@ -60,7 +60,7 @@ pub(super) async fn watch(api: Api, mut rng: Rng, number: u64) {
                     api.world().count(|stats| stats.changes += count);
                     api.world().check(|checkers| checkers.watches.delivered(number, &changes));
                 }
-                Ok(Some(Err(Refusal::Compacted(_)))) if api.is_open(&endpoint) => {
+                Ok(Some(Err(RequestError::Compacted(_)))) if api.is_open(&endpoint) => {
                     api.world().count(|stats| stats.watches_behind += 1);
                     api.world().check(|checkers| checkers.watches.falls_behind(number, group));
                     let listed = list(&api, &mut rng, &subject, name).await;
@@ -76,42 +76,42 @@ pub(super) async fn watch(api: Api, mut rng: Rng, number: u64) {
                 }
                 Ok(Some(Ok(_)) | None) => break,
                 Err(_nothing_new) => {
-                    if !api.is_open(&endpoint) || rng.chance(100_000) {
+                    if !api.is_open(&endpoint) || rng.bernoulli(100_000) {
                         break;
                     }
                 }
             }
         }
-        let away = if rng.chance(200_000) { rng.below(AWAY_MS) } else { 0 };
+        let away = if rng.bernoulli(200_000) { rng.below(AWAY_MS) } else { 0 };
         SimRuntime::sleep(RESUME_DELAY + Duration::from_millis(away).min(api.remaining())).await;
     }
 }
 
 /// Lists the subject, retrying until it succeeds. Returns the revision to watch from.
-async fn list(api: &Api, rng: &mut Rng, subject: &Subject, name: &str) -> Revision {
+async fn list(api: &Api, rng: &mut Rng, subject: &WatchTarget, name: &str) -> Revision {
     let namespace = NAMESPACE_DEFAULT.to_owned();
     let read = match subject.clone() {
-        Subject::Key(prefix) | Subject::Prefix(prefix) => {
+        WatchTarget::Key(prefix) | WatchTarget::Prefix(prefix) => {
             KvRead::Range { namespace, prefix, cursor: None, limit: 100 }
         }
-        Subject::Seat(kind, name) => KvRead::Seat { namespace, kind, name },
+        WatchTarget::Seat(kind, name) => KvRead::Lock { namespace, kind, name },
     };
     loop {
         let request = Request::KvRead(vec![read.clone()], Consistency::Linearizable);
         let answer = api.request_any(rng, "list", request).await;
         let found = match answer {
-            Some(Ok(Reply::KvFound(found, _))) => found.into_iter().next(),
+            Some(Ok(Reply::KvRead(found, _))) => found.into_iter().next(),
             Some(Ok(_) | Err(_)) | None => None,
         };
         let (listed, as_of) = match found {
-            Some(Ok(KvFound::Range(page))) => {
-                let put = |record: KvRecord| (record.modified, What::Put(record));
+            Some(Ok(KvReadResult::Range(page))) => {
+                let put = |record: KvRecord| (record.modified, KvEvent::Put(record));
                 (page.keys.into_iter().map(put).collect(), page.as_of)
             }
-            Some(Ok(KvFound::Seat(lock, as_of))) => {
+            Some(Ok(KvReadResult::Lock(lock, as_of))) => {
                 let (kind, name, holder) = (lock.kind, lock.name, lock.holder);
                 let since = holder.as_ref().map(|holder| holder.revision);
-                let lock = since.map(|since| (since, What::Seat { kind, name, holder }));
+                let lock = since.map(|since| (since, KvEvent::Seat { kind, name, holder }));
                 (Vec::from_iter(lock), as_of)
             }
             Some(Ok(_) | Err(_)) | None => {
@@ -131,8 +131,8 @@ fn record_start(api: &Api, number: u64, name: &str, after: Revision) {
 }
 
 /// The workload's watches are valid, so only transient errors are allowed.
-fn expect_transient(api: &Api, error: &Refusal) {
-    if !matches!(error, Refusal::Unavailable(_)) {
-        api.world().report(Law::Watch, format!("valid watch failed: {error}"));
+fn expect_transient(api: &Api, error: &RequestError) {
+    if !matches!(error, RequestError::Unavailable(_)) {
+        api.world().report(Invariant::Watch, format!("valid watch failed: {error}"));
     }
 }

@@ -9,12 +9,12 @@ use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Incarnation, Payload, Refusal, Reply, Request, Token,
+    AgentId, AgentSpec, CapabilitySet, Incarnation, Payload, Reply, Request, RequestError, Token,
 };
 
 use super::{Api, Endpoint, TIMEOUT_MS};
 use crate::cluster::fake_agents::output_of;
-use crate::invariant::Law;
+use crate::invariant::Invariant;
 
 /// The capability that only external workers have.
 pub(crate) const EXTERNAL: &str = "outside";
@@ -73,7 +73,7 @@ async fn poll_leases(
             Some(Ok(_) | Err(_)) | None => return,
         }
     }
-    if rng.chance(500_000) {
+    if rng.bernoulli(500_000) {
         let leave = Request::Deregister(agent, incarnation);
         // The reply does not matter, because the worker registers again next.
         drop(api.request(endpoint, "deregister", leave, TIMEOUT_MS).await);
@@ -91,11 +91,11 @@ async fn perform(api: Api, mut rng: Rng, LeaseGrant { lease, spec }: LeaseGrant)
                 Request::Complete(task, Token(token.0 + FORGED_OFFSET), Payload::default());
             if let Some(Ok(_)) = api.request_any(&mut rng, "complete", forged).await {
                 let message = format!("a forged token completed {task}");
-                api.world().report(Law::Fencing, message);
+                api.world().report(Invariant::Fencing, message);
             }
         }
         2 | 3 => {
-            let again = rng.chance(700_000);
+            let again = rng.bernoulli(700_000);
             let fail = Request::Fail(task, token, "drawn to fail".to_owned(), again);
             drop(api.request_any(&mut rng, "fail", fail).await);
             return;
@@ -116,7 +116,7 @@ async fn perform(api: Api, mut rng: Rng, LeaseGrant { lease, spec }: LeaseGrant)
                 api.world().check(|checkers| checkers.tasks.completed(task, token));
                 return;
             }
-            Some(Err(Refusal::Conflict(_))) => return,
+            Some(Err(RequestError::Conflict(_))) => return,
             Some(Err(_)) | None => {
                 SimRuntime::sleep(Duration::from_millis(20 + rng.below(200))).await;
             }

@@ -3,7 +3,7 @@
 use std::sync::Mutex;
 
 use openraft_rt_sim::{SimInstant, SimRuntime};
-use quorate_types::{GroupId, SendError, Wire};
+use quorate_types::{GroupId, Network, SendError};
 
 use super::*;
 use crate::rpc::message::Frame;
@@ -28,7 +28,7 @@ struct MockState {
     chunks: Vec<(u64, usize)>,
 }
 
-impl Wire for MockPeer {
+impl Network for MockPeer {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let Frame { id, message, .. } = Frame::decode(&frame).expect("whole");
         let Message::Chunk(Chunk { offset, data, .. }) = message else { panic!("{message:?}") };

@@ -48,7 +48,7 @@ fn full_disk_rejects_appends_accepts_votes_and_recovers() {
             .expect("done");
 
         disk.free_up();
-        log.room(&[record(last, 2, "after")]).await;
+        log.wait_for_capacity(&[record(last, 2, "after")]).await;
         assert!(!log.is_full(), "the log retries on its own");
         append(&log, A, record(last, 2, "after")).await;
         let log = reopen(&disk.crash()).await;
@@ -70,8 +70,10 @@ fn full_disk_recycles_purged_segments() {
             .await
             .expect("done");
         let next = record(last + 1, 1, "after");
-        let wait =
-            SimRuntime::timeout(Duration::from_secs(5), log.room(std::slice::from_ref(&next)));
+        let wait = SimRuntime::timeout(
+            Duration::from_secs(5),
+            log.wait_for_capacity(std::slice::from_ref(&next)),
+        );
         wait.await.expect("recycling frees space");
         append(&log, A, next).await;
         assert!(!log.is_full());
@@ -110,12 +112,14 @@ fn large_append_waits_for_capacity() {
         disk.fill_after(1_000);
         let last = append_until_refused(&log).await;
         let next = record(last + 1, 1, &"x".repeat(4_000));
-        let waited =
-            SimRuntime::timeout(Duration::from_secs(5), log.room(std::slice::from_ref(&next)))
-                .await;
+        let waited = SimRuntime::timeout(
+            Duration::from_secs(5),
+            log.wait_for_capacity(std::slice::from_ref(&next)),
+        )
+        .await;
         assert!(waited.is_err(), "the record does not fit");
         disk.free_up();
-        log.room(std::slice::from_ref(&next)).await;
+        log.wait_for_capacity(std::slice::from_ref(&next)).await;
         append(&log, A, next).await;
     });
 }
@@ -133,7 +137,7 @@ fn log_reopens_and_recovers_on_full_disk() {
         assert!(more <= last + 3, "full disk detected late: {more} after {last}");
         vote(&log, A, "still").await;
         disk.free_up();
-        log.room(&[record(more + 1, 2, "after")]).await;
+        log.wait_for_capacity(&[record(more + 1, 2, "after")]).await;
         append(&log, A, record(more + 1, 2, "after")).await;
         assert_eq!(reopen(&disk.crash()).await.last(A), Some((Index(more + 1), Term(2))));
     });

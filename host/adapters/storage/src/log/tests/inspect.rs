@@ -5,9 +5,9 @@ use super::*;
 /// 72 bytes: a frame takes 112, and 36 of them fill a segment of 4 KiB to its last byte.
 const BODY: &str = "an entry that leaves no byte of a segment over when thirty-six are there";
 
-async fn inspect(disk: &MemoryDisk) -> LogSurvey {
+async fn inspect(disk: &MemoryDisk) -> LogReport {
     let before = dump(disk);
-    let report = LogSurvey::take(disk, &options(4096)).await.expect("readable");
+    let report = LogReport::inspect(disk, &options(4096)).await.expect("readable");
     assert_eq!(dump(disk), before, "inspection is read-only");
     report
 }
@@ -31,7 +31,7 @@ fn inspect_reports_segment_contents() {
     sim(async {
         let disk = hundred().await;
         let found = inspect(&disk).await;
-        let of = |number, used, frames, entries| SegmentSurvey {
+        let of = |number, used, frames, entries| SegmentReport {
             file: super::segments::path_of(number),
             number,
             bytes: 4096,
@@ -54,7 +54,7 @@ fn inspect_reports_segment_contents() {
         complete::<SimRuntime>(|done| log.purge_upto(A, Index(100), Term(1), done))
             .await
             .expect("done");
-        let states = |found: &LogSurvey| -> Vec<_> {
+        let states = |found: &LogReport| -> Vec<_> {
             found.segments.iter().map(|segment| segment.state).collect()
         };
         use SegmentState::{Free, Live, Unwritten};
@@ -100,7 +100,7 @@ fn inspect_reports_corruption_and_readable_entries() {
         let disk = hundred().await;
         disk.tamper(&super::segments::path_of(2), |bytes| bytes[64 + 112 + 50] ^= 1);
         let found = inspect(&disk).await;
-        assert!(matches!(found.recovered, Err(OpenError::Damaged { .. })), "{:?}", found.recovered);
+        assert!(matches!(found.recovered, Err(OpenError::Corrupt { .. })), "{:?}", found.recovered);
         let readable: Vec<_> =
             found.segments.iter().map(|segment| segment.entries.clone()).collect();
         assert_eq!(readable, [entries(36, 1, 36), entries(1, 37, 37), entries(28, 73, 100)]);

@@ -164,7 +164,7 @@ impl Model {
             Op::Crash { seed, size } => {
                 let mut rng = Rng::new(seed);
                 let chance = u32::try_from(rng.below(1_000_001)).expect("fits");
-                self.restart(size, |disk| disk.crash_keeping(|| rng.chance(chance))).await;
+                self.restart(size, |disk| disk.crash_keeping(|| rng.bernoulli(chance))).await;
             }
             Op::Kill { size } => self.restart(size, MemoryDisk::kill).await,
             Op::Close { size } => {

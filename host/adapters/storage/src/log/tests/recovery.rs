@@ -82,7 +82,7 @@ async fn torn_write(seed: u64) {
     log.save_vote(B, Bytes::from_static(b"unacknowledged"), drop).expect("accepted");
     assert!(log.close().await.is_err(), "the write was not finished");
     let mut rng = Rng::new(seed);
-    let disk = disk.crash_keeping(|| rng.chance(850_000));
+    let disk = disk.crash_keeping(|| rng.bernoulli(850_000));
     let opened = open_with::<SimRuntime>(&disk, SEGMENT_BYTES, &none).await;
     let log = opened.unwrap_or_else(|error| panic!("seed {seed}: {error}")).0;
     let found = log.read(A, EVERYTHING);
@@ -115,7 +115,7 @@ fn bit_flip_in_durable_data_is_reported_with_offset() {
             corrupted.tamper(FIRST, |bytes| bytes[at] ^= 1 << (at % 8));
             let before = dump(&corrupted);
             let rejected = open_error(&corrupted).await;
-            let OpenError::Damaged { file, offset, .. } = &rejected else {
+            let OpenError::Corrupt { file, offset, .. } = &rejected else {
                 panic!("byte {at}: {rejected}");
             };
             let frame = (1..=7).map(start_of).filter(|start| *start <= at).max().unwrap_or(0);
@@ -145,7 +145,7 @@ fn close_marker_exposes_corruption_in_last_write() {
         for at in 0..start_of(2) {
             let corrupted = disk.fork();
             corrupted.tamper(FIRST, |bytes| bytes[at] ^= 1);
-            assert!(matches!(open_error(&corrupted).await, OpenError::Damaged { .. }), "byte {at}");
+            assert!(matches!(open_error(&corrupted).await, OpenError::Corrupt { .. }), "byte {at}");
         }
         assert_eq!(indices(&open(&disk).await, A), [1]);
     });
@@ -164,7 +164,7 @@ fn corruption_at_end_of_earlier_segment_is_rejected() {
         disk.tamper(FIRST, |bytes| bytes[last + HEADER_BYTES] ^= 4);
         let rejected = open_error(&disk.crash()).await;
         assert!(
-            matches!(&rejected, OpenError::Damaged { file, offset, .. } if file == FIRST && *offset == last),
+            matches!(&rejected, OpenError::Corrupt { file, offset, .. } if file == FIRST && *offset == last),
             "{rejected}"
         );
     });
@@ -193,7 +193,7 @@ fn missing_or_truncated_segment_is_rejected() {
         let cut = disk.fork();
         cut.tamper(&path_of(2), |bytes| bytes.truncate(3_000));
         let rejected = open_error(&cut).await;
-        assert!(matches!(&rejected, OpenError::Damaged { offset: 3_000, .. }), "{rejected}");
+        assert!(matches!(&rejected, OpenError::Corrupt { offset: 3_000, .. }), "{rejected}");
     });
 }
 
@@ -204,7 +204,7 @@ fn segments_of_other_directory_are_rejected() {
         let before = dump(&disk);
         let foreign = LogOptions { directory: DirectoryId([2; 16]), ..options(4096) };
         let rejected = SimLog::open(disk.clone(), foreign, &Faults::none()).await;
-        assert!(matches!(rejected, Err(OpenError::Damaged { offset: 0, .. })));
+        assert!(matches!(rejected, Err(OpenError::Corrupt { offset: 0, .. })));
         assert_eq!(dump(&disk), before);
     });
 }

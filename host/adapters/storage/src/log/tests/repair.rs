@@ -1,6 +1,6 @@
 //! Tests that a corrupt log is reported and then replaced atomically.
 
-use super::salvage::{Anew, Remains, Salvage};
+use super::salvage::{GroupContents, ReadableGroup, Salvage};
 use super::segments::path_of;
 use super::*;
 
@@ -18,24 +18,24 @@ async fn corrupt_log() -> (MemoryDisk, OpenError) {
     let disk = disk.crash();
     disk.tamper(&path_of(3), |bytes| bytes[1_000] ^= 1);
     let error = open_error(&disk).await;
-    assert!(matches!(error, OpenError::Damaged { .. }), "{error}");
+    assert!(matches!(error, OpenError::Corrupt { .. }), "{error}");
     (disk, error)
 }
 
 async fn salvage_of(disk: &MemoryDisk, error: OpenError) -> Salvage {
-    Salvage::of(disk, &options(4096), error).await.expect("readable").expect("repairable")
+    Salvage::scan(disk, &options(4096), error).await.expect("readable").expect("repairable")
 }
 
 /// Another voter's data.
-fn contents() -> BTreeMap<GroupId, Anew> {
+fn contents() -> BTreeMap<GroupId, GroupContents> {
     let vote = Some(Bytes::from_static(b"a higher term"));
-    let a = Anew {
+    let a = GroupContents {
         vote: vote.clone(),
         committed: Some(Bytes::from_static(b"mark")),
         purged: Some((Index(40), Term(1))),
         records: (41..=210).map(|index| record(index, 2, BODY)).collect(),
     };
-    BTreeMap::from([(A, a), (B, Anew { vote, ..Anew::default() })])
+    BTreeMap::from([(A, a), (B, GroupContents { vote, ..GroupContents::default() })])
 }
 
 async fn rewrite(salvage: &Salvage, disk: &MemoryDisk) -> Result<(), super::salvage::RewriteError> {
@@ -57,14 +57,14 @@ fn salvage_reports_readable_frames() {
         let (disk, error) = corrupt_log().await;
         let before = dump(&disk);
         let salvage = salvage_of(&disk, error).await;
-        let a = Remains {
+        let a = ReadableGroup {
             votes: vec![Bytes::from_static(b"a's vote")],
             term: Term(3),
             entries: Some((Index(1), Index(200))),
         };
         assert_eq!(salvage.groups.get(&A), Some(&a));
         assert_eq!(salvage.groups[&B].votes, [Bytes::from_static(b"b's vote")]);
-        assert!(salvage.damage.to_string().contains("corrupt at byte"));
+        assert!(salvage.error.to_string().contains("corrupt at byte"));
         assert_eq!(dump(&disk), before, "inspection is read-only");
     });
 }
@@ -107,7 +107,7 @@ fn rewrite_is_atomic_under_crash_at_any_sync() {
                 disk.fail_syncs_after(syncs);
                 let rewritten = rewrite(&salvage, &disk).await;
                 let mut rng = quorate_types::rng::Rng::new(syncs);
-                let disk = disk.crash_keeping(|| rng.chance(kept));
+                let disk = disk.crash_keeping(|| rng.bernoulli(kept));
                 match open_with::<SimRuntime>(&disk, 4096, &Faults::none()).await {
                     Ok((log, _)) => {
                         assert_rewritten(&log);
@@ -164,14 +164,20 @@ fn salvage_rejects_invalid_contents_and_other_errors() {
     sim(async {
         let (disk, error) = corrupt_log().await;
         let salvage = salvage_of(&disk, error).await;
-        let gap = Anew { records: vec![record(5, 1, "x"), record(7, 1, "y")], ..Anew::default() };
-        let overlapping = Anew {
+        let gap = GroupContents {
+            records: vec![record(5, 1, "x"), record(7, 1, "y")],
+            ..GroupContents::default()
+        };
+        let overlapping = GroupContents {
             purged: Some((Index(9), Term(1))),
             records: vec![record(9, 1, "x")],
-            ..Anew::default()
+            ..GroupContents::default()
         };
-        let zeroth = Anew { records: vec![record(0, 1, "x")], ..Anew::default() };
-        let large = Anew { records: vec![record(1, 1, &"x".repeat(5_000))], ..Anew::default() };
+        let zeroth = GroupContents { records: vec![record(0, 1, "x")], ..GroupContents::default() };
+        let large = GroupContents {
+            records: vec![record(1, 1, &"x".repeat(5_000))],
+            ..GroupContents::default()
+        };
         // A log without a purge mark may start at any positive index.
         let wrong = [
             (gap, "entry 7"),
@@ -189,7 +195,7 @@ fn salvage_rejects_invalid_contents_and_other_errors() {
             assert!(source.to_string().contains(why), "{source}");
         }
         let newer = OpenError::Format { file: "f".to_owned(), found: 9, known: 2 };
-        let result = Salvage::of(&disk, &options(4096), newer).await.expect("readable");
+        let result = Salvage::scan(&disk, &options(4096), newer).await.expect("readable");
         assert!(matches!(result, Err(OpenError::Format { .. })));
     });
 }

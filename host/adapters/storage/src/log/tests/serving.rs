@@ -174,7 +174,7 @@ fn full_queue_returns_busy_until_drained() {
         assert!(matches!(rejected, Err(SubmitError::Busy { queued: 16, .. })), "{rejected:?}");
         assert_eq!(log.last(A), Some((Index(16), Term(1))), "a rejected append is invisible");
         log.save_vote(A, Bytes::from_static(b"v"), drop).expect("votes bypass the append limit");
-        log.room(&big(17)).await;
+        log.wait_for_capacity(&big(17)).await;
         log.append(A, big(17), drop).expect("enough space");
     });
 }
@@ -199,7 +199,7 @@ fn failed_sync_is_fatal() {
         assert!(matches!(later, Err(SubmitError::Failed(_))));
         assert!(log.save_vote(A, Bytes::new(), drop).is_err());
         assert!(log.save_committed(A, Bytes::new()).is_err());
-        log.room(&[]).await;
+        log.wait_for_capacity(&[]).await;
         assert!(log.close().await.is_err());
         let log = open(&disk.crash()).await;
         assert_eq!(indices(&log, A), [1]);
@@ -256,7 +256,7 @@ fn log_rejects_operations_after_writer_panics() {
         let log = open(&MemoryDisk::new()).await;
         let caller_with_a_bug = |_| panic!("injected panic");
         log.append(A, vec![record(1, 1, "x")], caller_with_a_bug).expect("accepted");
-        log.room(&[]).await;
+        log.wait_for_capacity(&[]).await;
         SimRuntime::sleep(std::time::Duration::from_millis(1)).await;
         assert!(matches!(log.append(A, vec![record(2, 1, "x")], drop), Err(SubmitError::Closed)));
     });

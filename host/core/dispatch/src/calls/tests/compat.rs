@@ -1,6 +1,6 @@
 //! The policy state that the released version saved is still readable.
 
-use quorate_types::{Digest, Wanted};
+use quorate_types::{Digest, Requirements};
 
 use crate::policy_state::PolicyStates;
 
@@ -15,7 +15,8 @@ fn released_policy_state_is_restored() {
     assert_eq!(states.encode(), content);
 
     let capabilities = vec!["echo".to_owned()].into();
-    let pool = Wanted { namespace: "default".into(), capabilities, elsewhere: Vec::new() };
+    let pool =
+        Requirements { namespace: "default".into(), capabilities, excluded_nodes: Vec::new() };
     let saved = states.get(&pool).expect("the pool that served the calls");
     assert_eq!(saved.assignments.len(), 3, "one agent per node");
     assert!(saved.state.applied >= 900, "{} observations", saved.state.applied);

@@ -2,10 +2,10 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use quorate_dispatch::{Guarded, POOLS_MAX, PolicyRef, PolicySource};
-use quorate_ledger::{Activate, FEATURE_LEVEL_LIBRARY, SystemCommand};
+use quorate_dispatch::{GuardedPolicy, POOLS_MAX, PolicyRef, PolicySource};
+use quorate_ledger::{Activate, FEATURE_LEVEL_REGISTRY, SystemCommand};
 use quorate_policy::Snapshot;
-use quorate_types::{Gone, WireEvent};
+use quorate_types::{DisconnectReason, NetworkEvent};
 
 use super::*;
 use crate::frame::{Operation, OperationError, Response};
@@ -66,11 +66,11 @@ fn activation_is_retried_at_next_leader() {
 #[test]
 fn untrusted_component_is_denied_and_audited_despite_force() {
     let mut env = Harness::with_agents(&["echo"]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_LIBRARY));
-    env.prepare_error = Some(Unfit::Denied("nobody has signed it".to_owned()));
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_REGISTRY));
+    env.prepare_error = Some(PreparationError::Denied("nobody has signed it".to_owned()));
     let apply = env.request(apply_policy("balancer", "stranger", Plan::default(), true));
     let refused = env.response(apply);
-    let Some(Err(Refusal::Denied(why))) = &refused else { panic!("{refused:?}") };
+    let Some(Err(RequestError::Denied(why))) = &refused else { panic!("{refused:?}") };
     assert!(why.contains("node n1: nobody has signed it"), "{why}");
     let Reply::Audit(entries) = env.reply(Request::Audit(10, Consistency::Linearizable)) else {
         panic!("expected the audit log")
@@ -80,10 +80,10 @@ fn untrusted_component_is_denied_and_audited_despite_force() {
     assert_eq!(entries[1].act, "raise feature level");
 
     // Force also cannot activate a component that the leader could not fetch and check.
-    env.prepare_error = Some(Unfit::Absent("no node has it".to_owned()));
+    env.prepare_error = Some(PreparationError::Absent("no node has it".to_owned()));
     let apply = env.request(apply_policy("balancer", "missing", Plan::default(), true));
     let refused = env.response(apply);
-    assert!(matches!(&refused, Some(Err(Refusal::Conflict(why))) if why.contains("store it")));
+    assert!(matches!(&refused, Some(Err(RequestError::Conflict(why))) if why.contains("store it")));
     assert!(env.ledger().policy("balancer").is_none());
 }
 
@@ -95,7 +95,7 @@ fn wanted(name: &str) -> Request {
 fn leads_another() -> (Harness, NodeId) {
     let peer = NodeId(2);
     let mut env = Harness::with_members(&[], &[NODE, peer]);
-    env.feed(Input::Wire(WireEvent::PeerUp(peer)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(peer)));
     env.lead(true);
     (env, peer)
 }
@@ -108,13 +108,13 @@ fn concurrent_activations_are_limited() {
         env.response(sent)
     };
     assert!(["a", "b", "c", "d"].iter().all(|name| apply(name).is_none()), "node 2 compiles");
-    assert!(matches!(apply("e"), Some(Err(Refusal::Busy { .. }))));
+    assert!(matches!(apply("e"), Some(Err(RequestError::Busy { .. }))));
 }
 
 #[test]
 fn unready_member_blocks_activation() {
     let (mut env, peer) = leads_another();
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_LIBRARY));
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_REGISTRY));
     let mut apply = |result: Result<Response, OperationError>| {
         env.sent.clear();
         let sent = env.request(wanted("mine"));
@@ -133,12 +133,13 @@ fn unready_member_blocks_activation() {
         (env.response(sent).expect("a response"), in_slot)
     };
     let refused = |refusal| Err(OperationError::Refused(refusal));
-    let (actual, in_slot) = apply(refused(Refusal::Invalid("it does not compile here".to_owned())));
-    let Err(Refusal::Conflict(why)) = &actual else { panic!("{actual:?}") };
+    let (actual, in_slot) =
+        apply(refused(RequestError::Invalid("it does not compile here".to_owned())));
+    let Err(RequestError::Conflict(why)) = &actual else { panic!("{actual:?}") };
     assert!(why.contains("node n2 is not ready") && why.contains("does not compile"), "{why}");
     assert!(!in_slot);
-    let (actual, in_slot) = apply(refused(Refusal::Denied("nobody has signed it".to_owned())));
-    let Err(Refusal::Denied(why)) = &actual else { panic!("{actual:?}") };
+    let (actual, in_slot) = apply(refused(RequestError::Denied("nobody has signed it".to_owned())));
+    let Err(RequestError::Denied(why)) = &actual else { panic!("{actual:?}") };
     assert!(why.contains("node n2: nobody has signed it") && !in_slot, "{why}");
     let (actual, in_slot) = apply(Ok(Response::Api(Box::new(Reply::Done))));
     assert!(matches!(actual, Ok(Reply::Applied(_))) && in_slot, "{actual:?}");
@@ -149,7 +150,12 @@ fn unready_member_blocks_activation() {
 struct Absent(Arc<AtomicU32>);
 
 impl PolicySource for Absent {
-    fn open(&self, policy: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        state: Option<&Snapshot>,
+    ) -> Box<dyn GuardedPolicy> {
         self.0.fetch_add(1, Ordering::Relaxed);
         NativeSource.open(policy, seed, state)
     }
@@ -165,7 +171,7 @@ fn missing_component_is_fetched_until_loaded() {
     let mut env = Harness::with_agents(&["echo"]);
     let source = Absent::default();
     env.kernel.state.source = Box::new(source.clone());
-    env.prepare_error = Some(Unfit::NotReady("no peer that is up has it".to_owned()));
+    env.prepare_error = Some(PreparationError::NotReady("no peer that is up has it".to_owned()));
     env.apply(activate("least-used"));
     assert_eq!(env.prepared, 1, "the component is missing when the entry is applied");
     env.advance(Duration::from_millis(1_100));
@@ -174,13 +180,13 @@ fn missing_component_is_fetched_until_loaded() {
     assert!((50..70).contains(&env.prepared), "{} times in an hour", env.prepared);
 
     let before = env.prepared;
-    env.feed(Input::Wire(WireEvent::PeerUp(peer)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(peer)));
     assert_eq!(env.prepared, before + 1, "at once when a peer comes up");
-    env.feed(Input::Wire(WireEvent::PeerGone(peer, Gone::Closed)));
+    env.feed(Input::Network(NetworkEvent::PeerDown(peer, DisconnectReason::Closed)));
     env.submit("echo");
     let opened = source.0.load(Ordering::Relaxed);
     env.prepare_error = None;
-    env.feed(Input::Wire(WireEvent::PeerUp(peer)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(peer)));
     assert_eq!(env.prepared, before + 2);
     env.submit("echo");
     assert_eq!(source.0.load(Ordering::Relaxed), opened + 1, "the component decides from now on");
@@ -199,12 +205,12 @@ fn starting_node_waits_for_active_policy_with_timeout() {
         env.lead(true);
         env
     };
-    let absent = || Unfit::Absent("no peer that is up has it".to_owned());
+    let absent = || PreparationError::Absent("no peer that is up has it".to_owned());
     let mut env = behind(absent());
     let why = env.kernel.ready().expect_err("the node would route unlike its peers");
     assert!(why.contains("the active policy"), "{why}");
     env.prepare_error = None;
-    env.feed(Input::Wire(WireEvent::PeerUp(NodeId(2))));
+    env.feed(Input::Network(NetworkEvent::PeerUp(NodeId(2))));
     assert_eq!(env.kernel.ready(), Ok(()));
     env.prepare_error = Some(absent());
     env.apply(activate("forced"));
@@ -216,7 +222,7 @@ fn starting_node_waits_for_active_policy_with_timeout() {
     env.advance(Duration::from_secs(20));
     assert_eq!(env.kernel.ready(), Ok(()), "the wait is bounded");
 
-    let env = behind(Unfit::NotReady("it does not compile here".to_owned()));
+    let env = behind(PreparationError::NotReady("it does not compile here".to_owned()));
     assert_eq!(env.kernel.ready(), Ok(()), "a failed check ends the wait");
 }
 
@@ -224,7 +230,7 @@ fn starting_node_waits_for_active_policy_with_timeout() {
 fn resent_prepare_request_compiles_once() {
     let leader = NodeId(2);
     let mut env = Harness::with_members(&[], &[NODE, leader]);
-    env.feed(Input::Wire(WireEvent::PeerUp(leader)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(leader)));
     let request = Request::PreparePolicy {
         config: String::new(),
         slot: "balancer".to_owned(),
@@ -236,8 +242,8 @@ fn resent_prepare_request_compiles_once() {
     let frame = frame::encode(&sent);
     // The leader resends the request every second while the component compiles.
     for _second in 0..15 {
-        let event = WireEvent::Frame { from: leader, lane: Lane::Control, frame: frame.clone() };
-        env.kernel.handle(env.now(), Input::Wire(event));
+        let event = NetworkEvent::Frame { from: leader, lane: Lane::Control, frame: frame.clone() };
+        env.kernel.handle(env.now(), Input::Network(event));
     }
     let effects = std::iter::from_fn(|| env.kernel.poll_effect());
     let started = effects.filter(|effect| matches!(effect, Effect::Prepare(..)));
@@ -247,9 +253,9 @@ fn resent_prepare_request_compiles_once() {
 /// Native policies whose open instances each hold a reference, so that they can be counted.
 struct Held(Arc<()>);
 
-struct Holding(Box<dyn Guarded>, #[expect(dead_code, reason = "counted")] Arc<()>);
+struct Holding(Box<dyn GuardedPolicy>, #[expect(dead_code, reason = "counted")] Arc<()>);
 
-impl Guarded for Holding {
+impl GuardedPolicy for Holding {
     fn balancer(&mut self) -> &mut dyn quorate_policy::Balancer {
         self.0.balancer()
     }
@@ -258,13 +264,18 @@ impl Guarded for Holding {
         self.0.fell_back()
     }
 
-    fn goes_on(&self) -> bool {
-        self.0.goes_on()
+    fn restored_state(&self) -> bool {
+        self.0.restored_state()
     }
 }
 
 impl PolicySource for Held {
-    fn open(&self, policy: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        state: Option<&Snapshot>,
+    ) -> Box<dyn GuardedPolicy> {
         Box::new(Holding(NativeSource.open(policy, seed, state), Arc::clone(&self.0)))
     }
 

@@ -14,7 +14,7 @@ impl Harness {
     /// Reports these blobs as unused, and returns those that the kernel drops.
     fn drop_of(&mut self, names: &[&str]) -> Vec<Digest> {
         self.dropped.clear();
-        self.feed(Input::Unused(names.iter().map(|name| blob(name)).collect()));
+        self.feed(Input::UnusedBlobs(names.iter().map(|name| blob(name)).collect()));
         self.dropped.clone()
     }
 }
@@ -45,7 +45,7 @@ fn blobs_are_dropped_after_task_record_expires() {
     env.feed(Input::WorkEnded(work, Ok(content("result"))));
     assert_eq!(env.drop_of(&["input", "result"]), [], "kept as long as the record");
     env.advance(Duration::from_secs(2));
-    assert!(env.ledger().was_forgotten(task));
+    assert!(env.ledger().was_purged(task));
     assert_eq!(env.drop_of(&["input", "result"]), [blob("input"), blob("result")]);
 }
 

@@ -5,17 +5,19 @@ mod samples;
 #[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
 
-use quorate_types::attestation::Finding;
-use quorate_types::council::{Followed, Mandate};
+use quorate_types::attestation::Attestation;
+use quorate_types::council::{FollowedCouncil, PolicyPin};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
-use quorate_types::plugin::{AuditEntry, Library};
+use quorate_types::plugin::{AuditEntry, PluginRegistry};
 use quorate_types::progress::Progress;
-use quorate_types::replay::{Ended, How, Recorded, Seen, Work};
-use quorate_types::rollout::{Arm, Latencies, RolloutView, Step, Turn};
-use quorate_types::service::{AgentFilter, Consistency, Steer, TaskFilter};
+use quorate_types::replay::{
+    AttemptOutcome, EndpointSnapshot, FinishedAttempt, RecordedDecision, WorkKind,
+};
+use quorate_types::rollout::{LatencyHistogram, RolloutEvent, RolloutView, Step, VersionStats};
+use quorate_types::service::{AgentFilter, Consistency, RolloutAction, TaskFilter};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
-    PolicyView, TaskPage, TaskView, Why,
+    PolicyView, RoutingHistory, TaskPage, TaskView,
 };
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
 
@@ -39,16 +41,16 @@ fn requests() -> Samples<Request> {
         "submit" => Submit(submissions()),
         "task" => Task(task(), Consistency::Linearizable),
         "tasks" => Tasks(tasks, stale),
-        "why" => Why(task(), stale),
+        "why" => RoutingHistory(task(), stale),
         "cancel" => Cancel(task()),
         "register" => Register(agent_spec()),
-        "heartbeat" => Beat(AGENT, INCARNATION, Some(READING)),
+        "heartbeat" => Heartbeat(AGENT, INCARNATION, Some(READING)),
         "deregister" => Deregister(AGENT, INCARNATION),
         "retire" => Retire { agent: AGENT, incarnation: INCARNATION, reason: "why".into() },
         "set-capabilities" => SetCapabilities {
             agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
         },
-        "note-denied" => NoteDenied { subject: "fewest".into(), why: "why".into() },
+        "note-denied" => AuditDenial { subject: "fewest".into(), reason: "why".into() },
         "progress" => Progress(task()),
         "agents" => Agents(agents, stale),
         "take" => Take {
@@ -56,9 +58,9 @@ fn requests() -> Samples<Request> {
         },
         "renew" => Renew(task(), TOKEN),
         "complete" => Complete(task(), TOKEN, inline()),
-        "attest" => Vouch(task(), TOKEN, failure(), SIGNATURE),
+        "attest" => Attest(task(), TOKEN, failure(), SIGNATURE),
         "fail" => Fail(task(), TOKEN, "failed".into(), true),
-        "give-back" => GiveBack(task(), TOKEN, "why".into()),
+        "give-back" => ReleaseTask(task(), TOKEN, "why".into()),
         "membership" => Membership(MemberRequest::Level(NewLevel { to: None })),
         "members" => Members,
         "cluster" => Cluster,
@@ -66,8 +68,8 @@ fn requests() -> Samples<Request> {
         "policies" => Policies(stale),
         "kv" => Kv(vec![kv_request()]),
         "kv-read" => KvRead(kv_reads(), stale),
-        "kv-keepalive" => KvKeep(lease()),
-        "read-barrier" => Fresh(vec![GROUP]),
+        "kv-keepalive" => KeepAlive(lease()),
+        "read-barrier" => ReadBarrier(vec![GROUP]),
         "apply-policy" => ApplyPolicy {
             slot: slot(),
             name: "fewest".into(),
@@ -77,14 +79,14 @@ fn requests() -> Samples<Request> {
             plan: plan(),
             config: "{}".into(),
         },
-        "promote-policy" => SteerPolicy { slot: slot(), epoch: EPOCH, steer: Steer::Promote },
-        "keep-policy" => SteerPolicy { slot: slot(), epoch: EPOCH, steer: Steer::Keep },
-        "roll-back-policy" => SteerPolicy { slot: slot(), epoch: EPOCH, steer: Steer::RollBack },
-        "policy-statistics" => PolicyArms,
-        "policy-canary" => PolicyTrial,
+        "promote-policy" => ControlRollout { slot: slot(), epoch: EPOCH, action: RolloutAction::Promote },
+        "keep-policy" => ControlRollout { slot: slot(), epoch: EPOCH, action: RolloutAction::Keep },
+        "roll-back-policy" => ControlRollout { slot: slot(), epoch: EPOCH, action: RolloutAction::RollBack },
+        "policy-statistics" => PolicyStats,
+        "policy-canary" => CanaryStats,
         "decisions" => Decisions(100),
-        "change-library" => ChangeLibrary(all(library_changes()).remove(0)),
-        "library" => Library(stale),
+        "change-library" => ChangeRegistry(all(library_changes()).remove(0)),
+        "library" => Registry(stale),
         "audit" => Audit(50, stale),
         "prepare-policy" => PreparePolicy {
             slot: slot(), digest: DIGEST, allow_slow: true, config: "{}".into(),
@@ -117,7 +119,7 @@ fn lease_view() -> LeaseView {
 }
 
 fn task_view() -> TaskView {
-    let finding = Finding {
+    let finding = Attestation {
         witness: WITNESS,
         agent: AGENT,
         token: TOKEN,
@@ -153,7 +155,7 @@ fn task_page() -> TaskPage {
     TaskPage { tasks: vec![task_view()], cursor: Some("cursor".into()), counts, stale: true }
 }
 
-fn why() -> Why {
+fn why() -> RoutingHistory {
     let decision = Decision {
         agent: AGENT,
         policy_epoch: EPOCH,
@@ -165,7 +167,12 @@ fn why() -> Why {
         at: TIME,
         ended: Some("failed".into()),
     };
-    Why { task: task(), trace: TRACE, waits: Some("no agent".into()), decisions: vec![decision] }
+    RoutingHistory {
+        task: task(),
+        trace: TRACE,
+        waits: Some("no agent".into()),
+        decisions: vec![decision],
+    }
 }
 
 fn node_view() -> NodeView {
@@ -184,7 +191,7 @@ fn node_view() -> NodeView {
 
 fn policy_view() -> PolicyView {
     let name = || "fewest".to_owned();
-    let events = variants!(Turn;
+    let events = variants!(RolloutEvent;
         "on-trial" => OnTrial,
         "activated" => Activated,
         "kept" => Kept,
@@ -222,23 +229,28 @@ fn policy_view() -> PolicyView {
     }
 }
 
-fn routing_decisions() -> Vec<Recorded> {
-    let outcomes = variants!(How;
+fn routing_decisions() -> Vec<RecordedDecision> {
+    let outcomes = variants!(AttemptOutcome;
         "ok" => Ok,
         "error" => Error,
         "timeout" => Timeout,
         "refused" => Refused,
         "unused" => Unused,
     );
-    let kinds = all(variants!(Work; "call" => Call, "task" => Task));
-    let recorded = |((pool, how), work)| Recorded {
+    let kinds = all(variants!(WorkKind; "call" => Call, "task" => Task));
+    let recorded = |((pool, how), work)| RecordedDecision {
         ago_ms: 20,
         work,
         pool,
         epoch: EPOCH,
         chosen: AGENT,
-        endpoints: vec![Seen { agent: AGENT, capacity: 4, in_flight: -1, reading: READING }],
-        ended: Some(Ended { took_us: 300, how }),
+        endpoints: vec![EndpointSnapshot {
+            agent: AGENT,
+            capacity: 4,
+            in_flight: -1,
+            reading: READING,
+        }],
+        ended: Some(FinishedAttempt { took_us: 300, how }),
     };
     outcomes.into_iter().zip(kinds.into_iter().cycle()).map(recorded).collect()
 }
@@ -260,15 +272,23 @@ fn replies() -> Samples<Reply> {
         status: "alive".into(),
         incarnation: INCARNATION,
     };
-    let mut latencies = Latencies::default();
-    latencies.note(1500);
-    let statistics =
-        Arm { choices: 9, calls: 8, errors: 7, traps: 6, differed: 5, latencies, nodes: 3 };
-    let pinned = Mandate { slot: "balancer".into(), component: Some(DIGEST), config: "{}".into() };
-    let library = Library {
+    let mut latencies = LatencyHistogram::default();
+    latencies.record(1500);
+    let statistics = VersionStats {
+        choices: 9,
+        calls: 8,
+        errors: 7,
+        traps: 6,
+        differed: 5,
+        latencies,
+        nodes: 3,
+    };
+    let pinned =
+        PolicyPin { slot: "balancer".into(), component: Some(DIGEST), config: "{}".into() };
+    let library = PluginRegistry {
         publishers: vec![publisher()],
         releases: vec![release()],
-        council: Some(Followed { council: DIGEST, epoch: 1, mandates: vec![pinned] }),
+        council: Some(FollowedCouncil { council: DIGEST, epoch: 1, mandates: vec![pinned] }),
     };
     let audit = AuditEntry {
         index: INDEX,
@@ -281,22 +301,22 @@ fn replies() -> Samples<Reply> {
         "submitted" => Submitted(submitted()),
         "task" => Task(Box::new(task_view()), true),
         "tasks" => Tasks(task_page()),
-        "why" => Why(why()),
+        "why" => RoutingHistory(why()),
         "registered" => Registered(AGENT, INCARNATION),
         "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
         "agents" => Agents(vec![agent]),
         "leases" => Leases(vec![LeaseGrant { lease: lease_view(), spec: task_spec() }]),
         "renewed" => Renewed(10_000),
         "kv" => Kv(vec![kv_answer()]),
-        "kv-found" => KvFound(kv_found(), true),
+        "kv-found" => KvRead(kv_found(), true),
         "members" => Members(vec![member]),
         "cluster" => Cluster(vec![node_view()]),
         "node" => Node(node_view()),
         "policies" => Policies(vec![policy_view()]),
         "applied" => Applied(Box::new(policy_view())),
-        "policy-statistics" => Arms([(EPOCH, statistics)].into()),
+        "policy-statistics" => PolicyStats([(EPOCH, statistics)].into()),
         "decisions" => Decisions(routing_decisions()),
-        "library" => Library(library),
+        "library" => Registry(library),
         "audit" => Audit(vec![audit]),
         "done" => Done,
     )

@@ -4,7 +4,7 @@ use quorate_types::limits::{INLINE_BYTES_MAX, REASON_BYTES_MAX};
 
 use super::*;
 use crate::frame::{CallFrame, CallUpdate};
-use crate::io::WorkFault;
+use crate::io::WorkFailure;
 
 #[test]
 fn oversized_error_message_is_truncated() {
@@ -13,16 +13,16 @@ fn oversized_error_message_is_truncated() {
     let (work, _order) = env.work.pop().expect("work was started");
     let message = "\u{fc}".repeat(3 << 20);
     env.sent.clear();
-    let fault = WorkFault { retry: false, ..WorkFault::passing(message) };
+    let fault = WorkFailure { retry: false, ..WorkFailure::retryable(message) };
     env.feed(Input::WorkEnded(work, Err(fault)));
     assert_eq!(env.state(task), TaskState::DeadLetter);
 
     env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
     let (work, _order) = env.work.pop().expect("work was started");
     let message = format!("x{}", "\u{fc}".repeat(3 << 20));
-    let fault = WorkFault { retry: false, ..WorkFault::passing(message) };
+    let fault = WorkFailure { retry: false, ..WorkFailure::retryable(message) };
     env.feed(Input::WorkEnded(work, Err(fault)));
-    let [Err(Refusal::Agent(why))] = &env.events[..] else { panic!("it failed") };
+    let [Err(RequestError::Agent(why))] = &env.events[..] else { panic!("it failed") };
     assert_eq!(why.len(), REASON_BYTES_MAX - 1, "no character is split");
 }
 
@@ -55,14 +55,17 @@ fn hosted_call_is_cancelled_at_deadline() {
 }
 
 /// The result of an agent that defers work by `ms` milliseconds.
-fn unavailable(ms: u64) -> Result<Payload, WorkFault> {
+fn unavailable(ms: u64) -> Result<Payload, WorkFailure> {
     let again_after = Some(Duration::from_millis(ms));
-    Err(WorkFault { again_after, ..WorkFault::passing("it is unavailable".to_owned()) })
+    Err(WorkFailure {
+        retry_after: again_after,
+        ..WorkFailure::retryable("it is unavailable".to_owned())
+    })
 }
 
 /// The result of an overloaded node.
-fn overloaded() -> Result<Payload, WorkFault> {
-    unavailable(100).map_err(|fault| WorkFault { crowded: true, ..fault })
+fn overloaded() -> Result<Payload, WorkFailure> {
+    unavailable(100).map_err(|fault| WorkFailure { overloaded: true, ..fault })
 }
 
 impl Harness {
@@ -74,10 +77,10 @@ impl Harness {
         let (call, attempt) = (CallId(call), 1);
         let begin = CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec };
         let frame = frame::encode(&begin);
-        self.feed(Input::Wire(WireEvent::Frame { from: NodeId(2), lane: Lane::Call, frame }));
+        self.feed(Input::Network(NetworkEvent::Frame { from: NodeId(2), lane: Lane::Call, frame }));
     }
 
-    fn finish_last(&mut self, result: Result<Payload, WorkFault>) {
+    fn finish_last(&mut self, result: Result<Payload, WorkFailure>) {
         let (work, _order) = self.work.pop().expect("work was started");
         self.feed(Input::WorkEnded(work, result));
     }
@@ -131,7 +134,9 @@ fn call_is_deferred_only_within_deadline() {
 
     env.feed(Input::Call { id: CallId(2), spec: Box::new(spec) });
     env.finish_last(unavailable(30_000));
-    let [_done, Err(Refusal::Agent(why))] = &env.events[..] else { panic!("{:?}", env.events) };
+    let [_done, Err(RequestError::Agent(why))] = &env.events[..] else {
+        panic!("{:?}", env.events)
+    };
     assert_eq!(why, "it is unavailable", "the delay exceeds the deadline");
 }
 
@@ -170,7 +175,8 @@ fn overloaded_node_returns_task() {
 fn work_aborted_by_overload_is_retried_without_failure() {
     let mut env = Harness::with_agents(&["echo"]);
     let task = env.submit("echo");
-    let cut_short = || WorkFault { crowded: true, ..WorkFault::passing("no memory".to_owned()) };
+    let cut_short =
+        || WorkFailure { overloaded: true, ..WorkFailure::retryable("no memory".to_owned()) };
     env.finish_last(Err(cut_short()));
     env.advance(Duration::from_secs(9));
     assert!(env.work.is_empty(), "a partly run attempt is not redelivered");
@@ -181,7 +187,7 @@ fn work_aborted_by_overload_is_retried_without_failure() {
     env.finish_last(Ok(Payload::default()));
     env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
     env.finish_last(Err(cut_short()));
-    assert!(matches!(env.events[..], [Err(Refusal::Agent(_))]) && env.work.is_empty());
+    assert!(matches!(env.events[..], [Err(RequestError::Agent(_))]) && env.work.is_empty());
 }
 
 #[test]
@@ -192,7 +198,7 @@ fn run_timeout_starts_when_agent_starts() {
     let task = env.submit_spec(TaskSpec { timeouts, ..task("echo") });
     env.advance(Duration::from_secs(5));
     let (work, _order) = env.work[0].clone();
-    env.feed(Input::WorkSaid(work, Word::Begun));
+    env.feed(Input::WorkUpdate(work, AgentUpdate::Started));
     env.advance(Duration::from_millis(900));
     assert_eq!(env.work.len(), 1, "time in the queue does not count");
     env.advance(Duration::from_millis(150));

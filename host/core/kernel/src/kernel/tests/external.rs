@@ -2,7 +2,7 @@
 
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::service::AgentFilter;
-use quorate_types::{Lane, Token, WireEvent};
+use quorate_types::{Lane, NetworkEvent, Token};
 
 use super::*;
 use crate::frame::{Operation, OperationError};
@@ -12,13 +12,13 @@ fn poll_holding(
     env: &mut Harness,
     (agent, incarnation): (AgentId, Incarnation),
     holding: &[Token],
-) -> AskId {
+) -> ApiRequestId {
     let holding = Some(holding.to_vec());
     env.request(Request::Take { agent, incarnation, max: 1, wait_ms: 4_000, holding })
 }
 
 fn beat(env: &mut Harness, worker: (AgentId, Incarnation)) {
-    let reply = env.reply(Request::Beat(worker.0, worker.1, None));
+    let reply = env.reply(Request::Heartbeat(worker.0, worker.1, None));
     assert_eq!(reply, Reply::Done);
 }
 
@@ -86,7 +86,7 @@ fn run_timeout_applies_despite_heartbeats() {
     env.advance(Duration::from_millis(1_100));
     assert_eq!(env.state(task), TaskState::Queued, "heartbeats do not lengthen a run");
     let late = env.request(Request::Complete(task, first, Payload::default()));
-    assert!(matches!(env.response(late), Some(Err(Refusal::Conflict(_)))));
+    assert!(matches!(env.response(late), Some(Err(RequestError::Conflict(_)))));
     let view = env.ledger().task(task).expect("a record");
     assert_eq!((view.attempts, view.failures), (1, 0), "the attempt is lost");
 }
@@ -131,10 +131,10 @@ fn oversized_response_becomes_an_error() {
     let operation = Operation::Api(Box::new(request));
     let sent =
         frame::encode(&ControlFrame::Request { id: 9, group: None, operation, timeout_ms: 1_000 });
-    let requested = WireEvent::Frame { from: NodeId(2), lane: Lane::Control, frame: sent };
+    let requested = NetworkEvent::Frame { from: NodeId(2), lane: Lane::Control, frame: sent };
     let now = env.now();
-    env.kernel.handle(now, Input::Wire(requested));
-    env.kernel.settle(now);
+    env.kernel.handle(now, Input::Network(requested));
+    env.kernel.tick(now);
     let responses = std::iter::from_fn(|| env.kernel.poll_effect()).filter_map(|effect| {
         let Effect::Send(NodeId(2), Lane::Control, sent) = effect else { return None };
         assert!(sent.len() < FRAME_BYTES_MAX, "{} bytes", sent.len());
@@ -142,7 +142,7 @@ fn oversized_response_becomes_an_error() {
         if let ControlFrame::Response { id: 9, result } = control { Some(result) } else { None }
     });
     let responses: Vec<_> = responses.collect();
-    let [Err(OperationError::Refused(Refusal::Invalid(why)))] = &responses[..] else {
+    let [Err(OperationError::Refused(RequestError::Invalid(why)))] = &responses[..] else {
         panic!("one refusal: {}", responses.len());
     };
     assert!(why.contains("narrow the request"), "{why}");

@@ -3,26 +3,31 @@
 
 use quorate_types::cbor;
 use quorate_types::kv::{
-    Act, Done, KvAnswer, KvFound, KvRead, KvRequest, LeaseId, Op, OpDone, Txn,
+    KvOperation, KvRead, KvReadResult, KvRequest, KvResponse, LeaseId, Op, OpResult,
+    OperationResult, Txn,
 };
 use quorate_types::limits::{FRAME_BYTES_MAX, KV_READS_MAX, KV_VALUE_BYTES_MAX};
 
 use super::*;
 use crate::frame::Operation;
-use crate::io::LogSetback;
+use crate::io::LogFailure;
 
 const TTL: Duration = Duration::from_secs(2);
 
-fn put(key: &str, value: &str, lease: Option<LeaseId>) -> Act {
+fn put(key: &str, value: &str, lease: Option<LeaseId>) -> KvOperation {
     let (key, value) = (key.to_owned(), value.into());
-    Act::Op(Op::Put { key, value, lease, expect: None })
+    KvOperation::Op(Op::Put { key, value, lease, expect: None })
 }
 
-fn request(acts: Vec<Act>) -> Request {
-    Request::Kv(vec![KvRequest { namespace: "default".to_owned(), nonce: None, acts }])
+fn request(acts: Vec<KvOperation>) -> Request {
+    Request::Kv(vec![KvRequest {
+        namespace: "default".to_owned(),
+        request_id: None,
+        operations: acts,
+    }])
 }
 
-fn act(env: &mut Harness, act: Act) -> Result<Done, Refusal> {
+fn act(env: &mut Harness, act: KvOperation) -> Result<OperationResult, RequestError> {
     let Reply::Kv(mut responses) = env.reply(request(vec![act])) else {
         panic!("expected KV results")
     };
@@ -32,7 +37,8 @@ fn act(env: &mut Harness, act: Act) -> Result<Done, Refusal> {
 fn grant(env: &mut Harness) -> LeaseId {
     let segment = "app".to_owned();
     let ttl_ms = u64::try_from(TTL.as_millis()).expect("small");
-    let Ok(Done::Granted(info)) = act(env, Act::Grant { segment, ttl_ms }) else {
+    let Ok(OperationResult::Granted(info)) = act(env, KvOperation::Grant { segment, ttl_ms })
+    else {
         panic!("a lease is granted")
     };
     info.lease
@@ -41,28 +47,28 @@ fn grant(env: &mut Harness) -> LeaseId {
 fn is_there(env: &mut Harness, key: &str) -> bool {
     let read = KvRead::Get { namespace: "default".to_owned(), key: key.to_owned() };
     let reply = env.reply(Request::KvRead(vec![read], Consistency::Linearizable));
-    let Reply::KvFound(found, false) = reply else { panic!("{reply:?}") };
-    matches!(found.as_slice(), [Ok(KvFound::Get(Some(_), _))])
+    let Reply::KvRead(found, false) = reply else { panic!("{reply:?}") };
+    matches!(found.as_slice(), [Ok(KvReadResult::Get(Some(_), _))])
 }
 
-fn kv_result(env: &mut Harness, id: AskId) -> KvAnswer {
+fn kv_result(env: &mut Harness, id: ApiRequestId) -> KvResponse {
     let reply = env.response(id).expect("answered").expect("not refused");
     let Reply::Kv(mut responses) = reply else { panic!("{reply:?}") };
     responses.remove(0)
 }
 
 /// Sends several requests in one step.
-fn request_together(env: &mut Harness, requests: Vec<Request>) -> Vec<AskId> {
-    let ids: Vec<AskId> = requests
+fn request_together(env: &mut Harness, requests: Vec<Request>) -> Vec<ApiRequestId> {
+    let ids: Vec<ApiRequestId> = requests
         .into_iter()
         .map(|request| {
             env.last_id += 1;
-            let id = AskId(env.last_id);
-            env.kernel.handle(env.now(), Input::Ask { id, request, within: TIMEOUT });
+            let id = ApiRequestId(env.last_id);
+            env.kernel.handle(env.now(), Input::Request { id, request, timeout: TIMEOUT });
             id
         })
         .collect();
-    env.kernel.settle(env.now());
+    env.kernel.tick(env.now());
     for input in env.run_effects() {
         env.feed(input);
     }
@@ -77,9 +83,9 @@ fn writes_of_one_step_share_an_entry() {
     let ids = request_together(&mut env, requests.to_vec());
     assert_eq!(env.index(GroupId::SYSTEM), before + 1, "one entry");
     let outcomes: Vec<_> = ids.iter().map(|id| kv_result(&mut env, *id).remove(0)).collect();
-    assert!(matches!(outcomes[0], Ok(Done::Op(OpDone::Put { version: 1, .. }))));
-    assert!(matches!(outcomes[1], Ok(Done::Op(OpDone::Put { version: 1, .. }))));
-    assert!(matches!(outcomes[2], Err(Refusal::Invalid(_))));
+    assert!(matches!(outcomes[0], Ok(OperationResult::Op(OpResult::Put { version: 1, .. }))));
+    assert!(matches!(outcomes[1], Ok(OperationResult::Op(OpResult::Put { version: 1, .. }))));
+    assert!(matches!(outcomes[2], Err(RequestError::Invalid(_))));
 }
 
 #[test]
@@ -106,9 +112,9 @@ fn oversized_write_gets_its_own_entry() {
     let Effect::Propose(ticket, ..) = held[1] else {
         unreachable!("all held effects are proposals")
     };
-    env.feed(Input::Proposed(ticket, Err(LogSetback::TooLarge)));
+    env.feed(Input::Proposed(ticket, Err(LogFailure::TooLarge)));
     let refused = env.response(ids[1]).expect("answered");
-    assert!(matches!(refused, Err(Refusal::TooLarge { .. })), "{refused:?}");
+    assert!(matches!(refused, Err(RequestError::TooLarge { .. })), "{refused:?}");
     assert!(env.response(ids[0]).is_none() && env.response(ids[2]).is_none(), "they wait");
 }
 
@@ -120,7 +126,7 @@ fn oversized_batch_is_split_and_retried() {
     let ids = request_together(&mut env, requests.to_vec());
     let held = std::mem::take(env.held.as_mut().expect("held"));
     let [Effect::Propose(ticket, ..)] = held[..] else { panic!("{held:?}") };
-    env.feed(Input::Proposed(ticket, Err(LogSetback::TooLarge)));
+    env.feed(Input::Proposed(ticket, Err(LogFailure::TooLarge)));
     assert_eq!(env.held.as_ref().map(Vec::len), Some(2), "each is proposed by itself");
     env.release();
     for id in ids {
@@ -134,9 +140,13 @@ fn truncated_reply_still_reports_applied_writes() {
     let large = "x".repeat(60 << 10);
     act(&mut env, put("app/large", &large, None)).expect("put");
     let get = Op::Get { key: "app/large".to_owned() };
-    let reads = Act::Txn(Txn { then: vec![get; 16], ..Txn::default() });
+    let reads = KvOperation::Txn(Txn { then: vec![get; 16], ..Txn::default() });
     let acts = [vec![reads; 5], vec![put("app/a", "x", None)]].concat();
-    let of = |act| KvRequest { namespace: "default".to_owned(), nonce: None, acts: vec![act] };
+    let of = |act| KvRequest {
+        namespace: "default".to_owned(),
+        request_id: None,
+        operations: vec![act],
+    };
     let reply = env.reply(Request::Kv(acts.into_iter().map(of).collect()));
     assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "the reply fits in a frame");
     let Reply::Kv(responses) = reply else { panic!("{reply:?}") };
@@ -160,12 +170,12 @@ fn batched_reads_fit_in_one_frame() {
     };
     let reply = env.reply(read(KV_READS_MAX));
     assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "the reply fits in a frame");
-    let Reply::KvFound(found, false) = reply else { panic!("{reply:?}") };
+    let Reply::KvRead(found, false) = reply else { panic!("{reply:?}") };
     assert_eq!(found.iter().filter(|found| found.is_ok()).count(), 3);
-    assert!(matches!(found.last(), Some(Err(Refusal::TooLarge { .. }))));
+    assert!(matches!(found.last(), Some(Err(RequestError::TooLarge { .. }))));
     let id = env.request(read(KV_READS_MAX + 1));
     let more = env.response(id);
-    assert!(matches!(more, Some(Err(Refusal::Invalid(_)))), "{more:?}");
+    assert!(matches!(more, Some(Err(RequestError::Invalid(_)))), "{more:?}");
 }
 
 #[test]
@@ -176,7 +186,7 @@ fn lost_batch_is_proposed_again_in_full() {
     let ids = request_together(&mut env, requests.to_vec());
     let held = env.held.take().expect("held");
     let [Effect::Propose(ticket, ..)] = held[..] else { panic!("{held:?}") };
-    env.feed(Input::Proposed(ticket, Err(LogSetback::Unknown)));
+    env.feed(Input::Proposed(ticket, Err(LogFailure::Unknown)));
     env.advance(Duration::from_secs(1));
     for id in ids {
         assert!(kv_result(&mut env, id).remove(0).is_ok());
@@ -185,7 +195,7 @@ fn lost_batch_is_proposed_again_in_full() {
 }
 
 /// Fails two successive proposals of one request, and returns the client's response so far.
-fn response_after(failures: [LogSetback; 2]) -> (Harness, Option<Result<Reply, Refusal>>) {
+fn response_after(failures: [LogFailure; 2]) -> (Harness, Option<Result<Reply, RequestError>>) {
     let mut env = Harness::with_agents(&[]);
     env.held = Some(Vec::new());
     let id = request_together(&mut env, vec![request(vec![put("app/a", "x", None)])])[0];
@@ -202,14 +212,17 @@ fn response_after(failures: [LogSetback; 2]) -> (Harness, Option<Result<Reply, R
 #[test]
 fn request_in_doubt_is_never_rejected_as_busy() {
     // The second try finds the log full; the first may be committed yet.
-    let (mut env, response) = response_after([LogSetback::Unknown, LogSetback::DiskFull]);
+    let (mut env, response) = response_after([LogFailure::Unknown, LogFailure::DiskFull]);
     assert_eq!(response, None);
     env.advance(TIMEOUT);
-    let late = env.response(AskId(1));
-    assert!(matches!(late, Some(Err(Refusal::Timeout(_) | Refusal::Unavailable(_)))), "{late:?}");
+    let late = env.response(ApiRequestId(1));
+    assert!(
+        matches!(late, Some(Err(RequestError::Timeout(_) | RequestError::Unavailable(_)))),
+        "{late:?}"
+    );
     // Here the first attempt is known to have failed.
-    let (_, response) = response_after([LogSetback::NotLeader, LogSetback::Busy]);
-    assert!(matches!(response, Some(Err(Refusal::Busy { .. }))), "{response:?}");
+    let (_, response) = response_after([LogFailure::NotLeader, LogFailure::Busy]);
+    assert!(matches!(response, Some(Err(RequestError::Busy { .. }))), "{response:?}");
 }
 
 #[test]
@@ -219,14 +232,14 @@ fn lease_expires_without_keepalives() {
     act(&mut env, put("app/a", "x", Some(lease))).expect("put");
     for _keepalive in 0..3 {
         env.advance(TTL * 3 / 4);
-        assert_eq!(env.reply(Request::KvKeep(lease)), Reply::Renewed(2000));
+        assert_eq!(env.reply(Request::KeepAlive(lease)), Reply::Renewed(2000));
     }
     assert!(is_there(&mut env, "app/a"));
     env.advance(TTL + Duration::from_millis(1));
     assert!(!is_there(&mut env, "app/a"));
-    let id = env.request(Request::KvKeep(lease));
+    let id = env.request(Request::KeepAlive(lease));
     let late = env.response(id).expect("answered");
-    assert!(matches!(late, Err(Refusal::NotFound(_))), "{late:?}");
+    assert!(matches!(late, Err(RequestError::NotFound(_))), "{late:?}");
 }
 
 #[test]
@@ -234,16 +247,20 @@ fn keepalive_renews_before_slow_barrier_and_replies_after() {
     let mut env = Harness::with_agents(&[]);
     let lease = grant(&mut env);
     env.advance(TTL * 3 / 4);
-    let keep = Input::Ask { id: AskId(1_000), request: Request::KvKeep(lease), within: TIMEOUT };
+    let keep = Input::Request {
+        id: ApiRequestId(1_000),
+        request: Request::KeepAlive(lease),
+        timeout: TIMEOUT,
+    };
     env.kernel.handle(env.now(), keep);
-    env.kernel.settle(env.now());
+    env.kernel.tick(env.now());
     let Some(Effect::Barrier(ticket, group)) = env.kernel.poll_effect() else {
         panic!("a barrier")
     };
     env.advance(TTL / 2);
     assert!(env.ledger().kv_lease_ttl(lease).is_some(), "the keepalive arrived in time");
     env.feed(Input::Barrier(ticket, Ok(Index(env.index(group)))));
-    assert_eq!(env.response(AskId(1_000)), Some(Ok(Reply::Renewed(2000))));
+    assert_eq!(env.response(ApiRequestId(1_000)), Some(Ok(Reply::Renewed(2000))));
 }
 
 #[test]
@@ -251,7 +268,7 @@ fn revoked_leases_do_not_delay_expiry() {
     let mut env = Harness::with_agents(&[]);
     for _ in 0..200 {
         let lease = grant(&mut env);
-        assert_eq!(act(&mut env, Act::Revoke(lease)), Ok(Done::Revoked));
+        assert_eq!(act(&mut env, KvOperation::Revoke(lease)), Ok(OperationResult::Revoked));
     }
     let lease = grant(&mut env);
     env.advance(TTL + Duration::from_millis(1));
@@ -292,11 +309,11 @@ fn new_leader_gives_leases_full_ttl() {
 fn lease_granted_by_previous_leader_expires() {
     let mut env = Harness::with_agents(&[]);
     let segment = "app".to_owned();
-    let acts = vec![Act::Grant { segment, ttl_ms: 2000 }];
-    let request = KvRequest { namespace: "default".to_owned(), nonce: None, acts };
+    let acts = vec![KvOperation::Grant { segment, ttl_ms: 2000 }];
+    let request = KvRequest { namespace: "default".to_owned(), request_id: None, operations: acts };
     let outcome = env.apply(quorate_ledger::ShardCommand::Kv(vec![request]));
     let Outcome::Kv(responses) = outcome else { panic!("{outcome:?}") };
-    let Ok(Done::Granted(info)) = &responses[0][0] else { panic!("{responses:?}") };
+    let Ok(OperationResult::Granted(info)) = &responses[0][0] else { panic!("{responses:?}") };
     act(&mut env, put("app/a", "x", Some(info.lease))).expect("put");
     env.advance(TTL + Duration::from_millis(1));
     assert!(!is_there(&mut env, "app/a"));
@@ -309,9 +326,9 @@ fn keepalive_fails_once_expiry_is_proposed() {
     env.held = Some(Vec::new());
     env.advance(TTL + Duration::from_millis(1));
     assert_eq!(env.held.as_ref().map(Vec::len), Some(1), "the expiry is in flight");
-    let id = env.request(Request::KvKeep(lease));
-    assert!(matches!(env.response(id), Some(Err(Refusal::NotFound(_)))));
+    let id = env.request(Request::KeepAlive(lease));
+    assert!(matches!(env.response(id), Some(Err(RequestError::NotFound(_)))));
     env.release();
-    let id = env.request(Request::KvKeep(lease));
-    assert!(matches!(env.response(id), Some(Err(Refusal::NotFound(_)))));
+    let id = env.request(Request::KeepAlive(lease));
+    assert!(matches!(env.response(id), Some(Err(RequestError::NotFound(_)))));
 }

@@ -2,7 +2,7 @@
 
 use quorate_membership::{Config, Effect as Gossip};
 use quorate_types::member::{MemberRequest, NewLeader};
-use quorate_types::{Gone, WireEvent};
+use quorate_types::{DisconnectReason, NetworkEvent};
 
 use super::*;
 use crate::frame::OperationError;
@@ -14,7 +14,7 @@ const QUIET: Duration = Duration::from_secs(30);
 
 /// A node that leads all three groups of a healthy three-node cluster.
 fn leads_all() -> Harness {
-    let layout = Layout::new(2).expect("two shards");
+    let layout = ShardLayout::new(2).expect("two shards");
     let members = [NODE, N2, N3];
     let mut env = Harness::with_layout(layout, &[], &members);
     for node in [N2, N3] {
@@ -22,7 +22,7 @@ fn leads_all() -> Harness {
         let mut peer = Membership::new(config, node.0);
         peer.peer_up(env.now, NODE);
         env.peers.insert(node, peer);
-        env.feed(Input::Wire(WireEvent::PeerUp(node)));
+        env.feed(Input::Network(NetworkEvent::PeerUp(node)));
     }
     for group in layout.groups() {
         let (voters, learners) = (members.to_vec(), Vec::new());
@@ -40,8 +40,8 @@ impl Harness {
         let mut responses = Vec::new();
         while let Some(effect) = peer.poll_effect() {
             if let Gossip::Send { to: NODE, frame } = effect {
-                let event = WireEvent::Frame { from: to, lane: Lane::Gossip, frame };
-                responses.push(Input::Wire(event));
+                let event = NetworkEvent::Frame { from: to, lane: Lane::Gossip, frame };
+                responses.push(Input::Network(event));
             }
         }
         responses
@@ -58,7 +58,7 @@ impl Harness {
 
     fn transfers(&self) -> Vec<NodeId> {
         let to = |change: &GroupChange| {
-            if let GroupChange::HandOver(to) = change { Some(*to) } else { None }
+            if let GroupChange::Rebalance(to) = change { Some(*to) } else { None }
         };
         self.changes.iter().filter_map(to).collect()
     }
@@ -76,7 +76,7 @@ fn leader_of_all_groups_rebalances_after_quiet_period() {
 #[test]
 fn pinned_groups_stay_until_they_leave() {
     let mut env = leads_all();
-    for group in Layout::new(2).expect("two shards").groups() {
+    for group in ShardLayout::new(2).expect("two shards").groups() {
         env.control(N2, &ControlFrame::Pin(group));
     }
     env.advance(QUIET);
@@ -113,7 +113,7 @@ fn led_by(leader: Option<NodeId>, term: u64) -> Input {
 }
 
 /// A node with a pending request that N2 step down from a group, and that request's id.
-fn step_down_n2() -> (Harness, AskId) {
+fn step_down_n2() -> (Harness, ApiRequestId) {
     let mut env = leads_all();
     env.feed(led_by(Some(N2), 2));
     let lead = MemberRequest::Lead(NewLeader { group: GroupId(1), to: None });
@@ -136,8 +136,8 @@ fn step_down_is_done_once_leader_changes() {
 #[test]
 fn unanswered_step_down_counts_if_leader_changes() {
     let (mut env, requested) = step_down_n2();
-    env.feed(Input::Wire(WireEvent::PeerGone(N2, Gone::Closed)));
-    env.feed(Input::Wire(WireEvent::PeerUp(N2)));
+    env.feed(Input::Network(NetworkEvent::PeerDown(N2, DisconnectReason::Closed)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(N2)));
     env.advance(Duration::from_millis(5));
     let id = env.last_request();
     env.control(N2, &ControlFrame::Response { id, result: Err(OperationError::NotLeader(None)) });
@@ -159,6 +159,6 @@ fn declined_step_down_is_retried_at_new_leader() {
         env.control(N2, &ControlFrame::Response { id, result });
         env.advance(Duration::from_millis(5));
     }
-    assert_eq!(env.changes, [GroupChange::Lead(None)]);
+    assert_eq!(env.changes, [GroupChange::TransferLeadership(None)]);
     assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
 }

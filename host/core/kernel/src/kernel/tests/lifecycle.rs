@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use quorate_ledger::{Activate, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_LIBRARY, SystemCommand};
-use quorate_types::plugin::{LibraryChange, Manifest, Publisher, PublisherKey};
-use quorate_types::progress::{Progress, Word};
+use quorate_ledger::{Activate, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_REGISTRY, SystemCommand};
+use quorate_types::plugin::{Manifest, Publisher, PublisherKey, RegistryChange};
+use quorate_types::progress::{AgentUpdate, Progress};
 
 use super::*;
-use crate::io::{RestartRule, Supervisor, WorkFault};
+use crate::io::{RestartRule, Supervisor, WorkFailure};
 
 fn version(name: &str) -> Digest {
     Digest::of(name.as_bytes())
@@ -27,8 +27,8 @@ fn activate_in(slot: &str, name: &str) -> SystemCommand {
     })
 }
 
-fn crash() -> Result<Payload, WorkFault> {
-    Err(WorkFault { crashed: true, ..WorkFault::passing("unreachable".to_owned()) })
+fn crash() -> Result<Payload, WorkFailure> {
+    Err(WorkFailure { crashed: true, ..WorkFailure::retryable("unreachable".to_owned()) })
 }
 
 impl Harness {
@@ -46,7 +46,7 @@ impl Harness {
     }
 
     /// Finishes all running work with this result.
-    fn finish_all(&mut self, result: &Result<Payload, WorkFault>) {
+    fn finish_all(&mut self, result: &Result<Payload, WorkFailure>) {
         for (work, _order) in std::mem::take(&mut self.work) {
             self.feed(Input::WorkEnded(work, result.clone()));
         }
@@ -80,7 +80,7 @@ fn running_work_keeps_its_version_after_upgrade() {
 fn prepared_component_applies_only_to_its_slot() {
     let mut env = Harness::with_agents(&["echo", "dig"]);
     env.apply(activate_in("agent:dig", "second"));
-    env.prepare_error = Some(Unfit::NotReady("it calls itself `dig`".to_owned()));
+    env.prepare_error = Some(PreparationError::NotReady("it calls itself `dig`".to_owned()));
     env.apply(activate("second"));
     env.submit("dig");
     env.submit("echo");
@@ -91,7 +91,7 @@ fn prepared_component_applies_only_to_its_slot() {
 #[test]
 fn missing_version_is_refetched_while_old_one_runs() {
     let mut env = Harness::with_agents(&["echo"]);
-    env.prepare_error = Some(Unfit::Absent("no peer has it".to_owned()));
+    env.prepare_error = Some(PreparationError::Absent("no peer has it".to_owned()));
     env.apply(activate("second"));
     env.submit("echo");
     assert_eq!(env.work[0].1.version, Digest::default());
@@ -120,7 +120,7 @@ fn consecutive_crashes_restart_agent() {
     env.advance(Duration::from_millis(1_500));
     assert_eq!(env.incarnations(), [(2, None)]);
     while !env.work.is_empty() {
-        assert!(env.work.iter().all(|(_work, order)| order.life == Incarnation(2)));
+        assert!(env.work.iter().all(|(_work, order)| order.incarnation == Incarnation(2)));
         env.finish_all(&Ok(Payload::default()));
     }
     assert_eq!(env.state(last), TaskState::Completed);
@@ -157,7 +157,7 @@ fn grouped_agents_register_in_order() {
     let mut env = Harness::with_members(&[("default", "echo"), ("default", "sing")], &[NODE]);
     let rule = RestartRule::Rest;
     let ordered =
-        Supervisor { agents: vec![1, 0], rule, crashes_max: 3, within: Duration::from_secs(10) };
+        Supervisor { agents: vec![1, 0], rule, crashes_max: 3, window: Duration::from_secs(10) };
     env.kernel.subsystems.agents.set_supervisor(2, ordered);
     env.lead(true);
     let names: Vec<_> = env.ledger().agents().map(|agent| agent.spec.name.clone()).collect();
@@ -169,7 +169,7 @@ fn repeated_restarts_suspend_group_until_timeout_or_upgrade() {
     let mut env = Harness::with_agents(&["echo"]);
     let rule = RestartRule::One;
     let strict =
-        Supervisor { agents: vec![0], rule, crashes_max: 1, within: Duration::from_secs(10) };
+        Supervisor { agents: vec![0], rule, crashes_max: 1, window: Duration::from_secs(10) };
     env.kernel.subsystems.agents.set_supervisor(1, strict);
     let crash_four_times = |env: &mut Harness| {
         for _restart in 0..4 {
@@ -197,14 +197,14 @@ fn repeated_restarts_suspend_group_until_timeout_or_upgrade() {
 #[test]
 fn unsigned_agent_never_registers() {
     let mut env = Harness::with_members(&[("default", "echo")], &[NODE]);
-    env.kernel.state.config.agents[0].seal = Seal::Missing;
+    env.kernel.state.config.agents[0].signature = SignatureStatus::Missing;
     env.lead(true);
     env.advance(Duration::from_secs(10));
     assert_eq!(env.incarnations(), [], "a low feature level does not skip the check");
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_LIBRARY));
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_REGISTRY));
     env.advance(Duration::from_secs(10));
     assert_eq!(env.incarnations(), []);
-    env.kernel.state.config.agents[0].seal = Seal::Needless;
+    env.kernel.state.config.agents[0].signature = SignatureStatus::NotRequired;
     env.advance(Duration::from_secs(3));
     assert_eq!(env.incarnations(), [(1, None)], "it starts once no signature is required");
 }
@@ -220,7 +220,7 @@ fn signed_agent_registers_once_publisher_is_trusted() {
         publisher: key,
     };
     let mut env = Harness::with_members(&[("default", "echo")], &[NODE]);
-    env.kernel.state.config.agents[0].seal = Seal::Signed(Box::new(manifest));
+    env.kernel.state.config.agents[0].signature = SignatureStatus::Signed(Box::new(manifest));
     env.lead(true);
     env.advance(Duration::from_secs(10));
     assert_eq!(env.incarnations(), [], "there is no trust list yet");
@@ -231,7 +231,7 @@ fn signed_agent_registers_once_publisher_is_trusted() {
     let denied: Vec<_> = audit.iter().filter(|line| line.denied.is_some()).collect();
     assert!(denied.len() == 1 && denied[0].subject.starts_with("echo-agent at node"), "{audit:?}");
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
-    env.apply(SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)));
+    env.apply(SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)));
     env.advance(Duration::from_secs(3));
     assert_eq!(env.incarnations(), [(1, None)]);
 }
@@ -241,7 +241,7 @@ fn reply_chunks_and_task_progress_are_reported() {
     let mut env = Harness::with_agents(&["echo"]);
     env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
     let (work, _order) = env.work.pop().expect("the call began");
-    env.feed(Input::WorkSaid(work, Word::Part("one, ".into())));
+    env.feed(Input::WorkUpdate(work, AgentUpdate::Chunk("one, ".into())));
     env.feed(Input::WorkEnded(work, Ok(Payload::Inline("two".into()))));
     let parts = env.events.iter().filter_map(|event| match event {
         Ok(CallEvent::Chunk(part)) => Some(part.clone()),
@@ -254,7 +254,7 @@ fn reply_chunks_and_task_progress_are_reported() {
     assert_eq!(env.reply(Request::Progress(task)), Reply::Progress(None));
     let progress = Progress { done_ppm: 250_000, note: "reading".to_owned() };
     let (work, _order) = env.work.pop().expect("the task began");
-    env.feed(Input::WorkSaid(work, Word::Progress(progress.clone())));
+    env.feed(Input::WorkUpdate(work, AgentUpdate::Progress(progress.clone())));
     assert_eq!(env.reply(Request::Progress(task)), Reply::Progress(Some(progress)));
 }
 
@@ -278,7 +278,7 @@ fn crashes_of_retired_incarnation_are_ignored() {
 fn agent_awaiting_version_registers_after_rollback() {
     let mut env = Harness::with_agents(&["echo"]);
     env.apply(activate("second"));
-    env.prepare_error = Some(Unfit::NotReady("it does not compile here".to_owned()));
+    env.prepare_error = Some(PreparationError::NotReady("it does not compile here".to_owned()));
     env.apply(activate("third"));
     env.apply(node_down());
     env.advance(Duration::from_secs(1));
@@ -358,7 +358,7 @@ fn capability_change_keeps_incarnation_and_running_work() {
 #[test]
 fn fixed_capabilities_survive_upgrade() {
     let mut env = Harness::with_agents(&["echo"]);
-    env.kernel.state.config.agents[0].limited = true;
+    env.kernel.state.config.agents[0].fixed_capabilities = true;
     env.extra_capability = Some("whisper".to_owned());
     env.apply(activate("second"));
     assert_eq!(env.incarnations(), [(1, None)]);

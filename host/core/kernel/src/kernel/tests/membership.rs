@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use quorate_ledger::{Reservation, SystemCommand};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
-use quorate_types::{Gone, WireEvent};
+use quorate_types::{DisconnectReason, NetworkEvent};
 
 use super::*;
-use crate::io::{GroupSetback, LogSetback};
+use crate::io::{GroupChangeError, LogFailure};
 
 const N2: NodeId = NodeId(2);
 
@@ -38,14 +38,14 @@ impl Harness {
     }
 
     fn lose(&mut self, node: NodeId) {
-        self.feed(Input::Wire(WireEvent::PeerGone(node, Gone::Refused)));
+        self.feed(Input::Network(NetworkEvent::PeerDown(node, DisconnectReason::Refused)));
     }
 
     fn listed(&self) -> Vec<u64> {
-        self.ledger().roster().members().map(|member| member.id.0).collect()
+        self.ledger().member_list().members().map(|member| member.id.0).collect()
     }
 
-    fn refusal(&mut self, request: MemberRequest) -> Refusal {
+    fn refusal(&mut self, request: MemberRequest) -> RequestError {
         let id = self.request(membership(request));
         self.response(id).expect("answered at once").expect_err("refused")
     }
@@ -57,7 +57,7 @@ fn with_two_learners() -> Harness {
     env.group(&[1], &[]);
     for id in [2, 3] {
         env.reply(membership(newcomer(id)));
-        env.feed(Input::Wire(WireEvent::PeerUp(NodeId(id))));
+        env.feed(Input::Network(NetworkEvent::PeerUp(NodeId(id))));
     }
     env.group(&[1], &[2, 3]);
     env.changes.clear();
@@ -94,7 +94,7 @@ fn voters_change_on_request_and_cannot_be_removed() {
     assert!(unknown.to_string().contains("n9 is not a member"), "{unknown}");
     let lead = MemberRequest::Lead(NewLeader { group: GroupId::SYSTEM, to: Some(N2) });
     assert_eq!(env.reply(membership(lead)), Reply::Done);
-    assert_eq!(env.changes[1..], [GroupChange::Lead(Some(N2))]);
+    assert_eq!(env.changes[1..], [GroupChange::TransferLeadership(Some(N2))]);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn failed_seed_is_retried() {
     let held = env.held.take().expect("proposals are held");
     for effect in held {
         let Effect::Propose(ticket, ..) = effect else { panic!("{effect:?}") };
-        env.feed(Input::Proposed(ticket, Err(LogSetback::Unknown)));
+        env.feed(Input::Proposed(ticket, Err(LogFailure::Unknown)));
     }
     assert_eq!(env.listed(), [0; 0]);
     // A request meanwhile waits for the list.
@@ -119,7 +119,7 @@ fn failed_seed_is_retried() {
 #[test]
 fn transiently_failed_change_is_retried() {
     let mut env = with_two_learners();
-    let not_yet = |why: &str| GroupSetback::NotYet(Refusal::Conflict(why.to_owned()));
+    let not_yet = |why: &str| GroupChangeError::NotYet(RequestError::Conflict(why.to_owned()));
     env.failures = vec![not_yet("first"), not_yet("second")];
     let id = env.request(membership(voters(&[1, 2, 3])));
     assert_eq!(env.response(id), None, "the request is parked");
@@ -161,10 +161,10 @@ fn voters_are_reserved_before_change_and_trimmed_after() {
     let set = BTreeSet::from([NODE, N2, NodeId(3)]);
     assert_eq!(env.changes, [GroupChange::Voters(set.clone())]);
     assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
-    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), Some(&set));
+    assert_eq!(env.ledger().member_list().reserved(GroupId::SYSTEM), Some(&set));
     env.group(&[1, 2, 3], &[]);
     env.reply(membership(voters(&[1])));
-    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), Some(&BTreeSet::from([NODE])));
+    assert_eq!(env.ledger().member_list().reserved(GroupId::SYSTEM), Some(&BTreeSet::from([NODE])));
     // This node's log of the group is behind, so the reservation decides.
     env.lose(N2);
     assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
@@ -208,7 +208,7 @@ fn removed_member_cannot_become_voter() {
 fn even_voter_count_is_rejected_without_reservation() {
     let mut env = of_three();
     let even = env.refusal(voters(&[1, 2]));
-    assert!(matches!(&even, Refusal::Invalid(why) if why.contains("odd number")), "{even}");
+    assert!(matches!(&even, RequestError::Invalid(why) if why.contains("odd number")), "{even}");
     env.lose(N2);
     assert_eq!(env.reply(membership(MemberRequest::Remove(N2))), Reply::Done);
 }
@@ -221,10 +221,10 @@ fn disconnected_new_voter_is_awaited_without_reservation() {
     env.advance(TIMEOUT);
     let refused = env.response(requested).expect("in time").expect_err("refused");
     assert!(refused.to_string().contains("n2 is not connected"), "{refused}");
-    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), None);
+    assert_eq!(env.ledger().member_list().reserved(GroupId::SYSTEM), None);
 
     let requested = env.request(membership(voters(&[1, 2, 3])));
-    env.feed(Input::Wire(WireEvent::PeerUp(N2)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(N2)));
     env.advance(Duration::from_secs(1));
     assert_eq!(env.response(requested), Some(Ok(Reply::Done)));
     env.group(&[1, 2, 3], &[]);
@@ -238,9 +238,9 @@ fn started_voter_change_times_out_instead_of_failing() {
     env.lose(N2);
     env.changes_hang = true;
     let requested = env.request(membership(voters(&[1, 2, 3])));
-    env.feed(Input::Wire(WireEvent::PeerUp(N2)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(N2)));
     env.advance(TIMEOUT);
-    assert!(matches!(env.response(requested), Some(Err(Refusal::Timeout(_)))), "in doubt");
+    assert!(matches!(env.response(requested), Some(Err(RequestError::Timeout(_)))), "in doubt");
 }
 
 #[test]
@@ -251,7 +251,7 @@ fn concurrent_voter_change_keeps_first_reservation() {
     let second = env.request(membership(voters(&[1])));
     env.advance(TIMEOUT);
     let set = BTreeSet::from([NODE, N2, NodeId(3)]);
-    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), Some(&set));
+    assert_eq!(env.ledger().member_list().reserved(GroupId::SYSTEM), Some(&set));
     let refused = env.response(second).expect("in time").expect_err("refused");
     assert!(refused.to_string().contains("are being changed"), "{refused}");
 }
@@ -277,7 +277,7 @@ fn second_voter_change_waits_for_first() {
 fn feature_level_one_has_no_reservations() {
     let mut env = with_two_learners();
     assert_eq!(env.reply(membership(voters(&[1, 2, 3]))), Reply::Done);
-    assert_eq!(env.ledger().roster().reserved(GroupId::SYSTEM), None);
+    assert_eq!(env.ledger().member_list().reserved(GroupId::SYSTEM), None);
     env.lose(N2);
     env.lose(NodeId(3));
     // A raise needs a report from every member, including the disconnected ones.
@@ -296,7 +296,7 @@ fn removed_node_rejects_requests_promptly() {
     env.apply(SystemCommand::RemoveMember(NODE));
     env.advance(Duration::from_secs(1));
     let error = env.response(early).expect("answered").expect_err("refused");
-    assert!(matches!(error, Refusal::Unavailable(_)), "{error}");
+    assert!(matches!(error, RequestError::Unavailable(_)), "{error}");
     for request in
         [membership(newcomer(4)), Request::Policies(Consistency::Linearizable), Request::Cluster]
     {

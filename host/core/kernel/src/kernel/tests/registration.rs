@@ -1,7 +1,7 @@
 //! Registration of a follower and its agents with a slow or faulty leader.
 
 use quorate_ledger::{Assignment, NodeUp, ShardCommand, SystemCommand};
-use quorate_types::{LoadReading, PolicyEpoch, WireEvent};
+use quorate_types::{LoadSample, NetworkEvent, PolicyEpoch};
 
 use super::*;
 use crate::frame::{Operation, OperationError, Response};
@@ -14,7 +14,7 @@ impl Harness {
     fn follower(agents: &[&str]) -> Self {
         let agents: Vec<_> = agents.iter().map(|capability| ("default", *capability)).collect();
         let mut env = Self::with_members(&agents, &[NODE, LEADER]);
-        env.feed(Input::Wire(WireEvent::PeerUp(LEADER)));
+        env.feed(Input::Network(NetworkEvent::PeerUp(LEADER)));
         let leader = Some(LEADER);
         env.feed(Input::Leadership { group: GroupId::SYSTEM, leader, term: Term(1) });
         env
@@ -91,9 +91,9 @@ impl Harness {
             policy: "round-robin".to_owned(),
             fallback: false,
             candidates: 1,
-            reading: LoadReading::default(),
+            load: LoadSample::default(),
             term_ms: 10_000,
-            witness: None,
+            attester: None,
         };
         let outcome = self.apply(ShardCommand::Assign(vec![assignment]));
         assert!(matches!(&outcome, Outcome::Assigned(tokens) if tokens[0].is_ok()), "{outcome:?}");
@@ -181,11 +181,14 @@ fn node_registers_despite_full_request_table() {
     env.lead(false);
     for number in 0..u64::try_from(PENDING_MAX).expect("a number") {
         let request = Request::Policies(Consistency::Linearizable);
-        let (id, within) = (AskId(1_000_000 + number), Duration::from_secs(60));
-        env.kernel.handle(env.now(), Input::Ask { id, request, within });
+        let (id, within) = (ApiRequestId(1_000_000 + number), Duration::from_secs(60));
+        env.kernel.handle(env.now(), Input::Request { id, request, timeout: within });
     }
     let late = env.request(Request::Policies(Consistency::Linearizable));
-    assert!(matches!(env.response(late), Some(Err(Refusal::Busy { .. }))), "the table is full");
+    assert!(
+        matches!(env.response(late), Some(Err(RequestError::Busy { .. }))),
+        "the table is full"
+    );
 
     env.apply(node_down());
     assert!(env.kernel.ready().is_err(), "the node is fenced");
@@ -209,8 +212,9 @@ fn rejected_registration_is_not_retried() {
 #[test]
 fn registration_backs_off_when_leader_is_busy() {
     let mut env = Harness::follower(&["echo"]);
-    let busy =
-        || Err(OperationError::Refused(Refusal::Busy { what: "log".into(), retry_after_ms: 20 }));
+    let busy = || {
+        Err(OperationError::Refused(RequestError::Busy { what: "log".into(), retry_after_ms: 20 }))
+    };
     let mut requested = 0;
     let end = env.now + Duration::from_secs(1);
     while env.now < end {

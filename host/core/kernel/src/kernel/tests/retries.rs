@@ -11,7 +11,7 @@ fn tries(env: &mut Harness, leader: NodeId, ms: u32) -> usize {
             let Ok(ControlFrame::Request { id, .. }) = frame::decode(&sent) else { continue };
             *tries.entry(id).or_default() += 1;
             let frame = frame::encode_response(id, Err(OperationError::NotLeader(None)));
-            env.feed(Input::Wire(WireEvent::Frame { from: leader, lane, frame }));
+            env.feed(Input::Network(NetworkEvent::Frame { from: leader, lane, frame }));
         }
         env.advance(Duration::from_millis(1));
     }
@@ -22,7 +22,7 @@ fn tries(env: &mut Harness, leader: NodeId, ms: u32) -> usize {
 fn retries_back_off_and_reset_on_leader_change() {
     let mut env = Harness::with_members(&[], &[NODE, NodeId(2), NodeId(3)]);
     for leader in [NodeId(2), NodeId(3)] {
-        env.feed(Input::Wire(WireEvent::PeerUp(leader)));
+        env.feed(Input::Network(NetworkEvent::PeerUp(leader)));
         env.feed(Input::Leadership {
             group: GroupId::SYSTEM,
             leader: Some(leader),

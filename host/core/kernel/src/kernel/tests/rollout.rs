@@ -2,24 +2,24 @@
 
 use std::collections::BTreeSet;
 
-use quorate_dispatch::{Guarded, PolicyRef, PolicySource};
+use quorate_dispatch::{GuardedPolicy, PolicyRef, PolicySource};
 use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Offer, SystemCommand};
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::PolicyEpoch;
-use quorate_types::plugin::{LibraryChange, PluginOrigin, Publisher, PublisherKey};
-use quorate_types::rollout::{Plan, Stage, Turn, WHOLE_PPM};
-use quorate_types::service::Steer;
+use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChange};
+use quorate_types::rollout::{Plan, RolloutEvent, Stage, WHOLE_PPM};
+use quorate_types::service::RolloutAction;
 use quorate_types::view::PolicyView;
 
 use super::*;
-use crate::io::WorkFault;
+use crate::io::WorkFailure;
 
 /// Native policies, of which `bad` always falls back and `absent` is never loaded.
 struct Source;
 
-struct Trapping(Box<dyn Guarded>);
+struct Trapping(Box<dyn GuardedPolicy>);
 
-impl Guarded for Trapping {
+impl GuardedPolicy for Trapping {
     fn balancer(&mut self) -> &mut dyn Balancer {
         self.0.balancer()
     }
@@ -28,13 +28,18 @@ impl Guarded for Trapping {
         true
     }
 
-    fn goes_on(&self) -> bool {
-        self.0.goes_on()
+    fn restored_state(&self) -> bool {
+        self.0.restored_state()
     }
 }
 
 impl PolicySource for Source {
-    fn open(&self, policy: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn Guarded> {
+    fn open(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        state: Option<&Snapshot>,
+    ) -> Box<dyn GuardedPolicy> {
         let native = NativeSource.open(policy, seed, state);
         if policy.name == "bad" { Box::new(Trapping(native)) } else { native }
     }
@@ -56,17 +61,22 @@ fn node() -> Harness {
 }
 
 impl Harness {
-    fn try_put(&mut self, name: &str, shares_ppm: &[u32]) -> Result<Reply, Refusal> {
+    fn try_put(&mut self, name: &str, shares_ppm: &[u32]) -> Result<Reply, RequestError> {
         self.try_force(name, shares_ppm, false)
     }
 
-    fn try_force(&mut self, name: &str, shares_ppm: &[u32], force: bool) -> Result<Reply, Refusal> {
+    fn try_force(
+        &mut self,
+        name: &str,
+        shares_ppm: &[u32],
+        force: bool,
+    ) -> Result<Reply, RequestError> {
         let stages = shares_ppm.iter().map(|share| Stage { share_ppm: *share, span_ms: 10_000 });
         let limits = "error>1%,traps>0".parse().expect("limits");
         self.apply_by(name, Plan { stages: stages.collect(), limits, ..Plan::default() }, force)
     }
 
-    fn apply_by(&mut self, name: &str, plan: Plan, force: bool) -> Result<Reply, Refusal> {
+    fn apply_by(&mut self, name: &str, plan: Plan, force: bool) -> Result<Reply, RequestError> {
         let id = self.request(apply_policy("balancer", name, plan, force));
         self.response(id).expect("answered at once")
     }
@@ -89,7 +99,8 @@ impl Harness {
             let newest = self.kernel.subsystems.routing.calls().recorder.newest(self.now, 1);
             let epoch = newest.last().map_or(0, |decision| decision.epoch.0);
             let (work, _order) = self.work.pop().expect("the call is routed");
-            let fault = WorkFault { retry: false, ..WorkFault::passing("injected".to_owned()) };
+            let fault =
+                WorkFailure { retry: false, ..WorkFailure::retryable("injected".to_owned()) };
             let ended = if fails(epoch) { Err(fault) } else { Ok(Payload::Inline(Bytes::new())) };
             self.feed(Input::WorkEnded(work, ended));
         }
@@ -130,8 +141,14 @@ fn rollout_advances_through_stages() {
     assert_eq!(env.slot().rollout, None);
     assert_eq!(by(env.call_for(5, |_| false)), 100);
     let events: Vec<_> = env.slot().history.iter().map(|step| step.turn).collect();
-    let all =
-        [Turn::Activated, Turn::Kept, Turn::OnTrial, Turn::OnTrial, Turn::Activated, Turn::Kept];
+    let all = [
+        RolloutEvent::Activated,
+        RolloutEvent::Kept,
+        RolloutEvent::OnTrial,
+        RolloutEvent::OnTrial,
+        RolloutEvent::Activated,
+        RolloutEvent::Kept,
+    ];
     assert_eq!(events, all);
 }
 
@@ -143,13 +160,13 @@ fn trapping_policy_is_rolled_back_then_quarantined() {
         env.call_for(1, |_| false);
         let slot = env.slot();
         assert_eq!((slot.name.as_str(), slot.rollout), ("round-robin", None), "{round}");
-        let back = slot.history.iter().filter(|step| step.turn == Turn::RolledBack);
+        let back = slot.history.iter().filter(|step| step.turn == RolloutEvent::RolledBack);
         assert!(back.clone().all(|step| step.note.contains("native fallback")));
         assert_eq!(back.count(), round);
     }
     let refused = env.try_put("bad", &[]);
     assert!(
-        matches!(&refused, Err(Refusal::Conflict(why)) if why.contains("too often")),
+        matches!(&refused, Err(RequestError::Conflict(why)) if why.contains("too often")),
         "{refused:?}"
     );
 }
@@ -175,7 +192,7 @@ fn rollout_does_not_advance_without_calls() {
 fn denial_during_catch_up_is_audited_once() {
     let mut env = node();
     env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
-    env.prepare_error = Some(Unfit::Denied("nobody has signed it".to_owned()));
+    env.prepare_error = Some(PreparationError::Denied("nobody has signed it".to_owned()));
     env.apply(super::activation::activate("absent"));
     env.advance(Duration::from_secs(60));
     assert!(env.prepared > 2, "the preparation is retried");
@@ -188,9 +205,9 @@ fn denial_during_catch_up_is_audited_once() {
 fn policy_that_runs_nowhere_is_rolled_back() {
     let mut env = node();
     for shares in [&[][..], &[0], &[50_000]] {
-        env.prepare_error = Some(Unfit::NotReady("it does not compile here".to_owned()));
+        env.prepare_error = Some(PreparationError::NotReady("it does not compile here".to_owned()));
         let refused = env.try_put("absent", shares);
-        assert!(matches!(&refused, Err(Refusal::Conflict(why)) if why.contains("--force")));
+        assert!(matches!(&refused, Err(RequestError::Conflict(why)) if why.contains("--force")));
         let applied = env.try_force("absent", shares, true);
         let Ok(Reply::Applied(view)) = applied else { panic!("{applied:?}") };
         assert_eq!(view.nodes[&NODE], "it does not compile here");
@@ -202,7 +219,7 @@ fn policy_that_runs_nowhere_is_rolled_back() {
         env.advance(Duration::from_secs(62));
         let slot = env.slot();
         assert_eq!((slot.name.as_str(), slot.rollout), ("round-robin", None));
-        let back = slot.history.iter().rfind(|step| step.turn == Turn::RolledBack);
+        let back = slot.history.iter().rfind(|step| step.turn == RolloutEvent::RolledBack);
         assert!(back.is_some_and(|step| step.note == "no node can run it"), "{:?}", slot.history);
     }
 }
@@ -211,11 +228,14 @@ fn policy_that_runs_nowhere_is_rolled_back() {
 fn force_cannot_override_invalid_plan_or_config() {
     let mut env = node();
     let refused = env.try_force("least-used", &[250_000, 50_000], true);
-    assert!(matches!(&refused, Err(Refusal::Invalid(why)) if why.contains("must not decrease")));
-    env.prepare_error = Some(Unfit::Misconfigured("there is no key `choice`".to_owned()));
+    assert!(
+        matches!(&refused, Err(RequestError::Invalid(why)) if why.contains("must not decrease"))
+    );
+    env.prepare_error =
+        Some(PreparationError::Misconfigured("there is no key `choice`".to_owned()));
     for force in [false, true] {
         let refused = env.try_force("least-used", &[], force);
-        let Err(Refusal::Invalid(why)) = &refused else { panic!("{refused:?}") };
+        let Err(RequestError::Invalid(why)) = &refused else { panic!("{refused:?}") };
         assert!(why.contains("no key `choice`") && !why.contains("--force"), "{why}");
     }
     assert_eq!(env.slot().name, "round-robin");
@@ -249,7 +269,7 @@ fn canary_is_withdrawn_when_publisher_is_distrusted() {
     env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
     let key = PublisherKey::new([7; 32]);
     let publisher = Publisher { key, name: "acme".to_owned(), grants: BTreeSet::new() };
-    env.apply(SystemCommand::ChangeLibrary(LibraryChange::Trust(publisher)));
+    env.apply(SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)));
     let SystemCommand::ActivatePolicy(activate) = activation::activate("least-used") else {
         unreachable!("`activate` returns an activation")
     };
@@ -260,42 +280,48 @@ fn canary_is_withdrawn_when_publisher_is_distrusted() {
     env.apply(SystemCommand::OfferPolicy(Offer { activate, plan, origin }));
     env.call_for(2, |_| false);
     assert!(env.slot().rollout.is_some(), "the version is a canary");
-    env.apply(SystemCommand::ChangeLibrary(LibraryChange::Distrust(key)));
+    env.apply(SystemCommand::ChangeRegistry(RegistryChange::Distrust(key)));
     env.call_for(1, |_| false);
     let slot = env.slot();
     assert_eq!((slot.name.as_str(), slot.rollout), ("round-robin", None));
     let last = slot.history.last().expect("a step");
-    assert!(last.turn == Turn::Withdrawn && last.note.contains("trusted no more"), "{last:?}");
+    assert!(
+        last.turn == RolloutEvent::Withdrawn && last.note.contains("trusted no more"),
+        "{last:?}"
+    );
 }
 
 #[test]
 fn promote_and_rollback_are_idempotent_per_epoch() {
     let mut env = node();
-    let steer = |epoch, steer| Request::SteerPolicy {
+    let steer = |epoch, steer| Request::ControlRollout {
         slot: "balancer".to_owned(),
         epoch: PolicyEpoch(epoch),
-        steer,
+        action: steer,
     };
-    let id = env.request(steer(2, Steer::Promote));
-    assert!(matches!(env.response(id), Some(Err(Refusal::Conflict(_)))), "there is no rollout");
+    let id = env.request(steer(2, RolloutAction::Promote));
+    assert!(
+        matches!(env.response(id), Some(Err(RequestError::Conflict(_)))),
+        "there is no rollout"
+    );
     env.put("least-used", &[0, 0]);
     for _repeat in 0..2 {
-        assert_eq!(env.reply(steer(2, Steer::Promote)), Reply::Done);
+        assert_eq!(env.reply(steer(2, RolloutAction::Promote)), Reply::Done);
         assert!(env.slot().rollout.is_some(), "the version is active and soaking");
     }
     for _repeat in 0..2 {
-        assert_eq!(env.reply(steer(2, Steer::RollBack)), Reply::Done);
+        assert_eq!(env.reply(steer(2, RolloutAction::RollBack)), Reply::Done);
         assert_eq!(env.slot().name, "round-robin", "a repeated rollback changes nothing");
     }
     let task = env.submit("echo");
     assert_eq!(env.state(task), TaskState::Leased, "tasks go on under the new epoch");
     env.put("least-used", &[0]);
     env.call_for(1, |_| false);
-    let reply = env.reply(Request::PolicyTrial);
-    let Reply::Arms(arms) = reply else { panic!("{reply:?}") };
+    let reply = env.reply(Request::CanaryStats);
+    let Reply::PolicyStats(arms) = reply else { panic!("{reply:?}") };
     let calls = arms[&PolicyEpoch(3)].calls;
     assert!(calls > 10 && arms.contains_key(&PolicyEpoch(4)), "{arms:?}");
-    env.reply(steer(4, Steer::RollBack));
+    env.reply(steer(4, RolloutAction::RollBack));
     assert_eq!((env.slot().epoch, env.slot().rollout), (PolicyEpoch(3), None));
 }
 
@@ -303,10 +329,10 @@ fn promote_and_rollback_are_idempotent_per_epoch() {
 fn rollouts_require_feature_level() {
     let mut env = Harness::with_agents(&["echo"]);
     assert_eq!(env.put("round-robin", &[]).epoch, PolicyEpoch(1));
-    assert!(matches!(env.try_put("least-used", &[0]), Err(Refusal::Conflict(_))));
+    assert!(matches!(env.try_put("least-used", &[0]), Err(RequestError::Conflict(_))));
     let (slot, epoch) = ("balancer".to_owned(), PolicyEpoch(1));
-    let id = env.request(Request::SteerPolicy { slot, epoch, steer: Steer::RollBack });
-    assert!(matches!(env.response(id), Some(Err(Refusal::Conflict(_)))));
+    let id = env.request(Request::ControlRollout { slot, epoch, action: RolloutAction::RollBack });
+    assert!(matches!(env.response(id), Some(Err(RequestError::Conflict(_)))));
     assert_eq!(env.slot().epoch, PolicyEpoch(1));
 }
 
@@ -318,22 +344,25 @@ fn repeated_rollback_uses_history_of_own_slot() {
     assert!(matches!(env.reply(apply), Reply::Applied(_)));
     // A balancer version with the same epoch must not affect the agent's slot.
     env.put("least-used", &[0]);
-    env.reply(Request::SteerPolicy {
+    env.reply(Request::ControlRollout {
         slot: "balancer".to_owned(),
         epoch: PolicyEpoch(2),
-        steer: Steer::RollBack,
+        action: RolloutAction::RollBack,
     });
-    let back = |epoch| Request::SteerPolicy {
+    let back = |epoch| Request::ControlRollout {
         slot: slot.clone(),
         epoch: PolicyEpoch(epoch),
-        steer: Steer::RollBack,
+        action: RolloutAction::RollBack,
     };
     for _repeat in 0..2 {
         assert_eq!(env.reply(back(1)), Reply::Done, "a repeated rollback succeeds");
     }
     assert_eq!(env.ledger().policy(&slot).map(|policy| policy.epoch), Some(PolicyEpoch(2)));
     let id = env.request(back(3));
-    assert!(matches!(env.response(id), Some(Err(Refusal::Conflict(_)))), "the epoch never existed");
+    assert!(
+        matches!(env.response(id), Some(Err(RequestError::Conflict(_)))),
+        "the epoch never existed"
+    );
 }
 
 #[test]
@@ -342,7 +371,9 @@ fn active_policy_cannot_roll_back_during_canary() {
     env.put("least-used", &[0]);
     let epoch = env.ledger().policy("balancer").expect("an active policy").epoch;
     let slot = "balancer".to_owned();
-    let id = env.request(Request::SteerPolicy { slot, epoch, steer: Steer::RollBack });
-    let Some(Err(Refusal::Conflict(why))) = env.response(id) else { panic!("expected a conflict") };
+    let id = env.request(Request::ControlRollout { slot, epoch, action: RolloutAction::RollBack });
+    let Some(Err(RequestError::Conflict(why))) = env.response(id) else {
+        panic!("expected a conflict")
+    };
     assert!(why.contains("`least-used` is a canary"), "{why}");
 }

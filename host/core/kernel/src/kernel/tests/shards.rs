@@ -12,8 +12,8 @@ const S1: GroupId = GroupId(1);
 const S2: GroupId = GroupId(2);
 const PEER: NodeId = NodeId(2);
 
-fn two() -> Layout {
-    Layout::new(2).expect("a number of shards")
+fn two() -> ShardLayout {
+    ShardLayout::new(2).expect("a number of shards")
 }
 
 impl Harness {
@@ -53,7 +53,7 @@ impl Harness {
 }
 
 fn groups_of(tasks: &[TaskId]) -> BTreeSet<GroupId> {
-    tasks.iter().filter_map(|task| two().of_task(*task)).collect()
+    tasks.iter().filter_map(|task| two().group_of_task(*task)).collect()
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn shards_share_agent_slots() {
         assert!(!env.work.is_empty(), "slots are free and {} tasks wait", left.len());
         let (work, at) = env.work.remove(0);
         let task = at.task.expect("a task");
-        order.push(two().of_task(task).expect("of this cluster"));
+        order.push(two().group_of_task(task).expect("of this cluster"));
         left.remove(&task);
         env.feed(Input::WorkEnded(work, Ok(Payload::default())));
     }
@@ -158,7 +158,7 @@ fn heartbeat_renews_leases_in_every_shard() {
     env.take_four((agent, incarnation));
     for _beat in 0..4 {
         env.advance(LEASE_TTL / 2);
-        assert_eq!(env.reply(Request::Beat(agent, incarnation, None)), Reply::Done);
+        assert_eq!(env.reply(Request::Heartbeat(agent, incarnation, None)), Reply::Done);
     }
     for task in &tasks {
         assert_eq!(env.state(*task), TaskState::Leased);
@@ -172,7 +172,7 @@ fn heartbeat_renews_leases_in_every_shard() {
 #[test]
 fn follower_read_waits_for_read_indexes() {
     let mut env = Harness::with_layout(two(), &[], &[NODE, PEER]);
-    env.feed(Input::Wire(WireEvent::PeerUp(PEER)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     for group in two().groups() {
         env.feed(Input::Leadership { group, leader: Some(PEER), term: Term(1) });
     }
@@ -205,7 +205,7 @@ fn misrouted_request_is_rejected_before_proposal() {
     let mut env = Harness::sharded(&[]);
     let before = [0, 1, 2].map(|group| env.index(GroupId(group)));
     let submission = Submission { spec: task("echo"), nonce: (1, 1, 1) };
-    let of = two().of_submission(&submission);
+    let of = two().group_of_submission(&submission);
     let submit = Request::Submit(vec![submission]);
     let up = Operation::NodeUp { api: None, shards: 2, boot: 9 };
     let wrong = [
@@ -221,7 +221,7 @@ fn misrouted_request_is_rejected_before_proposal() {
         let (_to, _lane, frame) = env.sent.pop().expect("an answer");
         let answer = frame::decode(&frame).expect("a valid frame");
         let ControlFrame::Response {
-            result: Err(OperationError::Refused(Refusal::Invalid(why))),
+            result: Err(OperationError::Refused(RequestError::Invalid(why))),
             ..
         } = answer
         else {
@@ -232,7 +232,7 @@ fn misrouted_request_is_rejected_before_proposal() {
     assert_eq!([0, 1, 2].map(|group| env.index(GroupId(group))), before, "nothing was logged");
     assert_eq!(env.reply(Request::Submit(Vec::new())), Reply::Submitted(Vec::new()));
     let nothing = Request::KvRead(Vec::new(), Consistency::Linearizable);
-    assert_eq!(env.reply(nothing), Reply::KvFound(Vec::new(), false));
+    assert_eq!(env.reply(nothing), Reply::KvRead(Vec::new(), false));
 }
 
 impl Harness {
@@ -256,7 +256,7 @@ impl Harness {
 #[test]
 fn leadership_is_not_transferred_to_silent_node() {
     let mut env = Harness::with_layout(two(), &[], &[NODE, PEER]);
-    env.feed(Input::Wire(WireEvent::PeerUp(PEER)));
+    env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
     for group in two().groups() {
         let voters = vec![NODE, PEER];
         env.feed(Input::GroupMembers { group, voters, learners: Vec::new() });

@@ -1,7 +1,7 @@
 //! Blob references in values, and per-agent quotas.
 
 use quorate_types::Digest;
-use quorate_types::kv::{Act, Op, Txn};
+use quorate_types::kv::{KvOperation, Op, Txn};
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
 
 use super::{SPACE, Store, put};
@@ -27,21 +27,23 @@ fn agent_cannot_exceed_quota() {
     let mut store = Store::new(KvLimits::default());
     let value = "x".repeat(KV_VALUE_BYTES_MAX);
     let fits = |store: &Store, key: &str, bytes| {
-        let result = store.ledger.kv_check_share(SPACE, key, bytes);
-        assert_eq!(store.restored().kv_check_share(SPACE, key, bytes), result);
+        let result = store.ledger.kv_check_quota(SPACE, key, bytes);
+        assert_eq!(store.restored().kv_check_quota(SPACE, key, bytes), result);
         result.is_ok()
     };
     // After 511 values with their keys, less than one more value fits.
     let keys: Vec<String> = (100..611).map(|nth| format!("agent.one/{nth}")).collect();
     for some in keys.chunks(20) {
-        assert!(store.ledger.kv_check_share(SPACE, &some[0], value.len()).is_ok());
+        assert!(store.ledger.kv_check_quota(SPACE, &some[0], value.len()).is_ok());
         store.request(None, some.iter().map(|key| put(key, &value, None, None)).collect());
     }
     assert!(!fits(&store, "agent.one/new", value.len()), "over the quota");
     assert!(fits(&store, "agent.one/new", 100), "a small value fits");
     assert!(fits(&store, "agent.one/100", value.len()), "an overwrite fits");
     assert!(fits(&store, "agent.two/new", value.len()), "quotas are per agent");
-    store.act(Act::Op(Op::DeleteRange { prefix: "agent.one/1".to_owned() })).expect("deleted");
+    store
+        .act(KvOperation::Op(Op::DeleteRange { prefix: "agent.one/1".to_owned() }))
+        .expect("deleted");
     assert!(fits(&store, "agent.one/new", value.len()), "deletes free the quota");
 }
 
@@ -54,7 +56,9 @@ fn blob_is_referenced_until_last_key_is_gone() {
     assert_eq!(store.referenced(), [true, false]);
     store.put("agent.index/a", &blob("two").to_string()).expect("put");
     assert_eq!(store.referenced(), [true, true], "the other key still refers to it");
-    store.act(Act::Op(Op::DeleteRange { prefix: "agent.index/b".to_owned() })).expect("deleted");
+    store
+        .act(KvOperation::Op(Op::DeleteRange { prefix: "agent.index/b".to_owned() }))
+        .expect("deleted");
     assert_eq!(store.referenced(), [false, true]);
     store.put("agent.index/a", &blob("two").to_string()).expect("an identical put");
     assert_eq!(store.referenced(), [false, true]);
@@ -89,13 +93,13 @@ fn digest_is_found_at_any_offset() {
 fn rolled_back_transaction_references_no_blob() {
     let mut store = Store::new(KvLimits { keys_max: 1, ..KvLimits::default() });
     let ops = ["a", "b"].map(|key| {
-        let Act::Op(op) = put(key, &blob("one").to_string(), None, None) else {
+        let KvOperation::Op(op) = put(key, &blob("one").to_string(), None, None) else {
             panic!("a put is one operation")
         };
         op
     });
     let txn = Txn { compare: Vec::new(), then: ops.to_vec(), otherwise: Vec::new() };
-    store.act(Act::Txn(txn)).expect_err("only one key fits");
+    store.act(KvOperation::Txn(txn)).expect_err("only one key fits");
     assert_eq!(store.referenced(), [false, false]);
 }
 
@@ -105,6 +109,6 @@ fn lease_end_drops_blob_references() {
     let lease = store.grant("agent.index");
     store.act(put("agent.index/a", &blob("one").to_string(), Some(lease), None)).expect("put");
     assert_eq!(store.referenced(), [true, false]);
-    store.act(Act::Revoke(lease)).expect("revoked");
+    store.act(KvOperation::Revoke(lease)).expect("revoked");
     assert_eq!(store.referenced(), [false, false]);
 }

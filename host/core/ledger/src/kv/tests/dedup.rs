@@ -2,39 +2,42 @@
 
 use std::time::Duration;
 
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::kv::{
-    Act, ClientId, Done, Expect, KvAnswer, KvRequest, Nonce, Numbers, Op, OpDone,
+    ClientId, Expect, KvOperation, KvRequest, KvResponse, Op, OpResult, OperationResult, RequestId,
+    RequestIdAllocator,
 };
-use quorate_types::limits::{KV_ACTS_MAX, KV_OPEN_MAX, KV_VALUE_BYTES_MAX};
+use quorate_types::limits::{KV_OPERATIONS_MAX, KV_UNACKED_MAX, KV_VALUE_BYTES_MAX};
 
 use super::{SPACE, Store, nonce, put};
 use crate::kv::KvLimits;
 use crate::kv::dedup::{CLOCK_STEP_MAX, SESSION_TTL};
 use crate::{Outcome, ShardCommand};
 
-fn key(key: u128) -> Option<Nonce> {
-    Some(Nonce::of_key(ClientId(key)))
+fn key(key: u128) -> Option<RequestId> {
+    Some(RequestId::from_key(ClientId(key)))
 }
 
-fn put_of(key: &str, value: &str) -> Vec<Act> {
+fn put_of(key: &str, value: &str) -> Vec<KvOperation> {
     vec![put(key, value, None, None)]
 }
 
-fn get_of(key: &str) -> Act {
-    Act::Op(Op::Get { key: key.to_owned() })
+fn get_of(key: &str) -> KvOperation {
+    KvOperation::Op(Op::Get { key: key.to_owned() })
 }
 
 #[track_caller]
-fn conflict(response: &KvAnswer) -> &str {
-    let [Err(Refusal::Conflict(reason)), ..] = response.as_slice() else { panic!("{response:?}") };
+fn conflict(response: &KvResponse) -> &str {
+    let [Err(RequestError::Conflict(reason)), ..] = response.as_slice() else {
+        panic!("{response:?}")
+    };
     reason
 }
 
 /// The retry delay of a `Busy` response, in milliseconds.
 #[track_caller]
-fn wait(response: &KvAnswer) -> u64 {
-    let [Err(Refusal::Busy { retry_after_ms, .. })] = response.as_slice() else {
+fn wait(response: &KvResponse) -> u64 {
+    let [Err(RequestError::Busy { retry_after_ms, .. })] = response.as_slice() else {
         panic!("{response:?}")
     };
     *retry_after_ms
@@ -47,7 +50,7 @@ fn acknowledgement_frees_capacity_immediately() {
         assert!(store.request(nonce(1, seq, 1), put_of("app/a", "x"))[0].is_ok());
     }
     let unread = store.request(nonce(1, 3, 1), put_of("app/a", "x"));
-    assert!(matches!(unread[0], Err(Refusal::Busy { .. })), "nothing was acknowledged");
+    assert!(matches!(unread[0], Err(RequestError::Busy { .. })), "nothing was acknowledged");
     assert!(store.request(nonce(1, 3, 2), put_of("app/a", "x"))[0].is_ok(), "one acknowledged");
     assert!(store.request(nonce(1, 4, 4), put_of("app/a", "x"))[0].is_ok());
     assert_eq!(store.found("app/a"), Some(("x".to_owned(), 4)));
@@ -55,16 +58,16 @@ fn acknowledgement_frees_capacity_immediately() {
 
 #[test]
 fn client_numbering_stays_within_session_limit() {
-    const MANY: u64 = KV_OPEN_MAX + 500;
+    const MANY: u64 = KV_UNACKED_MAX + 500;
     let request = |nonce| KvRequest {
         namespace: SPACE.to_owned(),
-        nonce: Some(nonce),
-        acts: put_of("app/a", "x"),
+        request_id: Some(nonce),
+        operations: put_of("app/a", "x"),
     };
     // First with no acknowledgements, then with immediate ones for all but one slow request.
     for acknowledged in [false, true] {
         let mut store = Store::new(KvLimits::default());
-        let (mut others, mut numbers) = (2.., Numbers::new(ClientId(1)));
+        let (mut others, mut numbers) = (2.., RequestIdAllocator::new(ClientId(1)));
         let mut another = || ClientId(others.next().expect("endless"));
         let slow = numbers.next(&mut another);
         let nonces = (0..MANY).map(|_| {
@@ -102,10 +105,12 @@ fn capacity_error_is_not_cached_under_idempotency_key() {
     let mut store = Store::new(KvLimits { keys_max: 1, ..KvLimits::default() });
     store.put("app/a", "x").expect("put");
     let full = store.request(key(1), put_of("app/b", "x"));
-    assert!(matches!(full[0], Err(Refusal::Full { .. })), "{full:?}");
+    assert!(matches!(full[0], Err(RequestError::Full { .. })), "{full:?}");
     let guarded = || vec![put("app/a", "y", None, Some(Expect::Absent))];
     let rejected = store.request(key(2), guarded());
-    store.act(Act::Op(Op::Delete { key: "app/a".to_owned(), expect: None })).expect("deleted");
+    store
+        .act(KvOperation::Op(Op::Delete { key: "app/a".to_owned(), expect: None }))
+        .expect("deleted");
     assert_eq!(store.request(key(2), guarded()), rejected, "a conflict is cached");
     assert!(store.request(key(1), put_of("app/b", "x"))[0].is_ok());
 }
@@ -191,8 +196,8 @@ fn session_expiry_outpaces_growth() {
     let all_of = |keys: std::ops::Range<u128>| {
         let request = |one| KvRequest {
             namespace: SPACE.to_owned(),
-            nonce: key(one),
-            acts: put_of("app/a", "x"),
+            request_id: key(one),
+            operations: put_of("app/a", "x"),
         };
         ShardCommand::Kv(keys.map(request).collect())
     };
@@ -209,7 +214,7 @@ fn oversized_response_is_not_cached_or_executed_again() {
     store.put("app/long", &long).expect("put");
     let both = vec![put("app/a", "x", None, None), get_of("app/long")];
     let first = store.request(nonce(1, 1, 1), both.clone());
-    assert!(matches!(&first[1], Ok(Done::Op(OpDone::Got(Some(_))))));
+    assert!(matches!(&first[1], Ok(OperationResult::Op(OpResult::Got(Some(_))))));
     let again = store.request(nonce(1, 1, 1), both);
     assert!(again.len() == 2 && conflict(&again).contains("request 1"), "{again:?}");
     assert_eq!(store.found("app/a"), Some(("x".to_owned(), 1)));
@@ -219,7 +224,8 @@ fn oversized_response_is_not_cached_or_executed_again() {
     assert_eq!(store.request(nonce(1, 2, 2), read()), first);
     let kv = &store.ledger.shard.kv;
     assert!(kv.totals.response_bytes < 1000, "{:?}", kv.totals);
-    let most: Vec<Act> = (0..KV_ACTS_MAX).map(|_| put("app/a", "y", None, None)).collect();
+    let most: Vec<KvOperation> =
+        (0..KV_OPERATIONS_MAX).map(|_| put("app/a", "y", None, None)).collect();
     let first = store.request(nonce(1, 3, 3), most.clone());
     assert_eq!(store.request(nonce(1, 3, 3), most), first, "the largest batch is cached");
 }

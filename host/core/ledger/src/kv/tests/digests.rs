@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use quorate_types::kv::{
-    Done, Holder, KvRecord, LeaseId, LeaseInfo, OpDone, Revision, SeatKind, SeatStand, Value,
+    Holder, KvRecord, LeaseId, LeaseInfo, LockKind, LockStatus, OpResult, OperationResult,
+    Revision, Value,
 };
-use quorate_types::{Index, Refusal, Time, Token};
+use quorate_types::{Index, RequestError, Time, Token};
 
 use super::nonce;
 use crate::kv::change_log::ChangeKind;
@@ -53,7 +54,7 @@ fn lock_holder_and_waiters_affect_digest() {
     let (namespace, name) = ("default".into(), "app/lock".into());
     let lock = Lock {
         namespace,
-        kind: SeatKind::Lock,
+        kind: LockKind::Lock,
         name,
         holder: holder(1).into(),
         waiting: Vec::new(),
@@ -62,7 +63,7 @@ fn lock_holder_and_waiters_affect_digest() {
     assert_distinct(
         &lock,
         &[
-            &|lock| lock.kind = SeatKind::Election,
+            &|lock| lock.kind = LockKind::Election,
             &|lock| lock.holder = holder(2).into(),
             &|lock| lock.waiting = vec![waiter(0, 2)],
             &|lock| lock.waiting = vec![waiter(0, 3)],
@@ -90,29 +91,29 @@ fn logged_changes_affect_digest() {
             &|change| *change = deleted("app/a", false),
             &|change| *change = deleted("app/a", true),
             &|change| *change = deleted("app/b", false),
-            &|change| *change = lock(SeatKind::Lock, None),
-            &|change| *change = lock(SeatKind::Election, None),
-            &|change| *change = lock(SeatKind::Lock, Some(holder(1))),
+            &|change| *change = lock(LockKind::Lock, None),
+            &|change| *change = lock(LockKind::Election, None),
+            &|change| *change = lock(LockKind::Lock, Some(holder(1))),
         ],
     );
 }
 
 #[test]
 fn cached_responses_affect_digest() {
-    let with = |response: Result<Done, Refusal>| CachedResponse {
+    let with = |response: Result<OperationResult, RequestError>| CachedResponse {
         nonce: nonce(1, 1, 1).expect("one"),
         at: Time(1),
         body: None,
         response: vec![response],
     };
-    let op = |done| with(Ok(Done::Op(done)));
-    let got = |record| op(OpDone::Got(record));
-    let txn = |held, results| with(Ok(Done::Txn { held, results }));
+    let op = |done| with(Ok(OperationResult::Op(done)));
+    let got = |record| op(OpResult::Got(record));
+    let txn = |held, results| with(Ok(OperationResult::Txn { held, results }));
     let granted = |lease| {
         let (namespace, segment) = ("default".to_owned(), "app".to_owned());
         let lease = LeaseId(lease);
         let granted = revision(1);
-        with(Ok(Done::Granted(LeaseInfo {
+        with(Ok(OperationResult::Granted(LeaseInfo {
             lease,
             namespace,
             segment,
@@ -121,28 +122,28 @@ fn cached_responses_affect_digest() {
             holds: 0,
         })))
     };
-    let with_status = |status| with(Ok(Done::Seat(status)));
+    let with_status = |status| with(Ok(OperationResult::Seat(status)));
     let holds =
-        |token| with_status(SeatStand::Holds { token: Token(token), revision: revision(1) });
-    let rejected = |reason: &str| with(Err(Refusal::NotFound(reason.to_owned())));
+        |token| with_status(LockStatus::Holds { token: Token(token), revision: revision(1) });
+    let rejected = |reason: &str| with(Err(RequestError::NotFound(reason.to_owned())));
     let responses = [
         got(Some(record("x"))),
         got(Some(record("y"))),
-        op(OpDone::Put { revision: revision(1), version: 1 }),
-        op(OpDone::Put { revision: revision(1), version: 2 }),
-        op(OpDone::Deleted { count: 1, revision: None }),
-        op(OpDone::Deleted { count: 1, revision: Some(revision(1)) }),
+        op(OpResult::Put { revision: revision(1), version: 1 }),
+        op(OpResult::Put { revision: revision(1), version: 2 }),
+        op(OpResult::Deleted { count: 1, revision: None }),
+        op(OpResult::Deleted { count: 1, revision: Some(revision(1)) }),
         txn(true, vec![]),
         txn(false, vec![]),
-        txn(true, vec![OpDone::Got(None)]),
+        txn(true, vec![OpResult::Got(None)]),
         granted(1),
         granted(2),
-        with(Ok(Done::Revoked)),
+        with(Ok(OperationResult::Revoked)),
         holds(1),
         holds(2),
-        with_status(SeatStand::Waits { before: 1 }),
-        with_status(SeatStand::Waits { before: 2 }),
-        with_status(SeatStand::Gone),
+        with_status(LockStatus::Waits { before: 1 }),
+        with_status(LockStatus::Waits { before: 2 }),
+        with_status(LockStatus::Gone),
         rejected("x"),
         rejected("y"),
     ];

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 
 use quorate_types::Index;
 use quorate_types::kv::{
-    Act, Compare, Expect, KvFound, KvRead, KvWatch, LeaseId, Op, Revision, SeatAct, SeatKind,
-    Subject, Txn,
+    Compare, Expect, KvOperation, KvRead, KvReadResult, KvWatch, LeaseId, LockKind, LockOp, Op,
+    Revision, Txn, WatchTarget,
 };
 
 use super::model::Model;
@@ -19,7 +19,7 @@ const PREFIXES: [&str; 3] = ["a/", "a/x", "b/"];
 
 #[derive(Clone, Debug)]
 enum KvAction {
-    Request { client: u8, lag: u64, fresh: bool, acts: Vec<Act> },
+    Request { client: u8, lag: u64, fresh: bool, acts: Vec<KvOperation> },
     Expire(Vec<LeaseId>),
     Restore,
 }
@@ -57,32 +57,32 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn txn() -> impl Strategy<Value = Act> {
+fn txn() -> impl Strategy<Value = KvOperation> {
     let ops = || proptest::collection::vec(op(), 0..4);
     let compare = (key(), expect()).prop_map(|(key, is)| Compare { key, is });
     let txn = (proptest::collection::vec(compare, 0..3), ops(), ops());
-    txn.prop_map(|(compare, then, otherwise)| Act::Txn(Txn { compare, then, otherwise }))
+    txn.prop_map(|(compare, then, otherwise)| KvOperation::Txn(Txn { compare, then, otherwise }))
         .prop_filter("within one first segment", |act| act.check().is_ok())
 }
 
-fn act() -> impl Strategy<Value = Act> {
-    let kind = prop_oneof![Just(SeatKind::Lock), Just(SeatKind::Election)];
+fn act() -> impl Strategy<Value = KvOperation> {
+    let kind = prop_oneof![Just(LockKind::Lock), Just(LockKind::Election)];
     let value = || (0..3_u8).prop_map(|value| value.to_string().as_str().into());
     let lock_act = prop_oneof![
-        5 => value().prop_map(|value| SeatAct::Acquire { value }),
-        2 => Just(SeatAct::Release),
-        1 => Just(SeatAct::Withdraw),
-        1 => value().prop_map(|value| SeatAct::Proclaim { value }),
+        5 => value().prop_map(|value| LockOp::Acquire { value }),
+        2 => Just(LockOp::Release),
+        1 => Just(LockOp::Withdraw),
+        1 => value().prop_map(|value| LockOp::Proclaim { value }),
     ];
     let name = proptest::sample::select(["a/s", "b/s"].as_slice()).prop_map(str::to_owned);
     let segment = proptest::sample::select(["a", "b"].as_slice()).prop_map(str::to_owned);
     prop_oneof![
-        8 => op().prop_map(Act::Op),
+        8 => op().prop_map(KvOperation::Op),
         3 => txn(),
-        2 => segment.prop_map(|segment| Act::Grant { segment, ttl_ms: 1000 }),
-        1 => lease().prop_map(Act::Revoke),
+        2 => segment.prop_map(|segment| KvOperation::Grant { segment, ttl_ms: 1000 }),
+        1 => lease().prop_map(KvOperation::Revoke),
         6 => (kind, name, lease(), lock_act)
-            .prop_map(|(kind, name, lease, act)| Act::Seat { kind, name, lease, act }),
+            .prop_map(|(kind, name, lease, act)| KvOperation::Seat { kind, name, lease, act }),
     ]
 }
 
@@ -144,7 +144,7 @@ impl KvHistory {
             };
             let (mut cursor, mut keys) = (None, Vec::new());
             loop {
-                let Ok(KvFound::Range(page)) = self.store.ledger.kv_read(&read(cursor)) else {
+                let Ok(KvReadResult::Range(page)) = self.store.ledger.kv_read(&read(cursor)) else {
                     panic!("a range within one segment")
                 };
                 keys.extend(page.keys);
@@ -154,10 +154,10 @@ impl KvHistory {
                 }
             }
             assert!(expected.eq(keys.iter()), "{keys:?}");
-            let subjects = [SeatKind::Lock, SeatKind::Election]
-                .map(|kind| Subject::Seat(kind, format!("{segment}/s")))
+            let subjects = [LockKind::Lock, LockKind::Election]
+                .map(|kind| WatchTarget::Seat(kind, format!("{segment}/s")))
                 .into_iter()
-                .chain([Subject::Prefix(prefix), Subject::Key(segment.to_owned())]);
+                .chain([WatchTarget::Prefix(prefix), WatchTarget::Key(segment.to_owned())]);
             for subject in subjects {
                 let after = Some(Revision::default());
                 let watch = KvWatch { namespace: SPACE.to_owned(), subject, after };
@@ -172,8 +172,8 @@ impl KvHistory {
         assert!(leases.eq(self.model.leases.keys().copied()));
         for ((kind, name), (holder, waiting)) in &self.model.locks {
             let (namespace, name) = (SPACE.to_owned(), name.clone());
-            let read = KvRead::Seat { namespace, kind: *kind, name };
-            let Ok(KvFound::Seat(lock, _)) = self.store.ledger.kv_read(&read) else {
+            let read = KvRead::Lock { namespace, kind: *kind, name };
+            let Ok(KvReadResult::Lock(lock, _)) = self.store.ledger.kv_read(&read) else {
                 panic!("a lock")
             };
             assert_eq!(lock.holder.as_ref(), Some(holder));

@@ -1,22 +1,22 @@
 //! Each limit of the store can be reached exactly, and cannot be exceeded.
 
 use quorate_types::kv::{
-    Act, Done, Expect, KvRequest, KvWatch, LeaseId, Op, OpDone, Revision, SeatAct, SeatKind,
-    Subject, Txn,
+    Expect, KvOperation, KvRequest, KvWatch, LeaseId, LockKind, LockOp, Op, OpResult,
+    OperationResult, Revision, Txn, WatchTarget,
 };
-use quorate_types::limits::KV_ACTS_MAX;
-use quorate_types::{Digest, Refusal};
+use quorate_types::limits::KV_OPERATIONS_MAX;
+use quorate_types::{Digest, RequestError};
 
 use super::{SPACE, Store, lock, nonce, put};
 use crate::kv::KvLimits;
 use crate::{Outcome, ShardCommand};
 
-fn get(key: &str) -> Act {
-    Act::Op(Op::Get { key: key.to_owned() })
+fn get(key: &str) -> KvOperation {
+    KvOperation::Op(Op::Get { key: key.to_owned() })
 }
 
-fn delete(key: &str) -> Act {
-    Act::Op(Op::Delete { key: key.to_owned(), expect: None })
+fn delete(key: &str) -> KvOperation {
+    KvOperation::Op(Op::Delete { key: key.to_owned(), expect: None })
 }
 
 #[test]
@@ -26,12 +26,12 @@ fn keys_fill_byte_limit_exactly() {
     store.put("app/a", &"x".repeat(10)).expect("15 of 30");
     store.put("app/b", &"x".repeat(10)).expect("30 of 30");
     let more = store.put("app/b", &"x".repeat(11));
-    assert!(matches!(more, Err(Refusal::Full { .. })), "{more:?}");
+    assert!(matches!(more, Err(RequestError::Full { .. })), "{more:?}");
     store.put("app/b", &"y".repeat(10)).expect("a same-size overwrite fits");
     store.put("app/a", "x").expect("a smaller value always fits");
     store.put("app/b", &"x".repeat(19)).expect("freed bytes are reusable");
     let more = store.put("app/b", &"x".repeat(20));
-    assert!(matches!(more, Err(Refusal::Full { .. })), "{more:?}");
+    assert!(matches!(more, Err(RequestError::Full { .. })), "{more:?}");
     store.act(delete("app/b")).expect("deleted");
     store.put("app/c", &"x".repeat(19)).expect("6 and 24");
 }
@@ -43,14 +43,14 @@ fn lock_values_count_against_byte_limit() {
     // Each holder or waiter counts 64 bytes plus its value, and the lock counts its name.
     let acquire = |lease: LeaseId, bytes| {
         let value = "x".repeat(bytes).as_str().into();
-        lock(SeatKind::Election, "app/leader", lease, SeatAct::Acquire { value })
+        lock(LockKind::Election, "app/leader", lease, LockOp::Acquire { value })
     };
     let proclaim = |lease: LeaseId, bytes| {
         let value = "x".repeat(bytes).as_str().into();
-        lock(SeatKind::Election, "app/leader", lease, SeatAct::Proclaim { value })
+        lock(LockKind::Election, "app/leader", lease, LockOp::Proclaim { value })
     };
-    let full = |rejected: Result<Done, Refusal>| {
-        assert!(matches!(rejected, Err(Refusal::Full { .. })), "{rejected:?}");
+    let full = |rejected: Result<OperationResult, RequestError>| {
+        assert!(matches!(rejected, Err(RequestError::Full { .. })), "{rejected:?}");
     };
     full(store.act(acquire(one, 227)));
     store.act(acquire(one, 76)).expect("150 of 300");
@@ -63,7 +63,7 @@ fn lock_values_count_against_byte_limit() {
     store.put("a", "").expect("freed bytes are reusable");
     store.ledger = store.restored();
     full(store.put("b", ""));
-    store.act(Act::Revoke(one)).expect("revoked");
+    store.act(KvOperation::Revoke(one)).expect("revoked");
     store.act(acquire(three, 0)).expect("capacity was freed");
     store.apply(ShardCommand::KvExpire(vec![two, three]));
     assert_eq!(store.ledger.shard.kv.totals.bytes, 1, "only the key remains");
@@ -78,15 +78,21 @@ fn response_cache_evicts_by_size_but_keeps_newest() {
     for client in 1..=4 {
         store.now += std::time::Duration::from_secs(5);
         let response = store.request(nonce(client, 1, 1), vec![get("app/a")]);
-        assert!(matches!(&response[0], Ok(Done::Op(OpDone::Got(Some(_))))), "{response:?}");
+        assert!(
+            matches!(&response[0], Ok(OperationResult::Op(OpResult::Got(Some(_))))),
+            "{response:?}"
+        );
         assert_eq!(known(&store), usize::try_from(client.min(2)).expect("small"));
     }
     store.act(delete("app/a")).expect("deleted");
     let repeated = store.request(nonce(4, 1, 1), vec![get("app/a")]);
-    assert!(matches!(&repeated[0], Ok(Done::Op(OpDone::Got(Some(_))))), "the response is cached");
+    assert!(
+        matches!(&repeated[0], Ok(OperationResult::Op(OpResult::Got(Some(_))))),
+        "the response is cached"
+    );
     let forgotten = store.request(nonce(1, 1, 1), vec![get("app/a")]);
     assert!(
-        matches!(&forgotten[0], Err(Refusal::Conflict(_))),
+        matches!(&forgotten[0], Err(RequestError::Conflict(_))),
         "not executed again: {forgotten:?}"
     );
 
@@ -103,7 +109,7 @@ fn change_log_compacts_by_size() {
     let mut store = Store::new(KvLimits { change_bytes_max: 3_300, ..KvLimits::default() });
     let start = Revision::end_of(store.ledger.index());
     let changes = |store: &Store, after| {
-        let (namespace, subject) = (SPACE.to_owned(), Subject::Prefix("app/".to_owned()));
+        let (namespace, subject) = (SPACE.to_owned(), WatchTarget::Prefix("app/".to_owned()));
         let watch = KvWatch { namespace, subject, after: Some(after) };
         store.ledger.kv_changes(&watch, 100).map(|changes| changes.changes.len())
     };
@@ -112,7 +118,7 @@ fn change_log_compacts_by_size() {
     }
     assert_eq!(changes(&store, start), Ok(3));
     store.put("app/b", &"x".repeat(1_000)).expect("put");
-    assert!(matches!(changes(&store, start), Err(Refusal::Compacted(_))));
+    assert!(matches!(changes(&store, start), Err(RequestError::Compacted(_))));
     let change_log = &store.ledger.shard.kv.change_log;
     assert_eq!(change_log.changes.len(), 3, "only the oldest was compacted");
     for _ in 0..10 {
@@ -129,7 +135,7 @@ const DELETED_MAX: usize = 10_000;
 fn filled(count: usize) -> Store {
     let mut store = Store::new(KvLimits::default());
     let keys: Vec<String> = (0..count).map(|nth| format!("app/d/{nth}")).collect();
-    for some in keys.chunks(KV_ACTS_MAX) {
+    for some in keys.chunks(KV_OPERATIONS_MAX) {
         let acts = some.iter().map(|key| put(key, "", None, None)).collect();
         store.request(None, acts);
     }
@@ -143,11 +149,14 @@ fn delete_all() -> Op {
 #[test]
 fn range_deletes_are_limited_per_request() {
     let mut store = filled(DELETED_MAX + 1);
-    assert!(matches!(store.act(Act::Op(delete_all())), Err(Refusal::Invalid(_))), "one too many");
+    assert!(
+        matches!(store.act(KvOperation::Op(delete_all())), Err(RequestError::Invalid(_))),
+        "one too many"
+    );
     store.act(delete("app/d/7")).expect("deleted");
-    let response = store.request(None, vec![Act::Op(delete_all()); 2]);
+    let response = store.request(None, vec![KvOperation::Op(delete_all()); 2]);
     let count = |nth: usize| match &response[nth] {
-        Ok(Done::Op(OpDone::Deleted { count, .. })) => *count,
+        Ok(OperationResult::Op(OpResult::Deleted { count, .. })) => *count,
         other => panic!("{other:?}"),
     };
     assert_eq!((count(0), count(1)), (10_000, 0));
@@ -159,23 +168,32 @@ fn rolled_back_deletes_count_against_limits() {
     store.put("app/x", "").expect("put");
     let (key, value, expect) = ("app/x".to_owned(), "".into(), Some(Expect::Absent));
     let fails = Op::Put { key, value, lease: None, expect };
-    let txn = Act::Txn(Txn { then: vec![delete_all(), fails], ..Txn::default() });
+    let txn = KvOperation::Txn(Txn { then: vec![delete_all(), fails], ..Txn::default() });
     let response = store.request(None, vec![txn.clone(); 3]);
     assert!(
         matches!(
             response[..],
-            [Err(Refusal::Conflict(_)), Err(Refusal::Invalid(_)), Err(Refusal::Invalid(_))]
+            [
+                Err(RequestError::Conflict(_)),
+                Err(RequestError::Invalid(_)),
+                Err(RequestError::Invalid(_))
+            ]
         ),
         "{response:?}"
     );
     // Later requests in the entry run until the entry's limit is reached.
-    let request = KvRequest { namespace: SPACE.to_owned(), nonce: None, acts: vec![txn] };
+    let request =
+        KvRequest { namespace: SPACE.to_owned(), request_id: None, operations: vec![txn] };
     let outcome = store.apply(ShardCommand::Kv(vec![request; 6]));
     let Outcome::Kv(responses) = outcome else { panic!("{outcome:?}") };
-    let busy = responses.iter().map(|response| matches!(response[0], Err(Refusal::Busy { .. })));
+    let busy =
+        responses.iter().map(|response| matches!(response[0], Err(RequestError::Busy { .. })));
     assert_eq!(busy.collect::<Vec<_>>(), [false, false, false, false, true, true]);
-    let deleted = store.act(Act::Op(delete_all())).expect("the limit is per entry");
-    assert!(matches!(deleted, Done::Op(OpDone::Deleted { count: 10_000, .. })), "{deleted:?}");
+    let deleted = store.act(KvOperation::Op(delete_all())).expect("the limit is per entry");
+    assert!(
+        matches!(deleted, OperationResult::Op(OpResult::Deleted { count: 10_000, .. })),
+        "{deleted:?}"
+    );
 }
 
 /// The two stores have the same keys but different change logs.

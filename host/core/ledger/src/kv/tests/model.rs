@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use quorate_types::kv::{
-    Act, Done, Expect, Holder, KvAnswer, KvRecord, LeaseId, LeaseInfo, Nonce, Op, OpDone, Revision,
-    SeatAct, SeatKind, SeatStand, Txn, Value, What, segment,
+    Expect, Holder, KvEvent, KvOperation, KvRecord, KvResponse, LeaseId, LeaseInfo, LockKind,
+    LockOp, LockStatus, Op, OpResult, OperationResult, RequestId, Revision, Txn, Value,
+    partition_key,
 };
-use quorate_types::{Index, Refusal, Token};
+use quorate_types::{Index, RequestError, Token};
 
 use super::SPACE;
 
@@ -17,9 +18,9 @@ pub(super) type LockState = (Holder, Vec<(LeaseId, Value)>);
 pub(super) struct Model {
     pub(super) keys: BTreeMap<String, KvRecord>,
     pub(super) leases: BTreeMap<LeaseId, String>,
-    pub(super) locks: BTreeMap<(SeatKind, String), LockState>,
-    pub(super) changes: Vec<(Revision, What)>,
-    responses: BTreeMap<(u128, u64), KvAnswer>,
+    pub(super) locks: BTreeMap<(LockKind, String), LockState>,
+    pub(super) changes: Vec<(Revision, KvEvent)>,
+    responses: BTreeMap<(u128, u64), KvResponse>,
     below: BTreeMap<u128, u64>,
     leases_granted: u64,
     tokens_granted: u64,
@@ -27,8 +28,8 @@ pub(super) struct Model {
 }
 
 /// Returns an error. The model predicts only that an operation fails, not how.
-fn rejected<T>() -> Result<T, Refusal> {
-    Err(Refusal::Invalid(String::new()))
+fn rejected<T>() -> Result<T, RequestError> {
+    Err(RequestError::Invalid(String::new()))
 }
 
 impl Model {
@@ -36,14 +37,14 @@ impl Model {
         self.at = Revision { index, ordinal: 0 };
     }
 
-    fn change(&mut self, what: What) -> Revision {
+    fn change(&mut self, what: KvEvent) -> Revision {
         let revision = self.at;
         self.at.ordinal += 1;
         self.changes.push((revision, what));
         revision
     }
 
-    pub(super) fn request(&mut self, nonce: Option<Nonce>, acts: &[Act]) -> KvAnswer {
+    pub(super) fn request(&mut self, nonce: Option<RequestId>, acts: &[KvOperation]) -> KvResponse {
         if let Some(nonce) = nonce {
             if let Some(response) = self.responses.get(&(nonce.client.0, nonce.seq)) {
                 return response.clone();
@@ -52,8 +53,8 @@ impl Model {
                 return acts.iter().map(|_| rejected()).collect();
             }
         }
-        let response: KvAnswer = acts.iter().map(|act| self.act(act)).collect();
-        if let Some(Nonce { client, seq, below }) = nonce {
+        let response: KvResponse = acts.iter().map(|act| self.act(act)).collect();
+        if let Some(RequestId { client, seq, acked_below: below }) = nonce {
             let known = self.below.entry(client.0).or_default();
             *known = below.max(*known);
             let known = *known;
@@ -63,10 +64,10 @@ impl Model {
         response
     }
 
-    fn act(&mut self, act: &Act) -> Result<Done, Refusal> {
+    fn act(&mut self, act: &KvOperation) -> Result<OperationResult, RequestError> {
         match act {
-            Act::Op(op) => self.op(op).map(Done::Op),
-            Act::Txn(Txn { compare, then, otherwise }) => {
+            KvOperation::Op(op) => self.op(op).map(OperationResult::Op),
+            KvOperation::Txn(Txn { compare, then, otherwise }) => {
                 let held = compare.iter().all(|one| self.holds(&one.key, &one.is));
                 let before = self.clone();
                 let ops = if held { then } else { otherwise };
@@ -74,9 +75,9 @@ impl Model {
                 if results.is_err() {
                     *self = before;
                 }
-                results.map(|results| Done::Txn { held, results })
+                results.map(|results| OperationResult::Txn { held, results })
             }
-            Act::Grant { segment, ttl_ms } => {
+            KvOperation::Grant { segment, ttl_ms } => {
                 let lease = LeaseId::new(0, self.leases_granted);
                 self.leases_granted += 1;
                 let granted = self.at;
@@ -85,24 +86,25 @@ impl Model {
                 let (namespace, segment) = (SPACE.to_owned(), segment.clone());
                 let info =
                     LeaseInfo { lease, namespace, segment, ttl_ms: *ttl_ms, granted, holds: 0 };
-                Ok(Done::Granted(info))
+                Ok(OperationResult::Granted(info))
             }
-            Act::Revoke(lease) => {
+            KvOperation::Revoke(lease) => {
                 self.end(*lease);
-                Ok(Done::Revoked)
+                Ok(OperationResult::Revoked)
             }
-            Act::Seat { kind, name, lease, act } => {
-                self.lock((*kind, name.clone()), *lease, act).map(Done::Seat)
+            KvOperation::Seat { kind, name, lease, act } => {
+                self.lock((*kind, name.clone()), *lease, act).map(OperationResult::Seat)
             }
         }
     }
 
-    fn op(&mut self, op: &Op) -> Result<OpDone, Refusal> {
+    fn op(&mut self, op: &Op) -> Result<OpResult, RequestError> {
         match op {
-            Op::Get { key } => Ok(OpDone::Got(self.keys.get(key).cloned())),
+            Op::Get { key } => Ok(OpResult::Got(self.keys.get(key).cloned())),
             Op::Put { key, value, lease, expect } => {
-                let lease_ok = lease
-                    .is_none_or(|id| self.leases.get(&id).is_some_and(|of| of == segment(key)));
+                let lease_ok = lease.is_none_or(|id| {
+                    self.leases.get(&id).is_some_and(|of| of == partition_key(key))
+                });
                 if expect.as_ref().is_some_and(|is| !self.holds(key, is)) || !lease_ok {
                     return rejected();
                 }
@@ -118,14 +120,14 @@ impl Model {
                     lease: *lease,
                 };
                 self.keys.insert(key.clone(), record.clone());
-                Ok(OpDone::Put { revision: self.change(What::Put(record)), version })
+                Ok(OpResult::Put { revision: self.change(KvEvent::Put(record)), version })
             }
             Op::Delete { key, expect } => {
                 if expect.as_ref().is_some_and(|is| !self.holds(key, is)) {
                     return rejected();
                 }
                 let revision = self.delete(key, false);
-                Ok(OpDone::Deleted { count: u64::from(revision.is_some()), revision })
+                Ok(OpResult::Deleted { count: u64::from(revision.is_some()), revision })
             }
             Op::DeleteRange { prefix } => {
                 let under = |key: &&String| key.starts_with(prefix);
@@ -134,14 +136,14 @@ impl Model {
                 for key in &keys {
                     revision = self.delete(key, false);
                 }
-                Ok(OpDone::Deleted { count: keys.len().try_into().unwrap(), revision })
+                Ok(OpResult::Deleted { count: keys.len().try_into().unwrap(), revision })
             }
         }
     }
 
     fn delete(&mut self, key: &str, expired: bool) -> Option<Revision> {
         let record = self.keys.remove(key)?;
-        Some(self.change(What::Deleted { key: record.key, expired }))
+        Some(self.change(KvEvent::Deleted { key: record.key, expired }))
     }
 
     fn holds(&self, key: &str, is: &Expect) -> bool {
@@ -176,12 +178,12 @@ impl Model {
         Holder { lease, token: Token(self.tokens_granted), revision: self.at, value }
     }
 
-    fn log_lock(&mut self, at: &(SeatKind, String)) {
+    fn log_lock(&mut self, at: &(LockKind, String)) {
         let holder = self.locks.get(at).map(|(holder, _)| holder.clone());
-        self.change(What::Seat { kind: at.0, name: at.1.as_str().into(), holder });
+        self.change(KvEvent::Seat { kind: at.0, name: at.1.as_str().into(), holder });
     }
 
-    fn leave(&mut self, at: &(SeatKind, String), lease: LeaseId) {
+    fn leave(&mut self, at: &(LockKind, String), lease: LeaseId) {
         let Some((holder, mut waiting)) = self.locks.get(at).cloned() else { return };
         if holder.lease != lease {
             waiting.retain(|(id, _)| *id != lease);
@@ -197,29 +199,29 @@ impl Model {
         self.log_lock(at);
     }
 
-    fn status(&self, at: &(SeatKind, String), lease: LeaseId) -> SeatStand {
-        let Some((holder, waiting)) = self.locks.get(at) else { return SeatStand::Gone };
+    fn status(&self, at: &(LockKind, String), lease: LeaseId) -> LockStatus {
+        let Some((holder, waiting)) = self.locks.get(at) else { return LockStatus::Gone };
         if holder.lease == lease {
-            return SeatStand::Holds { token: holder.token, revision: holder.revision };
+            return LockStatus::Holds { token: holder.token, revision: holder.revision };
         }
         match waiting.iter().position(|(id, _)| *id == lease) {
-            Some(position) => SeatStand::Waits { before: (position + 1).try_into().unwrap() },
-            None => SeatStand::Gone,
+            Some(position) => LockStatus::Waits { before: (position + 1).try_into().unwrap() },
+            None => LockStatus::Gone,
         }
     }
 
     fn lock(
         &mut self,
-        at: (SeatKind, String),
+        at: (LockKind, String),
         lease: LeaseId,
-        act: &SeatAct,
-    ) -> Result<SeatStand, Refusal> {
+        act: &LockOp,
+    ) -> Result<LockStatus, RequestError> {
         match act {
-            SeatAct::Acquire { value } => {
-                if self.leases.get(&lease).is_none_or(|of| of != segment(&at.1)) {
+            LockOp::Acquire { value } => {
+                if self.leases.get(&lease).is_none_or(|of| of != partition_key(&at.1)) {
                     return rejected();
                 }
-                if self.status(&at, lease) == SeatStand::Gone {
+                if self.status(&at, lease) == LockStatus::Gone {
                     if let Some((_, waiting)) = self.locks.get_mut(&at) {
                         waiting.push((lease, value.clone()));
                     } else {
@@ -230,20 +232,20 @@ impl Model {
                 }
                 Ok(self.status(&at, lease))
             }
-            SeatAct::Release => {
-                if self.status(&at, lease) != SeatStand::Gone {
+            LockOp::Release => {
+                if self.status(&at, lease) != LockStatus::Gone {
                     self.leave(&at, lease);
                 }
-                Ok(SeatStand::Gone)
+                Ok(LockStatus::Gone)
             }
-            SeatAct::Withdraw => {
-                if matches!(self.status(&at, lease), SeatStand::Waits { .. }) {
+            LockOp::Withdraw => {
+                if matches!(self.status(&at, lease), LockStatus::Waits { .. }) {
                     self.leave(&at, lease);
                 }
                 Ok(self.status(&at, lease))
             }
-            SeatAct::Proclaim { value } => {
-                if !matches!(self.status(&at, lease), SeatStand::Holds { .. }) {
+            LockOp::Proclaim { value } => {
+                if !matches!(self.status(&at, lease), LockStatus::Holds { .. }) {
                     return rejected();
                 }
                 if let Some((holder, _)) = self.locks.get_mut(&at) {

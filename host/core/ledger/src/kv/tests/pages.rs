@@ -1,7 +1,7 @@
 //! Pagination: each page fits in a frame, and no item is skipped.
 
 use quorate_types::cbor;
-use quorate_types::kv::{KvFound, KvRead, LeaseId, SeatAct, SeatKind};
+use quorate_types::kv::{KvRead, KvReadResult, LeaseId, LockKind, LockOp};
 use quorate_types::limits::{FRAME_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
 use super::{SPACE, Store, lock};
@@ -12,21 +12,21 @@ fn elections(names: impl IntoIterator<Item = u32>) -> Store {
     let lease = store.grant("app");
     let value = "x".repeat(KV_VALUE_BYTES_MAX);
     for name in names {
-        let campaign = SeatAct::Acquire { value: value.as_str().into() };
+        let campaign = LockOp::Acquire { value: value.as_str().into() };
         let name = format!("app/{name:03}");
-        store.act(lock(SeatKind::Election, &name, lease, campaign)).expect("elected");
+        store.act(lock(LockKind::Election, &name, lease, campaign)).expect("elected");
     }
     store
 }
 
 /// Reads all pages through `fetch`. Returns the page count and the names.
-fn all(fetch: impl Fn(&KvRead) -> KvFound) -> (usize, Vec<String>) {
+fn all(fetch: impl Fn(&KvRead) -> KvReadResult) -> (usize, Vec<String>) {
     let (mut pages, mut names, mut cursor) = (0, Vec::new(), None);
     loop {
-        let (namespace, kind) = (SPACE.to_owned(), SeatKind::Election);
-        let found = fetch(&KvRead::Seats { namespace, kind, cursor, limit: 1000 });
+        let (namespace, kind) = (SPACE.to_owned(), LockKind::Election);
+        let found = fetch(&KvRead::Locks { namespace, kind, cursor, limit: 1000 });
         assert!(cbor::encode(&found).len() < FRAME_BYTES_MAX / 2, "well below a frame");
-        let KvFound::Seats(page) = found else { panic!("{found:?}") };
+        let KvReadResult::Locks(page) = found else { panic!("{found:?}") };
         pages += 1;
         names.extend(page.seats.iter().map(|lock| lock.name.to_string()));
         cursor = page.cursor;
@@ -65,7 +65,7 @@ fn leases_are_listed_after_cursor() {
     let read = |after, limit| {
         let found =
             store.ledger.kv_read(&KvRead::Leases { namespace: SPACE.to_owned(), after, limit });
-        let Ok(KvFound::Leases(leases)) = found else { panic!("{found:?}") };
+        let Ok(KvReadResult::Leases(leases)) = found else { panic!("{found:?}") };
         leases.iter().map(|info| info.lease).collect::<Vec<LeaseId>>()
     };
     assert_eq!(read(None, 3), granted[..3]);

@@ -1,8 +1,9 @@
 //! Reads: page sizes, lease details and namespace isolation.
 
-use quorate_types::Refusal;
+use quorate_types::RequestError;
 use quorate_types::kv::{
-    Act, Done, KvFound, KvRead, KvRequest, KvWatch, LeaseId, Op, Revision, SeatKind, Subject,
+    KvOperation, KvRead, KvReadResult, KvRequest, KvWatch, LeaseId, LockKind, Op, OperationResult,
+    Revision, WatchTarget,
 };
 use quorate_types::limits::{FRAME_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
@@ -10,7 +11,7 @@ use super::{SPACE, Store, acquire, put};
 use crate::kv::KvLimits;
 use crate::{Outcome, ShardCommand};
 
-fn read(store: &Store, read: &KvRead) -> KvFound {
+fn read(store: &Store, read: &KvRead) -> KvReadResult {
     store.ledger.kv_read(read).expect("a valid read")
 }
 
@@ -26,7 +27,7 @@ fn large_reads_are_paginated_to_fit_frames() {
     loop {
         let (namespace, prefix) = (SPACE.to_owned(), "app/".to_owned());
         let found = read(&store, &KvRead::Range { namespace, prefix, cursor, limit: 1000 });
-        let KvFound::Range(page) = found else { panic!("{found:?}") };
+        let KvReadResult::Range(page) = found else { panic!("{found:?}") };
         assert!(quorate_types::cbor::encode(&page).len() < FRAME_BYTES_MAX / 2);
         assert!(page.cursor.is_none() || page.keys.len() > 10, "pages are filled");
         seen.extend(page.keys.iter().map(|record| record.key.to_string()));
@@ -41,7 +42,7 @@ fn large_reads_are_paginated_to_fit_frames() {
     let (mut change, mut after) = (0, Revision::default());
     let newest = store.ledger.kv_newest().expect("changes");
     while after < newest {
-        let (namespace, subject) = (SPACE.to_owned(), Subject::Prefix("app/".to_owned()));
+        let (namespace, subject) = (SPACE.to_owned(), WatchTarget::Prefix("app/".to_owned()));
         let watch = KvWatch { namespace, subject, after: Some(after) };
         let changes = store.ledger.kv_changes(&watch, 1000).expect("not compacted");
         assert!(quorate_types::cbor::encode(&changes).len() < FRAME_BYTES_MAX / 2);
@@ -57,7 +58,7 @@ fn lease_info_counts_attachments() {
     let [first, second] = ["app"; 2].map(|segment| store.grant(segment));
     store.act(put("app/a", "x", Some(second), None)).expect("put");
     store.act(acquire("app/lock", second)).expect("free");
-    let KvFound::Lease(info) = read(&store, &KvRead::Lease(second)) else { panic!("a lease") };
+    let KvReadResult::Lease(info) = read(&store, &KvRead::Lease(second)) else { panic!("a lease") };
     assert_eq!((info.lease, info.ttl_ms, info.holds), (second, 1000, 2));
     assert_eq!((info.namespace.as_str(), info.segment.as_str()), (SPACE, "app"));
     let from = |first| store.ledger.kv_leases_from(first).collect::<Vec<_>>();
@@ -65,7 +66,7 @@ fn lease_info_counts_attachments() {
     assert_eq!(from(second), [(second, 1000)]);
     let none = LeaseId(99);
     assert_eq!([second, none].map(|id| store.ledger.kv_lease_ttl(id)), [Some(1000), None]);
-    assert!(matches!(store.ledger.kv_read(&KvRead::Lease(none)), Err(Refusal::NotFound(_))));
+    assert!(matches!(store.ledger.kv_read(&KvRead::Lease(none)), Err(RequestError::NotFound(_))));
 }
 
 #[test]
@@ -74,26 +75,32 @@ fn namespaces_are_isolated() {
     let lease = store.grant("app");
     store.act(acquire("app/lock", lease)).expect("free");
     store.put("app/a", "x").expect("put");
-    let mut elsewhere = |act: Act| {
-        let request = KvRequest { namespace: "other".to_owned(), nonce: None, acts: vec![act] };
+    let mut elsewhere = |act: KvOperation| {
+        let request =
+            KvRequest { namespace: "other".to_owned(), request_id: None, operations: vec![act] };
         let outcome = store.apply(ShardCommand::Kv(vec![request]));
         let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0).remove(0)
     };
-    for act in [Act::Revoke(lease), put("app/b", "x", Some(lease), None), acquire("app/b", lease)] {
-        assert!(matches!(elsewhere(act), Err(Refusal::NotFound(_))), "another namespace's lease");
+    for act in
+        [KvOperation::Revoke(lease), put("app/b", "x", Some(lease), None), acquire("app/b", lease)]
+    {
+        assert!(
+            matches!(elsewhere(act), Err(RequestError::NotFound(_))),
+            "another namespace's lease"
+        );
     }
-    let deleted = elsewhere(Act::Op(Op::DeleteRange { prefix: "app/".to_owned() }));
-    assert!(matches!(deleted, Ok(Done::Op(_))), "{deleted:?}");
+    let deleted = elsewhere(KvOperation::Op(Op::DeleteRange { prefix: "app/".to_owned() }));
+    assert!(matches!(deleted, Ok(OperationResult::Op(_))), "{deleted:?}");
     assert!(store.found("app/a").is_some() && store.ledger.kv_lease_ttl(lease).is_some());
 
     let count = |namespace: &str| {
         let (name, limit) = (namespace.to_owned(), 10);
         let leases = read(&store, &KvRead::Leases { namespace: name.clone(), after: None, limit });
-        let KvFound::Leases(leases) = leases else { panic!("{leases:?}") };
-        let (kind, cursor) = (SeatKind::Lock, None);
-        let locks = read(&store, &KvRead::Seats { namespace: name, kind, cursor, limit });
-        let KvFound::Seats(locks) = locks else { panic!("{locks:?}") };
+        let KvReadResult::Leases(leases) = leases else { panic!("{leases:?}") };
+        let (kind, cursor) = (LockKind::Lock, None);
+        let locks = read(&store, &KvRead::Locks { namespace: name, kind, cursor, limit });
+        let KvReadResult::Locks(locks) = locks else { panic!("{locks:?}") };
         (leases.len(), locks.seats.len())
     };
     assert_eq!((count(SPACE), count("other")), ((1, 1), (0, 0)));

@@ -4,16 +4,16 @@ use std::time::Duration;
 
 use quorate_signing::attestation::sign;
 use quorate_signing::council::Signer;
-use quorate_types::attestation::{Failure, Finding, Found, Witness};
+use quorate_types::attestation::{AttemptFailure, AttemptResult, Attestation, Attester};
 use quorate_types::{
-    AgentId, Digest, Faults, Incarnation, NodeId, Payload, Refusal, TaskId, TaskSpec, TaskState,
-    Token,
+    AgentId, Digest, Faults, Incarnation, NodeId, Payload, RequestError, TaskId, TaskSpec,
+    TaskState, Token,
 };
 
 use crate::tests::fixture::{World, agent, assignment, complete, task, text};
 use crate::{
-    Assignment, FEATURE_LEVEL_COMPARED, Ledger, Outcome, SLOT_BALANCER, ShardCommand,
-    SystemCommand, Unassigned,
+    AssignError, Assignment, FEATURE_LEVEL_ATTESTATION, Ledger, Outcome, SLOT_BALANCER,
+    ShardCommand, SystemCommand,
 };
 
 /// Nodes with one agent each, and one task whose results are compared.
@@ -27,8 +27,8 @@ fn signer(node: u64) -> Signer {
     Signer::from_seed([u8::try_from(node).expect("few"); 32])
 }
 
-fn witness(node: u64) -> Witness {
-    Witness { node: NodeId(node), key: Digest(signer(node).key().0) }
+fn witness(node: u64) -> Attester {
+    Attester { node: NodeId(node), key: Digest(signer(node).key().0) }
 }
 
 fn compared(byzantine: u8) -> TaskSpec {
@@ -42,7 +42,7 @@ impl Cluster {
 
     fn of(nodes: u64, byzantine: u8) -> Self {
         let mut world = World::new();
-        world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_COMPARED));
+        world.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ATTESTATION));
         let workers = (1..=nodes).map(|node| {
             let worker = world.start(NodeId(node), 1);
             world.register(agent(&format!("at-{node}"), NodeId(node), worker, &["x"]))
@@ -53,10 +53,11 @@ impl Cluster {
         Self { world, workers, task }
     }
 
-    fn lease(&mut self, node: u64, witness: Option<Witness>) -> Result<Token, Unassigned> {
+    fn lease(&mut self, node: u64, witness: Option<Attester>) -> Result<Token, AssignError> {
         let epoch = self.world.ledger.adopted_epoch(SLOT_BALANCER);
         let worker = self.workers[usize::try_from(node).expect("small") - 1];
-        self.world.try_assign(Assignment { witness, ..assignment(self.task, worker, epoch) })
+        self.world
+            .try_assign(Assignment { attester: witness, ..assignment(self.task, worker, epoch) })
     }
 
     /// The command that attests `result` under this lease, signed by node `by`.
@@ -64,17 +65,17 @@ impl Cluster {
         self.end(token, Ok(text(result)), by)
     }
 
-    fn end(&self, token: Token, found: Found, by: u64) -> ShardCommand {
+    fn end(&self, token: Token, found: AttemptResult, by: u64) -> ShardCommand {
         let task = self.task;
-        let finding = self.world.ledger.finding(task, token, &found).expect("compared");
-        let Finding { signature, .. } = sign(&signer(by), task, finding, found.is_err());
-        ShardCommand::Vouch { task, token, found, signature }
+        let finding = self.world.ledger.attestation(task, token, &found).expect("compared");
+        let Attestation { signature, .. } = sign(&signer(by), task, finding, found.is_err());
+        ShardCommand::Attest { task, token, found, signature }
     }
 
     /// Leases the task to a node's agent, which reports a failure.
     fn fails(&mut self, node: u64, retry: bool) {
         let token = self.lease(node, Some(witness(node))).expect("a lease");
-        let failure = Failure { error: "reported failure".to_owned(), retry };
+        let failure = AttemptFailure { error: "reported failure".to_owned(), retry };
         let failed = self.end(token, Err(failure), node);
         assert_eq!(self.world.outcome(failed), Outcome::Done);
         self.world.wait(Duration::from_secs(60));
@@ -150,38 +151,38 @@ fn task_is_dead_lettered_without_matching_results() {
 #[test]
 fn node_cannot_attest_for_another_or_twice() {
     let mut cluster = Cluster::new();
-    assert_eq!(cluster.lease(1, None), Err(Unassigned::Witness), "no attester");
+    assert_eq!(cluster.lease(1, None), Err(AssignError::Attester), "no attester");
     let token = cluster.lease(1, Some(witness(1))).expect("a lease");
     for rejected in [cluster.attest(token, "true", 2), complete(cluster.task, token, "true")] {
         let error = cluster.world.refusal(rejected);
-        assert!(matches!(error, Refusal::Conflict(_)), "{error}");
+        assert!(matches!(error, RequestError::Conflict(_)), "{error}");
     }
-    let ShardCommand::Vouch { task, token, signature, .. } = cluster.attest(token, "true", 1)
+    let ShardCommand::Attest { task, token, signature, .. } = cluster.attest(token, "true", 1)
     else {
         panic!("not an attestation")
     };
-    let other = ShardCommand::Vouch { task, token, found: Ok(text("other")), signature };
+    let other = ShardCommand::Attest { task, token, found: Ok(text("other")), signature };
     cluster.world.refusal(other);
     cluster.world.refusal(crate::tests::fixture::fail(task, token, false));
     let attest = cluster.attest(token, "true", 1);
     cluster.world.apply(attest);
-    assert_eq!(cluster.lease(1, Some(witness(1))), Err(Unassigned::Witness), "already attested");
-    let wanted: Vec<_> = cluster.world.ledger.wanted(cluster.world.now).cloned().collect();
-    assert_eq!(wanted[0].elsewhere, [NodeId(1)]);
+    assert_eq!(cluster.lease(1, Some(witness(1))), Err(AssignError::Attester), "already attested");
+    let wanted: Vec<_> = cluster.world.ledger.ready_queues(cluster.world.now).cloned().collect();
+    assert_eq!(wanted[0].excluded_nodes, [NodeId(1)]);
 }
 
 #[test]
 fn byzantine_node_uses_only_its_own_attempts() {
     let mut cluster = Cluster::new();
     cluster.fails(1, false);
-    assert_eq!(cluster.lease(1, Some(witness(1))), Err(Unassigned::Witness));
+    assert_eq!(cluster.lease(1, Some(witness(1))), Err(AssignError::Attester));
     cluster.reports(2, "true");
     cluster.reports(3, "true");
     assert_eq!(cluster.result(), (TaskState::Completed, Some(text("true"))));
 
     let mut cluster = Cluster::new();
     (0..3).for_each(|_attempt| cluster.fails(1, true));
-    assert_eq!(cluster.lease(1, Some(witness(1))), Err(Unassigned::Witness), "no attempts left");
+    assert_eq!(cluster.lease(1, Some(witness(1))), Err(AssignError::Attester), "no attempts left");
     cluster.fails(2, false);
     assert_eq!(cluster.result(), (TaskState::DeadLetter, None), "one failing node is honest");
 }
@@ -218,7 +219,7 @@ fn only_deterministic_tasks_are_compared() {
     let mut world = World::new();
     for rejected in [TaskSpec { deterministic: false, ..compared(1) }, compared(6)] {
         let error = world.submit_with_nonce(rejected, 1);
-        assert!(matches!(error, Err(Refusal::Invalid(_))), "{error:?}");
+        assert!(matches!(error, Err(RequestError::Invalid(_))), "{error:?}");
     }
 }
 
@@ -233,7 +234,10 @@ fn queries_report_comparison_and_last_attestation() {
     let token = cluster.lease(2, Some(witness(2))).expect("a lease");
     let newest = |cluster: &Cluster| {
         let of = |id| {
-            [cluster.world.ledger.newest_finding(id), cluster.world.views().newest_finding(id)]
+            [
+                cluster.world.ledger.last_attested_token(id),
+                cluster.world.views().last_attested_token(id),
+            ]
         };
         [of(compared), of(plain)]
     };

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{
-    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, Refusal, Retry, TaskSpec, TaskState, Token,
+    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Retry, TaskSpec, TaskState,
+    Token,
 };
 
 use crate::limits::{EPOCHS_MAX, LOST_MAX, Limits};
 use crate::tests::fixture::{
     N1, World, activation, agent, assignment, complete, fail, states, task, text,
 };
-use crate::{Outcome, SLOT_BALANCER, ShardCommand, SystemCommand, Unassigned};
+use crate::{AssignError, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand};
 
 #[test]
 fn task_is_submitted_leased_and_completed() {
@@ -19,13 +20,14 @@ fn task_is_submitted_leased_and_completed() {
     let worker = world.with_agent(&["index", "rust"]);
     let spec = TaskSpec { labels: [("run".to_owned(), "7".to_owned())].into(), ..task(&["index"]) };
     let id = world.submit(spec);
-    let wanted = task(&["index"]).wanted();
-    let waiting: Vec<_> = world.ledger.wanted(world.now).map(|wanted| (**wanted).clone()).collect();
+    let wanted = task(&["index"]).requirements();
+    let waiting: Vec<_> =
+        world.ledger.ready_queues(world.now).map(|wanted| (**wanted).clone()).collect();
     assert_eq!(waiting, std::slice::from_ref(&wanted));
     assert_eq!(world.ledger.ready_tasks(&wanted, world.now, 8), [(id, 5)]);
 
     let token = world.assign(id, worker);
-    assert_eq!(world.ledger.wanted(world.now).count(), 0);
+    assert_eq!(world.ledger.ready_queues(world.now).count(), 0);
     let lease = world.ledger.grant(id).expect("a lease").lease;
     assert_eq!((lease.agent, lease.token, lease.attempt), (worker.0, token, 1));
     assert_eq!(world.ledger.leases_of(worker.0).collect::<Vec<_>>(), [lease]);
@@ -41,7 +43,7 @@ fn task_is_submitted_leased_and_completed() {
     assert_eq!(labels.get("run").map(String::as_str), Some("7"));
     assert_eq!(world.ledger.leases_count(worker.0), 0);
     assert_eq!(world.task(id).result, Some(text("postings")));
-    let why = world.views().why(id).expect("a record");
+    let why = world.views().explain(id).expect("a record");
     assert_eq!(why.decisions[0].ended.as_deref(), Some("completed"));
 }
 
@@ -60,11 +62,14 @@ fn completion_is_idempotent() {
     let other_token = world.assign(other, worker);
     let command = ShardCommand::Complete { task: other, token: other_token, result: large };
     let large = world.refusal(command);
-    assert!(matches!(large, Refusal::TooLarge { .. }), "{large}");
+    assert!(matches!(large, RequestError::TooLarge { .. }), "{large}");
     let stale = world.refusal(complete(id, other_token, "third"));
-    assert!(matches!(&stale, Refusal::Conflict(why) if why.contains("stale")), "{stale}");
+    assert!(matches!(&stale, RequestError::Conflict(why) if why.contains("stale")), "{stale}");
     let invented = world.refusal(complete(id, Token(99), "third"));
-    assert!(matches!(&invented, Refusal::Conflict(why) if why.contains("never")), "{invented}");
+    assert!(
+        matches!(&invented, RequestError::Conflict(why) if why.contains("never")),
+        "{invented}"
+    );
 }
 
 #[test]
@@ -80,13 +85,13 @@ fn lost_lease_is_requeued_and_late_completion_rejected() {
     assert_eq!(world.outcome(expire), Outcome::Requeued { requeued: 0, dead: 0 });
 
     let late = world.refusal(complete(id, old, "late"));
-    assert!(matches!(&late, Refusal::Conflict(why) if why.contains("stale")), "{late}");
+    assert!(matches!(&late, RequestError::Conflict(why) if why.contains("stale")), "{late}");
     let new = world.assign(id, worker);
     assert!(new > old, "tokens grow");
     let late = world.refusal(complete(id, old, "late"));
-    assert!(matches!(&late, Refusal::Conflict(why) if why.contains("stale")), "{late}");
+    assert!(matches!(&late, RequestError::Conflict(why) if why.contains("stale")), "{late}");
     let late = world.refusal(fail(id, old, true));
-    assert!(matches!(&late, Refusal::Conflict(why) if why.contains("stale")), "{late}");
+    assert!(matches!(&late, RequestError::Conflict(why) if why.contains("stale")), "{late}");
     assert_eq!(world.outcome(complete(id, new, "in time")), Outcome::Done);
     assert_eq!(world.task(id).failures, 0, "a lost attempt is not a failure");
 }
@@ -104,7 +109,7 @@ fn task_is_dead_lettered_after_too_many_lost_attempts() {
     }
     assert_eq!(world.state(id), TaskState::DeadLetter);
     assert!(world.task(id).error.is_some_and(|error| error.contains("lost")));
-    assert_eq!(world.views().why(id).expect("a record").decisions.len(), 16, "bounded");
+    assert_eq!(world.views().explain(id).expect("a record").decisions.len(), 16, "bounded");
 }
 
 #[test]
@@ -118,14 +123,14 @@ fn tasks_are_queued_per_namespace() {
     let [mine, foreign] = ["ours", "theirs"].map(|namespace| world.submit(of(namespace)));
 
     for (namespace, id) in [("ours", mine), ("theirs", foreign)] {
-        let ready = world.ledger.ready_tasks(&of(namespace).wanted(), world.now, 9);
+        let ready = world.ledger.ready_tasks(&of(namespace).requirements(), world.now, 9);
         assert_eq!(ready, [(id, 5)], "each namespace has a queue of its own");
     }
     let able = |namespace: &str| -> Vec<_> {
-        world.ledger.agents_for(&of(namespace).wanted()).map(|agent| agent.id).collect()
+        world.ledger.agents_for(&of(namespace).requirements()).map(|agent| agent.id).collect()
     };
     assert_eq!((able("ours"), able("theirs")), (vec![ours], vec![]));
-    let waits = |id| world.views().why(id).and_then(|why| why.waits).expect("a waiting task");
+    let waits = |id| world.views().explain(id).and_then(|why| why.waits).expect("a waiting task");
     assert!(waits(mine).contains("eligible agents: 1"), "{}", waits(mine));
     let why = waits(foreign);
     assert!(why.contains("[index] in namespace `theirs`") && why.contains("take it: 1"), "{why}");
@@ -139,7 +144,7 @@ fn wait_reason_distinguishes_polling_from_capacity() {
     let worker = world.register(outside);
     world.adopt();
     let (first, second) = (world.submit(task(&[])), world.submit(task(&[])));
-    let waits = |world: &World| world.views().why(second).and_then(|why| why.waits);
+    let waits = |world: &World| world.views().explain(second).and_then(|why| why.waits);
     assert!(waits(&world).is_some_and(|why| why.ends_with("for one to poll for work")));
     world.assign(first, worker);
     assert!(waits(&world).is_some_and(|why| why.ends_with("for one with free capacity")));
@@ -152,7 +157,7 @@ fn failures_back_off_then_dead_letter() {
     let retry =
         Retry { attempts_max: 4, backoff_ms: 100, backoff_max_ms: 250, jitter_ppm: 500_000 };
     let id = world.submit(TaskSpec { retry, ..task(&[]) });
-    let none = task(&[]).wanted();
+    let none = task(&[]).requirements();
     for longest_ms in [100, 200, 250] {
         let token = world.assign(id, worker);
         let applied = world.apply(fail(id, token, true));
@@ -165,7 +170,7 @@ fn failures_back_off_then_dead_letter() {
         let longest = Duration::from_millis(longest_ms);
         assert!(wait <= longest && wait >= longest / 2, "{wait:?} of {longest:?}");
         let early = world.try_assign(assignment(id, worker, PolicyEpoch(0)));
-        assert_eq!(early, Err(Unassigned::TooEarly(next)));
+        assert_eq!(early, Err(AssignError::TooEarly(next)));
         assert_eq!(world.ledger.ready_tasks(&none, world.now, 1), []);
         assert_eq!(world.ledger.ready_tasks(&none, next, 1), [(id, 5)], "ready for a later clock");
         world.wait(wait);
@@ -185,7 +190,7 @@ fn non_retryable_failure_is_final() {
     world.apply(fail(id, token, false));
     assert_eq!(world.state(id), TaskState::DeadLetter);
     let late = world.refusal(complete(id, token, "after all"));
-    assert!(matches!(late, Refusal::Conflict(_)), "{late}");
+    assert!(matches!(late, RequestError::Conflict(_)), "{late}");
 }
 
 #[test]
@@ -200,15 +205,15 @@ fn cancellation_fences_lease_holder() {
         panic!("one event, not {:?}", applied.events);
     };
     assert_eq!((*state, *agent, *fenced), (TaskState::Cancelled, Some(worker.0), Some(token)));
-    assert!(matches!(world.refusal(complete(running, token, "x")), Refusal::Conflict(_)));
+    assert!(matches!(world.refusal(complete(running, token, "x")), RequestError::Conflict(_)));
     let unassigned = world.try_assign(assignment(waiting, worker, PolicyEpoch(0)));
-    assert_eq!(unassigned, Err(Unassigned::NotWaiting(TaskState::Cancelled)));
+    assert_eq!(unassigned, Err(AssignError::NotWaiting(TaskState::Cancelled)));
     let again = world.apply(ShardCommand::Cancel(running));
     assert_eq!((again.outcome, again.events), (Outcome::Done, vec![]));
     let done = world.submit(task(&[]));
     let token = world.assign(done, worker);
     world.apply(complete(done, token, "x"));
-    assert!(matches!(world.refusal(ShardCommand::Cancel(done)), Refusal::Conflict(_)));
+    assert!(matches!(world.refusal(ShardCommand::Cancel(done)), RequestError::Conflict(_)));
 }
 
 #[test]
@@ -225,7 +230,7 @@ fn idempotency_key_deduplicates_and_rejects_other_body() {
     let traced = TaskSpec { trace: quorate_types::TraceId(7), ..keyed("a") };
     assert_eq!(world.submit_with_nonce(traced, 6), Ok(again.clone()), "traces are ignored");
     let other = world.submit_with_nonce(keyed("b"), 3);
-    assert!(matches!(other, Err(Refusal::Conflict(_))), "{other:?}");
+    assert!(matches!(other, Err(RequestError::Conflict(_))), "{other:?}");
     let elsewhere = TaskSpec { namespace: "other".to_owned(), ..keyed("b") };
     let elsewhere = world.submit_with_nonce(elsewhere, 4).expect("keys are per namespace");
     assert_ne!(elsewhere.id, first.id);
@@ -256,12 +261,12 @@ fn batch_rejects_submissions_independently() {
     let Outcome::Submitted(responses) = world.outcome(ShardCommand::Submit(submissions)) else {
         panic!("not submitted");
     };
-    let [Ok(_), Err(Refusal::Invalid(_)), Err(Refusal::TooLarge { .. }), Ok(_), busy] =
+    let [Ok(_), Err(RequestError::Invalid(_)), Err(RequestError::TooLarge { .. }), Ok(_), busy] =
         responses.as_slice()
     else {
         panic!("{responses:?}");
     };
-    assert!(matches!(busy, Err(Refusal::Busy { .. })), "{busy:?}");
+    assert!(matches!(busy, Err(RequestError::Busy { .. })), "{busy:?}");
     assert_eq!(
         world.submit_with_nonce(task(&[]), 1).as_ref(),
         responses[0].as_ref(),
@@ -275,7 +280,7 @@ fn inline_bytes_count_against_queue_limit() {
     let eight = TaskSpec { input: text("12345678"), ..task(&[]) };
     let first = world.submit(eight.clone());
     let busy = world.submit_with_nonce(eight.clone(), 77);
-    assert!(matches!(busy, Err(Refusal::Busy { .. })), "{busy:?}");
+    assert!(matches!(busy, Err(RequestError::Busy { .. })), "{busy:?}");
     world.apply(ShardCommand::Cancel(first));
     world.submit(eight);
 }
@@ -306,7 +311,7 @@ fn tasks_are_ordered_by_priority_then_age() {
         ..task(&["x"])
     };
     let later = world.submit(later);
-    let wanted = task(&["x"]).wanted();
+    let wanted = task(&["x"]).requirements();
     let order = |world: &World, now| -> Vec<_> {
         let ready = world.ledger.ready_tasks(&wanted, now, 9);
         ready.into_iter().map(|(id, _priority)| id).collect()
@@ -332,7 +337,7 @@ fn assignment_requires_adopted_epoch() {
     assert_eq!(epoch, PolicyEpoch(1));
     assert_eq!(
         world.try_assign(assignment(b, worker, epoch)),
-        Err(Unassigned::Policy { recorded: PolicyEpoch(0) }),
+        Err(AssignError::Policy { recorded: PolicyEpoch(0) }),
         "the epoch takes effect at the adoption entry"
     );
     world.assign(b, worker);
@@ -342,7 +347,7 @@ fn assignment_requires_adopted_epoch() {
     );
     assert_eq!(
         world.try_assign(assignment(c, worker, PolicyEpoch(0))),
-        Err(Unassigned::Policy { recorded: PolicyEpoch(1) })
+        Err(AssignError::Policy { recorded: PolicyEpoch(1) })
     );
     world.assign(c, worker);
     let [policy] = world.views().policies().try_into().expect("one slot");
@@ -377,16 +382,16 @@ fn new_incarnation_fences_old_leases() {
     assert_eq!((new.0, new.1.0), (old.0, old.1.0 + 1), "same agent, next incarnation");
     assert_eq!(
         world.try_assign(assignment(queued, new, PolicyEpoch(0))),
-        Err(Unassigned::Agent { recorded: Some(old.1) }),
+        Err(AssignError::Agent { recorded: Some(old.1) }),
         "not before the shard has recorded it"
     );
     let requeued = world.adopt();
     assert_eq!(states(&requeued), [(lost, TaskState::Queued)]);
     assert_eq!(
         world.try_assign(assignment(queued, old, PolicyEpoch(0))),
-        Err(Unassigned::Agent { recorded: Some(new.1) })
+        Err(AssignError::Agent { recorded: Some(new.1) })
     );
-    assert!(matches!(world.refusal(complete(lost, old_token, "late")), Refusal::Conflict(_)));
+    assert!(matches!(world.refusal(complete(lost, old_token, "late")), RequestError::Conflict(_)));
     let token = world.assign(lost, new);
     assert_eq!(world.outcome(complete(lost, token, "x")), Outcome::Done);
 }

@@ -13,7 +13,7 @@ use crate::{Outcome, ShardCommand};
 const SECOND: Duration = Duration::from_secs(1);
 
 fn swept(dead: u32, forgotten: u32) -> Outcome {
-    Outcome::Swept { dead, forgotten, more: false }
+    Outcome::Swept { dead, purged: forgotten, more: false }
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn deadline_ends_queued_and_leased_tasks() {
     assert_eq!(applied.outcome, swept(2, 0));
     let dead = TaskState::DeadLetter;
     assert_eq!(states(&applied.events), [(waiting, dead), (running, dead)]);
-    assert!(matches!(world.outcome(complete(running, token, "late")), Outcome::Refused(_)));
+    assert!(matches!(world.outcome(complete(running, token, "late")), Outcome::Rejected(_)));
     assert_eq!(world.state(done), TaskState::Completed);
     let late = world.submit_with_nonce(dated, 77);
     assert!(late.is_err(), "an overdue task is rejected: {late:?}");
@@ -80,7 +80,7 @@ fn finished_task_is_purged_with_key_and_blobs() {
     assert_eq!(world.wait(SECOND / 2).outcome(ShardCommand::Sweep), swept(0, 0));
     assert!(world.ledger.refers_to(&blob));
     assert_eq!(world.wait(SECOND / 2).outcome(ShardCommand::Sweep), swept(0, 1));
-    assert_eq!((world.ledger.task(id), world.ledger.was_forgotten(id)), (None, true));
+    assert_eq!((world.ledger.task(id), world.ledger.was_purged(id)), (None, true));
     assert!(!world.ledger.refers_to(&blob));
     assert_eq!(world.ledger.next_due(), None);
     let rejected = world.refusal(ShardCommand::Cancel(id)).to_string();
@@ -118,7 +118,7 @@ fn finished_tasks_are_purged_early_over_byte_limit() {
         id
     });
     assert_eq!(world.outcome(ShardCommand::Sweep), swept(0, 1));
-    assert!(world.ledger.was_forgotten(first) && !world.ledger.was_forgotten(second));
+    assert!(world.ledger.was_purged(first) && !world.ledger.was_purged(second));
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn finished_tasks_are_purged_in_batches_over_count_limit() {
     }
     assert_eq!(world.ledger.next_due(), Some(world.ledger.time()));
     let step = u32::try_from(SWEEP_MAX).expect("small");
-    let first = Outcome::Swept { dead: 0, forgotten: step, more: true };
+    let first = Outcome::Swept { dead: 0, purged: step, more: true };
     assert_eq!(world.outcome(ShardCommand::Sweep), first);
     assert_eq!(world.outcome(ShardCommand::Sweep), swept(0, 5));
     assert_eq!(world.views().counts("default"), [(TaskState::Cancelled, 3)].into());

@@ -2,15 +2,15 @@
 
 use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step};
 use quorate_signing::decision::{Batch, Decision};
-use quorate_signing::members::{Amendment, Change, Genesis, Members};
-use quorate_types::council::{Heed, Mandate};
+use quorate_signing::members::{Change, Genesis, Members, Reconfiguration};
+use quorate_types::council::{ApplyDecision, PolicyPin};
 use quorate_types::kv::Value;
-use quorate_types::plugin::LibraryChange;
+use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::{Plan, Stage};
-use quorate_types::{Digest, Faults, NodeId, PolicyEpoch, Refusal, cbor};
+use quorate_types::{Digest, Faults, NodeId, PolicyEpoch, RequestError, cbor};
 
 use super::plugin_registry::world_at;
-use crate::generation_reset::Rebirth;
+use crate::generation_reset::GenerationReset;
 use crate::tests::fixture::{World, activation, member};
 use crate::{
     Activate, Advance, FEATURE_LEVEL_COUNCIL, Ledger, Offer, Outcome, Revert, SLOT_BALANCER,
@@ -34,20 +34,21 @@ fn genesis(cluster: &str) -> Genesis {
 /// A decision for `change`, signed by the members with these key seeds.
 fn decided(members: &Members, change: &Change, seeds: &[u8]) -> Decision {
     let signature = members.sign(change, &signer(OPERATOR)).expect("an operator");
-    let warrant = members.warrant(change, &[signature]).expect("a valid signature");
-    let amendment = Some(Amendment { change: change.clone(), warrant });
-    let body = cbor::encode(&Batch { amendment, ..Batch::default() });
+    let warrant = members.authorize(change, &[signature]).expect("a valid signature");
+    let amendment = Some(Reconfiguration { change: change.clone(), authorization: warrant });
+    let body = cbor::encode(&Batch { reconfiguration: amendment, ..Batch::default() });
     let (epoch, value) = (members.council().epoch, Digest::of(&body));
     let sign = |seed: &u8| {
         let signer = signer(*seed);
-        let index = members.seat_of(signer.key()).expect("a member");
+        let index = members.index_of(signer.key()).expect("a member");
         let (step, value) = (Step::Precommit, Some(value));
         let statement =
-            Statement { seat: index, height: 1 + epoch, round: 0, step, value, lock: None };
+            Statement { validator: index, height: 1 + epoch, round: 0, step, value, lock: None };
         members.council().sign(&signer, statement)
     };
     let signed: Vec<Signed> = seeds.iter().map(sign).collect();
-    let certificate = Certificate::of(epoch, value, &signed).expect("at least one signature");
+    let certificate =
+        Certificate::from_votes(epoch, value, &signed).expect("at least one signature");
     Decision { certificate, body: body.into() }
 }
 
@@ -61,13 +62,13 @@ fn component(name: &str) -> Activate {
 /// The change that pins the balancer slot to a policy, or unpins it.
 fn takes(name: Option<&str>) -> Change {
     let component = name.map(|name| component(name).digest);
-    Change::Mandate(Mandate { slot: SLOT_BALANCER.to_owned(), component, config: String::new() })
+    Change::Pin(PolicyPin { slot: SLOT_BALANCER.to_owned(), component, config: String::new() })
 }
 
 fn apply_decision(decision: &Decision) -> SystemCommand {
     let genesis = Value(cbor::encode(&genesis("here")).into());
     let decision = Value(cbor::encode(decision).into());
-    SystemCommand::ChangeLibrary(LibraryChange::Heed(Heed { genesis, decision }))
+    SystemCommand::ChangeRegistry(RegistryChange::Heed(ApplyDecision { genesis, decision }))
 }
 
 /// A ledger and its council's current members.
@@ -78,7 +79,7 @@ struct Fixture {
 
 impl Fixture {
     fn open() -> Self {
-        let members = genesis("here").begin().expect("a council");
+        let members = genesis("here").initial_members().expect("a council");
         Self { world: world_at(FEATURE_LEVEL_COUNCIL), members }
     }
 
@@ -105,8 +106,8 @@ impl Fixture {
     }
 
     fn is_on_trial(&self) -> bool {
-        let history = self.world.ledger.course(SLOT_BALANCER).expect("a rollout history");
-        history.rollout.as_ref().is_some_and(|rollout| rollout.trial().is_some())
+        let history = self.world.ledger.slot_history(SLOT_BALANCER).expect("a rollout history");
+        history.rollout.as_ref().is_some_and(|rollout| rollout.current_stage().is_some())
     }
 
     /// Ends the active policy's soak period.
@@ -118,12 +119,17 @@ impl Fixture {
     fn revert(&mut self, measured: bool) -> Outcome {
         let (epoch, slot) = (self.epoch(), SLOT_BALANCER.to_owned());
         let reason = "worse".to_owned();
-        self.world.outcome(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, measured }))
+        self.world.outcome(SystemCommand::RevertPolicy(Revert {
+            slot,
+            epoch,
+            reason,
+            automatic: measured,
+        }))
     }
 }
 
 fn is_denied(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Refused(Refusal::Denied(_)))
+    matches!(outcome, Outcome::Rejected(RequestError::Denied(_)))
 }
 
 #[test]
@@ -140,7 +146,10 @@ fn pinned_slot_accepts_only_decided_policy() {
     assert_eq!(fixture.in_slot(), "default", "the previous policy is not pinned");
 
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &fixture.world.ledger.snapshot());
-    assert_eq!(restored.expect("a valid snapshot").library(), fixture.world.ledger.library());
+    assert_eq!(
+        restored.expect("a valid snapshot").plugin_registry(),
+        fixture.world.ledger.plugin_registry()
+    );
     fixture.decide(&takes(None));
     assert!(!is_denied(&fixture.offer("two", 0)), "the slot is unpinned");
 }
@@ -175,11 +184,14 @@ fn rollback_cannot_restore_disallowed_policy() {
 fn generation_reset_drops_council() {
     let mut fixture = Fixture::open();
     fixture.decide(&takes(Some("one")));
-    let reset =
-        Rebirth { members: vec![member(1)], ids_given: NodeId(1), reason: "restored".to_owned() };
+    let reset = GenerationReset {
+        members: vec![member(1)],
+        max_node_id: NodeId(1),
+        reason: "restored".to_owned(),
+    };
     let (last, before) = (fixture.world.ledger.index(), fixture.world.ledger.clone());
-    fixture.world.ledger = before.reborn(last, &reset);
-    assert_eq!(fixture.world.ledger.library().council, None);
+    fixture.world.ledger = before.reset_generation(last, &reset);
+    assert_eq!(fixture.world.ledger.plugin_registry().council, None);
     assert_eq!(fixture.world.ledger.audit(1)[0].act, "forget council");
 }
 
@@ -192,7 +204,7 @@ fn forged_decisions_are_denied() {
     let (mut forged, body) = (valid.clone(), other.body.clone());
     forged.certificate.value = Digest::of(&body);
     forged.body = body;
-    let elsewhere = genesis("there").begin().expect("a council");
+    let elsewhere = genesis("there").initial_members().expect("a council");
     for decision in [
         other,
         Decision { certificate: valid.certificate.clone(), body: forged.body.clone() },
@@ -202,10 +214,10 @@ fn forged_decisions_are_denied() {
         let reason = fixture.world.denied(apply_decision(&decision));
         assert!(reason.contains("its certificate does not hold"), "{reason}");
     }
-    let nothing = Heed { genesis: Value::default(), decision: Value::from("a decision") };
-    let nothing = SystemCommand::ChangeLibrary(LibraryChange::Heed(nothing));
+    let nothing = ApplyDecision { genesis: Value::default(), decision: Value::from("a decision") };
+    let nothing = SystemCommand::ChangeRegistry(RegistryChange::Heed(nothing));
     assert!(fixture.world.denied(nothing).contains("it is no decision"));
-    assert_eq!(fixture.world.ledger.library().council, None, "no forgery took effect");
+    assert_eq!(fixture.world.ledger.plugin_registry().council, None, "no forgery took effect");
     assert_eq!(fixture.world.outcome(apply_decision(&valid)), Outcome::Done);
 }
 
@@ -217,10 +229,10 @@ fn council_membership_follows_decisions() {
     let late = decided(&before, &takes(Some("two")), &[1, 2, 4]);
     for old in [replaced, late] {
         let rejected = fixture.world.refusal(apply_decision(&old));
-        assert!(matches!(rejected, Refusal::Conflict(_)), "{rejected}");
+        assert!(matches!(rejected, RequestError::Conflict(_)), "{rejected}");
     }
     let by_next = decided(&fixture.members, &takes(Some("one")), &[2, 3, 5]);
     assert_eq!(fixture.world.outcome(apply_decision(&by_next)), Outcome::Done);
-    let followed = fixture.world.ledger.library().council.expect("a council");
+    let followed = fixture.world.ledger.plugin_registry().council.expect("a council");
     assert_eq!((followed.epoch, followed.mandates.len()), (2, 1));
 }

@@ -1,24 +1,24 @@
 //! The member list: seeding, id reuse and removal.
 
-use quorate_types::{EventKind, Faults, Incarnation, NodeId, Refusal};
+use quorate_types::{EventKind, Faults, Incarnation, NodeId, RequestError};
 
 use crate::tests::fixture::{N1, World, agent, member};
-use crate::{Ledger, NodeUp, Outcome, RosterMember, SystemCommand};
+use crate::{ClusterMember, Ledger, NodeUp, Outcome, SystemCommand};
 
 fn seed(ids: &[u64]) -> SystemCommand {
     SystemCommand::SeedMembers(ids.iter().copied().map(member).collect())
 }
 
-fn admit(member: RosterMember) -> SystemCommand {
+fn admit(member: ClusterMember) -> SystemCommand {
     SystemCommand::AdmitMember(member)
 }
 
 fn listed(ledger: &Ledger) -> Vec<u64> {
-    ledger.roster().members().map(|member| member.id.0).collect()
+    ledger.member_list().members().map(|member| member.id.0).collect()
 }
 
-fn conflict(error: &Refusal) -> &str {
-    let Refusal::Conflict(why) = error else { panic!("{error:?}") };
+fn conflict(error: &RequestError) -> &str {
+    let RequestError::Conflict(why) = error else { panic!("{error:?}") };
     why
 }
 
@@ -38,10 +38,10 @@ fn list_is_seeded_once_and_never_reuses_ids() {
     let again = world.refusal(admit(member(5)));
     assert!(conflict(&again).contains("already used"), "{again}");
     // A node that lost its disk may rejoin with the same key under a new id.
-    let back = RosterMember { id: NodeId(6), ..member(5) };
+    let back = ClusterMember { id: NodeId(6), ..member(5) };
     assert_eq!(world.outcome(admit(back)), Outcome::Done);
     assert_eq!(listed(&world.ledger), [1, 2, 3, 6]);
-    let former = [1, 4, 5, 6, 7].map(|id| world.ledger.roster().is_former(NodeId(id)));
+    let former = [1, 4, 5, 6, 7].map(|id| world.ledger.member_list().is_former(NodeId(id)));
     assert_eq!(former, [false, true, true, false, false]);
 }
 
@@ -49,18 +49,18 @@ fn list_is_seeded_once_and_never_reuses_ids() {
 fn member_can_change_address_but_not_key() {
     let mut world = World::new();
     world.apply(seed(&[1, 2]));
-    let moved = RosterMember { address: "127.0.0.1:9000".to_owned(), ..member(2) };
+    let moved = ClusterMember { address: "127.0.0.1:9000".to_owned(), ..member(2) };
     assert_eq!(world.outcome(admit(moved.clone())), Outcome::Done);
     assert_eq!(world.outcome(admit(moved.clone())), Outcome::Done, "again");
-    assert_eq!(world.ledger.roster().get(NodeId(2)), Some(&moved));
-    let other = world.refusal(admit(RosterMember { peer: "else".to_owned(), ..member(2) }));
+    assert_eq!(world.ledger.member_list().get(NodeId(2)), Some(&moved));
+    let other = world.refusal(admit(ClusterMember { peer: "else".to_owned(), ..member(2) }));
     assert!(conflict(&other).contains("a different key needs a new node id"), "{other}");
-    let doubled = world.refusal(admit(RosterMember { peer: "peer-1".to_owned(), ..member(3) }));
+    let doubled = world.refusal(admit(ClusterMember { peer: "peer-1".to_owned(), ..member(3) }));
     assert!(conflict(&doubled).contains("n1 already has the peer id"), "{doubled}");
-    let taken = RosterMember { address: "127.0.0.1:9000".to_owned(), ..member(3) };
+    let taken = ClusterMember { address: "127.0.0.1:9000".to_owned(), ..member(3) };
     assert!(conflict(&world.refusal(admit(taken))).contains("n2 already has the address"));
-    let no_address = world.refusal(admit(RosterMember { address: String::new(), ..member(3) }));
-    assert!(matches!(no_address, Refusal::Invalid(_)), "{no_address:?}");
+    let no_address = world.refusal(admit(ClusterMember { address: String::new(), ..member(3) }));
+    assert!(matches!(no_address, RequestError::Invalid(_)), "{no_address:?}");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn removed_node_loses_agents_and_cannot_register() {
     let last = world.refusal(SystemCommand::RemoveMember(NodeId(2)));
     assert!(conflict(&last).contains("the last member"), "{last}");
     let unknown = world.refusal(SystemCommand::RemoveMember(NodeId(9)));
-    assert!(matches!(unknown, Refusal::NotFound(_)), "{unknown:?}");
+    assert!(matches!(unknown, RequestError::NotFound(_)), "{unknown:?}");
     assert_eq!(world.start(NodeId(2), 1), Incarnation(1));
 }
 
@@ -89,11 +89,14 @@ fn removed_node_loses_agents_and_cannot_register() {
 fn member_list_survives_snapshot() {
     let mut world = World::new();
     let before = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    assert!(before.is_ok_and(|ledger| !ledger.roster().begun()));
+    assert!(before.is_ok_and(|ledger| !ledger.member_list().is_seeded()));
     world.apply(seed(&[1, 2, 3]));
     world.apply(SystemCommand::RemoveMember(NodeId(3)));
     let after = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot())
         .expect("a snapshot");
-    assert_eq!((after.roster(), after.digest()), (world.ledger.roster(), world.ledger.digest()));
-    assert_eq!(after.roster().next_id(), NodeId(4));
+    assert_eq!(
+        (after.member_list(), after.digest()),
+        (world.ledger.member_list(), world.ledger.digest())
+    );
+    assert_eq!(after.member_list().next_id(), NodeId(4));
 }

@@ -2,22 +2,22 @@
 
 use std::collections::BTreeSet;
 
-use quorate_types::plugin::{LibraryChange, PluginOrigin, Publisher, PublisherKey, Release};
+use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChange, Release};
 use quorate_types::rollout::{Plan, Stage};
-use quorate_types::{Digest, Faults, PolicyEpoch, Refusal};
+use quorate_types::{Digest, Faults, PolicyEpoch, RequestError};
 
 use super::rollouts::advance;
 use crate::feature_level::FEATURE_LEVEL_STAGE_AUDIT;
 use crate::tests::fixture::{World, activation, member};
 use crate::{
-    AuditNote, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_LIBRARY, Ledger, Offer, Outcome,
+    AuditNote, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_REGISTRY, Ledger, Offer, Outcome,
     SLOT_BALANCER, SystemCommand,
 };
 
 const KEY: PublisherKey = PublisherKey::new([7; 32]);
 
 fn world() -> World {
-    world_at(FEATURE_LEVEL_LIBRARY)
+    world_at(FEATURE_LEVEL_REGISTRY)
 }
 
 pub(super) fn world_at(feature_level: u32) -> World {
@@ -30,19 +30,19 @@ impl World {
     /// Applies a command that must be denied and audited, and returns the reason.
     pub(super) fn denied(&mut self, command: SystemCommand) -> String {
         let outcome = self.outcome(command);
-        let Outcome::Refused(Refusal::Denied(why)) = outcome else { panic!("{outcome:?}") };
+        let Outcome::Rejected(RequestError::Denied(why)) = outcome else { panic!("{outcome:?}") };
         assert_eq!(self.ledger.audit(1)[0].denied.as_ref(), Some(&why));
         why
     }
 }
 
-fn change(change: LibraryChange) -> SystemCommand {
-    SystemCommand::ChangeLibrary(change)
+fn change(change: RegistryChange) -> SystemCommand {
+    SystemCommand::ChangeRegistry(change)
 }
 
 fn trust(name: &str) -> SystemCommand {
     let grants = BTreeSet::from(["log".to_owned()]);
-    change(LibraryChange::Trust(Publisher { key: KEY, name: name.to_owned(), grants }))
+    change(RegistryChange::Trust(Publisher { key: KEY, name: name.to_owned(), grants }))
 }
 
 fn release(version: &str, content: &[u8]) -> Release {
@@ -67,30 +67,30 @@ fn offer(version: &str) -> SystemCommand {
 #[test]
 fn release_is_immutable_and_retains_its_blob() {
     let mut world = world();
-    let untrusted = world.denied(change(LibraryChange::Add(release("1.0.0", b"one"))));
+    let untrusted = world.denied(change(RegistryChange::Add(release("1.0.0", b"one"))));
     assert!(untrusted.contains("does not trust"), "{untrusted}");
     world.outcome(trust("acme"));
     for _attempt in 0..2 {
-        let added = world.outcome(change(LibraryChange::Add(release("1.0.0", b"one"))));
+        let added = world.outcome(change(RegistryChange::Add(release("1.0.0", b"one"))));
         assert_eq!(added, Outcome::Done);
     }
     assert!(world.ledger.refers_to(&Digest::of(b"one")));
-    let other = world.refusal(change(LibraryChange::Add(release("1.0.0", b"other"))));
-    assert!(matches!(&other, Refusal::Conflict(why) if why.contains("immutable")), "{other}");
-    world.outcome(change(LibraryChange::Add(release("1.1.0", b"two"))));
-    let registry = world.ledger.library();
+    let other = world.refusal(change(RegistryChange::Add(release("1.0.0", b"other"))));
+    assert!(matches!(&other, RequestError::Conflict(why) if why.contains("immutable")), "{other}");
+    world.outcome(change(RegistryChange::Add(release("1.1.0", b"two"))));
+    let registry = world.ledger.plugin_registry();
     assert_eq!((registry.publishers.len(), registry.releases.len()), (1, 2));
 
     let remove = || {
         let Release { name, version, .. } = release("1.0.0", b"");
-        change(LibraryChange::Remove(name, version))
+        change(RegistryChange::Remove(name, version))
     };
     assert_eq!(world.outcome(remove()), Outcome::Done);
     assert!(!world.ledger.refers_to(&Digest::of(b"one")));
-    assert!(matches!(world.refusal(remove()), Refusal::NotFound(_)));
+    assert!(matches!(world.refusal(remove()), RequestError::NotFound(_)));
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
     let restored = restored.expect("a valid snapshot");
-    assert_eq!(restored.library(), world.ledger.library());
+    assert_eq!(restored.plugin_registry(), world.ledger.plugin_registry());
     assert_eq!(restored.audit(9), world.ledger.audit(9));
 }
 
@@ -104,23 +104,24 @@ fn downgrade_is_denied_except_by_rollback() {
     assert!(older.contains("older than 1.2.0"), "{older}");
     let epoch = world.ledger.policy(SLOT_BALANCER).expect("the newer one").epoch;
     let (slot, reason) = (SLOT_BALANCER.to_owned(), "worse".to_owned());
-    let revert = crate::Revert { slot, epoch, reason, measured: true };
+    let revert = crate::Revert { slot, epoch, reason, automatic: true };
     assert_eq!(world.outcome(SystemCommand::RevertPolicy(revert)), Outcome::Done);
     // A soaking version is unproven, so the rollback restores the native default.
     assert_ne!(world.ledger.policy(SLOT_BALANCER).expect("another").epoch, epoch);
     assert_eq!(world.ledger.trust().newest.len(), 1, "one record per plugin");
     // A publisher may lose trust while the members compile its plugin.
-    world.outcome(change(LibraryChange::Distrust(KEY)));
+    world.outcome(change(RegistryChange::Distrust(KEY)));
     let late = world.denied(offer("1.3.0"));
     assert!(late.contains("does not trust"), "{late}");
 }
 
 #[test]
 fn offer_must_match_registered_component() {
-    for (level, is_denied) in [(FEATURE_LEVEL_LIBRARY, false), (FEATURE_LEVEL_CAPABILITIES, true)] {
+    for (level, is_denied) in [(FEATURE_LEVEL_REGISTRY, false), (FEATURE_LEVEL_CAPABILITIES, true)]
+    {
         let mut world = world_at(level);
         world.outcome(trust("acme"));
-        world.outcome(change(LibraryChange::Add(release("1.0.0", b"one"))));
+        world.outcome(change(RegistryChange::Add(release("1.0.0", b"one"))));
         if is_denied {
             let other = world.denied(offer("1.0.0"));
             assert!(other.contains("which is another component"), "{other}");
@@ -132,7 +133,7 @@ fn offer_must_match_registered_component() {
 
 #[test]
 fn only_activated_version_blocks_downgrades() {
-    for (level, is_old) in [(FEATURE_LEVEL_LIBRARY, true), (FEATURE_LEVEL_CAPABILITIES, false)] {
+    for (level, is_old) in [(FEATURE_LEVEL_REGISTRY, true), (FEATURE_LEVEL_CAPABILITIES, false)] {
         let mut world = world_at(level);
         world.outcome(trust("acme"));
         world.outcome(offer("1.0.0"));
@@ -144,10 +145,10 @@ fn only_activated_version_blocks_downgrades() {
         let on_trial = SystemCommand::OfferPolicy(on_trial);
         assert_eq!(world.outcome(on_trial.clone()), Outcome::Offered(PolicyEpoch(2)));
         let (slot, reason) = (SLOT_BALANCER.to_owned(), "3 traps".to_owned());
-        let revert = crate::Revert { slot, epoch: PolicyEpoch(2), reason, measured: true };
+        let revert = crate::Revert { slot, epoch: PolicyEpoch(2), reason, automatic: true };
         world.outcome(SystemCommand::RevertPolicy(revert));
         let fixed = world.outcome(offer("1.0.1"));
-        assert_eq!(matches!(fixed, Outcome::Refused(_)), is_old, "{fixed:?} at level {level}");
+        assert_eq!(matches!(fixed, Outcome::Rejected(_)), is_old, "{fixed:?} at level {level}");
         if !is_old {
             world.outcome(advance(3, 1));
             assert_eq!(world.outcome(on_trial), Outcome::Offered(PolicyEpoch(4)));
@@ -166,7 +167,11 @@ fn audit_log_keeps_newest_operations_and_denials() {
     world.outcome(SystemCommand::RemoveMember(quorate_types::NodeId(4)));
     let denied = Some("nobody has signed it".to_owned());
     let (act, subject) = ("apply policy".to_owned(), "x".to_owned());
-    world.outcome(SystemCommand::Note(AuditNote { act, subject, denied: denied.clone() }));
+    world.outcome(SystemCommand::Audit(AuditNote {
+        operation: act,
+        subject,
+        denied: denied.clone(),
+    }));
     let audit = world.ledger.audit(10);
     let acts: Vec<&str> = audit.iter().map(|entry| entry.act.as_str()).collect();
     assert_eq!(acts, ["apply policy", "remove member", "admit member", "raise feature level"]);
@@ -178,7 +183,11 @@ fn audit_log_keeps_newest_operations_and_denials() {
     assert_eq!((audit.len(), audit[0].subject.starts_with("acme-1009 ")), (1000, true));
     for _time in 0..1010 {
         let (act, subject) = ("apply policy".to_owned(), "\x1b[2J".to_owned());
-        world.outcome(SystemCommand::Note(AuditNote { act, subject, denied: denied.clone() }));
+        world.outcome(SystemCommand::Audit(AuditNote {
+            operation: act,
+            subject,
+            denied: denied.clone(),
+        }));
     }
     let audit = world.ledger.audit(usize::MAX);
     let done = audit.iter().filter(|entry| entry.denied.is_none()).count();

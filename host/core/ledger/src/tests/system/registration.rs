@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use quorate_types::service::AgentFilter;
 use quorate_types::{
-    Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, Refusal, TaskState,
+    Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, RequestError, TaskState,
 };
 
-use crate::feature_level::{FEATURE_LEVEL_LIBRARY, FEATURE_LEVEL_SLOTS};
+use crate::feature_level::{FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_SLOTS};
 use crate::limits::Limits;
 use crate::tests::fixture::{N1, World, agent, complete, states, task};
 use crate::{
-    Activate, AgentAdoption, ApplyError, Command, FEATURE_LEVEL_CAPABILITIES, Ledger, NodeDown,
-    NodeUp, Outcome, RetireAgent, SetCapabilities, ShardCommand, Standing, SystemCommand,
+    Activate, AdoptedStatus, AgentAdoption, ApplyError, Command, FEATURE_LEVEL_CAPABILITIES,
+    Ledger, NodeDown, NodeUp, Outcome, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
 };
 
 const N2: NodeId = NodeId(2);
@@ -74,9 +74,12 @@ fn restart_retires_previous_agents() {
     let second = world.start(N1, 2);
     assert!(world.ledger.agent(old.0).is_some_and(|agent| agent.retired.is_some()));
     let late = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, first, &[])));
-    assert!(matches!(late, Refusal::Conflict(_)), "{late}");
+    assert!(matches!(late, RequestError::Conflict(_)), "{late}");
     let late = world.refusal(down(N1, first));
-    assert!(matches!(late, Refusal::Conflict(_)), "a report about the old incarnation: {late}");
+    assert!(
+        matches!(late, RequestError::Conflict(_)),
+        "a report about the old incarnation: {late}"
+    );
     let new = world.register(agent("a", N1, second, &[]));
     assert_eq!(new, (old.0, Incarnation(2)));
     assert_eq!(states(&world.adopt()), [(id, TaskState::Queued)], "both steps in one adoption");
@@ -87,13 +90,13 @@ fn restart_retires_previous_agents() {
 fn agent_cannot_register_on_down_or_unknown_node() {
     let mut world = World::new();
     let unknown = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, Incarnation(1), &[])));
-    assert!(matches!(unknown, Refusal::NotFound(_)), "{unknown}");
+    assert!(matches!(unknown, RequestError::NotFound(_)), "{unknown}");
     let up = world.start(N1, 1);
     world.apply(down(N1, up));
     let fenced = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, up, &[])));
-    assert!(matches!(fenced, Refusal::Conflict(_)), "{fenced}");
+    assert!(matches!(fenced, RequestError::Conflict(_)), "{fenced}");
     let future = world.refusal(SystemCommand::RegisterAgent(agent("a", N1, Incarnation(9), &[])));
-    assert!(matches!(future, Refusal::Conflict(_)), "{future}");
+    assert!(matches!(future, RequestError::Conflict(_)), "{future}");
 }
 
 #[test]
@@ -121,7 +124,7 @@ fn capability_change_keeps_leases() {
     let reason = "done".to_owned();
     world.apply(SystemCommand::RetireAgent(RetireAgent { agent: id, incarnation, reason }));
     let over = world.refusal(set(incarnation, &["dig"]));
-    assert!(matches!(over, Refusal::Conflict(_)), "{over}");
+    assert!(matches!(over, RequestError::Conflict(_)), "{over}");
 }
 
 #[test]
@@ -134,7 +137,7 @@ fn longest_retired_agent_is_evicted_at_limit() {
     let id = world.submit(task(&[]));
     world.assign(id, b);
     let full = world.refusal(SystemCommand::RegisterAgent(named("c")));
-    assert!(matches!(full, Refusal::Busy { .. }), "{full}");
+    assert!(matches!(full, RequestError::Busy { .. }), "{full}");
     for (agent, incarnation) in [b, a] {
         world.wait(Duration::from_secs(1));
         let reason = "done".to_owned();
@@ -164,14 +167,14 @@ fn slot_count_is_limited() {
         })
     };
     let mut taken = 0;
-    for (level, most) in [(FEATURE_LEVEL_LIBRARY, 64), (FEATURE_LEVEL_SLOTS, 1024)] {
+    for (level, most) in [(FEATURE_LEVEL_REGISTRY, 64), (FEATURE_LEVEL_SLOTS, 1024)] {
         world.apply(SystemCommand::RaiseFeatureLevel(level));
         for n in taken..most {
             let activated = world.outcome(policy(format!("slot-{n}")));
             assert!(matches!(activated, Outcome::Activated(PolicyEpoch(1), _)), "{activated:?}");
         }
         let full = world.refusal(policy("one more".to_owned()));
-        assert!(matches!(full, Refusal::Invalid(_)), "{full}");
+        assert!(matches!(full, RequestError::Invalid(_)), "{full}");
         taken = most;
     }
 }
@@ -194,7 +197,7 @@ fn agents_are_matched_on_all_capabilities() {
     assert_eq!(world.views().agent_views(&elsewhere), []);
     assert_eq!(world.ledger.agent_named("default", "b").map(|agent| agent.id), Some(one.0));
     let id = world.submit(task(&["absent"]));
-    let waits = world.views().why(id).and_then(|why| why.waits).expect("a waiting task");
+    let waits = world.views().explain(id).and_then(|why| why.waits).expect("a waiting task");
     assert!(waits.contains("absent"), "{waits}");
 }
 
@@ -204,8 +207,8 @@ fn feature_level_only_rises_and_stops_older_binary() {
     let known = world.ledger.feature_level();
     assert_eq!(world.outcome(SystemCommand::RaiseFeatureLevel(known)), Outcome::Done);
     let lower = world.refusal(SystemCommand::RaiseFeatureLevel(known - 1));
-    assert!(matches!(lower, Refusal::Conflict(_)), "{lower}");
-    let known = world.ledger.knows_level();
+    assert!(matches!(lower, RequestError::Conflict(_)), "{lower}");
+    let known = world.ledger.supported_level();
     let raise = Command::from(SystemCommand::RaiseFeatureLevel(known + 1)).encode(world.now);
     let (before, index) = (world.ledger.digest(), world.ledger.index());
     let stopped = world.ledger.apply(quorate_types::Index(index.0 + 1), &raise);
@@ -228,7 +231,7 @@ fn stale_adoption_is_ignored() {
     let forget = AgentAdoption {
         agent,
         incarnation: second,
-        standing: Standing::Forgotten,
+        status: AdoptedStatus::Evicted,
         reason: "not in an older state".to_owned(),
     };
     world.apply(ShardCommand::AdoptAgents { from: stale.index(), agents: vec![forget] });

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_types::rollout::{Limits, Plan, Stage, Turn};
-use quorate_types::{Digest, EventKind, Faults, PolicyEpoch, Refusal};
+use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage};
+use quorate_types::{Digest, EventKind, Faults, PolicyEpoch, RequestError};
 
 use crate::tests::fixture::{World, activation};
 use crate::{
-    Advance, Course, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Ledger, Offer, Outcome,
-    Revert, SLOT_BALANCER, SystemCommand,
+    Advance, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Ledger, Offer, Outcome, Revert,
+    SLOT_BALANCER, SlotHistory, SystemCommand,
 };
 
 fn world() -> World {
@@ -34,7 +34,12 @@ pub(super) fn advance(epoch: u64, stage: u32) -> SystemCommand {
 
 fn revert(epoch: u64, measured: bool) -> SystemCommand {
     let (slot, epoch) = (SLOT_BALANCER.to_owned(), PolicyEpoch(epoch));
-    SystemCommand::RevertPolicy(Revert { slot, epoch, reason: "3 traps".to_owned(), measured })
+    SystemCommand::RevertPolicy(Revert {
+        slot,
+        epoch,
+        reason: "3 traps".to_owned(),
+        automatic: measured,
+    })
 }
 
 impl World {
@@ -49,11 +54,11 @@ impl World {
         epoch
     }
 
-    fn history(&self) -> &Course {
-        self.ledger.course(SLOT_BALANCER).expect("a rollout history")
+    fn history(&self) -> &SlotHistory {
+        self.ledger.slot_history(SLOT_BALANCER).expect("a rollout history")
     }
 
-    fn steps(&self) -> Vec<(Turn, u64, String)> {
+    fn steps(&self) -> Vec<(RolloutEvent, u64, String)> {
         let steps = self.history().steps.iter();
         steps.map(|step| (step.turn, step.epoch.0, step.note.clone())).collect()
     }
@@ -83,14 +88,17 @@ fn rollout_advances_through_stages_to_activation() {
     assert_eq!(
         reported,
         [
-            (Turn::OnTrial, 2, "shadow"),
-            (Turn::OnTrial, 2, "5%"),
-            (Turn::Activated, 2, ""),
-            (Turn::Kept, 2, ""),
+            (RolloutEvent::OnTrial, 2, "shadow"),
+            (RolloutEvent::OnTrial, 2, "5%"),
+            (RolloutEvent::Activated, 2, ""),
+            (RolloutEvent::Kept, 2, ""),
         ]
     );
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &world.ledger.snapshot());
-    assert_eq!(restored.expect("a valid snapshot").course(SLOT_BALANCER), Some(world.history()));
+    assert_eq!(
+        restored.expect("a valid snapshot").slot_history(SLOT_BALANCER),
+        Some(world.history())
+    );
 }
 
 #[test]
@@ -99,11 +107,14 @@ fn rolled_back_epoch_is_never_reused() {
     world.activate("old");
     world.outcome(offer("bad", &[1_000_000]));
     let error = world.refusal(offer("other", &[]));
-    assert!(matches!(&error, Refusal::Conflict(why) if why.contains("`bad` is on trial")));
-    assert!(matches!(world.refusal(revert(1, false)), Refusal::Conflict(_)), "wrong epoch");
+    assert!(matches!(&error, RequestError::Conflict(why) if why.contains("`bad` is on trial")));
+    assert!(matches!(world.refusal(revert(1, false)), RequestError::Conflict(_)), "wrong epoch");
     world.outcome(revert(2, true));
     assert_eq!(world.in_slot(), ("old".to_owned(), 1));
-    assert!(matches!(world.refusal(advance(2, 1)), Refusal::Conflict(_)), "already rolled back");
+    assert!(
+        matches!(world.refusal(advance(2, 1)), RequestError::Conflict(_)),
+        "already rolled back"
+    );
 
     // Activate without stages, then roll back.
     assert_eq!(world.epoch_of(offer("worse", &[])), PolicyEpoch(3));
@@ -113,8 +124,11 @@ fn rolled_back_epoch_is_never_reused() {
     let error = world.refusal(revert(4, false));
     assert!(error.to_string().contains("slot `balancer` has no previous policy"));
     let steps = world.steps();
-    assert_eq!(steps[1], (Turn::RolledBack, 2, "3 traps".to_owned()));
-    assert_eq!(steps.last(), Some(&(Turn::Activated, 4, "in the place of `worse`".to_owned())));
+    assert_eq!(steps[1], (RolloutEvent::RolledBack, 2, "3 traps".to_owned()));
+    assert_eq!(
+        steps.last(),
+        Some(&(RolloutEvent::Activated, 4, "in the place of `worse`".to_owned()))
+    );
 }
 
 #[test]
@@ -138,7 +152,7 @@ fn offer_is_idempotent_and_rollback_skips_unproven_version() {
     }
     world.outcome(advance(2, 1));
     let error = world.refusal(offer("newer", &[0]));
-    assert!(matches!(&error, Refusal::Conflict(why) if why.contains("still soaking")));
+    assert!(matches!(&error, RequestError::Conflict(why) if why.contains("still soaking")));
     // An immediate activation is allowed, and its rollback restores the last proven version.
     world.outcome(offer("newer", &[]));
     world.outcome(revert(3, true));
@@ -169,7 +183,7 @@ fn rollbacks_stay_in_history_longer() {
             world.outcome(offer(&format!("policy-{}", round % 2), &[]));
         }
         let steps = world.steps();
-        let rollbacks = steps.iter().filter(|(turn, ..)| *turn == Turn::RolledBack).count();
+        let rollbacks = steps.iter().filter(|(turn, ..)| *turn == RolloutEvent::RolledBack).count();
         assert_eq!((steps.len(), rollbacks), (64, known), "at level {level}");
     }
 }
@@ -178,6 +192,6 @@ fn rollbacks_stay_in_history_longer() {
 fn invalid_plan_is_rejected() {
     let mut world = world();
     for shares in [&[1_000_001][..], &[0; 17]] {
-        assert!(matches!(world.refusal(offer("new", shares)), Refusal::Invalid(_)));
+        assert!(matches!(world.refusal(offer("new", shares)), RequestError::Invalid(_)));
     }
 }

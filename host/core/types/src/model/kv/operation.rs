@@ -5,15 +5,17 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::error::{Refusal, check_size};
+use crate::error::{RequestError, check_size};
 use crate::id::{GroupId, Token};
 use crate::kv::key::{check_key, check_namespace, check_prefix};
 use crate::kv::{
-    ClientId, KvRecord, LeaseId, LeaseInfo, Revision, SeatKind, Value, group_of, group_of_lease,
-    segment,
+    ClientId, KvRecord, LeaseId, LeaseInfo, LockKind, Revision, Value, group_of, group_of_lease,
+    partition_key,
 };
-use crate::limits::{KV_ACTS_MAX, KV_OPS_MAX, KV_VALUE_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN};
-use crate::sharding::Layout;
+use crate::limits::{
+    KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX, LEASE_MS_MAX, LEASE_MS_MIN, TXN_OPS_MAX,
+};
+use crate::sharding::ShardLayout;
 
 /// A condition on a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,7 +34,7 @@ pub enum Expect {
 }
 
 impl Expect {
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), RequestError> {
         match self {
             Self::Value(value) => check_value(value),
             Self::Absent | Self::Present | Self::Version(_) | Self::Modified(_) => Ok(()),
@@ -86,7 +88,7 @@ impl Op {
         }
     }
 
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), RequestError> {
         match self {
             Self::Get { key } => check_key(key),
             Self::Delete { key, expect } => {
@@ -129,8 +131,7 @@ pub struct Txn {
 /// An operation on a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: LockOp
-pub enum SeatAct {
+pub enum LockOp {
     /// Takes the lock, or joins its FIFO queue. Repeating the operation returns the current status.
     Acquire {
         /// The value that watchers see while this lease holds the lock.
@@ -150,8 +151,7 @@ pub enum SeatAct {
 /// One atomic operation of a request, with its own result.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: KvOperation
-pub enum Act {
+pub enum KvOperation {
     /// An operation on keys.
     Op(Op),
     /// A transaction.
@@ -168,33 +168,33 @@ pub enum Act {
     /// An operation on a lock or an election.
     Seat {
         /// Lock or election.
-        kind: SeatKind,
+        kind: LockKind,
         /// The lock's name, which has the syntax of a key.
         name: String,
         /// The lease that performs the operation.
         lease: LeaseId,
         /// The operation.
-        act: SeatAct,
+        act: LockOp,
     },
 }
 
-impl Act {
+impl KvOperation {
     /// Validates names and sizes, and that the operation stays within one partition key. Fails with
     /// `Invalid`, `TooLarge` or `Across`.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), RequestError> {
         match self {
             Self::Op(op) => op.check(),
             Self::Txn(txn) => txn.check(),
             Self::Grant { segment: first, ttl_ms } => {
                 check_key(first)?;
                 if first.contains('/') {
-                    return Err(Refusal::Across(format!(
+                    return Err(RequestError::Across(format!(
                         "a lease is for one first segment, such as `{}`, not for `{first}`",
-                        segment(first)
+                        partition_key(first)
                     )));
                 }
                 if !(LEASE_MS_MIN..=LEASE_MS_MAX).contains(ttl_ms) {
-                    return Err(Refusal::Invalid(format!(
+                    return Err(RequestError::Invalid(format!(
                         "a lease of {ttl_ms} ms; it goes from {LEASE_MS_MIN} to {LEASE_MS_MAX}"
                     )));
                 }
@@ -204,22 +204,22 @@ impl Act {
             Self::Seat { name, act, .. } => {
                 check_key(name)?;
                 match act {
-                    SeatAct::Acquire { value } | SeatAct::Proclaim { value } => check_value(value),
-                    SeatAct::Release | SeatAct::Withdraw => Ok(()),
+                    LockOp::Acquire { value } | LockOp::Proclaim { value } => check_value(value),
+                    LockOp::Release | LockOp::Withdraw => Ok(()),
                 }
             }
         }
     }
 
     /// The group that executes the operation.
-    pub fn group(&self, layout: Layout, namespace: &str) -> GroupId {
+    pub fn group(&self, layout: ShardLayout, namespace: &str) -> GroupId {
         let of = |segment| group_of(layout, namespace, segment);
         match self {
-            Self::Op(op) => of(segment(op.path())),
-            Self::Txn(txn) => of(txn.paths().next().map_or("", segment)),
+            Self::Op(op) => of(partition_key(op.path())),
+            Self::Txn(txn) => of(txn.paths().next().map_or("", partition_key)),
             Self::Grant { segment, .. } => of(segment),
             Self::Revoke(lease) => group_of_lease(layout, *lease),
-            Self::Seat { name, .. } => of(segment(name)),
+            Self::Seat { name, .. } => of(partition_key(name)),
         }
     }
 }
@@ -230,11 +230,11 @@ impl Txn {
         self.compare.iter().map(|compare| compare.key.as_str()).chain(ops)
     }
 
-    fn check(&self) -> Result<(), Refusal> {
+    fn check(&self) -> Result<(), RequestError> {
         let count = self.compare.len() + self.then.len() + self.otherwise.len();
-        if count > KV_OPS_MAX {
-            return Err(Refusal::Invalid(format!(
-                "{count} conditions and acts in one transaction; the limit is {KV_OPS_MAX}"
+        if count > TXN_OPS_MAX {
+            return Err(RequestError::Invalid(format!(
+                "{count} conditions and acts in one transaction; the limit is {TXN_OPS_MAX}"
             )));
         }
         self.compare.iter().try_for_each(|compare| {
@@ -242,11 +242,11 @@ impl Txn {
             compare.is.check()
         })?;
         self.then.iter().chain(&self.otherwise).try_for_each(Op::check)?;
-        let mut segments = self.paths().map(segment);
+        let mut segments = self.paths().map(partition_key);
         let first = segments.next();
         match first.zip(segments.find(|other| Some(*other) != first)) {
             None => Ok(()),
-            Some((one, other)) => Err(Refusal::Across(format!(
+            Some((one, other)) => Err(RequestError::Across(format!(
                 "a transaction stays within one first segment; this one is about `{one}` and \
                  `{other}`"
             ))),
@@ -254,34 +254,30 @@ impl Txn {
     }
 }
 
-fn check_value(value: &Value) -> Result<(), Refusal> {
+fn check_value(value: &Value) -> Result<(), RequestError> {
     check_size("the value", value.0.len(), KV_VALUE_BYTES_MAX)
 }
 
 /// A request's identity, by which the ledger deduplicates retries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: RequestId
-pub struct Nonce {
+pub struct RequestId {
     /// The sender.
     pub client: ClientId,
     /// The client's sequence number, from 1; 0 for a request with an idempotency key.
     pub seq: u64,
     /// The client neither awaits nor retries any request with a lower sequence number.
     #[serde(rename = "below")]
-    // RENAME: acked_below
-    pub below: u64,
+    pub acked_below: u64,
 }
 
-impl Nonce {
+impl RequestId {
     /// The id of a request with an idempotency key, given the key's digest.
-    // RENAME: from_key
-    pub const fn of_key(key: ClientId) -> Self {
-        Self { client: key, seq: 0, below: 0 }
+    pub const fn from_key(key: ClientId) -> Self {
+        Self { client: key, seq: 0, acked_below: 0 }
     }
 
     /// Whether the id comes from an idempotency key rather than a sequence number.
-    // RENAME: is_keyed
-    pub const fn is_of_key(&self) -> bool {
+    pub const fn is_keyed(&self) -> bool {
         self.seq == 0
     }
 }
@@ -293,50 +289,47 @@ pub struct KvRequest {
     pub namespace: String,
     /// The id for deduplication. Without one, a retry is executed again.
     #[serde(rename = "nonce")]
-    // RENAME: request_id
-    pub nonce: Option<Nonce>,
+    pub request_id: Option<RequestId>,
     /// At most `KV_OPERATIONS_MAX`. Operations of one group run together, in order.
     #[serde(rename = "acts")]
-    // RENAME: operations
-    pub acts: Vec<Act>,
+    pub operations: Vec<KvOperation>,
 }
 
 impl KvRequest {
     /// Validates the namespace and the number of operations. Each operation is validated
     /// separately, and fails in its own result.
-    pub fn check(&self) -> Result<(), Refusal> {
+    pub fn check(&self) -> Result<(), RequestError> {
         check_namespace(&self.namespace)?;
-        if self.acts.len() > KV_ACTS_MAX {
-            return Err(Refusal::Invalid(format!(
-                "too many operations in one request: {}, limit {KV_ACTS_MAX}",
-                self.acts.len()
+        if self.operations.len() > KV_OPERATIONS_MAX {
+            return Err(RequestError::Invalid(format!(
+                "too many operations in one request: {}, limit {KV_OPERATIONS_MAX}",
+                self.operations.len()
             )));
         }
-        if self.acts.is_empty() {
-            return Err(Refusal::Invalid("the request has no operations".to_owned()));
+        if self.operations.is_empty() {
+            return Err(RequestError::Invalid("the request has no operations".to_owned()));
         }
         Ok(())
     }
 
     /// The maximum number of values that the request reads.
-    // RENAME: read_count
-    pub fn gets(&self) -> usize {
+    pub fn read_count(&self) -> usize {
         let gets = |op: &&Op| matches!(op, Op::Get { .. });
-        let of = |act: &Act| match act {
-            Act::Op(op) => usize::from(gets(&op)),
-            Act::Txn(txn) => txn.then.iter().chain(&txn.otherwise).filter(gets).count(),
-            Act::Grant { .. } | Act::Revoke(_) | Act::Seat { .. } => 0,
+        let of = |act: &KvOperation| match act {
+            KvOperation::Op(op) => usize::from(gets(&op)),
+            KvOperation::Txn(txn) => txn.then.iter().chain(&txn.otherwise).filter(gets).count(),
+            KvOperation::Grant { .. } | KvOperation::Revoke(_) | KvOperation::Seat { .. } => 0,
         };
-        self.acts.iter().map(of).sum()
+        self.operations.iter().map(of).sum()
     }
 
     /// The group of each operation, in order.
-    pub fn groups(&self, layout: Layout) -> impl Iterator<Item = GroupId> {
-        self.acts.iter().map(move |act| act.group(layout, &self.namespace))
+    pub fn groups(&self, layout: ShardLayout) -> impl Iterator<Item = GroupId> {
+        self.operations.iter().map(move |act| act.group(layout, &self.namespace))
     }
 
     /// The group of the whole request, if all operations share one.
-    pub fn group(&self, layout: Layout) -> Option<GroupId> {
+    pub fn group(&self, layout: ShardLayout) -> Option<GroupId> {
         let mut groups = self.groups(layout);
         let first = groups.next()?;
         groups.all(|group| group == first).then_some(first)
@@ -346,8 +339,7 @@ impl KvRequest {
 /// The result of an [`Op`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: OpResult
-pub enum OpDone {
+pub enum OpResult {
     /// To `Get`.
     Got(Option<KvRecord>),
     /// To `Put`.
@@ -369,8 +361,7 @@ pub enum OpDone {
 /// A lease's status with respect to a lock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: LockStatus
-pub enum SeatStand {
+pub enum LockStatus {
     /// The lease holds the lock.
     Holds {
         /// The fencing token, greater than that of every earlier holder.
@@ -390,28 +381,33 @@ pub enum SeatStand {
 /// The result of a [`KvOperation`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: OperationResult
-pub enum Done {
+pub enum OperationResult {
     /// To `Op`.
-    Op(OpDone),
+    Op(OpResult),
     /// To `Txn`.
     Txn {
         /// Whether all conditions held.
         held: bool,
         /// One result per operation of the branch that ran.
-        results: Vec<OpDone>,
+        results: Vec<OpResult>,
     },
     /// To `Grant`: the new lease.
     Granted(LeaseInfo),
     /// To `Revoke`: the lease and its attachments are gone.
     Revoked,
     /// To a lock operation: the lease's new status.
-    Seat(SeatStand),
+    Seat(LockStatus),
 }
 
 /// The results of a request's operations, in order.
-// RENAME: KvResponse
-pub type KvAnswer = Vec<Result<Done, Refusal>>;
+pub type KvResponse = Vec<Result<OperationResult, RequestError>>;
+
+renamed! { KvAnswer => KvResponse }
+#[doc(hidden)]
+pub use self::{
+    KvOperation as Act, LockOp as SeatAct, LockStatus as SeatStand, OpResult as OpDone,
+    OperationResult as Done,
+};
 
 #[cfg(test)]
 mod tests;

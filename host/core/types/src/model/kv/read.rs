@@ -6,8 +6,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupId, Token};
-use crate::kv::{LeaseId, Revision, SeatKind, Value, group_of, group_of_lease, segment};
-use crate::sharding::Layout;
+use crate::kv::{LeaseId, LockKind, Revision, Value, group_of, group_of_lease, partition_key};
+use crate::sharding::ShardLayout;
 
 /// A key with its value and metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -59,10 +59,9 @@ pub struct Holder {
 
 /// The state of a lock or an election.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: LockInfo
-pub struct SeatInfo {
+pub struct LockInfo {
     /// Lock or election.
-    pub kind: SeatKind,
+    pub kind: LockKind,
     /// The lock's name.
     pub name: Arc<str>,
     /// The current holder.
@@ -105,23 +104,21 @@ pub enum KvRead {
     },
     /// One lock or election.
     #[serde(rename = "Seat")]
-    // RENAME: Lock
-    Seat {
+    Lock {
         /// The namespace.
         namespace: String,
         /// Lock or election.
-        kind: SeatKind,
+        kind: LockKind,
         /// The lock's name.
         name: String,
     },
     /// Locks or elections of a namespace.
     #[serde(rename = "Seats")]
-    // RENAME: Locks
-    Seats {
+    Locks {
         /// The namespace.
         namespace: String,
         /// Lock or election.
-        kind: SeatKind,
+        kind: LockKind,
         /// The previous page's cursor.
         cursor: Option<String>,
         /// Page size, 1–1,000.
@@ -131,15 +128,15 @@ pub enum KvRead {
 
 impl KvRead {
     /// The groups that the read needs.
-    pub fn groups(&self, layout: Layout) -> BTreeSet<GroupId> {
+    pub fn groups(&self, layout: ShardLayout) -> BTreeSet<GroupId> {
         match self {
             Self::Get { namespace, key: path }
             | Self::Range { namespace, prefix: path, .. }
-            | Self::Seat { namespace, name: path, .. } => {
-                [group_of(layout, namespace, segment(path))].into()
+            | Self::Lock { namespace, name: path, .. } => {
+                [group_of(layout, namespace, partition_key(path))].into()
             }
             Self::Lease(lease) => [group_of_lease(layout, *lease)].into(),
-            Self::Leases { .. } | Self::Seats { .. } => layout.shards().collect(),
+            Self::Leases { .. } | Self::Locks { .. } => layout.shards().collect(),
         }
     }
 }
@@ -158,10 +155,9 @@ pub struct RangePage {
 
 /// A page of locks or elections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: LockPage
-pub struct SeatPage {
+pub struct LockPage {
     /// The locks or elections.
-    pub seats: Vec<SeatInfo>,
+    pub seats: Vec<LockInfo>,
     /// The cursor for the next page, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
@@ -169,8 +165,7 @@ pub struct SeatPage {
 
 /// The result of a [`KvRead`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: KvReadResult
-pub enum KvFound {
+pub enum KvReadResult {
     /// To `Get`, with the revision from which a watch misses no change.
     Get(Option<KvRecord>, Revision),
     /// To `Range`.
@@ -181,24 +176,21 @@ pub enum KvFound {
     Leases(Vec<LeaseInfo>),
     /// To `Lock`, with the revision from which a watch misses no change.
     #[serde(rename = "Seat")]
-    // RENAME: Lock
-    Seat(SeatInfo, Revision),
+    Lock(LockInfo, Revision),
     /// To `Locks`.
     #[serde(rename = "Seats")]
-    // RENAME: Locks
-    Seats(SeatPage),
+    Locks(LockPage),
 }
 
 /// The target of a watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-// RENAME: WatchTarget
-pub enum Subject {
+pub enum WatchTarget {
     /// One key.
     Key(String),
     /// The keys under a prefix, within one partition key.
     Prefix(String),
     /// A lock or an election.
-    Seat(SeatKind, String),
+    Seat(LockKind, String),
 }
 
 /// A watch request.
@@ -207,16 +199,17 @@ pub struct KvWatch {
     /// The namespace.
     pub namespace: String,
     /// The key, prefix or lock to watch.
-    pub subject: Subject,
+    pub subject: WatchTarget,
     /// Report changes after this revision, or from now on if `None`.
     pub after: Option<Revision>,
 }
 
 impl KvWatch {
     /// The group that serves the watch.
-    pub fn group(&self, layout: Layout) -> GroupId {
-        let (Subject::Key(path) | Subject::Prefix(path) | Subject::Seat(_, path)) = &self.subject;
-        group_of(layout, &self.namespace, segment(path))
+    pub fn group(&self, layout: ShardLayout) -> GroupId {
+        let (WatchTarget::Key(path) | WatchTarget::Prefix(path) | WatchTarget::Seat(_, path)) =
+            &self.subject;
+        group_of(layout, &self.namespace, partition_key(path))
     }
 }
 
@@ -226,14 +219,13 @@ pub struct Change {
     /// The change's revision, from which a watch can resume.
     pub revision: Revision,
     /// The change itself.
-    pub what: What,
+    pub what: KvEvent,
 }
 
 /// The content of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-// RENAME: KvEvent
-pub enum What {
+pub enum KvEvent {
     /// A key was written.
     Put(KvRecord),
     /// A key was deleted.
@@ -246,7 +238,7 @@ pub enum What {
     /// A lock's holder changed.
     Seat {
         /// Lock or election.
-        kind: SeatKind,
+        kind: LockKind,
         /// The lock's name.
         name: Arc<str>,
         /// The new holder, if any.
@@ -263,13 +255,17 @@ pub struct Changes {
     pub seen: Revision,
 }
 
+renamed! { SeatInfo => LockInfo, SeatPage => LockPage }
+#[doc(hidden)]
+pub use self::{KvEvent as What, WatchTarget as Subject};
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn partition_reads_use_one_group_and_lists_use_all_shards() {
-        let three = Layout::new(3).expect("valid shard count");
+        let three = ShardLayout::new(3).expect("valid shard count");
         let namespace = || "n".to_owned();
         for first in ["a", "b", "c", "d"] {
             let owner = group_of(three, "n", first);
@@ -282,24 +278,24 @@ mod tests {
                     cursor: None,
                     limit: 1,
                 },
-                KvRead::Seat { namespace: namespace(), kind: SeatKind::Lock, name: path.clone() },
+                KvRead::Lock { namespace: namespace(), kind: LockKind::Lock, name: path.clone() },
                 KvRead::Lease(LeaseId::new(u16::try_from(owner.0).expect("a shard"), 7)),
             ];
             for read in reads {
                 assert_eq!(read.groups(three), [owner].into(), "{read:?}");
             }
             for subject in [
-                Subject::Key(path.clone()),
-                Subject::Prefix(path.clone()),
-                Subject::Seat(SeatKind::Lock, path),
+                WatchTarget::Key(path.clone()),
+                WatchTarget::Prefix(path.clone()),
+                WatchTarget::Seat(LockKind::Lock, path),
             ] {
                 let watch = KvWatch { namespace: namespace(), subject, after: None };
                 assert_eq!(watch.group(three), owner, "{watch:?}");
             }
         }
         let leases = KvRead::Leases { namespace: namespace(), after: None, limit: 1 };
-        let kind = SeatKind::Election;
-        let locks = KvRead::Seats { namespace: namespace(), kind, cursor: None, limit: 1 };
+        let kind = LockKind::Election;
+        let locks = KvRead::Locks { namespace: namespace(), kind, cursor: None, limit: 1 };
         for read in [leases, locks] {
             assert_eq!(read.groups(three), [1, 2, 3].map(GroupId).into(), "{read:?}");
         }

@@ -36,7 +36,7 @@ fn order() -> WorkOrder {
     WorkOrder {
         agent: 0,
         version: Digest::default(),
-        life: Incarnation(1),
+        incarnation: Incarnation(1),
         task: None,
         id: "1".to_owned(),
         attempt: 1,
@@ -71,7 +71,7 @@ fn signed_agent_is_limited_to_manifest_grants() {
             publisher: PublisherKey::new([0; 32]),
         };
         let file = dir.path().join("indexer.wasm");
-        std::fs::write(&file, quorate_signing::seal(component, manifest, &[5; 32]))
+        std::fs::write(&file, quorate_signing::sign_plugin(component, manifest, &[5; 32]))
             .expect("writable");
         let section = AgentSection { plugin: file.display().to_string(), ..section("indexer", 1) };
         HostedAgent::new(&section, &fixture.hosts, &fixture.trust_policy, &fixture.shared_env, &[])
@@ -82,7 +82,7 @@ fn signed_agent_is_limited_to_manifest_grants() {
     let agent = signed_with(&all).unwrap_or_else(|reason| panic!("{reason}"));
 
     // No other publisher can take over the name, and so the keys, while this one is trusted.
-    let Seal::Signed(own) = &agent.signature else { panic!("it is signed") };
+    let SignatureStatus::Signed(own) = &agent.signature else { panic!("it is signed") };
     let publisher =
         Publisher { key: own.publisher, name: "acme".to_owned(), grants: BTreeSet::new() };
     let trusting = Trust { publishers: vec![publisher], ..Trust::default() };
@@ -115,14 +115,14 @@ async fn full_pool_evicts_idle_instances_without_crash() {
     });
     let work = || second.work(Arc::clone(&second.own), order(), Arc::clone(&listener), &all);
     let refused = fault_of(&work().await.expect_err("the pool is full"));
-    assert!(refused.crowded && refused.again_after.is_some(), "{refused:?}");
+    assert!(refused.overloaded && refused.retry_after.is_some(), "{refused:?}");
     assert!(!refused.crashed, "{refused:?}");
     assert!(updates.lock().expect("not poisoned").is_empty(), "the work has not started");
 
     first.idle().instances.extend(every.pop());
     let answer = work().await.expect_err("the input is empty");
     assert!(matches!(answer, AgentFault::Invalid(_)), "{answer}");
-    assert_eq!(*updates.lock().expect("not poisoned"), [Word::Begun]);
+    assert_eq!(*updates.lock().expect("not poisoned"), [AgentUpdate::Started]);
     assert!(first.idle().instances.is_empty(), "the idle instance was evicted");
 }
 

@@ -11,7 +11,7 @@ use super::*;
 #[derive(Clone)]
 struct NullNetwork;
 
-impl Wire for NullNetwork {
+impl Network for NullNetwork {
     fn send(&self, _to: NodeId, _lane: Lane, _frame: Bytes) -> Result<(), SendError> {
         Ok(())
     }

@@ -28,7 +28,7 @@ struct Endpoint {
     links: Arc<Mutex<Links>>,
 }
 
-impl Wire for Endpoint {
+impl Network for Endpoint {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let mut links = self.links.lock().expect("not poisoned");
         let (_version, decoded) = cbor::decode::<(u16, Frame)>(&frame, 1 << 20).expect("a frame");
@@ -152,11 +152,11 @@ fn not_found_requires_answers_from_all_peers() {
     run(async |fixture| {
         let digest = Digest::of(b"nowhere");
         let refused = fixture.node(READER).get(digest).await;
-        assert!(matches!(refused, Err(Refusal::NotFound(_))), "{refused:?}");
+        assert!(matches!(refused, Err(RequestError::NotFound(_))), "{refused:?}");
         let digest = fixture.store_local(&[NodeId(3)], &content()).await;
         fixture.stall(NodeId(3), 5);
         let refused = fixture.node(READER).get(digest).await;
-        let Err(Refusal::Unavailable(reason)) = refused else { panic!("{refused:?}") };
+        let Err(RequestError::Unavailable(reason)) = refused else { panic!("{refused:?}") };
         assert!(
             reason.contains("no answer from n3") || reason.contains("no answer from 3"),
             "{reason}"
@@ -173,14 +173,14 @@ fn fetch_waits_for_unconnected_holders() {
         reader.set_members(4);
         reader.peer_gone(NodeId(3));
         let refused = reader.get(digest).await;
-        assert!(matches!(refused, Err(Refusal::Unavailable(_))), "{refused:?}");
+        assert!(matches!(refused, Err(RequestError::Unavailable(_))), "{refused:?}");
         let reads = SimRuntime::spawn(async move { reader.get(digest).await });
         SimRuntime::sleep(Duration::from_millis(100)).await;
         fixture.node(READER).peer_up(NodeId(3));
         assert_eq!(reads.await.expect("no panic"), Ok(content));
         let nowhere = fixture.node(READER).get(Digest::of(b"nowhere")).await;
         assert!(
-            matches!(nowhere, Err(Refusal::NotFound(_))),
+            matches!(nowhere, Err(RequestError::NotFound(_))),
             "one unreachable node cannot hold both copies"
         );
     });

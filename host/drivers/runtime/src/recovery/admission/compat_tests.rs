@@ -1,25 +1,26 @@
 //! Every admission frame keeps the encoding of its frozen sample.
 
-use quorate_storage::{DirectoryId, Life, Verdict};
-use quorate_types::Era;
+use quorate_storage::{ClaimVerdict, DirectoryId, VoterClaim};
+use quorate_types::Generation;
 
 use super::message::{Envelope, Message, decode_cluster, encode_cluster};
 use crate::samples::{check, check_bytes, variants, wrap};
 
 #[test]
 fn frames_match_frozen_samples() {
-    let known = Life { directory: DirectoryId([0xd1; 16]), life: 4, boot: 5, position: 6 };
+    let known =
+        VoterClaim { directory: DirectoryId([0xd1; 16]), boot_count: 4, boot_id: 5, position: 6 };
     let mut messages = variants!(Message;
         "hello" => Claim(known),
-        "verdict" => Response { boot: 0, verdict: Verdict::Sound, known },
-        "continues" => Continues { beside: Era { number: 3, mark: 98 } },
+        "verdict" => Response { boot: 0, verdict: ClaimVerdict::Valid, known },
+        "continues" => Continues { beside: Generation { number: 3, nonce: 98 } },
     );
-    let verdicts = variants!(Verdict;
-        "valid" => Sound,
+    let verdicts = variants!(ClaimVerdict;
+        "valid" => Valid,
         "other-directory" => OtherDirectory,
-        "behind" => Behind,
-        "foreign" => Elsewhere,
-        "other-generation" => OtherEra,
+        "behind" => Stale,
+        "foreign" => Duplicate,
+        "other-generation" => OtherGeneration,
     );
     messages.extend(wrap("verdict", verdicts, |verdict| Message::Response {
         boot: 7,
@@ -27,8 +28,8 @@ fn frames_match_frozen_samples() {
         known,
     }));
     let generations = [
-        ("first-generation", Some(Era::FIRST)),
-        ("later-generation", Some(Era { number: 2, mark: 99 })),
+        ("first-generation", Some(Generation::FIRST)),
+        ("later-generation", Some(Generation { number: 2, nonce: 99 })),
         ("unknown-generation", None),
     ];
     let frames: Vec<_> = generations

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_storage::{DirectoryId, DiskError, Life, join_anew};
-use quorate_types::{Era, NodeId};
+use quorate_storage::{DirectoryId, DiskError, VoterClaim, rejoin_hint};
+use quorate_types::{Generation, NodeId};
 
 /// The reason that a node may not vote.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -13,7 +13,7 @@ pub enum AdmissionError {
         "node {node} has voted from data directory {known} according to node {witness}, but this \
          is directory {own}; its earlier votes are unknown, so it must not vote again. Put the \
          old directory back under `data_dir`, or {}",
-        join_anew(.node)
+        rejoin_hint(.node)
     )]
     OtherDirectory {
         /// This node.
@@ -31,7 +31,7 @@ pub enum AdmissionError {
          but node {witness} has seen boot count {} and log position {:#x}. It is an old copy, or \
          the disk lost synced data, so votes and acknowledged writes may be missing. Put the \
          newest directory back under `data_dir`, or {}",
-        own.life, own.position, known.life, known.position, join_anew(.node)
+        own.boot_count, own.position, known.boot_count, known.position, rejoin_hint(.node)
     )]
     Behind {
         /// This node.
@@ -39,15 +39,15 @@ pub enum AdmissionError {
         /// The rejecting peer.
         witness: NodeId,
         /// The peer's record.
-        known: Box<Life>,
+        known: Box<VoterClaim>,
         /// This node's claim.
-        own: Box<Life>,
+        own: Box<VoterClaim>,
     },
     /// Another process is running from a copy of the directory.
     #[error(
         "another process runs as node {node} from a copy of this data directory, according to \
          node {witness}. Stop one of them and remove its copy; to run both, {}",
-        join_anew(.node)
+        rejoin_hint(.node)
     )]
     DuplicateProcess {
         /// This node.
@@ -61,7 +61,7 @@ pub enum AdmissionError {
          reports that the cluster was restored or recovered as generation {now}, so this node's \
          data is obsolete (an emptied directory counts as generation 0). To rejoin, {}; if {node} \
          is no longer a member, use `quorate cluster member add NEW@ADDRESS --peer PEER`",
-        join_anew(.node)
+        rejoin_hint(.node)
     )]
     EarlierGeneration {
         /// This node.
@@ -69,9 +69,9 @@ pub enum AdmissionError {
         /// The rejecting peer.
         witness: NodeId,
         /// The directory's generation.
-        own: Era,
+        own: Generation,
         /// The peer's generation.
-        now: Era,
+        now: Generation,
     },
     /// Too many voters are in other generations for this node to form a quorum.
     #[error(
@@ -81,15 +81,15 @@ pub enum AdmissionError {
          no node is serving, stop all nodes, empty every `data_dir` and restore them into one \
          generation: pass the value that the first `quorate cluster restore` prints to the others \
          as `--generation`",
-        describe_peers(.others), join_anew(.node)
+        describe_peers(.others), rejoin_hint(.node)
     )]
     Outnumbered {
         /// This node.
         node: NodeId,
         /// The directory's generation.
-        own: Era,
+        own: Generation,
         /// The foreign voters and their generations.
-        others: Vec<(NodeId, Era)>,
+        others: Vec<(NodeId, Generation)>,
     },
     /// The members belong to a different cluster than the config file names.
     #[error(
@@ -126,8 +126,9 @@ pub enum AdmissionError {
     Disk(Arc<DiskError>),
 }
 
-fn describe_peers(others: &[(NodeId, Era)]) -> String {
-    let describe =
-        |(node, generation): &(NodeId, Era)| format!("node {node} in generation {generation}");
+fn describe_peers(others: &[(NodeId, Generation)]) -> String {
+    let describe = |(node, generation): &(NodeId, Generation)| {
+        format!("node {node} in generation {generation}")
+    };
     others.iter().map(describe).collect::<Vec<_>>().join(", ")
 }

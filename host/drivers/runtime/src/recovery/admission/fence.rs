@@ -5,9 +5,11 @@
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
-use quorate_types::{Disk, Gone, Inbox, Lane, NodeId, SendError, Wire, WireEvent};
+use quorate_types::{
+    DisconnectReason, Disk, Inbox, Lane, Network, NetworkEvent, NodeId, SendError,
+};
 
-use super::Desk;
+use super::Admission;
 use super::message::{Envelope, MESSAGE_BYTES_MAX, decode_cluster};
 
 /// Whether the lane carries votes or log entries.
@@ -21,7 +23,7 @@ const fn is_fenced(lane: Lane) -> bool {
 /// The network as Raft sees it: peers that have not accepted this node appear disconnected.
 #[derive(Debug)]
 pub struct Fence<RT: AsyncRuntime, D: Disk, W> {
-    admission: Desk<RT, D, W>,
+    admission: Admission<RT, D, W>,
     network: W,
 }
 
@@ -31,14 +33,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Clone> Clone for Fence<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Fence<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Fence<RT, D, W> {
     /// Wraps a network.
-    pub fn new(admission: Desk<RT, D, W>, network: W) -> Self {
+    pub fn new(admission: Admission<RT, D, W>, network: W) -> Self {
         Self { admission, network }
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Wire for Fence<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Network for Fence<RT, D, W> {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         if is_fenced(lane) && !self.admission.is_accepted_by(to) {
             return Err(SendError::Unconnected);
@@ -52,45 +54,45 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Wire for Fence<RT, D, W> {
 #[derive(Debug)]
 pub struct AdmissionFilter<I, RT: AsyncRuntime, D: Disk, W> {
     /// The receiver of admission messages.
-    pub admission: Desk<RT, D, W>,
+    pub admission: Admission<RT, D, W>,
     /// The receiver of all other events.
     pub inner: I,
 }
 
-impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for AdmissionFilter<I, RT, D, W> {
-    async fn deliver(&self, event: WireEvent) {
-        if let WireEvent::Frame { from, lane: Lane::Control, frame } = &event
+impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Network> Inbox for AdmissionFilter<I, RT, D, W> {
+    async fn deliver(&self, event: NetworkEvent) {
+        if let NetworkEvent::Frame { from, lane: Lane::Control, frame } = &event
             && let Some(cluster) = decode_cluster(frame)
         {
             return self.admission.handle_cluster_id(*from, cluster);
         }
         match &event {
-            WireEvent::Frame { from, lane: Lane::Control, frame }
+            NetworkEvent::Frame { from, lane: Lane::Control, frame }
                 if frame.len() <= MESSAGE_BYTES_MAX =>
             {
                 if let Some(envelope) = Envelope::read(frame) {
                     // Boxed so that the future of every frame is not as large as that of a file
                     // write.
                     if Box::pin(self.admission.handle_message(*from, envelope)).await {
-                        self.inner.deliver(WireEvent::PeerUp(*from)).await;
+                        self.inner.deliver(NetworkEvent::PeerUp(*from)).await;
                     }
                     return;
                 }
             }
-            WireEvent::Frame { from, lane, .. } => {
+            NetworkEvent::Frame { from, lane, .. } => {
                 if is_fenced(*lane) && !self.admission.is_accepted_by(*from) {
                     return;
                 }
             }
-            WireEvent::PeerUp(peer) => return self.admission.peer_up(*peer),
-            WireEvent::PeerGone(peer, gone) => {
+            NetworkEvent::PeerUp(peer) => return self.admission.peer_up(*peer),
+            NetworkEvent::PeerDown(peer, gone) => {
                 // A refused connection proves that a peer already reported as down is dead.
-                if !self.admission.peer_gone(*peer, *gone) && *gone != Gone::Refused {
+                if !self.admission.peer_gone(*peer, *gone) && *gone != DisconnectReason::Refused {
                     return;
                 }
             }
         }
-        if let WireEvent::Frame { from, .. } = &event
+        if let NetworkEvent::Frame { from, .. } = &event
             && self.admission.is_foreign(*from)
         {
             return;

@@ -22,12 +22,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant, Mutex};
-use quorate_storage::{DataDir, Life, Verdict, disown_era, disowned_eras};
+use quorate_storage::{ClaimVerdict, DataDir, VoterClaim, reject_generation, rejected_generations};
 use quorate_types::quorum::majority;
-use quorate_types::{Disk, Era, NodeId, Wire};
+use quorate_types::{Disk, Generation, Network, NodeId};
 
 use super::message::Message;
-use super::{AdmissionError, AdmissionState, Desk, lock};
+use super::{Admission, AdmissionError, AdmissionState, lock};
 use crate::generation::LocalGeneration;
 
 /// A quorum is stable after lasting this long without an equally long gap. A returning node meets
@@ -42,14 +42,14 @@ const _: () = assert!(CHALLENGE_TIMEOUT.as_secs() < STABLE_AFTER.as_secs());
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ForeignOrigin {
     Cluster(String),
-    Generation(Era),
+    Generation(Generation),
 }
 
 /// A peer reported a quorum in a later generation, and no member has rejected that generation yet.
 #[derive(Clone, Copy)]
 struct Challenge<I> {
     witness: NodeId,
-    later: Era,
+    later: Generation,
     until: I,
 }
 
@@ -62,7 +62,7 @@ pub(super) struct ForeignPeers<I> {
     /// The first and the latest time at which this node was part of a quorum.
     quorum: Option<(I, I)>,
     /// Later generations that this one has rejected.
-    rejected: BTreeSet<Era>,
+    rejected: BTreeSet<Generation>,
     /// Raft frames are fenced while this is set.
     challenge: Option<Challenge<I>>,
     /// Peers of surviving generations that have already been logged.
@@ -84,7 +84,7 @@ impl<I: Instant> ForeignPeers<I> {
         }
     }
 
-    pub(super) fn rejected(&self) -> BTreeSet<Era> {
+    pub(super) fn rejected(&self) -> BTreeSet<Generation> {
         self.rejected.clone()
     }
 
@@ -93,7 +93,7 @@ impl<I: Instant> ForeignPeers<I> {
     }
 
     /// Records that this generation continues beside a later one.
-    fn reject(&mut self, later: Era) {
+    fn reject(&mut self, later: Generation) {
         self.rejected.insert(later);
         self.challenge = self.challenge.filter(|challenge| challenge.later != later);
     }
@@ -116,7 +116,11 @@ impl<I: Instant> ForeignPeers<I> {
     }
 
     /// Records a peer's generation. For a foreign peer, returns its origin and whether that is new.
-    fn observe(&mut self, peer: NodeId, theirs: Option<Era>) -> Option<(ForeignOrigin, bool)> {
+    fn observe(
+        &mut self,
+        peer: NodeId,
+        theirs: Option<Generation>,
+    ) -> Option<(ForeignOrigin, bool)> {
         let before = self.others.get(&peer).cloned();
         if let Some(ForeignOrigin::Cluster(_)) = before {
             return before.map(|origin| (origin, false));
@@ -152,10 +156,9 @@ impl<I: Instant> ForeignPeers<I> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     /// Returns the directory's generation, or the first generation if none is known yet.
-    // RENAME: generation
-    pub fn era(&self) -> Era {
+    pub fn generation(&self) -> Generation {
         self.0.own.generation.get().unwrap_or_default()
     }
 
@@ -191,8 +194,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Returns whether a claim comes from this generation, and notifies a foreign peer if needed.
-    pub(super) fn is_local(&self, from: NodeId, generation: Option<Era>, claim: Life) -> bool {
-        let own = self.era();
+    pub(super) fn is_local(
+        &self,
+        from: NodeId,
+        generation: Option<Generation>,
+        claim: VoterClaim,
+    ) -> bool {
+        let own = self.generation();
         let Some((origin, is_new)) = lock(&self.0.foreign).observe(from, generation) else {
             return !self.is_former(from);
         };
@@ -213,21 +221,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         }
         let outlives = theirs.number < own.number && self.0.has_quorum();
         if outlives || lock(&self.0.foreign).rejected.contains(&theirs) {
-            let (boot, verdict) = (claim.boot, Verdict::OtherEra);
+            let (boot, verdict) = (claim.boot_id, ClaimVerdict::OtherGeneration);
             self.0.send_to(from, Message::Response { boot, verdict, known: claim });
         }
         false
     }
 
     /// Returns whether an accepting peer shares this node's generation. A joining node adopts it.
-    pub(super) async fn adopt_generation(&self, generation: Option<Era>) -> bool {
+    pub(super) async fn adopt_generation(&self, generation: Option<Generation>) -> bool {
         let own = &self.0.own.generation;
         match (own.get(), generation) {
             (Some(own), Some(generation)) => own == generation,
             (Some(_), None) | (None, None) => true,
             (None, Some(generation)) => {
                 let directories = self.0.directories.lock().await;
-                if let Err(error) = DataDir::learn_era(directories.disk(), generation).await {
+                if let Err(error) = DataDir::set_generation(directories.disk(), generation).await {
                     tracing::error!(%error, %generation, "cannot persist the cluster generation; retrying");
                     return false;
                 }
@@ -239,7 +247,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Handles a peer's report that its generation has a quorum.
-    pub(super) async fn handle_survivor(&self, witness: NodeId, generation: Option<Era>) {
+    pub(super) async fn handle_survivor(&self, witness: NodeId, generation: Option<Generation>) {
         let (Some(own), Some(theirs)) = (self.0.own.generation.get(), generation) else { return };
         if own.number < theirs.number && !self.continues_beside(theirs).await {
             return self.0.challenge(witness, theirs);
@@ -264,7 +272,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Whether this generation is known to have had a quorum when it met the later one.
-    async fn continues_beside(&self, later: Era) -> bool {
+    async fn continues_beside(&self, later: Generation) -> bool {
         let (is_rejected, is_stable) = {
             let foreign = lock(&self.0.foreign);
             (foreign.rejected.contains(&later), foreign.is_stable(RT::Instant::now()))
@@ -276,7 +284,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 
     /// Handles a peer's report that its generation has rejected a later one.
-    pub(super) async fn handle_continues(&self, peer: NodeId, generation: Option<Era>, later: Era) {
+    pub(super) async fn handle_continues(
+        &self,
+        peer: NodeId,
+        generation: Option<Generation>,
+        later: Generation,
+    ) {
         let is_here = generation.is_some()
             && generation == self.0.own.generation.get()
             && !self.is_foreign(peer);
@@ -285,8 +298,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
         }
     }
 
-    async fn reject(&self, later: Era) {
-        if let Err(error) = disown_era(self.0.directories.lock().await.disk(), later).await {
+    async fn reject(&self, later: Generation) {
+        if let Err(error) = reject_generation(self.0.directories.lock().await.disk(), later).await {
             tracing::error!(%error, "cannot persist a rejected generation; a restart may stop this node");
         }
         lock(&self.0.foreign).reject(later);
@@ -294,10 +307,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Desk<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
     /// Loads the generations that earlier incarnations rejected.
     pub(super) async fn load_rejected(&self) {
-        match disowned_eras(self.directories.lock().await.disk()).await {
+        match rejected_generations(self.directories.lock().await.disk()).await {
             Ok(noted) => noted.into_iter().for_each(|later| lock(&self.foreign).reject(later)),
             Err(error) => {
                 tracing::warn!(%error, "cannot read the rejected generations");
@@ -306,7 +319,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> AdmissionState<RT, D, W> {
     }
 
     /// Fences this node until a member of its generation rejects the later one.
-    fn challenge(&self, witness: NodeId, later: Era) {
+    fn challenge(&self, witness: NodeId, later: Generation) {
         let until = RT::Instant::now() + CHALLENGE_TIMEOUT;
         let is_new = {
             let mut foreign = lock(&self.foreign);

@@ -5,8 +5,8 @@
 //! it.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use quorate_storage::{DirectoryId, Life, Verdict};
-use quorate_types::Era;
+use quorate_storage::{ClaimVerdict, DirectoryId, VoterClaim};
+use quorate_types::Generation;
 
 use crate::discovery;
 
@@ -35,17 +35,17 @@ pub(super) fn decode_cluster(frame: &[u8]) -> Option<&str> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Message {
     /// The sender's claim about its data directory.
-    Claim(Life),
+    Claim(VoterClaim),
     /// The verdict on the claim of process `boot`, with the record that it was checked against.
-    Response { boot: u64, verdict: Verdict, known: Life },
+    Response { boot: u64, verdict: ClaimVerdict, known: VoterClaim },
     /// Tells members that their generation continues beside this later one.
-    Continues { beside: Era },
+    Continues { beside: Generation },
 }
 
 /// A message and its sender's generation, which a joining node may not know yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Envelope {
-    pub(super) generation: Option<Era>,
+    pub(super) generation: Option<Generation>,
     pub(super) message: Message,
 }
 
@@ -53,10 +53,10 @@ impl Envelope {
     pub(super) fn write(self) -> Bytes {
         let mut out = BytesMut::with_capacity(MESSAGE_BYTES_MAX);
         match self.generation {
-            Some(Era::FIRST) => out.put_slice(&MAGIC),
+            Some(Generation::FIRST) => out.put_slice(&MAGIC),
             named => {
                 out.put_slice(&MAGIC_WITH_GENERATION);
-                put_generation(&mut out, named.unwrap_or(Era { number: UNKNOWN, mark: 0 }));
+                put_generation(&mut out, named.unwrap_or(Generation { number: UNKNOWN, nonce: 0 }));
             }
         }
         match self.message {
@@ -80,7 +80,7 @@ impl Envelope {
 
     pub(super) fn read(frame: &[u8]) -> Option<Self> {
         let (of, rest) = match frame.strip_prefix(&MAGIC) {
-            Some(rest) => (Some(Era::FIRST), rest),
+            Some(rest) => (Some(Generation::FIRST), rest),
             None => {
                 let rest = frame.strip_prefix(&MAGIC_WITH_GENERATION)?;
                 let (mut named, rest) = rest.split_at_checked(GENERATION_BYTES)?;
@@ -106,54 +106,54 @@ impl Envelope {
     }
 }
 
-fn put_generation(out: &mut BytesMut, generation: Era) {
+fn put_generation(out: &mut BytesMut, generation: Generation) {
     out.put_u32(generation.number);
-    out.put_u128(generation.mark);
+    out.put_u128(generation.nonce);
 }
 
 /// The caller has checked the length.
-fn get_generation(rest: &mut &[u8]) -> Era {
-    Era { number: rest.get_u32(), mark: rest.get_u128() }
+fn get_generation(rest: &mut &[u8]) -> Generation {
+    Generation { number: rest.get_u32(), nonce: rest.get_u128() }
 }
 
-fn put_claim(out: &mut BytesMut, claim: &Life) {
+fn put_claim(out: &mut BytesMut, claim: &VoterClaim) {
     out.put_slice(&claim.directory.0);
-    out.put_u64(claim.life);
-    out.put_u64(claim.boot);
+    out.put_u64(claim.boot_count);
+    out.put_u64(claim.boot_id);
     out.put_u64(claim.position);
 }
 
 /// The caller has checked the length.
-fn get_claim(rest: &mut &[u8]) -> Life {
+fn get_claim(rest: &mut &[u8]) -> VoterClaim {
     let mut directory = [0; 16];
     rest.copy_to_slice(&mut directory);
-    Life {
+    VoterClaim {
         directory: DirectoryId(directory),
-        life: rest.get_u64(),
-        boot: rest.get_u64(),
+        boot_count: rest.get_u64(),
+        boot_id: rest.get_u64(),
         position: rest.get_u64(),
     }
 }
 
-const VERDICTS: [Verdict; 5] = [
-    Verdict::Sound,
-    Verdict::OtherDirectory,
-    Verdict::Behind,
-    Verdict::Elsewhere,
-    Verdict::OtherEra,
+const VERDICTS: [ClaimVerdict; 5] = [
+    ClaimVerdict::Valid,
+    ClaimVerdict::OtherDirectory,
+    ClaimVerdict::Stale,
+    ClaimVerdict::Duplicate,
+    ClaimVerdict::OtherGeneration,
 ];
 
-const fn number(verdict: Verdict) -> u8 {
+const fn number(verdict: ClaimVerdict) -> u8 {
     match verdict {
-        Verdict::Sound => 0,
-        Verdict::OtherDirectory => 1,
-        Verdict::Behind => 2,
-        Verdict::Elsewhere => 3,
-        Verdict::OtherEra => 4,
+        ClaimVerdict::Valid => 0,
+        ClaimVerdict::OtherDirectory => 1,
+        ClaimVerdict::Stale => 2,
+        ClaimVerdict::Duplicate => 3,
+        ClaimVerdict::OtherGeneration => 4,
     }
 }
 
-fn verdict(number: u8) -> Option<Verdict> {
+fn verdict(number: u8) -> Option<ClaimVerdict> {
     VERDICTS.get(usize::from(number)).copied()
 }
 
@@ -163,11 +163,16 @@ mod tests {
 
     #[test]
     fn messages_round_trip_and_differ_from_kernel_frames() {
-        let known = Life { directory: DirectoryId([7; 16]), life: 3, boot: 1 << 63, position: 5 };
+        let known = VoterClaim {
+            directory: DirectoryId([7; 16]),
+            boot_count: 3,
+            boot_id: 1 << 63,
+            position: 5,
+        };
         let responses = VERDICTS.map(|verdict| Message::Response { boot: 9, verdict, known });
-        let continues = Message::Continues { beside: Era::FIRST.next(u128::MAX) };
+        let continues = Message::Continues { beside: Generation::FIRST.next(u128::MAX) };
         let fragments = responses.into_iter().chain([Message::Claim(known), continues]);
-        let generations = [Some(Era::FIRST), Some(Era::FIRST.next(5)), None];
+        let generations = [Some(Generation::FIRST), Some(Generation::FIRST.next(5)), None];
         for envelope in fragments
             .flat_map(|message| generations.map(|generation| Envelope { generation, message }))
         {

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use openraft_rt_sim::SimRuntime;
 use quorate_storage::MemoryDisk;
-use quorate_types::{Era, Inbox, SendError, WireEvent};
+use quorate_types::{Generation, Inbox, NetworkEvent, SendError};
 
 use super::*;
 use crate::queue::Queue;
@@ -15,7 +15,7 @@ mod partition;
 const FIRST: DirectoryId = DirectoryId([1; 16]);
 const SECOND: DirectoryId = DirectoryId([2; 16]);
 
-type SimNode = Desk<SimRuntime, MemoryDisk, TestNet>;
+type SimNode = Admission<SimRuntime, MemoryDisk, TestNet>;
 
 /// Runs a scenario with a fixed seed, in virtual time.
 fn run(scenario: impl Future<Output = ()>) {
@@ -29,7 +29,7 @@ async fn pause(limit: Duration) {
 fn local(node: u64, directory: DirectoryId, boot_count: u64, position: u64) -> LocalNode {
     // Boot ids are unique per process.
     let boot = BOOTS.fetch_add(1, Ordering::Relaxed);
-    let (cluster, generation) = ("harbour".to_owned(), Some(Era::FIRST).into());
+    let (cluster, generation) = ("harbour".to_owned(), Some(Generation::FIRST).into());
     let (position, voters) = (Box::new(move || position), Box::new(BTreeSet::<NodeId>::new));
     LocalNode {
         node: NodeId(node),
@@ -59,7 +59,7 @@ fn every_quorum_includes_a_witness() {
 
 type Arrival = (NodeId, Lane, Bytes);
 type Mesh = Arc<StdMutex<BTreeMap<NodeId, Queue<Arrival>>>>;
-type Passed = Queue<WireEvent>;
+type Passed = Queue<NetworkEvent>;
 
 /// Limit on frames in flight; each node sends only a few.
 const IN_FLIGHT_MAX: usize = 1_000;
@@ -71,7 +71,7 @@ struct TestNet {
     mesh: Mesh,
 }
 
-impl Wire for TestNet {
+impl Network for TestNet {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let mesh = lock(&self.mesh);
         let end = mesh.get(&to).ok_or(SendError::Unconnected)?;
@@ -83,7 +83,7 @@ impl Wire for TestNet {
 struct Collector(Passed);
 
 impl Inbox for Collector {
-    async fn deliver(&self, event: WireEvent) {
+    async fn deliver(&self, event: NetworkEvent) {
         self.0.push_always(event);
     }
 }
@@ -92,7 +92,7 @@ impl Inbox for Collector {
 /// process takes over the node's endpoint, as it would a connection.
 async fn voter(mesh: &Mesh, own: LocalNode, disk: &MemoryDisk) -> (SimNode, Passed) {
     let me = own.node;
-    let admission = Desk::new(own, Directories::open(disk.clone()).await.expect("valid"));
+    let admission = Admission::new(own, VoterDirectories::open(disk.clone()).await.expect("valid"));
     admission.open(TestNet { me, mesh: Arc::clone(mesh) });
     let arrives = Queue::new(IN_FLIGHT_MAX);
     let others: Vec<NodeId> = {
@@ -109,7 +109,7 @@ async fn voter(mesh: &Mesh, own: LocalNode, disk: &MemoryDisk) -> (SimNode, Pass
     let filter = AdmissionFilter { admission: admission.clone(), inner: Collector(passed.clone()) };
     drop(SimRuntime::spawn(async move {
         while let Some((from, lane, frame)) = arrives.pop().await {
-            filter.deliver(WireEvent::Frame { from, lane, frame }).await;
+            filter.deliver(NetworkEvent::Frame { from, lane, frame }).await;
         }
     }));
     (admission, passed)
@@ -166,7 +166,7 @@ impl Cluster {
         self.nodes.truncate(1);
         self.passed.truncate(1);
         for admission in &self.nodes {
-            admission.peer_gone(NodeId(2), Gone::Refused);
+            admission.peer_gone(NodeId(2), DisconnectReason::Refused);
         }
         lock(&self.mesh).remove(&NodeId(3));
     }
@@ -295,13 +295,14 @@ fn restart_after_power_loss_is_accepted() {
 fn running_original_is_rejected_after_copy_advances() {
     run(async {
         let cluster = cluster().await;
-        let newer = Life { directory: own(2), life: 5, boot: 999, position: 100 };
-        let known = cluster.nodes[0].0.directories.lock().await.settle(NodeId(2), newer).await;
-        assert_eq!(known.expect("stored"), Verdict::Sound);
+        let newer = VoterClaim { directory: own(2), boot_count: 5, boot_id: 999, position: 100 };
+        let known =
+            cluster.nodes[0].0.directories.lock().await.check_and_record(NodeId(2), newer).await;
+        assert_eq!(known.expect("stored"), ClaimVerdict::Valid);
         pause(HEARTBEAT * 3).await;
         let failure = cluster.nodes[1].failure().expect("the process must end");
         assert!(
-            matches!(failure, AdmissionError::Behind { known, .. } if known.life == 5),
+            matches!(failure, AdmissionError::Behind { known, .. } if known.boot_count == 5),
             "{failure}"
         );
         assert!(!cluster.nodes[1].is_accepted_by(NodeId(3)), "Raft frames are fenced");
@@ -333,7 +334,7 @@ fn only_raft_frames_are_fenced_until_accepted() {
             let frame = Bytes::copy_from_slice(frame);
             sender.send(NodeId(1), Lane::Control, frame.clone()).expect("connected");
             let event = passed.pop().await.expect("forwarded");
-            assert!(matches!(event, WireEvent::Frame { frame: got, .. } if got == frame));
+            assert!(matches!(event, NetworkEvent::Frame { frame: got, .. } if got == frame));
         }
         let fence =
             Fence::new(admission.clone(), TestNet { me: NodeId(1), mesh: Arc::clone(&mesh) });
@@ -341,11 +342,11 @@ fn only_raft_frames_are_fenced_until_accepted() {
         assert_eq!(fence.send(NodeId(2), Lane::Vote, log.clone()), Err(SendError::Unconnected));
         admission.peer_up(NodeId(2));
         let event = passed.pop().await.expect("forwarded");
-        assert!(matches!(event, WireEvent::PeerUp(NodeId(2))), "the peer is up once it accepts");
+        assert!(matches!(event, NetworkEvent::PeerUp(NodeId(2))), "the peer is up once it accepts");
         fence.send(NodeId(2), Lane::Vote, log.clone()).expect("the peer has accepted");
         sender.send(NodeId(1), Lane::Vote, log).expect("connected");
         let event = passed.pop().await.expect("forwarded");
-        assert!(matches!(event, WireEvent::Frame { lane: Lane::Vote, .. }), "{event:?}");
+        assert!(matches!(event, NetworkEvent::Frame { lane: Lane::Vote, .. }), "{event:?}");
         drop(two);
     });
 }

@@ -1,6 +1,6 @@
 //! Every repair frame keeps the encoding of its frozen sample.
 
-use quorate_types::{Era, GroupId, Index, NodeId, Term};
+use quorate_types::{Generation, GroupId, Index, NodeId, Term};
 
 use super::{ClusterIdentity, Entry, LogStatus, RepairMessage, SnapshotChunk};
 use crate::samples::{check, variants};
@@ -9,8 +9,10 @@ use crate::samples::{check, variants};
 fn frames_match_frozen_samples() {
     let (group, index, term, offset) = (GroupId(2), Index(301), Term(7), 65_536);
     let after = Some((Index(300), Term(6)));
-    let cluster =
-        ClusterIdentity { cluster: "prod".into(), generation: Some(Era { number: 2, mark: 99 }) };
+    let cluster = ClusterIdentity {
+        cluster: "prod".into(),
+        generation: Some(Generation { number: 2, nonce: 99 }),
+    };
     let purged = Some((Index(100), Term(5)));
     let status = LogStatus { group, term, last: after, purged, voters: vec![NodeId(3)] };
     let entry = Entry { index, term, payload: "entry".into() };

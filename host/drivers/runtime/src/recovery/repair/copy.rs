@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use openraft_rt::{AsyncRuntime, Instant};
-use quorate_storage::{Anew, Record, SnapshotMeta};
-use quorate_types::{Disk, GroupId, Index, NodeId, Term, Wire};
+use quorate_storage::{GroupContents, Record, SnapshotMeta};
+use quorate_types::{Disk, GroupId, Index, Network, NodeId, Term};
 
 use super::{
     Entry, LogStatus, RETRY_INTERVAL, RepairClient, RepairError, RepairMessage, SnapshotChunk,
@@ -24,13 +24,13 @@ pub(super) struct Transfer<'a, RT, D, W> {
     pub(super) group: GroupId,
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> Transfer<'_, RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> Transfer<'_, RT, D, W> {
     /// Copies at least up to `last`, the end of the log in the voter's status. Returns `None` if
     /// the log no longer has that entry, changes meanwhile, or the voter stops responding.
     pub(super) async fn run(
         self,
         last: Option<(Index, Term)>,
-    ) -> Result<Option<Anew>, RepairError> {
+    ) -> Result<Option<GroupContents>, RepairError> {
         let Some(LogStatus { purged, .. }) = self.status().await? else { return Ok(None) };
         // Entries come first, because they may be purged during a slow snapshot transfer.
         let Some(records) = self.entries(purged, last).await? else { return Ok(None) };
@@ -41,7 +41,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Transfer<'_, RT, D, W> {
                 return Ok(None);
             }
         }
-        Ok(Some(Anew { vote: None, committed: None, purged, records }))
+        Ok(Some(GroupContents { vote: None, committed: None, purged, records }))
     }
 
     /// Requests the voter's status. Returns `None` on a timeout.
@@ -59,7 +59,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> Transfer<'_, RT, D, W> {
     /// Ensures that a local snapshot covers `index`.
     async fn snapshot(&self, index: Index) -> Result<Option<SnapshotMeta>, RepairError> {
         let group = self.group;
-        self.client.snapshots.discard_damaged(group).await?;
+        self.client.snapshots.remove_corrupt(group).await?;
         let here = self.client.snapshots.latest(group).await?;
         if let Some((meta, _body)) = here.filter(|(meta, _)| meta.index >= index) {
             return Ok(Some(meta));

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use openraft_rt::{AsyncRuntime, Mutex};
 use quorate_raft::log_vote;
 use quorate_storage::{Log, SnapshotMeta, Snapshots};
-use quorate_types::{Disk, GroupId, Inbox, Index, Lane, NodeId, Term, Wire, WireEvent};
+use quorate_types::{Disk, GroupId, Inbox, Index, Lane, Network, NetworkEvent, NodeId, Term};
 
 use super::{CHUNK_BYTES, ClusterIdentity, Entry, LogStatus, RepairMessage, SnapshotChunk};
 use crate::generation::LocalGeneration;
@@ -60,7 +60,7 @@ impl<RT: AsyncRuntime, D: Disk, W> Clone for RepairServer<RT, D, W> {
     }
 }
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairServer<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> RepairServer<RT, D, W> {
     /// Creates a server for the log of the given cluster and generation.
     pub fn new(
         (cluster, generation): (String, LocalGeneration),
@@ -209,9 +209,9 @@ pub struct RepairFilter<I, RT: AsyncRuntime, D: Disk, W> {
     pub inner: I,
 }
 
-impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Wire> Inbox for RepairFilter<I, RT, D, W> {
-    async fn deliver(&self, event: WireEvent) {
-        if let WireEvent::Frame { from, lane: Lane::Blob, frame } = &event
+impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Network> Inbox for RepairFilter<I, RT, D, W> {
+    async fn deliver(&self, event: NetworkEvent) {
+        if let NetworkEvent::Frame { from, lane: Lane::Blob, frame } = &event
             && let Some(message) = RepairMessage::read(frame)
         {
             // Boxed so that the future of every frame is not as large as that of a disk read.

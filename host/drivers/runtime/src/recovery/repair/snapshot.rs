@@ -8,14 +8,14 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
-use quorate_raft::make_way_for_snapshot;
-use quorate_storage::{DamagedSnapshot, Log, SnapshotMeta};
-use quorate_types::{Disk, GroupId, Index, NodeId, Wire};
+use quorate_raft::prepare_log_for_snapshot;
+use quorate_storage::{CorruptSnapshot, Log, SnapshotMeta};
+use quorate_types::{Disk, GroupId, Index, Network, NodeId};
 
 use super::copy::Transfer;
 use super::{LOG_INTERVAL, RESTART_DELAY, RepairClient, RepairError, RepairMessage};
 
-impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
+impl<RT: AsyncRuntime, D: Disk, W: Network> RepairClient<RT, D, W> {
     /// Replaces the `lost` snapshot and aligns `log` with the new one. Polls the currently `listed`
     /// members until one can provide it.
     ///
@@ -23,11 +23,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
     /// The original corruption if there is no peer, or [`RepairError::Foreign`] if all are foreign.
     pub async fn replace(
         &self,
-        lost: DamagedSnapshot,
+        lost: CorruptSnapshot,
         log: &Log<RT, D>,
         listed: impl Fn() -> BTreeSet<NodeId>,
     ) -> Result<(), RepairError> {
-        let DamagedSnapshot { group, index, damage: corruption } = lost;
+        let CorruptSnapshot { group, index, error: corruption } = lost;
         let mut log_at = RT::Instant::now() + LOG_INTERVAL;
         loop {
             let (others, now) = (self.others(listed()), RT::Instant::now());
@@ -35,7 +35,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Wire> RepairClient<RT, D, W> {
                 return Err(corruption.into());
             }
             if let Some((meta, body)) = self.fetch_from_any(&others, group, index).await? {
-                let fitted = make_way_for_snapshot(log, (self.node, group), &meta).await;
+                let fitted = prepare_log_for_snapshot(log, (self.node, group), &meta).await;
                 fitted.map_err(RepairError::Align)?;
                 self.snapshots.write(group, meta, body).await?;
                 tracing::warn!(%group, "the snapshot was replaced with another member's");

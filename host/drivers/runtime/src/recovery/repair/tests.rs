@@ -25,7 +25,7 @@ struct RepairNet {
     mesh: Inboxes,
 }
 
-impl Wire for RepairNet {
+impl Network for RepairNet {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let mesh = self.mesh.lock().expect("not poisoned");
         let end = mesh.get(&to).ok_or(SendError::Unconnected)?;
@@ -47,7 +47,7 @@ impl Replicas for Voters {
 struct NullInbox;
 
 impl Inbox for NullInbox {
-    async fn deliver(&self, _event: WireEvent) {}
+    async fn deliver(&self, _event: NetworkEvent) {}
 }
 
 /// Attaches an inbox to the network.
@@ -56,7 +56,7 @@ fn attach(mesh: &Inboxes, me: NodeId, inbox: impl Inbox) {
     mesh.lock().expect("not poisoned").insert(me, arrives.clone());
     drop(SimRuntime::spawn(async move {
         while let Some((from, frame)) = arrives.pop().await {
-            inbox.deliver(WireEvent::Frame { from, lane: Lane::Blob, frame }).await;
+            inbox.deliver(NetworkEvent::Frame { from, lane: Lane::Blob, frame }).await;
         }
     }));
 }
@@ -83,7 +83,7 @@ async fn append(log: &SimLog, records: Vec<Record>) {
     assert_eq!(durable.pop().await, Some(true));
 }
 
-fn identity(generation: Era) -> ClusterIdentity {
+fn identity(generation: Generation) -> ClusterIdentity {
     ClusterIdentity { cluster: "harbour".to_owned(), generation: Some(generation) }
 }
 
@@ -94,7 +94,7 @@ async fn voter(
     term: u64,
     entries: &[(u64, u64)],
 ) -> (MemoryDisk, SimLog) {
-    voter_of((identity(Era::FIRST), &[1, 2, 3]), mesh, node, term, entries).await
+    voter_of((identity(Generation::FIRST), &[1, 2, 3]), mesh, node, term, entries).await
 }
 
 /// Like `voter`, with the given cluster and set of known voters.
@@ -108,7 +108,7 @@ async fn voter_of(
     let (node, disk) = (NodeId(node), MemoryDisk::new());
     let log = open(node, &disk).await.expect("new");
     append(&log, entries.iter().map(|(index, term)| record(*index, *term)).collect()).await;
-    log.save_vote(GROUP, vote_for_itself(Term(term), node), drop).expect("accepted");
+    log.save_vote(GROUP, self_vote(Term(term), node), drop).expect("accepted");
     attach(mesh, node, filter(cluster, mesh, node, (&disk, &log)).await);
     (disk, log)
 }
@@ -132,14 +132,14 @@ async fn corrupt_log() -> (MemoryDisk, Salvage) {
     for index in 1..=60 {
         append(&log, vec![record(index, 1)]).await;
     }
-    log.save_vote(GROUP, vote_for_itself(Term(4), ME), drop).expect("accepted");
+    log.save_vote(GROUP, self_vote(Term(4), ME), drop).expect("accepted");
     log.close().await.expect("closed");
     let disk = disk.crash();
     let path =
         disk.paths().into_iter().find(|path| path.ends_with("02.wal")).expect("a second segment");
     disk.tamper(&path, |bytes| bytes[500] ^= 1);
     let corruption = open(ME, &disk).await.expect_err("refused");
-    let salvage = Salvage::of(&disk, &options(ME), corruption).await.expect("readable");
+    let salvage = Salvage::scan(&disk, &options(ME), corruption).await.expect("readable");
     (disk, salvage.expect("repairable"))
 }
 
@@ -147,12 +147,12 @@ async fn client(
     mesh: &Inboxes,
     disk: &MemoryDisk,
 ) -> RepairClient<SimRuntime, MemoryDisk, RepairNet> {
-    let inbox = Ear::default();
+    let inbox = RepairInbox::default();
     attach(mesh, ME, inbox.clone());
     let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
     let network = RepairNet { me: ME, mesh: Arc::clone(mesh) };
     RepairClient::new(
-        (ME, identity(Era::FIRST)),
+        (ME, identity(Generation::FIRST)),
         (disk.clone(), options(ME), snapshots),
         (network, inbox),
     )
@@ -177,7 +177,7 @@ fn repair_copies_newest_log_and_highest_term() {
         let found: Vec<_> = log.read(GROUP, Index(0)..Index(u64::MAX));
         let expected: Vec<_> = newer.iter().map(|(index, term)| record(*index, *term)).collect();
         assert_eq!(found, expected);
-        assert_eq!(log.vote(GROUP), Some(vote_for_itself(Term(9), ME)), "the highest term");
+        assert_eq!(log.vote(GROUP), Some(self_vote(Term(9), ME)), "the highest term");
     });
 }
 
@@ -202,7 +202,7 @@ fn repair_waits_for_every_voter() {
         assert_eq!(log.last(GROUP), Some((Index(2), Term(1))));
         assert_eq!(
             log.vote(GROUP),
-            Some(vote_for_itself(Term(4), ME)),
+            Some(self_vote(Term(4), ME)),
             "the node's own vote is readable"
         );
     });
@@ -211,9 +211,10 @@ fn repair_waits_for_every_voter() {
 #[test]
 fn foreign_voter_fails_repair() {
     SimRuntime::with_seed(3).block_on(async {
-        let lagoon = ClusterIdentity { cluster: "lagoon".to_owned(), generation: Some(Era::FIRST) };
+        let lagoon =
+            ClusterIdentity { cluster: "lagoon".to_owned(), generation: Some(Generation::FIRST) };
         for (foreign, expected) in [
-            (identity(Era::FIRST.next(7)), "node n2 now belongs to generation 1:"),
+            (identity(Generation::FIRST.next(7)), "node n2 now belongs to generation 1:"),
             (lagoon, "cluster `lagoon`"),
         ] {
             let mesh = Inboxes::default();
@@ -238,7 +239,7 @@ fn removed_member_is_not_awaited() {
     SimRuntime::with_seed(3).block_on(async {
         let mesh = Inboxes::default();
         let _three =
-            voter_of((identity(Era::FIRST), &[1, 3]), &mesh, 3, 1, &[(1, 1), (2, 1)]).await;
+            voter_of((identity(Generation::FIRST), &[1, 3]), &mesh, 3, 1, &[(1, 1), (2, 1)]).await;
         let (disk, salvage) = corrupt_log().await;
         // The node starts with an outdated list and learns the newer one during the repair.
         let looks = Cell::new(0);
@@ -273,7 +274,8 @@ fn lagging_voter_is_polled_again() {
         let client = client(&mesh, &disk).await;
         let (mut waits, long) = (Box::pin(client.repair(salvage, listed)), Duration::from_secs(5));
         SimRuntime::timeout(long, &mut waits).await.expect_err("node 3 is silent");
-        let _caught_up = voter_of((identity(Era::FIRST), &[1, 2]), &mesh, 2, 1, &[(1, 1)]).await;
+        let _caught_up =
+            voter_of((identity(Generation::FIRST), &[1, 2]), &mesh, 2, 1, &[(1, 1)]).await;
         SimRuntime::timeout(long, waits).await.expect("all voters respond").expect("repaired");
     });
 }
@@ -339,7 +341,7 @@ fn purged_log_is_copied_with_snapshot() {
 struct Interceptor<F>(F, RepairFilter<NullInbox, SimRuntime, MemoryDisk, RepairNet>, AtomicU64);
 
 impl<F: Fn(u64) + Send + Sync + 'static> Inbox for Interceptor<F> {
-    async fn deliver(&self, event: WireEvent) {
+    async fn deliver(&self, event: NetworkEvent) {
         SimRuntime::sleep(Duration::from_millis(1)).await;
         (self.0)(self.2.fetch_add(1, Ordering::Relaxed));
         self.1.deliver(event).await;
@@ -351,7 +353,8 @@ async fn repaired_while(hook: fn(&SimLog, u64)) -> Option<(Index, Term)> {
     let mesh = Inboxes::default();
     let (disk, log) = voter(&mesh, 2, 1, &[(1, 1), (2, 1), (3, 1)]).await;
     let _three = voter(&mesh, 3, 1, &[(1, 1), (2, 1)]).await;
-    let filter = filter((identity(Era::FIRST), &[1, 2, 3]), &mesh, NodeId(2), (&disk, &log)).await;
+    let filter =
+        filter((identity(Generation::FIRST), &[1, 2, 3]), &mesh, NodeId(2), (&disk, &log)).await;
     attach(&mesh, NodeId(2), Interceptor(move |nth| hook(&log, nth), filter, AtomicU64::new(1)));
     let (disk, salvage) = corrupt_log().await;
     let client = client(&mesh, &disk).await;
@@ -393,12 +396,12 @@ fn corrupt_snapshot_is_replaced_from_same_generation() {
         let (mesh, disk) = (Inboxes::default(), MemoryDisk::new());
         let (two, _log) = voter(&mesh, 2, 1, &[(1, 1)]).await;
         let (three, _log) =
-            voter_of((identity(Era::FIRST.next(7)), &[3]), &mesh, 3, 1, &[(1, 1)]).await;
+            voter_of((identity(Generation::FIRST.next(7)), &[3]), &mesh, 3, 1, &[(1, 1)]).await;
         take(&two, 4, "too old").await;
         take(&three, 9, "foreign").await;
         let own = take(&disk, 5, "rotten").await;
         disk.tamper(&own.list().await.expect("listed")[0].file, |bytes| bytes[54] ^= 1);
-        let lost = async || own.damaged().await.expect("read").pop().expect("corrupt");
+        let lost = async || own.find_corrupt().await.expect("read").pop().expect("corrupt");
         let (log, client) = (open(ME, &disk).await.expect("new"), client(&mesh, &disk).await);
         let alone = client.replace(lost().await, &log, || [ME].into()).await;
         assert!(alone.expect_err("no peers").to_string().contains("is corrupt at byte 52"));

@@ -1,5 +1,5 @@
 use quorate_ledger::PolicyAdoption;
-use quorate_types::{LoadReading, NodeId, Token};
+use quorate_types::{LoadSample, NodeId, Token};
 
 use super::*;
 use crate::invariant::assert_violates;
@@ -33,9 +33,9 @@ fn task(state: TaskState) -> EventKind {
     }
 }
 
-fn adopt(from: u64, state: u64, standing: Standing) -> Command {
+fn adopt(from: u64, state: u64, standing: AdoptedStatus) -> Command {
     let (incarnation, reason) = (Incarnation(state), String::new());
-    let agents = vec![AgentAdoption { agent: AGENT, incarnation, standing, reason }];
+    let agents = vec![AgentAdoption { agent: AGENT, incarnation, status: standing, reason }];
     ShardCommand::AdoptAgents { from: Index(from), agents }.into()
 }
 
@@ -48,9 +48,9 @@ fn assign(state: u64) -> Command {
         policy: "native".to_owned(),
         fallback: false,
         candidates: 1,
-        reading: LoadReading::default(),
+        load: LoadSample::default(),
         term_ms: 1,
-        witness: None,
+        attester: None,
     };
     ShardCommand::Assign(vec![assignment]).into()
 }
@@ -70,41 +70,50 @@ fn detects_adoption_without_decision() {
             two_incarnations().observe(SHARD, Index(1), Some(&adopt(from, state, standing)), &[]);
         verdict.err().map(|error| error.invariant)
     };
-    assert_eq!(seen(5, 1, Standing::Live), None);
-    assert_eq!(seen(9, 2, Standing::Live), None);
-    assert_eq!(seen(2, 1, Standing::Forgotten), None);
-    assert_eq!(seen(9, 1, Standing::Live), Some(Law::Adoption));
-    assert_eq!(seen(5, 2, Standing::Live), Some(Law::Adoption));
-    assert_eq!(seen(5, 1, Standing::Retired), Some(Law::Adoption));
-    assert_eq!(seen(5, 1, Standing::Forgotten), Some(Law::Adoption));
+    assert_eq!(seen(5, 1, AdoptedStatus::Live), None);
+    assert_eq!(seen(9, 2, AdoptedStatus::Live), None);
+    assert_eq!(seen(2, 1, AdoptedStatus::Evicted), None);
+    assert_eq!(seen(9, 1, AdoptedStatus::Live), Some(Invariant::Adoption));
+    assert_eq!(seen(5, 2, AdoptedStatus::Live), Some(Invariant::Adoption));
+    assert_eq!(seen(5, 1, AdoptedStatus::Retired), Some(Invariant::Adoption));
+    assert_eq!(seen(5, 1, AdoptedStatus::Evicted), Some(Invariant::Adoption));
 }
 
 #[test]
 fn ignores_stale_adoption_and_detects_its_effects() {
     let mut checker = two_incarnations();
-    assert_eq!(checker.observe(SHARD, Index(1), Some(&adopt(9, 2, Standing::Live)), &[]), Ok(()));
-    assert_eq!(checker.observe(SHARD, Index(2), Some(&adopt(5, 1, Standing::Live)), &[]), Ok(()));
+    assert_eq!(
+        checker.observe(SHARD, Index(1), Some(&adopt(9, 2, AdoptedStatus::Live)), &[]),
+        Ok(())
+    );
+    assert_eq!(
+        checker.observe(SHARD, Index(2), Some(&adopt(5, 1, AdoptedStatus::Live)), &[]),
+        Ok(())
+    );
     let leased = [task(TaskState::Leased)];
     assert_eq!(checker.observe(SHARD, Index(3), Some(&assign(2)), &leased), Ok(()));
-    assert_violates(checker.observe(SHARD, Index(4), Some(&assign(1)), &leased), Law::Adoption);
+    assert_violates(
+        checker.observe(SHARD, Index(4), Some(&assign(1)), &leased),
+        Invariant::Adoption,
+    );
     let state = Ledger::new(&quorate_types::Faults::none());
-    assert_violates(checker.compare(SHARD, &state), Law::Adoption); // The state has no adoptions.
+    assert_violates(checker.compare(SHARD, &state), Invariant::Adoption); // The state has no adoptions.
 }
 
 #[test]
 fn detects_lease_outliving_incarnation() {
     let agents = || {
         let mut checker = two_incarnations();
-        let first = adopt(5, 1, Standing::Live);
+        let first = adopt(5, 1, AdoptedStatus::Live);
         assert_eq!(checker.observe(SHARD, Index(1), Some(&first), &[]), Ok(()));
         let leased = [task(TaskState::Leased)];
         assert_eq!(checker.observe(SHARD, Index(2), Some(&assign(1)), &leased), Ok(()));
         checker
     };
-    let second = adopt(8, 2, Standing::Live);
+    let second = adopt(8, 2, AdoptedStatus::Live);
     let queued = [task(TaskState::Queued)];
     assert_eq!(agents().observe(SHARD, Index(3), Some(&second), &queued), Ok(()));
-    assert_violates(agents().observe(SHARD, Index(3), Some(&second), &[]), Law::Adoption);
+    assert_violates(agents().observe(SHARD, Index(3), Some(&second), &[]), Invariant::Adoption);
 }
 
 #[test]
@@ -116,5 +125,5 @@ fn detects_adoption_of_inactive_policy() {
     };
     let policy = ShardCommand::AdoptPolicy(policy).into();
     let seen = Epochs::default().observe(SHARD, Index(1), Some(&policy), &[]);
-    assert_violates(seen, Law::Adoption);
+    assert_violates(seen, Invariant::Adoption);
 }

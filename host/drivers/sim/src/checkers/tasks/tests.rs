@@ -24,11 +24,11 @@ fn event(state: TaskState, token: u64) -> EventKind {
 }
 
 /// The checker after these (state, token) events, and the invariant that the last one violated.
-fn after(history: &[(TaskState, u64)]) -> (Tasks, Option<Law>) {
+fn after(history: &[(TaskState, u64)]) -> (Tasks, Option<Invariant>) {
     let (mut checker, mut invariant) = (Tasks::default(), None);
     for (state, token) in history {
         assert_eq!(invariant, None, "only the last event may fail");
-        let verdict = checker.observe(Index(1), &event(*state, *token), &mut Tally::default());
+        let verdict = checker.observe(Index(1), &event(*state, *token), &mut Stats::default());
         invariant = verdict.err().map(|error| error.invariant);
     }
     (checker, invariant)
@@ -65,18 +65,22 @@ fn detects_invalid_transitions() {
     let ended = [(Queued, 0), (Leased, 1), (Completed, 1)];
     for again in [Completed, Queued, Leased, Cancelled] {
         let history: Vec<_> = ended.into_iter().chain([(again, 1)]).collect();
-        assert_eq!(after(&history).1, Some(Law::Conservation), "{again}");
+        assert_eq!(after(&history).1, Some(Invariant::Conservation), "{again}");
     }
-    assert_eq!(after(&[(Completed, 1)]).1, Some(Law::Conservation), "never submitted");
-    assert_eq!(after(&[(Queued, 0), (Completed, 1)]).1, Some(Law::Conservation), "never leased");
+    assert_eq!(after(&[(Completed, 1)]).1, Some(Invariant::Conservation), "never submitted");
+    assert_eq!(
+        after(&[(Queued, 0), (Completed, 1)]).1,
+        Some(Invariant::Conservation),
+        "never leased"
+    );
 }
 
 #[test]
 fn detects_stale_token() {
     let other = [(Queued, 0), (Leased, 1), (Queued, 1), (Leased, 2), (Completed, 1)];
-    assert_eq!(after(&other).1, Some(Law::Fencing));
+    assert_eq!(after(&other).1, Some(Invariant::Fencing));
     let reused = [(Queued, 0), (Leased, 2), (Queued, 2), (Leased, 2)];
-    assert_eq!(after(&reused).1, Some(Law::Fencing));
+    assert_eq!(after(&reused).1, Some(Invariant::Fencing));
 }
 
 #[test]
@@ -85,18 +89,18 @@ fn detects_false_acknowledgements() {
     let result = Payload::default();
     assert_eq!(checker.acknowledged("key", T, result.clone()), Ok(()));
     let other = checker.acknowledged("key", TaskId(8), result.clone());
-    assert_violates(other, Law::Idempotency);
+    assert_violates(other, Invariant::Idempotency);
     let unknown = checker.acknowledged("other", TaskId(9), result);
-    assert_violates(unknown, Law::ReadYourWrites);
-    assert_violates(checker.completed(T, Token(1)), Law::Fencing);
-    assert_violates(checker.cancelled(T), Law::ReadYourWrites);
+    assert_violates(unknown, Invariant::ReadYourWrites);
+    assert_violates(checker.completed(T, Token(1)), Invariant::Fencing);
+    assert_violates(checker.cancelled(T), Invariant::ReadYourWrites);
 
     let (checker, _) = after(&[(Queued, 0), (Leased, 1), (Completed, 1)]);
     assert_eq!(checker.completed(T, Token(1)), Ok(()));
-    assert_violates(checker.completed(T, Token(2)), Law::Fencing);
+    assert_violates(checker.completed(T, Token(2)), Invariant::Fencing);
     assert_eq!(checker.read(T, Some(Completed), Completed), Ok(()));
     assert_eq!(checker.read(T, Some(Leased), Completed), Ok(()));
-    assert_violates(checker.read(T, Some(Completed), Leased), Law::ReadYourWrites);
+    assert_violates(checker.read(T, Some(Completed), Leased), Invariant::ReadYourWrites);
 }
 
 #[test]
@@ -105,10 +109,10 @@ fn final_check_detects_lost_unfinished_or_wrong_task() {
     let expected = Payload::Inline("right".into());
     assert_eq!(checker.acknowledged("key", T, expected.clone()), Ok(()));
     assert!(!checker.is_settled());
-    assert_violates(checker.end(|_| None, 1), Law::Conservation);
-    assert_violates(checker.end(|_| Some(view(Leased, None)), 1), Law::Liveness);
+    assert_violates(checker.end(|_| None, 1), Invariant::Conservation);
+    assert_violates(checker.end(|_| Some(view(Leased, None)), 1), Invariant::Liveness);
 
-    let done = checker.observe(Index(2), &event(Completed, 1), &mut Tally::default());
+    let done = checker.observe(Index(2), &event(Completed, 1), &mut Stats::default());
     assert_eq!(done, Ok(()));
     assert!(checker.is_settled());
     let end = |state, result: &Payload, counted| {
@@ -118,9 +122,9 @@ fn final_check_detects_lost_unfinished_or_wrong_task() {
             .map(|error| error.invariant)
     };
     assert_eq!(end(Completed, &expected, 1), None);
-    assert_eq!(end(Completed, &Payload::default(), 1), Some(Law::Conservation));
-    assert_eq!(end(Cancelled, &expected, 1), Some(Law::Conservation));
-    assert_eq!(end(Completed, &expected, 2), Some(Law::Conservation));
+    assert_eq!(end(Completed, &Payload::default(), 1), Some(Invariant::Conservation));
+    assert_eq!(end(Cancelled, &expected, 1), Some(Invariant::Conservation));
+    assert_eq!(end(Completed, &expected, 2), Some(Invariant::Conservation));
 }
 
 #[test]
@@ -129,7 +133,7 @@ fn awaited_task_is_stalled_until_it_finishes() {
     checker.awaits(T, Duration::from_secs(3));
     assert_eq!(checker.stalled(Duration::from_secs(2)), None, "the task was acknowledged later");
     assert_eq!(checker.stalled(Duration::from_secs(3)), Some((T, Some(Leased))));
-    assert_eq!(checker.observe(Index(2), &event(Completed, 1), &mut Tally::default()), Ok(()));
+    assert_eq!(checker.observe(Index(2), &event(Completed, 1), &mut Stats::default()), Ok(()));
     assert_eq!(checker.stalled(Duration::from_secs(3)), None);
     checker.awaits(T, Duration::from_secs(3));
     assert_eq!(checker.stalled(Duration::from_secs(3)), None, "the task had already finished");

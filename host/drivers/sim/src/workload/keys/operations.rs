@@ -14,17 +14,17 @@ pub(super) fn prefix(segment: &str) -> String {
     format!("{segment}/")
 }
 
-pub(super) fn to_request(segment: &str, act: &Action) -> kv::Act {
+pub(super) fn to_request(segment: &str, act: &Action) -> kv::KvOperation {
     let ops = |ops: &[KeyOp]| ops.iter().map(|op| to_op(segment, *op)).collect();
     match act {
-        Action::One(op) => kv::Act::Op(to_op(segment, *op)),
+        Action::One(op) => kv::KvOperation::Op(to_op(segment, *op)),
         Action::Txn { compare, then, otherwise } => {
             let compare = compare.iter().map(|(key, condition)| Compare {
                 key: path(segment, *key),
                 is: to_expect(*condition),
             });
             let (then, otherwise) = (ops(then), ops(otherwise));
-            kv::Act::Txn(Txn { compare: compare.collect(), then, otherwise })
+            kv::KvOperation::Txn(Txn { compare: compare.collect(), then, otherwise })
         }
         Action::Range => unreachable!("a range is a read, not a log command"),
     }

@@ -18,17 +18,17 @@ fn present(key: &str) -> Compare {
     Compare { key: key.to_owned(), is: Expect::Present }
 }
 
-fn lock_op(name: &str, act: SeatAct) -> Act {
-    let (kind, lease) = (SeatKind::Lock, LeaseId::new(2, 1));
-    Act::Seat { kind, name: name.to_owned(), lease, act }
+fn lock_op(name: &str, act: LockOp) -> KvOperation {
+    let (kind, lease) = (LockKind::Lock, LeaseId::new(2, 1));
+    KvOperation::Seat { kind, name: name.to_owned(), lease, act }
 }
 
-fn grant(segment: &str, ttl_ms: u64) -> Act {
-    Act::Grant { segment: segment.to_owned(), ttl_ms }
+fn grant(segment: &str, ttl_ms: u64) -> KvOperation {
+    KvOperation::Grant { segment: segment.to_owned(), ttl_ms }
 }
 
-fn is_invalid(act: &Act) -> bool {
-    matches!(act.check(), Err(Refusal::Invalid(_)))
+fn is_invalid(act: &KvOperation) -> bool {
+    matches!(act.check(), Err(RequestError::Invalid(_)))
 }
 
 #[test]
@@ -37,12 +37,12 @@ fn values_are_accepted_up_to_the_size_limit() {
     let holds = |bytes| Compare { key: "a".to_owned(), is: Expect::Value(text(bytes)) };
     let acts = |bytes| {
         [
-            Act::Op(put("a", text(bytes))),
-            lock_op("a", SeatAct::Acquire { value: text(bytes) }),
-            lock_op("a", SeatAct::Proclaim { value: text(bytes) }),
-            Act::Txn(Txn { then: vec![put("a", text(bytes))], ..Txn::default() }),
-            Act::Txn(Txn { compare: vec![holds(bytes)], ..Txn::default() }),
-            Act::Op(Op::Delete { key: "a".to_owned(), expect: Some(holds(bytes).is) }),
+            KvOperation::Op(put("a", text(bytes))),
+            lock_op("a", LockOp::Acquire { value: text(bytes) }),
+            lock_op("a", LockOp::Proclaim { value: text(bytes) }),
+            KvOperation::Txn(Txn { then: vec![put("a", text(bytes))], ..Txn::default() }),
+            KvOperation::Txn(Txn { compare: vec![holds(bytes)], ..Txn::default() }),
+            KvOperation::Op(Op::Delete { key: "a".to_owned(), expect: Some(holds(bytes).is) }),
         ]
     };
     for act in acts(KV_VALUE_BYTES_MAX) {
@@ -51,7 +51,10 @@ fn values_are_accepted_up_to_the_size_limit() {
     for act in acts(larger) {
         let result = act.check();
         let (got, limit) = (65_537, 65_536);
-        assert_eq!(result, Err(Refusal::TooLarge { what: "the value".to_owned(), got, limit }));
+        assert_eq!(
+            result,
+            Err(RequestError::TooLarge { what: "the value".to_owned(), got, limit })
+        );
     }
 }
 
@@ -60,15 +63,15 @@ fn operations_need_a_valid_key_or_prefix() {
     let delete = |key: &str| Op::Delete { key: key.to_owned(), expect: None };
     let range = |prefix: &str| Op::DeleteRange { prefix: prefix.to_owned() };
     for op in [get("a/b"), put("a/b", text(0)), delete("a/b"), range("a/b")] {
-        assert_eq!((op.path(), Act::Op(op.clone()).check()), ("a/b", Ok(())));
+        assert_eq!((op.path(), KvOperation::Op(op.clone()).check()), ("a/b", Ok(())));
     }
     for op in [get("a/"), put("a/", text(0)), delete("a/"), range("/")] {
-        assert!(is_invalid(&Act::Op(op.clone())), "{op:?}");
+        assert!(is_invalid(&KvOperation::Op(op.clone())), "{op:?}");
     }
-    assert!(matches!(Act::Op(range("a")).check(), Err(Refusal::Across(_))));
-    assert!(is_invalid(&lock_op("a//b", SeatAct::Release)));
-    assert_eq!(lock_op("a/b", SeatAct::Release).check(), Ok(()));
-    assert_eq!(Act::Revoke(LeaseId::new(0, 1)).check(), Ok(()));
+    assert!(matches!(KvOperation::Op(range("a")).check(), Err(RequestError::Across(_))));
+    assert!(is_invalid(&lock_op("a//b", LockOp::Release)));
+    assert_eq!(lock_op("a/b", LockOp::Release).check(), Ok(()));
+    assert_eq!(KvOperation::Revoke(LeaseId::new(0, 1)).check(), Ok(()));
 }
 
 #[test]
@@ -80,25 +83,25 @@ fn grant_needs_one_partition_key_and_a_ttl_in_range() {
         assert!(is_invalid(&grant("app", ttl_ms)), "{ttl_ms}");
     }
     assert!(is_invalid(&grant("", LEASE_MS_MIN)));
-    assert!(matches!(grant("app/a", LEASE_MS_MIN).check(), Err(Refusal::Across(_))));
+    assert!(matches!(grant("app/a", LEASE_MS_MIN).check(), Err(RequestError::Across(_))));
 }
 
 #[test]
 fn transaction_is_bounded_and_stays_in_one_partition() {
     // The limit counts the conditions and both lists together.
     let txn = |conditions, then, otherwise| {
-        Act::Txn(Txn {
+        KvOperation::Txn(Txn {
             compare: vec![present("a/x"); conditions],
             then: vec![get("a/y"); then],
             otherwise: vec![get("a"); otherwise],
         })
     };
     for parts in
-        [(KV_OPS_MAX, 0, 0), (0, KV_OPS_MAX, 0), (0, 0, KV_OPS_MAX), (1, 2, 125), (0, 0, 0)]
+        [(TXN_OPS_MAX, 0, 0), (0, TXN_OPS_MAX, 0), (0, 0, TXN_OPS_MAX), (1, 2, 125), (0, 0, 0)]
     {
         assert_eq!(txn(parts.0, parts.1, parts.2).check(), Ok(()), "{parts:?}");
     }
-    for parts in [(KV_OPS_MAX + 1, 0, 0), (1, KV_OPS_MAX, 0), (1, 0, KV_OPS_MAX), (100, 28, 1)] {
+    for parts in [(TXN_OPS_MAX + 1, 0, 0), (1, TXN_OPS_MAX, 0), (1, 0, TXN_OPS_MAX), (100, 28, 1)] {
         assert!(is_invalid(&txn(parts.0, parts.1, parts.2)), "{parts:?}");
     }
     let across = [
@@ -107,30 +110,33 @@ fn transaction_is_bounded_and_stays_in_one_partition() {
         Txn { then: vec![get("a/x")], otherwise: vec![get("ax/x")], ..Txn::default() },
     ];
     for txn in across {
-        assert!(matches!(Act::Txn(txn.clone()).check(), Err(Refusal::Across(_))), "{txn:?}");
+        assert!(
+            matches!(KvOperation::Txn(txn.clone()).check(), Err(RequestError::Across(_))),
+            "{txn:?}"
+        );
     }
     let invalid = Txn { compare: vec![present("a//b")], ..Txn::default() };
-    assert!(is_invalid(&Act::Txn(invalid)), "a condition needs a valid key");
+    assert!(is_invalid(&KvOperation::Txn(invalid)), "a condition needs a valid key");
 }
 
 #[test]
 fn request_needs_a_namespace_and_bounded_operations() {
     let request = |namespace: &str, count| KvRequest {
         namespace: namespace.to_owned(),
-        nonce: None,
-        acts: vec![Act::Op(get("a")); count],
+        request_id: None,
+        operations: vec![KvOperation::Op(get("a")); count],
     };
-    for count in [1, KV_ACTS_MAX] {
+    for count in [1, KV_OPERATIONS_MAX] {
         assert_eq!(request("n", count).check(), Ok(()), "{count}");
     }
-    for invalid in [request("n", 0), request("n", KV_ACTS_MAX + 1), request("", 1)] {
-        assert!(matches!(invalid.check(), Err(Refusal::Invalid(_))), "{invalid:?}");
+    for invalid in [request("n", 0), request("n", KV_OPERATIONS_MAX + 1), request("", 1)] {
+        assert!(matches!(invalid.check(), Err(RequestError::Invalid(_))), "{invalid:?}");
     }
 }
 
 #[test]
 fn operations_route_by_partition_key() {
-    let three = Layout::new(3).expect("valid shard count");
+    let three = ShardLayout::new(3).expect("valid shard count");
     let mut owners = Vec::new();
     for first in ["a", "b", "c", "d"] {
         let owner = group_of(three, "n", first);
@@ -138,23 +144,23 @@ fn operations_route_by_partition_key() {
         let txn = Txn { then: vec![get(&path)], ..Txn::default() };
         let compared = Txn { compare: vec![present(&path)], ..Txn::default() };
         let acts = vec![
-            Act::Op(get(&path)),
-            Act::Txn(txn),
-            Act::Txn(compared),
+            KvOperation::Op(get(&path)),
+            KvOperation::Txn(txn),
+            KvOperation::Txn(compared),
             grant(first, LEASE_MS_MIN),
-            lock_op(&path, SeatAct::Release),
+            lock_op(&path, LockOp::Release),
         ];
-        let request = KvRequest { namespace: "n".to_owned(), nonce: None, acts };
+        let request = KvRequest { namespace: "n".to_owned(), request_id: None, operations: acts };
         assert!(request.groups(three).all(|group| group == owner), "{first}");
         assert_eq!(request.group(three), Some(owner));
         owners.push((owner, request));
     }
-    let revoke = Act::Revoke(LeaseId::new(3, 1));
+    let revoke = KvOperation::Revoke(LeaseId::new(3, 1));
     assert_eq!(revoke.group(three, "n"), GroupId(3), "a lease's id names its group");
     let (owner, mut mixed) = owners.pop().expect("not empty");
     let (_, other) =
         owners.into_iter().find(|(other, _)| *other != owner).expect("keys spread over groups");
-    mixed.acts.extend(other.acts);
+    mixed.operations.extend(other.operations);
     assert_eq!(mixed.group(three), None, "the request spans groups");
 }
 
@@ -166,14 +172,19 @@ fn request_counts_its_reads() {
         then: vec![get("a"), get("b"), put.clone()],
         otherwise: vec![get("c")],
     };
-    let acts = vec![Act::Op(get("a")), Act::Op(put), Act::Txn(txn), grant("a", 1_000)];
-    let request = KvRequest { namespace: "default".to_owned(), nonce: None, acts };
-    assert_eq!(request.gets(), 4);
+    let acts = vec![
+        KvOperation::Op(get("a")),
+        KvOperation::Op(put),
+        KvOperation::Txn(txn),
+        grant("a", 1_000),
+    ];
+    let request = KvRequest { namespace: "default".to_owned(), request_id: None, operations: acts };
+    assert_eq!(request.read_count(), 4);
 }
 
 #[test]
 fn keyed_request_id_has_no_sequence_number() {
     let client = ClientId(7);
-    assert!(Nonce::of_key(client).is_of_key());
-    assert!(!Nonce { client, seq: 1, below: 0 }.is_of_key());
+    assert!(RequestId::from_key(client).is_keyed());
+    assert!(!RequestId { client, seq: 1, acked_below: 0 }.is_keyed());
 }

@@ -1,16 +1,16 @@
 //! Tests of restored and recovered clusters that meet other generations, and of nodes that are
 //! configured with the wrong cluster id.
 
-use quorate_storage::disowned_eras;
+use quorate_storage::rejected_generations;
 
 use super::*;
 use crate::recovery::admission::foreign_cluster::{CHALLENGE_TIMEOUT, STABLE_AFTER};
 
-pub(super) const LATER: Era = Era { number: 1, mark: 0xabc };
+pub(super) const LATER: Generation = Generation { number: 1, nonce: 0xabc };
 
 /// Sets a node's generation and the voters that its log reports.
 pub(super) fn in_generation(
-    generation: Option<Era>,
+    generation: Option<Generation>,
     voters: &[u64],
     local: LocalNode,
 ) -> LocalNode {
@@ -19,17 +19,17 @@ pub(super) fn in_generation(
 }
 
 /// Creates a data directory of the given generation.
-async fn directory(generation: Option<Era>, node: u64) -> MemoryDisk {
+async fn directory(generation: Option<Generation>, node: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let (cluster, peer, directory) = ("harbour".to_owned(), "peer".to_owned(), own(9));
     let identity =
-        quorate_storage::Identity { cluster, node: NodeId(node), peer, directory, era: generation };
+        quorate_storage::Identity { cluster, node: NodeId(node), peer, directory, generation };
     quorate_storage::DataDir::open_or_create(&disk, identity).await.expect("written");
     disk
 }
 
 /// Starts a node that is the only voter of its generation.
-async fn sole(generation: Era, node: u64, mesh: &Mesh) -> (SimNode, Passed) {
+async fn sole(generation: Generation, node: u64, mesh: &Mesh) -> (SimNode, Passed) {
     let local = in_generation(Some(generation), &[node], local(node, own(9), 1, 100));
     voter(mesh, local, &directory(Some(generation), node).await).await
 }
@@ -49,7 +49,7 @@ impl Cluster {
             end.close();
         }
         for admission in &self.nodes {
-            admission.peer_gone(NodeId(1), Gone::Refused);
+            admission.peer_gone(NodeId(1), DisconnectReason::Refused);
         }
     }
 
@@ -65,7 +65,7 @@ fn earlier_generation_is_rejected_and_filtered() {
     run(async {
         let mesh = Mesh::default();
         let (now, inner) = sole(LATER, 1, &mesh).await;
-        let (old, _) = sole(Era::FIRST, 2, &mesh).await;
+        let (old, _) = sole(Generation::FIRST, 2, &mesh).await;
         let text = admit(&old).await.expect_err("the cluster has a later generation");
         let advice = ["member replace 2", "member add", "join = true"];
         assert_has(&text, &["generation 0", "generation 1:0", "node n1 reports"]);
@@ -116,7 +116,7 @@ fn old_node_is_rejected_before_restored_cluster_starts() {
     run(async {
         let mesh = Mesh::default();
         let mut nodes = Vec::new();
-        for (node, generation) in [(1, LATER), (2, LATER), (3, Era::FIRST)] {
+        for (node, generation) in [(1, LATER), (2, LATER), (3, Generation::FIRST)] {
             let local = in_generation(Some(generation), &[], local(node, own(9), 1, 0));
             nodes.push(voter(&mesh, local, &directory(Some(generation), node).await).await.0);
         }
@@ -147,10 +147,10 @@ fn majority_outlives_node_recovered_during_partition() {
 
         // The rejection survives a restart.
         let disk = cluster.disks[1].crash();
-        assert_eq!(disowned_eras(&disk).await.expect("readable"), [LATER].into());
+        assert_eq!(rejected_generations(&disk).await.expect("readable"), [LATER].into());
         drop((cluster.nodes.remove(0), cluster.passed.remove(0)));
-        cluster.nodes[0].peer_gone(NodeId(2), Gone::Refused);
-        let again = in_generation(Some(Era::FIRST), &[1, 2, 3], local(2, own(2), 2, 100));
+        cluster.nodes[0].peer_gone(NodeId(2), DisconnectReason::Refused);
+        let again = in_generation(Some(Generation::FIRST), &[1, 2, 3], local(2, own(2), 2, 100));
         let (again, inner) = voter(&cluster.mesh, again, &disk).await;
         connect(&[&recovered, &again, &cluster.nodes[0]]);
         assert_eq!(admit(&again).await, Ok(()));
@@ -176,7 +176,7 @@ fn abandoned_majority_stops_on_return() {
         let mut back = Vec::new();
         for (node, disk) in [(2, &disks[1]), (3, &disks[2])] {
             let own = local(node, own(u8::try_from(node).expect("fits")), 2, 100);
-            let own = in_generation(Some(Era::FIRST), &[1, 2, 3], own);
+            let own = in_generation(Some(Generation::FIRST), &[1, 2, 3], own);
             back.push(voter(&mesh, own, &disk.crash()).await.0);
         }
         connect(&[&back[0], &back[1]]);
@@ -205,12 +205,16 @@ fn foreign_verdicts_are_ignored() {
         let mesh = Mesh::default();
         let (now, _inside) = sole(LATER, 1, &mesh).await;
         let boot = now.0.own.boot;
-        let known = Life { directory: own(9), life: 7, boot: 5, position: 5_000 };
-        for verdict in [Verdict::Behind, Verdict::OtherDirectory, Verdict::Elsewhere] {
+        let known = VoterClaim { directory: own(9), boot_count: 7, boot_id: 5, position: 5_000 };
+        for verdict in [ClaimVerdict::Stale, ClaimVerdict::OtherDirectory, ClaimVerdict::Duplicate]
+        {
             let message = Message::Response { boot, verdict, known };
             assert!(
-                !now.handle_message(NodeId(2), Envelope { generation: Some(Era::FIRST), message })
-                    .await
+                !now.handle_message(
+                    NodeId(2),
+                    Envelope { generation: Some(Generation::FIRST), message }
+                )
+                .await
             );
             now.handle_cluster_id(NodeId(3), "lagoon");
             assert!(
@@ -218,7 +222,7 @@ fn foreign_verdicts_are_ignored() {
             );
             assert!(now.failure().is_none(), "{:?}", now.failure());
         }
-        let message = Message::Response { boot, verdict: Verdict::Behind, known };
+        let message = Message::Response { boot, verdict: ClaimVerdict::Stale, known };
         now.handle_message(NodeId(4), Envelope { generation: Some(LATER), message }).await;
         assert!(now.failure().is_some(), "a member of the same generation is trusted");
     });
@@ -229,7 +233,7 @@ fn sibling_generations_ignore_each_other() {
     run(async {
         let mesh = Mesh::default();
         let (one_side, _a) = sole(LATER, 1, &mesh).await;
-        let (other_side, _b) = sole(Era { mark: 0xdef, ..LATER }, 2, &mesh).await;
+        let (other_side, _b) = sole(Generation { nonce: 0xdef, ..LATER }, 2, &mesh).await;
         connect(&[&one_side, &other_side]);
         pause(HEARTBEAT * 3).await;
         for admission in [&one_side, &other_side] {
@@ -249,9 +253,9 @@ fn joining_node_learns_and_persists_generation() {
         let (new, _) = voter(&mesh, joiner, &disk).await;
         let members = [1, 4].map(NodeId).into();
         new.admit(&members, || Listing::Unknown).await.expect("admitted");
-        assert_eq!(new.era(), LATER);
+        assert_eq!(new.generation(), LATER);
         let stored = quorate_storage::DataDir::read(&disk.crash()).await.expect("valid");
-        assert_eq!(stored.expect("exists").era, Some(LATER));
+        assert_eq!(stored.expect("exists").generation, Some(LATER));
     });
 }
 
@@ -275,7 +279,7 @@ fn wrong_cluster_id_is_rejected() {
         for admission in &nodes[..2] {
             assert!(admission.failure().is_none() && !admission.is_accepted_by(NodeId(3)));
             let directories = admission.0.directories.lock().await;
-            assert_eq!(directories.of(NodeId(3)), None, "a foreign directory is not recorded");
+            assert_eq!(directories.get(NodeId(3)), None, "a foreign directory is not recorded");
         }
         // A joining node is rejected by the single member that it contacts.
         let local = LocalNode { cluster: "lagoon".to_owned(), ..local(4, own(4), 1, 0) };

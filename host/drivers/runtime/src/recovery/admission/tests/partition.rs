@@ -1,13 +1,13 @@
 //! A node that was recovered during a partition meets its old cluster again. These tests include
 //! member discovery, where the wrong generation's list would disconnect the old members.
 
-use quorate_ledger::{Ledger, Rebirth, RosterMember};
+use quorate_ledger::{ClusterMember, GenerationReset, Ledger};
 use quorate_raft::Observer;
-use quorate_types::{Faults, GroupId, Index, Layout, Term};
+use quorate_types::{Faults, GroupId, Index, ShardLayout, Term};
 
 use super::generations::{LATER, in_generation};
 use super::*;
-use crate::discovery::{Contact, Discovery, DiscoveryFilter, Listener, list_frame};
+use crate::discovery::{Contact, Discovery, DiscoveryFilter, DiscoveryObserver, list_frame};
 use crate::inbox::Mailbox;
 use crate::recovery::admission::foreign_cluster::{CHALLENGE_TIMEOUT, STABLE_AFTER};
 
@@ -26,12 +26,12 @@ struct Member {
 fn listing(last: u64, members: &[u64]) -> Arc<Ledger> {
     let member = |id: &u64| {
         let (id, name) = (NodeId(*id), format!("node {id}"));
-        RosterMember { id, peer: name.clone(), address: name.clone(), name }
+        ClusterMember { id, peer: name.clone(), address: name.clone(), name }
     };
     let members = members.iter().map(member).collect();
-    let reset = Rebirth { members, ids_given: NodeId(3), reason: String::new() };
-    let ledger = Ledger::of(Layout::default(), GroupId::SYSTEM, &Faults::none());
-    Arc::new(ledger.reborn(Index(last), &reset))
+    let reset = GenerationReset { members, max_node_id: NodeId(3), reason: String::new() };
+    let ledger = Ledger::for_group(ShardLayout::default(), GroupId::SYSTEM, &Faults::none());
+    Arc::new(ledger.reset_generation(Index(last), &reset))
 }
 
 /// Starts an incarnation of a node whose config file lists all three members.
@@ -40,7 +40,7 @@ async fn member(mesh: &Mesh, own: LocalNode, disk: MemoryDisk) -> Member {
     let contact = |id: NodeId| (id, Contact { peer: id.to_string(), address: String::new() });
     let file = three().into_iter().map(contact).collect();
     let discovery = Discovery::new(node, own.generation.clone(), file);
-    let admission = Desk::new(own, Directories::open(disk.clone()).await.expect("valid"));
+    let admission = Admission::new(own, VoterDirectories::open(disk.clone()).await.expect("valid"));
     admission.open(net.clone());
     discovery.open::<SimRuntime, _>(net, Box::new(|_list| {}), disk.clone()).await;
     let inner = AdmissionFilter {
@@ -52,7 +52,7 @@ async fn member(mesh: &Mesh, own: LocalNode, disk: MemoryDisk) -> Member {
     lock(mesh).insert(node, arrives.clone());
     drop(SimRuntime::spawn(async move {
         while let Some((from, lane, frame)) = arrives.pop().await {
-            opened.deliver(WireEvent::Frame { from, lane, frame }).await;
+            opened.deliver(NetworkEvent::Frame { from, lane, frame }).await;
         }
     }));
     Member { node, disk, admission, discovery, filters }
@@ -60,7 +60,8 @@ async fn member(mesh: &Mesh, own: LocalNode, disk: MemoryDisk) -> Member {
 
 impl Member {
     fn follows(&self, log: &Arc<Ledger>) {
-        let listener = Listener { discovery: self.discovery.clone(), inner: Mailbox::default() };
+        let listener =
+            DiscoveryObserver { discovery: self.discovery.clone(), inner: Mailbox::default() };
         listener.restored(GroupId::SYSTEM, log.index(), log);
     }
 
@@ -70,7 +71,10 @@ impl Member {
             end.close();
         }
         for other in others {
-            other.filters.deliver(WireEvent::PeerGone(self.node, Gone::Refused)).await;
+            other
+                .filters
+                .deliver(NetworkEvent::PeerDown(self.node, DisconnectReason::Refused))
+                .await;
         }
         self.disk.crash()
     }
@@ -79,13 +83,13 @@ impl Member {
 /// Connects two members, the first of which must list the second.
 async fn connect_pair(one: &Member, other: &Member) {
     assert!(one.discovery.listed().contains(&other.node), "{} lost {}", one.node, other.node);
-    one.filters.deliver(WireEvent::PeerUp(other.node)).await;
-    other.filters.deliver(WireEvent::PeerUp(one.node)).await;
+    one.filters.deliver(NetworkEvent::PeerUp(other.node)).await;
+    other.filters.deliver(NetworkEvent::PeerUp(one.node)).await;
 }
 
 fn first(node: u64, boot_count: u64) -> LocalNode {
     let directory = own(u8::try_from(node).expect("fits"));
-    in_generation(Some(Era::FIRST), &[1, 2, 3], local(node, directory, boot_count, 100))
+    in_generation(Some(Generation::FIRST), &[1, 2, 3], local(node, directory, boot_count, 100))
 }
 
 #[test]
@@ -145,10 +149,10 @@ fn joining_node_ignores_foreign_member_list() {
         let joiner =
             member(&mesh, LocalNode { generation: generation.clone(), ..new }, MemoryDisk::new())
                 .await;
-        joiner.filters.deliver(WireEvent::PeerUp(NodeId(3))).await;
+        joiner.filters.deliver(NetworkEvent::PeerUp(NodeId(3))).await;
         pause(HEARTBEAT).await;
         assert_eq!(joiner.discovery.listed(), three(), "configured members stay listed");
-        generation.learn(Era::FIRST);
+        generation.learn(Generation::FIRST);
         connect_pair(&joiner, &one).await;
         pause(HEARTBEAT).await;
         let members = [1, 2, 4].map(NodeId).into();
@@ -162,10 +166,10 @@ fn joining_node_ignores_foreign_member_list() {
 
 /// The events that passed the filters.
 #[derive(Clone, Default)]
-struct Recorder(Arc<StdMutex<Vec<WireEvent>>>);
+struct Recorder(Arc<StdMutex<Vec<NetworkEvent>>>);
 
 impl Inbox for Recorder {
-    async fn deliver(&self, event: WireEvent) {
+    async fn deliver(&self, event: NetworkEvent) {
         lock(&self.0).push(event);
     }
 }
@@ -175,7 +179,7 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
     run(async {
         let contact = |id: NodeId| (id, Contact { peer: id.to_string(), address: String::new() });
         let file = [2, 5].map(NodeId).map(contact).into();
-        let discovery = Discovery::new(NodeId(1), Some(Era::FIRST).into(), file);
+        let discovery = Discovery::new(NodeId(1), Some(Generation::FIRST).into(), file);
         let (net, recorder) =
             (TestNet { me: NodeId(1), mesh: Mesh::default() }, Recorder::default());
         let dialled: Arc<StdMutex<BTreeSet<NodeId>>> = Arc::default();
@@ -184,7 +188,8 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
             Box::new(move |list: BTreeMap<_, _>| *lock(&recorded) = list.into_keys().collect());
         discovery.open::<SimRuntime, _>(net, dial, MemoryDisk::new()).await;
         let filter = DiscoveryFilter { discovery: discovery.clone(), inner: recorder.clone() };
-        let listener = Listener { discovery: discovery.clone(), inner: Mailbox::default() };
+        let listener =
+            DiscoveryObserver { discovery: discovery.clone(), inner: Mailbox::default() };
         let is_dialled = |ids: &[u64]| {
             let ids: BTreeSet<NodeId> = ids.iter().copied().map(NodeId).collect();
             *lock(&dialled) == ids
@@ -192,32 +197,34 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
         let old = listing(100, &[1, 2, 3]);
         listener.restored(GroupId::SYSTEM, old.index(), &old);
         listener.leadership(GroupId::SYSTEM, Some(NodeId(2)), Term(1));
-        filter.deliver(WireEvent::PeerUp(NodeId(2))).await;
+        filter.deliver(NetworkEvent::PeerUp(NodeId(2))).await;
         pause(STABLE_AFTER).await;
         assert!(is_dialled(&[1, 2, 3]), "a node with a leader dials only members");
         // Node 2 remains the last known leader.
-        filter.deliver(WireEvent::PeerGone(NodeId(2), Gone::Refused)).await;
+        filter.deliver(NetworkEvent::PeerDown(NodeId(2), DisconnectReason::Refused)).await;
         lock(&recorder.0).clear();
         pause(STABLE_AFTER).await;
         assert!(is_dialled(&[1, 2, 3, 5]));
 
         let unlisted = NodeId(5);
         let send = async |frame: Bytes| {
-            filter.deliver(WireEvent::Frame { from: unlisted, lane: Lane::Control, frame }).await;
+            filter
+                .deliver(NetworkEvent::Frame { from: unlisted, lane: Lane::Control, frame })
+                .await;
         };
         let inner = |recorder: &Recorder| lock(&recorder.0).len();
-        filter.deliver(WireEvent::PeerUp(unlisted)).await;
+        filter.deliver(NetworkEvent::PeerUp(unlisted)).await;
         send(Bytes::from_static(b"an entry")).await;
         assert_eq!(inner(&recorder), 0, "an unlisted peer is filtered");
-        send(list_frame(Era::FIRST, &listing(200, &[1, 4, 5]))).await;
+        send(list_frame(Generation::FIRST, &listing(200, &[1, 4, 5]))).await;
         assert!(is_dialled(&[1, 2, 4, 5]));
         assert_eq!(discovery.listed(), [1, 4, 5].map(NodeId).into());
         assert!(
-            matches!(lock(&recorder.0)[..], [WireEvent::PeerUp(NodeId(5))]),
+            matches!(lock(&recorder.0)[..], [NetworkEvent::PeerUp(NodeId(5))]),
             "the peer is now listed"
         );
         send(Bytes::from_static(b"an entry")).await;
-        filter.deliver(WireEvent::PeerGone(unlisted, Gone::Closed)).await;
+        filter.deliver(NetworkEvent::PeerDown(unlisted, DisconnectReason::Closed)).await;
         assert_eq!(inner(&recorder), 3);
     });
 }
