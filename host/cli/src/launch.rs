@@ -35,7 +35,7 @@ pub enum FaultArgError {
     #[error(
         "unknown fault `{0}`; besides the simulator's faults, quorate-faulty accepts \
          `feature-level=N`, `forge` and these Byzantine behaviours: {names}",
-        names = Character::ALL.map(Character::name).join(", ")
+        names = ByzantineBehaviour::ALL.map(ByzantineBehaviour::name).join(", ")
     )]
     Unknown(String, #[source] UnknownBug),
 }
@@ -61,11 +61,11 @@ impl Launch {
         let mut faults = Faults::none();
         let level = text.strip_prefix("feature-level=").and_then(|level| level.parse().ok());
         if let Some(character) = ByzantineBehaviour::from_name(&text) {
-            faults.byzantine = Some(character);
+            faults.inject().byzantine = Some(character);
         } else if text == "forge" {
-            faults.forges_results = true;
+            faults.inject().forges_results = true;
         } else if level.is_some_and(|level: u32| level > 0) {
-            faults.feature_level_known = level;
+            faults.inject().feature_level_known = level;
         } else {
             inject_bug(&mut faults, &text)
                 .map_err(|unknown| FaultArgError::Unknown(text, unknown))?;
@@ -110,7 +110,7 @@ mod tests {
     fn fault_is_passed_to_child_processes() {
         let launch = Launch::faulty(Some("--fault".into()), Some("drop-completion=40".into()))
             .expect("a known fault");
-        assert_eq!(launch.faults().completion_dropped, Some(40));
+        assert_eq!(launch.faults().injected().completion_dropped, Some(40));
         let command = launch.command().expect("the test binary has a path");
         assert_eq!(command.get_args().collect::<Vec<_>>(), ["--fault", "drop-completion=40"]);
         assert_eq!(Launch::plain().command().expect("a path").get_args().count(), 0);

@@ -31,13 +31,13 @@ fn check_frames<T: Debug + Serialize + DeserializeOwned>(file: &str, frames: &Sa
 fn stream_requests_match_frozen_samples() {
     let ask = (11, 500);
     let watch = |subject| KvWatch { namespace: "team".into(), subject, after: Some(REVISION) };
-    let mut frames = variants!(Asked;
-        "kv" => Kv { ask, request: kv_request() },
-        "read" => Read { ask, reads: kv_reads(), consistency: Consistency::Stale },
-        "keepalive" => KeepAlive { ask, lease: lease() },
+    let mut frames = variants!(ClientFrame;
+        "kv" => Kv { header: ask, request: kv_request() },
+        "read" => Read { header: ask, reads: kv_reads(), consistency: Consistency::Stale },
+        "keepalive" => KeepAlive { header: ask, lease: lease() },
         "bind" => Bind { namespace: "team".into(), lease: lease() },
         "unbind" => Unbind { lease: lease() },
-        "submit" => Submit { ask, specs: vec![task_spec()] },
+        "submit" => Submit { header: ask, specs: vec![task_spec()] },
         "watch" => Watch {
             id: 12, watch: KvWatch { after: None, ..watch(WatchTarget::Key("app/key".into())) },
         },
@@ -58,13 +58,13 @@ fn stream_requests_match_frozen_samples() {
 
 #[test]
 fn stream_responses_match_frozen_samples() {
-    let events = variants!(What;
+    let events = variants!(KvEvent;
         "put" => Put(record()),
         "deleted" => Deleted { key: "app/key".into(), expired: true },
         "lock" => Seat { kind: LockKind::Lock, name: "app/lock".into(), holder: Some(holder()) },
     );
     let changes = all(events).into_iter().map(|what| Change { revision: REVISION, what }).collect();
-    let frames = variants!(Said;
+    let frames = variants!(ServerFrame;
         "kv" => Kv(11, Ok(kv_answer())),
         "error" => Kv(11, Err(error())),
         "found" => Read(11, Ok((kv_found(), true))),

@@ -74,7 +74,7 @@ impl Applier {
             membership: StoredMembership::default(),
             generation: 0,
             failure: None,
-            twice: faults.applied_twice,
+            twice: faults.injected().applied_twice,
         };
         let applied = AtomicU64::new(0);
         let state = Mutex::new(state);
@@ -114,7 +114,7 @@ impl Applier {
         if let Err(error) = state.admit(generation) {
             return Batch { outcomes: Vec::new(), failure: Some(error) };
         }
-        let swapped = if self.faults.apply_swapped { swapped(entries) } else { None };
+        let swapped = if self.faults.injected().apply_swapped { swapped(entries) } else { None };
         let entries = swapped.as_deref().unwrap_or(entries);
         let mut batch = Batch { outcomes: Vec::with_capacity(entries.len()), failure: None };
         let mut batch_events: Vec<(Index, Vec<EventKind>)> = Vec::new();
@@ -164,7 +164,7 @@ impl Applier {
     pub(crate) fn freeze(&self) -> FrozenState {
         let state = locked(&self.state);
         let mut last_membership = state.membership.clone();
-        if self.faults.snapshot_forgets_members {
+        if self.faults.injected().snapshot_forgets_members {
             last_membership = StoredMembership::default();
         }
         let meta = SnapshotMeta { last_log_id: state.applied, last_membership };
@@ -173,7 +173,7 @@ impl Applier {
 
     /// Injected bug: whether each replica restamps commands with its own clock.
     pub(crate) fn restamps(&self) -> bool {
-        self.faults.clock_in_apply
+        self.faults.injected().clock_in_apply
     }
 
     /// Decodes a snapshot's ledger and verifies its digest.

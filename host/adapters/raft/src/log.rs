@@ -65,7 +65,7 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
 
     /// Enables the injected bugs that affect the log.
     pub(crate) fn with_faults(self, faults: &Faults) -> Self {
-        Self { all_committed: faults.uncommitted_applied, ..self }
+        Self { all_committed: faults.injected().uncommitted_applied, ..self }
     }
 
     /// Bytes of the entries after this index.

@@ -190,7 +190,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         let config = openraft_config(format!("{group}"), profile, compaction, &faults)
             .map_err(|error| StartError::Settings(error.to_string()))?;
         let outbox = Outbox::new(group, wire, RT::thread_rng().next_u64());
-        let unconfirmed = faults.read_unconfirmed;
+        let unconfirmed = faults.injected().read_unconfirmed;
         let applier_observer = Arc::clone(&observer);
         let mut empty = Ledger::for_group(layout, group, &faults);
         if let Some(changes_max) = changes_kept {

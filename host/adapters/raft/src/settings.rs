@@ -162,7 +162,7 @@ pub(crate) fn openraft_config(
         election_timeout_max: timing.election_max_ms,
         // Always off in production: a leader that crashed with an unflushed entry would resume the
         // same term and write a different entry at the same (term, index).
-        enable_leader_restore: Some(faults.leader_restore),
+        enable_leader_restore: Some(faults.injected().leader_restore),
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(2 * timing.election_max_ms),
         allow_log_reversion: Some(false),
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn injected_leader_restore_reaches_config() {
-        let faults = Faults { leader_restore: true, ..Faults::none() };
+        let faults = Faults::none().with(|bugs| bugs.leader_restore = true);
         assert_eq!(config(Profile::Default, &faults).enable_leader_restore, Some(true));
     }
 }

@@ -149,7 +149,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
             return Err(OpenError::SegmentBytes { got, least });
         }
         let mut found = recover::recover(&disk, &options, faults).await?;
-        if faults.recovery_drops_last {
+        if faults.injected().recovery_drops_last {
             found.live.values_mut().for_each(GroupState::drop_last);
         }
         check_fits(&found.live, &options)?;
@@ -173,7 +173,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         let (wake, woken) = RT::Watch::channel(0);
         let (batches, progress) = RT::Watch::channel(0);
         let _detached = RT::spawn(writer.run(woken, batches));
-        let (wake, vote_acked_early) = (Mutex::new(wake), faults.vote_acked_early);
+        let (wake, vote_acked_early) = (Mutex::new(wake), faults.injected().vote_acked_early);
         let handle = Handle { shared, wake, progress, body_bytes_max: limit, vote_acked_early };
         Ok((Self(Arc::new(handle), PhantomData), recovered))
     }

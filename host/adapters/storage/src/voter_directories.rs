@@ -98,7 +98,7 @@ impl<D: Disk> VoterDirectories<D> {
 
     /// Enables the injected bugs that apply here.
     pub fn with_faults(self, faults: &Faults) -> Self {
-        Self { accept_any_directory: faults.wiped_returns, ..self }
+        Self { accept_any_directory: faults.injected().wiped_returns, ..self }
     }
 
     /// The latest accepted claim of `node`.

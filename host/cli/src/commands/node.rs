@@ -67,9 +67,9 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
     let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
     let mut faults = launch.faults().clone();
     if args.byzantine {
-        faults.byzantine.get_or_insert(ByzantineBehaviour::Equivocator);
+        faults.inject().byzantine.get_or_insert(ByzantineBehaviour::Equivocator);
     }
-    faults.forges_results |= args.byzantine;
+    faults.inject().forges_results |= args.byzantine;
     let node = tokio::select! {
         started = Node::start(&config, &faults, compiler) => started?,
         reason = shutdown.next() => {

@@ -2,7 +2,24 @@
 
 /// Injected bugs that the test harness must find. All are off in production.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
+pub struct Faults(Bugs);
+
+impl Faults {
+    /// Returns the injected bugs. Every read goes through here, so a search for `injected()` finds
+    /// all code that implements a bug.
+    pub const fn injected(&self) -> &Bugs {
+        &self.0
+    }
+
+    /// Returns the bugs for a test harness to switch on.
+    pub const fn inject(&mut self) -> &mut Bugs {
+        &mut self.0
+    }
+}
+
+/// One switch per bug.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Bugs {
     /// A quorum is only f + 1 members.
     pub quorum_small: bool,
     /// A vote is sent before it is durable.

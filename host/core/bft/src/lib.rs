@@ -36,7 +36,7 @@ mod vote_set;
 
 pub use batch::COMMAND_BYTES_MAX;
 pub use byzantine::Byzantine;
-pub use faults::Faults;
+pub use faults::{Bugs, Faults};
 pub use io::{Config, Effect, Record, RestoreError, SignPosition, SubmitError, Timeouts};
 pub use malachite::Timer;
 pub use message::{Message, Status};

@@ -79,7 +79,7 @@ impl Rules {
         let members =
             members.map(|(key, index)| Validator { addr: Addr(index), key: *key }).collect();
         let mut thresholds = ThresholdParams::default();
-        if faults.quorum_small {
+        if faults.injected().quorum_small {
             thresholds.quorum = thresholds.honest;
         }
         let driver = Driver::new(Ctx, Height(height), Validators(members), Addr(index), thresholds);

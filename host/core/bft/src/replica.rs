@@ -316,13 +316,13 @@ impl Replica {
 
     fn verify(&mut self, signed: &Signed) -> bool {
         self.checked += 1;
-        self.config.faults.signatures_unchecked || self.members.council().verify(signed)
+        self.config.faults.injected().signatures_unchecked || self.members.council().verify(signed)
     }
 
     /// Whether a statement is not a duplicate and its round is near enough.
     fn is_new(&mut self, signed: &Signed) -> bool {
         let is_duplicate = matches!(self.votes.compare(signed), Novelty::Duplicate);
-        if is_duplicate && self.config.faults.evidence_of_one {
+        if is_duplicate && self.config.faults.injected().evidence_of_one {
             self.accuse(Evidence { one: *signed, other: *signed });
         }
         !is_duplicate && signed.statement.round <= self.round.saturating_add(ROUNDS_AHEAD)
@@ -365,7 +365,7 @@ impl Replica {
             self.last_own_record = self.records;
         }
         if let Some(message) = message {
-            let after = if self.config.faults.votes_early { 0 } else { self.records };
+            let after = if self.config.faults.injected().votes_early { 0 } else { self.records };
             self.broadcast(&message, after);
         }
         outputs
@@ -432,7 +432,7 @@ impl Replica {
         if status.height < self.height {
             let height = status.height;
             match self.recent.get(&height).cloned() {
-                _any if self.config.faults.catch_up_disabled => {}
+                _any if self.config.faults.injected().catch_up_disabled => {}
                 Some(decision) => self.send(to, Message::Decided(decision), after),
                 None => self.effects.push_back(Effect::Recall { to, height }),
             }

@@ -45,7 +45,7 @@ impl Ledger {
             system: System::new(limits),
             shard: Shard::new(group, faults, limits),
             role: GroupRole::Both,
-            known: faults.feature_level_known.unwrap_or(FEATURE_LEVEL_SUPPORTED),
+            known: faults.injected().feature_level_known.unwrap_or(FEATURE_LEVEL_SUPPORTED),
         }
     }
 
@@ -54,7 +54,7 @@ impl Ledger {
     /// # Errors
     /// After any error, the state is unchanged and the node must stop.
     pub fn apply(&mut self, index: Index, entry: &[u8]) -> Result<Applied, ApplyError> {
-        let duplicate = index == self.index && self.shard.kv.faults.applied_twice;
+        let duplicate = index == self.index && self.shard.kv.faults.injected().applied_twice;
         if index <= self.index && !duplicate {
             return Err(ApplyError::Order { last: self.index, got: index });
         }

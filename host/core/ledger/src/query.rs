@@ -362,7 +362,7 @@ impl Ledger {
     /// The leases from `first` on, with their TTLs in milliseconds.
     pub fn kv_leases_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, u64)> {
         let kv = &self.shard.kv;
-        let part = 1 + u64::from(kv.faults.lease_halved);
+        let part = 1 + u64::from(kv.faults.injected().lease_halved);
         kv.leases.range(first..).map(move |(id, lease)| (*id, lease.ttl_ms / part))
     }
 

@@ -57,7 +57,7 @@ pub(crate) async fn open(
     };
     let safe = FileDisk::open(&section.dir).map_err(|error| bad(error.into()))?;
     let draw = Arc::new(entropy::<16>);
-    let character = faults.byzantine;
+    let character = faults.injected().byzantine;
     let parts = CouncilParts {
         node,
         members,

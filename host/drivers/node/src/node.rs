@@ -147,7 +147,7 @@ impl NodeParts {
         let threads = AgentThreads::start(config.plugins.threads)?;
         let engines = engines(config, compiler.as_ref())?;
         let components =
-            components(config, engines, (&shared_env, faults.forges_results), &threads)?;
+            components(config, engines, (&shared_env, faults.injected().forges_results), &threads)?;
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 

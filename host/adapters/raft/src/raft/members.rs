@@ -141,7 +141,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
             })?;
             return Err(MembersError::NotLeader { leader: Some(next) });
         }
-        let stay = old.iter().filter(|_| self.inner.faults.removed_voter_kept);
+        let stay = old.iter().filter(|_| self.inner.faults.injected().removed_voter_kept);
         let ids = voters.iter().chain(stay).map(|voter| voter.0).collect();
         self.change(&instance, ChangeMembers::ReplaceAllVoters(ids)).await
     }

@@ -44,7 +44,7 @@ fn apply_swapped_reorders_commands() {
         taken.collect::<Vec<_>>()
     };
     assert_eq!(taken(Faults::none()), [false, true]);
-    assert_eq!(taken(Faults { apply_swapped: true, ..Faults::none() }), [true, false]);
+    assert_eq!(taken(Faults::none().with(|bugs| bugs.apply_swapped = true)), [true, false]);
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn snapshot_forgets_members_drops_membership() {
         applier.freeze().meta.last_membership
     };
     assert_eq!(kept(Faults::none()).membership(), &voters);
-    let forgetful = Faults { snapshot_forgets_members: true, ..Faults::none() };
+    let forgetful = Faults::none().with(|bugs| bugs.snapshot_forgets_members = true);
     assert_eq!(kept(forgetful), StoredMembership::default());
 }
 
@@ -65,7 +65,7 @@ fn snapshot_forgets_members_drops_membership() {
 fn read_unconfirmed_lets_partitioned_leader_read() {
     let read_alone = |read_unconfirmed| {
         SimRuntime::with_seed(7).block_on(async move {
-            let faults = Faults { read_unconfirmed, ..Faults::none() };
+            let faults = Faults::none().with(|bugs| bugs.read_unconfirmed = read_unconfirmed);
             let settings = Settings { faults, ..Settings::default() };
             let mut cluster = Cluster::<SimRuntime>::start(3, 1, settings).await;
             cluster.submit(3).await;
@@ -84,7 +84,7 @@ fn read_unconfirmed_lets_partitioned_leader_read() {
 fn clock_in_apply_restamps_commands() {
     let time_of = |clock_in_apply| {
         SimRuntime::with_seed(7).block_on(async move {
-            let faults = Faults { clock_in_apply, ..Faults::none() };
+            let faults = Faults::none().with(|bugs| bugs.clock_in_apply = clock_in_apply);
             let settings = Settings { faults, ..Settings::default() };
             let mut cluster = Cluster::<SimRuntime>::start(1, 1, settings).await;
             cluster.submit(1).await;

@@ -402,7 +402,7 @@ fn wan_profile_keeps_leader_under_high_latency() {
 #[test]
 fn injected_leader_restore_resumes_old_term() {
     SimRuntime::with_seed(3).block_on(async {
-        let faults = Faults { leader_restore: true, ..Faults::none() };
+        let faults = Faults::none().with(|bugs| bugs.leader_restore = true);
         let settings = Settings { faults, ..Settings::default() };
         let mut cluster = Cluster::<SimRuntime>::start(3, 3, settings).await;
         cluster.submit(3).await;

@@ -80,7 +80,7 @@ pub(super) async fn scan<D: Disk>(
     let written: BTreeSet<u64> = headers.keys().copied().collect();
     let claimed_first = headers.values().flatten().map(|body| body.first).max();
     let claimed_first = claimed_first.unwrap_or(1);
-    let mut replay = Replay::new(faults.recycled_as_new);
+    let mut replay = Replay::new(faults.injected().recycled_as_new);
     let last = read_segments(disk, options, claimed_first, headers, &mut replay).await?;
     let first = claimed_first.max(replay.released() + 1);
     let sealed = replay.sealed();
@@ -288,7 +288,7 @@ async fn repair_tail<F: DiskFile>(
             "dropped a torn write at the end of the log"
         );
     }
-    if !faults.cache_trusted {
+    if !faults.injected().cache_trusted {
         write(end - last_write.len(), last_write.clone()).await?;
     }
     segment.file.sync().await.map_err(failed("sync", &path))?;

@@ -152,7 +152,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         }
         self.put_marks(marks).await?;
         let released = self.clean(bytes).await?;
-        if self.faults.append_acked_early {
+        if self.faults.injected().append_acked_early {
             acknowledge_appends(batch);
         }
         self.output.flush().await?;
@@ -175,9 +175,9 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                     bytes += framed_bytes(record.payload.len());
                 }
             }
-            Operation::Vote(_) if self.faults.vote_dropped => {}
+            Operation::Vote(_) if self.faults.injected().vote_dropped => {}
             Operation::Vote(vote) => {
-                let mixed = self.faults.groups_mixed;
+                let mixed = self.faults.injected().groups_mixed;
                 let header = if mixed {
                     FrameHeader::of_group(Kind::Vote, GroupId::SYSTEM)
                 } else {
@@ -187,10 +187,10 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
                 self.group_mut(group).set_vote(vote.clone(), location);
             }
             Operation::Truncate(index) => {
-                let beyond = u64::from(self.faults.truncated_too_far);
+                let beyond = u64::from(self.faults.injected().truncated_too_far);
                 let kept = Index(index.0.saturating_sub(beyond));
                 let header = FrameHeader { index: kept, ..of_group(Kind::Truncate) };
-                if !self.faults.truncated_too_little {
+                if !self.faults.injected().truncated_too_little {
                     self.output.put(header, &[]).await?;
                 }
                 self.group_mut(group).truncate_after(*index);
@@ -270,7 +270,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
         for state in self.live.values() {
             let (purged, vote, committed) = state.marks();
             purged.into_iter().for_each(|location| add(location, 0));
-            if !self.faults.vote_not_carried {
+            if !self.faults.injected().vote_not_carried {
                 vote.into_iter()
                     .for_each(|location| add(location, state.vote().map_or(0, Bytes::len)));
             }
@@ -315,7 +315,7 @@ impl<RT: AsyncRuntime, D: Disk> Writer<RT, D> {
     }
 
     async fn relocate_marks(&mut self, group: GroupId, oldest: u64) -> Result<(), DiskError> {
-        let forgets = self.faults.vote_not_carried;
+        let forgets = self.faults.injected().vote_not_carried;
         let state = self.group_mut(group);
         let (purged, vote, committed) = state.marks();
         let here = |location: Option<u64>| location == Some(oldest);

@@ -104,7 +104,7 @@ impl From<Stats> for Counts {
 
 pub(crate) fn run(cmd: &SimCommand, launch: &Launch, output: Output) -> anyhow::Result<()> {
     match cmd {
-        SimCommand::Run(args) => run_batch(args, &plan(&args.plan, launch.faults())?, output),
+        SimCommand::Run(args) => run_seeds(args, &plan(&args.plan, launch.faults())?, output),
         SimCommand::InjectedBugs(args) => find_bugs(args, output),
         SimCommand::Policy(args) => policy::run(args, output),
         SimCommand::Replay(args) => replay_seed(args, &plan(&args.plan, launch.faults())?, output),
@@ -130,7 +130,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
     })
 }
 
-fn run_batch(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
+fn run_seeds(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
     let wall = args.minutes.map(|minutes| Duration::from_secs(60 * minutes));
     let budget = Budget { wall, threads: THREADS };
     let summary = run_batch(args.seeds.0.clone(), plan, budget, |_| false);

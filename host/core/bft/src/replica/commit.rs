@@ -26,8 +26,8 @@ impl Replica {
         let Decision { certificate, body } = &decision;
         let (council, faults) = (self.members.council(), &self.config.faults);
         if certificate.height == self.height
-            && (certificate.value == Digest::of(body) || faults.content_unchecked)
-            && (certificate.check(council).is_ok() || faults.certificate_unchecked)
+            && (certificate.value == Digest::of(body) || faults.injected().content_unchecked)
+            && (certificate.check(council).is_ok() || faults.injected().certificate_unchecked)
         {
             self.finish(now, decision);
         }
@@ -111,11 +111,11 @@ impl Replica {
         }
         let Config { window, faults, .. } = self.config;
         let decided = (decision.certificate.value, digests.clone());
-        self.mempool.apply_decision(decided, &self.members, !faults.decided_forgotten);
+        self.mempool.apply_decision(decided, &self.members, !faults.injected().decided_forgotten);
         // The decision is durable on a quorum once this member's own votes are: every other honest
         // member persisted its vote before sending it.
         let (height, after) =
-            (self.height, if faults.reported_early { 0 } else { self.last_own_record });
+            (self.height, if faults.injected().reported_early { 0 } else { self.last_own_record });
         let reported = decision.clone();
         self.effects.push_back(Effect::Decided {
             decision: reported,

@@ -53,8 +53,8 @@ impl Replica {
             return;
         }
         self.start(now);
-        let valid =
-            self.mempool.is_valid(&content, &self.members) || self.config.faults.invalid_accepted;
+        let valid = self.mempool.is_valid(&content, &self.members)
+            || self.config.faults.injected().invalid_accepted;
         self.hold(content);
         if let Some(polka) = polka {
             let key = (polka.height, Some(polka.round), polka.step, Some(polka.value));

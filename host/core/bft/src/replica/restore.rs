@@ -29,7 +29,7 @@ impl Replica {
                     let content = replica.mempool.read(body);
                     replica.bodies.insert(content.value, content);
                 }
-                Stored::RuleInput(input) if replica.config.faults.lock_forgotten => {
+                Stored::RuleInput(input) if replica.config.faults.injected().lock_forgotten => {
                     replica.forget(&input)
                 }
                 Stored::RuleInput(input) => {

@@ -119,17 +119,17 @@ type Inject = fn(&mut Faults);
 
 /// Injected bugs by name. Each must be found within a thousand seeds.
 const BUGS: [(&str, Inject); 11] = [
-    ("quorum-small", |faults| faults.quorum_small = true),
-    ("votes-early", |faults| faults.votes_early = true),
-    ("lock-forgotten", |faults| faults.lock_forgotten = true),
-    ("signatures-unchecked", |faults| faults.signatures_unchecked = true),
-    ("certificate-unchecked", |faults| faults.certificate_unchecked = true),
-    ("content-unchecked", |faults| faults.content_unchecked = true),
-    ("unsound-taken", |faults| faults.invalid_accepted = true),
-    ("decided-forgotten", |faults| faults.decided_forgotten = true),
-    ("evidence-of-one", |faults| faults.evidence_of_one = true),
-    ("told-early", |faults| faults.reported_early = true),
-    ("late-untold", |faults| faults.catch_up_disabled = true),
+    ("quorum-small", |faults| faults.inject().quorum_small = true),
+    ("votes-early", |faults| faults.inject().votes_early = true),
+    ("lock-forgotten", |faults| faults.inject().lock_forgotten = true),
+    ("signatures-unchecked", |faults| faults.inject().signatures_unchecked = true),
+    ("certificate-unchecked", |faults| faults.inject().certificate_unchecked = true),
+    ("content-unchecked", |faults| faults.inject().content_unchecked = true),
+    ("unsound-taken", |faults| faults.inject().invalid_accepted = true),
+    ("decided-forgotten", |faults| faults.inject().decided_forgotten = true),
+    ("evidence-of-one", |faults| faults.inject().evidence_of_one = true),
+    ("told-early", |faults| faults.inject().reported_early = true),
+    ("late-untold", |faults| faults.inject().catch_up_disabled = true),
 ];
 
 #[test]

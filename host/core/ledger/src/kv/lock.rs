@@ -170,7 +170,7 @@ impl Kv {
         };
         match status(&lock, lease) {
             known @ (LockStatus::Holds { .. } | LockStatus::Waits { .. }) => return Ok(known),
-            LockStatus::Gone if self.faults.lock_stolen => {
+            LockStatus::Gone if self.faults.injected().lock_stolen => {
                 return Ok(self.steal(batch, at, &lock, (lease, value)));
             }
             LockStatus::Gone => {}

@@ -172,7 +172,7 @@ impl Kv {
     fn holds(&self, namespace: &str, key: &str, is: &Expect) -> bool {
         let record = self.get(namespace, key).map(|stored| &stored.record);
         match is {
-            Expect::Version(_) if self.faults.version_ignored => true,
+            Expect::Version(_) if self.faults.injected().version_ignored => true,
             Expect::Absent => record.is_none(),
             Expect::Present => record.is_some(),
             // By convention, a missing key has version 0.

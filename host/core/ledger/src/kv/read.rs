@@ -94,7 +94,7 @@ impl Kv {
         let Some(after) = watch.after else {
             return Ok(Changes { changes: Vec::new(), seen: as_of });
         };
-        if after < self.counters.compacted && !self.faults.compaction_unreported {
+        if after < self.counters.compacted && !self.faults.injected().compaction_unreported {
             return Err(RequestError::Compacted(format!(
                 "the change history after revision {after}"
             )));
@@ -107,7 +107,7 @@ impl Kv {
                     changes.last().map_or(after, |last: &quorate_types::kv::Change| last.revision);
                 return Ok(Changes { changes, seen });
             }
-            if self.faults.changes_skipped {
+            if self.faults.injected().changes_skipped {
                 changes.clear();
             }
             changes.push(change);

@@ -34,7 +34,7 @@ impl Shard {
 
     /// Returns whether `epoch` is the adopted balancer epoch, the only one that may assign tasks.
     pub(crate) fn assigns_under(&self, epoch: PolicyEpoch) -> bool {
-        epoch == self.adopted_epoch(SLOT_BALANCER) || self.faults.epoch_ignored
+        epoch == self.adopted_epoch(SLOT_BALANCER) || self.faults.injected().epoch_ignored
     }
 
     /// The index at which `epoch` was adopted, if it is the current one.

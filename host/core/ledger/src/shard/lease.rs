@@ -54,7 +54,8 @@ impl Shard {
             return Err(AssignError::Attester);
         }
         let mut task = Task::clone(task);
-        let step = u64::from(!self.faults.token_reused || self.counters.token == Token(0));
+        let step =
+            u64::from(!self.faults.injected().token_reused || self.counters.token == Token(0));
         let token = Token(self.counters.token.0 + step);
         self.counters.token = token;
         self.count_decision(assignment.policy_epoch);
@@ -123,13 +124,13 @@ impl Shard {
     ) {
         self.counters.completions += 1;
         let nth = Some(self.counters.completions);
-        let forgotten = nth == self.faults.completion_dropped;
+        let forgotten = nth == self.faults.injected().completion_dropped;
         let result = if forgotten { Payload::default() } else { result };
         task.stage = Phase::Completed { at: at.now, token, result };
         task.attempt_ended(token, "completed".to_owned());
         let event = task.event(Some(lease), reason);
         self.store(task);
-        if nth == self.faults.completion_doubled {
+        if nth == self.faults.injected().completion_doubled {
             events.push(event.clone());
         }
         events.push(event);
@@ -233,7 +234,7 @@ impl Shard {
         events: &mut Events,
     ) -> Option<bool> {
         let task = self.task(id)?;
-        if self.faults.requeue_lost {
+        if self.faults.injected().requeue_lost {
             return Some(true);
         }
         let lease = task.lease().filter(|lease| lease.token == token)?.clone();
@@ -260,7 +261,7 @@ impl Shard {
         token: Token,
     ) -> Result<&'a TaskLease, RequestError> {
         match task.lease() {
-            Some(lease) if self.faults.fence_ignored => Ok(lease),
+            Some(lease) if self.faults.injected().fence_ignored => Ok(lease),
             Some(_) | None => check_token(task, token, self.counters.token),
         }
     }
@@ -269,7 +270,7 @@ impl Shard {
         let task = self.find(id)?;
         match task.state() {
             TaskState::Queued | TaskState::Leased | TaskState::Retrying
-                if self.faults.cancel_forgotten =>
+                if self.faults.injected().cancel_forgotten =>
             {
                 return Ok(Outcome::Done);
             }

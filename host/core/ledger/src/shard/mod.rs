@@ -197,7 +197,7 @@ impl Shard {
         self.sum.add(entry.hash);
         let (id, after) = (entry.task.id, Arc::clone(&entry.task));
         if let Some(before) = self.tasks.insert(id, entry) {
-            if !self.faults.digest_stale {
+            if !self.faults.injected().digest_stale {
                 self.sum.remove(before.hash);
             }
             self.indexes.update(&before.task, &after);
@@ -264,7 +264,7 @@ impl Shard {
         task.wanted = self.indexes.shared(task.requirements());
         task.body = submit::body_digest(&task.spec);
         self.store(task);
-        if self.faults.keys_not_restored {
+        if self.faults.injected().keys_not_restored {
             self.indexes.clear_keys();
         }
         true

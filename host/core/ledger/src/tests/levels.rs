@@ -13,7 +13,7 @@ use crate::{
 };
 
 fn program(known: u32) -> Faults {
-    Faults { feature_level_known: Some(known), ..Faults::none() }
+    Faults::none().with(|bugs| bugs.feature_level_known = Some(known))
 }
 
 fn reserve(group: u32, voters: &[u64]) -> SystemCommand {

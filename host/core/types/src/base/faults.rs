@@ -2,9 +2,13 @@
 //! constructors as a value, with no Cargo feature or environment variable. The `quorate` binary
 //! always passes `Faults::none()`.
 
-/// The set of injected bugs. Each field's comment names the crate that implements the bug.
+/// The set of injected bugs that a component runs with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Faults {
+pub struct Faults(Bugs);
+
+/// One switch per bug. Each field's comment names the crate that implements the bug.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bugs {
     /// storage: a vote is acknowledged before it is durable.
     pub vote_acked_early: bool,
     /// storage: an append is acknowledged before its fsync.
@@ -90,13 +94,31 @@ pub struct Faults {
 }
 
 impl Faults {
+    /// Returns the injected bugs. Every read goes through here, so a search for `injected()` finds
+    /// all code that implements a bug.
+    pub const fn injected(&self) -> &Bugs {
+        &self.0
+    }
+
+    /// Returns the bugs for a test harness to switch on.
+    pub const fn inject(&mut self) -> &mut Bugs {
+        &mut self.0
+    }
+
+    /// Returns the set after `change` has switched bugs on.
+    pub fn with(mut self, change: impl FnOnce(&mut Bugs)) -> Self {
+        change(&mut self.0);
+        self
+    }
+
     /// Whether the set has a bug of the simulated disk or network, which a real node would ignore.
     pub const fn needs_simulator(&self) -> bool {
-        self.redialled_late
-            || self.log_unsynced
-            || self.snapshot_unsynced
-            || self.blob_unsynced
-            || self.names_unsynced
+        let Bugs { log_unsynced, snapshot_unsynced, blob_unsynced, names_unsynced, .. } = self.0;
+        self.0.redialled_late
+            || log_unsynced
+            || snapshot_unsynced
+            || blob_unsynced
+            || names_unsynced
     }
 
     /// The empty set, as used in production.
@@ -190,13 +212,13 @@ mod tests {
     #[test]
     fn simulated_disk_and_network_bugs_need_the_simulator() {
         assert!(!Faults::none().needs_simulator());
-        assert!(!Faults { fence_ignored: true, ..Faults::none() }.needs_simulator());
+        assert!(!Faults::none().with(|bugs| bugs.fence_ignored = true).needs_simulator());
         let simulated: [fn(&mut Faults) -> &mut bool; 5] = [
-            |faults| &mut faults.redialled_late,
-            |faults| &mut faults.log_unsynced,
-            |faults| &mut faults.snapshot_unsynced,
-            |faults| &mut faults.blob_unsynced,
-            |faults| &mut faults.names_unsynced,
+            |faults| &mut faults.inject().redialled_late,
+            |faults| &mut faults.inject().log_unsynced,
+            |faults| &mut faults.inject().snapshot_unsynced,
+            |faults| &mut faults.inject().blob_unsynced,
+            |faults| &mut faults.inject().names_unsynced,
         ];
         for (index, field) in simulated.into_iter().enumerate() {
             let mut faults = Faults::none();

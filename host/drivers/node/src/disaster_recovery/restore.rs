@@ -107,7 +107,7 @@ pub enum RestoreError {
         "{member} is running at {address}, and a restore must not overwrite a live cluster. If \
          {member} was already restored, pass the generation that it printed as `--generation`. If \
          only node {node} lost its data: {}",
-        join_anew(node)
+        rejoin_hint(node)
     )]
     Running {
         /// The running member.

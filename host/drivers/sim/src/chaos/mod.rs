@@ -134,7 +134,7 @@ impl FaultInjector {
 
     fn undo(&mut self, undo: Undo) {
         match undo {
-            Undo::Heal if self.env.faults.redialled_late => self.env.network.heal_late(),
+            Undo::Heal if self.env.faults.injected().redialled_late => self.env.network.heal_late(),
             Undo::Heal => {
                 self.env.network.heal();
                 for lost in self

@@ -242,12 +242,17 @@ impl SimNode {
         self.incarnation = Some(Arc::clone(&ended));
         self.boots += 1;
         self.signal = Queue::new(1);
-        let feature_level_known = self.feature_level.or(self.env.faults.feature_level_known);
+        let feature_level_known =
+            self.feature_level.or(self.env.faults.injected().feature_level_known);
         let incarnation = NodeIncarnation {
             id: self.id,
             env: self.env.clone(),
             config_members: self.config_members.clone(),
-            faults: Faults { feature_level_known, ..self.env.faults.clone() },
+            faults: self
+                .env
+                .faults
+                .clone()
+                .with(|bugs| bugs.feature_level_known = feature_level_known),
             drained: Arc::clone(&self.drained),
             disk: self.disk.clone(),
             rng: self.rng.fork(),

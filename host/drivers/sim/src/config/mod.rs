@@ -240,7 +240,7 @@ mod tests {
     #[test]
     fn replay_command_includes_plan_flags() {
         assert_eq!(Plan::default().command(7), "quorate sim replay 7");
-        let faults = Faults { vote_acked_early: true, ..Faults::none() };
+        let faults = Faults::none().with(|bugs| bugs.vote_acked_early = true);
         let only = Some(BTreeSet::from([12, 3]));
         let shards = Some(3);
         let (profile, store_only) = (Some(Profile::Lan), true);

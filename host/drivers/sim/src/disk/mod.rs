@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
+use quorate_types::faults::Bugs;
 use quorate_types::{Disk, DiskFile, Faults, OpenMode};
 
 use self::content::Content;
@@ -137,7 +138,7 @@ impl SimDisk {
 
     /// Whether an injected bug skips the syncs of this file.
     fn skips_sync(&self, path: &str) -> bool {
-        let Faults { log_unsynced, snapshot_unsynced, blob_unsynced, .. } = *self.faults;
+        let Bugs { log_unsynced, snapshot_unsynced, blob_unsynced, .. } = *self.faults.injected();
         (log_unsynced && path.starts_with("log/"))
             || (snapshot_unsynced && path.starts_with("snapshots/"))
             || (blob_unsynced && path.starts_with("blobs/"))
@@ -194,7 +195,7 @@ impl Disk for SimDisk {
 
     async fn sync_dir(&self, dir: &str) -> io::Result<()> {
         self.delay(true).await?;
-        if !self.faults.names_unsynced {
+        if !self.faults.injected().names_unsynced {
             self.lock_state()?.sync_dir(dir);
         }
         self.notify("synced-dir", (0, 0));

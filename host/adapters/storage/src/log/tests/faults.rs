@@ -37,7 +37,7 @@ fn vote_acked_early_is_lost_on_power_loss() {
     };
     let (_, valid) = left_after(&Faults::none(), submit);
     assert_eq!(valid.vote, Some(Bytes::from_static(b"after")));
-    let faults = Faults { vote_acked_early: true, ..Faults::none() };
+    let faults = Faults::none().with(|bugs| bugs.vote_acked_early = true);
     let (_, lost) = left_after(&faults, submit);
     assert_eq!(lost.vote, Some(Bytes::from_static(b"before")), "the injected bug loses the write");
 }
@@ -49,7 +49,7 @@ fn append_acked_early_is_lost_on_power_loss() {
     };
     let (valid, _) = left_after(&Faults::none(), submit);
     assert_eq!(valid.entries, [record(1, 1, "x")]);
-    let faults = Faults { append_acked_early: true, ..Faults::none() };
+    let faults = Faults::none().with(|bugs| bugs.append_acked_early = true);
     let (lost, kept) = left_after(&faults, submit);
     assert!(lost.entries.is_empty(), "the injected bug loses the write");
     assert!(kept.vote.is_some(), "votes are unaffected");
@@ -64,7 +64,7 @@ fn injected_recovery_bug_drops_last_entry() {
             append(&log, A, record(index, 1, "durable")).await;
         }
         let disk = disk.crash();
-        let faults = Faults { recovery_drops_last: true, ..Faults::none() };
+        let faults = Faults::none().with(|bugs| bugs.recovery_drops_last = true);
         let log: SimLog = open_with(&disk.fork(), 4096, &faults).await.expect("opens").0;
         assert_eq!(indices(&log, A), [1, 2]);
         append(&log, A, record(3, 2, "another")).await;

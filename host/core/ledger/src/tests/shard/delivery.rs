@@ -414,9 +414,9 @@ fn injected_bug_drops_or_doubles_nth_completion() {
     };
     let (whole, empty) = ((1, Some(text("x"))), (1, Some(Payload::default())));
     let doubled = (2, Some(text("x")));
-    let dropped = Faults { completion_dropped: Some(2), ..Faults::none() };
+    let dropped = Faults::none().with(|bugs| bugs.completion_dropped = Some(2));
     assert_eq!(finish(&dropped), [whole.clone(), empty, whole.clone()]);
-    let twice = Faults { completion_doubled: Some(2), ..Faults::none() };
+    let twice = Faults::none().with(|bugs| bugs.completion_doubled = Some(2));
     assert_eq!(finish(&twice), [whole.clone(), doubled, whole]);
 }
 
