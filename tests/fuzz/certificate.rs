@@ -8,7 +8,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use quorate_signing::council::{Certificate, Seat, Signature, Signer, Statement, Step};
+use quorate_signing::council::{Certificate, Signature, Signer, Statement, Step, ValidatorIndex};
 use quorate_signing::decision::{Batch, Decision};
 use quorate_signing::members::{Genesis, Members};
 use quorate_types::{Digest, cbor};
@@ -29,7 +29,9 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let signers: Vec<Signer> = (1..=7).map(|seed| Signer::from_seed([seed; 32])).collect();
     let members = signers.iter().map(Signer::key).collect();
     let operators = vec![Signer::from_seed([9; 32]).key()];
-    let Ok(members) = (Genesis { cluster: "fuzzed".to_owned(), members, operators }).begin() else {
+    let Ok(members) =
+        (Genesis { cluster: "fuzzed".to_owned(), members, operators }).initial_members()
+    else {
         panic!("seven make a council")
     };
     let body = |command: &'static [u8]| -> Bytes {
@@ -42,20 +44,20 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
 });
 
 /// The member's signature of `wanted` if it would sign that, or else of another statement.
-fn signature(seat: u8, wanted: &Statement, other: u8) -> Signature {
+fn signature(validator: u8, wanted: &Statement, other: u8) -> Signature {
     let Fixture { members, signers, values, .. } = &*FIXTURE;
-    let (signer_index, [decided, refused]) = (Seat(seat), *values);
-    let signed_statement = if seat >= HONEST {
-        Statement { seat: signer_index, ..*wanted }
+    let (signer_index, [decided, refused]) = (ValidatorIndex(validator), *values);
+    let signed_statement = if validator >= HONEST {
+        Statement { validator: signer_index, ..*wanted }
     } else {
         let (round, step, value) = match other % 4 {
             0 | 1 => (ROUND, Step::Precommit, Some(decided)),
             2 => (ROUND - 1, Step::Precommit, None),
             _more => (ROUND - 1, Step::Prevote, Some(refused)),
         };
-        Statement { seat: signer_index, height: HEIGHT, round, step, value, lock: None }
+        Statement { validator: signer_index, height: HEIGHT, round, step, value, lock: None }
     };
-    members.council().sign(&signers[usize::from(seat)], signed_statement).signature
+    members.council().sign(&signers[usize::from(validator)], signed_statement).signature
 }
 
 fuzz_target!(|bytes: &[u8]| {
@@ -67,7 +69,7 @@ fuzz_target!(|bytes: &[u8]| {
     let step = if step % 8 == 7 { Step::Prevote } else { Step::Precommit };
     let value = values[usize::from(value % 2)];
     let wanted = Statement {
-        seat: Seat(0),
+        validator: ValidatorIndex(0),
         height: if height % 4 == 3 { u64::from(height) } else { HEIGHT },
         round: if round % 4 == 3 { u32::from(round) } else { ROUND },
         step,
@@ -75,7 +77,8 @@ fuzz_target!(|bytes: &[u8]| {
         lock: None,
     };
     let signatures = signed.chunks_exact(2).filter(|pair| pair[0] % 8 < 7);
-    let signatures = signatures.map(|pair| (Seat(pair[0] % 8), signature(pair[0] % 8, &wanted, pair[1])));
+    let signatures = signatures
+        .map(|pair| (ValidatorIndex(pair[0] % 8), signature(pair[0] % 8, &wanted, pair[1])));
     let certificate = Certificate {
         epoch: u64::from(epoch % 4 == 3),
         height: wanted.height,
@@ -92,8 +95,8 @@ fuzz_target!(|bytes: &[u8]| {
     }
     let Ok(read) = cbor::decode::<Decision>(&written, written.len()) else { return };
     if members.after(&read).is_ok() {
-        let signed_statement = &read.certificate;
-        let found = (signed_statement.epoch, signed_statement.height, signed_statement.round, signed_statement.step, signed_statement.value);
+        let found = &read.certificate;
+        let found = (found.epoch, found.height, found.round, found.step, found.value);
         assert_eq!(found, (0, HEIGHT, ROUND, Step::Precommit, values[0]));
         assert_eq!(read.body, bodies[0]);
     }

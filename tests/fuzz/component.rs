@@ -23,7 +23,7 @@ static HOSTS: LazyLock<Hosts> = LazyLock::new(|| {
 });
 
 fuzz_target!(|component: &[u8]| {
-    let signed = quorate_signing::open(component);
+    let signed = quorate_signing::verify_plugin(component);
     let outline = Outline::read(component);
     let policy = HOSTS.policies.admit(component);
     let agent = HOSTS.agents.admit(component, Grants::ALL);

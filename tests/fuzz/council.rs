@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
-use quorate_bft::{Config, Decision, Effect, Faults, Genesis, Members, Message, Pace, Replica};
-use quorate_signing::council::{Certificate, Seat, Signed, Signer, Statement, Step};
+use quorate_bft::{Config, Decision, Effect, Faults, Genesis, Members, Message, Replica, Timeouts};
+use quorate_signing::council::{Certificate, Signed, Signer, Statement, Step, ValidatorIndex};
 use quorate_types::{Digest, Time, cbor};
 
-const BYZANTINE: Seat = Seat(3);
+const BYZANTINE: ValidatorIndex = ValidatorIndex(3);
 
 struct Fixture {
     members: Members,
@@ -23,7 +23,9 @@ static FIXTURE: LazyLock<Fixture> = LazyLock::new(|| {
     let signers: Vec<Signer> = (1..=4).map(|seed| Signer::from_seed([seed; 32])).collect();
     let members = signers.iter().map(Signer::key).collect();
     let operators = vec![Signer::from_seed([9; 32]).key()];
-    let Ok(members) = (Genesis { cluster: "fuzzed".to_owned(), members, operators }).begin() else {
+    let Ok(members) =
+        (Genesis { cluster: "fuzzed".to_owned(), members, operators }).initial_members()
+    else {
         panic!("four make a council")
     };
     Fixture { members, signers }
@@ -34,7 +36,7 @@ fn statement_from(bytes: [u8; 8], values: &[Digest]) -> Signed {
     let [height, round, step, value, lock, ..] = bytes;
     let step = [Step::Propose, Step::Prevote, Step::Precommit][usize::from(step % 3)];
     let statement = Statement {
-        seat: BYZANTINE,
+        validator: BYZANTINE,
         height: u64::from(height % 4),
         round: u32::from(round % 20),
         step,
@@ -49,12 +51,12 @@ fuzz_target!(|bytes: &[u8]| {
     let config = Config {
         members: members.clone(),
         signer: signers[0].clone(),
-        guard: None,
-        pace: Pace::default(),
+        last_signed: None,
+        timeouts: Timeouts::default(),
         window: 8,
         faults: Faults::default(),
     };
-    let Ok(mut replica) = Replica::restored(config, 0, []) else { panic!("it begins") };
+    let Ok(mut replica) = Replica::restored(config, 0, []) else { panic!("the replica starts") };
     let mut now = Time::from_millis(1);
     assert!(replica.submit(now, &[Bytes::from_static(b"command")]).is_ok());
 
@@ -90,7 +92,7 @@ fuzz_target!(|bytes: &[u8]| {
         match effect {
             Effect::Decided { .. } => panic!("one member alone has decided"),
             Effect::Accuse { evidence, .. } => {
-                assert_eq!(evidence.liar(members.council()), Some(BYZANTINE));
+                assert_eq!(evidence.equivocator(members.council()), Some(BYZANTINE));
             }
             Effect::Log { .. }
             | Effect::Forget { .. }
