@@ -26,7 +26,6 @@ struct AppliedState {
     membership: StoredMembership,
     /// The generation of the instance that may apply.
     generation: u64,
-    /// The error that stopped the group.
     failure: Option<String>,
     /// Injected bug: applies the next command twice.
     twice: bool,
@@ -44,7 +43,6 @@ pub(crate) struct FrozenState {
     pub(crate) meta: SnapshotMeta,
 }
 
-/// Owns the group's ledger and its applied index.
 pub(crate) struct Applier {
     group: GroupId,
     faults: Faults,
@@ -60,7 +58,6 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    /// Starts from the initial state `empty`.
     pub(crate) fn new(
         empty: Ledger,
         faults: Faults,
@@ -81,7 +78,6 @@ impl Applier {
         Self { group, faults, empty, observer, allow_list, view, applied, state }
     }
 
-    /// The newest published state.
     pub(crate) fn view(&self) -> Arc<Ledger> {
         self.view.load_full()
     }
@@ -102,7 +98,6 @@ impl Applier {
         Index(self.applied.load(Ordering::Acquire))
     }
 
-    /// The error that stopped the group, if any.
     pub(crate) fn failure(&self) -> Option<String> {
         locked(&self.state).failure.clone()
     }
@@ -181,7 +176,6 @@ impl Applier {
         Ledger::restore(self.empty.clone(), body)
     }
 
-    /// Replaces the state with a snapshot's.
     pub(crate) fn install(
         &self,
         generation: u64,

@@ -115,10 +115,7 @@ mod tests {
 
     #[test]
     fn snapshot_is_due_by_entry_count() {
-        assert_eq!(
-            [9, 10, 11].map(|entries| POSITIONS.exceeds_entries(entries)),
-            [true, true, false]
-        );
+        assert_eq!([9, 10, 11].map(|limit| POSITIONS.exceeds_entries(limit)), [true, true, false]);
     }
 
     #[test]

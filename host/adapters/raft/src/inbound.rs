@@ -44,7 +44,6 @@ const APPENDS_TAKEN_MAX: usize = 64;
 /// flight; any excess is dropped like a lost frame.
 const URGENT_MAX: usize = 256;
 
-/// The part of an append that was discarded.
 #[derive(Clone, Copy)]
 enum Truncation {
     Nothing,
@@ -54,7 +53,6 @@ enum Truncation {
     All,
 }
 
-/// An append and the address for its reply.
 struct Queued<RT: AsyncRuntime> {
     from: NodeId,
     lane: Lane,
@@ -63,14 +61,12 @@ struct Queued<RT: AsyncRuntime> {
     cut: Truncation,
 }
 
-/// The receiving side of one group on one node.
 pub(crate) struct Inbound<RT: AsyncRuntime, D: Disk> {
     slot: Arc<InstanceSlot<RT, D>>,
     outbox: Arc<Outbox<RT>>,
     allow_list: AllowList,
     log: LogStore<RT, D>,
     appends: MpscTx<RT, Queued<RT>>,
-    /// Number of running tasks that handle votes, heartbeats and transfers.
     urgent: Arc<AtomicUsize>,
     receiver: Arc<Mutex<SnapshotReceiver>>,
     tick_pause: Arc<TickPause<RT, D>>,
@@ -254,9 +250,7 @@ async fn take_appends<RT: AsyncRuntime, D: Disk>(
                         let Queued { from, lane, id, request, cut } = queued;
                         let answer = append(&raft, &tick_pause, request).await?;
                         let appended = match (answer, cut) {
-                            (Appended::Whole, Truncation::After(last)) => {
-                                Appended::Upto(Some(last))
-                            }
+                            (Appended::Whole, Truncation::After(end)) => Appended::Upto(Some(end)),
                             // Withholding the reply makes the sender back off.
                             (Appended::Whole, Truncation::All) => return None,
                             (

@@ -35,7 +35,6 @@ enum SlotState<RT: AsyncRuntime, D: Disk> {
     Ended,
 }
 
-/// Holds the current openraft instance.
 pub(crate) struct InstanceSlot<RT: AsyncRuntime, D: Disk>(ArcSwap<SlotState<RT, D>>);
 
 impl<RT: AsyncRuntime, D: Disk> InstanceSlot<RT, D> {
@@ -43,7 +42,6 @@ impl<RT: AsyncRuntime, D: Disk> InstanceSlot<RT, D> {
         Self(ArcSwap::from_pointee(SlotState::Running(instance)))
     }
 
-    /// The running instance, if any.
     pub(crate) fn current(&self) -> Option<Instance<RT, D>> {
         match &**self.0.load() {
             SlotState::Running(instance) => Some(instance.clone()),
@@ -51,7 +49,6 @@ impl<RT: AsyncRuntime, D: Disk> InstanceSlot<RT, D> {
         }
     }
 
-    /// Whether the group has stopped permanently.
     pub(crate) fn has_ended(&self) -> bool {
         matches!(**self.0.load(), SlotState::Ended)
     }
@@ -121,11 +118,9 @@ impl<RT: AsyncRuntime, D: Disk> InstanceFactory<RT, D> {
         &self,
         state_machine: StateMachine<RT, D>,
     ) -> Result<Instance<RT, D>, OpenError> {
-        let network = ClientFactory {
-            outbox: Arc::clone(&self.outbox),
-            timing: self.timing,
-            snapshot_bytes_per_s: self.snapshot_bytes_per_s,
-        };
+        let Self { timing, snapshot_bytes_per_s, .. } = *self;
+        let network =
+            ClientFactory { outbox: Arc::clone(&self.outbox), timing, snapshot_bytes_per_s };
         let (config, log) = (Arc::clone(&self.config), self.log.clone());
         let started = Instance::new(self.node.0, config, network, log, state_machine).await;
         started.map_err(|fatal: Fatal<Tc<RT>>| {

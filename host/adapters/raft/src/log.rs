@@ -31,7 +31,6 @@ const _: () = assert!(APPEND_BYTES_MAX <= COMMAND_BYTES_MAX);
 // A frame also needs 24 bytes per entry and its header.
 const _: () = assert!(COMMAND_BYTES_MAX + (64 << 10) < FRAME_BYTES_MAX);
 
-/// One group's part of the log.
 pub(crate) struct LogStore<RT: AsyncRuntime, D: Disk> {
     log: Log<RT, D>,
     group: GroupId,
@@ -63,12 +62,10 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         Self { log, group, entry_sizes, unsynced, all_committed: false }
     }
 
-    /// Enables the injected bugs that affect the log.
     pub(crate) fn with_faults(self, faults: &Faults) -> Self {
         Self { all_committed: faults.injected().uncommitted_applied, ..self }
     }
 
-    /// Bytes of the entries after this index.
     pub(crate) fn bytes_after(&self, index: Index) -> u64 {
         locked(&self.entry_sizes).bytes_after(index)
     }
@@ -78,7 +75,6 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
         locked(&self.entry_sizes).last_beyond(bytes_kept)
     }
 
-    /// How long the oldest append has waited for the disk.
     pub(crate) fn unsynced_for(&self) -> Option<Duration> {
         let oldest = locked(&self.unsynced).oldest()?;
         Some(RT::Instant::now().saturating_duration_since(oldest))
@@ -156,7 +152,6 @@ fn entry(record: Record) -> io::Result<Entry> {
     Ok(Entry { log_id: id, payload })
 }
 
-/// Runs a log operation and waits until it is durable.
 async fn durable<RT: AsyncRuntime>(
     submit: impl FnOnce(Box<dyn FnOnce(Result<(), Arc<LogError>>) + Send>) -> Result<(), SubmitError>,
 ) -> io::Result<()> {

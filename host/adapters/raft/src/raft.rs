@@ -48,8 +48,7 @@ pub struct RaftOptions {
     pub group: GroupId,
     /// The cluster's sharding layout.
     pub layout: ShardLayout,
-    /// The initial voters, identical on all of them. An initialized group uses the voters in its
-    /// log.
+    /// The initial voters, identical on all of them. Once initialized, a group uses its log's.
     pub voters: BTreeSet<NodeId>,
     /// Heartbeat and election timing.
     pub profile: Profile,
@@ -180,16 +179,14 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         options: RaftOptions,
         log: Log<RT, D>,
         snapshots: Snapshots<D>,
-        wire: W,
+        network: W,
         observer: Arc<dyn Observer>,
     ) -> Result<Self, StartError> {
-        let RaftOptions { node, group, layout, voters, profile, compaction, .. } = options;
-        let RaftOptions {
-            log_size, snapshot_bytes_per_s, allow_list, changes_kept, faults, ..
-        } = options;
+        let RaftOptions { node, group, layout, voters, profile, compaction, faults, .. } = options;
+        let RaftOptions { log_size, snapshot_bytes_per_s, allow_list, changes_kept, .. } = options;
         let config = openraft_config(format!("{group}"), profile, compaction, &faults)
             .map_err(|error| StartError::Settings(error.to_string()))?;
-        let outbox = Outbox::new(group, wire, RT::thread_rng().next_u64());
+        let outbox = Outbox::new(group, network, RT::thread_rng().next_u64());
         let unconfirmed = faults.injected().read_unconfirmed;
         let applier_observer = Arc::clone(&observer);
         let mut empty = Ledger::for_group(layout, group, &faults);
@@ -212,9 +209,8 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         };
         let opened = factory.open().await;
         let instance = opened.map_err(|source| StartError::Open { group, source })?;
-        initialize(&instance, node, &voters)
-            .await
-            .map_err(|reason| StartError::Initialize { group, reason })?;
+        let initialized = initialize(&instance, node, &voters).await;
+        initialized.map_err(|reason| StartError::Initialize { group, reason })?;
 
         let slot = Arc::new(InstanceSlot::new(instance));
         let log = factory.log.clone();

@@ -17,12 +17,10 @@ pub enum Profile {
     Default,
     /// One rack: heartbeat 20 ms, election 60–120 ms. A quorum answers within 36 ms.
     Lan,
-    /// Several sites: heartbeat 300 ms, election 1–2 s. The round trip to a quorum must be under
-    /// 300 ms.
+    /// Several sites: heartbeat 300 ms, election 1–2 s. A quorum must answer within 300 ms.
     Wan,
 }
 
-/// A profile in milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timing {
     heartbeat_ms: u64,
@@ -59,7 +57,6 @@ impl Timing {
         Duration::from_millis(2 * self.election_max_ms)
     }
 
-    /// The interval between heartbeats.
     pub(crate) const fn heartbeat(self) -> Duration {
         Duration::from_millis(self.heartbeat_ms)
     }
@@ -70,7 +67,6 @@ impl Timing {
         Duration::from_millis(self.election_min_ms - self.reply_timeout_ms / 4)
     }
 
-    /// The longest election timeout.
     pub(crate) const fn election_max(self) -> Duration {
         Duration::from_millis(self.election_max_ms)
     }
@@ -145,7 +141,6 @@ pub const SNAPSHOT_BYTES_PER_S: u64 = 64 << 20;
 /// Interval at which an unanswered snapshot chunk is resent until its timeout.
 pub(crate) const CHUNK_RETRY: Duration = Duration::from_millis(1_000);
 
-/// openraft's configuration.
 pub(crate) fn openraft_config(
     name: String,
     profile: Profile,

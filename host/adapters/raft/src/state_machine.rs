@@ -47,7 +47,6 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
         Self { group, snapshots, newest: RT::Mutex::new(Index(0)), sends: Arc::default() }
     }
 
-    /// The newest snapshot on disk.
     pub(crate) async fn latest(&self) -> io::Result<Option<Snapshot>> {
         let latest = self.snapshots.latest(self.group).await.map_err(io::Error::other)?;
         let Some((meta, body)) = latest else { return Ok(None) };
@@ -70,11 +69,9 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
         if index < *newest {
             return Ok(());
         }
-        let stored = quorate_storage::SnapshotMeta {
-            index,
-            term: meta.last_log_id.as_ref().map_or(Term(0), term_of),
-            membership: record::encode_membership(&meta.last_membership),
-        };
+        let term = meta.last_log_id.as_ref().map_or(Term(0), term_of);
+        let membership = record::encode_membership(&meta.last_membership);
+        let stored = quorate_storage::SnapshotMeta { index, term, membership };
         while let Err(error) = self.snapshots.write(self.group, stored.clone(), body.clone()).await
         {
             if !error.is_full() || !wanted() {
@@ -114,14 +111,12 @@ fn restamp(entries: &mut [Entry], since: Duration) {
     }
 }
 
-/// The state machine of one openraft instance.
 pub(crate) struct StateMachine<RT: AsyncRuntime, D: Disk> {
     applier: Arc<Applier>,
     store: Arc<SnapshotStore<RT, D>>,
     generation: u64,
     /// Dropped with this instance, which cancels its pending snapshots.
     alive: Arc<()>,
-    /// Start time, used by `restamp`.
     origin: RT::Instant,
 }
 
@@ -142,7 +137,6 @@ impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
         self.applier.install(self.generation, &snapshot.meta, ledger)
     }
 
-    /// Decodes a snapshot on a blocking thread.
     async fn read(&self, body: Bytes) -> io::Result<Ledger> {
         let applier = Arc::clone(&self.applier);
         run_blocking::<RT, _>(move || applier.read_snapshot(&body)).await?.map_err(io::Error::other)
@@ -223,7 +217,6 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
     }
 }
 
-/// Takes one snapshot.
 pub(crate) struct Builder<RT: AsyncRuntime, D: Disk> {
     frozen: FrozenState,
     store: Arc<SnapshotStore<RT, D>>,

@@ -25,7 +25,6 @@ use quorate_types::{EventKind, GroupId, Index, NodeId, Term};
 
 use crate::observer::Observer;
 
-/// An observer that ignores all events.
 pub(crate) struct NoopObserver;
 
 impl Observer for NoopObserver {

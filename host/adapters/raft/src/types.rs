@@ -116,13 +116,11 @@ impl<RT: AsyncRuntime> RaftTypeConfig for Tc<RT> {
     type ErrorSource = BoxedErrorSource;
 }
 
-/// openraft numbers entries from 0; everywhere else in this workspace the first
-/// entry is 1 and 0 means none.
+/// openraft numbers entries from 0; the rest of the workspace counts from 1, and 0 means none.
 pub(crate) fn index_of(theirs: u64) -> Index {
     Index(theirs + 1)
 }
 
-/// The index of a log id, 0 where there is none.
 pub(crate) fn index_or_none(id: Option<&LogId>) -> Index {
     id.map_or(Index(0), |id| index_of(id.index))
 }
@@ -133,7 +131,6 @@ pub(crate) fn log_id(index: Index, term: Term) -> Option<LogId> {
     Some(LogId::new(CommittedLeaderId::new(term.0), theirs))
 }
 
-/// The term in which an entry was proposed.
 pub(crate) fn term_of(id: &LogId) -> Term {
     Term(id.leader_id.term)
 }

@@ -14,7 +14,6 @@ use quorate_types::Disk;
 use crate::instance::{Instance, InstanceSlot, leads};
 use crate::types::locked;
 
-/// Pauses a follower's ticker after each contact with the leader.
 pub(crate) struct TickPause<RT: AsyncRuntime, D: Disk> {
     /// The instance may be replaced during a pause.
     slot: Arc<InstanceSlot<RT, D>>,

@@ -97,7 +97,6 @@ async fn poll_voters<RT: AsyncRuntime, D: Disk>(
     None
 }
 
-/// The last log id of each voter that has replied.
 type LastLogIds = BTreeMap<NodeId, Option<LogId>>;
 
 /// The voter with the longest log, preferring `own` on a tie; `None` until a majority of each voter
@@ -136,9 +135,8 @@ mod tests {
 
     #[test]
     fn best_voter_needs_a_majority_of_each_set() {
-        let end = |&(id, index): &(u64, u64)| {
-            (NodeId(id), Some(LogId::new(CommittedLeaderId::new(6), index)))
-        };
+        let leader = CommittedLeaderId::new(6);
+        let end = |&(id, index): &(u64, u64)| (NodeId(id), Some(LogId::new(leader, index)));
         let best = |last_ids: &[(u64, u64)], sets: &[&[u64]]| {
             let sets = Vec::from_iter(sets.iter().map(|ids| set(ids)));
             best_of_a_quorum(NodeId(2), &last_ids.iter().map(end).collect(), &sets)

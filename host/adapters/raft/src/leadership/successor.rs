@@ -86,9 +86,8 @@ mod tests {
         assert!(!goes(1, candidate(8, 1, last(6, 10))), "different terms");
         assert!(!goes(1, candidate(7, 3, last(6, 10))), "it votes for a third");
         assert!(!goes(1, Voted { vote: Vote::new_committed(7, 1), ..rival }), "it leads");
-        let other = |rival: Voted| {
-            wins_tie((NodeId(1), &candidate(7, 1, last(6, 10))), (NodeId(2), &rival))
-        };
+        let own = candidate(7, 1, last(6, 10));
+        let other = |rival: Voted| wins_tie((NodeId(1), &own), (NodeId(2), &rival));
         assert!(other(rival));
         assert!(!other(Voted { granted: true, ..rival }));
         assert!(!other(candidate(7, 3, last(6, 10))), "the other votes for a third");

@@ -20,12 +20,10 @@ use crate::leadership::successor::best_successor;
 use crate::observer::Observer;
 use crate::types::{OneshotRx, leader_of};
 
-/// Number of watchdog checks within its timeout.
 const CHECKS_PER_LIMIT: u32 = 4;
 
 type WatchTx<RT, T> = <<RT as AsyncRuntime>::Watch as openraft_rt::Watch>::Sender<T>;
 
-/// Flags shared by the group's handle and its supervisor.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Flags {
     /// A membership change is in progress on this node.
@@ -34,7 +32,6 @@ pub(crate) struct Flags {
     pub(crate) restart: Arc<AtomicBool>,
 }
 
-/// The reason that supervision of one instance ended.
 enum WatchExit {
     /// Shutdown was requested, or the last handle was dropped.
     Stopped,
@@ -55,12 +52,10 @@ pub(crate) struct Supervisor<RT: AsyncRuntime, D: Disk> {
     reported: (Option<NodeId>, Term),
     reported_members: MemberConfig,
     flags: Flags,
-    /// Time of the last leadership transfer caused by a stalled disk.
     last_stall_transfer: Option<RT::Instant>,
     /// The term that this node leads, and its start. The watchdog counts from here until the first
     /// quorum acknowledgement.
     leads_since: Option<(u64, RT::Instant)>,
-    /// Whether the heartbeat task is running.
     heartbeating: Arc<AtomicBool>,
 }
 
@@ -72,19 +67,17 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         observer: Arc<dyn Observer>,
         flags: Flags,
     ) -> Self {
-        let (reported, reported_members) = ((None, Term(0)), MemberConfig::default());
-        let (last_stall_transfer, leads_since, heartbeating) = (None, None, Arc::default());
         Self {
             group,
             factory,
             slot,
             observer,
-            reported,
-            reported_members,
+            reported: (None, Term(0)),
+            reported_members: MemberConfig::default(),
             flags,
-            last_stall_transfer,
-            leads_since,
-            heartbeating,
+            last_stall_transfer: None,
+            leads_since: None,
+            heartbeating: Arc::default(),
         }
     }
 
@@ -159,7 +152,6 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
         }
     }
 
-    /// Starts the heartbeat task if this node leads and the task is not running.
     fn start_heartbeats(&self, instance: &Instance<RT, D>) {
         let Some(guard) = BusyGuard::take(&self.heartbeating).filter(|_guard| leads(instance))
         else {
@@ -199,9 +191,8 @@ impl<RT: AsyncRuntime, D: Disk> Supervisor<RT, D> {
     async fn transfer_if_stalled(&mut self, instance: &Instance<RT, D>) {
         let limit = self.factory.timing.stall();
         let now = RT::Instant::now();
-        let cooling_down = self
-            .last_stall_transfer
-            .is_some_and(|at| now.saturating_duration_since(at) < limit * 2);
+        let last = self.last_stall_transfer;
+        let cooling_down = last.is_some_and(|at| now.saturating_duration_since(at) < limit * 2);
         let stalled = self.factory.log.unsynced_for().filter(|age| *age > limit);
         let Some(age) = stalled.filter(|_| !cooling_down && leads(instance)) else { return };
         let Some(next) = best_successor(instance, self.factory.node, &self.factory.outbox) else {

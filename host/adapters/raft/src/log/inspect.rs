@@ -28,9 +28,7 @@ pub fn log_entry(payload: Bytes) -> Result<LogEntry, String> {
         EntryPayload::Blank => LogEntry::Blank,
         EntryPayload::Normal(framed) => LogEntry::Command(framed.0.slice(record::HEAD_BYTES..)),
         EntryPayload::Membership(membership) => {
-            let set = |voters: &std::collections::BTreeSet<u64>| {
-                voters.iter().copied().map(NodeId).collect()
-            };
+            let set = |voters: &BTreeSet<u64>| voters.iter().copied().map(NodeId).collect();
             LogEntry::Voters(membership.get_joint_config().iter().map(set).collect())
         }
     })

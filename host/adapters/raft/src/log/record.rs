@@ -15,7 +15,6 @@ use crate::types::{
     CommittedLeaderId, Framed, LeaderId, LogId, Membership, Payload, StoredMembership, Vote,
 };
 
-/// Bytes before a record's body.
 pub(crate) const HEAD_BYTES: usize = 2;
 
 const VERSION: u8 = 1;
@@ -55,11 +54,8 @@ pub(crate) struct VoteBody {
 
 impl From<&Vote> for VoteBody {
     fn from(vote: &Vote) -> Self {
-        Self {
-            term: vote.leader_id.term,
-            node: vote.leader_id.voted_for,
-            committed: vote.committed,
-        }
+        let leader = &vote.leader_id;
+        Self { term: leader.term, node: leader.voted_for, committed: vote.committed }
     }
 }
 
@@ -92,7 +88,6 @@ impl From<LogIdBody> for LogId {
     }
 }
 
-/// A membership in CBOR: one voter set, or two during joint consensus.
 #[derive(Clone, Debug, Encode, Decode)]
 #[cbor(map)]
 struct MembershipBody {
@@ -104,10 +99,8 @@ struct MembershipBody {
 
 impl From<&Membership> for MembershipBody {
     fn from(membership: &Membership) -> Self {
-        Self {
-            voters: membership.get_joint_config().clone(),
-            nodes: membership.nodes().map(|(node, ())| *node).collect(),
-        }
+        let voters = membership.get_joint_config().clone();
+        Self { voters, nodes: membership.nodes().map(|(node, ())| *node).collect() }
     }
 }
 
@@ -121,7 +114,6 @@ impl MembershipBody {
     }
 }
 
-/// A voter set with the entry that set it.
 #[derive(Clone, Debug, Encode, Decode)]
 #[cbor(map)]
 struct AppliedMembershipBody {
@@ -132,7 +124,6 @@ struct AppliedMembershipBody {
 }
 
 impl Framed {
-    /// Frames a command of the ledger.
     pub(crate) fn command(entry: &[u8]) -> Self {
         let mut bytes = BytesMut::with_capacity(HEAD_BYTES + entry.len());
         bytes.put_slice(&[kind::COMMAND, VERSION]);
@@ -140,7 +131,6 @@ impl Framed {
         Self(bytes.freeze())
     }
 
-    /// The command as the ledger encoded it.
     pub(crate) fn entry(&self) -> &[u8] {
         self.0.get(HEAD_BYTES..).unwrap_or_default()
     }
@@ -151,9 +141,7 @@ pub(crate) fn encode_payload(payload: &Payload) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[kind::BLANK, VERSION]),
         EntryPayload::Normal(framed) => framed.0.clone(),
-        EntryPayload::Membership(membership) => {
-            write(kind::MEMBERSHIP, &MembershipBody::from(membership))
-        }
+        EntryPayload::Membership(config) => write(kind::MEMBERSHIP, &MembershipBody::from(config)),
     }
 }
 
@@ -186,7 +174,6 @@ pub(crate) fn decode_vote(record: &[u8]) -> Result<Vote, RecordError> {
     read_as::<VoteBody>(kind::VOTE, record).map(Vote::from)
 }
 
-/// Encodes the id of the last committed entry.
 pub(crate) fn encode_committed(committed: &LogId) -> Bytes {
     write(kind::COMMITTED, &LogIdBody::from(committed))
 }

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 
 use quorate_types::Index;
 
-/// The sizes of the entries in the log, in order.
 #[derive(Debug, Default)]
 pub(crate) struct EntrySizes {
     /// Index of the first entry; meaningless while the log is empty.
@@ -42,14 +41,12 @@ impl EntrySizes {
         }
     }
 
-    /// Bytes of the entries after this index.
     pub(crate) fn bytes_after(&self, index: Index) -> u64 {
         let upto = usize::try_from((index.0 + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
         self.bytes_each.iter().skip(upto).map(|one| u64::from(*one)).sum()
     }
 
-    /// The last entry before the longest suffix that fits `bytes_kept`; `None` if the whole log
-    /// fits.
+    /// The last entry before the longest suffix that fits `bytes_kept`; `None` if all entries fit.
     pub(crate) fn last_beyond(&self, bytes_kept: u64) -> Option<Index> {
         let mut beyond = self.bytes.checked_sub(bytes_kept).filter(|beyond| *beyond > 0)?;
         let mut last = self.first;
@@ -92,7 +89,6 @@ impl<T: Copy> Unsynced<T> {
         }
     }
 
-    /// Submission time of the oldest pending write.
     pub(crate) fn oldest(&self) -> Option<T> {
         self.waiting.front().map(|(_number, since)| *since)
     }
@@ -104,33 +100,29 @@ mod tests {
 
     #[test]
     fn sizes_follow_the_log() {
-        let mut entry_sizes = EntrySizes::default();
+        let mut sizes = EntrySizes::default();
         for (index, bytes) in [(5, 10), (6, 20), (7, 30), (8, 40)] {
-            entry_sizes.append(Index(index), bytes);
+            sizes.append(Index(index), bytes);
         }
-        let after = |entry_sizes: &EntrySizes| {
-            [0, 4, 5, 6, 7, 8, 9].map(|at| entry_sizes.bytes_after(Index(at)))
-        };
-        assert_eq!(after(&entry_sizes), [100, 100, 90, 70, 40, 0, 0]);
-        let beyond = |entry_sizes: &EntrySizes| {
-            [100, 99, 90, 89, 40, 0].map(|retained| entry_sizes.last_beyond(retained))
+        let after =
+            |sizes: &EntrySizes| [0, 4, 5, 6, 7, 8, 9].map(|at| sizes.bytes_after(Index(at)));
+        assert_eq!(after(&sizes), [100, 100, 90, 70, 40, 0, 0]);
+        let beyond = |sizes: &EntrySizes| {
+            [100, 99, 90, 89, 40, 0].map(|retained| sizes.last_beyond(retained))
         };
         let [none, five] = [None, Some(Index(5))];
         assert_eq!(
-            beyond(&entry_sizes),
+            beyond(&sizes),
             [none, five, five, Some(Index(6)), Some(Index(7)), Some(Index(8))]
         );
-        entry_sizes.append(Index(7), 1);
-        assert_eq!(after(&entry_sizes), [31, 31, 21, 1, 0, 0, 0], "a conflict cuts the tail");
-        entry_sizes.truncate_after(Index(6));
-        entry_sizes.purge_upto(Index(5));
-        assert_eq!(after(&entry_sizes), [20, 20, 20, 0, 0, 0, 0]);
-        entry_sizes.purge_upto(Index(9));
-        entry_sizes.append(Index(12), 7);
-        assert_eq!(
-            (entry_sizes.bytes_after(Index(11)), entry_sizes.bytes_after(Index(12))),
-            (7, 0)
-        );
+        sizes.append(Index(7), 1);
+        assert_eq!(after(&sizes), [31, 31, 21, 1, 0, 0, 0], "a conflict cuts the tail");
+        sizes.truncate_after(Index(6));
+        sizes.purge_upto(Index(5));
+        assert_eq!(after(&sizes), [20, 20, 20, 0, 0, 0, 0]);
+        sizes.purge_upto(Index(9));
+        sizes.append(Index(12), 7);
+        assert_eq!((sizes.bytes_after(Index(11)), sizes.bytes_after(Index(12))), (7, 0));
     }
 
     #[test]

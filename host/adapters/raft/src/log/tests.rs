@@ -102,11 +102,8 @@ fn preparing_for_snapshot_truncates_only_conflicts() {
         SimRuntime::with_seed(1).block_on(async {
             let mut store = store(&vec![EntryPayload::Blank; 2]).await;
             let payload = record::encode_payload(&EntryPayload::Blank);
-            let later = [3, 4].map(|at| Record {
-                index: Index(at),
-                term: Term(3),
-                payload: payload.clone(),
-            });
+            let entry = |at| Record { index: Index(at), term: Term(3), payload: payload.clone() };
+            let later = [3, 4].map(entry);
             store.log.append(GROUP, later.into(), drop).expect("taken");
             store.save_vote(&Vote::new(3, 2)).await.expect("written");
             let meta = SnapshotMeta { index: Index(index), term: Term(term), membership: payload };

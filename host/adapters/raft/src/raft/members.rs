@@ -24,10 +24,8 @@ use crate::types::Tc;
 /// Maximum lag of a learner that becomes a voter: 20 ms at 50,000 entries per second.
 const LAG_ENTRIES_MAX: u64 = 1_024;
 
-/// Timeout for new voters to catch up.
 const CATCH_UP: Duration = Duration::from_secs(10);
 
-/// Timeout for a change to commit.
 const COMMIT: Duration = Duration::from_secs(10);
 
 /// An error changing a group's membership.
@@ -249,7 +247,6 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     }
 }
 
-/// The number of entries that a replica at `matching` lacks of a log that ends at `last`.
 fn lag(last: Option<u64>, matching: Option<u64>) -> u64 {
     let count = |last: Option<u64>| last.map_or(0, |last| last + 1);
     count(last).saturating_sub(count(matching))
@@ -263,9 +260,7 @@ fn refused<RT: AsyncRuntime>(error: ClientWriteError<Tc<RT>>) -> MembersError {
         ClientWriteError::ChangeMembershipError(error) => match error {
             ChangeMembershipError::InProgress(_) => MembersError::InProgress,
             ChangeMembershipError::EmptyMembership(_) => VotersError::Empty.into(),
-            ChangeMembershipError::LearnerNotFound(missing) => {
-                MembersError::Unknown(NodeId(missing.node_id))
-            }
+            ChangeMembershipError::LearnerNotFound(e) => MembersError::Unknown(NodeId(e.node_id)),
             // A leader that has not committed an entry in its term yet soon will.
             ChangeMembershipError::UncommittedLeaderLog(_)
             | ChangeMembershipError::NodeMetadataChanged(_)

@@ -71,10 +71,8 @@ impl<RT: AsyncRuntime> Client<RT> {
         message: Message,
         timeout: Duration,
     ) -> Result<Message, RPCError<Tc<RT>>> {
-        self.outbox
-            .request_with_timeout(self.peer, lane, &message, timeout)
-            .await
-            .map_err(unreachable)
+        let reply = self.outbox.request_with_timeout(self.peer, lane, &message, timeout).await;
+        reply.map_err(unreachable)
     }
 
     async fn request_vote(
@@ -176,7 +174,6 @@ impl<RT: AsyncRuntime> Client<RT> {
     }
 }
 
-/// The chunk of `body` at `offset`, and its checksum.
 fn chunk_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
     let from = usize::try_from(offset).unwrap_or(usize::MAX).min(body.len());
     let data = body.slice(from..body.len().min(from + CHUNK_BYTES));
@@ -184,7 +181,6 @@ fn chunk_at(body: &Bytes, offset: u64) -> (Bytes, u32) {
     (data, sum)
 }
 
-/// The time that `bytes` take at the given rate.
 fn send_duration(bytes: usize, bytes_per_s: u64) -> Duration {
     Duration::from_micros(to_u64(bytes).saturating_mul(1_000_000) / bytes_per_s)
 }
@@ -273,11 +269,8 @@ impl<RT: AsyncRuntime> RaftNetworkV2<Tc<RT>> for Client<RT> {
         request: TransferLeaderRequest<Tc<RT>>,
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Tc<RT>>, RPCError<Tc<RT>>> {
-        let transfer = Transfer {
-            from: *request.from_leader(),
-            to: *request.to_node_id(),
-            last: request.last_log_id().copied(),
-        };
+        let (from, to) = (*request.from_leader(), *request.to_node_id());
+        let transfer = Transfer { from, to, last: request.last_log_id().copied() };
         let message = Message::Transfer(transfer);
         let reply = self.request(Lane::Vote, message, option.hard_ttl()).await?;
         let Message::Transferred(transferred) = reply else {

@@ -23,9 +23,7 @@ use crate::types::{Entry, LogId, StoredMembership, Vote};
 /// The version of the frames that replicas exchange.
 pub const FRAME_VERSION: u16 = 1;
 const HEAD_KEYS: u64 = 5;
-/// Approximate size of a frame without its entries or snapshot data.
 const HEAD_BYTES: usize = 128;
-/// Per-entry overhead in a frame.
 const ENTRY_HEAD_BYTES: usize = 24;
 
 type Written = Result<(), minicbor::encode::Error<Infallible>>;
@@ -45,16 +43,12 @@ mod kind {
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
-    /// Not a Raft frame.
     #[error("malformed frame: {0}")]
     Malformed(#[from] minicbor::decode::Error),
-    /// An unknown kind, or a version from a newer binary.
     #[error("unknown frame kind {kind} version {version}")]
     Unknown { kind: u16, version: u16 },
-    /// Addressed to another group.
     #[error("frame for group {got} was delivered to group {own}")]
     Group { got: GroupId, own: GroupId },
-    /// Contains a record that cannot be decoded.
     #[error("invalid record in frame: {0}")]
     Record(#[from] RecordError),
 }

@@ -24,7 +24,6 @@ type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send
 /// The id of a request that needs no reply. Older binaries reply anyway, which is ignored.
 const NO_REPLY_ID: u64 = 0;
 
-/// The reason that a request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RequestError {
     #[error("not sent: {0}")]
@@ -64,20 +63,18 @@ impl<RT: AsyncRuntime> Default for PeerState<RT> {
     }
 }
 
-/// The requests of one group on one node.
 pub(crate) struct Outbox<RT: AsyncRuntime> {
     group: GroupId,
     send: SendFrame,
     next_id: AtomicU64,
     peers: Mutex<BTreeMap<NodeId, PeerState<RT>>>,
-    /// Whether a read is waiting for replies to confirm leadership.
     read_pending: AtomicBool,
 }
 
 impl<RT: AsyncRuntime> Outbox<RT> {
     /// The caller picks a random `first_id`, which requires a runtime task.
-    pub(crate) fn new<W: Network>(group: GroupId, wire: W, first_id: u64) -> Arc<Self> {
-        let send = Box::new(move |to, lane, frame| wire.send(to, lane, frame));
+    pub(crate) fn new<W: Network>(group: GroupId, network: W, first_id: u64) -> Arc<Self> {
+        let send = Box::new(move |to, lane, frame| network.send(to, lane, frame));
         let next_id = AtomicU64::new(first_id);
         let (peers, read_pending) = (Mutex::default(), AtomicBool::new(false));
         Arc::new(Self { group, send, next_id, peers, read_pending })
@@ -107,7 +104,6 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         Ok(pending)
     }
 
-    /// Sends a request and waits for its reply.
     pub(crate) async fn request_with_timeout(
         self: &Arc<Self>,
         peer: NodeId,
@@ -167,7 +163,6 @@ impl<RT: AsyncRuntime> Outbox<RT> {
         self.with(peer, |peer| peer.connection = Some(Ok(())));
     }
 
-    /// Fails every request to this peer.
     pub(crate) fn peer_gone(&self, peer: NodeId, how: DisconnectReason) {
         self.with(peer, |peer| {
             (peer.connection, peer.gone) = (Some(Err(how)), true);
@@ -182,12 +177,10 @@ impl<RT: AsyncRuntime> Outbox<RT> {
 
     /// Whether the peer is connected and has replied within `max_age`.
     pub(crate) fn answers(&self, peer: NodeId, max_age: Duration) -> bool {
-        self.with(peer, |peer| {
-            !peer.gone && peer.last_reply.is_some_and(|at| at.elapsed() <= max_age)
-        })
+        let is_recent = |at: RT::Instant| at.elapsed() <= max_age;
+        self.with(peer, |peer| !peer.gone && peer.last_reply.is_some_and(is_recent))
     }
 
-    /// Whether the peer disconnected and has not replied since.
     pub(crate) fn is_gone(&self, peer: NodeId) -> bool {
         self.with(peer, |peer| peer.gone)
     }
@@ -206,7 +199,6 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     }
 }
 
-/// A request in flight, which resolves to its reply.
 pub(crate) struct PendingReply<RT: AsyncRuntime> {
     peer: NodeId,
     id: u64,
@@ -218,9 +210,8 @@ impl<RT: AsyncRuntime> Future for PendingReply<RT> {
     type Output = Result<Message, RequestError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        Pin::new(&mut self.receiver)
-            .poll(context)
-            .map(|reply| reply.map_err(|_sender_dropped| RequestError::Gone))
+        let polled = Pin::new(&mut self.receiver).poll(context);
+        polled.map(|reply| reply.map_err(|_sender_dropped| RequestError::Gone))
     }
 }
 
@@ -251,11 +242,8 @@ mod tests {
     fn timeout_is_not_a_disconnect() {
         let absent = [RequestError::NotSent(SendError::Unconnected), RequestError::Gone]
             .map(RequestError::is_disconnected);
-        let silent = [
-            RequestError::Timeout,
-            RequestError::UnexpectedReply,
-            RequestError::NotSent(SendError::Full),
-        ];
+        let full = RequestError::NotSent(SendError::Full);
+        let silent = [RequestError::Timeout, RequestError::UnexpectedReply, full];
         assert_eq!((absent, silent.map(RequestError::is_disconnected)), ([true; 2], [false; 3]));
     }
 

@@ -74,7 +74,6 @@ pub(crate) struct Pipeline<RT: AsyncRuntime, S> {
     truncated: bool,
     /// The oldest request's deadline timer, created lazily.
     timer: Option<Timer<RT>>,
-    /// Whether a request was taken from the input.
     started: bool,
     ended: bool,
 }
@@ -108,7 +107,6 @@ where
         }
     }
 
-    /// Sends requests until the input is empty or the window is full.
     fn fill(&mut self, context: &mut Context<'_>) {
         if let Some((.., retry)) = &mut self.deferred {
             if retry.as_mut().poll(context).is_pending() {
@@ -124,12 +122,9 @@ where
                 Poll::Pending => return,
                 Poll::Ready(None) => self.input = None,
                 Poll::Ready(Some(request)) => {
-                    let append = Append {
-                        vote: request.vote,
-                        prev: request.prev_log_id,
-                        commit: request.leader_commit,
-                        entries: request.entries,
-                    };
+                    let (prev, commit) = (request.prev_log_id, request.leader_commit);
+                    let append =
+                        Append { vote: request.vote, prev, commit, entries: request.entries };
                     self.take(append, context);
                 }
             }
@@ -179,7 +174,6 @@ where
         }
     }
 
-    /// Polls the oldest request for a reply, a loss or a timeout.
     fn poll_oldest(&mut self, context: &mut Context<'_>) -> Poll<AppendResult<RT>> {
         let Some(oldest) = self.sent.front_mut() else { return Poll::Pending };
         if let Poll::Ready(reply) = Pin::new(&mut oldest.pending).poll(context) {
@@ -277,7 +271,6 @@ fn accept<RT: AsyncRuntime>(
     })
 }
 
-/// Converts openraft's response to its wire form.
 pub(crate) fn appended<RT: AsyncRuntime>(response: AppendEntriesResponse<Tc<RT>>) -> Appended {
     match response {
         AppendEntriesResponse::Success => Appended::Whole,
@@ -301,7 +294,6 @@ mod tests {
     use crate::rpc::message::Frame;
     use crate::types::{CommittedLeaderId, Entry, Vote};
 
-    /// Records every frame.
     #[derive(Clone)]
     struct Sink(Arc<Mutex<Vec<Bytes>>>);
 

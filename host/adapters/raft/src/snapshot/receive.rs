@@ -19,7 +19,6 @@ use crate::types::Vote;
 /// rejected its leader's snapshot could never catch up.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 36;
 
-/// The action to take after receiving a chunk.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
     Reply(Received),
@@ -81,10 +80,7 @@ impl SnapshotReceiver {
     /// Resumes a partly received snapshot, or starts a new one.
     fn start(&mut self, from: NodeId, chunk: &Chunk, head: Box<SnapshotHead>) {
         let Chunk { transfer, total, .. } = *chunk;
-        let known = self
-            .0
-            .as_mut()
-            .filter(|incoming| (incoming.transfer, incoming.total) == (transfer, total));
+        let known = self.0.as_mut().filter(|old| (old.transfer, old.total) == (transfer, total));
         match known.map(|incoming| (&mut incoming.from, &mut incoming.stage)) {
             Some((sender, Stage::Receiving { head: old_head, .. })) => {
                 (*sender, *old_head) = (from, head);
@@ -169,11 +165,8 @@ mod tests {
 
     fn head(term: u64) -> Box<SnapshotHead> {
         let membership = StoredMembership::default();
-        Box::new(SnapshotHead {
-            vote: Vote::new_committed(3, 1),
-            last: Some(last(term)),
-            membership,
-        })
+        let vote = Vote::new_committed(3, 1);
+        Box::new(SnapshotHead { vote, last: Some(last(term)), membership })
     }
 
     fn header(whole: &[u8]) -> Chunk {

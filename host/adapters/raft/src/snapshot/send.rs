@@ -60,7 +60,6 @@ impl ActiveSends {
         move || Arc::strong_count(&older) > 1 && self.blocks_new_snapshots()
     }
 
-    /// Sets whether the log is too large to wait for transfers.
     pub(crate) fn set_log_too_large(&self, log_too_large: bool) {
         self.log_too_large.store(log_too_large, Ordering::Relaxed);
     }

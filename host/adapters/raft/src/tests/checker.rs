@@ -10,7 +10,6 @@ use quorate_types::{Digest, EventKind, GroupId, Index, NodeId, Term};
 use crate::observer::Observer;
 use crate::types::locked;
 
-/// Checks invariants across all nodes and incarnations.
 #[derive(Default)]
 pub(super) struct Checker {
     violations: Vec<String>,
@@ -45,7 +44,6 @@ impl Checker {
     }
 }
 
-/// The events observed by one incarnation of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Observed {
     pub(super) applied: Index,
@@ -55,7 +53,6 @@ pub(super) struct Observed {
     pub(super) events: usize,
 }
 
-/// The observer of one incarnation.
 pub(super) struct RecordingObserver<RT: AsyncRuntime> {
     pub(super) node: NodeId,
     pub(super) observed: Mutex<Observed>,

@@ -33,7 +33,6 @@ struct Node<RT: AsyncRuntime> {
     recorder: Option<Arc<RecordingObserver<RT>>>,
 }
 
-/// Options for all nodes.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Settings {
     pub(super) profile: Profile,
@@ -54,7 +53,6 @@ pub(super) struct Cluster<RT: AsyncRuntime> {
     submissions: u64,
     /// Input size of subsequently submitted tasks.
     pub(super) input_bytes: usize,
-    /// Tasks whose submission was acknowledged.
     pub(super) acked: Vec<TaskId>,
 }
 
@@ -67,7 +65,6 @@ impl<RT: AsyncRuntime> Drop for Cluster<RT> {
 }
 
 impl<RT: AsyncRuntime> Cluster<RT> {
-    /// `count` nodes with empty disks, all started.
     pub(super) async fn start(count: u64, seed: u64, settings: Settings) -> Self {
         let (notifier, listener) = RT::Watch::channel(0);
         let node = |id| Node { disk: SlowDisk::new(seed ^ id), raft: None, recorder: None };
@@ -123,11 +120,11 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self
     }
 
-    /// Starts a new incarnation of a node from its disk.
     pub(super) async fn boot(&mut self, id: NodeId) {
         let disk = self.nodes[&id].disk.clone();
         let directory = DirectoryId([u8::try_from(id.0).unwrap(); 16]);
-        let Settings { profile, compaction, faults, log_size, .. } = self.settings.clone();
+        let Settings { profile, compaction, faults, log_size, snapshot_bytes_per_s, .. } =
+            self.settings.clone();
         let (log, _recovered) =
             Log::<RT, _>::open(disk.clone(), LogOptions::new(directory), &faults).await.unwrap();
         let snapshots = Snapshots::open(disk).await.unwrap();
@@ -142,10 +139,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
             compaction,
             faults,
             log_size,
-            snapshot_bytes_per_s: self
-                .settings
-                .snapshot_bytes_per_s
-                .unwrap_or(SNAPSHOT_BYTES_PER_S),
+            snapshot_bytes_per_s: snapshot_bytes_per_s.unwrap_or(SNAPSHOT_BYTES_PER_S),
             ..RaftOptions::new(id, GROUP, self.initial_voters.clone())
         };
         let observer: Arc<RecordingObserver<RT>> = Arc::clone(&recorder);
@@ -171,7 +165,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// Kills a follower; its peers see a timeout.
     pub(super) async fn lose_follower(&mut self) -> NodeId {
         let offline = self.follower().await;
         self.kill(offline, Some(DisconnectReason::Timeout));
@@ -190,7 +183,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.mesh.carried(to, lane)
     }
 
-    /// Shuts a node down gracefully.
     pub(super) async fn stop(&mut self, id: NodeId) {
         self.handle(id).shutdown().await;
         self.kill(id, Some(DisconnectReason::Closed));
@@ -204,7 +196,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// Drops all frames to the node. Its own frames still arrive.
     pub(super) fn drop_inbound(&self, id: NodeId) {
         for other in self.ids() {
             self.mesh.cut(other, id);
@@ -219,7 +210,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.handle(other).peer_gone(one, DisconnectReason::Timeout);
     }
 
-    /// Drops all frames from the node. Frames to it still arrive.
     pub(super) fn drop_outbound(&self, id: NodeId) {
         self.ids().into_iter().for_each(|other| self.mesh.cut(id, other));
     }
@@ -304,7 +294,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         }
     }
 
-    /// Submits tasks with the largest inline input.
     pub(super) async fn submit_large(&mut self, count: usize) {
         let usual = std::mem::replace(&mut self.input_bytes, INLINE_BYTES_MAX);
         self.submit(count).await;
@@ -341,7 +330,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 }
 
-/// The task of a submission's outcome.
 pub(super) fn task_of(outcome: &Outcome) -> TaskId {
     let Outcome::Submitted(tasks) = outcome else {
         panic!("not the outcome of a submission: {outcome:?}");

@@ -24,7 +24,6 @@ on_both_runtimes!(
     large_log_is_compacted_by_size,
 );
 
-/// The time taken to submit `count` tasks sequentially.
 async fn time_of<RT: AsyncRuntime>(cluster: &mut Cluster<RT>, count: usize) -> Duration {
     let since = RT::Instant::now();
     cluster.submit(count).await;

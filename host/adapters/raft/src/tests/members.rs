@@ -70,7 +70,6 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         .await;
     }
 
-    /// Changes the voters while tasks are submitted.
     async fn vote_under_load(&mut self, ids: &[u64]) {
         let leader = self.leader().await;
         let (raft, voters) = (self.handle(leader), set(ids));
@@ -317,12 +316,8 @@ async fn frame_for_another_group_is_dropped<RT: AsyncRuntime>() {
     cluster.settle().await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let before = cluster.status(follower);
-    let append = Append {
-        vote: Vote::new_committed(before.term.0 + 7, leader.0),
-        prev: None,
-        commit: None,
-        entries: Vec::new(),
-    };
+    let vote = Vote::new_committed(before.term.0 + 7, leader.0);
+    let append = Append { vote, prev: None, commit: None, entries: Vec::new() };
     for lane in [Lane::Append, Lane::Vote] {
         let frame = encode(GroupId(GROUP.0 + 1), 1, &Message::Append(append.clone()));
         cluster.handle(follower).deliver(leader, lane, frame).await;

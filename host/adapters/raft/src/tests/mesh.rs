@@ -17,10 +17,8 @@ use crate::types::locked;
 type Notifier<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<u64>;
 type Listener<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<u64>;
 
-/// A lane's capacity in frames.
 const QUEUE_MAX: usize = 256;
 
-/// Loss and delay on the network.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Conditions {
     pub(super) loss_ppm: u32,
@@ -56,7 +54,6 @@ struct MeshState<RT: AsyncRuntime> {
     carried: BTreeMap<(NodeId, Lane), (usize, usize)>,
 }
 
-/// All lanes between all nodes.
 pub(super) struct Mesh<RT: AsyncRuntime>(Arc<Mutex<MeshState<RT>>>);
 
 impl<RT: AsyncRuntime> Clone for Mesh<RT> {
@@ -89,14 +86,12 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         MeshWire { mesh: self.clone(), node, incarnation: port.incarnation }
     }
 
-    /// From now on `node` is reached through `raft`.
     pub(super) fn attach(&self, node: NodeId, raft: Raft<RT, SlowDisk<RT>>) {
         if let Some(port) = locked(&self.0).ports.get_mut(&node) {
             port.raft = Some(raft);
         }
     }
 
-    /// Ends the node's current incarnation.
     pub(super) fn detach(&self, node: NodeId) {
         let raft = {
             let mut state = locked(&self.0);
@@ -109,7 +104,6 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         drop(raft); // Outside the lock: it holds a wire of this mesh.
     }
 
-    /// Frames from `from` to `to` vanish.
     pub(super) fn cut(&self, from: NodeId, to: NodeId) {
         locked(&self.0).cuts.insert((from, to));
     }
@@ -153,11 +147,8 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         if link.queue.len() >= QUEUE_MAX {
             return Err(SendError::Full);
         }
-        link.queue.push_back(Packet {
-            at,
-            incarnations: (from.incarnation, to_incarnation),
-            frame,
-        });
+        let incarnations = (from.incarnation, to_incarnation);
+        link.queue.push_back(Packet { at, incarnations, frame });
         let notifier = link.notifier.clone();
         drop(state);
         notifier.send_if_modified(|version| {
@@ -167,7 +158,6 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         Ok(())
     }
 
-    /// Delivers one lane's frames in order, indefinitely.
     async fn carry(self, key: (NodeId, NodeId, Lane), mut listener: Listener<RT>) {
         let (from, to, lane) = key;
         loop {
@@ -199,7 +189,6 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     }
 }
 
-/// One incarnation's endpoint.
 pub(super) struct MeshWire<RT: AsyncRuntime> {
     mesh: Mesh<RT>,
     node: NodeId,

@@ -193,11 +193,9 @@ async fn send_only_leader_does_not_block_elections<RT: AsyncRuntime>() {
     let since = RT::Instant::now();
     // The leader's heartbeats continue and renew the followers' leases.
     cluster.drop_inbound(send_only);
-    cluster
-        .until("another leader", |c| {
-            c.ids().into_iter().any(|id| id != send_only && c.status(id).is_leader)
-        })
-        .await;
+    let replaced =
+        |c: &Cluster<RT>| c.ids().into_iter().any(|id| id != send_only && c.status(id).is_leader);
+    cluster.until("another leader", replaced).await;
     cluster.submit(5).await;
     let elapsed = RT::Instant::now() - since;
     assert_within::<RT>(elapsed, Duration::from_secs(10));

@@ -103,13 +103,9 @@ async fn fault(cluster: &mut Cluster<SimRuntime>, rng: &mut Rng, voters: u64) {
     let minority = usize::try_from((voters - 1) / 2).unwrap();
     match rng.below(6) {
         0 | 1 if dead.len() < minority => {
-            let how = [
-                None,
-                Some(DisconnectReason::Refused),
-                Some(DisconnectReason::Timeout),
-                Some(DisconnectReason::Closed),
-            ];
-            let gone = how[usize::try_from(rng.below(4)).unwrap()];
+            use DisconnectReason::{Closed, Refused, Timeout};
+            let reasons = [None, Some(Refused), Some(Timeout), Some(Closed)];
+            let gone = reasons[usize::try_from(rng.below(4)).unwrap()];
             if let Some(victim) = pick(&live, rng) {
                 cluster.kill(victim, gone);
             }

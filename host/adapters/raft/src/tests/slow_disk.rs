@@ -14,7 +14,6 @@ use quorate_types::{Disk, DiskFile, OpenMode};
 
 use crate::types::locked;
 
-/// Generates random sync latencies.
 struct SyncLatency {
     rng: Rng,
     longest_us: u64,
@@ -43,11 +42,8 @@ pub(super) struct SlowFile<RT> {
 impl<RT> SlowDisk<RT> {
     /// Syncs are instantaneous by default.
     pub(super) fn new(seed: u64) -> Self {
-        let latency = Arc::new(Mutex::new(SyncLatency {
-            rng: Rng::new(seed),
-            longest_us: 0,
-            stalled: false,
-        }));
+        let latency = SyncLatency { rng: Rng::new(seed), longest_us: 0, stalled: false };
+        let latency = Arc::new(Mutex::new(latency));
         Self { disk: MemoryDisk::new(), latency, runtime: PhantomData }
     }
 
@@ -55,7 +51,6 @@ impl<RT> SlowDisk<RT> {
         locked(&self.latency).longest_us = u64::try_from(longest.as_micros()).unwrap();
     }
 
-    /// While `stalled`, new syncs block.
     pub(super) fn set_stalled(&self, stalled: bool) {
         locked(&self.latency).stalled = stalled;
     }

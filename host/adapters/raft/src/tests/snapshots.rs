@@ -114,9 +114,8 @@ fn snapshot_upto_triggers_only_when_needed() {
             cluster.submit(1).await;
             cluster.settle().await;
             let applied = cluster.applied(node);
-            cluster
-                .handle(node)
-                .snapshot_upto(Index(applied.0.saturating_add_signed(from_applied)));
+            let index = Index(applied.0.saturating_add_signed(from_applied));
+            cluster.handle(node).snapshot_upto(index);
             SimRuntime::sleep(Duration::from_secs(1)).await;
             assert_eq!(cluster.status(node).snapshot == applied, is_taken, "{from_applied}");
         }

@@ -81,7 +81,6 @@ fn id(index: u64) -> LogId {
     LogId::new(CommittedLeaderId::new(1), index)
 }
 
-/// One append per index, each with a command of `bytes` bytes.
 fn appends(indices: Range<u64>, bytes: usize) -> impl Stream<Item = Request> + Unpin {
     stream::iter(indices.map(move |index| AppendEntriesRequest {
         vote: Vote::new_committed(1, 1),

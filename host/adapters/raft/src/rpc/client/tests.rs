@@ -22,7 +22,6 @@ struct MockPeer(Arc<Mutex<MockState>>);
 struct MockState {
     outbox: Option<Arc<Outbox<SimRuntime>>>,
     answers: Vec<Received>,
-    /// Errors for the next sends.
     send_errors: Vec<SendError>,
     /// The offset and length of each chunk.
     chunks: Vec<(u64, usize)>,
@@ -49,7 +48,6 @@ impl Network for MockPeer {
 }
 
 impl MockPeer {
-    /// A peer with these scripted replies, and a client for it.
     fn answering(answers: &[Received]) -> (Self, Client<SimRuntime>) {
         let peer = Self::default();
         let outbox = Outbox::new(GroupId(0), peer.clone(), 1);

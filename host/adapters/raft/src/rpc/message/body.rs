@@ -130,11 +130,8 @@ pub(super) struct ReceivedBody {
 }
 
 pub(super) fn write_append(append: &Append, encoder: &mut Encoder<&mut Vec<u8>>) -> Written {
-    let payloads: Vec<(LogIdBody, Bytes)> = append
-        .entries
-        .iter()
-        .map(|entry| (LogIdBody::from(&entry.log_id), record::encode_payload(&entry.payload)))
-        .collect();
+    let encode = |entry: &Entry| ((&entry.log_id).into(), record::encode_payload(&entry.payload));
+    let payloads: Vec<(LogIdBody, Bytes)> = append.entries.iter().map(encode).collect();
     let body = AppendBody {
         vote: (&append.vote).into(),
         prev: append.prev.as_ref().map(Into::into),
@@ -177,20 +174,12 @@ pub(super) fn write_chunk(chunk: &Chunk, encoder: &mut Encoder<&mut Vec<u8>>) ->
 
 pub(super) fn read_chunk(frame: &Bytes, body: ChunkBody<'_>) -> Result<Chunk, FrameError> {
     let head = body.head.map(|head| {
-        Ok::<_, RecordError>(Box::new(SnapshotHead {
-            vote: head.vote.into(),
-            last: head.last.map(Into::into),
-            membership: record::decode_membership(head.membership)?,
-        }))
+        let (vote, last) = (head.vote.into(), head.last.map(Into::into));
+        let membership = record::decode_membership(head.membership)?;
+        Ok::<_, RecordError>(Box::new(SnapshotHead { vote, last, membership }))
     });
-    Ok(Chunk {
-        transfer: body.transfer,
-        offset: body.offset,
-        total: body.total,
-        head: head.transpose()?,
-        data: frame.slice_ref(body.data),
-        sum: body.sum,
-    })
+    let ChunkBody { transfer, offset, total, data, sum, .. } = body;
+    Ok(Chunk { transfer, offset, total, head: head.transpose()?, data: frame.slice_ref(data), sum })
 }
 
 fn no_such_result(kind: u16) -> FrameError {
@@ -224,11 +213,8 @@ impl TryFrom<AppendedBody> for Appended {
 
 impl From<&Ballot> for BallotBody {
     fn from(ballot: &Ballot) -> Self {
-        Self {
-            vote: (&ballot.vote).into(),
-            last: ballot.last.as_ref().map(Into::into),
-            transfer: ballot.transfer,
-        }
+        let last = ballot.last.as_ref().map(Into::into);
+        Self { vote: (&ballot.vote).into(), last, transfer: ballot.transfer }
     }
 }
 
@@ -240,11 +226,8 @@ impl From<BallotBody> for Ballot {
 
 impl From<&Voted> for VotedBody {
     fn from(voted: &Voted) -> Self {
-        Self {
-            vote: (&voted.vote).into(),
-            granted: voted.granted,
-            last: voted.last.as_ref().map(Into::into),
-        }
+        let last = voted.last.as_ref().map(Into::into);
+        Self { vote: (&voted.vote).into(), granted: voted.granted, last }
     }
 }
 
@@ -256,11 +239,8 @@ impl From<VotedBody> for Voted {
 
 impl From<&Transfer> for TransferBody {
     fn from(transfer: &Transfer) -> Self {
-        Self {
-            from: (&transfer.from).into(),
-            to: transfer.to,
-            last: transfer.last.as_ref().map(Into::into),
-        }
+        let last = transfer.last.as_ref().map(Into::into);
+        Self { from: (&transfer.from).into(), to: transfer.to, last }
     }
 }
 
@@ -274,12 +254,10 @@ impl From<&Transferred> for TransferredBody {
     fn from(transferred: &Transferred) -> Self {
         match transferred {
             Transferred::Accepted => Self { result: 0, votes: None, expected: None, actual: None },
-            Transferred::VoteChanged { expected, actual } => Self {
-                result: 1,
-                votes: Some((expected.into(), actual.into())),
-                expected: None,
-                actual: None,
-            },
+            Transferred::VoteChanged { expected, actual } => {
+                let votes = Some((expected.into(), actual.into()));
+                Self { result: 1, votes, expected: None, actual: None }
+            }
             Transferred::NotFlushed { expected, actual } => Self {
                 result: 2,
                 votes: None,
