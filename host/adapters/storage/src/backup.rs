@@ -158,7 +158,6 @@ pub enum BackupError {
     },
 }
 
-/// Computes the checksum of the frame with sequence number `number`.
 fn checksum(number: u64, header: &[u8], payload: &[u8]) -> u32 {
     let mut sum = crc32fast::Hasher::new();
     sum.update(&number.to_le_bytes());

@@ -1,5 +1,4 @@
-//! A content-addressed blob store. A blob's path is its SHA-256 in hex: `blobs/ab/abcd…` (64
-//! digits).
+//! A content-addressed blob store. A blob's path is its SHA-256 in 64 hex digits: `blobs/ab/abcd…`.
 //!
 //! `put` returns once the content and its directory entry are durable. `get` verifies the digest,
 //! so bit rot is detected on read and never served; another `put`, with a peer's copy, repairs it.

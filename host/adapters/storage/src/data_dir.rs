@@ -162,18 +162,18 @@ impl DataDir {
     }
 
     /// Durably records the generation of the cluster that this node joins. It can be set only once.
-    pub async fn set_generation<D: Disk>(disk: &D, era: Generation) -> Result<(), DataDirError> {
+    pub async fn set_generation<D: Disk>(disk: &D, wanted: Generation) -> Result<(), DataDirError> {
         let Some(found) = Self::read(disk).await? else {
             return Err(DataDirError::Corrupt { reason: "the file is missing" });
         };
         match found.generation {
-            Some(known) if known == era => Ok(()),
+            Some(known) if known == wanted => Ok(()),
             Some(known) => {
-                let (found, wanted) = (known.to_string(), era.to_string());
+                let (found, wanted) = (known.to_string(), wanted.to_string());
                 Err(DataDirError::Foreign { what: "generation", found, wanted })
             }
             None => {
-                let text = write(&Identity { generation: Some(era), ..found });
+                let text = write(&Identity { generation: Some(wanted), ..found });
                 Ok(write_atomic(disk, TEMPORARY, ("", FILE), [text.into()]).await?)
             }
         }
@@ -204,14 +204,14 @@ fn same(found: &Identity, wanted: &Identity) -> Result<(), DataDirError> {
 }
 
 fn write(identity: &Identity) -> String {
-    let Identity { cluster, node, peer, directory, generation: era } = identity;
-    let era = match era {
+    let Identity { cluster, node, peer, directory, generation } = identity;
+    let line = match generation {
         Some(Generation::FIRST) => String::new(),
-        Some(era) => format!("era {era}\n"),
+        Some(generation) => format!("era {generation}\n"),
         None => "era -\n".to_owned(),
     };
     let lines = format!(
-        "format {FORMAT}\ncluster {cluster}\nnode {node}\npeer {peer}\ndirectory {directory}\n{era}"
+        "format {FORMAT}\ncluster {cluster}\nnode {node}\npeer {peer}\ndirectory {directory}\n{line}"
     );
     with_checksum(lines)
 }
@@ -234,18 +234,12 @@ fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
     let node = value("node")?.parse().map_err(|_source| bad("invalid node ID"))?;
     let directory = directory_id(&value("directory")?);
     let directory = directory.ok_or_else(|| bad("the directory ID is not 32 hex digits"))?;
-    let era = match lines.lines().find_map(|line| line.strip_prefix("era ")) {
+    let generation = match lines.lines().find_map(|line| line.strip_prefix("era ")) {
         None => Some(Generation::FIRST),
         Some("-") => None,
-        Some(era) => Some(era.parse().map_err(|_source| bad("invalid generation"))?),
+        Some(text) => Some(text.parse().map_err(|_source| bad("invalid generation"))?),
     };
-    Ok(Identity {
-        cluster: value("cluster")?,
-        node,
-        peer: value("peer")?,
-        directory,
-        generation: era,
-    })
+    Ok(Identity { cluster: value("cluster")?, node, peer: value("peer")?, directory, generation })
 }
 
 pub(crate) fn directory_id(text: &str) -> Option<DirectoryId> {
@@ -295,7 +289,7 @@ mod tests {
     #[test]
     fn generation_is_set_once_and_persisted() {
         let disk = MemoryDisk::new();
-        let era = Generation::FIRST.next(7);
+        let generation = Generation::FIRST.next(7);
         let block = |learn| SimRuntime::with_seed(1).block_on(learn);
         open(&disk, Identity { generation: None, ..identity() }).expect("an empty directory");
         let read = |disk: &MemoryDisk| {
@@ -303,11 +297,12 @@ mod tests {
             found.expect("exists").generation
         };
         assert_eq!(read(&disk), None);
-        block(DataDir::set_generation(&disk, era)).expect("stored");
+        block(DataDir::set_generation(&disk, generation)).expect("stored");
         let disk = disk.crash();
-        assert_eq!(read(&disk), Some(era));
-        block(DataDir::set_generation(&disk, era)).expect("idempotent");
-        let other = SimRuntime::with_seed(1).block_on(DataDir::set_generation(&disk, era.next(1)));
+        assert_eq!(read(&disk), Some(generation));
+        block(DataDir::set_generation(&disk, generation)).expect("idempotent");
+        let other =
+            SimRuntime::with_seed(1).block_on(DataDir::set_generation(&disk, generation.next(1)));
         assert!(
             matches!(other, Err(DataDirError::Foreign { what: "generation", .. })),
             "{other:?}"

@@ -1,5 +1,4 @@
-//! The error for a failed disk call. Each of this crate's disk-backed error enums has a variant for
-//! it.
+//! The error for a failed disk call, which each of this crate's disk-backed error enums wraps.
 
 use std::io;
 
@@ -34,7 +33,6 @@ pub fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Returns a `map_err` closure that adds the operation and path.
 pub(crate) fn failed(operation: &'static str, file: &str) -> impl FnOnce(io::Error) -> DiskError {
     let file = file.to_owned();
     move |source| DiskError { operation, file, source }

@@ -382,7 +382,6 @@ fn undo(bytes: &mut Vec<u8>, change: &Change) {
     put(bytes, change.offset, &change.old);
 }
 
-/// Splits a change at sector boundaries.
 fn sectors(change: &Change) -> impl Iterator<Item = (usize, &[u8])> {
     let mut at = change.offset;
     let mut rest: &[u8] = &change.new;

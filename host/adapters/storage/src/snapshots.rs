@@ -207,8 +207,8 @@ impl<D: Disk> Snapshots<D> {
         let mut found = Vec::new();
         for (group, index) in newest {
             match self.latest(group).await {
-                Err(damage @ SnapshotError::Corrupt { .. }) => {
-                    found.push(CorruptSnapshot { group, index, error: damage })
+                Err(error @ SnapshotError::Corrupt { .. }) => {
+                    found.push(CorruptSnapshot { group, index, error })
                 }
                 other => drop(other?),
             }
@@ -382,7 +382,6 @@ fn u64_at(bytes: &[u8], at: usize) -> u64 {
     bytes[at..].first_chunk().map_or(0, |chunk| u64::from_le_bytes(*chunk))
 }
 
-/// Reads a file in order, many blocks at a time.
 struct BlockReader<'a, F> {
     file: &'a F,
     path: &'a str,

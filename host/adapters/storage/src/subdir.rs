@@ -4,7 +4,6 @@ use std::io;
 
 use quorate_types::{Disk, OpenMode};
 
-/// A disk that prefixes every path with `folder`.
 #[derive(Clone)]
 pub(crate) struct Subdir<D> {
     disk: D,

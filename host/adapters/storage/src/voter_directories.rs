@@ -245,10 +245,8 @@ mod tests {
             let node = NodeId(2);
             directories.check_and_record(node, FIRST).await.expect("written");
             let syncs = disk.syncs();
-            directories
-                .check_and_record(node, VoterClaim { position: 500, ..FIRST })
-                .await
-                .expect("in memory");
+            let advanced = VoterClaim { position: 500, ..FIRST };
+            directories.check_and_record(node, advanced).await.expect("in memory");
             assert_eq!(disk.syncs(), syncs, "a position alone costs no sync");
             let next = VoterClaim { boot_count: 4, boot_id: 8, position: 400, ..FIRST };
             assert_eq!(directories.check(node, &next), ClaimVerdict::Stale);

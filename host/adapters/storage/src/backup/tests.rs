@@ -24,7 +24,6 @@ fn group(number: u32, content: &Bytes) -> BackupGroup {
     BackupGroup { group: GroupId(number), index: Index(40), term: Term(2), digest, bytes }
 }
 
-/// Encodes a backup of these groups and blobs, plus one absent blob.
 fn written(groups: &[Bytes], blobs: &[Bytes]) -> Vec<u8> {
     let (mut writer, first) = BackupWriter::start(&header());
     let mut file = first.to_vec();

@@ -1,5 +1,4 @@
-//! Counters that the writer task updates and metrics read. Relaxed ordering suffices, because they
-//! synchronise nothing.
+//! Counters that the writer updates. Only metrics read them, so relaxed ordering suffices.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -42,7 +41,6 @@ impl Counters {
         self.batch_operations_max.fetch_max(operations, Ordering::Relaxed);
     }
 
-    /// Publishes the segment writer's totals.
     pub(super) fn written(&self, syncs: u64, bytes: u64) {
         self.syncs.store(syncs, Ordering::Relaxed);
         self.bytes.store(bytes, Ordering::Relaxed);

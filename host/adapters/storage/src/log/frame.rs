@@ -56,9 +56,7 @@ use crate::data_dir::DirectoryId;
 
 /// The log format version, stored in each segment's first frame.
 pub(super) const FORMAT: u32 = 2;
-/// Bytes of a frame before its body.
 pub(super) const HEADER_BYTES: usize = 40;
-/// Frames start at multiples of this.
 pub(super) const ALIGN: usize = 8;
 pub(super) const SEGMENT_FRAME_BYTES: usize = HEADER_BYTES + SEGMENT_BODY_BYTES;
 
@@ -122,7 +120,6 @@ pub(super) struct FrameHeader {
 }
 
 impl FrameHeader {
-    /// Creates a group's header without an index or term.
     pub(super) const fn of_group(kind: Kind, group: GroupId) -> Self {
         Self { kind, group, index: Index(0), term: Term(0) }
     }
@@ -142,7 +139,6 @@ pub(super) struct Frame<'a> {
     pub(super) end: usize,
 }
 
-/// The reason why no frame could be read at an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FrameError {
     /// No valid header of this segment: the bytes are blank, stale or corrupt.
@@ -153,12 +149,10 @@ pub(super) enum FrameError {
     Unknown { kind: u8, version: u8 },
 }
 
-/// The encoded size of a frame with `body` bytes of body.
 pub(super) const fn framed_bytes(body: usize) -> usize {
     (HEADER_BYTES + body).next_multiple_of(ALIGN)
 }
 
-/// Writes and reads the frames of one segment.
 #[derive(Clone, Debug)]
 pub(super) struct Framing {
     start: Hasher,
@@ -184,7 +178,6 @@ impl Framing {
         sum.finalize()
     }
 
-    /// Computes the checksum of a header at offset `at`.
     fn header_checksum(&self, at: usize, bytes: &[u8]) -> u32 {
         let mut sum = self.start.clone();
         if at > 0 {
@@ -221,7 +214,6 @@ impl Framing {
         out.put_bytes(0, framed_bytes(body.len()) - HEADER_BYTES - body.len());
     }
 
-    /// Decodes and verifies the frame at offset `at`.
     pub(super) fn read<'a>(&self, segment: &'a [u8], at: usize) -> Result<Frame<'a>, FrameError> {
         let header = segment.get(at..).and_then(<[u8]>::first_chunk::<HEADER_BYTES>);
         let header = header.ok_or(FrameError::Unreadable)?;
@@ -248,7 +240,6 @@ impl Framing {
     }
 }
 
-/// The body of a segment's first frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentBody {
     pub(super) format: u32,
@@ -282,7 +273,6 @@ impl SegmentBody {
     }
 }
 
-/// Reads the format version from the body of a segment's first frame.
 pub(super) fn format_of(body: &[u8]) -> u32 {
     if body.len() < 4 { 0 } else { u32_at(body, 0) }
 }

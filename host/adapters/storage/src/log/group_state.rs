@@ -51,7 +51,6 @@ impl<P: Copy> GroupState<P> {
         self.entries.len()
     }
 
-    /// The longest of all live bodies, bytes.
     pub(super) fn largest_body(&self) -> usize {
         let entries = self.entries.iter().map(|(record, _)| record.payload.len());
         let marks = [self.vote(), self.committed()].into_iter().flatten().map(Bytes::len);
@@ -65,7 +64,6 @@ impl<P: Copy> GroupState<P> {
         (purged, vote, self.committed.as_ref().map(|(_, location)| *location))
     }
 
-    /// Whether an entry at `index` may be appended next.
     pub(super) fn follows(&self, index: Index) -> bool {
         match (self.entries.back(), self.purged) {
             (Some((last, _)), _) => index.0 == last.index.0 + 1,
@@ -93,7 +91,6 @@ impl<P: Copy> GroupState<P> {
         self.entries.push_back((record, location));
     }
 
-    /// Updates the location of a relocated entry.
     pub(super) fn set_location(&mut self, index: Index, location: P) {
         let rank = self.rank(index);
         if let Some((record, at)) = self.entries.get_mut(rank) {
@@ -135,7 +132,6 @@ impl<P: Copy> GroupState<P> {
         self.entries.pop_back();
     }
 
-    /// Copies the state with each location mapped through `to`.
     pub(super) fn map<Q: Copy>(&self, to: impl Fn(P) -> Q) -> GroupState<Q> {
         GroupState {
             entries: self.entries.iter().map(|(record, at)| (record.clone(), to(*at))).collect(),

@@ -80,10 +80,8 @@ impl LogReport {
     /// A group's live entries, in order.
     pub fn records(&self, group: GroupId) -> Vec<Record> {
         let everything = Index(0)..Index(u64::MAX);
-        self.live
-            .get(&group)
-            .map(|state: &GroupState<u64>| state.read(&everything))
-            .unwrap_or_default()
+        let state: Option<&GroupState<u64>> = self.live.get(&group);
+        state.map(|state| state.read(&everything)).unwrap_or_default()
     }
 }
 

@@ -62,7 +62,6 @@ pub(super) struct Pending {
 pub(super) enum NextStep {
     /// Write these, then each group's newest committed mark.
     Batch(Vec<Pending>, BTreeMap<GroupId, Bytes>),
-    /// Sleep until woken.
     Nothing,
     /// Write these marks and the close marker, then exit.
     Close(BTreeMap<GroupId, Bytes>),

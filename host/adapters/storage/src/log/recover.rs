@@ -21,7 +21,6 @@ use super::writer::LiveGroups;
 use super::{LogOptions, OpenError};
 use crate::disk_error::{DiskError, failed};
 
-/// A recovered log, ready for writing.
 pub(super) struct RecoveredLog<F> {
     pub(super) live: LiveGroups,
     /// The lowest live segment.
@@ -29,9 +28,7 @@ pub(super) struct RecoveredLog<F> {
     /// The active segment and its end offset, or `None` if nothing was ever written.
     pub(super) active: Option<(Active<F>, u32)>,
     pub(super) free: Vec<String>,
-    /// Bytes of the last write that were dropped.
     pub(super) torn_bytes: u64,
-    /// Whether the log was closed cleanly.
     pub(super) sealed: bool,
 }
 
@@ -49,19 +46,16 @@ pub(super) struct Segment<F> {
 /// The first frame of each written segment, or the error from reading it.
 type SegmentHeaders = BTreeMap<u64, Result<SegmentBody, OpenError>>;
 
-/// The result of a read-only scan of the log.
 pub(super) struct Scan<F> {
     pub(super) live: LiveGroups,
     pub(super) first: u64,
     /// The last written segment, if anything was ever written.
     last: Option<(u64, Segment<F>)>,
-    /// Segments without live data.
     dead: Vec<u64>,
     pub(super) sealed: bool,
 }
 
 impl<F> Scan<F> {
-    /// Bytes that a torn write left readable past the end of the log.
     pub(super) fn torn_bytes(&self) -> u64 {
         let torn = self.last.as_ref().map_or(0, |(_, segment)| segment.readable_to - segment.end);
         u64::from(to_u32(torn))
@@ -89,7 +83,6 @@ pub(super) async fn scan<D: Disk>(
     Ok(Scan { live, first, last, dead, sealed })
 }
 
-/// Scans the log and prepares it for writing.
 pub(super) async fn recover<D: Disk>(
     disk: &D,
     options: &LogOptions,
@@ -139,11 +132,10 @@ async fn read_headers<D: Disk>(
                     Some(found) => Err(OpenError::Misplaced { file: path, found }),
                     // The file was activated but never written, or its first write was torn.
                     None if number == newest && is_unwritten => continue,
-                    None => Err(corrupt(
-                        &path,
-                        0,
-                        "the first frame is corrupt or belongs to another data directory",
-                    )),
+                    None => {
+                        let why = "the first frame is corrupt or belongs to another data directory";
+                        Err(corrupt(&path, 0, why))
+                    }
                 }
             }
         };

@@ -54,12 +54,10 @@ impl Replay {
         self.released
     }
 
-    /// Whether the latest frame is a close marker.
     pub(super) fn sealed(&self) -> bool {
         self.sealed
     }
 
-    /// Applies the next frame, which comes from segment `number`.
     pub(super) fn apply(&mut self, frame: &Frame<'_>, number: u64) {
         let (index, term) = (frame.header.index, frame.header.term);
         let group = frame.header.group;

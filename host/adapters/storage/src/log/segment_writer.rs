@@ -14,7 +14,6 @@ use super::space::RETRY_AFTER;
 use crate::data_dir::DirectoryId;
 use crate::disk_error::{DiskError, failed, is_full};
 
-/// The longest body that a segment of this size holds.
 pub(super) fn body_bytes_max(segment_bytes: u32) -> usize {
     let capacity = to_usize(segment_bytes).saturating_sub(SEGMENT_FRAME_BYTES);
     (capacity / ALIGN * ALIGN).saturating_sub(HEADER_BYTES)
@@ -29,7 +28,6 @@ pub(super) fn to_u32(bytes: usize) -> u32 {
     u32::try_from(bytes).unwrap_or(u32::MAX)
 }
 
-/// Writes frames in order.
 pub(super) struct SegmentWriter<RT: AsyncRuntime, D: Disk> {
     segments: Segments<RT, D>,
     directory: DirectoryId,
@@ -44,31 +42,22 @@ pub(super) struct SegmentWriter<RT: AsyncRuntime, D: Disk> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> SegmentWriter<RT, D> {
-    /// Resumes at offset `end` of the active segment. Offset 0 starts a new segment.
-    pub(super) fn new(segments: Segments<RT, D>, directory: DirectoryId, end: u32) -> Self {
+    /// Resumes at offset `start` of the active segment. Offset 0 starts a new segment.
+    pub(super) fn new(segments: Segments<RT, D>, directory: DirectoryId, start: u32) -> Self {
         let framing = Framing::new(directory, segments.active().number);
         let buffer = BytesMut::new();
-        let mut output = Self {
-            segments,
-            directory,
-            framing,
-            buffer,
-            start: end,
-            rolled: false,
-            syncs: 0,
-            bytes: 0,
-        };
-        if end == 0 {
-            output.start_segment(0);
+        let mut writer =
+            Self { segments, directory, framing, buffer, start, rolled: false, syncs: 0, bytes: 0 };
+        if start == 0 {
+            writer.start_segment(0);
         }
-        output
+        writer
     }
 
     pub(super) fn segments(&self) -> &Segments<RT, D> {
         &self.segments
     }
 
-    /// Whether a new segment was started since the last call.
     pub(super) fn take_rolled(&mut self) -> bool {
         std::mem::take(&mut self.rolled)
     }

@@ -52,7 +52,6 @@ async fn fill_spare<D: Disk>(disk: D, size: u32) -> Result<(), DiskError> {
     disk.sync_dir(DIR).await.map_err(failed("sync", DIR))
 }
 
-/// The segment that is being written.
 pub(super) struct Active<F> {
     pub(super) file: F,
     pub(super) number: u64,
@@ -91,7 +90,6 @@ impl<RT: AsyncRuntime> Allocation<RT> {
     }
 }
 
-/// All segments of a log.
 pub(super) struct Segments<RT: AsyncRuntime, D: Disk> {
     disk: D,
     size: u32,
@@ -105,7 +103,6 @@ pub(super) struct Segments<RT: AsyncRuntime, D: Disk> {
 }
 
 impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
-    /// Allocates the first segment of a new log.
     pub(super) async fn create(
         disk: D,
         size: u32,
@@ -117,7 +114,6 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         Ok(Self::resume(disk, size, (first, active), Vec::new(), space))
     }
 
-    /// Continues with the segments of a recovered log.
     pub(super) fn resume(
         disk: D,
         size: u32,
@@ -137,7 +133,6 @@ impl<RT: AsyncRuntime, D: Disk> Segments<RT, D> {
         self.first
     }
 
-    /// The length of new segments, bytes.
     pub(super) fn size(&self) -> u32 {
         self.size
     }

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use super::segment_writer::to_usize;
 
-/// Interval between attempts to allocate the spare.
 pub(super) const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// Bytes reserved for votes and marks on a full disk: tens of thousands of them at 16 MiB.
@@ -31,12 +30,8 @@ pub(super) struct Space {
 impl Space {
     pub(super) fn new(segment_bytes: u32) -> Self {
         let left = AtomicU64::new(u64::from(segment_bytes));
-        Self {
-            segment_bytes,
-            full: AtomicBool::new(false),
-            left,
-            abandoned: AtomicBool::new(false),
-        }
+        let (full, abandoned) = (AtomicBool::new(false), AtomicBool::new(false));
+        Self { segment_bytes, full, left, abandoned }
     }
 
     /// Whether allocating the spare has failed for lack of space.

@@ -1,5 +1,4 @@
-//! Fixtures for the log's tests, which use an in-memory disk and, by default, the deterministic
-//! runtime.
+//! Fixtures for the log's tests: an in-memory disk and, by default, the deterministic runtime.
 
 mod faults;
 mod full;
@@ -53,7 +52,6 @@ fn record(index: u64, term: u64, text: &str) -> Record {
     Record { index: Index(index), term: Term(term), payload }
 }
 
-/// Submits an operation and waits for its completion.
 async fn complete<RT: AsyncRuntime>(
     submit: impl FnOnce(Done) -> Result<(), SubmitError>,
 ) -> Result<(), Arc<LogError>> {
@@ -63,7 +61,6 @@ async fn complete<RT: AsyncRuntime>(
     receiver.await.expect("completed")
 }
 
-/// Appends one record and waits until it is durable.
 async fn append(log: &SimLog, group: GroupId, record: Record) {
     complete::<SimRuntime>(|done| log.append(group, vec![record], done)).await.expect("durable");
 }

@@ -81,7 +81,6 @@ fn oversized_blob_is_rejected_before_reading() {
     assert!(large.to_string().contains("exceeds the size limit"), "{large}");
 }
 
-/// A reader that returns its bytes and then fails.
 struct Failing<'a>(&'a [u8]);
 
 impl Read for Failing<'_> {

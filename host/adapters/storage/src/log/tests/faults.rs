@@ -2,7 +2,6 @@
 
 use super::*;
 
-/// Crashes `disk` at the moment when the operation is acknowledged.
 fn crash_on_ack(disk: &MemoryDisk) -> (Arc<Mutex<Option<MemoryDisk>>>, Done) {
     let crashed = Arc::new(Mutex::new(None));
     let (disk, slot) = (disk.clone(), Arc::clone(&crashed));

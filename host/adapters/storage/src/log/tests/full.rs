@@ -43,9 +43,8 @@ fn full_disk_rejects_appends_accepts_votes_and_recovers() {
             vote(&log, A, "a vote on a full disk").await;
         }
         log.save_committed(A, Bytes::from_static(b"mark")).expect("accepted");
-        complete::<SimRuntime>(|done| log.truncate_after(A, Index(last - 1), done))
-            .await
-            .expect("done");
+        let truncate = complete::<SimRuntime>(|done| log.truncate_after(A, Index(last - 1), done));
+        truncate.await.expect("done");
 
         disk.free_up();
         log.wait_for_capacity(&[record(last, 2, "after")]).await;
@@ -66,15 +65,12 @@ fn full_disk_recycles_purged_segments() {
         disk.fill_after(100_000);
         let last = append_until_refused(&log).await;
         assert!(log.is_full());
-        complete::<SimRuntime>(|done| log.purge_upto(A, Index(last - 1), Term(1), done))
-            .await
-            .expect("done");
+        let purge =
+            complete::<SimRuntime>(|done| log.purge_upto(A, Index(last - 1), Term(1), done));
+        purge.await.expect("done");
         let next = record(last + 1, 1, "after");
-        let wait = SimRuntime::timeout(
-            Duration::from_secs(5),
-            log.wait_for_capacity(std::slice::from_ref(&next)),
-        );
-        wait.await.expect("recycling frees space");
+        let capacity = log.wait_for_capacity(std::slice::from_ref(&next));
+        SimRuntime::timeout(Duration::from_secs(5), capacity).await.expect("recycling frees space");
         append(&log, A, next).await;
         assert!(!log.is_full());
         assert_eq!(indices(&reopen(&disk.crash()).await, A), [last, last + 1]);
@@ -91,9 +87,8 @@ fn relocation_preserves_vote_reserve_on_full_disk() {
         }
         disk.fill_after(100_000);
         let last = append_until_refused(&log).await;
-        complete::<SimRuntime>(|done| log.purge_upto(A, Index(last), Term(1), done))
-            .await
-            .expect("done");
+        let purge = complete::<SimRuntime>(|done| log.purge_upto(A, Index(last), Term(1), done));
+        purge.await.expect("done");
         for _ in 0..50 {
             let voting = SimRuntime::timeout(Duration::from_secs(1), vote(&log, A, "a vote"));
             voting.await.expect("the vote fits the reserve");
@@ -112,11 +107,8 @@ fn large_append_waits_for_capacity() {
         disk.fill_after(1_000);
         let last = append_until_refused(&log).await;
         let next = record(last + 1, 1, &"x".repeat(4_000));
-        let waited = SimRuntime::timeout(
-            Duration::from_secs(5),
-            log.wait_for_capacity(std::slice::from_ref(&next)),
-        )
-        .await;
+        let capacity = log.wait_for_capacity(std::slice::from_ref(&next));
+        let waited = SimRuntime::timeout(Duration::from_secs(5), capacity).await;
         assert!(waited.is_err(), "the record does not fit");
         disk.free_up();
         log.wait_for_capacity(std::slice::from_ref(&next)).await;

@@ -51,9 +51,8 @@ fn inspect_reports_segment_contents() {
 
         let log = open(&disk).await;
         assert_eq!(log.groups(), [A]);
-        complete::<SimRuntime>(|done| log.purge_upto(A, Index(100), Term(1), done))
-            .await
-            .expect("done");
+        let purge = complete::<SimRuntime>(|done| log.purge_upto(A, Index(100), Term(1), done));
+        purge.await.expect("done");
         let states = |found: &LogReport| -> Vec<_> {
             found.segments.iter().map(|segment| segment.state).collect()
         };

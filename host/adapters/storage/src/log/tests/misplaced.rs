@@ -26,7 +26,6 @@ async fn reopen(disk: &MemoryDisk) -> Result<SimLog, OpenError> {
     Ok(open_with(disk, SEGMENT_BYTES, &Faults::none()).await?.0)
 }
 
-/// Returns the end offset of a segment's frames.
 fn end_of(disk: &MemoryDisk, path: &str) -> usize {
     let number = number_of(path.strip_prefix("log/").unwrap_or(path)).expect("a segment");
     let framing = super::frame::Framing::new(DirectoryId([0x1d; 16]), number);
@@ -59,9 +58,8 @@ async fn history() -> History {
         history.states.push(state(&log));
         if index % 40 == 0 {
             let mark = Index(index - 15);
-            complete::<SimRuntime>(|done| log.purge_upto(A, mark, Term(1), done))
-                .await
-                .expect("durable");
+            let purge = complete::<SimRuntime>(|done| log.purge_upto(A, mark, Term(1), done));
+            purge.await.expect("durable");
             history.states.push(state(&log));
         }
         if index % 10 == 0 {
@@ -80,20 +78,9 @@ thread_local! {
 
 #[derive(Clone, Debug)]
 enum DiskFault {
-    /// A block is overwritten with another block.
-    Copy {
-        from: (usize, usize),
-        to: (usize, usize),
-    },
-    Swap {
-        one: (usize, usize),
-        other: (usize, usize),
-    },
-    /// A block reverts to an earlier content.
-    Revert {
-        block: (usize, usize),
-        age: usize,
-    },
+    Copy { from: (usize, usize), to: (usize, usize) },
+    Swap { one: (usize, usize), other: (usize, usize) },
+    Revert { block: (usize, usize), age: usize },
 }
 
 fn fault() -> impl Strategy<Value = DiskFault> {
@@ -109,7 +96,6 @@ fn fault() -> impl Strategy<Value = DiskFault> {
     ]
 }
 
-/// Resolves a block of `size` bytes to its file and offset.
 fn locate(disk: &MemoryDisk, (file, block): (usize, usize), size: usize) -> (String, usize) {
     let paths = disk.paths();
     let path = paths[file % paths.len()].clone();

@@ -81,7 +81,6 @@ struct Model {
     log: SimLog,
     /// Every state since the last start, one per record.
     states: Vec<State>,
-    /// Index of the latest acknowledged state.
     acknowledged: Arc<AtomicUsize>,
     /// A counter that makes each body unique.
     stamp: u64,

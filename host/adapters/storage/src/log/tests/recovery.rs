@@ -240,9 +240,8 @@ fn truncation_and_later_appends_survive_crash() {
         let log = open(&disk).await;
         let tail = log.read(A, Index(3)..Index(9));
         assert_eq!(tail, [record(3, 1, "old"), record(4, 2, "new")]);
-        complete::<SimRuntime>(|done| log.truncate_after(A, Index(0), done))
-            .await
-            .expect("durable");
+        let truncate = complete::<SimRuntime>(|done| log.truncate_after(A, Index(0), done));
+        truncate.await.expect("durable");
         let log = open(&disk.crash()).await;
         assert_eq!((log.last(A), indices(&log, A).len()), (None, 0));
     });

@@ -133,9 +133,8 @@ fn truncation_survives_release_of_its_segment() {
             .expect("accepted");
         // This frees all segments at once. The file with the truncated entries is kept for
         // recycling, and the file with the truncation is deleted as surplus.
-        complete::<SimRuntime>(|done| log.purge_upto(B, Index(13), Term(1), done))
-            .await
-            .expect("durable");
+        let purge = complete::<SimRuntime>(|done| log.purge_upto(B, Index(13), Term(1), done));
+        purge.await.expect("durable");
         assert!(disk.paths().contains(&path_of(1)), "{:?}", disk.paths());
         assert!(!disk.paths().contains(&path_of(3)), "{:?}", disk.paths());
         let opened = open_with::<SimRuntime>(&disk.kill(), 1024, &Faults::none()).await;

@@ -85,9 +85,8 @@ fn rewritten_log_opens_and_frees_corrupt_segments() {
         for index in 211..=600 {
             append(&log, A, record(index, 4, BODY)).await;
         }
-        complete::<SimRuntime>(|done| log.purge_upto(A, Index(590), Term(4), done))
-            .await
-            .expect("done");
+        let purge = complete::<SimRuntime>(|done| log.purge_upto(A, Index(590), Term(4), done));
+        purge.await.expect("done");
         for _ in 0..200 {
             vote(&log, B, "segments go round over what was damaged").await;
         }
@@ -136,11 +135,8 @@ fn partly_moved_rewrite_does_not_open() {
             disk.paths().into_iter().rfind(|path| path.ends_with(".wal")).expect("several");
         let done = disk.fork();
         rewrite(&salvage_of(&done, error).await, &done).await.expect("written");
-        let added: Vec<String> = done
-            .paths()
-            .into_iter()
-            .filter(|path| path.starts_with("log/") && disk.bytes(path).is_none())
-            .collect();
+        let is_added = |path: &String| path.starts_with("log/") && disk.bytes(path).is_none();
+        let added: Vec<String> = done.paths().into_iter().filter(is_added).collect();
         assert!(added.len() > 2, "{added:?}");
         for missing in 1..added.len() {
             let half = done.fork();
@@ -164,20 +160,16 @@ fn salvage_rejects_invalid_contents_and_other_errors() {
     sim(async {
         let (disk, error) = corrupt_log().await;
         let salvage = salvage_of(&disk, error).await;
-        let gap = GroupContents {
-            records: vec![record(5, 1, "x"), record(7, 1, "y")],
-            ..GroupContents::default()
-        };
+        let records = vec![record(5, 1, "x"), record(7, 1, "y")];
+        let gap = GroupContents { records, ..GroupContents::default() };
         let overlapping = GroupContents {
             purged: Some((Index(9), Term(1))),
             records: vec![record(9, 1, "x")],
             ..GroupContents::default()
         };
         let zeroth = GroupContents { records: vec![record(0, 1, "x")], ..GroupContents::default() };
-        let large = GroupContents {
-            records: vec![record(1, 1, &"x".repeat(5_000))],
-            ..GroupContents::default()
-        };
+        let records = vec![record(1, 1, &"x".repeat(5_000))];
+        let large = GroupContents { records, ..GroupContents::default() };
         // A log without a purge mark may start at any positive index.
         let wrong = [
             (gap, "entry 7"),
