@@ -1,5 +1,5 @@
 //! Measures two transports on loopback: round trips a second at 1 and 64 in flight,
-//! bulk, votes beside bulk, and the time from a peer's SIGKILL to `PeerGone(Refused)`.
+//! bulk, votes beside bulk, and the time from a peer's SIGKILL to `PeerDown(Refused)`.
 //!
 //! `cargo run --release -p quorate-transport --example roundtrip`
 
@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_transport::{PeerAddress, Transport, TransportOptions, peer_id_of};
-use quorate_types::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, NodeId};
+use quorate_types::DisconnectReason::{Closed, Refused, Timeout};
+use quorate_types::{Inbox, Lane, Network, NetworkEvent, NodeId};
 
 const LOCAL: NodeId = NodeId(1);
 const REMOTE: NodeId = NodeId(2);
@@ -47,7 +48,6 @@ impl Inbox for Echo {
     }
 }
 
-/// Hands every event to the measuring thread.
 struct ChannelInbox(mpsc::Sender<(Instant, NetworkEvent)>);
 
 impl Inbox for ChannelInbox {
@@ -125,7 +125,6 @@ impl LocalNode {
     }
 }
 
-/// Spawns a child process that runs n2 until it is killed.
 fn spawn_remote() -> Child {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .arg("there")
@@ -159,14 +158,11 @@ fn kills(local: &LocalNode) {
         remote.kill().unwrap();
         loop {
             match local.next() {
-                (at, NetworkEvent::PeerDown(_, DisconnectReason::Refused)) => {
+                (at, NetworkEvent::PeerDown(_, Refused)) => {
                     refused.push(at - killed);
                     break;
                 }
-                (
-                    _,
-                    NetworkEvent::PeerDown(_, DisconnectReason::Closed | DisconnectReason::Timeout),
-                ) => others += 1,
+                (_, NetworkEvent::PeerDown(_, Closed | Timeout)) => others += 1,
                 (_, event @ (NetworkEvent::Frame { .. } | NetworkEvent::PeerUp(_))) => {
                     panic!("{event:?}")
                 }
@@ -203,6 +199,6 @@ fn main() {
     });
     remote.kill().unwrap();
     remote.wait().unwrap();
-    while !matches!(local.next().1, NetworkEvent::PeerDown(_, DisconnectReason::Refused)) {}
+    while !matches!(local.next().1, NetworkEvent::PeerDown(_, Refused)) {}
     kills(&local);
 }

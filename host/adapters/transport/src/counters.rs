@@ -1,5 +1,4 @@
-//! Traffic and error counters, summed over all peers. Only metrics read them, so relaxed ordering
-//! suffices.
+//! Traffic and error counters over all peers. Only metrics read them, so relaxed ordering suffices.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -110,7 +109,6 @@ impl LaneCounters {
     }
 }
 
-/// A counter that is not tied to a lane.
 #[derive(Default)]
 pub(crate) struct Counter(AtomicU64);
 

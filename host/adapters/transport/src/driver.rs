@@ -25,7 +25,6 @@ use crate::swarm::behaviour::{Denial, LaneEvent};
 use crate::swarm::handler::LaneChange;
 use crate::swarm::{Behaviour, BehaviourEvent};
 
-/// Timeout for closing connections at shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A connection that is neither closed nor abandoned.
@@ -76,7 +75,6 @@ impl Driver {
         }
     }
 
-    /// Closes every connection gracefully.
     pub(crate) async fn close(mut self) {
         let peers: Vec<PeerId> = self.swarm.connected_peers().copied().collect();
         for peer in peers {
@@ -172,14 +170,9 @@ impl Driver {
 
     fn on_established(&mut self, peer: PeerId, connection: ConnectionId, dialled: bool) {
         let Some(node) = self.members.node_of(&peer) else { return };
-        let open = OpenConnection {
-            node,
-            peer,
-            closed: None,
-            last_received: LastReceived::new(),
-            pings_failed: 0,
-            dialled,
-        };
+        let last_received = LastReceived::new();
+        let open =
+            OpenConnection { node, peer, closed: None, last_received, pings_failed: 0, dialled };
         self.open.insert(connection, open);
         if self.members.decides(node) {
             self.choose(connection);
@@ -190,12 +183,9 @@ impl Driver {
     fn choose(&mut self, connection: ConnectionId) {
         let Some(mut open) = self.open.remove(&connection) else { return };
         let node = open.node;
-        let older: Vec<ConnectionId> = self
-            .open
-            .iter()
-            .filter(|(_, other)| other.node == node && other.closed.is_some())
-            .map(|(id, _)| *id)
-            .collect();
+        let is_older = |other: &OpenConnection| other.node == node && other.closed.is_some();
+        let older: Vec<ConnectionId> =
+            self.open.iter().filter(|(_, other)| is_older(other)).map(|(id, _)| *id).collect();
         for id in older {
             self.abandon(id, CloseCause::Replaced);
         }
@@ -269,8 +259,7 @@ impl Driver {
         self.swarm.close_connection(connection);
     }
 
-    /// Counts a failed ping only if no frame arrived either, because pings queue behind bulk
-    /// traffic.
+    /// Counts a failed ping only if no frame arrived either: pings queue behind bulk traffic.
     fn on_ping(&mut self, event: ping::Event) {
         let Some(open) = self.open.get_mut(&event.connection) else { return };
         match event.result {
@@ -342,16 +331,12 @@ fn is_duplicate(error: &DialError) -> bool {
 
 fn explain(error: &DialError) -> String {
     match error {
-        DialError::WrongPeerId { obtained, address } => {
-            format!(
-                "{address} has another peer id, {obtained}; correct its entry in the list of members"
-            )
-        }
-        DialError::LocalPeerId { address } => {
-            format!(
-                "{address} is this node's own address; correct its entry in the list of members"
-            )
-        }
+        DialError::WrongPeerId { obtained, address } => format!(
+            "{address} has another peer id, {obtained}; correct its entry in the list of members"
+        ),
+        DialError::LocalPeerId { address } => format!(
+            "{address} is this node's own address; correct its entry in the list of members"
+        ),
         DialError::Transport(attempts) => attempts
             .iter()
             .map(|(address, error)| format!("{address}: {}", root_cause(error)))

@@ -1,5 +1,4 @@
-//! The member list that decides which peers may connect. Validated at startup and replaceable
-//! later.
+//! The member list that decides which peers may connect: validated at startup, replaceable later.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +10,6 @@ use quorate_types::NodeId;
 
 use crate::options::{PeerAddress, StartError, TransportOptions};
 
-/// The key pair of this seed.
 #[expect(clippy::expect_used, reason = "every 32 bytes are an ed25519 seed")]
 pub(crate) fn keypair_of(seed: &[u8; 32]) -> Keypair {
     let mut seed = *seed;
@@ -33,7 +31,6 @@ fn ed25519_peer(text: &str) -> Result<PeerId, String> {
     Ok(peer)
 }
 
-/// Another node of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) node: NodeId,
@@ -133,7 +130,6 @@ impl Members {
         self.own < node
     }
 
-    /// A copy of the current table.
     pub(crate) fn now(&self) -> Table {
         self.table().clone()
     }
@@ -153,10 +149,8 @@ mod tests {
 
     fn options(peers: &[(u64, String)]) -> TransportOptions {
         let address = SocketAddr::from(([127, 0, 0, 1], 7000));
-        let peers = peers
-            .iter()
-            .map(|(node, id)| (NodeId(*node), PeerAddress { peer_id: id.clone(), address }))
-            .collect();
+        let entry = |id: &String| PeerAddress { peer_id: id.clone(), address };
+        let peers = peers.iter().map(|(node, id)| (NodeId(*node), entry(id))).collect();
         TransportOptions::new([1; 32], NodeId(1), address, peers)
     }
 

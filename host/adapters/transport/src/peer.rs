@@ -40,13 +40,11 @@ pub(crate) enum Command {
     Close { connection: ConnectionId, cause: CloseCause },
 }
 
-/// Whether a peer task should keep running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RunState {
     Running,
     /// This node is shutting down; queued frames are still sent.
     Leaving,
-    /// The peer was removed from the member list.
     Removed,
 }
 
@@ -71,13 +69,11 @@ pub(crate) struct PeerTask<I> {
     pub(crate) run_state: watch::Receiver<RunState>,
     /// The reported loss may still turn out to be a dead process.
     pub(crate) may_be_dead: bool,
-    /// The last event sent to the inbox was `PeerUp`.
     pub(crate) reported_up: bool,
     pub(crate) session: Option<Session<I>>,
 }
 
 impl<I: Inbox> PeerTask<I> {
-    /// Runs until this node shuts down or the peer is removed.
     pub(crate) async fn run(mut self) {
         let mut run_state = self.run_state.clone();
         tokio::select! {
@@ -100,13 +96,9 @@ impl<I: Inbox> PeerTask<I> {
     async fn reconnect_loop(&mut self) {
         loop {
             let connected = self.connect().await;
-            let session = Session::new(
-                connected,
-                self.member.node,
-                self.queues.clone(),
-                self.counters.clone(),
-                self.inbox.clone(),
-            );
+            let (queues, counters) = (self.queues.clone(), self.counters.clone());
+            let session =
+                Session::new(connected, self.member.node, queues, counters, self.inbox.clone());
             let cause = self.serve(session).await;
             self.on_disconnect(cause).await;
         }
@@ -172,7 +164,6 @@ impl<I: Inbox> PeerTask<I> {
         self.commands.send(command).await.ok();
     }
 
-    /// Serves the connection until it ends, and returns why it did.
     async fn serve(&mut self, session: Session<I>) -> CloseCause {
         let connection = session.connection;
         let opened_by = session.since + self.timeouts.handshake;
@@ -192,8 +183,7 @@ impl<I: Inbox> PeerTask<I> {
                         on_lane(session, change)
                     }
                     Some(PeerEvent::Lane { .. } | PeerEvent::DialFailed(_)) => None,
-                    // Unexpected: the swarm task closes the old one first, and that branch has
-                    // priority.
+                    // Unexpected: the swarm task closes the old one first, which has priority.
                     Some(PeerEvent::Connected(_)) | None => {
                         Some(CloseCause::Unusable("unexpected second connection".to_owned()))
                     }

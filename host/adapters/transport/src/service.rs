@@ -39,7 +39,6 @@ const LISTEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Every peer's queues; replaced as a whole when the list changes.
 pub(crate) type AllQueues = BTreeMap<NodeId, Arc<PeerQueues>>;
 
-/// A peer's status before its first connection.
 pub(crate) fn first_status(member: &Member) -> PeerStatus {
     PeerStatus {
         node: member.node,
@@ -51,7 +50,6 @@ pub(crate) fn first_status(member: &Member) -> PeerStatus {
     }
 }
 
-/// The state owned by the transport's thread.
 pub(crate) struct Service {
     pub(crate) options: TransportOptions,
     pub(crate) members: Arc<Members>,
@@ -108,23 +106,13 @@ impl Service {
         mut stop: mpsc::Receiver<()>,
     ) {
         let (commands, on_commands) = mpsc::channel(COMMANDS_MAX);
-        let mut driver = Driver::new(
-            swarm,
-            self.members.clone(),
-            on_commands,
-            self.counters.clone(),
-            self.statuses.clone(),
-            &self.options,
-        );
+        let Self { members, counters, statuses, options, .. } = &self;
+        let (members, counters, statuses) = (members.clone(), counters.clone(), statuses.clone());
+        let mut driver = Driver::new(swarm, members, on_commands, counters, statuses, options);
         let mut listed = self.listed.clone();
         let rng = Rng::new(entropy());
-        let mut tasks = PeerTasks {
-            service: self,
-            inbox: Arc::new(inbox),
-            commands,
-            rng,
-            running: BTreeMap::new(),
-        };
+        let inbox = Arc::new(inbox);
+        let mut tasks = PeerTasks { service: self, inbox, commands, rng, running: BTreeMap::new() };
         for member in tasks.service.members.now().iter() {
             tasks.start(&mut driver, *member);
         }
@@ -148,7 +136,6 @@ impl Service {
     }
 }
 
-/// The running peer tasks, and the parts needed to start one.
 struct PeerTasks<I> {
     service: Service,
     inbox: Arc<I>,
@@ -179,6 +166,7 @@ impl<I: Inbox> PeerTasks<I> {
         let dials_first = options.node < member.node;
         let (first, max) = (options.redial_first, options.redial_max);
         let (run_state, run_state_rx) = watch::channel(RunState::Running);
+        let (handshake, probe) = (options.handshake_timeout, options.probe_timeout);
         let task = PeerTask {
             member,
             events,
@@ -188,11 +176,7 @@ impl<I: Inbox> PeerTasks<I> {
             inbox: self.inbox.clone(),
             statuses: statuses.clone(),
             backoff: Backoff::new(first, max, dials_first, self.rng.fork()),
-            timeouts: Timeouts {
-                handshake: options.handshake_timeout,
-                probe: options.probe_timeout,
-                steady: max,
-            },
+            timeouts: Timeouts { handshake, probe, steady: max },
             run_state: run_state_rx,
             may_be_dead: false,
             reported_up: false,

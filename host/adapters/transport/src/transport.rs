@@ -58,9 +58,8 @@ impl Transport {
                 on_stopped.send(true).ok();
             })
             .map_err(|source| StartError::Setup { what, source })?;
-        let local_addr = started
-            .recv()
-            .map_err(|gone| StartError::Setup { what, source: io::Error::other(gone) })??;
+        let started = started.recv().map_err(io::Error::other);
+        let local_addr = started.map_err(|source| StartError::Setup { what, source })??;
         Ok(handle.finish(local_addr, Some(thread)))
     }
 
@@ -81,15 +80,13 @@ impl Transport {
             on_stopped.send(true).ok();
         }));
         let what = "the transport's task";
-        let local_addr = started
-            .await
-            .map_err(|gone| StartError::Setup { what, source: io::Error::other(gone) })??;
+        let started = started.await.map_err(io::Error::other);
+        let local_addr = started.map_err(|source| StartError::Setup { what, source })??;
         Ok(handle.finish(local_addr, None))
     }
 
     /// Replaces the member list, which may include this node, without waiting. Removed peers are
-    /// disconnected and rejected, new peers are dialled, and a peer with a new address is
-    /// redialled.
+    /// disconnected and rejected, new ones are dialled, and those with a new address are redialled.
     pub fn set_peers(&self, listed: BTreeMap<NodeId, PeerAddress>) {
         self.0.listed.send_if_modified(|now| {
             let changed = *now != listed;
@@ -154,21 +151,12 @@ impl PendingHandle {
     fn finish(self, local_addr: SocketAddr, thread: Option<JoinHandle<()>>) -> Transport {
         let Self { queues, counters, listed, peers, peer_id, stop, stopped } = self;
         let thread = Mutex::new(thread);
-        Transport(Arc::new(Inner {
-            queues,
-            counters,
-            listed,
-            peers,
-            local_addr,
-            peer_id,
-            stop,
-            stopped,
-            thread,
-        }))
+        let inner =
+            Inner { queues, counters, listed, peers, local_addr, peer_id, stop, stopped, thread };
+        Transport(Arc::new(inner))
     }
 }
 
-/// The handle, and the service's ends of the shutdown channels.
 struct Wiring {
     handle: PendingHandle,
     on_stop: mpsc::Receiver<()>,
@@ -188,16 +176,9 @@ fn parts(options: TransportOptions) -> Result<(Service, Wiring), StartError> {
     let peer_id = keypair_of(&options.key).public().to_peer_id().to_string();
     let (stop, on_stop) = mpsc::channel(1);
     let (on_stopped, stopped) = watch::channel(false);
-    let handle = PendingHandle {
-        queues: queues.clone(),
-        counters: counters.clone(),
-        listed,
-        peers,
-        peer_id,
-        stop,
-        stopped,
-    };
     let service = Service { options, members, queues, counters, statuses, listed: on_listed };
+    let (queues, counters) = (service.queues.clone(), service.counters.clone());
+    let handle = PendingHandle { queues, counters, listed, peers, peer_id, stop, stopped };
     Ok((service, Wiring { handle, on_stop, on_stopped }))
 }
 

@@ -8,8 +8,7 @@ use quorate_types::rng::Rng;
 pub(crate) struct Backoff {
     first: Duration,
     max: Duration,
-    /// The lower node of a pair dials at once and the higher after one delay, so dials rarely
-    /// cross.
+    /// The lower node of a pair dials at once and the higher after a delay, so dials rarely cross.
     dials_first: bool,
     failures: u32,
     rng: Rng,
@@ -35,7 +34,6 @@ impl Backoff {
         half + Duration::from_nanos(self.rng.below(spread))
     }
 
-    /// Resets the delay after a stable connection.
     pub(crate) fn reset(&mut self) {
         self.failures = 0;
     }

@@ -17,7 +17,6 @@ const CLOSE_MARKER: u32 = u32::MAX;
 /// idle lanes cost 112 KiB.
 const SEGMENT_BYTES: usize = 16 << 10;
 
-/// An error that ends a stream of frames.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FrameError {
     #[error("frame length {bytes} exceeds the limit of {FRAME_BYTES_MAX} bytes")]
@@ -97,7 +96,6 @@ impl<S: AsyncWrite + Unpin> FrameWriter<S> {
         self.stream.flush().await
     }
 
-    /// Writes the close marker and closes the stream.
     pub(crate) async fn close(mut self) -> io::Result<()> {
         self.stream.write_all(&CLOSE_MARKER.to_be_bytes()).await?;
         self.stream.close().await

@@ -15,7 +15,6 @@ const SETTLE_WAITS_MS: [u64; 5] = [1, 2, 4, 8, 16];
 pub(crate) enum Probe {
     /// The connection was accepted, at least by the operating system.
     Listening,
-    /// No process listens at the address.
     Refused,
     /// The probe timed out, or the address is unreachable.
     NoAnswer,
@@ -29,8 +28,7 @@ pub(crate) async fn probe(address: SocketAddr, limit: Duration) -> Probe {
     }
 }
 
-/// Detects a TCP self-connect, which happens if the outgoing socket is given the unused target
-/// port.
+/// Detects a TCP self-connect, where the outgoing socket is given the unused target port.
 fn from_stream(stream: &TcpStream) -> Probe {
     match (stream.local_addr(), stream.peer_addr()) {
         (Ok(ours), Ok(theirs)) if ours == theirs => Probe::Refused,

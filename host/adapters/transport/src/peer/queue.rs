@@ -24,7 +24,6 @@ enum QueueMode {
     Draining,
 }
 
-/// The writer's next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
     Write,
@@ -121,7 +120,6 @@ impl LaneQueue {
     }
 }
 
-/// All lanes' queues to one peer.
 pub(crate) struct PeerQueues([LaneQueue; Lane::ALL.len()]);
 
 impl PeerQueues {

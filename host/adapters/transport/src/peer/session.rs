@@ -23,12 +23,10 @@ use crate::peer::queue::{Next, PeerQueues};
 /// breaking them is disconnected and redialled with backoff.
 const REOPENS_MAX: u32 = 16;
 
-/// Timeout for sending a peer its queued frames at shutdown.
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(250);
 
 const LANES: usize = Lane::ALL.len();
 
-/// The reason that a connection ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CloseCause {
     /// The connection broke, or the peer closed it.
@@ -61,21 +59,18 @@ impl LastReceived {
         self.millis.store(millis, Ordering::Relaxed);
     }
 
-    /// How long the peer has been silent on all lanes.
     pub(crate) fn silence(&self) -> Duration {
         let last_received = Duration::from_millis(self.millis.load(Ordering::Relaxed));
         self.start.elapsed().saturating_sub(last_received)
     }
 }
 
-/// A connection that the swarm established.
 pub(crate) struct Connected {
     pub(crate) connection: ConnectionId,
     pub(crate) closed: oneshot::Receiver<CloseCause>,
     pub(crate) last_received: Arc<LastReceived>,
 }
 
-/// The reason that a lane's task ended.
 #[derive(Debug)]
 pub(crate) enum LaneExit {
     /// The outbound stream broke and must be reopened.
@@ -84,11 +79,9 @@ pub(crate) enum LaneExit {
     Read,
     /// The peer is shutting down gracefully.
     CloseMarker,
-    /// The peer broke the framing.
     Malformed(String),
 }
 
-/// State shared by all lane tasks.
 struct Shared<I> {
     node: NodeId,
     queues: Arc<PeerQueues>,
@@ -140,7 +133,6 @@ impl<I: Inbox> Session<I> {
         }
     }
 
-    /// All lanes of both directions are open.
     pub(crate) fn is_complete(&self) -> bool {
         self.writers.iter().chain(&self.readers).all(Option::is_some)
     }

@@ -23,7 +23,6 @@ use quorate_types::{Lane, NodeId};
 use crate::members::Members;
 use crate::swarm::handler::{LaneChange, LaneHandler, Reopen};
 
-/// The reason for rejecting a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Denial {
     #[error("the peer id is not on the list of members")]
@@ -32,7 +31,6 @@ pub(crate) enum Denial {
     Duplicate,
 }
 
-/// A lane change, with its peer and connection.
 #[derive(Debug)]
 pub(crate) struct LaneEvent {
     pub(crate) node: NodeId,

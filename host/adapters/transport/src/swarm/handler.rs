@@ -30,7 +30,6 @@ pub(crate) enum LaneChange {
     Accepted(Lane, Stream),
     /// The peer did not accept an outbound lane.
     Failed(Lane, String),
-    /// The peer violated the lane handshake.
     Malformed(String),
 }
 

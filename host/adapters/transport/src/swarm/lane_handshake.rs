@@ -39,7 +39,6 @@ pub(crate) enum HandshakeError {
     Broken(#[from] io::Error),
 }
 
-/// The opener's side.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenLane(pub(crate) Lane);
 
@@ -79,7 +78,6 @@ async fn open<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// The acceptor's side.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AcceptLane;
 
@@ -126,7 +124,6 @@ mod tests {
 
     use super::*;
 
-    /// A stream with scripted input that records its output.
     struct MockStream {
         input: &'static [u8],
         output: Vec<u8>,

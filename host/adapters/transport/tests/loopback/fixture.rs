@@ -64,7 +64,6 @@ impl Cluster {
     }
 }
 
-/// An inbox that can be made to hold back one lane.
 struct ChannelInbox {
     events: mpsc::UnboundedSender<NetworkEvent>,
     held: watch::Receiver<Option<Lane>>,
@@ -134,17 +133,13 @@ impl Node {
         self.transport.send(NodeId(to), lane, frame.into())
     }
 
-    /// Waits until the peers' status satisfies `what`.
     pub(crate) async fn wait_for_status(&self, what: impl FnMut(&Peers) -> bool) {
         let mut peers = self.transport.watch_peers();
-        timeout(TIMEOUT, peers.wait_for(what))
-            .await
-            .expect("the status comes")
-            .expect("the node runs");
+        let status = timeout(TIMEOUT, peers.wait_for(what)).await;
+        status.expect("the status comes").expect("the node runs");
     }
 }
 
-/// Starts two nodes and waits until they are connected.
 pub(crate) async fn pair(cluster: &Cluster) -> (Node, Node) {
     let (mut one, mut two) = (cluster.start(1), cluster.start(2));
     one.up(2).await;
