@@ -1,7 +1,6 @@
 //! The HTTP API: `/v1` in JSON, with server-sent events and `problem+json` errors, over any
-//! [`NodeService`](quorate_types::Door). This crate validates and translates requests, and makes no
-//! decisions about tasks, agents or policies. `routes` has the endpoints; `server` has what they
-//! share.
+//! [`NodeService`](quorate_types::NodeService). This crate validates and translates requests, and
+//! decides nothing about tasks, agents or policies. `routes` has the endpoints, `server` the rest.
 //!
 //! A request is checked, in order, against the host allow-list (which blocks DNS rebinding), the
 //! bearer token (compared by digest in constant time; `/healthz` and `/readyz` need none) and its

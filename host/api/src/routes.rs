@@ -36,7 +36,6 @@ use crate::server::error::{ApiError, ApiResult};
 use crate::server::middleware::{HEALTH_PATH, READY_PATH, is_trusted, middleware};
 use crate::server::state::Shared;
 
-/// A row of `GET /v1`.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Route {
     method: &'static str,
@@ -270,7 +269,6 @@ async fn no_method() -> ApiError {
     ))
 }
 
-/// Builds the router, wrapped in the middleware.
 pub(crate) fn router(api: Shared) -> Router {
     Router::new()
         .route("/v1", get(document))

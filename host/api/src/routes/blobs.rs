@@ -18,7 +18,6 @@ use crate::server::{Api, ApiError, ApiResult, Context, Segment, Shared, body, st
 /// A blob is fsynced on two nodes; the largest takes seconds.
 const DEADLINE_MS_DEFAULT: u64 = 60_000;
 
-/// Stores a body of at most `limit` bytes.
 pub(crate) async fn store(
     api: &Api,
     ctx: Context,
@@ -36,8 +35,7 @@ pub(crate) async fn store(
     Ok(Stored { sha256, size })
 }
 
-/// Checks that a referenced blob exists, here or on a peer, so that an acknowledged record never
-/// waits for a missing blob.
+/// Checks that a blob exists here or on a peer, so no acknowledged record waits for a missing one.
 pub(crate) async fn check_exists(
     api: &Api,
     what: &str,

@@ -29,7 +29,6 @@ use crate::server::{
     state::checked_deadline, state::timed_out,
 };
 
-/// The agent that replied, the policy epoch and the number of attempts.
 type Routing = (AgentId, PolicyEpoch, u32);
 
 pub(crate) async fn call(
@@ -68,7 +67,6 @@ pub(crate) async fn call(
     if streamed { Ok(stream_of(source, first)) } else { buffered(source, first).await }
 }
 
-/// The events of a call, bounded by its deadline.
 struct Events {
     source: Box<dyn Source<Result<CallEvent, RequestError>>>,
     until: Instant,

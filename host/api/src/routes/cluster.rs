@@ -76,14 +76,8 @@ pub(crate) async fn apply(
         params.only(&[])?;
         resolve(&api, ctx, json_body(&api, &headers, body).await?).await?
     } else {
-        upload(
-            &api,
-            ctx,
-            &params.only(&["name", "force", "allow_slow", "plan", "config"])?,
-            &headers,
-            body,
-        )
-        .await?
+        let params = params.only(&["name", "force", "allow_slow", "plan", "config"])?;
+        upload(&api, ctx, &params, &headers, body).await?
     };
     let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
     let request = Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config };
@@ -101,10 +95,10 @@ pub(crate) async fn control_rollout(
     ctx: Context,
     params: Params,
 ) -> ApiResult {
-    let Path((slot, steer)) = path.map_err(|bad| {
+    let Path((slot, action)) = path.map_err(|bad| {
         ApiError::invalid(format!("invalid path: {bad}"), "encode the path as UTF-8")
     })?;
-    let steer = match steer.as_str() {
+    let action = match action.as_str() {
         "promote" => RolloutAction::Promote,
         "keep" => RolloutAction::Keep,
         "rollback" => RolloutAction::RollBack,
@@ -115,12 +109,10 @@ pub(crate) async fn control_rollout(
         }
     };
     let epoch = params.only(&["epoch"])?.one("epoch")?.ok_or_else(|| {
-        ApiError::invalid(
-            "missing query parameter `epoch`",
-            "pass ?epoch= with the version's epoch from GET /v1/policies",
-        )
+        let next = "pass ?epoch= with the version's epoch from GET /v1/policies";
+        ApiError::invalid("missing query parameter `epoch`", next)
     })?;
-    let request = Request::ControlRollout { slot, epoch, action: steer };
+    let request = Request::ControlRollout { slot, epoch, action };
     let Reply::Done = api.request(request, ctx.deadline_or(APPLY_MS_DEFAULT)).await? else {
         return Err(ApiError::unexpected("Done"));
     };
@@ -178,7 +170,6 @@ async fn resolve(api: &Api, ctx: Context, body: ApplyPolicy) -> Result<Resolved,
     }
 }
 
-/// Stores a component uploaded as the request body.
 async fn upload(
     api: &Api,
     ctx: Context,
@@ -187,10 +178,8 @@ async fn upload(
     body: Body,
 ) -> Result<Resolved, ApiError> {
     let name = params.one("name")?.ok_or_else(|| {
-        ApiError::invalid(
-            "missing query parameter `name`",
-            "pass ?name=, or send JSON as application/json",
-        )
+        let next = "pass ?name=, or send JSON as application/json";
+        ApiError::invalid("missing query parameter `name`", next)
     })?;
     let force = params.one("force")?.unwrap_or(false);
     let allow_slow = params.one("allow_slow")?.unwrap_or(false);

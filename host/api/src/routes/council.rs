@@ -109,7 +109,7 @@ pub(crate) async fn reconfigure(
 ) -> ApiResult {
     let amend: ReconfigureRequest = json_body(&api, &headers, body).await?;
     let change = cbor::decode::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
-    let is_new = change.is_ok_and(|amendment| matches!(amendment.change, Change::Pin(_)));
+    let is_new = change.is_ok_and(|decoded| matches!(decoded.change, Change::Pin(_)));
     if is_new && fetch!(Node, api, ctx, Request::NodeStatus).feature_level < FEATURE_LEVEL {
         let why = "feature level too low: older members could not follow this decision; upgrade all \
          nodes, then run: quorate cluster feature-level raise";
@@ -164,7 +164,6 @@ pub(crate) async fn watch(
     let last = last_event_id(&headers).and_then(|id| id.parse().ok());
     let after = match last.or(params.one("after")?) {
         Some(after) => after,
-        // Start at the current height.
         None => {
             let request = CouncilRequest::Status;
             decided!(Status, api, request, DEADLINE_MS_DEFAULT).height
@@ -193,12 +192,9 @@ async fn step(watcher: Option<Watcher>) -> Step {
             let sent = SseEvent::default().id(id.to_string()).event("decided").json_data(&decided);
             return Some((sent, Some(watcher)));
         }
-        let request = CouncilRequest::Decisions {
-            after: watcher.after,
-            topic: watcher.topic.clone(),
-            limit: LIMIT_DEFAULT,
-            wait_ms: WATCH_MS,
-        };
+        let (after, topic) = (watcher.after, watcher.topic.clone());
+        let request =
+            CouncilRequest::Decisions { after, topic, limit: LIMIT_DEFAULT, wait_ms: WATCH_MS };
         let answer = tokio::select! {
             answer = watcher.api.node.council(request, 2 * WATCH_MS) => answer,
             () = watcher.closing.wait() => return None,

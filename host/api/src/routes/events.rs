@@ -14,10 +14,8 @@ use crate::server::{ApiError, ApiResult, Params, Shared};
 
 fn revision(text: &str) -> Result<EventRevision, ApiError> {
     text.parse().map_err(|_not_one: ParseIdError| {
-        ApiError::invalid(
-            format!("invalid revision `{text}`"),
-            "pass an event id unchanged, or omit it to watch from now",
-        )
+        let next = "pass an event id unchanged, or omit it to watch from now";
+        ApiError::invalid(format!("invalid revision `{text}`"), next)
     })
 }
 

@@ -25,16 +25,13 @@ use crate::server::{
 const IDEMPOTENCY_KEY: &str = "idempotency-key";
 const CONDITIONS: [&str; 4] = ["absent", "present", "version", "modified"];
 
-/// Default and maximum page size.
 const LIMIT_DEFAULT: u32 = 100;
 const LIMIT_MAX: u32 = 1000;
 
-/// The `namespace` parameter, or the default namespace.
 pub(crate) fn namespace(params: &Params) -> Result<String, ApiError> {
     Ok(params.one("namespace")?.unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned()))
 }
 
-/// The validated page size.
 pub(crate) fn limit(params: &Params) -> Result<u32, ApiError> {
     let limit = params.one("limit")?.unwrap_or(LIMIT_DEFAULT);
     if (1..=LIMIT_MAX).contains(&limit) {
@@ -51,13 +48,13 @@ pub(crate) async fn execute_all(
     api: &Api,
     namespace: String,
     key: Option<&str>,
-    acts: Vec<KvOperation>,
+    operations: Vec<KvOperation>,
     deadline_ms: u64,
 ) -> Result<KvResponse, ApiError> {
     let id_guard = key.is_none().then(|| api.request_ids.next(&api.ids));
     let own = key.map(|key| request_id::of_key(&namespace, key));
     let nonce = own.or(id_guard.as_ref().map(RequestIdGuard::nonce));
-    let request = KvRequest { namespace, request_id: nonce, operations: acts };
+    let request = KvRequest { namespace, request_id: nonce, operations };
     request.check()?;
     let Reply::Kv(replies) = api.request(Request::Kv(vec![request]), deadline_ms).await? else {
         return Err(ApiError::unexpected("Kv"));
@@ -67,7 +64,6 @@ pub(crate) async fn execute_all(
     Ok(answer)
 }
 
-/// Executes one operation.
 pub(crate) async fn execute(
     api: &Api,
     ctx: Context,
@@ -100,7 +96,6 @@ pub(crate) async fn read(
     Ok((found?, stale))
 }
 
-/// The `Idempotency-Key` header, if present.
 pub(crate) fn key_of(headers: &HeaderMap) -> Result<Option<&str>, ApiError> {
     headers.get(IDEMPOTENCY_KEY).map_or(Ok(None), |key| {
         key.to_str().map(Some).map_err(|_opaque| {
@@ -238,10 +233,10 @@ pub(crate) async fn batch(
             format!("send 1 to {KV_OPERATIONS_MAX} operations"),
         ));
     }
-    let acts = ops.into_iter().map(KvOperation::Op).collect();
+    let operations = ops.into_iter().map(KvOperation::Op).collect();
     let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
     let key = key_of(&headers)?;
-    let answer = execute_all(&api, namespace(&params)?, key, acts, deadline_ms).await?;
+    let answer = execute_all(&api, namespace(&params)?, key, operations, deadline_ms).await?;
     let outcome = |one: Result<OperationResult, RequestError>| match one {
         Ok(OperationResult::Op(done)) => Ok(KvOutcome::Done(done)),
         Ok(_other) => Err(ApiError::unexpected("Op")),
@@ -261,10 +256,8 @@ pub(crate) async fn watch(
         (Some(key), None) => WatchTarget::Key(key),
         (None, Some(prefix)) => WatchTarget::Prefix(prefix),
         (Some(_), Some(_)) | (None, None) => {
-            return Err(ApiError::invalid(
-                "ambiguous watch target",
-                "pass either ?key= or ?prefix=",
-            ));
+            let next = "pass either ?key= or ?prefix=";
+            return Err(ApiError::invalid("ambiguous watch target", next));
         }
     };
     let after = kv_watch::after(&headers, &params)?;

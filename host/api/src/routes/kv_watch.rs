@@ -11,7 +11,6 @@ use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, Revision};
 use crate::server::sse::{Feed, last_event_id, problem_event, sse};
 use crate::server::{Api, ApiError, ApiResult, Params, params::parsed};
 
-/// The revision after which a watch resumes.
 pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revision>, ApiError> {
     match last_event_id(headers) {
         Some(text) => parsed("the Last-Event-ID", text).map(Some),
@@ -19,7 +18,6 @@ pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revis
     }
 }
 
-/// Opens `watch` and returns its event stream.
 pub(crate) async fn stream(api: &Api, watch: KvWatch) -> ApiResult {
     let feed = Feed::open(api, true, |node| node.kv_watch(watch)).await?;
     let reader = WatchReader { feed, ready: VecDeque::new() };

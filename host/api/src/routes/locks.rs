@@ -28,19 +28,16 @@ use crate::server::{Api, ApiError, ApiResult, Context, Params, Segment, Shared, 
 /// have withdrawn it. Each repeat costs a log entry.
 const REACQUIRE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Selects locks or elections for a generic route.
 pub(crate) trait Kind {
     const KIND: LockKind;
 }
 
-/// `/v1/locks`
 pub(crate) enum Lock {}
 
 impl Kind for Lock {
     const KIND: LockKind = LockKind::Lock;
 }
 
-/// `/v1/elections`
 pub(crate) enum Election {}
 
 impl Kind for Election {
@@ -97,7 +94,6 @@ pub(crate) async fn show<K: Kind>(
     Ok(Json(LockResponse { lock: info, as_of }).into_response())
 }
 
-/// A lease's claim on a lock or election.
 struct Claim {
     namespace: String,
     kind: LockKind,
@@ -111,10 +107,10 @@ impl Claim {
         api: &Api,
         ctx: Context,
         key: Option<&str>,
-        act_on: LockOp,
+        act: LockOp,
     ) -> Result<LockStatus, ApiError> {
         let (kind, name, lease) = (self.kind, self.name.clone(), self.lease);
-        let op = KvOperation::Seat { kind, name, lease, act: act_on };
+        let op = KvOperation::Seat { kind, name, lease, act };
         let OperationResult::Seat(status) =
             execute(api, ctx, self.namespace.clone(), key, op).await?
         else {
@@ -156,7 +152,6 @@ impl Claim {
         }
     }
 
-    /// Returns when the lock is handed to the lease.
     async fn held(&self, api: &Api, after: Revision) -> Result<LockStatus, ApiError> {
         let subject = WatchTarget::Seat(self.kind, self.name.clone());
         let (namespace, after) = (self.namespace.clone(), Some(after));
@@ -243,10 +238,8 @@ pub(crate) async fn release<K: Kind>(
 ) -> ApiResult {
     let params = params.only(&["namespace", "lease"])?;
     let lease = params.one("lease")?.ok_or_else(|| {
-        ApiError::invalid(
-            "missing parameter `lease`",
-            "pass ?lease= with the id from POST /v1/leases",
-        )
+        let next = "pass ?lease= with the id from POST /v1/leases";
+        ApiError::invalid("missing parameter `lease`", next)
     })?;
     let claim = Claim { namespace: namespace(&params)?, kind: K::KIND, name, lease };
     claim.apply(&api, ctx, None, LockOp::Release).await?;

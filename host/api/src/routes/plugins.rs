@@ -17,8 +17,8 @@ const AUDIT_DEFAULT: u32 = 100;
 
 pub(crate) async fn registry(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
     let consistency = params.only(&["consistency"])?.consistency()?;
-    let library = fetch!(Registry, api, ctx, Request::Registry(consistency));
-    Ok(Json(library).into_response())
+    let registry = fetch!(Registry, api, ctx, Request::Registry(consistency));
+    Ok(Json(registry).into_response())
 }
 
 pub(crate) async fn change(

@@ -44,9 +44,7 @@ const WRITE_BYTES: usize = 256 << 10;
 /// Limit on a multi-frame batch or its replies: half a command and a quarter of a peer frame, so
 /// that no request is rejected for the size of the others.
 const BATCH_BYTES: usize = 1 << 20;
-/// Watches per stream.
 const WATCHES_MAX: usize = 1024;
-/// Bound leases per stream.
 const BOUND_MAX: usize = 1024;
 /// Timeout for revoking a closed stream's leases. On failure they expire normally.
 const REVOKE_TIMEOUT_MS: u64 = 10_000;
@@ -89,7 +87,6 @@ fn wants_stream(headers: &HeaderMap) -> bool {
     has(CONNECTION, "upgrade") && has(UPGRADE, PROTOCOL)
 }
 
-/// The error that ended a stream.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
     #[error("connection failed: {0}")]
@@ -172,7 +169,6 @@ struct Batch {
 type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
 
 impl Session {
-    /// Handles every complete frame in `buffer`.
     async fn handle_frames(
         self: &Arc<Self>,
         buffer: &mut BytesMut,
@@ -299,19 +295,18 @@ impl Session {
                 }
                 watches.insert(id, tasks.spawn(Arc::clone(self).watch(id, watch)));
             }
-            ClientFrame::Read { header: ask, reads, consistency } => {
-                self.spawn(tasks, weight, |session| session.read(ask, reads, consistency)).await;
+            ClientFrame::Read { header, reads, consistency } => {
+                self.spawn(tasks, weight, |session| session.read(header, reads, consistency)).await;
             }
-            ClientFrame::KeepAlive { header: ask, lease } => {
-                self.spawn(tasks, weight, |session| session.keep_alive(ask, lease)).await;
+            ClientFrame::KeepAlive { header, lease } => {
+                self.spawn(tasks, weight, |session| session.keep_alive(header, lease)).await;
             }
-            ClientFrame::Submit { header: ask, specs } => {
-                self.spawn(tasks, weight, |session| session.submit(ask, specs)).await;
+            ClientFrame::Submit { header, specs } => {
+                self.spawn(tasks, weight, |session| session.submit(header, specs)).await;
             }
         }
     }
 
-    /// Spawns `answer` to run concurrently with the other requests in flight.
     async fn spawn<F: Future<Output = ServerFrame> + Send + 'static>(
         self: &Arc<Self>,
         tasks: &mut JoinSet<()>,
@@ -335,13 +330,11 @@ impl Session {
         consistency: Consistency,
     ) -> ServerFrame {
         let request = Request::KvRead(reads, consistency);
-        ServerFrame::Read(
-            id,
-            match self.api.request_raw(request, bounded(timeout_ms)).await {
-                Ok(Reply::KvRead(found, stale)) => Ok((found, stale)),
-                other => Err(error_of(other)),
-            },
-        )
+        let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
+            Ok(Reply::KvRead(found, stale)) => Ok((found, stale)),
+            other => Err(error_of(other)),
+        };
+        ServerFrame::Read(id, result)
     }
 
     async fn keep_alive(
@@ -350,13 +343,11 @@ impl Session {
         lease: LeaseId,
     ) -> ServerFrame {
         let request = Request::KeepAlive(lease);
-        ServerFrame::Renewed(
-            id,
-            match self.api.request_raw(request, bounded(timeout_ms)).await {
-                Ok(Reply::Renewed(term_ms)) => Ok(term_ms),
-                other => Err(error_of(other)),
-            },
-        )
+        let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
+            Ok(Reply::Renewed(term_ms)) => Ok(term_ms),
+            other => Err(error_of(other)),
+        };
+        ServerFrame::Renewed(id, result)
     }
 
     async fn submit(
@@ -372,13 +363,11 @@ impl Session {
         };
         let submissions = specs.into_iter().map(submission).collect();
         let request = Request::Submit(submissions);
-        ServerFrame::Submitted(
-            id,
-            match self.api.request_raw(request, bounded(timeout_ms)).await {
-                Ok(Reply::Submitted(each)) => Ok(each),
-                other => Err(error_of(other)),
-            },
-        )
+        let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
+            Ok(Reply::Submitted(each)) => Ok(each),
+            other => Err(error_of(other)),
+        };
+        ServerFrame::Submitted(id, result)
     }
 
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {
@@ -398,14 +387,13 @@ impl Session {
         self.bound.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Revokes the leases bound to this stream.
     async fn revoke_bound(&self) {
         let bound = std::mem::take(&mut *self.bound());
         let mut groups: BTreeMap<Option<GroupId>, Vec<KvRequest>> = BTreeMap::new();
         for (lease, namespace) in bound {
-            let acts = vec![KvOperation::Revoke(lease)];
+            let operations = vec![KvOperation::Revoke(lease)];
             // Revoking is idempotent, so it needs no request id.
-            let request = KvRequest { namespace, request_id: None, operations: acts };
+            let request = KvRequest { namespace, request_id: None, operations };
             let group = request.group(self.api.node.layout());
             groups.entry(group).or_default().push(request);
         }
@@ -435,7 +423,6 @@ fn read_reply_bytes(message: &ClientFrame) -> usize {
     reads.iter().map(found).sum::<usize>().min(FRAME_BYTES_MAX)
 }
 
-/// The number of permits for a frame of this size.
 fn weight(bytes: usize) -> u32 {
     u32::try_from(1 + bytes / PERMIT_BYTES)
         .map_or(IN_FLIGHT_MAX, |weight| weight.min(IN_FLIGHT_MAX))
@@ -487,8 +474,8 @@ mod tests {
     #[test]
     fn batch_size_accounts_for_replies() {
         let request = |op: Op, count| {
-            let acts = vec![KvOperation::Op(op); count];
-            KvRequest { namespace: "default".to_owned(), request_id: None, operations: acts }
+            let operations = vec![KvOperation::Op(op); count];
+            KvRequest { namespace: "default".to_owned(), request_id: None, operations }
         };
         let get = Op::Get { key: "app/a".to_owned() };
         assert!(reply_bytes(&request(get, 16)) > BATCH_BYTES, "gets may return large values");

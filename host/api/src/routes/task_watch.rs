@@ -2,8 +2,7 @@
 //!
 //! The watch subscribes to events before the first read, so it misses no change. An event only
 //! triggers a read. Each frame is a new linearizable read, so a lagging node cannot show an older
-//! state after a newer one. Lost events are therefore harmless: the watch subscribes and reads
-//! again.
+//! state after a newer one. Lost events are harmless: the watch subscribes and reads again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -148,7 +147,6 @@ impl Watcher {
     }
 }
 
-/// Whether a retry may succeed after this error.
 const fn is_retryable(kind: ProblemKind) -> bool {
     match kind {
         ProblemKind::Busy | ProblemKind::Unavailable | ProblemKind::Timeout => true,

@@ -25,7 +25,6 @@ use crate::server::{
     json_body,
 };
 
-/// Maps `Reply::Done` to 204 No Content.
 pub(crate) fn done(reply: Reply) -> ApiResult {
     let Reply::Done = reply else { return Err(ApiError::unexpected("Done")) };
     Ok(StatusCode::NO_CONTENT.into_response())
@@ -184,7 +183,6 @@ fn state(text: &str) -> Result<TaskState, ApiError> {
     })
 }
 
-/// Reads one task.
 pub(crate) async fn read(
     api: &Api,
     id: TaskId,

@@ -47,7 +47,6 @@ async fn drain(body: &mut Body) {
     tokio::time::timeout(LINGER, rest).await.ok();
 }
 
-/// Reads a body of at most `limit` bytes.
 pub(crate) async fn read(
     headers: &HeaderMap,
     mut body: Body,
@@ -57,11 +56,8 @@ pub(crate) async fn read(
     let declared_length = declared_length(headers, &mut body, what, limit).await?;
     let timeout = BODY_BASE + Duration::from_secs(declared_length / BODY_BYTES_PER_SECOND_MIN);
     let late = |_elapsed| {
-        ApiError::from(Problem::new(
-            ProblemKind::Timeout,
-            format!("{what} did not arrive within {} s", timeout.as_secs()),
-            "retry over a faster connection",
-        ))
+        let detail = format!("{what} did not arrive within {} s", timeout.as_secs());
+        ApiError::from(Problem::new(ProblemKind::Timeout, detail, "retry over a faster connection"))
     };
     tokio::time::timeout(timeout, collect(body, what, limit)).await.map_err(late)?
 }
@@ -70,10 +66,8 @@ async fn collect(mut body: Body, what: &str, limit: u64) -> Result<Bytes, ApiErr
     let mut whole = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
-            ApiError::invalid(
-                format!("{what} was truncated: {error}"),
-                "resend the complete request",
-            )
+            let detail = format!("{what} was truncated: {error}");
+            ApiError::invalid(detail, "resend the complete request")
         })?;
         let Ok(data) = frame.into_data() else { continue };
         let got = u64::try_from(whole.len() + data.len()).unwrap_or(u64::MAX);
@@ -90,7 +84,6 @@ fn too_large(what: &str, got: u64, limit: u64) -> ApiError {
     ApiError::from(RequestError::TooLarge { what: what.to_owned(), got, limit })
 }
 
-/// Reads a small JSON body.
 pub(crate) async fn json_body<T: DeserializeOwned>(
     api: &Api,
     headers: &HeaderMap,
@@ -99,7 +92,6 @@ pub(crate) async fn json_body<T: DeserializeOwned>(
     json(&read(headers, body, "the JSON body", api.options.json_bytes_max).await?)
 }
 
-/// Parses `bytes` as JSON.
 pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| {

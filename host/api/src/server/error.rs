@@ -14,13 +14,11 @@ pub(crate) struct ApiError(Box<Problem>);
 pub(crate) type ApiResult = Result<Response, ApiError>;
 
 impl ApiError {
-    /// A 400 error, with its cause and the next step.
     pub(crate) fn invalid(detail: impl Into<String>, next: impl Into<String>) -> Self {
         Self::from(Problem::new(ProblemKind::Invalid, detail, next))
     }
 
-    /// A server-side limit was reached. The status is 503, because the caller's rate is not at
-    /// fault.
+    /// A server-side limit was reached. The status is 503: the caller's rate is not at fault.
     pub(crate) fn overloaded(what: &str) -> Self {
         let error = RequestError::Busy { what: what.to_owned(), retry_after_ms: 1000 };
         Self::from(Problem { status: 503, ..Problem::from(error) })
@@ -61,7 +59,6 @@ impl IntoResponse for ApiError {
     }
 }
 
-/// Renders the error as `application/problem+json`.
 pub(crate) fn render(error: ApiError, trace: TraceId) -> Response {
     let problem = Problem { trace: Some(trace), ..*error.0 };
     let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);

@@ -22,10 +22,8 @@ impl IdGenerator {
         self.count.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A trace id for a request without one.
     pub(crate) fn trace(&self) -> TraceId {
-        // Zero is not a valid id. A large odd step makes consecutive ids differ in the first
-        // digits.
+        // Zero is not a valid id. A large odd step makes consecutive ids start differently.
         let step = u128::from(self.next()).wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835);
         TraceId(self.origin.wrapping_add(step).max(1))
     }

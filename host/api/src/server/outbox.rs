@@ -1,5 +1,4 @@
-//! The bounded output buffer of a native stream. When the buffer is full, producers wait with their
-//! replies unencoded until the client has read.
+//! A native stream's bounded output buffer. While it is full, replies wait unencoded.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;

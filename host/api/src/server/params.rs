@@ -11,7 +11,6 @@ use quorate_types::suggest::closest_match;
 
 use crate::server::error::ApiError;
 
-/// The query string.
 #[derive(Debug, Default)]
 pub(crate) struct Params(Vec<(String, String)>);
 
@@ -25,7 +24,6 @@ impl<S: Sync> FromRequestParts<S> for Params {
 }
 
 impl Params {
-    /// Rejects any parameter that is not in `known`.
     pub(crate) fn only(self, known: &[&str]) -> Result<Self, ApiError> {
         match self.0.iter().find(|(name, _)| !known.contains(&name.as_str())) {
             None => Ok(self),
@@ -36,7 +34,6 @@ impl Params {
         }
     }
 
-    /// All values of the parameter `name`.
     pub(crate) fn all(&self, name: &str) -> Vec<String> {
         self.0.iter().filter(|(n, _)| n == name).map(|(_, value)| value.clone()).collect()
     }
@@ -46,10 +43,8 @@ impl Params {
         let mut given = self.0.iter().filter(|(n, _)| n == name).map(|(_, value)| value);
         let Some(value) = given.next() else { return Ok(None) };
         if given.next().is_some() {
-            return Err(ApiError::invalid(
-                format!("duplicate query parameter `{name}`"),
-                "pass it once",
-            ));
+            let detail = format!("duplicate query parameter `{name}`");
+            return Err(ApiError::invalid(detail, "pass it once"));
         }
         parsed(&format!("the query parameter `{name}`"), value).map(Some)
     }

@@ -9,7 +9,6 @@ use quorate_types::kv::{self, ClientId, RequestId};
 
 use crate::server::id_generator::IdGenerator;
 
-/// Allocates ids and tracks the requests in flight.
 #[derive(Debug)]
 pub(crate) struct RequestIds(Mutex<kv::RequestIdAllocator>);
 
@@ -46,7 +45,6 @@ impl Drop for RequestIdGuard<'_> {
     }
 }
 
-/// Derives the request id from a client's idempotency key.
 pub(crate) fn of_key(namespace: &str, key: &str) -> RequestId {
     let Digest(bytes) = Digest::of(format!("{}:{namespace}{key}", namespace.len()).as_bytes());
     let (half, _rest) = bytes.split_first_chunk::<16>().unwrap_or((&[0; 16], &[]));

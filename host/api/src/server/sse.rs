@@ -29,7 +29,6 @@ where
     Sse::new(stream).keep_alive(KeepAlive::new().interval(KEEPALIVE)).into_response()
 }
 
-/// The final event of a stream that failed.
 pub(crate) fn problem_event(problem: &Problem) -> Result<SseEvent, axum::Error> {
     SseEvent::default().event("problem").json_data(problem)
 }
@@ -51,10 +50,8 @@ pub(crate) struct Feed<T> {
 }
 
 impl<T> Feed<T> {
-    /// Takes a permit and opens the source. If `may_fail`, waits briefly for an early error.
-    ///
-    /// # Errors
-    /// Fails if too many streams are open or the source reports an early error.
+    /// Takes a permit and opens the source. If `may_fail`, waits briefly for an early error. Fails
+    /// on such an error, or if too many streams are open.
     pub(crate) async fn open(
         api: &Api,
         may_fail: bool,

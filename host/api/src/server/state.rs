@@ -24,7 +24,6 @@ pub(crate) const GRACE: Duration = Duration::from_millis(500);
 /// Blob bytes per permit, because a semaphore acquires at most 2^32 permits at once.
 const BLOB_UNIT_BYTES: u64 = 1 << 10;
 
-/// The node being served, and the server's limits.
 pub(crate) struct Api {
     pub(crate) node: Arc<dyn NodeService>,
     pub(crate) options: ApiOptions,
@@ -66,7 +65,6 @@ impl<S: Sync> FromRequestParts<S> for Context {
     }
 }
 
-/// Checks that a deadline is present and in range.
 pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, ApiError> {
     deadline_ms.filter(|ms| (1..=DEADLINE_MS_MAX).contains(ms)).ok_or_else(|| {
         ApiError::invalid(
@@ -101,8 +99,7 @@ impl Api {
         }
     }
 
-    /// Sends a request to the node. The node enforces the deadline itself; if it is stuck, the
-    /// caller still gets a timeout error.
+    /// Sends a request to the node, which enforces the deadline. Times out even if it is stuck.
     pub(crate) async fn request(
         &self,
         request: Request,
@@ -156,7 +153,6 @@ impl Api {
         }
     }
 
-    /// Returns the shutdown signal, at which streams end.
     pub(crate) fn closing(&self) -> Closing {
         Closing::new(self.closing.clone())
     }
@@ -174,7 +170,6 @@ macro_rules! fetch {
 }
 pub(crate) use fetch;
 
-/// The error for a node that missed the deadline.
 pub(crate) fn timed_out() -> ApiError {
     ApiError::from(deadline_error())
 }
@@ -183,7 +178,6 @@ fn deadline_error() -> RequestError {
     RequestError::Timeout("the node did not reply before the deadline".to_owned())
 }
 
-/// The server's shutdown signal.
 pub(crate) struct Closing(watch::Receiver<bool>);
 
 impl Closing {
@@ -191,7 +185,6 @@ impl Closing {
         Self(closing)
     }
 
-    /// Returns when shutdown starts.
     pub(crate) async fn wait(&mut self) {
         // An error means that the sender was dropped, which also counts as shutdown.
         let _closed_or_gone = self.0.wait_for(|closing| *closing).await;

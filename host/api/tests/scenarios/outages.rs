@@ -13,8 +13,8 @@ use tokio::time::timeout;
 use crate::native::{NAMESPACE, TTL, client, link};
 use crate::server::Server;
 
-/// A hang deadline. It is shorter than both the keepalive interval (a third of `TTL`) and the client's
-/// timeout, so neither of those can make a test pass.
+/// A hang deadline. It is shorter than both the keepalive interval (a third of `TTL`) and the
+/// client's timeout, so neither of those can make a test pass.
 const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq)]

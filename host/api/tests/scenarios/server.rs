@@ -15,7 +15,6 @@ use crate::toy::Toy;
 
 pub(crate) const TOKEN: &str = "open sesame";
 
-/// An in-memory node served on its own port.
 pub(crate) struct Server {
     pub(crate) toy: Toy,
     pub(crate) url: String,
@@ -42,12 +41,10 @@ impl Server {
         Self { toy, url, stop: Some(stop), serving, http }
     }
 
-    /// A request without a token.
     pub(crate) fn anon(&self, method: Method, path: &str) -> RequestBuilder {
         self.http.request(method, format!("{}{path}", self.url))
     }
 
-    /// A request with the token.
     pub(crate) fn auth(&self, method: Method, path: &str) -> RequestBuilder {
         self.anon(method, path).bearer_auth(TOKEN)
     }
@@ -57,12 +54,10 @@ impl Server {
         json(self.auth(Method::GET, path).send().await.expect("response"), 200).await
     }
 
-    /// POSTs a JSON body.
     pub(crate) async fn post(&self, path: &str, body: &Value) -> Response {
         self.auth(Method::POST, path).json(body).send().await.expect("response")
     }
 
-    /// Shuts the server down and waits for it.
     pub(crate) async fn close(mut self) {
         drop(self.stop.take());
         let closed = tokio::time::timeout(Duration::from_secs(60), self.serving).await;
@@ -70,7 +65,6 @@ impl Server {
     }
 }
 
-/// Asserts the status and returns the JSON body.
 pub(crate) async fn json(response: Response, status: u16) -> Value {
     let got = response.status().as_u16();
     let text = response.text().await.expect("a body");
@@ -104,7 +98,6 @@ impl SseReader {
         Self { response, text: String::new() }
     }
 
-    /// Returns the next event, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<(String, String, Value)> {
         loop {
             if let Some((frame, rest)) = self.text.split_once("\n\n") {

@@ -29,18 +29,13 @@ pub(crate) struct Inside {
     /// Events up to this index are compacted.
     pub(crate) compacted: u64,
     pub(crate) calls: Vec<CallSpec>,
-    /// Calls that were cancelled before they finished.
     pub(crate) calls_dropped: usize,
-    /// All requests received, with their deadlines.
     pub(crate) asked: Vec<(Request, u64)>,
-    /// Errors to return for the next requests.
     pub(crate) errors: VecDeque<RequestError>,
-    /// The reason that the node is not ready, if any.
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
     pub(crate) slow: bool,
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
-    /// Keys, leases, locks and elections.
     pub(crate) ledger: Ledger,
     policies: BTreeMap<String, PolicyView>,
     keys: BTreeMap<(String, String), TaskId>,
@@ -70,7 +65,6 @@ impl Default for Inside {
 }
 
 impl Inside {
-    /// Executes a request.
     pub(crate) fn answer(&mut self, request: Request) -> Result<Reply, RequestError> {
         match request {
             Request::Submit(batch) => {
@@ -155,7 +149,6 @@ impl Inside {
         }
     }
 
-    /// Applies a key-value command to the ledger.
     pub(crate) fn kv(&mut self, command: ShardCommand) -> Reply {
         let entry = Command::from(command).encode(Time(1));
         let index = Index(self.ledger.index().0 + 1);

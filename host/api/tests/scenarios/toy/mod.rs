@@ -20,7 +20,6 @@ use tokio::sync::watch;
 
 pub(crate) use inside::Inside;
 
-/// A shared handle to the in-memory node.
 #[derive(Clone)]
 pub(crate) struct Toy(Arc<Shared>);
 
@@ -39,7 +38,6 @@ impl Default for Toy {
 }
 
 impl Toy {
-    /// Locks the node's state.
     pub(crate) fn inside(&self) -> MutexGuard<'_, Inside> {
         self.0.inside.lock().expect("the lock is not poisoned")
     }
@@ -54,12 +52,10 @@ impl Toy {
         self.0.changed.send_modify(|count| *count += 1);
     }
 
-    /// Fails the next request with this error.
-    pub(crate) fn refuse(&self, refusal: RequestError) {
-        self.inside().errors.push_back(refusal);
+    pub(crate) fn refuse(&self, error: RequestError) {
+        self.inside().errors.push_back(error);
     }
 
-    /// Waits until the predicate holds.
     pub(crate) async fn until(&self, holds: impl Fn(&Inside) -> bool) {
         let mut changed = self.0.changed.subscribe();
         while !holds(&self.inside()) {
@@ -101,7 +97,7 @@ impl NodeService for Toy {
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {
         let mut inside = self.inside();
         let chunks = match inside.errors.pop_front() {
-            Some(refusal) => vec![Err(refusal)],
+            Some(error) => vec![Err(error)],
             None => {
                 // A backup that includes blobs fails midway.
                 let lost = RequestError::Unavailable("the disk".to_owned());
@@ -119,13 +115,13 @@ impl NodeService for Toy {
     ) -> ReplyFuture<Result<Reply, RequestError>> {
         let mut inside = self.inside();
         inside.asked.push((request.clone(), deadline_ms));
-        let refusal = inside.errors.pop_front();
+        let error = inside.errors.pop_front();
         drop(inside);
         self.notify();
         let toy = self.clone();
         Box::pin(async move {
-            match refusal {
-                Some(refusal) => Err(refusal),
+            match error {
+                Some(error) => Err(error),
                 None => toy.answer(request).await,
             }
         })
@@ -139,8 +135,8 @@ impl NodeService for Toy {
         let known = |name: &str| call.capabilities.first().is_some_and(|first| first == name);
         let mut script: VecDeque<Result<CallEvent, RequestError>> = VecDeque::new();
         let mut stays = false;
-        if let Some(refusal) = inside.errors.pop_front() {
-            script.push_back(Err(refusal));
+        if let Some(error) = inside.errors.pop_front() {
+            script.push_back(Err(error));
         } else if known("echo") {
             script.extend([Ok(CallEvent::Chunk(body)), Ok(done)]);
         } else if known("letters") {
@@ -289,7 +285,7 @@ impl KvFeed {
                         return Some(Ok(changes));
                     }
                 }
-                Err(refusal) => return Some(Err(refusal)),
+                Err(error) => return Some(Err(error)),
             }
             changed.changed().await.ok()?;
         }
@@ -302,7 +298,6 @@ impl Source<Result<Changes, RequestError>> for KvFeed {
     }
 }
 
-/// A task for agents with this capability.
 pub(crate) fn task(capability: &str, input: &str) -> TaskSpec {
     TaskSpec {
         capabilities: vec![capability.to_owned()],
