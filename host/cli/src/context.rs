@@ -10,10 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::exit::{Exit, fatal};
 
-/// Overrides the path of the context file.
 const PATH_VARIABLE: &str = "QUORATE_CONTEXT";
 
-/// Connection settings for one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Context {
@@ -50,7 +48,6 @@ impl Context {
         Ok(())
     }
 
-    /// Returns `None` if the file does not exist.
     pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         match fs::read(path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {

@@ -13,13 +13,11 @@ pub(crate) enum Exit {
     Failed = 1,
     Usage = 2,
     NotFound = 3,
-    /// The request conflicts with the current state.
     Conflict = 4,
     /// The token is missing or wrong, or the cluster denied the request.
     Denied = 5,
     /// The cluster has no quorum, is unreachable, or timed out.
     NoQuorum = 6,
-    /// A check ran and found a problem.
     CheckFailed = 7,
 }
 
@@ -39,7 +37,6 @@ pub(crate) struct ExitError {
     pub(crate) next: String,
 }
 
-/// Creates an error that exits with `exit` and suggests `next`.
 pub(crate) fn fatal(
     exit: Exit,
     message: impl Into<String>,

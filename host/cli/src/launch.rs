@@ -1,5 +1,4 @@
-//! Records how this process was started, so that its child nodes run the same binary with the same
-//! injected faults.
+//! Records how this process started, so that its child nodes run the same binary and faults.
 
 use std::ffi::{OsStr, OsString};
 use std::io;

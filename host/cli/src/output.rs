@@ -1,5 +1,4 @@
-//! Command output. Results go to standard output as a table or as JSON; notices and errors go to
-//! standard error.
+//! Command output: tables or JSON on standard output, notices and errors on standard error.
 
 use std::io::{self, Write as _};
 
@@ -17,7 +16,6 @@ pub(crate) enum Format {
     Jsonl,
 }
 
-/// Prints results in the selected format.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Output {
     format: Format,
@@ -48,7 +46,6 @@ impl Table {
         self.row([name.to_owned(), value.to_string()]);
     }
 
-    /// Adds a line below the rows.
     pub(crate) fn note(&mut self, text: String) {
         self.notes.push(text);
     }
@@ -74,7 +71,6 @@ impl Output {
         Self { format }
     }
 
-    /// Whether the format is machine-readable.
     pub(crate) fn is_json(self) -> bool {
         self.format != Format::Table
     }
@@ -152,7 +148,6 @@ pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> Stri
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
-/// Prints a line to standard error.
 pub(crate) fn notice(text: &str) {
     // A closed standard error is not worth failing for.
     writeln!(std::io::stderr(), "{text}").ok();

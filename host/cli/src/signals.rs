@@ -1,14 +1,11 @@
-//! SIGINT and SIGTERM handling. Callers shut down gracefully on the first signal, and at once on
-//! the second.
+//! SIGINT and SIGTERM. Callers shut down gracefully on the first signal, and at once on the second.
 
 use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopSignal {
-    /// SIGINT.
     Interrupt,
-    /// SIGTERM.
     Terminate,
 }
 
@@ -21,7 +18,6 @@ impl StopSignal {
     }
 }
 
-/// Listens for both signals.
 #[derive(Debug)]
 pub(crate) struct Signals {
     interrupt: Signal,

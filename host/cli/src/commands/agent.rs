@@ -90,16 +90,9 @@ impl Session<'_> {
 }
 
 fn rows(agents: &[AgentView]) -> Table {
-    let mut table = Table::new(&[
-        "ID",
-        "NAME",
-        "NODE",
-        "CAPABILITIES",
-        "LEASES",
-        "SLOTS",
-        "IN FLIGHT",
-        "LATENCY US",
-    ]);
+    let headers =
+        ["ID", "NAME", "NODE", "CAPABILITIES", "LEASES", "SLOTS", "IN FLIGHT", "LATENCY US"];
+    let mut table = Table::new(&headers);
     for agent in agents {
         table.row([
             agent.id.to_string(),

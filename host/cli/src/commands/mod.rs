@@ -30,7 +30,6 @@ use crate::args::{AuditCommand, Cli, Command, Global};
 use crate::context::{self, Context};
 use crate::output::Output;
 
-/// A cluster client with the global flags and the output format.
 struct Session<'a> {
     client: Client,
     output: Output,

@@ -132,7 +132,6 @@ impl ApiServer {
     }
 }
 
-/// The sources of shutdown requests.
 struct Shutdown {
     signals: Signals,
     parent: ParentWatch,

@@ -52,7 +52,6 @@ fn print_checks(output: Output, checks: &[Check], path: &Path, next: String) -> 
     Err(fatal(Exit::CheckFailed, message, next))
 }
 
-/// The exit code and next step for an unreadable backup.
 pub(super) fn backup_advice(error: &BackupError) -> (Exit, &'static str) {
     match error {
         BackupError::Io(_) => (Exit::NotFound, "check the backup's path and permissions"),

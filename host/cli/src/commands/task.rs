@@ -200,7 +200,6 @@ fn fields(task: &TaskView) -> Table {
     table
 }
 
-/// Formats a payload for one line.
 fn payload_text(payload: &Payload) -> String {
     const LINE_MAX: usize = 120;
     match payload {

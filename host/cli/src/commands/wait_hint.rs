@@ -1,5 +1,4 @@
-//! Hints for slow commands: what the command is waiting for, and which capabilities exist when no
-//! agent has the requested one.
+//! Hints for slow commands: the reason for the wait, and alternatives to a missing capability.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -15,7 +14,6 @@ use super::Session;
 use crate::exit::{Exit, fatal};
 use crate::output::notice;
 
-/// A wait longer than this prints a hint.
 const HINT_DELAY: Duration = Duration::from_secs(2);
 
 /// Awaits `future`, and runs `hint` once if it takes longer than [`HINT_DELAY`].
@@ -35,7 +33,6 @@ pub(super) async fn with_hint<T>(
 }
 
 impl Session<'_> {
-    /// Prints why a task is still queued.
     pub(super) async fn hint_queued(&self, task: Option<&TaskView>) {
         let Some(task) = task.filter(|task| task.state == TaskState::Queued) else { return };
         // The hint is optional, so errors are ignored.
@@ -65,7 +62,6 @@ impl Session<'_> {
         }
     }
 
-    /// Prints a hint if no hosted agent has a requested capability.
     pub(super) async fn hint_no_agent(&self, required: &[String]) {
         if let Some(next) = self.suggest_callable(required).await {
             notice(&format!("note: no hosted agent can serve this call; {next}"));
@@ -76,8 +72,7 @@ impl Session<'_> {
         self.suggest_capability(&self.global.namespace, required, |agent| agent.spec.hosted).await
     }
 
-    /// Suggests alternatives to a capability that no matching agent has. Returns `None` if all
-    /// exist.
+    /// Suggests alternatives to a capability that no matching agent has, or `None` if all exist.
     async fn suggest_capability(
         &self,
         namespace: &str,

@@ -7,7 +7,6 @@ use quorate_bft::{Genesis, SIZES};
 
 use crate::keys::vote_key;
 
-/// The council's subdirectory in each node's directory.
 pub(crate) const DIR: &str = "council";
 
 /// Writes any missing vote keys and genesis files. Returns whether the nodes form a council.

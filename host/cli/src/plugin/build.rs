@@ -13,7 +13,6 @@ use super::tools::{C_BINDINGS, COMPONENTIZE_JS, COMPONENTIZE_PY, ZIG, program, r
 const RUST_TARGET: &str = "wasm32-unknown-unknown";
 
 impl World {
-    /// The world's name in `wit/`.
     const fn wit(self) -> &'static str {
         match self {
             Self::Balancer => "policy",
@@ -116,14 +115,12 @@ pub(crate) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
     }
 }
 
-/// Wraps a core module as a component.
 fn wrap(module: &Path, component: &Path) -> anyhow::Result<()> {
     let bytes = fs::read(module).with_context(|| format!("cannot read {}", module.display()))?;
     fs::write(component, componentize(&bytes)?)
         .with_context(|| format!("cannot write {}", component.display()))
 }
 
-/// The sorted names of the C files whose stem passes `filter`.
 fn sources(dir: &Path, filter: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {

@@ -10,7 +10,6 @@ use std::path::Path;
 use project::Project;
 use quorate_types::plugin::Version;
 
-/// A plugin's name and version, `NAME@VERSION`.
 #[derive(Clone, Debug)]
 pub(crate) struct PluginRef {
     pub(crate) name: String,

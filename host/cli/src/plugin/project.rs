@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::templates::{self, NAME};
 use crate::exit::{Exit, fatal};
 
-/// The manifest file, which holds a [`Project`].
 const FILE: &str = "plugin.toml";
 
 /// The same limit as for a policy's name.
@@ -71,13 +70,11 @@ pub(crate) fn component_of(path: PathBuf) -> PathBuf {
     }
 }
 
-/// Whether the path has the extension `.wasm`.
 pub(crate) fn is_component(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "wasm")
 }
 
 impl Project {
-    /// The file name of the built component.
     pub(crate) fn component(&self) -> String {
         format!("{}.wasm", self.name)
     }
@@ -108,11 +105,8 @@ impl Project {
         })?;
         let own = toml::to_string(self).context("cannot serialize the manifest")?;
         let mut files = vec![(FILE, own), (".gitignore", templates::GITIGNORE.to_owned())];
-        files.extend(
-            templates::files(self.lang, self.world)
-                .iter()
-                .map(|(path, text)| (*path, text.replace(NAME, &self.name))),
-        );
+        let sources = templates::files(self.lang, self.world);
+        files.extend(sources.iter().map(|(path, text)| (*path, text.replace(NAME, &self.name))));
         files.extend(templates::wit(self.world).iter().map(|(path, text)| (*path, (*text).into())));
         let write = |(path, text): (&str, String)| {
             let path = dir.join(path);

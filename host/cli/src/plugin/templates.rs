@@ -5,7 +5,6 @@ use super::project::{Lang, World};
 /// The placeholder for the plugin's name in the templates.
 pub(super) const NAME: &str = "my-plugin";
 
-/// The project's `.gitignore`: build outputs and signing keys.
 pub(super) const GITIGNORE: &str = "/target/\n/*.wasm\n/*.key\n__pycache__/\n";
 
 /// A path relative to the project, and the file's contents.
@@ -26,7 +25,6 @@ macro_rules! contract {
     };
 }
 
-/// The plugin's own files.
 pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
     match (lang, world) {
         (Lang::Rust, World::Balancer) => {

@@ -34,7 +34,6 @@ pub(super) const COMPONENTIZE_JS: Tool =
 /// Compiles Python to a component that embeds CPython.
 pub(super) const COMPONENTIZE_PY: Tool =
     Tool { name: "componentize-py", version: "0.25.1", source: ToolSource::PyPi };
-/// Generates C bindings from WIT.
 pub(super) const C_BINDINGS: Tool =
     Tool { name: "wit-bindgen-cli", version: "0.63.0", source: ToolSource::Crates("c") };
 /// A C compiler with a C library for WebAssembly.
@@ -77,7 +76,6 @@ impl Tool {
     }
 }
 
-/// `quorate/tools` in the user's cache directory.
 fn cache() -> anyhow::Result<PathBuf> {
     let env_path =
         |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
@@ -106,7 +104,6 @@ pub(super) fn run(command: &mut Command) -> anyhow::Result<()> {
     }
 }
 
-/// Installation advice for a missing tool.
 fn install_hint(name: &str) -> &'static str {
     match name {
         "cargo" | "rustup" => "install Rust from https://rustup.rs",

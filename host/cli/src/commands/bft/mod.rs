@@ -25,11 +25,8 @@ impl BftCommand {
             Self::Key { file } => Some(key(file, output)),
             Self::Init { file, cluster, members, operators } => {
                 let (cluster, members) = (cluster.clone(), members.clone());
-                Some(init(
-                    file,
-                    &Genesis { cluster, members, operators: operators.clone() },
-                    output,
-                ))
+                let genesis = Genesis { cluster, members, operators: operators.clone() };
+                Some(init(file, &genesis, output))
             }
             Self::Verify { certificate, genesis, chain } => {
                 Some(verify(certificate, genesis, chain.as_deref(), output))
@@ -113,12 +110,9 @@ fn verify(
     })?;
     output.item(&verified, |verified| {
         let mut table = rows(&verified.decisions);
-        table.note(format!(
-            "decided by {} members of {} in epoch {}",
-            verified.signers,
-            verified.council.short(),
-            verified.epoch
-        ));
+        let (signers, council, epoch) =
+            (verified.signers, verified.council.short(), verified.epoch);
+        table.note(format!("decided by {signers} members of {council} in epoch {epoch}"));
         table
     })
 }
@@ -142,7 +136,6 @@ fn verify_chain(
     })
 }
 
-/// Reads a genesis file and returns it with the initial members.
 fn read_genesis(file: &Path) -> anyhow::Result<(Genesis, Members)> {
     quorate_node::council::read_genesis(file)
         .map_err(|reason| fatal(Exit::Usage, format!("{}: {reason}", file.display()), ""))
@@ -185,10 +178,8 @@ impl Session<'_> {
         if let Some((genesis, _members)) = &anchor {
             let council = self.client.council().await?.council;
             if council != genesis.id() {
-                let message = format!(
-                    "the genesis file is for {}, and the council is {council}",
-                    genesis.id()
-                );
+                let id = genesis.id();
+                let message = format!("the genesis file is for {id}, and the council is {council}");
                 let next = "pass this council's genesis file to --genesis";
                 return Err(fatal(Exit::Usage, message, next));
             }
@@ -206,8 +197,7 @@ impl Session<'_> {
         self.output.emit(&decided, |decided| format!("decided at height {}{by}", decided.height))
     }
 
-    /// Verifies a decision that a possibly Byzantine node reported, and returns the number of
-    /// signers.
+    /// Verifies a decision from a possibly Byzantine node, and returns the number of signers.
     async fn prove(
         &self,
         (genesis, members): (Genesis, Members),

@@ -102,7 +102,7 @@ impl Session<'_> {
             // An earlier command may have been interrupted before it forwarded its decision.
             self.sync_cluster(&self.client.council().await?, &[]).await?;
         }
-        let (warrant, genesis) = match &request.auth.genesis {
+        let (authorization, genesis) = match &request.auth.genesis {
             Some(file) => {
                 let (genesis, initial) = read_genesis(file)?;
                 let chain = self.client.council_chain().await?;
@@ -114,7 +114,7 @@ impl Session<'_> {
             None => (self.equivocation_proof(&request.change).await?, Vec::new()),
         };
         let is_for_cluster = matches!(request.change, Change::Pin(_));
-        let amendment = Reconfiguration { change: request.change, authorization: warrant };
+        let amendment = Reconfiguration { change: request.change, authorization };
         let amendment = Value(cbor::encode(&amendment).into());
         let status = self.client.reconfigure_council(&ReconfigureRequest { amendment }).await?;
         if has_council || is_for_cluster {
@@ -123,18 +123,14 @@ impl Session<'_> {
         self.print_council(&status)
     }
 
-    /// Forwards the council's reconfigurations to the cluster, in order. The first one carries the
-    /// genesis.
+    /// Forwards the council's reconfigurations to the cluster in order, the genesis with the first.
     async fn sync_cluster(&self, status: &CouncilStatus, genesis: &[u8]) -> anyhow::Result<()> {
         let deadline = Instant::now() + Duration::from_secs(self.global.timeout);
         while Instant::now() < deadline {
             let followed = self.client.registry().await?.council;
             if let Some(other) = followed.as_ref().filter(|ours| ours.council != status.council) {
-                let message = format!(
-                    "the cluster follows council {}, not {}",
-                    other.council.short(),
-                    status.council.short()
-                );
+                let (followed, own) = (other.council.short(), status.council.short());
+                let message = format!("the cluster follows council {followed}, not {own}");
                 let next = "use that council; only `quorate cluster recover` or `restore` \
                  resets the choice";
                 return Err(fatal(Exit::Conflict, message, next));
@@ -159,11 +155,8 @@ impl Session<'_> {
             }
         }
         let message = "the council decided the change, but forwarding it to the cluster timed out";
-        Err(fatal(
-            Exit::NoQuorum,
-            message,
-            "the next `quorate bft member` or `quorate bft slot` command forwards it too",
-        ))
+        let next = "the next `quorate bft member` or `quorate bft slot` command forwards it too";
+        Err(fatal(Exit::NoQuorum, message, next))
     }
 
     /// Authorises an eviction with the member's two conflicting messages.
@@ -188,7 +181,6 @@ impl Session<'_> {
     }
 }
 
-/// Finds the reconfiguration that was decided in `epoch`.
 fn next_change(mut chain: &[u8], epoch: u64) -> anyhow::Result<Option<Decision>> {
     while !chain.is_empty() {
         let change: Decision = cbor::decode_first(&mut chain)?;
@@ -227,11 +219,10 @@ fn collect_signatures(
         all.push(signature);
     }
     let unsigned = || fatal(Exit::Usage, "no operator signatures", "add --operator FILE");
-    let warrant = members.authorize(change, &all).ok_or_else(unsigned)?;
-    match members
-        .reconfigured(&Reconfiguration { change: change.clone(), authorization: warrant.clone() })
-    {
-        Ok(_next) => Ok(warrant),
+    let authorization = members.authorize(change, &all).ok_or_else(unsigned)?;
+    let signed = Reconfiguration { change: change.clone(), authorization: authorization.clone() };
+    match members.reconfigured(&signed) {
+        Ok(_next) => Ok(authorization),
         Err(ReconfigureError::Unsigned(CertificateError::TooFew { found, wanted })) => {
             let encoded =
                 all.iter().map(|signature| URL_SAFE_NO_PAD.encode(cbor::encode(signature)));
@@ -240,11 +231,8 @@ fn collect_signatures(
                 "have another operator run: quorate bft {argv} --genesis FILE --operator FILE --signature {}",
                 encoded.join(",")
             );
-            Err(fatal(
-                Exit::Conflict,
-                format!("only {found} of the {wanted} required operators have signed"),
-                next,
-            ))
+            let message = format!("only {found} of the {wanted} required operators have signed");
+            Err(fatal(Exit::Conflict, message, next))
         }
         Err(error) => Err(fatal(Exit::Conflict, error.to_string(), "quorate bft status")),
     }

@@ -60,13 +60,9 @@ pub(crate) fn backup_table(file: &Path, contents: &BackupReport) -> Table {
     table.field("shards", contents.head.shards);
     table.field("feature level", contents.head.feature_level);
     for group in &contents.groups {
-        let text = format!(
-            "index {}, term {}, {} bytes, state digest {}",
-            group.index,
-            group.term,
-            group.bytes,
-            group.digest.short()
-        );
+        let (index, term, bytes) = (group.index, group.term, group.bytes);
+        let digest = group.digest.short();
+        let text = format!("index {index}, term {term}, {bytes} bytes, state digest {digest}");
         table.field(&format!("group {}", group.group), text);
     }
     let omitted = if contents.head.blobs { "" } else { " (omitted)" };
@@ -98,8 +94,7 @@ impl PartialFile {
         format!("cannot {operation} {}", self.path.display())
     }
 
-    /// Gives the file its final name, durably. A hard link never overwrites a file created
-    /// meanwhile.
+    /// Durably gives the file its final name. A hard link never overwrites a file made meanwhile.
     fn persist(mut self, file: &Path) -> anyhow::Result<()> {
         std::fs::hard_link(&self.path, file)
             .with_context(|| format!("cannot create {}", file.display()))?;

@@ -128,7 +128,6 @@ fn levels(nodes: &[NodeView]) -> Table {
     table
 }
 
-/// `quorate node key FILE`
 pub(crate) fn key(file: &Path, output: Output) -> anyhow::Result<()> {
     let key = crate::keys::read_or_create_key(file)
         .with_context(|| format!("cannot read or create the key file {}", file.display()))?;

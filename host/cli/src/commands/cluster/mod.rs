@@ -1,5 +1,4 @@
-//! `quorate cluster` and `quorate member`: dispatches the subcommands, and implements the status
-//! and member listings.
+//! `quorate cluster` and `quorate member`: subcommand dispatch, and the status and member listings.
 
 mod backup;
 pub(crate) mod membership;
@@ -86,23 +85,15 @@ fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
     }
 }
 
-/// The members that did not respond, with their status.
 fn unresponsive(nodes: &[NodeView], members: &[MemberView]) -> Vec<(NodeId, String)> {
     let is_missing = |member: &&MemberView| nodes.iter().all(|node| node.node != member.node);
     members.iter().filter(is_missing).map(|member| (member.node, member.status.clone())).collect()
 }
 
 fn groups(nodes: &[NodeView], unresponsive: &[(NodeId, String)]) -> Table {
-    let mut table = Table::new(&[
-        "NODE",
-        "GROUP",
-        "LEADER",
-        "TERM",
-        "VOTERS",
-        "LEARNERS",
-        "APPLIED",
-        "STATE DIGEST",
-    ]);
+    let headers =
+        ["NODE", "GROUP", "LEADER", "TERM", "VOTERS", "LEARNERS", "APPLIED", "STATE DIGEST"];
+    let mut table = Table::new(&headers);
     for node in nodes {
         for group in &node.groups {
             let or_none = |nodes: &[NodeId]| match nodes {

@@ -1,5 +1,4 @@
-//! `quorate cluster restore` and `recover`: start a new cluster generation in a stopped node's data
-//! directory.
+//! `quorate cluster restore` and `recover`: start a new generation in a stopped node's directory.
 
 use std::path::Path;
 
@@ -22,7 +21,6 @@ fn runtime() -> anyhow::Result<Runtime> {
     builder.worker_threads(1).enable_all().build().context("cannot start the async runtime")
 }
 
-/// `quorate cluster restore BACKUP -f FILE`
 pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> {
     let config = NodeConfig::read(&args.file)?;
     config.check_initial_voters(&args.file)?;
@@ -37,19 +35,15 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
         let others = reset.voters.iter().filter(|voter| **voter != reset.node);
         let others: Vec<String> = others.map(ToString::to_string).collect();
         if !others.is_empty() {
-            table.note(format!(
-                "on {}: quorate cluster restore {} -f FILE --generation {}",
-                others.join(", "),
-                args.backup.display(),
-                reset.generation
-            ));
+            let (others, backup) = (others.join(", "), args.backup.display());
+            let command = format!("quorate cluster restore {backup} -f FILE");
+            table.note(format!("on {others}: {command} --generation {}", reset.generation));
         }
         table.note(format!("then: quorate node run -f {}", args.file.display()));
         table
     })
 }
 
-/// `quorate cluster recover -f FILE`
 pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
     let config = NodeConfig::read(&args.file)?;
     let runtime = runtime()?;
@@ -109,8 +103,8 @@ fn survivor_table(survivor: &Survivor) -> Table {
             comma_list(&group.voters),
         ]);
     }
-    let Survivor { node, cluster, generation: era, dir, .. } = survivor;
-    table.note(format!("{node} of `{cluster}`, generation {era}, in {}", dir.display()));
+    let Survivor { node, cluster, generation, dir, .. } = survivor;
+    table.note(format!("{node} of `{cluster}`, generation {generation}, in {}", dir.display()));
     table
 }
 

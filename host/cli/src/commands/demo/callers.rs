@@ -16,7 +16,6 @@ pub(crate) const CALLERS: usize = 40;
 pub(crate) const WARM_TASKS: usize = 60;
 const WARM_QUERIES: usize = 200;
 
-/// Search words with their expected hits.
 #[derive(Debug)]
 pub(crate) struct Queries {
     pub(crate) shards: Vec<Digest>,
@@ -43,7 +42,6 @@ pub(crate) async fn warm(demo: &Demo, files: &[Bytes], seed: u64) -> anyhow::Res
     Ok(Queries { shards, words, expected })
 }
 
-/// Runs queries in a loop until `stop` is set.
 pub(crate) async fn run_until_stopped(
     demo: Arc<Demo>,
     queries: Arc<Queries>,
@@ -68,7 +66,6 @@ pub(crate) async fn run_until_stopped(
     Ok(())
 }
 
-/// Runs each query once.
 pub(crate) async fn run_all(demo: Arc<Demo>, queries: Arc<Queries>) -> anyhow::Result<()> {
     let mut callers = JoinSet::new();
     for first in 0..CALLERS {

@@ -19,9 +19,7 @@ const LEASES_AT_KILL: usize = 10;
 /// The kill and the swap wait until this many calls are in flight.
 const CALLS_IN_FLIGHT: u64 = 32;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Time limit for those conditions to be met.
 const CONDITION_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between leader lookups while waiting.
 const LEADER_REFRESH: Duration = Duration::from_millis(500);
 const DOWNTIME: Duration = Duration::from_secs(2);
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -149,7 +147,6 @@ async fn swap(demo: &Demo, report: &mut ChaosReport) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Applies a built-in policy and returns a status line.
 pub(crate) async fn apply(demo: &Demo, name: &str) -> anyhow::Result<String> {
     let source = PolicySource::Builtin(name.to_owned());
     let view = demo

@@ -21,7 +21,6 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(20);
 const FETCH_CONCURRENCY: usize = 16;
 
-/// Client-side call counters.
 #[derive(Debug, Default)]
 pub(crate) struct CallCounters {
     pub(crate) calls: AtomicU64,
@@ -50,7 +49,6 @@ pub(crate) struct Demo {
     /// The number of Byzantine nodes that each task tolerates.
     pub(crate) byzantine: u8,
     record: Mutex<Record>,
-    /// The number of completions seen.
     completed_seen: watch::Sender<usize>,
     events_seen: watch::Sender<u64>,
     /// The number of files that the feed may submit.
@@ -76,7 +74,6 @@ impl Demo {
         self.record.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sets the status line of the live view.
     pub(crate) fn set_status(&self, text: impl Into<String>) {
         *self.set_status.lock().unwrap_or_else(PoisonError::into_inner) = text.into();
     }
@@ -94,13 +91,11 @@ impl Demo {
         self.gate.send_replace(files);
     }
 
-    /// Waits until the feed may submit this many files.
     pub(crate) async fn pass_gate(&self, files: usize) -> anyhow::Result<()> {
         self.gate.subscribe().wait_for(|open| *open >= files).await?;
         Ok(())
     }
 
-    /// Records events until the stream ends.
     pub(crate) async fn listen(self: Arc<Self>, mut events: EventStream) -> anyhow::Result<()> {
         while let Some(seen) = events.next().await {
             let seen = seen.context("the event stream failed")?;
@@ -125,15 +120,11 @@ impl Demo {
         Ok(())
     }
 
-    /// Waits until this many completions have been seen.
     pub(crate) async fn wait_completions(&self, count: usize) -> anyhow::Result<()> {
         let mut completions = self.completions();
         while *completions.borrow_and_update() < count {
             tokio::time::timeout(STALL_TIMEOUT, completions.changed()).await.with_context(
-                || {
-                    let seconds = STALL_TIMEOUT.as_secs();
-                    format!("stalled: no task completed for {seconds} s")
-                },
+                || format!("stalled: no task completed for {} s", STALL_TIMEOUT.as_secs()),
             )??;
         }
         Ok(())
@@ -163,7 +154,6 @@ impl Demo {
         Ok(fetched.into_values().collect())
     }
 
-    /// Merges the postings into an index and stores its shards as blobs.
     pub(crate) async fn store_index(
         &self,
         postings: &[Bytes],
@@ -180,12 +170,9 @@ impl Demo {
         Ok((digests, stored))
     }
 
-    /// Calls a searcher for one word and updates the counters.
     pub(crate) async fn search(&self, shards: &[Digest], word: &[u8]) -> Option<Vec<(u32, u64)>> {
-        let query = Query {
-            shards: shards.iter().map(|digest| digest.0).collect(),
-            words: vec![word.to_vec()],
-        };
+        let shards = shards.iter().map(|digest| digest.0).collect();
+        let query = Query { shards, words: vec![word.to_vec()] };
         let mut call = CallRequest::new("code-search", query.encode());
         call.deadline = CALL_TIMEOUT;
         call.idempotent = true;
@@ -207,7 +194,6 @@ impl Demo {
         hits.map(|hits| hits.iter().map(|hit| (hit.file, hit.count)).collect())
     }
 
-    /// Searches for one word and compares the reply with `expected`.
     pub(crate) async fn search_and_compare(
         &self,
         shards: &[Digest],
@@ -251,11 +237,8 @@ fn deduplicate(postings: &[Bytes]) -> anyhow::Result<Vec<&[u8]>> {
     let mut seen = BTreeSet::new();
     let mut unique = Vec::new();
     for bytes in postings {
-        let ids: Vec<u32> = code_index_format::PostingsReader::new(bytes)?
-            .files()
-            .iter()
-            .map(|file| file.id)
-            .collect();
+        let reader = code_index_format::PostingsReader::new(bytes)?;
+        let ids: Vec<u32> = reader.files().iter().map(|file| file.id).collect();
         if ids.iter().all(|id| !seen.contains(id)) {
             seen.extend(ids);
             unique.push(bytes.as_ref());

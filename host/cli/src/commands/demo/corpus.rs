@@ -16,7 +16,6 @@ const BYTES_MAX: usize = 100_000_000;
 /// Larger files are skipped, because one would be a tenth of the corpus.
 const FILE_BYTES_MAX: u64 = 10_000_000;
 
-/// The files to index.
 #[derive(Debug)]
 pub(crate) struct Corpus {
     /// File contents. A file's id is its index.
@@ -93,7 +92,6 @@ impl Corpus {
         Ok(Self { files, origin: format!("from {}", root.display()) })
     }
 
-    /// Total size of the files.
     pub(crate) fn bytes(&self) -> usize {
         self.files.iter().map(Bytes::len).sum()
     }

@@ -27,7 +27,6 @@ const WAIT_MS: u64 = 1_000;
 /// The council's part of the summary. Field names are public JSON.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct BftReport {
-    /// Acknowledged decisions.
     pub(crate) decided: u64,
     /// Members whose decisions differ from the first member's.
     pub(crate) forks: u64,
@@ -41,7 +40,6 @@ pub(crate) struct BftReport {
 /// Counts of attested task results, compared with the accepted results.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct ResultCounts {
-    /// All attested results.
     pub(crate) signed: u64,
     /// Results from the Byzantine node that were outvoted.
     pub(crate) forged: u64,
@@ -52,7 +50,6 @@ pub(crate) struct ResultCounts {
 }
 
 impl ResultCounts {
-    /// Counts over all tasks.
     pub(crate) async fn count(client: &Client, byzantine: NodeId) -> anyhow::Result<Self> {
         let namespace = NAMESPACE_DEFAULT.to_owned();
         let mut filter = TaskFilter { namespace, limit: TASK_PAGE, ..TaskFilter::default() };
@@ -133,8 +130,7 @@ impl Council {
         }
     }
 
-    /// Whether an honest member has evidence against the Byzantine one, and the number of other
-    /// members accused.
+    /// Whether an honest member accuses the Byzantine one, and how many other members are accused.
     async fn accusations(&self) -> (bool, u64) {
         let (mut caught, mut accused) = (false, BTreeSet::<Digest>::new());
         for client in self.honest() {
@@ -159,7 +155,6 @@ impl Council {
     }
 }
 
-/// A member's decisions up to `height`.
 async fn decisions(client: &Client, height: u64) -> anyhow::Result<Vec<Decided>> {
     let (mut all, mut after) = (Vec::new(), 0);
     while after < height {

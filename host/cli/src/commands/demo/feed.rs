@@ -85,7 +85,6 @@ pub(crate) async fn upload(demo: &Demo, id: u32, content: Bytes) -> anyhow::Resu
     Ok(Stored { id, digest, started, stored: Instant::now() })
 }
 
-/// Submits a task for each file and records the acknowledgements.
 pub(crate) async fn submit_stored(demo: &Demo, files: &[Stored]) -> anyhow::Result<()> {
     let sent = Instant::now();
     let specs = files.iter().map(|file| spec(file, demo.byzantine)).collect();

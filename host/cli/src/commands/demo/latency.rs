@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use quorate_types::TaskId;
 use serde::Serialize;
 
-/// Timestamps taken by the submitter.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Submission {
     pub(crate) started: Instant,
@@ -32,7 +31,6 @@ pub(crate) struct PhaseTimes(BTreeMap<TaskId, Timestamps>);
 pub(crate) struct Shares {
     /// Mean seconds from the start of the upload to completion.
     pub(crate) mean: f64,
-    /// Uploading the file as a blob.
     pub(crate) upload: f64,
     /// Waiting for the rest of the batch.
     pub(crate) batch: f64,

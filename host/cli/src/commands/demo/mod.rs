@@ -42,9 +42,7 @@ use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec};
 use crate::output::Output;
 use crate::signals::Signals;
 
-/// Number of final queries.
 const QUERIES: usize = 1_000;
-/// Shards of the search index.
 const SHARDS: u32 = 8;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,12 +71,8 @@ pub(crate) fn run(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
 
 async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::Result<Summary> {
     let corpus = Corpus::read(args.corpus.as_deref(), args.seed)?;
-    output.info(&format!(
-        "{} files, {} MB, {}",
-        corpus.files.len(),
-        corpus.bytes() / 1_000_000,
-        corpus.origin
-    ))?;
+    let megabytes = corpus.bytes() / 1_000_000;
+    output.info(&format!("{} files, {megabytes} MB, {}", corpus.files.len(), corpus.origin))?;
     let byzantine = args.chaos.contains(&Chaos::Byzantine);
     let nodes = args.nodes + u8::from(byzantine);
     if byzantine && !quorate_bft::SIZES.contains(&usize::from(nodes)) {

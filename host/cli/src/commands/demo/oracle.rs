@@ -18,7 +18,6 @@ fn in_word(byte: u8) -> bool {
     matches!(byte, b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'_')
 }
 
-/// Builds the reference index.
 pub(crate) fn index(files: &[Bytes]) -> Index {
     let mut index = Index::new();
     for (id, content) in (0_u32..).zip(files) {

@@ -22,7 +22,6 @@ pub(crate) struct Record {
     agent_nodes: BTreeMap<AgentId, NodeId>,
     /// Leases that ended without a result, so that the task was queued again.
     pub(crate) requeued: u64,
-    /// Assignments by policy epoch.
     pub(crate) decisions: BTreeMap<PolicyEpoch, u64>,
     /// The epoch that each shard adopted last. Shards adopt a new epoch at different times.
     adopted: BTreeMap<GroupId, PolicyEpoch>,
@@ -35,7 +34,6 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Records that the cluster acknowledged the task for `file`.
     pub(crate) fn ack(&mut self, task: TaskId, file: u32, submission: Submission) {
         self.acked.insert(task, file);
         self.stages.submitted(task, submission);
@@ -50,7 +48,6 @@ impl Record {
         self.leased.values().filter(|agent| self.agent_nodes.get(agent) == Some(&node)).count()
     }
 
-    /// Records a cluster event.
     pub(crate) fn observe(&mut self, event: &EventKind) {
         match event {
             EventKind::Task { task, state, agent, attempt, policy_epoch, result, .. } => {
@@ -117,7 +114,6 @@ impl Record {
         u64::try_from(acked.difference(indexed).count()).unwrap_or(u64::MAX)
     }
 
-    /// The results, in log order.
     pub(crate) fn results(&self) -> Vec<Payload> {
         self.completions.iter().map(|(_task, result)| result.clone()).collect()
     }

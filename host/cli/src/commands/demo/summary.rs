@@ -11,7 +11,6 @@ use crate::output::Table;
 /// The demo's results. Field names are public JSON, and times are in seconds.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Summary {
-    /// Tasks that the cluster acknowledged.
     pub(crate) submitted: u64,
     pub(crate) completed: u64,
     /// Acknowledged tasks whose file is missing from the index.
@@ -26,7 +25,6 @@ pub(crate) struct Summary {
     pub(crate) queries_compared: u64,
     /// Wrong replies, plus assignments under a stale policy epoch, plus 1 if the index is wrong.
     pub(crate) mismatches: u64,
-    /// Assignments by policy and epoch.
     pub(crate) decisions_per_policy_version: BTreeMap<String, u64>,
     /// Time from the kill until a submission sent right after it was acknowledged.
     pub(crate) failover_time: Option<f64>,
@@ -34,7 +32,6 @@ pub(crate) struct Summary {
     pub(crate) wall_time: f64,
     /// Throughput from the first upload to the last completion, including the failover.
     pub(crate) tasks_per_second: f64,
-    /// Task latency by phase.
     pub(crate) stages: Option<Shares>,
     pub(crate) leader_kills: u64,
     pub(crate) leases_at_kill: u64,
@@ -51,7 +48,6 @@ pub(crate) struct Summary {
 }
 
 impl Summary {
-    /// Whether every check passed.
     pub(crate) fn is_clean(&self) -> bool {
         let council_ok = self.council.is_none_or(|report| report.is_clean());
         council_ok

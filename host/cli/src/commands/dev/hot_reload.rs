@@ -26,13 +26,11 @@ use crate::plugin::{self, build};
 
 /// Editors save in several steps, so wait until the files have been unchanged for this long.
 const DEBOUNCE: Duration = Duration::from_millis(150);
-/// Directories whose changes do not trigger a rebuild.
 const IGNORED_DIRS: [&str; 4] = ["target", "node_modules", "__pycache__", ".git"];
 const SLOTS: u32 = 4;
 /// Interval between retries of a failed apply. Another rollout may have occupied the slot.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A watched plugin project and its latest build.
 pub(crate) struct LivePlugin {
     dir: PathBuf,
     project: Project,
@@ -50,7 +48,6 @@ pub(crate) struct LivePlugin {
 }
 
 impl LivePlugin {
-    /// Builds the plugin in `dir`.
     pub(crate) fn build(dir: &Path) -> anyhow::Result<Self> {
         let dir = dir.canonicalize().map_err(|_gone| {
             let is_inside = Project::read(Path::new(".")).is_ok();
@@ -71,20 +68,10 @@ impl LivePlugin {
             }
         };
         let digest = Digest::of(&component);
-        Ok(Self {
-            dir,
-            project,
-            component,
-            digest,
-            file,
-            slot,
-            fuel,
-            applied: None,
-            last_error: String::new(),
-        })
+        let last_error = String::new();
+        Ok(Self { dir, project, component, digest, file, slot, fuel, applied: None, last_error })
     }
 
-    /// The agent for a node to host, if this plugin is an agent.
     pub(crate) fn agent(&self, node: u8, http: &[String]) -> Option<LocalAgent> {
         (self.project.world == World::Agent).then(|| LocalAgent {
             name: format!("{}-{node}", self.project.name),
@@ -162,7 +149,6 @@ impl LivePlugin {
     }
 }
 
-/// A file watcher over the plugin directories.
 struct SourceWatcher {
     changed: UnboundedReceiver<PathBuf>,
     _watcher: RecommendedWatcher,

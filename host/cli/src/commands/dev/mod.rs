@@ -27,7 +27,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Connect timeout when probing a loopback port, which answers at once if it is open.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(200);
 const STOP_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Interval between exit checks while the cluster runs.
 const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Connection details, printed once the cluster is ready.

@@ -12,7 +12,6 @@ use crate::commands::Session;
 use crate::output::{Table, notice};
 use crate::signals::Signals;
 
-/// Leases per page.
 const PAGE: u32 = 1000;
 const KEEPALIVES_PER_TTL: u32 = 3;
 

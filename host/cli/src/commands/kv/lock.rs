@@ -19,7 +19,6 @@ use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
 use crate::signals::{Signals, StopSignal};
 
-/// Locks or elections per page.
 const PAGE: u32 = 1000;
 /// Time limit for releasing a lock that was already lost.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -129,7 +128,6 @@ async fn recv(stream: &mut Option<tokio::signal::unix::Signal>) {
     }
 }
 
-/// Releases the lock, then exits with the command's status.
 pub(crate) async fn release_and_exit(
     result: anyhow::Result<ExitStatus>,
     release: impl Future<Output = Result<(), ClientError>>,

@@ -207,7 +207,6 @@ fn cells(record: &KvRecord) -> [String; 5] {
     ]
 }
 
-/// Formats a value for one line.
 pub(super) fn value_text(value: &Value) -> String {
     /// Longer values are shown as their size.
     const LINE_MAX: usize = 120;

@@ -17,7 +17,6 @@ use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table};
 use crate::plugin::{PluginRef, read};
 
-/// Looks up a plugin version in the cluster.
 pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<Release> {
     let releases = client.registry().await?.releases;
     let same = |old: &Release| (&old.name, old.version) == (&plugin.name, plugin.version);
@@ -88,8 +87,8 @@ pub(super) fn save(component: &[u8], to: Option<&Path>, name: &str) -> anyhow::R
 }
 
 pub(super) async fn list(client: &Client, output: Output) -> anyhow::Result<()> {
-    let library = client.registry().await?;
-    output.list(&library, &library.releases, |releases| rows(releases, &library.publishers))
+    let registry = client.registry().await?;
+    output.list(&registry, &registry.releases, |releases| rows(releases, &registry.publishers))
 }
 
 pub(super) async fn publishers(client: &Client, output: Output) -> anyhow::Result<()> {
@@ -117,7 +116,6 @@ pub(super) async fn trust(
     change(client, &RegistryChange::Trust(publisher), output).await
 }
 
-/// Resolves a publisher's name or key to its key.
 pub(super) async fn find_key(client: &Client, id: &str) -> anyhow::Result<PublisherKey> {
     if let Ok(key) = id.parse() {
         return Ok(key);
@@ -132,7 +130,6 @@ pub(super) async fn find_key(client: &Client, id: &str) -> anyhow::Result<Publis
     Err(fatal(Exit::NotFound, message, "pass the key shown by `quorate plugin publishers`"))
 }
 
-/// Applies a change and prints the affected list.
 pub(super) async fn change(
     client: &Client,
     change: &RegistryChange,
@@ -157,7 +154,6 @@ fn rows(releases: &[Release], publishers: &[Publisher]) -> Table {
     table
 }
 
-/// A trusted publisher's name, or else its abbreviated key.
 fn publisher_label(key: PublisherKey, publishers: &[Publisher]) -> String {
     let known = publishers.iter().find(|publisher| publisher.key == key);
     known.map_or_else(|| Digest(*key.bytes()).short(), |publisher| publisher.name.clone())

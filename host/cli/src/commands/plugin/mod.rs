@@ -84,7 +84,6 @@ pub(crate) fn run(
     }
 }
 
-/// Runs a subcommand that needs a cluster.
 async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> anyhow::Result<()> {
     let change = match cmd {
         PluginCommand::Push(args) => return catalog::push(client, &args.file, output).await,

@@ -15,7 +15,6 @@ use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, notice};
 use crate::plugin::PluginRef;
 
-/// The result of a pull.
 #[derive(Serialize)]
 struct PullReport {
     plugin: String,
@@ -30,7 +29,6 @@ pub(super) fn package(plugin: &PluginRef) -> Option<PackageRef> {
     plugin.name.parse().ok()
 }
 
-/// Downloads the plugin into a file.
 pub(super) fn pull(package: &PackageRef, args: &PullArgs, output: Output) -> anyhow::Result<()> {
     let version = args.plugin.version.to_string();
     let component = quorate_registry::pull(package, &version, args.registry.as_ref())

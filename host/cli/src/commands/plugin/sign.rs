@@ -45,7 +45,6 @@ pub(super) fn default_plugin_name(component: &[u8], file: &Path) -> Option<Strin
     own.or(stem)
 }
 
-/// The grants that the component's imports require.
 fn required_grants(component: &[u8]) -> BTreeSet<String> {
     let imports = Outline::read(component).map(|outline| outline.imports).unwrap_or_default();
     let interfaces = imports.iter().filter_map(|import| import.strip_prefix("quorate:host/"));

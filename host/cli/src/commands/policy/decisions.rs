@@ -1,5 +1,4 @@
-//! `quorate policy explain` and `replay`: shows recorded routing decisions, and replays them
-//! against another policy.
+//! `quorate policy explain` and `replay`: show routing decisions, or replay them on another policy.
 
 use std::time::Duration;
 
@@ -15,7 +14,6 @@ use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
 use crate::plugin::project::{component_of, is_component};
 
-/// The slot whose decisions are recorded.
 pub(crate) const SLOT: &str = "balancer";
 /// Request timeout during hot reload. A local node answers much sooner.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +55,6 @@ impl Session<'_> {
             .item(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
     }
 
-    /// Fetches the latest decisions from each configured URL.
     async fn decisions(&self, limit: u32) -> anyhow::Result<Vec<History>> {
         decisions(&resolve_context(self.global)?, timeout(self.global), limit).await
     }

@@ -25,7 +25,6 @@ use crate::output::{Table, notice};
 use crate::plugin::project::{component_of, is_component};
 use crate::plugin::{self, PluginRef};
 
-/// Polling interval of `--wait`.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const COMPILING: &str = "note: waiting for the nodes to compile the component (first use only)";
 /// A stage that overruns its duration by this much is reported as waiting for calls.
@@ -62,8 +61,8 @@ impl Session<'_> {
                     return self.report_settled(&policy).await;
                 };
                 let is_soaking = rollout.epoch == policy.epoch;
-                let steer = if is_soaking { RolloutAction::Keep } else { RolloutAction::Promote };
-                self.steer(&args.slot, rollout.epoch, steer).await
+                let action = if is_soaking { RolloutAction::Keep } else { RolloutAction::Promote };
+                self.steer(&args.slot, rollout.epoch, action).await
             }
             PolicyCommand::Rollback(args) => self.roll_back(&args.slot).await,
         }
@@ -75,14 +74,10 @@ impl Session<'_> {
             return Versions::default();
         }
         // A stale read is enough, because a release never changes.
-        let library = self.client.registry_with(Consistency::Stale).await;
-        library.map_or_else(
-            |_error| Versions::default(),
-            |library| Versions {
-                releases: library.releases,
-                pins: library.council.map(|followed| followed.mandates).unwrap_or_default(),
-            },
-        )
+        let registry = self.client.registry_with(Consistency::Stale).await;
+        let Ok(registry) = registry else { return Versions::default() };
+        let pins = registry.council.map(|followed| followed.mandates).unwrap_or_default();
+        Versions { releases: registry.releases, pins }
     }
 
     /// Handles `promote` when no rollout is in progress: the last one finished or was rolled back.
@@ -111,9 +106,9 @@ impl Session<'_> {
         &self,
         slot: &str,
         epoch: PolicyEpoch,
-        steer: RolloutAction,
+        action: RolloutAction,
     ) -> anyhow::Result<()> {
-        self.client.control_rollout(slot, epoch, steer).await?;
+        self.client.control_rollout(slot, epoch, action).await?;
         let policy = self.slot(slot).await?;
         self.print_policy(&policy).await
     }
@@ -162,8 +157,8 @@ impl Session<'_> {
         let is_unknown = matches!(&error, ClientError::Refused(problem)
             if problem.kind == ProblemKind::NotFound);
         if let Some(name) = builtin.filter(|_name| is_unknown)
-            && let Ok(library) = self.client.registry().await
-            && let Some(release) = library.releases.iter().rfind(|release| release.name == name)
+            && let Ok(registry) = self.client.registry().await
+            && let Some(release) = registry.releases.iter().rfind(|release| release.name == name)
         {
             let message = format!("`{name}` is a stored plugin, so it needs a version");
             let next = format!("quorate policy apply {name}@{}", release.version);
@@ -207,7 +202,6 @@ impl Session<'_> {
         }
     }
 
-    /// Describes how many more calls the canary analysis needs.
     async fn calls_missing(
         &self,
         (slot, before): (&str, PolicyEpoch),
@@ -219,7 +213,6 @@ impl Session<'_> {
         Ok(missing_text(limits.calls_missing(calls(before), calls(rollout.epoch))))
     }
 
-    /// Prints each step of a rollout until it ends.
     async fn follow_rollout(&self, slot: &str, epoch: PolicyEpoch) -> anyhow::Result<()> {
         let (mut printed, mut last_status) = (0, String::new());
         loop {
@@ -273,7 +266,6 @@ impl Versions {
         release.map_or(name.to_owned(), |release| format!("{name}@{}", release.version))
     }
 
-    /// One line of description for each pinned slot.
     pub(super) fn pins(&self) -> impl Iterator<Item = (&str, String)> {
         self.pins.iter().filter_map(|mandate| {
             let (slot, component) = (mandate.slot.as_str(), mandate.component?);
@@ -332,7 +324,6 @@ fn steps(history: &[Step], versions: &Versions) -> Table {
     table
 }
 
-/// Call statistics per policy version.
 fn stats_table(policy: &PolicyView, arms: &[VersionStatsView], versions: &Versions) -> Table {
     let mut table = Table::new(&[
         "EPOCH", "POLICY", "CHOICES", "DIFFERED", "TRAPS", "CALLS", "ERRORS", "P50 MS", "P99 MS",
@@ -367,7 +358,6 @@ fn is_compared(rollout: &RolloutView) -> bool {
     decides && rollout.plan.limits.compare()
 }
 
-/// A short description of a rollout's current stage.
 fn stage_text(rollout: &RolloutView) -> String {
     let stage = stage_of(rollout);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
@@ -386,7 +376,6 @@ fn stage_text(rollout: &RolloutView) -> String {
     format!("{status}, waiting for {calls}")
 }
 
-/// Prints a note for each node that is not ready for the policy.
 fn warn_unready(policy: &PolicyView) {
     for (node, state) in policy.nodes.iter().filter(|(_, state)| *state != "ready") {
         notice(&format!("note: {node} is not ready for the policy: {state}"));

@@ -18,9 +18,7 @@ use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::output::{Output, notice};
 
-/// Seeds that run in parallel, one per thread.
 const THREADS: usize = 2;
-/// Time limit for shrinking the fault schedule of a failing seed.
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// JSON output of `sim run`.
@@ -72,12 +70,8 @@ struct Schedule {
 impl From<Shrunk> for Schedule {
     fn from(shrunk: Shrunk) -> Self {
         let kept = shrunk.remaining.into_iter().map(|(number, fault)| format!("{number}: {fault}"));
-        Self {
-            law: shrunk.invariant.to_string(),
-            of: shrunk.faults,
-            kept: kept.collect(),
-            replay: shrunk.command,
-        }
+        let law = shrunk.invariant.to_string();
+        Self { law, of: shrunk.faults, kept: kept.collect(), replay: shrunk.command }
     }
 }
 
@@ -96,8 +90,8 @@ impl std::fmt::Display for Schedule {
 struct Counts(std::collections::BTreeMap<String, u64>);
 
 impl From<Stats> for Counts {
-    fn from(tally: Stats) -> Self {
-        let counts = tally.counts();
+    fn from(stats: Stats) -> Self {
+        let counts = stats.counts();
         Self(counts.into_iter().map(|(name, count)| (name.replace(' ', "_"), count)).collect())
     }
 }
@@ -166,7 +160,6 @@ fn run_report(summary: &Summary) -> RunReport {
     }
 }
 
-/// The result of searching for one injected bug.
 #[derive(Debug, Serialize)]
 struct BugReport {
     bug: &'static str,
@@ -226,11 +219,10 @@ fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Res
     let (mut outcome, trace) = replay(args.seed, plan);
     // The failure may be nondeterminism, which only a second run reveals.
     outcome.compare(&run_seed(args.seed, plan));
-    let Outcome { seed, hash, events, lasted, faults, stats: tally, violations: complaints } =
-        outcome;
-    let complaints: Vec<String> = complaints.iter().map(ToString::to_string).collect();
+    let Outcome { seed, hash, events, lasted, faults, stats, violations } = outcome;
+    let violations: Vec<String> = violations.iter().map(ToString::to_string).collect();
     let lasted = lasted.as_secs_f64();
-    let failure = complaints.join("; ");
+    let failure = violations.join("; ");
     let shrinks = plan.only.is_none() && !failure.is_empty();
     let shrunk =
         if shrinks { shrink(seed, plan, SHRINK_TIMEOUT).map(Schedule::from) } else { None };
@@ -241,8 +233,8 @@ fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Res
         trace_hash: format!("{hash:016x}"),
         events,
         faults,
-        counts: tally.into(),
-        complaints,
+        counts: stats.into(),
+        complaints: violations,
         trace,
         shrunk,
     };
@@ -251,7 +243,7 @@ fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Res
             report.shrunk.as_ref().map_or(String::new(), |schedule| format!("\n{schedule}"));
         format!(
             "{}\nseed {seed}: {lasted:.3} simulated seconds, {faults} faults, {events} events, \
-             {tally}, trace {hash:016x}{shrunk}",
+             {stats}, trace {hash:016x}{shrunk}",
             report.trace.join("\n")
         )
     })?;

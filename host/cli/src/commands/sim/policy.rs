@@ -15,12 +15,9 @@ use crate::args::sim::SimPolicyArgs;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table};
 
-/// Policies that run in parallel, one per thread.
 const THREADS: usize = 2;
-/// The scenario name that selects every scenario.
 const ALL: &str = "all";
 
-/// Runs the scenarios in turn and prints each comparison as it finishes.
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
     let scenarios = scenarios(&args.scenario)?;
     let mut candidates: Vec<ComparedPolicy> = ComparedPolicy::built_in().collect();
