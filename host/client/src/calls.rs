@@ -143,8 +143,6 @@ fn header<T: std::str::FromStr>(headers: &HeaderMap, name: &str) -> Option<T> {
 }
 
 fn missing_header(url: &reqwest::Url) -> ClientError {
-    ClientError::Garbled {
-        url: url.to_string(),
-        what: "the reply has no agent or trace header".to_owned(),
-    }
+    let what = "the reply has no agent or trace header".to_owned();
+    ClientError::Garbled { url: url.to_string(), what }
 }

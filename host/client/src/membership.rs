@@ -16,7 +16,6 @@ use crate::retry::HttpRequest;
 /// Minimum timeout of a voter change, in which new voters must first catch up.
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 
-/// Interval for polling the cluster's status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Client {

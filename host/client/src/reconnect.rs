@@ -1,5 +1,4 @@
-//! A server-sent event stream that reconnects when its connection breaks, trying another node
-//! first.
+//! A server-sent event stream that reconnects after a break, trying another node first.
 
 use quorate_types::problem::Problem;
 use serde::de::DeserializeOwned;
@@ -9,7 +8,6 @@ use crate::error::ClientError;
 use crate::retry::HttpRequest;
 use crate::sse::{Frame, Frames, SseError};
 
-/// Reads frames from whichever node is reachable.
 #[derive(Debug)]
 pub(crate) struct ReconnectingReader {
     client: Client,
@@ -62,7 +60,6 @@ impl ReconnectingReader {
         }
     }
 
-    /// Decodes a frame's JSON data.
     pub(crate) fn json<T: DeserializeOwned>(&self, frame: &Frame) -> Result<T, ClientError> {
         serde_json::from_str(&frame.data).map_err(|error| self.malformed(&error.to_string()))
     }

@@ -1,5 +1,4 @@
-//! HTTP requests with retries. A request fails over from node to node until it succeeds, fails
-//! permanently, or reaches its deadline.
+//! HTTP requests that fail over between nodes until success, a permanent error or the deadline.
 
 use std::time::{Duration, Instant};
 
@@ -26,7 +25,6 @@ const ROUND_PAUSE: Duration = Duration::from_millis(50);
 /// Minimum timeout of one attempt, so that a short deadline is not split into useless slices.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 
-/// The condition under which a request may be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RetryMode {
     /// Always, because the request is idempotent.
@@ -35,7 +33,6 @@ pub(crate) enum RetryMode {
     IfNotAccepted,
 }
 
-/// An HTTP request with its retry settings.
 #[derive(Clone, Debug)]
 pub(crate) struct HttpRequest {
     method: Method,
@@ -107,7 +104,6 @@ impl HttpRequest {
         self
     }
 
-    /// Overrides the client's total timeout.
     pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
@@ -139,7 +135,6 @@ pub(crate) struct OpenResponse {
     pub(crate) url: Url,
 }
 
-/// The outcome of one attempt.
 enum Attempt {
     Succeeded(Response),
     /// A retry may succeed, later or on another node.
@@ -151,7 +146,6 @@ enum Attempt {
 }
 
 impl Client {
-    /// Sends the request and decodes its JSON response.
     pub(crate) async fn send<T: DeserializeOwned>(
         &self,
         request: HttpRequest,
@@ -161,12 +155,10 @@ impl Client {
             .map_err(|error| ClientError::Garbled { url: url.to_string(), what: error.to_string() })
     }
 
-    /// Sends the request and discards the response body.
     pub(crate) async fn send_discarding(&self, request: HttpRequest) -> Result<(), ClientError> {
         self.send_for_bytes(request).await.map(|_nothing| ())
     }
 
-    /// Sends the request and reads the whole body.
     pub(crate) async fn send_for_bytes(
         &self,
         request: HttpRequest,
@@ -204,7 +196,6 @@ impl Client {
         }
     }
 
-    /// Sends the request and returns once the response headers have arrived.
     pub(crate) async fn send_for_headers(
         &self,
         request: HttpRequest,

@@ -11,7 +11,6 @@ const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Maximum frame, bytes: several times a task with labels and 64 KiB each of input and result.
 const FRAME_BYTES_MAX: usize = 4 << 20;
 
-/// One event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) id: String,
@@ -19,16 +18,13 @@ pub(crate) struct Frame {
     pub(crate) data: String,
 }
 
-/// The reason why a stream ended.
 #[derive(Debug)]
 pub(crate) enum SseError {
     /// The connection closed, broke or timed out. The caller can reconnect.
     Lost,
-    /// The response is not a valid event stream.
     Garbled(&'static str),
 }
 
-/// An incremental parser from bytes to frames.
 #[derive(Debug, Default)]
 pub(crate) struct Parser {
     buffer: Vec<u8>,
@@ -79,7 +75,6 @@ impl Parser {
     }
 }
 
-/// The frames of an HTTP response.
 #[derive(Debug)]
 pub(crate) struct Frames {
     response: Response,

@@ -1,5 +1,4 @@
-//! The native stream: many concurrent requests over one connection, written in batches and answered
-//! in any order.
+//! The native stream: concurrent requests on one connection, batched and answered in any order.
 //!
 //! A [`StreamSession`] outlives its connections. When one breaks, the session connects to the next
 //! node and resends unanswered requests. Key-value operations carry request ids, so they run once.
@@ -55,7 +54,6 @@ struct SessionShared {
     commands: mpsc::Sender<Command>,
     kv_permits: Semaphore,
     next: AtomicU64,
-    /// Notified whenever a connection ends.
     disconnected: watch::Receiver<()>,
     /// Capped at a node's longest deadline. The ledger deduplicates requests for twice that long.
     timeout: Duration,
@@ -84,15 +82,9 @@ impl Client {
         let timeout = self.0.timeout.min(Duration::from_millis(DEADLINE_MS_MAX));
         let (kv_permits, next) = (Semaphore::new(KV_IN_FLIGHT_MAX), AtomicU64::new(1));
         let client = self.clone();
-        Ok(StreamSession(Arc::new(SessionShared {
-            commands,
-            kv_permits,
-            next,
-            disconnected,
-            timeout,
-            client,
-            url,
-        })))
+        let shared =
+            SessionShared { commands, kv_permits, next, disconnected, timeout, client, url };
+        Ok(StreamSession(Arc::new(shared)))
     }
 }
 
@@ -136,7 +128,6 @@ impl StreamSession {
         }
     }
 
-    /// Sends a frame that has no response.
     async fn notify(&self, frame: ClientFrame) {
         // An error means that the task has ended, which the next request reports.
         self.0.commands.send(Command::Notify(frame)).await.ok();

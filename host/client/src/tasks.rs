@@ -15,7 +15,6 @@ use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::HttpRequest;
 
-/// The query parameter value for a consistency level.
 pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
     match consistency {
         Consistency::Linearizable => "linearizable",
@@ -77,10 +76,8 @@ impl Client {
             }
             tokio::time::sleep(pause).await;
         }
-        Ok(outcomes
-            .into_iter()
-            .map(|outcome| outcome.unwrap_or_else(|| Err(missing_result())))
-            .collect())
+        let outcomes = outcomes.into_iter();
+        Ok(outcomes.map(|outcome| outcome.unwrap_or_else(|| Err(missing_result()))).collect())
     }
 
     /// Fills in the idempotency key and trace id, so that every retry sends an identical spec.
@@ -148,7 +145,6 @@ impl Client {
     }
 }
 
-/// Whether a task has no result yet, or failed with a transient error.
 fn needs_retry(outcome: &Option<Result<Submitted, Box<Problem>>>) -> bool {
     match outcome {
         None => true,

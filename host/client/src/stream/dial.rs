@@ -16,7 +16,6 @@ use crate::error::ClientError;
 const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Connecting takes milliseconds on a LAN.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Pause after trying every node.
 pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
 /// An upgraded connection, with any bytes that arrived after the response headers.
@@ -29,7 +28,6 @@ pub(super) struct Socket {
 
 enum DialOutcome {
     Connected(TcpStream, BytesMut),
-    /// Another node may accept the connection.
     Retryable(ClientError),
     Rejected(ClientError),
 }

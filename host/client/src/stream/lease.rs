@@ -16,7 +16,6 @@ use tokio::time::Instant;
 use super::{KvStream, StreamSession};
 use crate::error::ClientError;
 
-/// Keepalives per TTL.
 const KEEPALIVES_PER_TTL: u32 = 3;
 
 /// A lease's TTL, whether it ends with the connection, and how long to wait for a lock.
@@ -91,13 +90,8 @@ impl StreamSession {
             // If this request fails too, the lease expires.
             session.revoke(&task_namespace, lease).await.ok();
         });
-        Ok(SessionLease {
-            session: self.clone(),
-            namespace: namespace.to_owned(),
-            lease,
-            lost,
-            keepalive_task,
-        })
+        let namespace = namespace.to_owned();
+        Ok(SessionLease { session: self.clone(), namespace, lease, lost, keepalive_task })
     }
 
     /// Sends keepalives until the lease has ended or has nearly expired unconfirmed. The margin
@@ -195,7 +189,6 @@ impl StreamSession {
         }
     }
 
-    /// Queues for the lock and returns once the lease holds it.
     async fn wait_for_lock(
         &self,
         namespace: &str,
@@ -313,11 +306,8 @@ impl Campaign {
     pub async fn proclaim(&self, value: Value) -> Result<(), ClientError> {
         let LockGuard { lease, kind, name, .. } = &self.0;
         let op = LockOp::Proclaim { value };
-        lease
-            .session
-            .lock_op(&lease.namespace, *kind, name, lease.lease, op)
-            .await
-            .map(|_status| ())
+        let SessionLease { session, namespace, .. } = lease;
+        session.lock_op(namespace, *kind, name, lease.lease, op).await.map(|_status| ())
     }
 
     /// Gives up the leadership. If the request fails, the leadership ends when its lease expires.

@@ -31,10 +31,9 @@ impl StreamSession {
     pub async fn kv(
         &self,
         namespace: &str,
-        acts: Vec<KvOperation>,
+        operations: Vec<KvOperation>,
     ) -> Result<KvResponse, ClientError> {
-        let request =
-            KvRequest { namespace: namespace.to_owned(), request_id: None, operations: acts };
+        let request = KvRequest { namespace: namespace.to_owned(), request_id: None, operations };
         request.check().map_err(rejected)?;
         check_size(cbor::length(&request))?;
         match self.send(|header| ClientFrame::Kv { header, request }).await? {

@@ -22,11 +22,9 @@ use tokio::time::{Instant, MissedTickBehavior};
 use super::dial::{ROUND_PAUSE, Socket};
 use crate::client::Client;
 
-/// Maximum commands received per loop iteration.
 const COMMAND_BATCH_MAX: usize = 512;
 /// Unsent bytes at which the task stops accepting commands.
 const UNSENT_MAX: usize = 1 << 20;
-/// Size of one read, bytes.
 const READ_BYTES: usize = 256 << 10;
 /// Timeout of one search for a node. Abandoned requests are dropped between searches.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,7 +32,6 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// pause of this process from being blamed on the node.
 const MISSED_HEARTBEATS_MAX: u32 = 4;
 
-/// A command from a session handle to its task.
 #[derive(Debug)]
 pub(super) enum Command {
     Request {
@@ -75,7 +72,6 @@ pub(super) struct SessionTask {
     /// request, and the later request's `acked_below` would then invalidate the earlier one.
     request_ids: RequestIdAllocator,
     watches: BTreeMap<u64, ActiveWatch>,
-    /// Signals the end of each connection.
     disconnects: watch::Sender<()>,
     out: BytesMut,
     read: BytesMut,
@@ -86,7 +82,6 @@ pub(super) struct SessionTask {
     search: Option<JoinHandle<Option<usize>>>,
 }
 
-/// The reason for leaving a connection.
 enum Exit {
     /// Every session handle was dropped.
     Done,
@@ -166,7 +161,6 @@ impl SessionTask {
         }
     }
 
-    /// Queues every unanswered request and every watch again.
     fn resend(&mut self) {
         for pending in self.pending.values_mut() {
             pending.since = Instant::now();
@@ -290,7 +284,6 @@ impl SessionTask {
         }
     }
 
-    /// Dispatches every complete frame in the read buffer.
     fn receive(&mut self) -> io::Result<()> {
         while let Some(bytes) = take_frame(&mut self.read).map_err(io::Error::other)? {
             if bytes.is_empty() {
