@@ -23,8 +23,8 @@ impl Generation {
     pub const FIRST: Self = Self { number: 0, nonce: 0 };
 
     /// The generation after this one.
-    pub const fn next(self, mark: u128) -> Self {
-        Self { number: self.number.saturating_add(1), nonce: mark }
+    pub const fn next(self, nonce: u128) -> Self {
+        Self { number: self.number.saturating_add(1), nonce }
     }
 }
 
@@ -32,7 +32,7 @@ impl fmt::Display for Generation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self { number, nonce: 0 } => write!(f, "{number}"),
-            Self { number, nonce: mark } => write!(f, "{number}:{mark:032x}"),
+            Self { number, nonce } => write!(f, "{number}:{nonce:032x}"),
         }
     }
 }
@@ -42,15 +42,15 @@ impl FromStr for Generation {
 
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
         let bad = || ParseIdError { kind: "cluster generation", text: text.to_owned() };
-        let (number, mark) = match text.split_once(':') {
+        let (number, nonce) = match text.split_once(':') {
             None => (text, 0),
-            Some((number, mark)) => {
-                let well_formed = mark.len() == 32 && !mark.starts_with('+');
-                let mark = well_formed.then(|| u128::from_str_radix(mark, 16).ok()).flatten();
-                (number, mark.filter(|mark| *mark > 0).ok_or_else(bad)?)
+            Some((number, nonce)) => {
+                let well_formed = nonce.len() == 32 && !nonce.starts_with('+');
+                let nonce = well_formed.then(|| u128::from_str_radix(nonce, 16).ok()).flatten();
+                (number, nonce.filter(|nonce| *nonce > 0).ok_or_else(bad)?)
             }
         };
-        Ok(Self { number: number.parse().map_err(|_source| bad())?, nonce: mark })
+        Ok(Self { number: number.parse().map_err(|_source| bad())?, nonce })
     }
 }
 

@@ -1,5 +1,4 @@
-//! Identifiers. Numeric ids are never reused. A digest identifies content by its SHA-256 (FIPS
-//! 180-4).
+//! Identifiers. Numeric ids are never reused. A digest is the SHA-256 (FIPS 180-4) of its content.
 
 use std::fmt;
 use std::str::FromStr;
@@ -153,11 +152,8 @@ impl fmt::Display for TraceId {
 impl FromStr for TraceId {
     type Err = ParseIdError;
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        (text.len() == 32)
-            .then(|| u128::from_str_radix(text, 16).ok())
-            .flatten()
-            .map(Self)
-            .ok_or_else(|| ParseIdError { kind: "TraceId", text: text.to_owned() })
+        let id = (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok()).flatten();
+        id.map(Self).ok_or_else(|| ParseIdError { kind: "TraceId", text: text.to_owned() })
     }
 }
 
@@ -168,7 +164,6 @@ pub struct Digest(pub [u8; 32]);
 /// Bytes hashed between two yields: about half a millisecond of work.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// Lets the executor's other tasks run once.
 async fn yield_now() {
     let mut yielded = false;
     std::future::poll_fn(|context| {

@@ -46,7 +46,6 @@ mod tests {
         assert_eq!(closest_match("x", []), None);
     }
 
-    /// The recursive definition of the distance.
     fn by_definition(from: &[char], to: &[char]) -> usize {
         let ([before @ .., last], [to_before @ .., to_last]) = (from, to) else {
             return from.len().max(to.len());

@@ -8,13 +8,7 @@ pub fn clipped(mut text: String, bytes_max: usize) -> String {
 
 /// Replaces control characters, so that the text stays on one line and cannot control a terminal.
 pub fn printable(text: &str) -> String {
-    text.chars()
-        .map(
-            |character| {
-                if character.is_control() { char::REPLACEMENT_CHARACTER } else { character }
-            },
-        )
-        .collect()
+    text.chars().map(|c| if c.is_control() { char::REPLACEMENT_CHARACTER } else { c }).collect()
 }
 
 /// Formats an error and its sources on one line: `error: cause: root cause`.

@@ -56,9 +56,9 @@ pub struct Requirements {
 
 impl std::fmt::Display for Requirements {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let Self { namespace, capabilities, excluded_nodes: elsewhere } = self;
+        let Self { namespace, capabilities, excluded_nodes } = self;
         write!(f, "[{}] in namespace `{namespace}`", capabilities.names().join(", "))?;
-        for (index, node) in elsewhere.iter().enumerate() {
+        for (index, node) in excluded_nodes.iter().enumerate() {
             write!(f, "{}{node}", if index == 0 { ", at another node than " } else { ", " })?;
         }
         Ok(())

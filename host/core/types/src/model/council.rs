@@ -233,11 +233,8 @@ mod tests {
     #[test]
     fn pin_allows_only_its_component_and_config() {
         let [pinned, other] = [b"named", b"other"].map(|content| Digest::of(content));
-        let of = |component| PolicyPin {
-            slot: "balancer".to_owned(),
-            component,
-            config: "seed=7".to_owned(),
-        };
+        let (slot, config) = ("balancer", "seed=7");
+        let of = |component| PolicyPin { slot: slot.into(), component, config: config.into() };
         let allowed = [(pinned, "seed=7"), (pinned, "seed=8"), (other, "seed=7")];
         let by = |pin: PolicyPin| {
             allowed.map(|(component, config)| pin.allows(component, config.as_bytes()))

@@ -72,17 +72,10 @@ pub struct History {
 
 impl History {
     /// Records a call and returns its index for `complete`.
-    pub fn invoke(&mut self, client: u32, key: &str, asked: Invocation, now: Time) -> usize {
+    pub fn invoke(&mut self, client: u32, key: &str, invocation: Invocation, now: Time) -> usize {
         let key = key.to_owned();
-        let (returned, end) = (None, Completion::Unknown);
-        self.operations.push(Operation {
-            client,
-            key,
-            invocation: asked,
-            called: now,
-            returned,
-            completion: end,
-        });
+        let (called, returned, completion) = (now, None, Completion::Unknown);
+        self.operations.push(Operation { client, key, invocation, called, returned, completion });
         self.operations.len() - 1
     }
 

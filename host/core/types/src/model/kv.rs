@@ -5,8 +5,7 @@
 //! together with the namespace selects the Raft group. A range, a watch, a transaction, or a lease
 //! with its attachments must stay within one partition key, and therefore within one group.
 //!
-//! A revision is a position in a group's history. It grows with every change and is opaque to
-//! users.
+//! A revision is a position in a group's history. It is opaque and grows with every change.
 
 pub mod key;
 pub mod operation;
@@ -16,6 +15,8 @@ pub mod request_id;
 use std::fmt;
 use std::str::FromStr;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -157,9 +158,7 @@ impl Serialize for Value {
         }
         match std::str::from_utf8(&self.0) {
             Ok(text) => ValueJson::Text(text.to_owned()),
-            Err(_binary) => {
-                ValueJson::Base64(base64::engine::general_purpose::STANDARD.encode(&self.0))
-            }
+            Err(_binary) => ValueJson::Base64(STANDARD.encode(&self.0)),
         }
         .serialize(serializer)
     }
@@ -167,17 +166,15 @@ impl Serialize for Value {
 
 impl<'de> Deserialize<'de> for Value {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        use base64::Engine as _;
         use serde::de::Error as _;
         if !deserializer.is_human_readable() {
             return Bytes::deserialize(deserializer).map(Self);
         }
         match ValueJson::deserialize(deserializer)? {
             ValueJson::Text(text) => Ok(Self(text.into())),
-            ValueJson::Base64(text) => base64::engine::general_purpose::STANDARD
-                .decode(text)
-                .map(|bytes| Self(bytes.into()))
-                .map_err(D::Error::custom),
+            ValueJson::Base64(text) => {
+                STANDARD.decode(text).map(|bytes| Self(bytes.into())).map_err(D::Error::custom)
+            }
         }
     }
 }

@@ -226,7 +226,6 @@ impl LatencyHistogram {
         u16::try_from(part).unwrap_or(u16::MAX)
     }
 
-    /// The longest duration in a bucket.
     fn upper_bound(bucket: u16) -> u64 {
         let bucket = u64::from(bucket);
         let octave = (bucket >> Self::SUB_BUCKET_BITS).saturating_sub(1);
@@ -332,7 +331,6 @@ mod tests {
         }
     }
 
-    /// Counts the durations above the limit.
     fn above(latencies: &LatencyHistogram, limit_us: u64) -> u64 {
         latencies.counts().filter(|(us, _count)| *us > limit_us).map(|(_us, count)| count).sum()
     }

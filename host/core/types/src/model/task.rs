@@ -107,10 +107,8 @@ impl<'de> Deserialize<'de> for Payload {
                 Ok(Self::Inline(text.into()))
             }
             PayloadJson { text: None, base64: Some(text), blob: None, size: None } => {
-                base64::engine::general_purpose::STANDARD
-                    .decode(text)
-                    .map(|bytes| Self::Inline(bytes.into()))
-                    .map_err(D::Error::custom)
+                let bytes = base64::engine::general_purpose::STANDARD.decode(text);
+                bytes.map(|bytes| Self::Inline(bytes.into())).map_err(D::Error::custom)
             }
             PayloadJson { text: None, base64: None, blob: Some(digest), size: Some(size) } => {
                 Ok(Self::Blob { digest, size })
@@ -214,11 +212,8 @@ const fn is_zero(number: &u8) -> bool {
 impl TaskSpec {
     /// The conditions that the task's agent must meet.
     pub fn requirements(&self) -> Requirements {
-        Requirements {
-            namespace: self.namespace.clone(),
-            capabilities: self.capabilities.iter().cloned().collect(),
-            excluded_nodes: Vec::new(),
-        }
+        let capabilities = self.capabilities.iter().cloned().collect();
+        Requirements { namespace: self.namespace.clone(), capabilities, excluded_nodes: Vec::new() }
     }
 
     /// Whether the spec uses result comparison, which binaries below feature level 9 cannot decode.
@@ -321,11 +316,9 @@ mod tests {
 
     #[test]
     fn spec_round_trips_through_cbor() {
-        let spec = TaskSpec {
-            input: Payload::Blob { digest: Digest::of(b"x"), size: 1 },
-            labels: BTreeMap::from([("a".to_owned(), "b".to_owned())]),
-            ..TaskSpec::default()
-        };
+        let input = Payload::Blob { digest: Digest::of(b"x"), size: 1 };
+        let labels = BTreeMap::from([("a".to_owned(), "b".to_owned())]);
+        let spec = TaskSpec { input, labels, ..TaskSpec::default() };
         let bytes = cbor::encode(&spec);
         assert_eq!(cbor::decode::<TaskSpec>(&bytes, 4096).ok(), Some(spec));
     }
@@ -348,11 +341,8 @@ mod tests {
 
     #[test]
     fn requirements_list_capabilities_and_debug_hides_payloads() {
-        let spec = TaskSpec {
-            namespace: "a".to_owned(),
-            capabilities: vec!["b".to_owned(), "a".to_owned()],
-            ..TaskSpec::default()
-        };
+        let capabilities = vec!["b".to_owned(), "a".to_owned()];
+        let spec = TaskSpec { namespace: "a".to_owned(), capabilities, ..TaskSpec::default() };
         assert_eq!(spec.requirements().to_string(), "[a, b] in namespace `a`");
         let input = Payload::Inline(Bytes::from_static(b"secret"));
         let blob = Payload::Blob { digest: Digest::of(b"abc"), size: 3 };

@@ -273,11 +273,8 @@ pub struct CallSpec {
 impl CallSpec {
     /// The conditions that the call's agent must meet.
     pub fn requirements(&self) -> Requirements {
-        Requirements {
-            namespace: self.namespace.clone(),
-            capabilities: self.capabilities.iter().cloned().collect(),
-            excluded_nodes: Vec::new(),
-        }
+        let capabilities = self.capabilities.iter().cloned().collect();
+        Requirements { namespace: self.namespace.clone(), capabilities, excluded_nodes: Vec::new() }
     }
 }
 

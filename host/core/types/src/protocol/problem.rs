@@ -136,11 +136,10 @@ impl From<RequestError> for Problem {
                 detail,
                 "correct the request; GET /v1 lists the routes",
             ),
-            RequestError::NotFound(_) => Self::new(
-                ProblemKind::NotFound,
-                detail,
-                "check the id, or list the existing resources",
-            ),
+            RequestError::NotFound(_) => {
+                let next = "check the id, or list the existing resources";
+                Self::new(ProblemKind::NotFound, detail, next)
+            }
             RequestError::Conflict(_) => {
                 Self::new(ProblemKind::Conflict, detail, "read the current state before retrying")
             }
@@ -162,11 +161,10 @@ impl From<RequestError> for Problem {
                     "retry, on another node if possible; check that a majority of voters is running",
                 )
             },
-            RequestError::Timeout(_) => Self::new(
-                ProblemKind::Timeout,
-                detail,
-                "retry, with a longer quorate-deadline-ms if the deadline was short",
-            ),
+            RequestError::Timeout(_) => {
+                let next = "retry, with a longer quorate-deadline-ms if the deadline was short";
+                Self::new(ProblemKind::Timeout, detail, next)
+            }
             RequestError::Agent(_) => Self::new(
                 ProblemKind::Agent,
                 detail,
@@ -186,11 +184,10 @@ impl From<RequestError> for Problem {
                 detail,
                 "GET /v1/audit records the denial; GET /v1/plugins lists the trusted publishers",
             ),
-            RequestError::Compacted(_) => Self::new(
-                ProblemKind::Compacted,
-                detail,
-                "list again, then watch from the list's revision",
-            ),
+            RequestError::Compacted(_) => {
+                let next = "list again, then watch from the list's revision";
+                Self::new(ProblemKind::Compacted, detail, next)
+            }
         }
     }
 }

@@ -1,5 +1,4 @@
-//! The native stream protocol, which a client and a node speak after `GET /v1/stream` with
-//! `Upgrade: quorate/1`.
+//! The native client-to-node stream protocol, opened by `GET /v1/stream` with `Upgrade: quorate/1`.
 //!
 //! A frame is a length (u32, big-endian, at most [`FRAME_BYTES_MAX`]) followed by a CBOR
 //! [`ClientFrame`] or [`ServerFrame`]. The client numbers its requests, and responses arrive in any

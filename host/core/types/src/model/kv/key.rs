@@ -64,10 +64,8 @@ pub fn check_prefix(prefix: &str) -> Result<(), RequestError> {
             if prefix.is_empty() { "SEGMENT" } else { prefix }
         ))),
         Some((first, rest)) if first.is_empty() || rest.contains("//") || rest.starts_with('/') => {
-            Err(RequestError::Invalid(format!(
-                "the prefix `{}` has an empty segment",
-                truncated(prefix)
-            )))
+            let prefix = truncated(prefix);
+            Err(RequestError::Invalid(format!("the prefix `{prefix}` has an empty segment")))
         }
         Some(_valid) => Ok(()),
     }

@@ -32,8 +32,8 @@ impl RequestIdAllocator {
         }
         self.last += 1;
         self.in_flight.insert(self.last);
-        let below = self.in_flight.first().copied().unwrap_or(self.last);
-        RequestId { client: self.client, seq: self.last, acked_below: below }
+        let acked_below = self.in_flight.first().copied().unwrap_or(self.last);
+        RequestId { client: self.client, seq: self.last, acked_below }
     }
 
     /// Marks a request as answered or abandoned.

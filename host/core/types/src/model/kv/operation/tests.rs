@@ -27,15 +27,15 @@ fn grant(segment: &str, ttl_ms: u64) -> KvOperation {
     KvOperation::Grant { segment: segment.to_owned(), ttl_ms }
 }
 
-fn is_invalid(act: &KvOperation) -> bool {
-    matches!(act.check(), Err(RequestError::Invalid(_)))
+fn is_invalid(operation: &KvOperation) -> bool {
+    matches!(operation.check(), Err(RequestError::Invalid(_)))
 }
 
 #[test]
 fn values_are_accepted_up_to_the_size_limit() {
     let larger = KV_VALUE_BYTES_MAX + 1;
     let holds = |bytes| Compare { key: "a".to_owned(), is: Expect::Value(text(bytes)) };
-    let acts = |bytes| {
+    let operations = |bytes| {
         [
             KvOperation::Op(put("a", text(bytes))),
             lock_op("a", LockOp::Acquire { value: text(bytes) }),
@@ -45,11 +45,11 @@ fn values_are_accepted_up_to_the_size_limit() {
             KvOperation::Op(Op::Delete { key: "a".to_owned(), expect: Some(holds(bytes).is) }),
         ]
     };
-    for act in acts(KV_VALUE_BYTES_MAX) {
-        assert_eq!(act.check(), Ok(()), "{act:?}");
+    for operation in operations(KV_VALUE_BYTES_MAX) {
+        assert_eq!(operation.check(), Ok(()), "{operation:?}");
     }
-    for act in acts(larger) {
-        let result = act.check();
+    for operation in operations(larger) {
+        let result = operation.check();
         let (got, limit) = (65_537, 65_536);
         assert_eq!(
             result,
@@ -143,14 +143,14 @@ fn operations_route_by_partition_key() {
         let path = format!("{first}/x");
         let txn = Txn { then: vec![get(&path)], ..Txn::default() };
         let compared = Txn { compare: vec![present(&path)], ..Txn::default() };
-        let acts = vec![
+        let operations = vec![
             KvOperation::Op(get(&path)),
             KvOperation::Txn(txn),
             KvOperation::Txn(compared),
             grant(first, LEASE_MS_MIN),
             lock_op(&path, LockOp::Release),
         ];
-        let request = KvRequest { namespace: "n".to_owned(), request_id: None, operations: acts };
+        let request = KvRequest { namespace: "n".to_owned(), request_id: None, operations };
         assert!(request.groups(three).all(|group| group == owner), "{first}");
         assert_eq!(request.group(three), Some(owner));
         owners.push((owner, request));
@@ -167,18 +167,15 @@ fn operations_route_by_partition_key() {
 #[test]
 fn request_counts_its_reads() {
     let put = put("a", text(1));
-    let txn = Txn {
-        compare: vec![present("a")],
-        then: vec![get("a"), get("b"), put.clone()],
-        otherwise: vec![get("c")],
-    };
-    let acts = vec![
+    let then = vec![get("a"), get("b"), put.clone()];
+    let txn = Txn { compare: vec![present("a")], then, otherwise: vec![get("c")] };
+    let operations = vec![
         KvOperation::Op(get("a")),
         KvOperation::Op(put),
         KvOperation::Txn(txn),
         grant("a", 1_000),
     ];
-    let request = KvRequest { namespace: "default".to_owned(), request_id: None, operations: acts };
+    let request = KvRequest { namespace: "default".to_owned(), request_id: None, operations };
     assert_eq!(request.read_count(), 4);
 }
 
