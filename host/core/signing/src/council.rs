@@ -85,7 +85,6 @@ impl FromStr for VoteKey {
 }
 
 impl VoteKey {
-    /// Verifies a signature over `bytes`.
     pub(crate) fn has_signed(&self, bytes: &[u8], signature: &Signature) -> bool {
         let Ok(key) = VerificationKey::try_from(self.0) else { return false };
         key.verify(&Raw::from_bytes(&signature.0), bytes).is_ok()
@@ -213,9 +212,8 @@ impl Council {
         self.members.get(usize::from(index.0)).copied()
     }
 
-    /// The bytes that a validator signs.
     fn message(&self, statement: &Statement) -> [u8; STATEMENT_BYTES] {
-        let Statement { validator: index, height, round, step, value, lock } = statement;
+        let Statement { validator, height, round, step, value, lock } = statement;
         let mut bytes = [0; STATEMENT_BYTES];
         let mut rest = &mut bytes[..];
         let step = match step {
@@ -231,7 +229,7 @@ impl Council {
             &self.epoch.to_be_bytes(),
             &height.to_be_bytes(),
             &round.to_be_bytes(),
-            &[step, index.0, u8::from(lock.is_some())],
+            &[step, validator.0, u8::from(lock.is_some())],
             &lock_bytes,
             &[u8::from(value.is_some())],
             &value_bytes,
@@ -254,9 +252,8 @@ impl Council {
         key.has_signed(&self.message(&signed.statement), &signed.signature)
     }
 
-    /// Verifies all signatures at about two thirds of the cost of verifying each. The randomness
-    /// that batch verification needs is derived from the input, so a forger cannot know it in
-    /// advance.
+    /// Verifies all signatures at about two thirds of the cost of verifying each. The batch's
+    /// randomness is derived from the input, so a forger cannot know it in advance.
     pub fn verify_batch(&self, all: &[Signed]) -> bool {
         let mut verifier = batch::Verifier::new();
         let mut transcript = Vec::with_capacity(all.len() * (STATEMENT_BYTES + 64));
@@ -454,21 +451,13 @@ mod tests {
 
     fn precommit(index: u8, value: &[u8]) -> Statement {
         let value = Some(Digest::of(value));
-        Statement {
-            validator: ValidatorIndex(index),
-            height: 9,
-            round: 1,
-            step: Step::Precommit,
-            value,
-            lock: None,
-        }
+        let validator = ValidatorIndex(index);
+        Statement { validator, height: 9, round: 1, step: Step::Precommit, value, lock: None }
     }
 
     fn certificate(council: &Council, signers: &[Signer], indices: &[u8]) -> Certificate {
-        let votes: Vec<Signed> = indices
-            .iter()
-            .map(|index| council.sign(&signers[usize::from(*index)], precommit(*index, b"x")))
-            .collect();
+        let sign = |&index: &u8| council.sign(&signers[usize::from(index)], precommit(index, b"x"));
+        let votes: Vec<Signed> = indices.iter().map(sign).collect();
         Certificate::from_votes(council.epoch, Digest::of(b"x"), &votes).expect("at least one vote")
     }
 

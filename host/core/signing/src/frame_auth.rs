@@ -68,9 +68,9 @@ pub struct Greeting {
 
 impl Greeting {
     /// Signs a greeting for the sender at network node `node`.
-    pub fn new(signer: &Signer, link: ExchangeKey, council: &Digest, node: u64) -> Self {
-        let signature = signer.sign(&greeting(&link, council, node));
-        Self { key: signer.key(), exchange_key: link, signature }
+    pub fn new(signer: &Signer, exchange_key: ExchangeKey, council: &Digest, node: u64) -> Self {
+        let signature = signer.sign(&greeting(&exchange_key, council, node));
+        Self { key: signer.key(), exchange_key, signature }
     }
 
     /// Verifies that the vote key signed the greeting for this council and node.
@@ -79,8 +79,8 @@ impl Greeting {
     }
 }
 
-fn greeting(link: &ExchangeKey, council: &Digest, node: u64) -> Vec<u8> {
-    [&GREETING_LABEL[..], &council.0, &link.0, &node.to_be_bytes()].concat()
+fn greeting(exchange_key: &ExchangeKey, council: &Digest, node: u64) -> Vec<u8> {
+    [&GREETING_LABEL[..], &council.0, &exchange_key.0, &node.to_be_bytes()].concat()
 }
 
 /// The parameters that a session's keys are bound to.
@@ -175,7 +175,6 @@ mod tests {
         ExchangeSecret::from_seed([seed; 32])
     }
 
-    /// Both sides of a connection.
     fn sessions(context: SessionContext) -> [Session; 2] {
         let back = SessionContext { own: context.other, other: context.own, ..context };
         [

@@ -216,11 +216,10 @@ impl Members {
     /// Signs a change as an operator. Returns `None` if the signer is not an operator.
     pub fn sign(&self, change: &Change, operator: &Signer) -> Option<Signed> {
         let position = self.operators.iter().position(|key| *key == operator.key())?;
-        let index = ValidatorIndex(u8::try_from(position).ok()?);
+        let validator = ValidatorIndex(u8::try_from(position).ok()?);
         let value = Some(change.digest());
         let step = Step::Precommit;
-        let statement =
-            Statement { validator: index, height: 0, round: 0, step, value, lock: None };
+        let statement = Statement { validator, height: 0, round: 0, step, value, lock: None };
         Some(self.operators().sign(operator, statement))
     }
 
@@ -231,10 +230,10 @@ impl Members {
     }
 
     /// Verifies a reconfiguration and returns the members of the next epoch.
-    pub fn reconfigured(&self, amendment: &Reconfiguration) -> Result<Self, ReconfigureError> {
-        let Reconfiguration { change, authorization: warrant } = amendment;
+    pub fn reconfigured(&self, proposed: &Reconfiguration) -> Result<Self, ReconfigureError> {
+        let Reconfiguration { change, authorization } = proposed;
         let mut next = self.changed(change)?;
-        match warrant {
+        match authorization {
             Authorization::Operators(certificate) => {
                 let signed = certificate.check(&self.operators());
                 signed.map_err(ReconfigureError::Unsigned)?;
@@ -316,7 +315,7 @@ impl Members {
         }
         // A batch that does not decode may hold a change that this binary does not know.
         match Batch::decode(body).ok_or(ChainError::Content)?.reconfiguration {
-            Some(amendment) => self.reconfigured(&amendment).map_err(ChainError::Change),
+            Some(proposed) => self.reconfigured(&proposed).map_err(ChainError::Change),
             None => Ok(self.clone()),
         }
     }
@@ -342,23 +341,19 @@ mod tests {
 
     fn genesis(members: u8) -> Genesis {
         let members = (1..=members).map(key).collect();
-        Genesis {
-            cluster: "here".to_owned(),
-            members,
-            operators: [101, 102, 103].map(key).to_vec(),
-        }
+        let operators = [101, 102, 103].map(key).to_vec();
+        Genesis { cluster: "here".to_owned(), members, operators }
     }
 
     fn members(count: u8) -> Members {
         genesis(count).initial_members().expect("valid genesis")
     }
 
-    /// Authorises a change with these operators' signatures.
     fn signed(members: &Members, change: Change, operators: &[u8]) -> Reconfiguration {
         let votes = operators.iter().map(|seed| members.sign(&change, &signer(*seed)));
         let votes: Vec<Signed> = votes.map(|vote| vote.expect("an operator")).collect();
-        let warrant = members.authorize(&change, &votes).expect("at least one signature");
-        Reconfiguration { change, authorization: warrant }
+        let authorization = members.authorize(&change, &votes).expect("at least one signature");
+        Reconfiguration { change, authorization }
     }
 
     fn reconfigure(members: &Members, change: Change) -> Result<Members, ReconfigureError> {
@@ -457,16 +452,16 @@ mod tests {
 
     #[test]
     fn decisions_verify_in_a_chain_from_the_genesis() {
-        let decided = |members: &Members, amendment: Option<Reconfiguration>| {
+        let decided = |members: &Members, reconfiguration: Option<Reconfiguration>| {
             let commands = vec![b"some".to_vec().into(), b"more".to_vec().into()];
-            let batch = Batch { parent: Digest::default(), commands, reconfiguration: amendment };
+            let batch = Batch { parent: Digest::default(), commands, reconfiguration };
             let body = cbor::encode(&batch);
             let votes = (1..=4).filter_map(|seed| {
-                let index = members.index_of(key(seed))?;
+                let validator = members.index_of(key(seed))?;
                 let value = Some(Digest::of(&body));
                 let step = Step::Precommit;
                 let statement =
-                    Statement { validator: index, height: 5, round: 0, step, value, lock: None };
+                    Statement { validator, height: 5, round: 0, step, value, lock: None };
                 Some(members.council().sign(&signer(seed), statement))
             });
             let votes: Vec<Signed> = votes.collect();
@@ -479,13 +474,13 @@ mod tests {
         let plain = decided(&first, None);
         assert_eq!(plain.commands(), [&b"some"[..], b"more"]);
         assert_eq!((plain.reconfiguration(), first.after(&plain)), (None, Ok(first.clone())));
-        let amendment = signed(&first, Change::Admit(key(5)), &[101, 102, 103]);
-        let admits = decided(&first, Some(amendment.clone()));
-        assert_eq!(admits.reconfiguration(), Some(amendment.clone()));
+        let reconfiguration = signed(&first, Change::Admit(key(5)), &[101, 102, 103]);
+        let admits = decided(&first, Some(reconfiguration.clone()));
+        assert_eq!(admits.reconfiguration(), Some(reconfiguration.clone()));
         let next = first.after(&admits).expect("valid decision");
         assert_eq!((next.council().epoch, next.index_of(key(5))), (1, Some(ValidatorIndex(4))));
         assert!(matches!(next.after(&admits), Err(ChainError::Certificate(_))), "wrong epoch");
-        let again = next.after(&decided(&next, Some(amendment)));
+        let again = next.after(&decided(&next, Some(reconfiguration)));
         assert_eq!(again, Err(ChainError::Change(ReconfigureError::Present)));
         let swapped = Decision { body: plain.body.clone(), ..admits };
         assert_eq!(first.after(&swapped), Err(ChainError::Content));
@@ -499,15 +494,15 @@ mod tests {
         let expected_error = CertificateError::TooFew { found: 2, wanted: 3 };
         assert_eq!(few, Err(ReconfigureError::Unsigned(expected_error)));
         assert_eq!(now.sign(&change, &signer(1)), None, "a member is not an operator");
-        let amendment = signed(&now, change, &[101, 102, 103]);
-        let other = Reconfiguration { change: Change::Evict(key(2)), ..amendment.clone() };
+        let reconfiguration = signed(&now, change, &[101, 102, 103]);
+        let other = Reconfiguration { change: Change::Evict(key(2)), ..reconfiguration.clone() };
         assert_eq!(
             now.reconfigured(&other),
             Err(ReconfigureError::Unsigned(CertificateError::Forged))
         );
         let next = reconfigure(&now, Change::Admit(key(8))).expect("below the maximum");
         assert!(matches!(
-            next.reconfigured(&amendment),
+            next.reconfigured(&reconfiguration),
             Err(ReconfigureError::Unsigned(CertificateError::Epoch { found: 0, wanted: 1 }))
         ));
     }
@@ -517,18 +512,15 @@ mod tests {
         let now = members(7);
         let vote = |by: u8, value: &[u8]| {
             let value = Some(Digest::of(value));
-            let (index, step) = (ValidatorIndex(by - 1), Step::Prevote);
-            let statement =
-                Statement { validator: index, height: 3, round: 0, step, value, lock: None };
+            let (validator, step) = (ValidatorIndex(by - 1), Step::Prevote);
+            let statement = Statement { validator, height: 3, round: 0, step, value, lock: None };
             now.council().sign(&signer(by), statement)
         };
         let evidence =
             Authorization::Equivocation(Evidence { one: vote(3, b"x"), other: vote(3, b"y") });
         let evict = |key| {
-            now.reconfigured(&Reconfiguration {
-                change: Change::Evict(key),
-                authorization: evidence.clone(),
-            })
+            let change = Change::Evict(key);
+            now.reconfigured(&Reconfiguration { change, authorization: evidence.clone() })
         };
         assert_eq!(evict(key(3)).map(|next| next.council().members.len()), Ok(6));
         assert_eq!(evict(key(4)), Err(ReconfigureError::Unproven));

@@ -59,10 +59,8 @@ fn section(payload: &[u8]) -> Vec<u8> {
 pub fn verify_plugin(component: &[u8]) -> Result<Option<Manifest>, SignatureError> {
     let Some((body, payload)) = split(component) else { return Ok(None) };
     let Some((signature, encoded)) = payload.split_first_chunk::<SIGNATURE_BYTES>() else {
-        return Err(SignatureError::Manifest(format!(
-            "the section has only {} bytes",
-            payload.len()
-        )));
+        let length = payload.len();
+        return Err(SignatureError::Manifest(format!("the section has only {length} bytes")));
     };
     let manifest: Manifest = cbor::decode(encoded, MANIFEST_BYTES_MAX)
         .map_err(|error| SignatureError::Manifest(error.to_string()))?;
