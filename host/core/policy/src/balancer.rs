@@ -145,8 +145,7 @@ pub trait Balancer: Send {
     /// Updates one feature for some slots of the pool.
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault>;
 
-    /// Picks a slot for `key`, or `None` if the pool is empty. `cost` is a hint of the work's size,
-    /// where 1 is a unit of work.
+    /// Picks a slot for `key`, or `None` if the pool is empty. `cost` estimates the units of work.
     fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault>;
 
     /// Appends `count` picks to `out`, as if `pick` were called for `first_key`, `first_key + 1`,

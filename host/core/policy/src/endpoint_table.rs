@@ -8,13 +8,10 @@ pub(crate) const BATCH_MAX: u32 = 1024;
 
 const SNAPSHOT_BYTES_MAX: usize = 1 << 20;
 
-/// A policy's state for one slot.
 pub(crate) trait Row {
-    /// Sets the value of a feature that the policy requested.
     fn set(&mut self, feature: Feature, value: i64);
 }
 
-/// The row of a policy without features.
 impl Row for () {
     fn set(&mut self, _feature: Feature, _value: i64) {}
 }
@@ -100,7 +97,6 @@ impl<T: Row> EndpointTable<T> {
         self.rows.get_mut(index).map(|(_, row)| row)
     }
 
-    /// The rows with their slots, ascending.
     pub(crate) fn rows(&self) -> &[(Slot, T)] {
         &self.rows
     }
@@ -109,7 +105,6 @@ impl<T: Row> EndpointTable<T> {
         &mut self.rows
     }
 
-    /// The row at an index into `rows`.
     pub(crate) fn row_mut(&mut self, index: usize) -> Option<&mut (Slot, T)> {
         self.rows.get_mut(index)
     }
@@ -131,16 +126,11 @@ pub(crate) fn invalid(reason: &str) -> Fault {
 
 /// Creates the descriptor of a policy that restores only its own schema.
 pub(crate) fn descriptor(name: &str, state_schema: u32, features: &[Feature]) -> Descriptor {
-    Descriptor {
-        name: name.to_owned(),
-        state_schema,
-        reads_schemas: vec![state_schema],
-        features: features.to_vec(),
-        batch_max: BATCH_MAX,
-    }
+    let (name, features) = (name.to_owned(), features.to_vec());
+    let reads_schemas = vec![state_schema];
+    Descriptor { name, state_schema, reads_schemas, features, batch_max: BATCH_MAX }
 }
 
-/// Adds `more` observations to a snapshot's `applied` count.
 pub(crate) fn add_applied(applied: u64, more: usize) -> u64 {
     applied.saturating_add(u64::try_from(more).unwrap_or(u64::MAX))
 }
@@ -152,12 +142,10 @@ pub(crate) fn take<'a, const N: usize>(rest: &mut &'a [u8]) -> Result<&'a [u8; N
     Ok(head)
 }
 
-/// Creates the error for a saved state that is too short or too long.
 pub(crate) fn wrong_length() -> Fault {
     invalid("the saved state has another length")
 }
 
-/// Creates a snapshot, unless `body` exceeds the size limit.
 pub(crate) fn snapshot(schema: u32, applied: u64, body: Vec<u8>) -> Result<Snapshot, Fault> {
     if body.len() > SNAPSHOT_BYTES_MAX {
         return Err(Fault::Internal("the state exceeds the snapshot size limit".to_owned()));

@@ -1,5 +1,4 @@
-//! Compares a static policy, Q-learning and the bandit on five endpoints, of which one is slow and
-//! one fails.
+//! Compares a static policy, Q-learning and the bandit on five endpoints, one slow and one failing.
 
 #![expect(clippy::unwrap_used, reason = "a failed unwrap fails the test")]
 
@@ -72,10 +71,8 @@ impl Pool {
             let mut picked = Vec::new();
             self.policy.pick_batch(0, BATCH, &mut picked).unwrap();
             let mut busy = [0; 5];
-            let ended: Vec<_> = picked
-                .into_iter()
-                .map(|slot| self.end(slot, endpoints, &mut busy, &mut totals))
-                .collect();
+            let end = |slot| self.end(slot, endpoints, &mut busy, &mut totals);
+            let ended: Vec<_> = picked.into_iter().map(end).collect();
             self.policy.observe(&ended).unwrap();
             for feature in self.policy.describe().features.clone() {
                 let column = self.column(feature);

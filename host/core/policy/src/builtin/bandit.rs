@@ -30,7 +30,6 @@ const ONE: u64 = 1_024;
 const HEADER_LEN: usize = 16;
 const ROW_LEN: usize = 12;
 
-/// The estimate and current load of one slot.
 #[derive(Clone, Copy, Debug)]
 struct Arm {
     in_flight: u64,
@@ -42,7 +41,6 @@ struct Arm {
 }
 
 impl Arm {
-    /// Creates an unobserved arm with the typical cost.
     fn unseen(typical: u64) -> Self {
         Self { in_flight: 0, capacity: 1, cost: typical, observations: 0 }
     }
@@ -135,10 +133,8 @@ impl Bandit {
             if cost > COST_MAX {
                 return Err(invalid("a saved cost is out of range"));
             }
-            rows.push((
-                slot,
-                Arm { observations: observations.min(ONE * self.window), ..Arm::unseen(cost) },
-            ));
+            let observations = observations.min(ONE * self.window);
+            rows.push((slot, Arm { observations, ..Arm::unseen(cost) }));
         }
         if self.typical > COST_MAX {
             return Err(invalid("the saved usual cost is out of range"));
@@ -243,7 +239,6 @@ mod tests {
         policy
     }
 
-    /// Sets `slots` idle slots with a capacity of one.
     fn admit(policy: &mut Bandit, slots: Slot) {
         let slots: Vec<Slot> = (0..slots).collect();
         let columns = [0, 1].map(|value| vec![value; slots.len()]).concat();
@@ -254,14 +249,12 @@ mod tests {
         policy.observe(&[Observation { slot, latency_us: 10_000, outcome }]).unwrap();
     }
 
-    /// Feeds equal latencies for all slots.
     fn settle(policy: &mut Bandit, slots: Slot) {
         for nth in 0..40 * slots {
             end(policy, nth % slots, Outcome::Ok);
         }
     }
 
-    /// Counts the picks of each slot in a batch of `count`.
     fn batch(policy: &mut Bandit, count: u32) -> Vec<usize> {
         let mut picked = Vec::new();
         policy.pick_batch(0, count, &mut picked).unwrap();

@@ -37,7 +37,6 @@ fn hash(number: u64) -> u64 {
     Rng::new(number).next_u64()
 }
 
-/// A position on the ring.
 #[derive(Clone, Copy, Debug)]
 struct Position {
     arc: u64,
@@ -78,16 +77,10 @@ impl BoundedHash {
             return Err(wrong_length());
         }
         // Batching is disabled, because each pick has its own key.
-        let descriptor = Descriptor {
-            batch_max: 1,
-            ..descriptor("bounded-hash", STATE_SCHEMA, &[Feature::InFlight])
-        };
-        Ok(Self {
-            descriptor,
-            table: EndpointTable::default(),
-            load_factor,
-            applied: prior.map_or(0, |prior| prior.applied),
-        })
+        let descriptor = descriptor("bounded-hash", STATE_SCHEMA, &[Feature::InFlight]);
+        let descriptor = Descriptor { batch_max: 1, ..descriptor };
+        let applied = prior.map_or(0, |prior| prior.applied);
+        Ok(Self { descriptor, table: EndpointTable::default(), load_factor, applied })
     }
 
     /// The in-flight limit per slot, counting the next pick. `slots` must not be zero.

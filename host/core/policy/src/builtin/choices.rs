@@ -34,7 +34,6 @@ impl Choices {
         Ok(Self { rng: Rng::new(state), choices: usize::try_from(choices).unwrap_or(usize::MAX) })
     }
 
-    /// Returns distinct indices below `count` in sampling order: all of them for a small pool.
     pub(crate) fn sample(&mut self, count: usize) -> Vec<usize> {
         if count == 0 {
             return Vec::new();
@@ -59,7 +58,6 @@ impl Choices {
         usize::try_from(sampled).unwrap_or(0)
     }
 
-    /// The body of the policy's snapshot.
     pub(crate) fn body(&self) -> Vec<u8> {
         self.rng.state().to_le_bytes().to_vec()
     }

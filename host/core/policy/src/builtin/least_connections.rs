@@ -77,7 +77,6 @@ mod tests {
         policy
     }
 
-    /// Counts the picks of each slot, leaving all picks open.
     fn shares(policy: &mut LeastConnections, picks: u32) -> Vec<usize> {
         let mut picked = Vec::new();
         policy.pick_batch(0, picks, &mut picked).unwrap();

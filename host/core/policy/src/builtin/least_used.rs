@@ -22,14 +22,12 @@ impl Row for i64 {
 }
 
 impl EndpointTable<i64> {
-    /// Counts a pick of the row at `index` and returns its slot.
     pub(crate) fn start_pick(&mut self, index: Option<usize>) -> Option<Slot> {
         let (slot, in_flight) = self.row_mut(index?)?;
         *in_flight = in_flight.saturating_add(1);
         Some(*slot)
     }
 
-    /// Decrements the counts of finished picks.
     pub(crate) fn finish_picks(&mut self, ended: &[Observation]) {
         for end in ended {
             if let Some(in_flight) = self.get_mut(end.slot) {
@@ -53,11 +51,9 @@ impl LeastUsed {
         if prior.is_some_and(|prior| !prior.body.is_empty()) {
             return Err(wrong_length());
         }
-        Ok(Self {
-            descriptor: descriptor("least-used", STATE_SCHEMA, &[Feature::InFlight]),
-            table: EndpointTable::default(),
-            applied: prior.map_or(0, |prior| prior.applied),
-        })
+        let descriptor = descriptor("least-used", STATE_SCHEMA, &[Feature::InFlight]);
+        let applied = prior.map_or(0, |prior| prior.applied);
+        Ok(Self { descriptor, table: EndpointTable::default(), applied })
     }
 }
 

@@ -62,11 +62,9 @@ impl LoadAware {
             return Err(wrong_length());
         }
         let features = [Feature::Load, Feature::LatencyUs, Feature::SuccessPpm, Feature::Capacity];
-        Ok(Self {
-            descriptor: descriptor("load-aware", STATE_SCHEMA, &features),
-            table: EndpointTable::default(),
-            applied: prior.map_or(0, |prior| prior.applied),
-        })
+        let descriptor = descriptor("load-aware", STATE_SCHEMA, &features);
+        let applied = prior.map_or(0, |prior| prior.applied);
+        Ok(Self { descriptor, table: EndpointTable::default(), applied })
     }
 }
 

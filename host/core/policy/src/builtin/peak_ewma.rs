@@ -31,7 +31,6 @@ const HALVINGS_MAX: u64 = 31;
 const HEADER_LEN: usize = 20;
 const ROW_LEN: usize = 20;
 
-/// The learned state of one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Estimate {
     in_flight: u64,
@@ -43,7 +42,6 @@ struct Estimate {
 }
 
 impl Estimate {
-    /// Creates an optimistic estimate for an unobserved slot.
     fn unknown(at: u64) -> Self {
         Self { in_flight: 0, latency_us: None, success_ppm: ONE_PPM, at }
     }
@@ -140,15 +138,9 @@ impl PeakEwma {
             if u64::from(success) > ONE_PPM || at > self.tick {
                 return Err(invalid("the saved state is out of range"));
             }
-            rows.push((
-                slot,
-                Estimate {
-                    in_flight: 0,
-                    latency_us: (latency > 0).then_some(latency.into()),
-                    success_ppm: success.into(),
-                    at,
-                },
-            ));
+            let latency_us = (latency > 0).then_some(latency.into());
+            let estimate = Estimate { in_flight: 0, latency_us, success_ppm: success.into(), at };
+            rows.push((slot, estimate));
         }
         self.table = EndpointTable::restored(rows)?;
         self.applied = prior.applied;
@@ -163,8 +155,7 @@ impl PeakEwma {
         ((self.tick - at) / span).min(HALVINGS_MAX)
     }
 
-    /// Samples row indices: all of a small pool, else `choices` distinct ones by Floyd's algorithm
-    /// (Bentley, CACM 30(9), 1987).
+    /// Samples `choices` distinct rows, or all of a small pool (Floyd; Bentley, CACM 30(9), 1987).
     fn sample(&mut self) -> Vec<usize> {
         let count = self.table.rows().len();
         let choices = usize::try_from(self.choices).unwrap_or(usize::MAX);
@@ -215,9 +206,8 @@ impl Balancer for PeakEwma {
 
     fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
         let tick = self.tick;
-        self.table.replace(&self.descriptor, slots, columns, |kept| {
-            kept.unwrap_or(Estimate::unknown(tick))
-        })
+        let row = |kept: Option<Estimate>| kept.unwrap_or(Estimate::unknown(tick));
+        self.table.replace(&self.descriptor, slots, columns, row)
     }
 
     fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {

@@ -119,7 +119,6 @@ impl QLearning {
         Ok(())
     }
 
-    /// Computes the pool's state from its mean features.
     fn state(&self) -> usize {
         let rows = self.table.rows();
         let count = u64::try_from(rows.len()).unwrap_or(u64::MAX).max(1);

@@ -26,12 +26,9 @@ impl RoundRobin {
                 Err(_) => return Err(wrong_length()),
             },
         };
-        Ok(Self {
-            descriptor: descriptor("round-robin", STATE_SCHEMA, &[]),
-            table: EndpointTable::default(),
-            last,
-            applied: prior.map_or(0, |prior| prior.applied),
-        })
+        let descriptor = descriptor("round-robin", STATE_SCHEMA, &[]);
+        let applied = prior.map_or(0, |prior| prior.applied);
+        Ok(Self { descriptor, table: EndpointTable::default(), last, applied })
     }
 }
 

@@ -175,7 +175,6 @@ mod tests {
         policy.observe(&[Observation { slot, latency_us, outcome }]).unwrap();
     }
 
-    /// Counts the picks of each of two slots in 10,000 picks.
     fn shares(policy: &mut Softmax) -> [usize; 2] {
         let mut picked = Vec::new();
         policy.pick_batch(0, 10_000, &mut picked).unwrap();

@@ -52,12 +52,10 @@ impl Weighted {
             let credit = i64::from_le_bytes(*take(&mut rest)?);
             rows.push((slot, WeightedRow { weight: 0, credit }));
         }
-        Ok(Self {
-            descriptor: descriptor("weighted", STATE_SCHEMA, &[Feature::Weight]),
-            table: EndpointTable::restored(rows)?,
-            weights_changed: true,
-            applied: prior.map_or(0, |prior| prior.applied),
-        })
+        let descriptor = descriptor("weighted", STATE_SCHEMA, &[Feature::Weight]);
+        let table = EndpointTable::restored(rows)?;
+        let applied = prior.map_or(0, |prior| prior.applied);
+        Ok(Self { descriptor, table, weights_changed: true, applied })
     }
 }
 

@@ -50,12 +50,8 @@ fn price_is_requests_times_latency_over_squared_success() {
     assert_eq!(half.price(1), 4 * 100 * 4 * 256);
     let unknown = Estimate::unknown(0);
     assert_eq!(unknown.price(70), 70 * 256, "as good as the best that is known, no better");
-    let worst = Estimate {
-        in_flight: IN_FLIGHT_MAX,
-        latency_us: Some(LATENCY_US_MAX),
-        success_ppm: 0,
-        at: 0,
-    };
+    let latency_us = Some(LATENCY_US_MAX);
+    let worst = Estimate { in_flight: IN_FLIGHT_MAX, latency_us, success_ppm: 0, at: 0 };
     assert_eq!(worst.price(1), u64::MAX - LATENCY_US_MAX, "the highest price fits: 2^64 - 2^32");
 }
 
