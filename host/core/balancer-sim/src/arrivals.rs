@@ -22,11 +22,9 @@ const RUN_MAX_US: u64 = 60_000_000;
 const BURST_NS: u64 = 50_000_000;
 const LULL_NS: u64 = 4 * BURST_NS;
 
-/// A request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Arrival {
     pub(crate) at: Time,
-    /// The node that routes the request.
     pub(crate) caller: usize,
     /// Service time at speed 1, in microseconds.
     pub(crate) work_us: u64,

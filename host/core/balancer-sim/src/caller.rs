@@ -25,7 +25,6 @@ pub(crate) struct Caller {
     leased: Vec<Slot>,
     ended: Vec<Observation>,
     columns: Vec<i64>,
-    /// Number of picks requested from the policy.
     picks: u64,
 }
 

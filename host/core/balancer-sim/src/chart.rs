@@ -83,7 +83,6 @@ impl fmt::Display for Chart<'_> {
 }
 
 impl Chart<'_> {
-    /// Writes the text alternative for screen readers.
     fn write_description(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("<desc id=\"words\">")?;
         for comparison in self.0 {
@@ -114,7 +113,6 @@ fn panel_height(comparison: &Comparison) -> u32 {
     HEAD + ROW * rows(comparison) + FOOT
 }
 
-/// A logarithmic latency axis.
 struct Scale {
     low_us: u64,
     high_us: u64,

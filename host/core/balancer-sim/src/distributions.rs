@@ -46,7 +46,6 @@ pub(crate) fn heavy_tailed(rng: &mut Rng, mean: u64) -> u64 {
     u64::try_from(duration).unwrap_or(u64::MAX).min(mean.saturating_mul(TAIL_MAX))
 }
 
-/// Samples `range` uniformly.
 pub(crate) fn uniform(rng: &mut Rng, range: &RangeInclusive<u64>) -> u64 {
     range.start() + rng.below(range.end() - range.start() + 1)
 }

@@ -8,13 +8,10 @@ use quorate_types::LoadSample;
 /// full speed, and longer than the callers' timeout at a tenth of that speed.
 const QUEUE_MAX: usize = 16;
 
-/// The result of submitting a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Admission {
-    /// The request can start now.
     Started,
     Queued,
-    /// The queue is full.
     Refused,
 }
 
@@ -25,7 +22,6 @@ pub(crate) struct Endpoint {
     speed_permille: u64,
     serving: u32,
     waiting: VecDeque<usize>,
-    /// Total service time of all requests.
     busy_us: u64,
     latency_us: u64,
     success_ppm: u32,
@@ -55,12 +51,10 @@ impl Endpoint {
         }
     }
 
-    /// The service time of `work_us` at this endpoint's normal speed.
     pub(crate) fn duration_us(&self, work_us: u64) -> u64 {
         work_us * 1_000 / self.speed_permille
     }
 
-    /// Starts a request that occupies the endpoint for `duration_us`.
     pub(crate) fn start(&mut self, duration_us: u64) {
         self.serving += 1;
         self.busy_us += duration_us;
@@ -86,12 +80,8 @@ impl Endpoint {
 
     pub(crate) fn reading(&self) -> LoadSample {
         let in_flight = self.serving + u32::try_from(self.waiting.len()).unwrap_or(u32::MAX);
-        LoadSample {
-            in_flight,
-            load: 10 * in_flight / self.slots,
-            latency_us: self.latency_us,
-            success_ppm: self.success_ppm,
-        }
+        let load = 10 * in_flight / self.slots;
+        LoadSample { in_flight, load, latency_us: self.latency_us, success_ppm: self.success_ppm }
     }
 
     pub(crate) const fn busy_us(&self) -> u64 {

@@ -40,12 +40,10 @@ pub enum RunError {
     },
 }
 
-/// A request that was submitted to an endpoint.
 #[derive(Clone, Copy, Debug)]
 struct Request {
     arrival: Arrival,
     endpoint: usize,
-    /// Whether its caller still waits.
     open: bool,
 }
 
@@ -57,7 +55,6 @@ enum Event {
     LoadUpdate { caller: usize },
 }
 
-/// A fault that affects one endpoint for part of the run.
 #[derive(Clone, Copy, Debug)]
 struct ActiveFault {
     fault_kind: FaultKind,
@@ -88,7 +85,6 @@ struct Engine {
     record: Record,
 }
 
-/// Simulates one run. `open` returns a policy instance for a seed.
 pub(crate) fn run(
     conditions: &Conditions,
     seed: u64,
@@ -200,9 +196,7 @@ impl Engine {
     fn start(&mut self, request: usize) {
         let Request { arrival, endpoint, .. } = self.requests[request];
         let duration_us = self.endpoints[endpoint].duration_us(arrival.work_us);
-        let on = |fault_window: &ActiveFault| {
-            fault_window.endpoint == endpoint && fault_window.is_on(self.now)
-        };
+        let on = |fault: &ActiveFault| fault.endpoint == endpoint && fault.is_on(self.now);
         let (duration_us, ok) = match self.fault_window.filter(on) {
             None => (duration_us, true),
             Some(ActiveFault { fault_kind: FaultKind::Slow, slower, .. }) => {

@@ -10,8 +10,7 @@
 //! * [`comparison`], [`chart`]: the ranking of policies, and its SVG rendering.
 //! * [`replay`]: runs a policy on decisions that were recorded in a live cluster.
 //!
-//! The network has no latency and requests are not retried, so results differ only by the policies'
-//! choices.
+//! There is no network latency and no retry, so results differ only by the policies' choices.
 
 #![forbid(unsafe_code)]
 

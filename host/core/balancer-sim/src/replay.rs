@@ -60,7 +60,6 @@ fn kind(record: &RecordedDecision) -> Kind<'_> {
     (record.work, &record.pool)
 }
 
-/// One instance of the policy, for one kind of work at one node.
 struct PolicyInstance {
     policy: Box<dyn Balancer>,
     slots: BTreeMap<AgentId, Slot>,
@@ -146,9 +145,7 @@ impl ComparedPolicy {
                 let [was, expected] = took.entry(record.work).or_default();
                 was.add(answered.took_us);
                 match mean_latencies.get(&(kind(record), chosen)) {
-                    Some(mean_latencies) if chosen != record.chosen => {
-                        expected.add(mean_latencies.get())
-                    }
+                    Some(mean) if chosen != record.chosen => expected.add(mean.get()),
                     Some(_) | None => expected.add(answered.took_us),
                 }
             }
@@ -177,7 +174,6 @@ impl Mean {
     }
 }
 
-/// Computes each endpoint's mean latency for each kind of work.
 fn mean_latencies(nodes: &[Vec<RecordedDecision>]) -> BTreeMap<(Kind<'_>, AgentId), Mean> {
     let mut mean_latencies: BTreeMap<(Kind<'_>, AgentId), Mean> = BTreeMap::new();
     for record in nodes.iter().flatten() {

@@ -66,7 +66,6 @@ pub struct Setup {
     pub load_ppm: u32,
 }
 
-/// The distribution of service times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ServiceTime {
     Exponential,
@@ -79,12 +78,10 @@ pub(crate) enum FaultKind {
     Failing,
 }
 
-/// The simulation parameters derived from a `Setup`.
 #[derive(Clone, Debug)]
 pub(crate) struct Conditions {
     pub(crate) endpoints: usize,
     pub(crate) load_ppm: u32,
-    /// Each endpoint's concurrency limit.
     pub(crate) slots: u32,
     /// The range of endpoint speeds, in thousandths.
     pub(crate) speed_permille: RangeInclusive<u64>,
@@ -122,11 +119,10 @@ impl Setup {
             Scenario::FailingNode => Conditions { fault_kind: Some(FaultKind::Failing), ..plain },
             Scenario::Bursty => Conditions { bursts: true, ..plain },
             Scenario::HeavyTail => Conditions { work: ServiceTime::HeavyTailed, ..plain },
-            Scenario::StaleReadings => Conditions {
-                speed_permille: MIXED_SPEEDS,
-                update_interval_us: STALE_INTERVAL_US,
-                ..plain
-            },
+            Scenario::StaleReadings => {
+                let update_interval_us = STALE_INTERVAL_US;
+                Conditions { speed_permille: MIXED_SPEEDS, update_interval_us, ..plain }
+            }
         }
     }
 }

@@ -60,7 +60,6 @@ impl Spread {
 }
 
 impl RunStats<Spread> {
-    /// Computes the spread of each statistic over `runs`.
     pub(crate) fn over(runs: &[RunStats<u64>]) -> Self {
         let spread = |figure: fn(&RunStats<u64>) -> u64| Spread::of(runs.iter().map(figure));
         let to_faulty: Vec<u64> = runs.iter().filter_map(|run| run.to_faulty_ppm).collect();
@@ -81,7 +80,6 @@ impl RunStats<Spread> {
     }
 }
 
-/// Raw measurements collected during a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Record {
     last: Time,
@@ -91,7 +89,6 @@ pub(crate) struct Record {
     pub(crate) errors: u64,
     pub(crate) timeouts: u64,
     pub(crate) refused: u64,
-    /// Number of picks requested from the policies.
     pub(crate) picks: u64,
     /// During the fault: requests sent to the faulty endpoint, and all requests.
     pub(crate) during_fault: (u64, u64),
@@ -100,7 +97,6 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Creates the record of a run whose arrivals end at `last`.
     pub(crate) const fn new(last: Time) -> Self {
         Self {
             last,
