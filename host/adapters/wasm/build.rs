@@ -64,7 +64,6 @@ fn build() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Reruns this script when sources, WIT files or the lock file change, but not for build output.
 fn watch(root: &Path) {
     let plugins = root.join("plugins");
     let mut watched =
@@ -152,8 +151,7 @@ fn belongs_to_outer_build(name: &OsString) -> bool {
     !kept && outer.iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Returns rustc flags in cargo's encoded form. Setting them also overrides any flags from the
-/// user's cargo configuration.
+/// Returns rustc flags in cargo's encoding. They override the user's cargo configuration.
 fn guest_flags(root: &Path) -> String {
     let home = env::var_os("CARGO_HOME").map(PathBuf::from);
     let home = home.or_else(|| env::home_dir().map(|home| home.join(".cargo")));

@@ -58,7 +58,6 @@ type CompileResult = Result<Component, CompileError>;
 struct Job {
     digest: Digest,
     wasm: Vec<u8>,
-    /// Whether to skip optimization for now.
     quick: bool,
 }
 
@@ -101,9 +100,7 @@ struct CachedComponent {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NotOptimized {
-    /// Optimization has not finished.
     Pending,
-    /// The component was evicted from the memory cache.
     Evicted,
 }
 
@@ -149,8 +146,7 @@ impl Compiler {
         }
     }
 
-    /// Returns the compiled component from memory or disk, or compiles it. `cost` comes from
-    /// `Outline::compile_cost`.
+    /// Loads the component from memory or disk, or compiles it. `cost` is `Outline::compile_cost`.
     pub(crate) fn compile(
         &self,
         (digest, wasm): (Digest, &[u8]),
@@ -203,7 +199,6 @@ impl Compiler {
         }
     }
 
-    /// Joins the waiters for this component, or queues a new job.
     fn submit(
         &self,
         digest: Digest,
@@ -232,7 +227,6 @@ impl Compiler {
         }
     }
 
-    /// Returns the job queue, starting the threads on first use.
     fn jobs(&self) -> Result<SyncSender<Job>, AdmitError> {
         let mut jobs = locked(&self.jobs);
         if let Some(jobs) = jobs.as_ref() {
@@ -301,12 +295,10 @@ impl CompileState {
         Some(component)
     }
 
-    /// Whether the component has unoptimized code and is awaiting optimization.
     pub(crate) fn is_unoptimized(&self, digest: Digest) -> bool {
         locked(&self.quick).contains(&digest)
     }
 
-    /// Returns the component's final code, or why it is unavailable.
     pub(crate) fn optimized(&self, digest: Digest) -> Result<Component, NotOptimized> {
         if self.is_unoptimized(digest) {
             return Err(NotOptimized::Pending);

@@ -36,7 +36,6 @@ impl<'a> InterfaceName<'a> {
     }
 }
 
-/// Whether both names refer to compatible versions of the same interface.
 pub(crate) fn same_contract(one: &str, other: &str) -> bool {
     let (one, other) = (InterfaceName::of(one), InterfaceName::of(other));
     one.interface == other.interface

@@ -70,17 +70,14 @@ pub(crate) fn compiling(metering: Metering, quick: bool) -> wasmtime::Result<Eng
     Engine::new(&config)
 }
 
-/// Creates an epoch ticker if guests are limited or sliced by wall-clock time.
 pub(crate) fn ticker(engine: &Engine, period: Option<Duration>) -> Option<Ticker> {
     period.map(|period| Ticker::new(engine, period))
 }
 
 fn make(mut config: Config, shape: &ShapeLimits) -> Result<Engine, HostError> {
     config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool(shape)));
-    Engine::new(&config).map_err(|error| HostError::Engine {
-        instances: shape.instances_max,
-        reason: reason(&error),
-    })
+    let instances = shape.instances_max;
+    Engine::new(&config).map_err(|error| HostError::Engine { instances, reason: reason(&error) })
 }
 
 fn base(metering: Metering) -> Config {
@@ -134,7 +131,6 @@ fn pool(shape: &ShapeLimits) -> PoolingAllocationConfig {
     pool
 }
 
-/// Checks a compiled component's resource needs against the pool's per-instance limits.
 pub(crate) fn check_needs(component: &Component, shape: &ShapeLimits) -> Result<(), AdmitError> {
     let required = component.resources_required().ok_or(AdmitError::NeedsUnknown)?;
     let needs = Needs {

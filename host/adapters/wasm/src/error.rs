@@ -196,7 +196,6 @@ pub enum AdmitError {
 }
 
 impl AdmitError {
-    /// Whether a class with higher limits might admit the component.
     pub(crate) fn exceeds_limits(&self) -> bool {
         use AdmitError::{CompileTooCostly, FunctionTooLarge, NeedsTooMuch, TooLarge};
         matches!(

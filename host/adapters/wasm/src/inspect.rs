@@ -1,7 +1,6 @@
 //! Static inspection: reads a component's imports, exports and sizes without compiling it.
 //!
-//! Parsing takes linear time, does not recurse, and only uses lengths that the parser has
-//! validated.
+//! Parsing takes linear time, does not recurse, and only uses lengths that the parser validated.
 
 use wasmparser::{Encoding, Parser, Payload};
 
@@ -85,8 +84,7 @@ impl Outline {
         self.bodies.iter().copied().max().unwrap_or(0)
     }
 
-    /// Returns the sum of the squared function body sizes, in bytes². Worst-case compile time is
-    /// proportional to it.
+    /// Sums the squared function sizes, in bytes². Worst-case compile time is proportional to this.
     pub fn compile_cost(&self) -> u64 {
         let square =
             |size: &usize| u64::try_from(*size).map_or(u64::MAX, |size| size.saturating_mul(size));
@@ -118,12 +116,9 @@ impl Outline {
     pub(crate) fn needs(&self) -> Needs {
         let largest = |sizes: &[u64]| sizes.iter().copied().max().unwrap_or(0);
         let number = |sizes: &[u64]| u64::try_from(sizes.len()).unwrap_or(u64::MAX);
-        Needs {
-            memories: number(&self.memories),
-            memory_pages: largest(&self.memories),
-            tables: number(&self.tables),
-            table_elements: largest(&self.tables),
-        }
+        let (memories, memory_pages) = (number(&self.memories), largest(&self.memories));
+        let (tables, table_elements) = (number(&self.tables), largest(&self.tables));
+        Needs { memories, memory_pages, tables, table_elements }
     }
 
     /// Returns the index of the `known` export that the component has. `may` validates each import.
@@ -151,16 +146,12 @@ impl Outline {
                 [] => "nothing".to_owned(),
                 exports => format!("`{}`", exports.join("`, `")),
             };
-            AdmitError::LacksWorld {
-                export: known.first().copied().unwrap_or_default(),
-                world,
-                found,
-            }
+            let export = known.first().copied().unwrap_or_default();
+            AdmitError::LacksWorld { export, world, found }
         })
     }
 }
 
-/// The pool resources that one instance needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Needs {
     pub(crate) memories: u64,

@@ -1,5 +1,4 @@
-//! Assigns components to limit classes. Each class has its own host, because an engine's instance
-//! pool is fixed at creation.
+//! Assigns components to limit classes. Each has its own host, because an engine's pool is fixed.
 
 use std::sync::Arc;
 
@@ -33,7 +32,6 @@ pub(crate) const fn agent_shapes() -> [ShapeLimits; 2] {
     [AgentLimits::hot().shape, AgentLimits::interpreted().shape]
 }
 
-/// Returns a component's class, and the `hot` limit that it exceeds, if any.
 pub(crate) fn classify(
     component: &[u8],
     [hot, interpreted]: &[ShapeLimits; 2],

@@ -13,7 +13,6 @@ pub(crate) struct Ticker {
     thread: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// Keeps the epoch of an engine advancing.
 pub(crate) struct TickGuard(Arc<TickerState>);
 
 struct TickerState {
@@ -32,16 +31,14 @@ struct State {
 
 impl Ticker {
     pub(crate) fn new(engine: &Engine, period: Duration) -> Self {
-        Self {
-            shared: Arc::new(TickerState {
-                engine: engine.weak(),
-                period,
-                state: Mutex::default(),
-                changed: Condvar::new(),
-                ticks: AtomicU64::new(0),
-            }),
-            thread: Mutex::new(None),
-        }
+        let shared = Arc::new(TickerState {
+            engine: engine.weak(),
+            period,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            ticks: AtomicU64::new(0),
+        });
+        Self { shared, thread: Mutex::new(None) }
     }
 
     /// Ticks until the guard is dropped. If the thread cannot be spawned, logs an error; the epoch
@@ -101,10 +98,8 @@ impl TickerState {
                 continue;
             }
             // A new guard or shutdown ends the wait early. An extra tick is harmless.
-            let (guard, _timeout) = self
-                .changed
-                .wait_timeout(state, self.period)
-                .unwrap_or_else(PoisonError::into_inner);
+            let woken = self.changed.wait_timeout(state, self.period);
+            let (guard, _timeout) = woken.unwrap_or_else(PoisonError::into_inner);
             state = guard;
             self.ticks.fetch_add(1, Ordering::Relaxed);
             match self.engine.upgrade() {

@@ -10,7 +10,6 @@ const REASON_BYTES_MAX: usize = 512;
 pub(crate) enum Abort {
     /// Fuel or wall time ran out.
     OverBudget,
-    /// Any other trap.
     Trap(String),
 }
 

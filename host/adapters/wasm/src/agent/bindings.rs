@@ -1,5 +1,4 @@
-//! Bindings for the `quorate:agent/agent` world. Async imports suspend the guest's fiber, and any
-//! import may trap.
+//! Bindings for `quorate:agent/agent`. Async imports suspend the fiber; any import may trap.
 
 wasmtime::component::bindgen!({
     world: "quorate:agent/agent",

@@ -143,11 +143,11 @@ impl blobs::HostWriter for AgentState {
 }
 
 /// Like `fault`, but a missing blob is retryable because it may still arrive.
-fn fault_of_blob(refusal: RequestError) -> Fault {
-    if matches!(refusal, RequestError::NotFound(_)) {
-        return Fault::Internal(refusal.to_string());
+fn fault_of_blob(error: RequestError) -> Fault {
+    if matches!(error, RequestError::NotFound(_)) {
+        return Fault::Internal(error.to_string());
     }
-    fault(refusal)
+    fault(error)
 }
 
 fn length(bytes: usize) -> u64 {

@@ -1,5 +1,4 @@
-//! The services that a node provides to an agent. Production nodes implement them with real I/O and
-//! time, and tests with fakes.
+//! The services that a node provides to an agent: real I/O and time in production, fakes in tests.
 
 use bytes::Bytes;
 use quorate_types::http_egress::{EgressRequest, EgressResponse};

@@ -122,14 +122,12 @@ impl Grants {
             Some(grant) if self.has(grant) => Ok(()),
             Some(grant) => Err(AdmitError::NotGranted { import, grant: grant.name() }),
             None => {
-                if let Some(known) = Grant::ALL.into_iter().find(|grant| {
-                    InterfaceName::of(grant.interface()).interface
-                        == InterfaceName::of(&import).interface
-                }) {
-                    return Err(AdmitError::OtherVersion {
-                        found: import,
-                        known: format!("`{}`", known.interface()),
-                    });
+                let interface = InterfaceName::of(&import).interface;
+                let same =
+                    |grant: &Grant| InterfaceName::of(grant.interface()).interface == interface;
+                if let Some(known) = Grant::ALL.into_iter().find(same) {
+                    let known = format!("`{}`", known.interface());
+                    return Err(AdmitError::OtherVersion { found: import, known });
                 }
                 let names = Grant::ALL.map(Grant::interface);
                 let allowed = format!("`{TYPES}` and, where granted, `{}`", names.join("`, `"));

@@ -81,7 +81,6 @@ pub(crate) struct AgentState {
     pub(crate) limiter: MemoryLimiter,
     rng: Rng,
     log: LogLimit,
-    /// Receives reply parts and progress for the current work item.
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
@@ -93,7 +92,6 @@ pub(crate) struct AgentState {
 #[derive(Clone, Debug, Default)]
 pub struct LogLimit(Arc<Mutex<RateLimiter>>);
 
-/// A fixed-window rate limiter with one-second windows.
 #[derive(Debug, Default)]
 struct RateLimiter {
     second: u64,
@@ -119,14 +117,9 @@ impl AgentHost {
             Slice::Fuel(_) => None,
         };
         let ticker = engine::ticker(&engine, period);
-        Ok(Self {
-            compiler: Compiler::new(
-                (&engine, Metering::of_agent(&limits)),
-                limits.shape.compile_time_max,
-                cache,
-            ),
-            shared: Arc::new(AgentRuntime { engine, limits, memory, ticker }),
-        })
+        let metering = Metering::of_agent(&limits);
+        let compiler = Compiler::new((&engine, metering), limits.shape.compile_time_max, cache);
+        Ok(Self { compiler, shared: Arc::new(AgentRuntime { engine, limits, memory, ticker }) })
     }
 
     /// Compiles components in a subprocess that runs `program`.
@@ -149,10 +142,8 @@ impl AgentHost {
         let digest = Digest::of(bytes);
         let component = self.compiler.compile((digest, bytes), outline.compile_cost())?;
         engine::check_needs(&component, shape)?;
-        let pre = self
-            .shared
-            .link(grants, &component)
-            .map_err(|error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) })?;
+        let differs = |error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) };
+        let pre = self.shared.link(grants, &component).map_err(differs)?;
         let descriptor = descriptor(self.shared.trial_describe(&pre)?)?;
         let shared = Arc::clone(&self.shared);
         let code = TieredCode::new(&self.compiler, digest, pre);
@@ -212,7 +203,6 @@ impl AgentRuntime {
         AgentPre::new(linker.instantiate_pre(component)?)
     }
 
-    /// Keeps the epoch ticker running while an agent executes.
     pub(crate) fn hold(&self) -> Option<TickGuard> {
         self.ticker.as_ref().map(Ticker::hold)
     }
@@ -376,15 +366,11 @@ fn descriptor(reported: working::Descriptor) -> Result<AgentDescriptor, AdmitErr
         || reported.name.contains('/')
         || !reported.capabilities.iter().all(fits)
     {
-        return Err(AdmitError::BadDescription {
-            what: format!(
-                "{} capabilities, or a name that is empty, too long or has a `/`",
-                reported.capabilities.len()
-            ),
-            expected: format!(
-                "give at most {CAPABILITIES_MAX}, and names of 1 to {NAME_BYTES_MAX} bytes"
-            ),
-        });
+        let count = reported.capabilities.len();
+        let what = format!("{count} capabilities, or a name that is empty, too long or has a `/`");
+        let expected =
+            format!("give at most {CAPABILITIES_MAX}, and names of 1 to {NAME_BYTES_MAX} bytes");
+        return Err(AdmitError::BadDescription { what, expected });
     }
     Ok(AgentDescriptor { name: reported.name, capabilities: reported.capabilities.into() })
 }

@@ -26,21 +26,20 @@ const WEB_MS_MAX: u32 = 60_000;
 
 type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
-/// Maps an error to a guest fault: invalid input, temporarily unavailable, or internal.
-pub(super) fn fault(refusal: RequestError) -> Fault {
-    match refusal {
+pub(super) fn fault(error: RequestError) -> Fault {
+    match error {
         RequestError::Busy { retry_after_ms, .. } => Fault::Unavailable(retry_after_ms),
         RequestError::Unavailable(_) => Fault::Unavailable(50),
         RequestError::Invalid(_)
         | RequestError::NotFound(_)
         | RequestError::TooLarge { .. }
         | RequestError::Across(_)
-        | RequestError::Denied(_) => Fault::Invalid(refusal.to_string()),
+        | RequestError::Denied(_) => Fault::Invalid(error.to_string()),
         RequestError::Conflict(_)
         | RequestError::Full { .. }
         | RequestError::Timeout(_)
         | RequestError::Agent(_)
-        | RequestError::Compacted(_) => Fault::Internal(refusal.to_string()),
+        | RequestError::Compacted(_) => Fault::Internal(error.to_string()),
     }
 }
 
@@ -66,7 +65,6 @@ fn expect(expected: keys::Expected) -> Result<Option<Expect>, Fault> {
 type Changed = ReplyFuture<Result<Option<Revision>, RequestError>>;
 
 impl AgentState {
-    /// Starts a key update. The returned future does not borrow `self`.
     fn change(
         &self,
         key: String,
@@ -124,8 +122,7 @@ impl keys::Host for AgentState {
 }
 
 impl AgentState {
-    /// Awaits a response while reserving `EGRESS_BYTES_MAX`, because the node buffers it for the
-    /// guest.
+    /// Awaits a response, reserving `EGRESS_BYTES_MAX` because the node buffers it for the guest.
     async fn held<T>(&mut self, answer: ReplyFuture<Result<T, RequestError>>) -> Result<T, Fault> {
         let bytes = u64::try_from(EGRESS_BYTES_MAX).unwrap_or(u64::MAX);
         self.hold_bytes(bytes)?;
@@ -202,13 +199,9 @@ impl http::Host for AgentState {
         {
             return Ok(Err(fault));
         }
-        let request = EgressRequest {
-            method: request.method,
-            url: request.url,
-            headers: request.headers,
-            body: request.body.into(),
-            timeout_ms: u64::from(request.within_ms.clamp(1, WEB_MS_MAX)),
-        };
+        let http::Request { method, url, headers, body, within_ms } = request;
+        let timeout_ms = u64::from(within_ms.clamp(1, WEB_MS_MAX));
+        let request = EgressRequest { method, url, headers, body: body.into(), timeout_ms };
         let response = self.env.send_http(request);
         Ok(self.held(response).await.map(|response| http::Response {
             status: response.status,

@@ -141,12 +141,9 @@ impl CompileCache {
         let turn = self.temporaries.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!("{}.{turn}.{UNFINISHED}", std::process::id()));
         let tag = self.mac(key, wasm, code).finalize().into_bytes();
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&temporary)?;
+        let mut options = OpenOptions::new();
+        options.write(true).create(true).truncate(true).mode(0o600);
+        let mut file = options.open(&temporary)?;
         [LABEL, &tag, code].into_iter().try_for_each(|part| file.write_all(part))?;
         // No fsync: after a power loss the tag fails to verify and the component is recompiled.
         std::fs::rename(&temporary, self.path(key, wasm))
@@ -181,7 +178,6 @@ impl CompileCache {
     }
 }
 
-/// Lists the modification time, size and path of each file with this extension.
 fn files(directory: &Path, suffix: &str) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -216,9 +212,7 @@ fn read_or_make_key(path: &Path) -> Result<[u8; KEY_BYTES], CacheError> {
             check_mode(path, 0o600).map_err(failed)??;
             let bytes = read_bounded(path).map_err(failed)?;
             let got = bytes.len();
-            bytes
-                .try_into()
-                .map_err(|_bytes| CacheError::BadKeyLength { path: path.to_owned(), got })
+            bytes.try_into().map_err(|_key| CacheError::BadKeyLength { path: path.to_owned(), got })
         }
         Err(error) => Err(failed(error)),
     }

@@ -49,7 +49,6 @@ pub struct CompilerCommand {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CompileError {
-    /// The compiler rejected the component.
     Rejected(String),
     /// The subprocess timed out, died or could not start.
     Aborted(String),
@@ -160,10 +159,8 @@ impl CompilerCommand {
         })?;
         let (answer, status) = communicate(&mut child, component, timeout);
         let Some(answer) = answer else {
-            return Err(CompileError::Aborted(format!(
-                "the compiler ran longer than {} s",
-                timeout.as_secs()
-            )));
+            let seconds = timeout.as_secs();
+            return Err(CompileError::Aborted(format!("the compiler ran longer than {seconds} s")));
         };
         match (status, answer.split_first()) {
             (Ok(status), Some((&CODE, code))) if status.success() => Ok(code.to_vec()),
@@ -243,11 +240,8 @@ mod tests {
             return;
         }
         let mut again = Command::new(std::env::current_exe().expect("this program"));
-        again.args([
-            "--exact",
-            "--nocapture",
-            "compile::subprocess::tests::child_sets_resource_limits",
-        ]);
+        let test = "compile::subprocess::tests::child_sets_resource_limits";
+        again.args(["--exact", "--nocapture", test]);
         let output = again.env(CHILD, "1").stdin(Stdio::null()).output().expect("run the child");
         let output = String::from_utf8_lossy(&output.stderr).into_owned();
         let limit = |name: &str| {

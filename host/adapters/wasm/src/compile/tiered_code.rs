@@ -9,7 +9,6 @@ use wasmtime::component::Component;
 
 use crate::compile::{CompileState, Compiler, NotOptimized};
 
-/// A component's latest code, linked for instantiation as `F`.
 pub(crate) struct TieredCode<F> {
     digest: Digest,
     state: Arc<CompileState>,
@@ -20,17 +19,11 @@ pub(crate) struct TieredCode<F> {
 }
 
 impl<F: Clone> TieredCode<F> {
-    /// Wraps the code that `compiler` has just returned for this digest.
     pub(crate) fn new(compiler: &Compiler, digest: Digest, linked: F) -> Self {
         let state = Arc::clone(compiler.state());
         let optimization_pending = AtomicBool::new(state.is_unoptimized(digest));
-        Self {
-            digest,
-            state,
-            optimization_pending,
-            version: AtomicU32::new(0),
-            linked: Mutex::new(linked),
-        }
+        let version = AtomicU32::new(0);
+        Self { digest, state, optimization_pending, version, linked: Mutex::new(linked) }
     }
 
     /// Returns the latest version. Lock-free once no optimized code is expected.

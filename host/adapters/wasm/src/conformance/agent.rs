@@ -21,8 +21,7 @@ use crate::limits::{AgentLimits, Class};
 const WORK_MS_MAX: u64 = 10_000;
 const SHOWN_BYTES_MAX: usize = 60;
 
-/// Checks an agent by sending `input` to its first capability. Requires a tokio runtime with timers
-/// enabled.
+/// Checks an agent by sending `input` to its first capability. Needs a tokio runtime with timers.
 pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, HostError> {
     let agent = match AgentHost::new(AgentLimits::trial(), None)?.admit(component, Grants::ALL) {
         Ok(agent) => agent,

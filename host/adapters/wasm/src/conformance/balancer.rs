@@ -137,10 +137,8 @@ pub(super) fn answers(
     compiler: CompilerCommand,
 ) -> Result<Digest, String> {
     let host = PolicyHost::new(PolicyLimits::trial(), None).map_err(|error| error_chain(&error))?;
-    let admitted = host
-        .with_compiler_subprocess(compiler)
-        .admit(component)
-        .map_err(|error| error_chain(&error))?;
+    let host = host.with_compiler_subprocess(compiler);
+    let admitted = host.admit(component).map_err(|error| error_chain(&error))?;
     let mut policy = admitted.open(config, SEED).map_err(|error| error_chain(&error))?;
     fill(&mut policy, &slots_of(SLOTS))?;
     let PickRun { picked, fuel, .. } = run_picks(&mut policy, 0)?;
@@ -188,10 +186,8 @@ impl Trial<'_> {
                 Err(OpenError::Open(Fault::Invalid(reason))) => refusals.push(reason),
                 Err(error) => {
                     let config = String::from_utf8_lossy(config);
-                    return Err(format!(
-                        "`{config}` is not refused as invalid: {}",
-                        error_chain(&error)
-                    ));
+                    let error = error_chain(&error);
+                    return Err(format!("`{config}` is not refused as invalid: {error}"));
                 }
             }
         }
@@ -324,7 +320,6 @@ impl Trial<'_> {
     }
 }
 
-/// Makes single picks without reporting their outcomes.
 fn picked(policy: &mut ComponentBalancer) -> Result<Vec<Slot>, String> {
     let pick = |key| policy.pick(key, 1).map_err(|fault| error_chain(&fault));
     let picked: Result<Vec<Option<Slot>>, String> = (0..PICKS).map(pick).collect();
@@ -372,7 +367,6 @@ pub(crate) fn fill(policy: &mut dyn Balancer, slots: &[Slot]) -> Result<(), Stri
     policy.replace(1, slots, &columns).map_err(|fault| error_chain(&fault))
 }
 
-/// Returns a plausible feature value that varies between slots.
 fn value(feature: Feature, slot: Slot) -> i64 {
     let spread = i64::from(slot % 7);
     match feature {

@@ -1,7 +1,6 @@
 //! Benchmarks a component against the built-in plugins and their native implementations.
 //!
-//! Each result is the median of interleaved rounds, so that background load affects all candidates
-//! equally.
+//! Each result is the median of interleaved rounds, so background load favours no candidate.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -156,18 +155,18 @@ fn time_picks(policy: &mut dyn Balancer, at_once: u32) -> Result<f64, String> {
             return policy.pick(u64::from(picks), 1).map(drop).map_err(|fault| error_chain(&fault));
         }
         picked.clear();
-        let asked = policy.pick_batch(u64::from(picks), at_once, &mut picked);
-        asked.map_err(|fault| error_chain(&fault))
+        let result = policy.pick_batch(u64::from(picks), at_once, &mut picked);
+        result.map_err(|fault| error_chain(&fault))
     })
 }
 
 /// Returns the nanoseconds per operation over one round. Each call performs `at_once` operations.
-fn time(at_once: u32, mut ask: impl FnMut(u32) -> Result<(), String>) -> Result<f64, String> {
+fn time(at_once: u32, mut call: impl FnMut(u32) -> Result<(), String>) -> Result<f64, String> {
     let (started, mut done) = (Instant::now(), 0_u32);
     while started.elapsed() < ROUND {
         // Read the clock once per 64 operations, whatever the batch size.
-        for _ask in 0..BATCH / at_once {
-            ask(done)?;
+        for _call in 0..BATCH / at_once {
+            call(done)?;
             done += at_once;
         }
     }
@@ -179,8 +178,7 @@ fn median(mut figures: Vec<f64>) -> f64 {
     figures.get(figures.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Benchmarks an agent by sending `input` to its first capability. Requires a tokio runtime with
-/// timers enabled.
+/// Times an agent by sending `input` to its first capability. Needs a tokio runtime with timers.
 ///
 /// # Errors
 /// Returns a human-readable message if the agent cannot run or the work fails.

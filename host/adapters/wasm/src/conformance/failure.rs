@@ -56,8 +56,8 @@ fn open(
 }
 
 fn nodes(component: &Arc<FailureComponent>, config: &[u8]) -> Result<String, String> {
-    let heard = |silent_ms| HeartbeatStats { silent_ms, mean_ms: 100, deviation_ms: 20 };
-    let silences: Vec<HeartbeatStats> = [0, 90, 150, 1_000, u32::MAX].map(heard).into();
+    let stats = |silent_ms| HeartbeatStats { silent_ms, mean_ms: 100, deviation_ms: 20 };
+    let silences: Vec<HeartbeatStats> = [0, 90, 150, 1_000, u32::MAX].map(stats).into();
     let mut policy = open(component, config)?;
     let suspicion = policy.assess(&silences).map_err(|fault| error_chain(&fault))?;
     if !suspicion.is_sorted() {

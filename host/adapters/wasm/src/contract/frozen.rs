@@ -92,10 +92,8 @@ fn definition(resolve: &Resolve, id: TypeId) -> String {
             format!("variant {{ {} }}", list(variant.cases.iter().map(case).collect()))
         }
         TypeDefKind::Enum(cases) => {
-            format!(
-                "enum {{ {} }}",
-                list(cases.cases.iter().map(|case| case.name.clone()).collect())
-            )
+            let names = cases.cases.iter().map(|case| case.name.clone()).collect();
+            format!("enum {{ {} }}", list(names))
         }
         TypeDefKind::Tuple(tuple) => {
             format!("tuple<{}>", list(tuple.types.iter().map(of).collect()))
@@ -117,7 +115,6 @@ fn definition(resolve: &Resolve, id: TypeId) -> String {
     }
 }
 
-/// Lists the incompatible changes between the published and current definitions.
 fn incompatibilities(published: &Items, now: &Items) -> Vec<String> {
     let mut incompatibilities = Vec::new();
     for (name, was) in published {

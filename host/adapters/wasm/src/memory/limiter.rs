@@ -20,7 +20,6 @@ impl MemoryLimiter {
         Self { memory_bytes: 0, memory_bytes_max, reservation: None, late_since: None }
     }
 
-    /// Also charges this instance's memory to a shared budget.
     pub(crate) fn sharing(self, reservation: Reservation) -> Self {
         Self { reservation: Some(reservation), ..self }
     }

@@ -27,7 +27,6 @@ pub(crate) type GuestResult<T> = wasmtime::Result<Result<T, Fault>>;
 /// A feature index, with slots and their new values.
 pub(crate) type Patch<'a> = (u32, &'a [Slot], &'a [i64]);
 
-/// A policy instance of any ABI version.
 pub(crate) trait PolicyAbi: Send {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor>;
     fn open(
@@ -74,7 +73,6 @@ pub(crate) trait PolicyAbi: Send {
     fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot>;
 }
 
-/// A component that was type-checked against its ABI version and can be instantiated.
 pub(crate) trait PolicyFactory: Send + Sync {
     fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>>;
     fn component(&self) -> &Component;

@@ -145,11 +145,10 @@ impl ComponentBalancer {
         Fault::Internal(what)
     }
 
-    /// Records that the guest rejected a table that the host had validated.
     #[cold]
-    fn refused(&mut self, refusal: Fault) -> Fault {
+    fn refused(&mut self, rejection: Fault) -> Fault {
         self.failure = Some(Failure::Refused);
-        refusal
+        rejection
     }
 
     #[inline]
@@ -158,8 +157,8 @@ impl ComponentBalancer {
             Some(slot) if self.members.contains(slot) => Ok(picked),
             None if self.members.is_empty() => Ok(None),
             Some(slot) => {
-                Err(self
-                    .illegal(format!("the policy picked slot {slot}, which is not in the pool")))
+                let message = format!("the policy picked slot {slot}, which is not in the pool");
+                Err(self.illegal(message))
             }
             None => {
                 Err(self.illegal(format!("policy picked none of {} slots", self.members.len())))
@@ -179,7 +178,7 @@ impl Balancer for ComponentBalancer {
         let taken = self.enter(fuel, |guest, store, pool| {
             guest.replace(store, pool, revision, slots, columns)
         })?;
-        taken.map_err(|refusal| self.refused(refusal))?;
+        taken.map_err(|rejection| self.refused(rejection))?;
         self.members.replace(slots);
         Ok(())
     }
@@ -189,7 +188,7 @@ impl Balancer for ComponentBalancer {
         let fuel = self.limits.fuel_for_items(slots.len());
         let taken = self
             .enter(fuel, |guest, store, pool| guest.patch(store, pool, (index, slots, values)))?;
-        taken.map_err(|refusal| self.refused(refusal))
+        taken.map_err(|rejection| self.refused(rejection))
     }
 
     #[inline]
@@ -245,7 +244,6 @@ impl Balancer for ComponentBalancer {
     }
 }
 
-/// Checks that slots are strictly ascending and that the columns have the right length.
 pub(crate) fn check_table(
     descriptor: &Descriptor,
     slots: &[Slot],
@@ -272,13 +270,10 @@ pub(crate) fn check_patch(
     slots: &[Slot],
     values: &[i64],
 ) -> Result<u32, Fault> {
-    let index = (0..).zip(&descriptor.features).find(|(_place, one)| **one == feature);
+    let index = (0..).zip(&descriptor.features).find(|(_index, one)| **one == feature);
     let Some((index, _feature)) = index else {
-        return Err(Fault::Invalid(format!(
-            "{} has no column `{}`",
-            descriptor.name,
-            feature.name()
-        )));
+        let (policy, column) = (&descriptor.name, feature.name());
+        return Err(Fault::Invalid(format!("{policy} has no column `{column}`")));
     };
     if slots.len() != values.len() {
         return Err(Fault::Invalid(format!("{} values for {} slots", values.len(), slots.len())));

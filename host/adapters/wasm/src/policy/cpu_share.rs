@@ -59,7 +59,6 @@ pub(crate) fn on_epoch_deadline(
     Ok(UpdateDeadline::Continue(1))
 }
 
-/// CPU time that this thread has used, in nanoseconds.
 #[cfg(target_os = "linux")]
 fn thread_cpu_ns() -> Option<u64> {
     let counted = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;

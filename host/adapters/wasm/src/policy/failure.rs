@@ -122,19 +122,19 @@ impl ComponentFailurePolicy {
 }
 
 impl FailurePolicy for ComponentFailurePolicy {
-    fn assess(&mut self, heard: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
-        let one = |heard: &HeartbeatStats| judging::Heard {
-            silent_ms: heard.silent_ms,
-            mean_ms: heard.mean_ms,
-            deviation_ms: heard.deviation_ms,
+    fn assess(&mut self, stats: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
+        let one = |&HeartbeatStats { silent_ms, mean_ms, deviation_ms }| judging::Heard {
+            silent_ms,
+            mean_ms,
+            deviation_ms,
         };
-        let input: Vec<judging::Heard> = heard.iter().map(one).collect();
+        let input: Vec<judging::Heard> = stats.iter().map(one).collect();
         let raw = self.enter(input.len(), |guest, store, resource| {
             guest.call_assess(store, resource, &input)
         })?;
-        if raw.len() != heard.len() {
+        if raw.len() != stats.len() {
             self.failed = true;
-            let (got, nodes) = (raw.len(), heard.len());
+            let (got, nodes) = (raw.len(), stats.len());
             return Err(Fault::Internal(format!("the policy assessed {got} of {nodes} nodes")));
         }
         Ok(raw.into_iter().map(|ppm| ppm.min(1_000_000)).collect())

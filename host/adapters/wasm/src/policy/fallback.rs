@@ -39,7 +39,6 @@ pub struct GuardedBalancer {
     backoff: Backoff,
     counters: Arc<GuardCounters>,
     last_was_fallback: bool,
-    /// Whether an instance has failed, losing its state, since the last decision.
     failed_since_decision: bool,
     failed_before_decision: bool,
 }
@@ -119,14 +118,14 @@ impl GuardedBalancer {
     fn decide<R>(
         &mut self,
         decisions: u64,
-        mut ask: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
+        mut call: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
     ) -> Result<R, Fault> {
         self.failed_before_decision = std::mem::take(&mut self.failed_since_decision);
         if self.live.is_none() && self.backoff.spend(decisions) {
             self.restart();
         }
         if let Some(live) = &mut self.live {
-            match ask(live) {
+            match call(live) {
                 Ok(answer) => {
                     self.backoff.record_success(decisions);
                     self.last_was_fallback = false;
@@ -135,27 +134,22 @@ impl GuardedBalancer {
                 Err(fault) => self.handle_failure(&fault),
             }
         }
-        self.fall_back(ask)
+        self.fall_back(call)
     }
 
     #[cold]
     fn fall_back<R>(
         &mut self,
-        mut ask: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
+        mut call: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
     ) -> Result<R, Fault> {
         self.last_was_fallback = true;
         // This decision already reports the failure.
         self.failed_since_decision = false;
         self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
-        let name = &self.component.descriptor().name;
-        let native = self.native.ready(
-            name,
-            &self.config,
-            self.seed,
-            &self.table,
-            self.component.descriptor(),
-        )?;
-        ask(native)
+        let descriptor = self.component.descriptor();
+        let name = &descriptor.name;
+        let native = self.native.ready(name, &self.config, self.seed, &self.table, descriptor)?;
+        call(native)
     }
 
     /// Counts a failure and drops the instance. After a first failure, restarts it immediately.

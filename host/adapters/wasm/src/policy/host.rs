@@ -19,7 +19,7 @@ use crate::inspect::Outline;
 use crate::limits::{PolicyLimits, ShapeLimits};
 use crate::memory::limiter::MemoryLimiter;
 use crate::policy::abi::{ABI_VERSIONS, GuestResult, PolicyAbi, PolicyFactory, RawDescriptor};
-use crate::policy::balancer::ComponentBalancer;
+use crate::policy::balancer::{ComponentBalancer, abort_fault};
 use crate::policy::cpu_share::{self, CpuShare};
 use crate::ticker::{TickGuard, Ticker};
 use crate::trap::{Abort, reason};
@@ -61,13 +61,10 @@ impl PolicyHost {
     /// Creates a host with its own instance pool. `cache` persists compiled code across restarts.
     pub fn new(limits: PolicyLimits, cache: Option<Arc<CompileCache>>) -> Result<Self, HostError> {
         let engine = engine::policy(&limits)?;
-        let ticker = engine::ticker(&engine, limits.net.map(|_net| engine::POLICY_TICK));
+        let ticker = engine::ticker(&engine, limits.net.map(|_timeout| engine::POLICY_TICK));
+        let metering = Metering::of_policy(&limits);
         Ok(Self {
-            compiler: Compiler::new(
-                (&engine, Metering::of_policy(&limits)),
-                limits.shape.compile_time_max,
-                cache,
-            ),
+            compiler: Compiler::new((&engine, metering), limits.shape.compile_time_max, cache),
             // The linker stays empty: policies import only types, which need no definition.
             linker: Linker::new(&engine),
             shared: Arc::new(PolicyRuntime { engine, limits, ticker }),
@@ -93,10 +90,9 @@ impl PolicyHost {
         let factory: Arc<dyn PolicyFactory> = (ABI_VERSIONS[abi_version].fit)(pre)
             .map_err(|error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) })?
             .into();
-        let (_instance, raw) = self
-            .shared
-            .instantiate(factory.as_ref())
-            .map_err(|(step, abort)| AdmitError::TrialFailed { step, reason: abort.to_string() })?;
+        let failed =
+            |(step, abort): (_, Abort)| AdmitError::TrialFailed { step, reason: abort.to_string() };
+        let (_instance, raw) = self.shared.instantiate(factory.as_ref()).map_err(failed)?;
         let descriptor = Arc::new(descriptor(raw)?);
         let shared = Arc::clone(&self.shared);
         let code = TieredCode::new(&self.compiler, digest, factory);
@@ -108,8 +104,7 @@ impl PolicyHost {
         &self.shared
     }
 
-    /// Checks that the component implements a known version of the world and imports only types,
-    /// then compiles it.
+    /// Compiles a component that implements a known version of the world and imports only types.
     pub(crate) fn compiled(
         &self,
         bytes: &[u8],
@@ -189,10 +184,8 @@ impl PolicyComponent {
 
     fn instantiate(&self) -> Result<BalancerInstance, OpenError> {
         let (factory, _version) = self.newest();
-        let (instance, _raw) = self
-            .shared
-            .instantiate(factory.as_ref())
-            .map_err(|(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}")))?;
+        let failed = |(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}"));
+        let (instance, _raw) = self.shared.instantiate(factory.as_ref()).map_err(failed)?;
         Ok(instance)
     }
 
@@ -210,9 +203,7 @@ impl PolicyComponent {
                 self.share.clone(),
             )),
             Ok(Err(fault)) => Err(OpenError::Open(fault)),
-            Err(error) => {
-                Err(OpenError::Open(crate::policy::balancer::abort_fault(&Abort::of(&error))))
-            }
+            Err(error) => Err(OpenError::Open(abort_fault(&Abort::of(&error)))),
         }
     }
 }
@@ -227,7 +218,6 @@ pub(crate) struct PolicyStore {
 }
 
 impl PolicyStore {
-    /// Sets the fuel and timeout for a call with this many items.
     pub(crate) fn refuel(&mut self, items: usize) -> wasmtime::Result<()> {
         if let Some(ticks) = self.timeout_ticks {
             self.store.data_mut().late_since = None;
@@ -277,17 +267,15 @@ impl PolicyRuntime {
 }
 
 /// Converts a timeout to epoch ticks, adding one because the first tick may come immediately.
-fn ticks(net: Duration) -> u64 {
-    u64::try_from(net.as_millis() / engine::POLICY_TICK.as_millis()).unwrap_or(u64::MAX - 1) + 1
+fn ticks(timeout: Duration) -> u64 {
+    u64::try_from(timeout.as_millis() / engine::POLICY_TICK.as_millis()).unwrap_or(u64::MAX - 1) + 1
 }
 
 fn descriptor(raw: RawDescriptor) -> Result<Descriptor, AdmitError> {
     let bad = |what: String, expected: String| Err(AdmitError::BadDescription { what, expected });
     if raw.name.is_empty() || raw.name.len() > NAME_BYTES_MAX {
-        return bad(
-            format!("a name of {} bytes", raw.name.len()),
-            format!("give it one of 1 to {NAME_BYTES_MAX}"),
-        );
+        let what = format!("a name of {} bytes", raw.name.len());
+        return bad(what, format!("give it one of 1 to {NAME_BYTES_MAX}"));
     }
     let mut features = Vec::new();
     for name in &raw.features {
@@ -304,13 +292,9 @@ fn descriptor(raw: RawDescriptor) -> Result<Descriptor, AdmitError> {
     if raw.max_batch == 0 {
         return bad("batches of at most 0 picks".to_owned(), "a batch has at least 1".to_owned());
     }
-    Ok(Descriptor {
-        name: raw.name,
-        state_schema: raw.state_schema,
-        reads_schemas: raw.reads_schemas,
-        features,
-        batch_max: raw.max_batch.min(BATCH_MAX),
-    })
+    let RawDescriptor { name, state_schema, reads_schemas, max_batch, .. } = raw;
+    let batch_max = max_batch.min(BATCH_MAX);
+    Ok(Descriptor { name, state_schema, reads_schemas, features, batch_max })
 }
 
 #[cfg(test)]

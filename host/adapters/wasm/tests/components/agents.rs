@@ -22,7 +22,6 @@ use crate::guests::{self, agent};
 
 const ECHO: &str = "(call $inline (local.get 9) (local.get 10))";
 
-/// An agent environment with in-memory blobs and log, and a manual clock.
 #[derive(Default)]
 struct Node {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
@@ -179,7 +178,6 @@ async fn ends_at_its_deadline(component: &[u8]) {
 
 #[tokio::test]
 async fn fuel_slices_are_deterministic() {
-    /// Polls the work to completion and returns the number of polls.
     async fn polls(agent: &mut AgentInstance, input: Bytes) -> u64 {
         let mut polls = 0;
         let mut handling = pin!(agent.handle(work(input)));
@@ -315,8 +313,8 @@ async fn log_lines_are_truncated_and_rate_limited() {
     assert!(lines.iter().all(|(level, text)| *level == Level::Warn && text.len() == 8 << 10));
     node.now_ms.store(1_000, Ordering::Relaxed);
     agent.handle(work("x")).await.unwrap();
-    let (level, told) = node.lines.lock().unwrap()[0].clone();
-    assert_eq!((level, told.as_str()), (Level::Warn, "50 log lines dropped: rate limit exceeded"));
+    let (level, text) = node.lines.lock().unwrap()[0].clone();
+    assert_eq!((level, text.as_str()), (Level::Warn, "50 log lines dropped: rate limit exceeded"));
 }
 
 #[tokio::test]
@@ -452,11 +450,11 @@ async fn listener_gets_call_parts_and_task_progress() {
         (call $inline (i32.const 400) (i32.const 1))";
     let component = agent(&["say", "progress"], speak);
     let (mut agent, _node) = start(AgentLimits::hot(), &component);
-    let heard = Arc::new(Mutex::new(Vec::new()));
+    let updates = Arc::new(Mutex::new(Vec::new()));
     let listener = || -> Option<Listener> {
-        let heard = Arc::clone(&heard);
-        Some(Arc::new(move |word| {
-            heard.lock().unwrap().push(word);
+        let updates = Arc::clone(&updates);
+        Some(Arc::new(move |update| {
+            updates.lock().unwrap().push(update);
             Ok(())
         }))
     };
@@ -468,17 +466,17 @@ async fn listener_gets_call_parts_and_task_progress() {
         "a task has no parts"
     );
     let progress = Progress { done_ppm: 700_000, note: "digger".to_owned() };
-    let heard = std::mem::take(&mut *heard.lock().unwrap());
-    assert_eq!(heard, [AgentUpdate::Chunk("part".into()), AgentUpdate::Progress(progress)]);
+    let updates = std::mem::take(&mut *updates.lock().unwrap());
+    assert_eq!(updates, [AgentUpdate::Chunk("part".into()), AgentUpdate::Progress(progress)]);
     assert_eq!(agent.handle(work("part")).await, inline("1"), "nobody listens");
 }
 
 #[tokio::test]
 async fn missing_service_is_a_fault_not_a_trap() {
-    let ask = "(call $get (local.get 9) (local.get 10) (i32.const 304))
+    let body = "(call $get (local.get 9) (local.get 10) (i32.const 304))
         (i32.store8 (i32.const 400) (i32.add (i32.load8_u (i32.const 304)) (i32.const 48)))
         (call $inline (i32.const 400) (i32.const 1))";
-    let (mut agent, _node) = start(AgentLimits::hot(), &agent(&["get"], ask));
+    let (mut agent, _node) = start(AgentLimits::hot(), &agent(&["get"], body));
     assert_eq!(agent.handle(work("key")).await, inline("1"));
     assert_eq!(agent.instantiations(), 1);
 }

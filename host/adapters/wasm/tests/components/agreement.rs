@@ -11,13 +11,11 @@ use quorate_policy::failure::{self, Cause, Failure, FailurePolicy as _, Heartbea
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 use quorate_wasm::{OpenError, PolicyComponent, PolicyHost, PolicyLimits, builtin};
 
-/// Random sequences per policy.
 const CASES: u32 = 256;
 
 static HOST: LazyLock<PolicyHost> =
     LazyLock::new(|| PolicyHost::new(PolicyLimits::simulated(), None).unwrap());
 
-/// One host operation.
 #[derive(Clone, Debug)]
 enum Operation {
     Replace {
@@ -85,11 +83,8 @@ fn observation() -> impl Strategy<Value = Observation> {
         1 => any::<u64>(),
         1 => Just(u64::from(u32::MAX)),
     ];
-    (slot(), latency_us, outcome).prop_map(|(slot, latency_us, outcome)| Observation {
-        slot,
-        latency_us,
-        outcome,
-    })
+    let observation = |(slot, latency_us, outcome)| Observation { slot, latency_us, outcome };
+    (slot(), latency_us, outcome).prop_map(observation)
 }
 
 fn operation() -> impl Strategy<Value = Operation> {
@@ -112,7 +107,6 @@ fn operation() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// Both implementations and the current slots.
 struct Pair {
     component: Box<dyn Balancer>,
     native: Box<dyn Balancer>,
@@ -120,7 +114,6 @@ struct Pair {
 }
 
 impl Pair {
-    /// Applies the operation to both and compares the results.
     fn operation(&mut self, policy: &Policy, operation: &Operation) -> Result<(), TestCaseError> {
         let (component, native) = (&mut self.component, &mut self.native);
         match operation {
@@ -175,8 +168,7 @@ impl Pair {
 
 type Opened = Result<Box<dyn Balancer>, Fault>;
 
-/// A built-in policy. The component and native configurations are equal unless a test needs them to
-/// differ.
+/// A built-in policy. Its two configurations are equal unless a test needs them to differ.
 struct Policy {
     name: &'static str,
     configs: [&'static str; 2],
@@ -205,7 +197,6 @@ impl Policy {
         (component.map(|policy| Box::new(policy) as Box<dyn Balancer>), native)
     }
 
-    /// Builds columns for these slots by cycling through `values`.
     fn columns(&self, slots: &[Slot], values: &[i64]) -> Vec<i64> {
         let len = slots.len() * self.component.descriptor().features.len();
         values.iter().copied().cycle().take(len).collect()
@@ -231,7 +222,6 @@ fn compare<T: PartialEq + std::fmt::Debug>(
     Ok(component.is_ok())
 }
 
-/// Runs random sequences on both implementations and returns the first difference.
 fn difference(name: &'static str, configs: [&'static str; 2]) -> Option<String> {
     let policy = Policy::new(name, configs);
     let (component, native) = policy.open(0, None);
@@ -242,10 +232,8 @@ fn difference(name: &'static str, configs: [&'static str; 2]) -> Option<String> 
         let (component, native) = policy.open(seed, None);
         let mut pair =
             Pair { component: component.unwrap(), native: native.unwrap(), slots: Vec::new() };
-        pair.operation(
-            &policy,
-            &Operation::Replace { slots: (0..8).collect(), values: vec![0, 3, 1] },
-        )?;
+        let replace = Operation::Replace { slots: (0..8).collect(), values: vec![0, 3, 1] };
+        pair.operation(&policy, &replace)?;
         operations.iter().try_for_each(|operation| pair.operation(&policy, operation))
     });
     outcome.err().map(|failure| format!("{name}: {failure}"))
@@ -411,7 +399,6 @@ fn configurations_and_saved_states_are_refused_alike() {
     }
 }
 
-/// One operation on a failure policy.
 #[derive(Clone, Debug)]
 enum Event {
     Assess(Vec<HeartbeatStats>),
@@ -423,22 +410,18 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     let span = || prop_oneof![6 => 0_u32..2_000, 1 => Just(0), 1 => any::<u32>()];
-    let heard = (span(), span(), span()).prop_map(|(silent_ms, mean_ms, deviation_ms)| {
+    let stats = (span(), span(), span()).prop_map(|(silent_ms, mean_ms, deviation_ms)| {
         HeartbeatStats { silent_ms, mean_ms, deviation_ms }
     });
     let causes = [Cause::Error, Cause::Timeout, Cause::Refused, Cause::Crashed, Cause::Lost];
     let failure = (0_u64..6, 0_usize..5, 0_u32..40, 1_u32..40, span(), any::<bool>()).prop_map(
-        move |(endpoint, cause, attempt, attempts_max, left_ms, repeatable)| Failure {
-            endpoint,
-            cause: causes[cause],
-            attempt,
-            attempts_max,
-            left_ms,
-            repeatable,
+        move |(endpoint, cause, attempt, attempts_max, left_ms, repeatable)| {
+            let cause = causes[cause];
+            Failure { endpoint, cause, attempt, attempts_max, left_ms, repeatable }
         },
     );
     prop_oneof![
-        2 => vec(heard, 0..5).prop_map(Event::Assess),
+        2 => vec(stats, 0..5).prop_map(Event::Assess),
         8 => failure.prop_map(Event::Plan),
         2 => (0_u64..6).prop_map(Event::Succeeded),
         1 => any::<u64>().prop_map(Event::Restore),
@@ -465,8 +448,8 @@ fn failure_policies_and_their_references_agree() {
             };
             for event in events {
                 match event {
-                    Event::Assess(heard) => {
-                        prop_assert_eq!(guest.assess(&heard), native.assess(&heard))
+                    Event::Assess(stats) => {
+                        prop_assert_eq!(guest.assess(&stats), native.assess(&stats))
                     }
                     Event::Plan(failure) => {
                         prop_assert_eq!(guest.plan(&failure), native.plan(&failure))

@@ -18,7 +18,6 @@ fn open(host: &PolicyHost, name: &str) -> ComponentBalancer {
     host.admit(find(name).unwrap().bytes).unwrap().open(b"", 7).unwrap()
 }
 
-/// Loads a table of `count` slots with varied but deterministic feature values.
 fn fill(policy: &mut dyn Balancer, count: u32) {
     let slots: Vec<Slot> = (0..count).map(|slot| slot * 3).collect();
     let values = i64::from(count) * i64::try_from(policy.describe().features.len()).unwrap();
@@ -83,10 +82,9 @@ fn budgets_hold_from_no_slots_to_ten_thousand() {
             let mut batch = Vec::new();
             policy.pick_batch(2, 256, &mut batch).unwrap();
             assert_eq!(batch.len(), if count > 0 { 256 } else { 0 }, "{name} at {count}");
-            let ended: Vec<Observation> = batch
-                .iter()
-                .map(|slot| Observation { slot: *slot, latency_us: 900, outcome: Outcome::Ok })
-                .collect();
+            let ok =
+                |slot: &u32| Observation { slot: *slot, latency_us: 900, outcome: Outcome::Ok };
+            let ended: Vec<Observation> = batch.iter().map(ok).collect();
             policy.observe(&ended).unwrap();
             fill(&mut policy, count);
             // Q-learning's 99 states per slot exceed the snapshot limit in larger pools.

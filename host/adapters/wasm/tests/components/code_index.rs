@@ -17,12 +17,10 @@ use quorate_wasm::{
 
 const SHARDS: u32 = 5;
 
-/// An in-memory blob store that records reads.
 #[derive(Default)]
 struct Store {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
     reads: Mutex<Vec<Digest>>,
-    /// Simulates an unreachable blob holder.
     is_unreachable: AtomicBool,
 }
 
@@ -77,7 +75,6 @@ impl AgentEnv for Store {
     }
 }
 
-/// Starts the named built-in agent on this store.
 fn start(name: &str, store: &Arc<Store>) -> AgentInstance {
     let host = AgentHost::new(AgentLimits::simulated(), None).unwrap();
     let grants = Grants::from_iter([Grant::Blobs]);
@@ -123,7 +120,6 @@ fn files(count: u32) -> Vec<Vec<u8>> {
         .collect()
 }
 
-/// Counts words by naive splitting.
 fn count_words(bytes: &[u8]) -> BTreeMap<&[u8], u64> {
     let mut counts = BTreeMap::new();
     for run in bytes.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_') {
@@ -135,10 +131,8 @@ fn count_words(bytes: &[u8]) -> BTreeMap<&[u8], u64> {
 }
 
 async fn index(files: &[Vec<u8>], store: &Arc<Store>) -> Vec<Bytes> {
-    let inputs: Vec<Input> = (0..)
-        .zip(files)
-        .map(|(id, content)| Input { id, digest: store.put(content.clone()).0 })
-        .collect();
+    let input = |(id, content): (_, &Vec<u8>)| Input { id, digest: store.put(content.clone()).0 };
+    let inputs: Vec<Input> = (0..).zip(files).map(input).collect();
     let mut indexer = start("code-indexer", store);
     let mut results = Vec::new();
     for task in inputs.chunks(7) {
@@ -207,9 +201,9 @@ async fn searcher_loads_shards_lazily_and_caches_them() {
     let index = usize::try_from(shard_of(b"alpha", SHARDS)).unwrap();
     assert_eq!(*store.reads.lock().unwrap(), [Digest(digests[index])]);
 
-    let mut turned = digests.clone();
-    turned.rotate_left(1);
-    let query = Query { shards: turned, words: vec![b"alpha".to_vec()] };
+    let mut rotated = digests.clone();
+    rotated.rotate_left(1);
+    let query = Query { shards: rotated, words: vec![b"alpha".to_vec()] };
     let refused = searcher.handle(work("code-search", query.encode())).await;
     assert!(matches!(refused, Err(AgentFault::Invalid(_))), "misplaced shard: {refused:?}");
 }

@@ -6,7 +6,6 @@ use quorate_wasm::conformance::{Check, check_agent, check_balancer, check_failur
 
 use crate::guests::{self, PolicyGuest};
 
-/// Returns the message of the named check if the component fails it.
 fn failure_of(component: &[u8], what: &str) -> Option<String> {
     let checks = check_balancer(component, b"").unwrap();
     let check = checks.into_iter().find(|check| check.what == what).unwrap();

@@ -1,5 +1,4 @@
-//! Tests with components that each have one defect. Every defect must produce an actionable error
-//! and leave the host working.
+//! Components with one defect each, which must give an actionable error and leave the host working.
 
 use std::time::{Duration, Instant};
 
@@ -139,10 +138,8 @@ fn oversized_component_is_rejected() {
     );
     assert_mentions(&error, &["8589934592", "split"]);
 
-    let heavy = PolicyGuest::named("heavy")
-        .extra(&format!("(data (i32.const 8192) \"{}\")", "x".repeat(5 << 20)))
-        .memory_pages(100)
-        .component();
+    let data = format!("(data (i32.const 8192) \"{}\")", "x".repeat(5 << 20));
+    let heavy = PolicyGuest::named("heavy").extra(&data).memory_pages(100).component();
     let error = admit_error(&heavy);
     assert!(matches!(error, AdmitError::TooLarge { limit: 4_194_304, .. }), "{error:?}");
 }
@@ -243,15 +240,15 @@ fn pick(limits: PolicyLimits, guest: PolicyGuest) -> (Result<Option<u32>, Fault>
 
 /// Makes every call that a node would make, and returns the first error.
 fn exercise(policy: &PolicyComponent) -> Result<(), String> {
-    let told = |fault: Fault| fault.to_string();
+    let message = |fault: Fault| fault.to_string();
     let mut instance = policy.open(b"", 1).map_err(|error| error.to_string())?;
-    instance.replace(1, &[3, 256], &[]).map_err(told)?;
-    let slot = instance.pick(0, 1).map_err(told)?.ok_or("nobody")?;
+    instance.replace(1, &[3, 256], &[]).map_err(message)?;
+    let slot = instance.pick(0, 1).map_err(message)?.ok_or("nobody")?;
     let ended = Observation { slot, latency_us: 9, outcome: Outcome::Ok };
-    instance.observe(&[ended]).map_err(told)?;
-    instance.replace(2, &[256], &[]).map_err(told)?;
-    instance.pick(1, 1).map_err(told)?;
-    instance.save().map(drop).map_err(told)
+    instance.observe(&[ended]).map_err(message)?;
+    instance.replace(2, &[256], &[]).map_err(message)?;
+    instance.pick(1, 1).map_err(message)?;
+    instance.save().map(drop).map_err(message)
 }
 
 #[test]

@@ -1,14 +1,10 @@
-//! Malicious policies, each with a different defect. A node must reject each one or contain its
-//! failure.
+//! Malicious policies with one defect each. A node must reject each one or contain its failure.
 
 use super::{PolicyGuest, text};
 
-/// An infinite loop.
 pub(crate) const LOOP: &str = "(loop $for_ever (br $for_ever)) (unreachable)";
-/// A function, `$deeper`, that recurses until the stack overflows.
 pub(crate) const RECURSE: &str = "(func $deeper (param i32) (result i32)
     (i32.add (call $deeper (i32.add (local.get 0) (i32.const 1))) (local.get 0)))";
-/// A body that calls `$deeper`.
 pub(crate) const DEEP: &str = "(call $deeper (i32.const 0))";
 /// Grows memory to the limit and fills it repeatedly.
 const FILL: &str = "(drop (memory.grow (i32.const 254)))
@@ -25,8 +21,7 @@ const HUGE: &str = "(i32.store8 (i32.const 128) (i32.const 0))
     (i32.store offset=24 (i32.const 128) (i32.const 0))
     (i32.store offset=28 (i32.const 128) (i32.const -294967296)) (i32.const 128)";
 
-/// Chases dependent loads across 16 MiB. Uses most of the fuel budget, and far more time than that
-/// fuel suggests.
+/// Chases dependent loads across 16 MiB, using most of the fuel and far more time than it suggests.
 fn chase(steps: u32) -> String {
     format!(
         "(drop (memory.grow (i32.const 254)))
@@ -72,8 +67,7 @@ fn guest(name: &'static str, change: impl FnOnce(PolicyGuest) -> PolicyGuest) ->
     change(PolicyGuest::named(name)).component()
 }
 
-/// Returns valid policies that are as slow as the limits allow. A node may admit them, but must not
-/// lose its leadership.
+/// Returns valid policies as slow as the limits allow. A node may admit them, but must stay leader.
 pub(crate) fn slow() -> [(&'static str, Vec<u8>); 3] {
     let guest = |name| {
         let globals = "(global $left (mut i32) (i32.const 0)) (global $at (mut i32) (i32.const 8))";
@@ -91,7 +85,6 @@ pub(crate) fn slow() -> [(&'static str, Vec<u8>); 3] {
     .map(|(defect, guest)| (defect, guest.component()))
 }
 
-/// Returns each malicious component with a description.
 pub(crate) fn hostile() -> Vec<(&'static str, Vec<u8>)> {
     let both = |body: String| {
         move |guest: PolicyGuest| guest.body("pick", &body).body("pick-batch", &body)

@@ -12,7 +12,6 @@ use std::path::{Path, PathBuf};
 use wit_component::{ComponentEncoder, StringEncoding, embed_component_metadata};
 use wit_parser::Resolve;
 
-/// Assembles a component from WebAssembly text.
 pub(crate) fn text(component: &str) -> Vec<u8> {
     wat::parse_str(component).unwrap()
 }
@@ -23,7 +22,6 @@ fn wit() -> PathBuf {
     package.ancestors().map(|folder| folder.join("wit")).find(|wit| wit.is_dir()).unwrap()
 }
 
-/// Reads the single WIT file in a package directory.
 fn package(folder: &Path) -> String {
     let file = std::fs::read_dir(folder).unwrap().next().unwrap().unwrap();
     std::fs::read_to_string(file.path()).unwrap()
@@ -34,7 +32,6 @@ fn other_wit(which: &str) -> PathBuf {
     wit().with_file_name("host/adapters/wasm/tests/wit").join(which)
 }
 
-/// Wraps a core module as a component of `world`.
 fn wrap(core: &str, packages: &[String], world: &str) -> Vec<u8> {
     let mut resolve = Resolve::default();
     let packages: Vec<_> =
@@ -172,7 +169,6 @@ impl PolicyGuest {
         self
     }
 
-    /// Appends fields to the core module.
     pub(crate) fn extra(mut self, fields: &str) -> Self {
         self.extra.push_str(fields);
         self
@@ -291,7 +287,6 @@ pub(crate) fn first_agent(imports: &[&str], handle: &str) -> Vec<u8> {
     wrap(&agent_core(imports, handle), &packages, "quorate:agent/agent")
 }
 
-/// Returns the import declaration of a host function, bound to `$name`.
 fn import_text(name: &str) -> String {
     let (interface, function, signature) = match name {
         "log" => ("log", "write", "(param i32 i32 i32)"),

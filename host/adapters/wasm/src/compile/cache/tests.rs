@@ -24,7 +24,6 @@ impl Fixture {
         self.directory.path().join(name)
     }
 
-    /// Creates a cache with one component, and returns it with that component's path.
     fn filled(&self, name: &str) -> (CompileCache, PathBuf) {
         let cache = CompileCache::open(&self.path(name)).unwrap();
         let component =

@@ -48,13 +48,8 @@ impl AdapterV1 {
 impl PolicyAbi for AdapterV1 {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
         let raw = self.policy.quorate_balancer_balancing().call_describe(store)?;
-        Ok(RawDescriptor {
-            name: raw.name,
-            state_schema: raw.state_schema,
-            reads_schemas: raw.reads_schemas,
-            features: raw.features,
-            max_batch: raw.max_batch,
-        })
+        let balancing::Descriptor { name, state_schema, reads_schemas, features, max_batch } = raw;
+        Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch })
     }
 
     fn open(
@@ -66,12 +61,8 @@ impl PolicyAbi for AdapterV1 {
     ) -> GuestResult<ResourceAny> {
         let opened = match prior {
             None => self.pool().call_open(store, config, seed),
-            Some(prior) => {
-                let prior = balancing::Snapshot {
-                    schema: prior.schema,
-                    applied: prior.applied,
-                    body: prior.body.clone(),
-                };
+            Some(&Snapshot { schema, applied, ref body }) => {
+                let prior = balancing::Snapshot { schema, applied, body: body.clone() };
                 self.pool().call_restore(store, config, seed, &prior)
             }
         };
@@ -132,11 +123,8 @@ impl PolicyAbi for AdapterV1 {
 
     fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
-        let snapshot = |saved: balancing::Snapshot| Snapshot {
-            schema: saved.schema,
-            applied: saved.applied,
-            body: saved.body,
-        };
+        let snapshot =
+            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
         Ok(saved.map(snapshot).map_err(fault))
     }
 }

@@ -43,13 +43,8 @@ impl AdapterV2 {
 impl PolicyAbi for AdapterV2 {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
         let raw = self.0.quorate_balancer_balancing().call_describe(store)?;
-        Ok(RawDescriptor {
-            name: raw.name,
-            state_schema: raw.state_schema,
-            reads_schemas: raw.reads_schemas,
-            features: raw.features,
-            max_batch: raw.max_batch,
-        })
+        let balancing::Descriptor { name, state_schema, reads_schemas, features, max_batch } = raw;
+        Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch })
     }
 
     fn open(
@@ -127,11 +122,8 @@ impl PolicyAbi for AdapterV2 {
 
     fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
         let saved = self.pool().call_save(store, pool)?;
-        let snapshot = |saved: balancing::Snapshot| Snapshot {
-            schema: saved.schema,
-            applied: saved.applied,
-            body: saved.body,
-        };
+        let snapshot =
+            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
         Ok(saved.map(snapshot).map_err(fault))
     }
 }

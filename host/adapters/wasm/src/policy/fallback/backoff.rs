@@ -1,5 +1,4 @@
-//! Exponential backoff for restarting a failed component, counted in decisions because policies
-//! have no clock.
+//! Exponential restart backoff for a component, counted in decisions as policies have no clock.
 
 /// Decisions served natively after the second consecutive failure. A new instance costs about 150
 /// picks, so a policy that always fails adds roughly a tenth at most from then on.

@@ -4,14 +4,11 @@ use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
 
 use crate::policy::slot_set::SlotSet;
 
-/// The fallback for components that have no native policy of the same name.
 const DEFAULT_FALLBACK: &str = "round-robin";
 
-/// The native fallback, created on first use.
 #[derive(Default)]
 pub(super) struct Native {
     balancer: Option<Box<dyn Balancer>>,
-    /// Whether the fallback has the current table.
     pub(super) current: bool,
 }
 
