@@ -118,8 +118,8 @@ fn condition(params: &Params) -> Result<Option<Expect>, ApiError> {
         return Err(ApiError::invalid(
             "more than one condition",
             format!(
-                "give one of {}, or use POST /v1/kv:txn",
-                CONDITIONS.join("pass one of {}, or use POST /v1/kv:txn")
+                "pass one of {}, or use POST /v1/kv:txn",
+                CONDITIONS.join(", ")
             ),
         ));
     }

@@ -5,7 +5,7 @@ use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 
 use crate::council::Certificate;
-use crate::members::Reconfiguration;
+use crate::members::{ChainError, Members, Reconfiguration};
 
 /// Maximum total size of a batch's commands, bytes. Every validator rejects a larger proposal.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
@@ -43,6 +43,23 @@ impl Decision {
     /// The reconfiguration decided with the commands, if any.
     pub fn reconfiguration(&self) -> Option<Reconfiguration> {
         Batch::decode(&self.body)?.reconfiguration
+    }
+}
+
+impl Members {
+    /// Verifies that these members made a decision, and returns the members after it. Applying
+    /// every reconfiguring decision from the genesis on yields the members of any epoch.
+    pub fn after(&self, decision: &Decision) -> Result<Self, ChainError> {
+        let Decision { certificate, body } = decision;
+        certificate.check(self.council())?;
+        if certificate.value != Digest::of(body) {
+            return Err(ChainError::Content);
+        }
+        // A batch that does not decode may hold a change that this binary does not know.
+        match Batch::decode(body).ok_or(ChainError::Content)?.reconfiguration {
+            Some(proposed) => self.reconfigured(&proposed).map_err(ChainError::Change),
+            None => Ok(self.clone()),
+        }
     }
 }
 

@@ -21,7 +21,6 @@ use crate::council::{
     Certificate, CertificateError, Council, Evidence, Signed, Signer, Statement, Step,
     ValidatorIndex, VoteKey,
 };
-use crate::decision::{Batch, Decision};
 
 /// The valid initial sizes. Any other size tolerates no more Byzantine nodes than a smaller one.
 pub const SIZES: [usize; 3] = [4, 7, 10];
@@ -304,21 +303,6 @@ impl Members {
         };
         if next.pins.len() > PINS_MAX { Err(ReconfigureError::TooManyPins) } else { Ok(next) }
     }
-
-    /// Verifies that these members made a decision, and returns the members after it. Applying
-    /// every reconfiguring decision from the genesis on yields the members of any epoch.
-    pub fn after(&self, decision: &Decision) -> Result<Self, ChainError> {
-        let Decision { certificate, body } = decision;
-        certificate.check(&self.council)?;
-        if certificate.value != Digest::of(body) {
-            return Err(ChainError::Content);
-        }
-        // A batch that does not decode may hold a change that this binary does not know.
-        match Batch::decode(body).ok_or(ChainError::Content)?.reconfiguration {
-            Some(proposed) => self.reconfigured(&proposed).map_err(ChainError::Change),
-            None => Ok(self.clone()),
-        }
-    }
 }
 
 impl Change {
@@ -330,6 +314,7 @@ impl Change {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::decision::{Batch, Decision};
 
     fn signer(seed: u8) -> Signer {
         Signer::from_seed([seed; 32])
