@@ -7,8 +7,7 @@
 //! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
 //!   all agents are busy, the call waits for `BUSY_WAIT`.
 //! * If a node is lost during an attempt, the work may have run. An idempotent call is retried
-//!   unless part of its reply was already forwarded. Any other call fails with an error that says
-//!   so.
+//!   unless part of its reply was forwarded. Any other call fails with an error that says so.
 //! * A full queue can drop a frame without closing its lane. So the end of a reply states the total
 //!   length, and a reply with a gap is treated like a lost node.
 
@@ -126,7 +125,6 @@ struct Call {
     current: Option<Attempt>,
     /// Agents that were busy in this round.
     refused_by: BTreeSet<AgentId>,
-    /// Bytes of the reply that were forwarded to the caller.
     forwarded_bytes: u64,
     started_at: Time,
     /// The version that made the latest decision.
@@ -236,9 +234,8 @@ impl Calls {
 
     /// The time at which `tick` must next be called.
     pub fn poll_timeout(&self) -> Option<Time> {
-        let clocks =
-            [self.deadlines.earliest(), self.waiting.earliest(), self.pools.poll_timeout()];
-        clocks.into_iter().flatten().min()
+        let due = [self.deadlines.earliest(), self.waiting.earliest(), self.pools.poll_timeout()];
+        due.into_iter().flatten().min()
     }
 
     /// Starts a call.
@@ -341,9 +338,10 @@ impl Calls {
         registry: &Registry,
         source: &dyn PolicySource,
     ) {
-        let there = |call: &Call| call.current.as_ref().is_some_and(|attempt| attempt.node == node);
+        let at_node =
+            |call: &Call| call.current.as_ref().is_some_and(|attempt| attempt.node == node);
         let lost: Vec<CallId> =
-            self.calls.iter().filter(|(_id, call)| there(call)).map(|(id, _call)| *id).collect();
+            self.calls.iter().filter(|(_id, call)| at_node(call)).map(|(id, _call)| *id).collect();
         for id in lost {
             if self.close(now, id, Outcome::Error).is_none() {
                 continue;
@@ -374,7 +372,7 @@ impl Calls {
 
     /// Handles expired timers. Returns whether a pool switched policy, which may have been slow.
     pub fn tick(&mut self, now: Time, registry: &Registry, source: &dyn PolicySource) -> bool {
-        let followed = self.pools.tick(now, |policy, saved| source.open(policy, self.seed, saved));
+        let switched = self.pools.tick(now, |policy, saved| source.open(policy, self.seed, saved));
         while let Some(id) = self.deadlines.pop_expired(now) {
             self.abandon(now, id, Outcome::Timeout);
             let reason = self.calls.get(&id).map_or_else(String::new, Call::timeout_reason);
@@ -386,7 +384,7 @@ impl Calls {
                 self.route(now, id, registry, source);
             }
         }
-        followed
+        switched
     }
 
     fn route(&mut self, now: Time, id: CallId, registry: &Registry, source: &dyn PolicySource) {
@@ -456,21 +454,15 @@ impl Calls {
         if ran {
             call.decided_by = None;
             self.states.count_finished();
-            self.version_stats.ended(
-                attempt.epoch,
-                call.key,
-                micros(now.since(call.started_at)),
-                outcome,
-            );
+            let total_us = micros(now.since(call.started_at));
+            self.version_stats.ended(attempt.epoch, call.key, total_us, outcome);
         }
         Some((attempt.agent, attempt.epoch))
     }
 
     fn abandon(&mut self, now: Time, id: CallId, outcome: Outcome) {
-        let sent = self
-            .calls
-            .get(&id)
-            .and_then(|call| call.current.as_ref().map(|attempt| (call.attempts, attempt.node)));
+        let call = self.calls.get(&id);
+        let sent = call.and_then(|call| Some((call.attempts, call.current.as_ref()?.node)));
         if let Some((attempt, node)) = sent {
             self.close(now, id, outcome);
             self.effects.push_back(CallEffect::Abandon { call: id, attempt, node });

@@ -68,15 +68,13 @@ fn tail(limits: &Limits, before: &VersionStats, new: &VersionStats, z: f64) -> O
         return None;
     }
     let shortened = |(us, count): (u64, u64)| (us.saturating_mul(100) / allowed, 0, count);
-    let as_it_was = before.latencies.counts().map(|(us, count)| (us, count, 0));
-    let mut all: Vec<_> = as_it_was.chain(new.latencies.counts().map(shortened)).collect();
+    let unscaled = before.latencies.counts().map(|(us, count)| (us, count, 0));
+    let mut all: Vec<_> = unscaled.chain(new.latencies.counts().map(shortened)).collect();
     all.sort_unstable();
     let total: u64 = all.iter().map(|(_us, before, new)| before + new).sum();
     let mut left = to_f64(total) / 100.0;
-    let (mut baseline, mut found) = (
-        Proportion { count: 0.0, all: to_f64(before.calls) },
-        Proportion { count: 0.0, all: to_f64(new.calls) },
-    );
+    let mut baseline = Proportion { count: 0.0, all: to_f64(before.calls) };
+    let mut found = Proportion { count: 0.0, all: to_f64(new.calls) };
     for (_us, before, new) in all.iter().rev() {
         // A bucket that is only partly in the tail counts proportionally for both versions.
         let part = (left / to_f64(before + new)).min(1.0);
@@ -88,7 +86,7 @@ fn tail(limits: &Limits, before: &VersionStats, new: &VersionStats, z: f64) -> O
         }
     }
     found.exceeds(&baseline, z).then(|| {
-        let p99 = |arm: &VersionStats| arm.latencies.percentile(P99_PPM).unwrap_or_default();
+        let p99 = |stats: &VersionStats| stats.latencies.percentile(P99_PPM).unwrap_or_default();
         let ms = |us: u64| format!("{}.{} ms", us / 1000, us % 1000 / 100);
         let (now, baseline) = (ms(p99(new)), ms(p99(before)));
         format!("its p99 is {now}, and that of the version before {baseline}")
@@ -144,7 +142,6 @@ mod tests {
 
     /// A simulated rollout, from its first call to the end of its soak.
     struct Rollout {
-        /// The latency distribution.
         took: fn(&mut Rng) -> f64,
         /// The new version's slowdown factor.
         slower: f64,
@@ -157,16 +154,16 @@ mod tests {
     const DIRECT: &[u32] = &[WHOLE_PPM - CONTROL_PPM];
 
     impl Rollout {
-        fn call(&self, rng: &mut Rng, arm: &mut VersionStats, is_new: bool) {
+        fn call(&self, rng: &mut Rng, stats: &mut VersionStats, is_new: bool) {
             let us = (self.took)(rng) * if is_new { self.slower } else { 1.0 };
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
                 reason = "the value is small"
             )]
-            arm.latencies.record(us as u64);
-            arm.calls += 1;
-            arm.errors += u64::from(rng.bernoulli(self.errors_ppm[usize::from(is_new)]));
+            stats.latencies.record(us as u64);
+            stats.calls += 1;
+            stats.errors += u64::from(rng.bernoulli(self.errors_ppm[usize::from(is_new)]));
         }
 
         /// Whether the rollout is rolled back. Each stage lasts a minute at 300 calls a second, and
@@ -226,16 +223,14 @@ mod tests {
 
     #[test]
     fn too_few_calls_are_inconclusive() {
-        let arm = |calls| VersionStats { calls, ..VersionStats::default() };
+        let stats = |calls| VersionStats { calls, ..VersionStats::default() };
         let conclusive = |limits: &str, before, new| {
-            has_enough_calls(&limits.parse().expect("limits"), &arm(before), &arm(new))
+            has_enough_calls(&limits.parse().expect("limits"), &stats(before), &stats(new))
         };
         assert!(conclusive("traps>0", 0, 0), "a trap is seen without a call");
-        assert_eq!(
-            [(499, 100), (500, 99), (500, 100)]
-                .map(|(before, new)| conclusive("p99>+20%", before, new)),
-            [false, false, true]
-        );
+        let calls = [(499, 100), (500, 99), (500, 100)];
+        let verdicts = calls.map(|(before, new)| conclusive("p99>+20%", before, new));
+        assert_eq!(verdicts, [false, false, true]);
         assert!(conclusive("error>1%", 0, 100), "the error limit needs no baseline calls");
     }
 

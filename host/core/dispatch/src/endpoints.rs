@@ -80,8 +80,7 @@ impl SlotTable {
     /// Builds a new table from `candidates`, which must be sorted by agent.
     pub fn table(&mut self, candidates: Vec<Candidate>) -> Endpoints {
         self.revision += 1;
-        let mut rows: Vec<Endpoint> =
-            candidates.into_iter().map(|candidate| self.row(candidate)).collect();
+        let mut rows: Vec<_> = candidates.into_iter().map(|agent| self.row(agent)).collect();
         rows.sort_unstable_by_key(|row| row.slot);
         let slot_count = rows.last().map_or(0, |row| index(row.slot) + 1);
         let mut position = vec![None; slot_count];

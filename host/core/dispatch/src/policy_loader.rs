@@ -74,14 +74,14 @@ impl PolicySource for NativeSource {
         let restored = saved.and_then(|saved| {
             quorate_policy::open(&policy.name, &policy.config, seed, Some(saved))?.ok()
         });
-        let goes_on = restored.is_some();
+        let is_restored = restored.is_some();
         let native = restored
             .or_else(|| quorate_policy::by_name(&policy.name, &policy.config, seed))
             .or_else(|| quorate_policy::by_name(DEFAULT_FALLBACK, &[], seed));
         let Some(native) = native else {
             unreachable!("{DEFAULT_FALLBACK} takes no configuration")
         };
-        Box::new(Native(native, goes_on))
+        Box::new(Native(native, is_restored))
     }
 
     fn ready(&self, _digest: &Digest) -> bool {

@@ -19,11 +19,9 @@ use crate::endpoints::Candidate;
 use crate::pool::PoolState;
 use crate::pools::POOLS_MAX;
 
-/// Number of completed calls between saves.
 const CALLS_PER_SAVE: u32 = 1000;
 /// No save happens this soon after a start, because known agents may still be returning.
 const STARTUP_GRACE: Time = Time::from_millis(10_000);
-/// Minimum interval between saves.
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 /// Limit of the average write rate. Each save writes the whole state.
 const BYTES_PER_SECOND: usize = 400 << 10;
@@ -51,7 +49,6 @@ pub(crate) struct PolicyStates {
 }
 
 impl PolicyStates {
-    /// Decodes the state that was saved before a restart.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, cbor::DecodeError> {
         let saved = cbor::decode::<Vec<(Requirements, PoolState)>>(bytes, 2 * BYTES_MAX)?;
         let saved = saved.into_iter().map(|(wanted, saved)| (Arc::new(wanted), saved));
@@ -113,7 +110,6 @@ impl PolicyStates {
         self.due = now + INTERVAL_MIN.max(Duration::from_secs(seconds));
     }
 
-    /// Encodes the state for [`PolicyStates::decode`].
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut left = BYTES_MAX;
         let fits = self.saved.iter().filter(|(_wanted, saved)| {

@@ -58,12 +58,10 @@ pub struct ShadowPick {
     pub failed: bool,
 }
 
-/// The saved state of one pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PoolState {
     #[serde(rename = "seats")]
     pub(crate) assignments: Vec<(AgentId, Slot)>,
-    /// Picks that were still open.
     pub(crate) open: Vec<Slot>,
     pub(crate) state: Snapshot,
 }
@@ -113,7 +111,6 @@ pub struct Pool {
     versions: Vec<Version>,
     /// The share of keys that the secondary version decides.
     share: Range<u32>,
-    /// Number of marks issued.
     marks: u32,
     batch: u32,
     shown: Vec<Candidate>,
@@ -174,11 +171,9 @@ impl Pool {
         &mut self,
         open: impl Iterator<Item = ChoiceToken>,
     ) -> Option<PoolState> {
-        let active =
-            self.versions.first_mut().filter(|active| !active.router.is_using_fallback())?;
+        let active = self.versions.first_mut().filter(|it| !it.router.is_using_fallback())?;
         let state = active.router.save()?;
-        let open =
-            open.filter(|choice| active.knows_of(choice)).map(|choice| choice.slot).collect();
+        let open = open.filter(|token| active.knows_of(token)).map(|token| token.slot).collect();
         Some(PoolState { assignments: self.slots.assignments().collect(), open, state })
     }
 
@@ -303,7 +298,7 @@ impl Pool {
             (other.id, ShadowPick { epoch: other.policy.epoch, same, fallback, failed })
         });
         let pick = picked?;
-        let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _said)| id);
+        let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _shadow)| id);
         let row = self.table.at(pick.slot)?;
         let own = row.in_flight.load(Ordering::Relaxed);
         let mut reading = row.candidate.reading;

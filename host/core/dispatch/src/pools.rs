@@ -80,11 +80,9 @@ impl Pools {
 
     /// Iterates over the pools that use the current versions.
     pub fn each_mut(&mut self) -> impl Iterator<Item = (&Arc<Requirements>, PoolId, &mut Pool)> {
-        let following = self
-            .pools
-            .iter_mut()
-            .filter(|(_wanted, opened)| opened.versions_revision == self.versions_revision);
-        following.map(|(wanted, opened)| (wanted, opened.id, &mut opened.pool))
+        let is_current = |opened: &OpenPool| opened.versions_revision == self.versions_revision;
+        let current = self.pools.iter_mut().filter(move |(_wanted, opened)| is_current(opened));
+        current.map(|(wanted, opened)| (wanted, opened.id, &mut opened.pool))
     }
 
     /// Sets the versions for all future choices, and schedules the pools to switch.
@@ -123,10 +121,8 @@ impl Pools {
         if self.next.is_none_or(|next| next > now) {
             return false;
         }
-        let behind = self
-            .pools
-            .iter()
-            .filter(|(_wanted, opened)| opened.versions_revision != self.versions_revision);
+        let is_outdated = |opened: &OpenPool| opened.versions_revision != self.versions_revision;
+        let behind = self.pools.iter().filter(|(_wanted, opened)| is_outdated(opened));
         let Some((wanted, _opened)) = behind.max_by_key(|(_wanted, opened)| opened.used) else {
             self.next = None;
             return false;
@@ -196,11 +192,8 @@ mod tests {
         };
         let wanted = ["a", "b", "c"].map(|name| {
             let capabilities = CapabilitySet::from(vec![name.to_owned()]);
-            Arc::new(Requirements {
-                namespace: "default".to_owned(),
-                capabilities,
-                ..Requirements::default()
-            })
+            let namespace = "default".to_owned();
+            Arc::new(Requirements { namespace, capabilities, ..Requirements::default() })
         });
         let mut pools = Pools::default();
         for wanted in &wanted {
@@ -210,18 +203,15 @@ mod tests {
             PolicyRef { epoch: PolicyEpoch(2), config: b"{}".to_vec(), ..PolicyRef::default() };
         let now = Time::from_millis(1);
         pools.set_versions(now, &newer.into());
-        assert_eq!(
-            (opened.replace(0), pools.each_mut().count()),
-            (3, 0),
-            "no pool has switched yet"
-        );
+        let counts = (opened.replace(0), pools.each_mut().count());
+        assert_eq!(counts, (3, 0), "no pool has switched yet");
         pools.switch_if_outdated(&wanted[0], open);
         pools.switch_if_outdated(&wanted[0], open);
         assert_eq!((opened.get(), pools.each_mut().count()), (1, 1));
-        for (at, followed) in [(now, 2), (now, 2), (now + SWITCH_INTERVAL, 3)] {
+        for (at, switched) in [(now, 2), (now, 2), (now + SWITCH_INTERVAL, 3)] {
             let before = opened.get();
             assert_eq!(pools.tick(at, open), opened.get() > before);
-            assert_eq!((opened.get(), pools.each_mut().count()), (followed, followed));
+            assert_eq!((opened.get(), pools.each_mut().count()), (switched, switched));
         }
         pools.tick(now + 2 * SWITCH_INTERVAL, open);
         assert_eq!((opened.get(), pools.poll_timeout()), (3, None));

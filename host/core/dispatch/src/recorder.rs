@@ -17,7 +17,6 @@ use quorate_types::{AgentId, PolicyEpoch, Requirements, Time};
 use crate::endpoints::Endpoints;
 use crate::pool::{Choice, Pool};
 
-/// The period that the sample covers.
 const WINDOW: Duration = Duration::from_secs(600);
 const RECORDS_MAX: usize = 2048;
 /// Limit of table entries across all records: 30 MiB at about 150 bytes each, if none is shared.
@@ -137,11 +136,8 @@ impl Recorder {
     /// Returns up to `most` of the newest decisions, oldest first.
     pub fn newest(&self, now: Time, most: usize) -> Vec<RecordedDecision> {
         let passed = self.records.len().saturating_sub(most);
-        self.records
-            .values()
-            .skip(passed)
-            .map(|record| record.to_recorded(self.work, now))
-            .collect()
+        let newest = self.records.values().skip(passed);
+        newest.map(|record| record.to_recorded(self.work, now)).collect()
     }
 }
 
@@ -196,14 +192,10 @@ mod tests {
         let in_flight = |at: usize| recorded[at].endpoints.iter().map(|seen| seen.in_flight);
         assert_eq!(in_flight(0).collect::<Vec<_>>(), [0, 0, 0]);
         assert_eq!(in_flight(1).collect::<Vec<_>>(), [1, 0, 0]);
-        assert_eq!(
-            (recorded[0].chosen, recorded[1].chosen, recorded[1].ago_ms),
-            (AgentId(1), AgentId(2), 1000)
-        );
-        assert_eq!(
-            recorded[0].ended,
-            Some(FinishedAttempt { took_us: 70, how: AttemptOutcome::Ok })
-        );
+        let decisions = (recorded[0].chosen, recorded[1].chosen, recorded[1].ago_ms);
+        assert_eq!(decisions, (AgentId(1), AgentId(2), 1000));
+        let finished = FinishedAttempt { took_us: 70, how: AttemptOutcome::Ok };
+        assert_eq!(recorded[0].ended, Some(finished));
         assert_eq!(recorder.newest(Time(3_000_000), 1)[0].chosen, AgentId(2));
         recorder.disable();
         assert_eq!(recorder.decided(Time(4_000_000), &wanted, &pool, &second), None);

@@ -73,13 +73,13 @@ impl Registry {
         &'a self,
         wanted: &'a Requirements,
     ) -> impl Iterator<Item = &'a Candidate> + 'a {
-        let Requirements { namespace, capabilities, excluded_nodes: elsewhere } = wanted;
+        let Requirements { namespace, capabilities, excluded_nodes } = wanted;
         self.entries
             .values()
             .filter(move |entry| {
                 entry.namespace == *namespace
                     && entry.capabilities.covers(capabilities)
-                    && !elsewhere.contains(&entry.candidate.node)
+                    && !excluded_nodes.contains(&entry.candidate.node)
             })
             .map(|entry| &entry.candidate)
     }

@@ -162,9 +162,8 @@ impl Router {
         }
         self.columns.clear();
         self.table.column(Feature::InFlight, &mut self.columns);
-        if let Err(fault) =
-            self.policy.balancer().patch(Feature::InFlight, &self.slots, &self.columns)
-        {
+        let patched = self.policy.balancer().patch(Feature::InFlight, &self.slots, &self.columns);
+        if let Err(fault) = patched {
             tracing::warn!(policy = self.policy(), %fault, "the policy failed to update a column");
         }
     }
@@ -193,12 +192,8 @@ impl Router {
     }
 
     fn void(&mut self) {
-        let unused = self.leased.drain(..).map(|slot| Observation {
-            slot,
-            latency_us: 0,
-            outcome: Outcome::Unused,
-        });
-        self.ended.extend(unused);
+        let unused = |slot| Observation { slot, latency_us: 0, outcome: Outcome::Unused };
+        self.ended.extend(self.leased.drain(..).map(unused));
     }
 
     fn flush(&mut self) {

@@ -58,10 +58,10 @@ impl StatsByVersion {
         let secondary = choice.shadow.map(|shadow| (shadow.epoch, shadow.fallback, shadow.failed));
         let by = (choice.epoch, choice.fallback, choice.failed);
         for (epoch, fallback, failed) in std::iter::once(by).chain(secondary) {
-            let arm = self.table.entry(epoch).or_default();
-            arm.choices += u64::from(!fallback);
-            arm.traps += u64::from(failed);
-            arm.differed += differed;
+            let stats = self.table.entry(epoch).or_default();
+            stats.choices += u64::from(!fallback);
+            stats.traps += u64::from(failed);
+            stats.differed += differed;
         }
     }
 
@@ -71,7 +71,7 @@ impl StatsByVersion {
         if let Some(totals) = self.tolls.get_mut(&epoch) {
             totals.errors += failed;
         }
-        let Some(arm) = self.table.get_mut(&epoch) else { return };
+        let Some(stats) = self.table.get_mut(&epoch) else { return };
         if self.failed.len() >= KEYS_MAX {
             self.failed.clear();
         }
@@ -82,11 +82,11 @@ impl StatsByVersion {
             (_failed, Some(before)) => *before += 1,
             (_failed, None) => {}
         }
-        arm.calls += 1;
-        arm.errors += failed;
-        arm.latencies.record(took_us);
-        if arm.calls >= CALLS_MAX {
-            arm.decay();
+        stats.calls += 1;
+        stats.errors += failed;
+        stats.latencies.record(took_us);
+        if stats.calls >= CALLS_MAX {
+            stats.decay();
         }
     }
 
@@ -103,7 +103,7 @@ impl StatsByVersion {
         if versions.secondary.is_some() && versions.all().any(is_new) {
             self.table.clear();
         }
-        self.table.retain(|epoch, _arm| versions.all().any(|policy| policy.epoch == *epoch));
+        self.table.retain(|epoch, _stats| versions.all().any(|policy| policy.epoch == *epoch));
     }
 }
 
@@ -114,13 +114,13 @@ mod tests {
     #[test]
     fn errors_are_capped_for_keys_that_never_succeeded() {
         let [old, new] = [1, 2].map(PolicyEpoch);
-        let mut arms = StatsByVersion::default();
+        let mut stats = StatsByVersion::default();
         for epoch in [old, new] {
-            arms.table.insert(epoch, VersionStats::default());
+            stats.table.insert(epoch, VersionStats::default());
         }
         let mut end = |epoch, key, outcome| {
-            arms.ended(epoch, key, 100, outcome);
-            let VersionStats { calls, errors, .. } = arms.table[&epoch];
+            stats.ended(epoch, key, 100, outcome);
+            let VersionStats { calls, errors, .. } = stats.table[&epoch];
             (calls, errors)
         };
         for _call in 0..10 {

@@ -70,11 +70,11 @@ fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>
 
 fn after(
     idempotent: bool,
-    response: Vec<Delivery>,
+    responses: Vec<Delivery>,
 ) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>) {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(idempotent), &registry, &NativeSource);
-    for response in response {
+    for response in responses {
         calls.deliver(NOW, FIRST, (CALL, 1), response, &registry, &NativeSource);
     }
     effects(&mut calls)
@@ -90,10 +90,8 @@ fn complete_reply_is_forwarded() {
     assert!(matches!(events.as_slice(), [Ok(_), Ok(_), Ok(CallEvent::Done { attempts: 1, .. })]));
     assert_eq!(sent, [1]);
     let (events, _sent) = after(false, vec![Delivery::Done(0)]);
-    assert!(
-        matches!(events.as_slice(), [Ok(CallEvent::Done { .. })]),
-        "an empty reply is complete"
-    );
+    let is_done = matches!(events.as_slice(), [Ok(CallEvent::Done { .. })]);
+    assert!(is_done, "an empty reply is complete");
 }
 
 #[test]
@@ -120,8 +118,8 @@ fn idempotent_call_is_retried_if_nothing_was_forwarded() {
 fn responses_from_other_nodes_are_ignored() {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(true), &registry, &NativeSource);
-    for response in [chunk(), Delivery::Busy, Delivery::Failed("forged".into()), Delivery::Done(0)]
-    {
+    let forged = Delivery::Failed("forged".into());
+    for response in [chunk(), Delivery::Busy, forged, Delivery::Done(0)] {
         calls.deliver(NOW, NodeId(2), (CALL, 1), response, &registry, &NativeSource);
     }
     let (events, sent) = effects(&mut calls);
@@ -145,10 +143,10 @@ fn timeout_on_busy_agents_counts_against_version() {
     let (events, sent) = effects(&mut calls);
     assert!(matches!(events.as_slice(), [Err(RequestError::Timeout(_))]));
     assert_eq!(sent, [1, 2]);
-    let arm = &calls.version_stats.all()[&PolicyEpoch(0)];
-    assert_eq!((arm.calls, arm.errors), (1, 1));
+    let stats = &calls.version_stats.all()[&PolicyEpoch(0)];
+    assert_eq!((stats.calls, stats.errors), (1, 1));
     let caller_waited = u64::try_from(passed.as_micros()).expect("fits");
-    assert!(arm.latencies.percentile(500_000) >= Some(caller_waited), "{arm:?}");
+    assert!(stats.latencies.percentile(500_000) >= Some(caller_waited), "{stats:?}");
 }
 
 #[derive(Default)]
@@ -335,10 +333,7 @@ fn policy_state_survives_restart_as_agents_return() {
     assert!(fresh().restore_state(b"else").is_err());
 
     next_agents(&mut calls, &registry, later, 1000);
-    assert_eq!(
-        calls.poll_saved_state(later + Duration::from_millis(999)),
-        None,
-        "once a second at most"
-    );
+    let too_soon = later + Duration::from_millis(999);
+    assert_eq!(calls.poll_saved_state(too_soon), None, "once a second at most");
     assert!(calls.poll_saved_state(later + Duration::from_secs(1)).is_some());
 }

@@ -58,11 +58,8 @@ fn canary_decides_its_share_and_both_versions_learn() {
     pool.set_versions(&with_secondary(new.clone(), old.clone(), 0), open);
     assert_eq!((pool.versions[0].id, pool.versions.len()), (instance, 2));
     pool.set_versions(&PolicyRef { epoch: PolicyEpoch(3), ..old }.into(), open);
-    assert_eq!(
-        (pool.versions[0].id, route_one(&mut pool, Some(1)).1),
-        (before, 3),
-        "rollback reuses it"
-    );
+    let active = (pool.versions[0].id, route_one(&mut pool, Some(1)).1);
+    assert_eq!(active, (before, 3), "rollback reuses it");
 }
 
 #[test]
@@ -111,13 +108,8 @@ impl Counting {
         let open: BTreeMap<Slot, u32> =
             counts.map(|pair| (Slot::from(pair[0]), u32::from(pair[1]))).collect();
         open_picks.fetch_add(open.values().copied().map(i64::from).sum(), Ordering::Relaxed);
-        Self {
-            descriptor,
-            slots: Vec::new(),
-            open,
-            goes_on: saved.is_some(),
-            open_picks: Arc::clone(open_picks),
-        }
+        let (goes_on, open_picks) = (saved.is_some(), Arc::clone(open_picks));
+        Self { descriptor, slots: Vec::new(), open, goes_on, open_picks }
     }
 }
 
