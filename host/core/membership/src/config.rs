@@ -7,8 +7,7 @@ use quorate_types::{Incarnation, NodeId};
 
 use crate::table::INCARNATION_AHEAD_MAX;
 
-/// Maximum cluster size. A digest lists every member in one frame; the full mesh is designed for 64
-/// members.
+/// Maximum cluster size. A digest lists all members in one frame; the full mesh is designed for 64.
 pub const MEMBERS_MAX: usize = 1024;
 
 /// Membership settings. `Config::new` fills in intervals that suit a LAN.
@@ -101,15 +100,14 @@ impl Config {
             self.detection;
         assert!(self.members.contains(&self.node), "the member set must include this node");
         assert!(self.members.len() <= MEMBERS_MAX, "too many members for one digest frame");
+        let is_relayable = self.incarnation.0 < INCARNATION_AHEAD_MAX;
         assert!(
-            self.incarnation.0 < INCARNATION_AHEAD_MAX,
+            is_relayable,
             "the incarnation must be below 2^52, or peers reject it when relayed"
         );
         assert!(ping_timeout < indirect_timeout, "indirect_timeout must exceed ping_timeout");
         assert!(suspicion_min <= suspicion_max, "suspicion_min must not exceed suspicion_max");
-        assert!(
-            !self.flush_every.is_zero() && !self.sync_every.is_zero(),
-            "intervals must be nonzero"
-        );
+        let are_nonzero = !self.flush_every.is_zero() && !self.sync_every.is_zero();
+        assert!(are_nonzero, "intervals must be nonzero");
     }
 }

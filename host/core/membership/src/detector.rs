@@ -1,9 +1,8 @@
 //! The failure detector: SWIM (Das et al. 2002) with Lifeguard (Dadgar et al. 2018).
 //!
 //! A peer that is silent for one period is pinged. Without an ack, `k` relays ping it. If they fail
-//! too, the peer is suspect, and down when the suspicion times out. Any frame from a connected peer
-//! counts as an ack, so a busy cluster sends no pings. A refused connection marks the peer down at
-//! once.
+//! too, the peer is suspect, and down when the suspicion times out. A refused connection marks it
+//! down at once. Any frame from a connected peer counts as an ack, so busy clusters send no pings.
 //!
 //! Timeouts change a status only in `tick`. A late tick probes again first, because half of all
 //! false positives come from the observer's own stall.
@@ -75,7 +74,6 @@ impl Detector {
         detector
     }
 
-    /// Replaces the set of monitored members.
     pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Time) {
         let rounds = members.len().saturating_sub(1).div_ceil(PINGS_MAX).max(1);
         let rounds = u32::try_from(rounds).unwrap_or(u32::MAX);
@@ -167,7 +165,6 @@ impl Detector {
         }
     }
 
-    /// Handles a request to ping a third node.
     pub(crate) fn on_ping_req(&mut self, now: Time, requester: NodeId, request: PingReq) {
         let target = NodeId(request.target);
         let until = now + self.timing.ping_timeout;
@@ -181,7 +178,6 @@ impl Detector {
         }
     }
 
-    /// Handles a relay's reply to an indirect probe.
     pub(crate) fn on_ping_req_reply(&mut self, now: Time, from: NodeId, answer: PingReqReply) {
         let node = NodeId(answer.target);
         let Some(peer) = self.peers.get_mut(&node) else { return };
@@ -236,9 +232,8 @@ impl Detector {
             Status::Alive => peer.probe_soon(now),
             Status::Suspect => {
                 let wait = self.suspicion_timeout(node);
-                if let Some(suspicion) =
-                    self.peers.get_mut(&node).and_then(|peer| peer.suspicion.as_mut())
-                {
+                let peer = self.peers.get_mut(&node);
+                if let Some(suspicion) = peer.and_then(|peer| peer.suspicion.as_mut()) {
                     suspicion.down_at = suspicion.down_at.min(suspicion.started + wait);
                 }
             }
@@ -259,21 +254,14 @@ impl Detector {
         }
         self.excuse_stall(now);
         let due = |at: Option<Time>| at.is_some_and(|at| at <= now);
-        let probes: Vec<NodeId> = self
-            .peers
-            .iter()
-            .filter(|(_, peer)| due(peer.probe.deadline()))
-            .map(|(node, _)| *node)
-            .collect();
+        let probes = self.peers.iter().filter(|(_, peer)| due(peer.probe.deadline()));
+        let probes: Vec<NodeId> = probes.map(|(node, _)| *node).collect();
         for node in probes {
             self.probe(now, node);
         }
-        let dead: Vec<NodeId> = self
-            .peers
-            .iter()
-            .filter(|(_, peer)| due(peer.suspicion.map(|suspicion| suspicion.down_at)))
-            .map(|(node, _)| *node)
-            .collect();
+        let is_dead = |peer: &Peer| due(peer.suspicion.map(|suspicion| suspicion.down_at));
+        let dead = self.peers.iter().filter(|(_, peer)| is_dead(peer));
+        let dead: Vec<NodeId> = dead.map(|(node, _)| *node).collect();
         for node in dead {
             self.set_status(now, node, Status::Down, Reason::SuspicionExpired);
         }
@@ -382,11 +370,8 @@ impl Detector {
 
     fn suspicion_timeout(&self, node: NodeId) -> Duration {
         let version = self.peers.get(&node).map(|peer| peer.version).unwrap_or_default();
-        let confirmed = self
-            .accusations
-            .since(node, version)
-            .filter(|by| self.status(*by).is_some_and(|status| status != Status::Down))
-            .count();
+        let is_up = |by: &NodeId| self.status(*by).is_some_and(|status| status != Status::Down);
+        let confirmed = self.accusations.since(node, version).filter(is_up).count();
         let Detection { suspicion_min, suspicion_max, .. } = self.timing;
         suspicion::timeout(self.peers.len() + 1, confirmed, suspicion_min, suspicion_max)
     }

@@ -143,9 +143,7 @@ pub(crate) struct Deltas<'b> {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Message<'b> {
-    /// A direct probe.
     Ping(Nonce),
-    /// The reply to a ping.
     Ack(Nonce),
     /// A request to ping a third node (SWIM's ping-req).
     PingReq(PingReq),
@@ -248,13 +246,9 @@ impl<'t> FramePacker<'t> {
     /// Adds the changes to `table` after `since`. Returns false once the frames are used up.
     pub(crate) fn add(&mut self, owner: NodeId, table: &'t Table, since: u64) -> bool {
         let seen = table.seen();
-        let mut delta = Delta {
-            owner: owner.0,
-            incarnation: seen.incarnation.0,
-            since,
-            upto: since,
-            records: Vec::new(),
-        };
+        let incarnation = seen.incarnation.0;
+        let mut delta =
+            Delta { owner: owner.0, incarnation, since, upto: since, records: Vec::new() };
         let mut delta_bytes = DELTA_BYTES;
         for record in table.after(since) {
             let record_bytes = RECORD_BYTES + record.value.map_or(0, <[u8]>::len);

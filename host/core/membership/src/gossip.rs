@@ -103,7 +103,6 @@ impl Gossip {
         [flush, self.sync_at].into_iter().flatten().min()
     }
 
-    /// Writes or deletes one of this node's records.
     pub(crate) fn write(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), PublishError> {
         let own = self.own_mut();
         own.write(key, value)?;
@@ -219,7 +218,6 @@ impl Gossip {
         }
     }
 
-    /// Flushes and sends a digest, where due.
     pub(crate) fn tick(&mut self, now: Time) {
         let flush_due = self.flushed.is_none_or(|at| now >= at + self.flush_every);
         if self.dirty && flush_due {

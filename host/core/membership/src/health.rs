@@ -42,7 +42,6 @@ impl Health {
         }
     }
 
-    /// Scales a timeout by the score.
     pub(crate) fn stretch(self, timeout: Duration) -> Duration {
         timeout.saturating_mul(1 + self.score)
     }

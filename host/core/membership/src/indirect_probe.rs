@@ -7,7 +7,6 @@ use quorate_types::{NodeId, Time};
 /// Maximum relayed pings in flight: two for each of 64 members. Further requests get a nack.
 const RELAYED_PROBES_MAX: usize = 128;
 
-/// A ping sent on behalf of another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RelayedProbe {
     pub(crate) requester: NodeId,
@@ -37,12 +36,9 @@ impl RelayedProbes {
         self.0.remove(&ping)
     }
 
-    /// Removes and returns the probes that timed out.
     pub(crate) fn expire(&mut self, now: Time) -> Vec<RelayedProbe> {
-        self.0
-            .extract_if(.., |_ping, relayed| relayed.until <= now)
-            .map(|(_, relayed)| relayed)
-            .collect()
+        let expired = self.0.extract_if(.., |_ping, relayed| relayed.until <= now);
+        expired.map(|(_, relayed)| relayed).collect()
     }
 
     pub(crate) fn deadline(&self) -> Option<Time> {
@@ -69,12 +65,12 @@ mod tests {
 
     #[test]
     fn relayed_probes_are_bounded_and_expire() {
-        let mut relayed_probes = RelayedProbes::default();
-        let begun =
-            (0..200).filter(|ping| relayed_probes.insert(*ping, relayed(2, 10 + ping % 2))).count();
-        assert_eq!(begun, RELAYED_PROBES_MAX);
-        assert_eq!(relayed_probes.deadline(), Some(Time(10)));
-        assert_eq!(relayed_probes.expire(Time(10)).len(), RELAYED_PROBES_MAX / 2);
-        assert_eq!(relayed_probes.deadline(), Some(Time(11)));
+        let mut probes = RelayedProbes::default();
+        let started =
+            (0..200).filter(|ping| probes.insert(*ping, relayed(2, 10 + ping % 2))).count();
+        assert_eq!(started, RELAYED_PROBES_MAX);
+        assert_eq!(probes.deadline(), Some(Time(10)));
+        assert_eq!(probes.expire(Time(10)).len(), RELAYED_PROBES_MAX / 2);
+        assert_eq!(probes.deadline(), Some(Time(11)));
     }
 }

@@ -37,7 +37,6 @@ impl LoadSamples {
         old.map(|(reading, _received)| reading) != reading
     }
 
-    /// Keeps only the samples of these nodes.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(NodeId) -> bool) {
         self.0.retain(|(_agent, node), _reading| keep(*node));
     }

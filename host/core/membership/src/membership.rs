@@ -89,10 +89,8 @@ impl Membership {
     /// An agent's latest load sample and its arrival time, preferring nodes that are not down.
     pub fn reading(&self, agent: AgentId) -> Option<(LoadSample, Time)> {
         let up = |node| self.status(node).is_some_and(|status| status != Status::Down);
-        self.readings
-            .of(agent)
-            .max_by_key(|view| (up(view.node), view.received))
-            .map(|view| (view.reading, view.received))
+        let newest = self.readings.of(agent).max_by_key(|view| (up(view.node), view.received));
+        newest.map(|view| (view.reading, view.received))
     }
 
     /// Every load sample, ordered by agent and then node.
@@ -239,12 +237,8 @@ impl Membership {
 
     /// When `tick` is due even if nothing arrives.
     pub fn poll_timeout(&self) -> Option<Time> {
-        match &self.detector {
-            None => Some(Time::ZERO),
-            Some(detector) => {
-                [detector.deadline(), self.gossip.deadline()].into_iter().flatten().min()
-            }
-        }
+        let Some(detector) = &self.detector else { return Some(Time::ZERO) };
+        [detector.deadline(), self.gossip.deadline()].into_iter().flatten().min()
     }
 
     fn message(&mut self, now: Time, from: NodeId, message: Message<'_>) -> Result<(), FrameFault> {
@@ -252,9 +246,7 @@ impl Membership {
             Message::Ping(ping) => self.detector(now).ping(from, ping.nonce),
             Message::Ack(ack) => self.detector(now).ack(now, from, ack.nonce),
             Message::PingReq(request) => self.detector(now).on_ping_req(now, from, request),
-            Message::PingReqReply(answer) => {
-                self.detector(now).on_ping_req_reply(now, from, answer)
-            }
+            Message::PingReqReply(reply) => self.detector(now).on_ping_req_reply(now, from, reply),
             Message::Digest(digest) => self.gossip.digest(now, from, &digest),
             Message::Push(deltas) => {
                 let (changes, result) = self.gossip.deltas(now, from, &deltas, true);

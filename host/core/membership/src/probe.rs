@@ -77,7 +77,6 @@ impl Peer {
         [self.probe.deadline(), down_at].into_iter().flatten().min()
     }
 
-    /// Whether a probe or the suspicion has timed out.
     pub(crate) fn overdue(&self, now: Time) -> bool {
         let probe = self.probe.in_flight() && self.probe.deadline().is_some_and(|at| at <= now);
         probe || self.suspicion.is_some_and(|suspicion| suspicion.down_at <= now)

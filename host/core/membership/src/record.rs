@@ -185,12 +185,8 @@ pub(crate) fn encode_presence(presence: &Presence) -> Vec<u8> {
         NodeState::Serving => false,
         NodeState::Leaving => true,
     };
-    encode(&PresenceBody {
-        version: VERSION,
-        name: &presence.name,
-        api: presence.api.as_deref(),
-        leaving,
-    })
+    let (name, api) = (&presence.name, presence.api.as_deref());
+    encode(&PresenceBody { version: VERSION, name, api, leaving })
 }
 
 /// Returns `None` for a body from a newer binary.

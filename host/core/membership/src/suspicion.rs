@@ -1,8 +1,7 @@
 //! Lifeguard's dynamic suspicion timeout.
 //!
-//! A node that is alone in its suspicion may itself be partitioned, so it waits long. Each
-//! independent confirmation shortens the timeout: `max - (max - min) * log(confirmed + 1) /
-//! log(wanted + 1)`.
+//! A node that is alone in its suspicion may itself be partitioned, so it waits long. Independent
+//! confirmations shorten the timeout: `max - (max - min) * log(confirmed + 1) / log(wanted + 1)`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -32,7 +31,6 @@ pub(crate) fn timeout(members: usize, confirmed: usize, min: Duration, max: Dura
 pub(crate) struct Accusations(BTreeMap<NodeId, BTreeMap<NodeId, Version>>);
 
 impl Accusations {
-    /// Keeps only accusations among these nodes.
     pub(crate) fn retain(&mut self, mut keep: impl FnMut(NodeId) -> bool) {
         self.0.retain(|accused, accusers| {
             accusers.retain(|accuser, _at| keep(*accuser));

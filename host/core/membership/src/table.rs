@@ -22,7 +22,6 @@ pub(crate) const COUNTER_AHEAD_MAX: u64 = 1 << 32;
 /// itself may send any value below `INCARNATION_MAX`.
 pub(crate) const INCARNATION_AHEAD_MAX: u64 = 1 << 52;
 
-/// One record on the wire.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Record<'b> {
     #[n(0)]
@@ -57,7 +56,6 @@ pub(crate) struct Delta<'b> {
     pub(crate) records: Vec<Record<'b>>,
 }
 
-/// The sender of a delta.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Origin {
     Owner,
@@ -200,7 +198,6 @@ impl Table {
         self.seen = self.top;
     }
 
-    /// Whether a delta may be merged.
     pub(crate) fn check(&self, delta: &Delta<'_>, origin: Origin) -> Result<(), DeltaFault> {
         let incarnation = Incarnation(delta.incarnation);
         let reach = match origin {

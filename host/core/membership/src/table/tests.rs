@@ -42,11 +42,9 @@ impl OwnedDelta {
     }
 
     fn borrowed(&self) -> Delta<'_> {
-        let borrowed =
-            |(counter, key, value): &(u64, Key, Option<Vec<u8>>)| (*counter, *key, value.is_some());
-        let records = self.records.iter().map(|owned| {
-            let (counter, key, _) = borrowed(owned);
-            Record { counter, kind: key.kind, id: key.id, value: owned.2.as_deref() }
+        let records = self.records.iter().map(|(counter, key, value)| {
+            let (counter, value) = (*counter, value.as_deref());
+            Record { counter, kind: key.kind, id: key.id, value }
         });
         delta(self.incarnation, self.since, self.upto, records.collect())
     }
@@ -138,21 +136,13 @@ proptest! {
 #[test]
 fn lost_delta_holds_watermark_but_later_records_merge() {
     let mut table = Table::default();
-    table.merge(&delta(
-        INCARNATION,
-        0,
-        2,
-        vec![record(1, 1, Some(b"a")), record(2, 2, Some(b"b"))],
-    ));
+    let records = vec![record(1, 1, Some(b"a")), record(2, 2, Some(b"b"))];
+    table.merge(&delta(INCARNATION, 0, 2, records));
     table.merge(&delta(INCARNATION, 3, 4, vec![record(4, 1, Some(b"d"))]));
     assert_eq!(table.seen().counter, 2, "the third write is missing");
     assert_eq!(table.value(Key::extension(1)), Some(&b"d"[..]));
-    table.merge(&delta(
-        INCARNATION,
-        2,
-        4,
-        vec![record(3, 3, Some(b"c")), record(4, 1, Some(b"d"))],
-    ));
+    let records = vec![record(3, 3, Some(b"c")), record(4, 1, Some(b"d"))];
+    table.merge(&delta(INCARNATION, 2, 4, records));
     assert_eq!(table.seen().counter, 4);
 }
 
@@ -222,14 +212,12 @@ fn owner_detects_forged_records() {
     let mut owner = Table::new(INCARNATION);
     owner.write(Key::extension(1), Some(b"a")).unwrap();
     owner.write(Key::extension(1), Some(b"b")).unwrap();
-    let belied = |delta: &Delta<'_>| owner.is_forged(delta);
-    assert!(!belied(&delta(INCARNATION, 0, 1, vec![record(1, 1, Some(b"a"))])), "a real record");
-    assert!(!belied(&delta(INCARNATION, 0, 2, vec![record(2, 1, Some(b"b"))])));
-    assert!(
-        belied(&delta(INCARNATION, 0, 2, vec![record(2, 2, Some(b"x"))])),
-        "a key it never wrote"
-    );
-    assert!(belied(&delta(INCARNATION, 2, 3, vec![])), "a counter it never reached");
-    assert!(belied(&delta(Incarnation(6), 0, 0, vec![])), "a future incarnation");
-    assert!(!belied(&delta(Incarnation(4), 0, 9, vec![record(9, 9, None)])), "an old incarnation");
+    let forged = |delta: &Delta<'_>| owner.is_forged(delta);
+    assert!(!forged(&delta(INCARNATION, 0, 1, vec![record(1, 1, Some(b"a"))])), "a real record");
+    assert!(!forged(&delta(INCARNATION, 0, 2, vec![record(2, 1, Some(b"b"))])));
+    let unwritten = delta(INCARNATION, 0, 2, vec![record(2, 2, Some(b"x"))]);
+    assert!(forged(&unwritten), "a key it never wrote");
+    assert!(forged(&delta(INCARNATION, 2, 3, vec![])), "a counter it never reached");
+    assert!(forged(&delta(Incarnation(6), 0, 0, vec![])), "a future incarnation");
+    assert!(!forged(&delta(Incarnation(4), 0, 9, vec![record(9, 9, None)])), "an old incarnation");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_membership::VALUE_BYTES_MAX;
 use quorate_types::{AgentId, DisconnectReason};
 
-use crate::harness::{Cluster, ms, n, named};
+use crate::harness::{Cluster, ms, n, named, reading};
 
 /// Each node publishes its name and five load samples.
 fn publish_all(cluster: &mut Cluster) {
@@ -38,11 +38,8 @@ fn clusters_of_3_5_and_60_converge_in_milliseconds() {
         println!("{count} nodes: everything known after {took:?}");
         assert!(cluster.all_alive());
         assert_eq!(cluster.faults, [""; 0]);
-        assert!(
-            cluster.members().all(
-                |by| cluster.core(by).readings().count() == 5 * usize::try_from(count).unwrap()
-            )
-        );
+        let samples = 5 * usize::try_from(count).unwrap();
+        assert!(cluster.members().all(|by| cluster.core(by).readings().count() == samples));
     }
 }
 
@@ -54,29 +51,29 @@ fn converges_with_five_percent_loss() {
         cluster.connect_all();
         cluster.run(ms(1000));
         publish_all(&mut cluster);
-        let begin = cluster.now;
+        let start = cluster.now;
         while !has_converged(&cluster) {
             cluster.run(ms(20));
-            assert!(cluster.now.since(begin) <= ms(8000), "seed {seed}");
+            assert!(cluster.now.since(start) <= ms(8000), "seed {seed}");
         }
-        let took = cluster.now.since(begin);
+        let took = cluster.now.since(start);
         println!("seed {seed}: all 60 know all after {took:?} at 5 % loss");
     }
 }
 
 /// Sorted times for one update to reach all 60 nodes; `traffic` runs before each.
 fn spread(cluster: &mut Cluster, traffic: impl Fn(&mut Cluster, u32)) -> Vec<Duration> {
-    let mut spans = Vec::new();
+    let mut times = Vec::new();
     for round in 0..100_u32 {
         traffic(cluster, round);
         let node = n(1 + cluster.rng.below(60));
         cluster.publish(node, 9999, round);
-        spans.push(cluster.run_until(ms(50), |cluster| cluster.holders(9999, round) == 60));
+        times.push(cluster.run_until(ms(50), |cluster| cluster.holders(9999, round) == 60));
         cluster.command(node, |core| core.retract(AgentId(9999)));
         cluster.run(ms(12));
     }
-    spans.sort();
-    spans
+    times.sort();
+    times
 }
 
 #[test]
@@ -86,7 +83,7 @@ fn update_reaches_60_nodes_within_one_flush_and_delay() {
         let pause = cluster.rng.below(30_000);
         cluster.run(ms(10) + Duration::from_micros(pause));
     });
-    // Each node publishes about every 6 ms, so the owner flushed less than a span ago.
+    // Each node publishes about every 6 ms, so the owner flushed less than one interval ago.
     let busy = spread(&mut Cluster::settled(60, 12), |cluster, round| {
         for _sweep in 0..5 {
             for node in cluster.members() {
@@ -96,8 +93,8 @@ fn update_reaches_60_nodes_within_one_flush_and_delay() {
             }
         }
     });
-    for (label, spans, limit) in [("idle", idle, ms(3)), ("busy", busy, ms(13))] {
-        let (p50, p99) = (spans[49], spans[98]);
+    for (label, times, limit) in [("idle", idle, ms(3)), ("busy", busy, ms(13))] {
+        let (p50, p99) = (times[49], times[98]);
         println!("one update known to all 60, {label}: p50 {p50:?}, p99 {p99:?}");
         assert!(p99 <= limit, "{label}: {p99:?}");
     }
@@ -136,7 +133,7 @@ fn records_are_relayed_around_cut_link() {
     cluster.run(ms(100));
     for round in 1..=5 {
         cluster.publish(n(2), 2, round);
-        // Each of the two sends a digest a second, and so does each of the three between.
+        // Both nodes send one digest per second, and so does each of the other three.
         cluster.run_until(ms(2500), |cluster| cluster.holders(2, round) == 5);
     }
     assert!(cluster.all_alive(), "others have its answers");
@@ -180,7 +177,7 @@ fn full_table_transfers_in_bounded_frames() {
     cluster.run(ms(100));
     cluster.command(n(1), |core| {
         for agent in 0..4000 {
-            core.publish_reading(AgentId(agent), crate::harness::reading(3));
+            core.publish_reading(AgentId(agent), reading(3));
         }
         for id in 0..700 {
             core.publish_extension(id, Some(&[9; VALUE_BYTES_MAX])).unwrap();
@@ -190,7 +187,7 @@ fn full_table_transfers_in_bounded_frames() {
     cluster.run(ms(1000));
     assert_eq!(cluster.core(n(3)).readings().count(), 4000);
     assert_eq!(cluster.core(n(3)).extension(n(1), 699), Some(&[9; VALUE_BYTES_MAX][..]));
-    // And by digest alone, to a node that was cut off from its owner all along.
+    // A digest alone also transfers the table to a node that never reaches its owner.
     let mut late = Cluster::of(3, 8);
     late.connect(n(1), n(2));
     late.command(n(1), |core| {
@@ -200,7 +197,7 @@ fn full_table_transfers_in_bounded_frames() {
     });
     late.run(ms(100));
     late.connect(n(2), n(3));
-    // The digest at the connection is enough; none of the later ones is waited for.
+    // The digest sent on connection is enough, so no periodic one is awaited.
     late.run_until(ms(20), |late| late.core(n(3)).extension(n(1), 899).is_some());
     assert_eq!(late.core(n(3)).extension(n(1), 0), Some(&[9; VALUE_BYTES_MAX][..]));
 }
@@ -209,8 +206,7 @@ fn full_table_transfers_in_bounded_frames() {
 fn agent_churn_does_not_fill_table() {
     let mut cluster = Cluster::settled(3, 9);
     for agent in 0..20_000 {
-        cluster
-            .command(n(1), |core| core.publish_reading(AgentId(agent), crate::harness::reading(1)));
+        cluster.command(n(1), |core| core.publish_reading(AgentId(agent), reading(1)));
         if agent >= 3 {
             cluster.command(n(1), |core| core.retract(AgentId(agent - 3)));
         }

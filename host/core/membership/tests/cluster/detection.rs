@@ -6,7 +6,7 @@ use quorate_types::{AgentId, DisconnectReason, Incarnation};
 use crate::harness::{Cluster, StatusChange, ms, n, named};
 
 fn statuses(cluster: &Cluster, of: u64) -> Vec<(Status, Reason)> {
-    cluster.status_changes_of(n(of)).map(|verdict| (verdict.to, verdict.reason)).collect()
+    cluster.status_changes_of(n(of)).map(|change| (change.to, change.reason)).collect()
 }
 
 #[test]
@@ -17,13 +17,10 @@ fn killed_process_is_down_immediately() {
         // Peers see the refused connection after a millisecond and need no timeout.
         cluster.run(ms(1));
         assert!(cluster.all_report(n(2), Status::Down));
-        assert!(cluster.status_changes.iter().all(|verdict| verdict.reason == Reason::Refused));
+        assert!(cluster.status_changes.iter().all(|change| change.reason == Reason::Refused));
         cluster.run(ms(5000));
-        assert_eq!(
-            cluster.status_changes.len(),
-            usize::try_from(count).unwrap() - 1,
-            "nothing else"
-        );
+        let others = usize::try_from(count).unwrap() - 1;
+        assert_eq!(cluster.status_changes.len(), others, "nothing else");
         assert!(cluster.all_alive(), "the others are");
     }
 }
@@ -43,7 +40,7 @@ fn silent_node_becomes_suspect_then_down() {
         let others = usize::try_from(count).unwrap() - 1;
         assert_eq!(cluster.status_changes.len(), 2 * others, "each said suspect, then down");
         let reasons = [Reason::ProbesFailed, Reason::SuspicionExpired];
-        assert!(cluster.status_changes.iter().all(|verdict| reasons.contains(&verdict.reason)));
+        assert!(cluster.status_changes.iter().all(|change| reasons.contains(&change.reason)));
     }
 }
 
@@ -53,10 +50,8 @@ fn idle_and_lossy_clusters_have_no_false_suspicions() {
         let mut cluster = Cluster::settled(12, seed);
         cluster.loss_ppm = loss_ppm;
         cluster.run(ms(120_000));
-        let down =
-            cluster.status_changes.iter().filter(|verdict| verdict.to == Status::Down).count();
-        let suspect =
-            cluster.status_changes.iter().filter(|verdict| verdict.to == Status::Suspect).count();
+        let count = |to| cluster.status_changes.iter().filter(|change| change.to == to).count();
+        let (down, suspect) = (count(Status::Down), count(Status::Suspect));
         println!("loss {loss_ppm} ppm: {suspect} suspicions, {down} deaths in 24 node-minutes");
         assert_eq!(down, 0);
         assert!(suspect <= usize::try_from(loss_ppm / 5_000).unwrap(), "{suspect} suspicions");
@@ -102,9 +97,9 @@ fn stalled_node_refutes_suspicion() {
     assert!(cluster.all_alive());
     cluster.run(ms(2000));
     let of_it: Vec<StatusChange> = cluster.status_changes_of(n(2)).copied().collect();
-    assert!(of_it.iter().all(|verdict| verdict.to != Status::Down));
+    assert!(of_it.iter().all(|change| change.to != Status::Down));
     assert_eq!(of_it.len(), 8, "four suspected it and four took that back");
-    let others = cluster.status_changes.iter().filter(|verdict| verdict.of != n(2));
+    let others = cluster.status_changes.iter().filter(|change| change.of != n(2));
     assert_eq!(others.count(), 0, "a stalled node suspects no peer");
     assert_eq!(cluster.core(n(2)).health(), 0, "local health recovers");
 }
@@ -127,7 +122,7 @@ fn late_tick_probes_again_before_suspecting() {
         let mut cluster = Cluster::settled(3, 24);
         stall_with_probes_in_flight(&mut cluster, duration);
         cluster.run(ms(3000));
-        let blamed = cluster.status_changes.iter().filter(|verdict| verdict.by == n(1)).count();
+        let blamed = cluster.status_changes.iter().filter(|change| change.by == n(1)).count();
         assert_eq!(blamed, 0, "after {duration} ms");
         assert!(cluster.all_alive());
     }
@@ -141,7 +136,7 @@ fn suspicion_does_not_expire_during_local_stall() {
     assert_eq!(cluster.status(n(1), n(2)), Status::Suspect);
     stall_with_probes_in_flight(&mut cluster, 9000);
     cluster.run(ms(3000));
-    let deaths = |verdict: &&StatusChange| verdict.by == n(1) && verdict.to == Status::Down;
+    let deaths = |change: &&StatusChange| change.by == n(1) && change.to == Status::Down;
     assert_eq!(cluster.status_changes.iter().find(deaths), None);
     assert!(cluster.all_alive());
 }
@@ -193,18 +188,16 @@ fn restarted_node_is_alive_without_old_records() {
         cluster.publish(n(2), 77, 7);
         cluster.connect(n(2), n(1));
         cluster.connect(n(2), n(3));
-        let reborn = |cluster: &Cluster| {
+        let restarted = |cluster: &Cluster| {
             let second = |by| cluster.core(by).presence(n(2)).is_some_and(|it| it.name == "second");
             cluster.all_alive() && cluster.running().all(second) && cluster.holders(77, 7) == 3
         };
-        let took = cluster.run_until(ms(50), reborn);
+        let took = cluster.run_until(ms(50), restarted);
         println!("incarnation {incarnation}: back after {took:?}");
         assert_eq!(cluster.holders(1, 1), 0, "the old incarnation's samples are gone");
-        let incarnations =
+        let seen_by =
             |by| cluster.core(by).members().find(|it| it.node == n(2)).unwrap().incarnation;
-        assert!(
-            incarnations(n(1)) > Incarnation(1_000_000) && incarnations(n(1)) == incarnations(n(2))
-        );
+        assert!(seen_by(n(1)) > Incarnation(1_000_000) && seen_by(n(1)) == seen_by(n(2)));
     }
 }
 
@@ -223,10 +216,9 @@ fn down_node_recovers_once_any_peer_reaches_it() {
     cluster.connect(n(2), n(3));
     let took = cluster.run_until(ms(4000), Cluster::all_alive);
     println!("reachable through one node again after {took:?}");
-    let received =
-        cluster.status_changes_of(n(2)).map(|verdict| verdict.reason).collect::<Vec<_>>();
-    assert_eq!(received[0], Reason::FrameReceived, "by the one that is connected");
-    assert_eq!(received[1..], [Reason::IndirectAck; 2]);
+    let reasons = cluster.status_changes_of(n(2)).map(|change| change.reason).collect::<Vec<_>>();
+    assert_eq!(reasons[0], Reason::FrameReceived, "by the one that is connected");
+    assert_eq!(reasons[1..], [Reason::IndirectAck; 2]);
 }
 
 #[test]
@@ -276,9 +268,6 @@ fn only_one_of_two_idle_peers_pings() {
     let before = cluster.frames;
     cluster.run(ms(10_000));
     assert!(cluster.all_alive());
-    let (requested, least) = ((cluster.frames - before) / 2, 10_000 / 200);
-    assert!(
-        (least - 5..least + 10).contains(&requested),
-        "{requested} times, where {least} are a must"
-    );
+    let (pings, least) = ((cluster.frames - before) / 2, 10_000 / 200);
+    assert!((least - 5..least + 10).contains(&pings), "{pings} times, where {least} are a must");
 }

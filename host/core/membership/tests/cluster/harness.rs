@@ -126,14 +126,8 @@ impl Cluster {
         (self.tune)(&mut config);
         let core = Membership::new(config, self.rng.next_u64());
         let boot = self.nodes.get(&node).map_or(0, |node| node.boot) + 1;
-        let fresh = Node {
-            core,
-            boot,
-            running: true,
-            stalled: false,
-            backlog: VecDeque::new(),
-            armed: None,
-        };
+        let backlog = VecDeque::new();
+        let fresh = Node { core, boot, running: true, stalled: false, backlog, armed: None };
         self.nodes.insert(node, fresh);
         self.step(node, None);
     }
@@ -146,7 +140,6 @@ impl Cluster {
         &self.nodes[&node].core
     }
 
-    /// A user's command at a node.
     pub(crate) fn command(&mut self, node: NodeId, command: impl FnOnce(&mut Membership)) {
         command(&mut self.nodes.get_mut(&node).unwrap().core);
         self.step(node, None);
@@ -190,12 +183,9 @@ impl Cluster {
     /// SIGKILL: the process is gone, and the kernel of its host refuses connections.
     pub(crate) fn kill(&mut self, node: NodeId) {
         self.nodes.get_mut(&node).unwrap().running = false;
-        let at = self.now + ms(1);
+        let (at, how) = (self.now + ms(1), DisconnectReason::Refused as u8);
         for peer in self.members().filter(|peer| *peer != node) {
-            self.push(
-                at,
-                Event::Gone { at: peer, peer: node, how: DisconnectReason::Refused as u8 },
-            );
+            self.push(at, Event::Gone { at: peer, peer: node, how });
         }
     }
 
@@ -211,7 +201,6 @@ impl Cluster {
         self.push(at, Event::Wake { at: node });
     }
 
-    /// Delivers a handcrafted frame.
     pub(crate) fn inject(&mut self, from: NodeId, to: NodeId, frame: Bytes) {
         let boot = self.nodes[&to].boot;
         let at = self.now + ms(1);
@@ -227,18 +216,14 @@ impl Cluster {
     }
 
     /// Runs until `done` or the timeout, polling every 20 us. Returns the elapsed time.
-    pub(crate) fn run_until(
-        &mut self,
-        duration: Duration,
-        done: impl Fn(&Self) -> bool,
-    ) -> Duration {
-        let begin = self.now;
+    pub(crate) fn run_until(&mut self, limit: Duration, done: impl Fn(&Self) -> bool) -> Duration {
+        let start = self.now;
         while !done(self) {
             let at = self.heap.peek().map(|Reverse((at, _, _))| *at).unwrap();
-            assert!(at <= begin + duration, "not within {duration:?}");
+            assert!(at <= start + limit, "not within {limit:?}");
             self.run(at.since(self.now) + Duration::from_micros(20));
         }
-        self.now.since(begin)
+        self.now.since(start)
     }
 
     pub(crate) fn status(&self, by: NodeId, of: NodeId) -> Status {
@@ -249,7 +234,6 @@ impl Cluster {
         self.nodes.iter().filter(|(_, node)| node.running).map(|(id, _)| *id)
     }
 
-    /// Whether every running node reports this status for `of`.
     pub(crate) fn all_report(&self, of: NodeId, status: Status) -> bool {
         self.running().filter(|by| *by != of).all(|by| self.status(by, of) == status)
     }
@@ -258,7 +242,7 @@ impl Cluster {
         self.running().all(|of| self.all_report(of, Status::Alive))
     }
 
-    /// How many running nodes hold this reading.
+    /// The number of running nodes that hold this load sample.
     pub(crate) fn holders(&self, agent: u64, value: u32) -> usize {
         let held = |by: &NodeId| {
             self.core(*by).reading(AgentId(agent)).is_some_and(|(held, _)| held == reading(value))
@@ -267,7 +251,7 @@ impl Cluster {
     }
 
     pub(crate) fn status_changes_of(&self, of: NodeId) -> impl Iterator<Item = &StatusChange> + '_ {
-        self.status_changes.iter().filter(move |verdict| verdict.of == of)
+        self.status_changes.iter().filter(move |change| change.of == of)
     }
 
     fn next(&mut self) {

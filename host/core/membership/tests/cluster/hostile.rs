@@ -103,7 +103,7 @@ fn push_of_foreign_records_is_rejected() {
 
 #[test]
 fn owner_refutes_relayed_forgery_everywhere() {
-    for (incarnation_claimed, seed) in [(INCARNATION, 42), (INCARNATION + 900, 43)] {
+    for (claimed, seed) in [(INCARNATION, 42), (INCARNATION + 900, 43)] {
         let mut cluster = Cluster::settled(4, seed);
         cluster.command(n(2), |core| core.set_presence(named("honest")).unwrap());
         cluster.publish(n(2), 5, 1);
@@ -114,20 +114,12 @@ fn owner_refutes_relayed_forgery_everywhere() {
             (7001, READING, 6, Some(&lie[..])),
             (7002, PRESENCE.0, PRESENCE.1, Some(&name[..])),
         ];
-        let forged = Delta {
-            owner: 2,
-            incarnation: incarnation_claimed,
-            since: 0,
-            upto: 7002,
-            records: &records,
-        };
+        let forged =
+            Delta { owner: 2, incarnation: claimed, since: 0, upto: 7002, records: &records };
         cluster.inject(n(3), n(1), deltas(RELAY, &[forged]));
         cluster.run(ms(2));
-        assert_eq!(
-            cluster.core(n(1)).reading(AgentId(5)).unwrap().0.in_flight,
-            99,
-            "not signed yet"
-        );
+        let (sample, _received) = cluster.core(n(1)).reading(AgentId(5)).unwrap();
+        assert_eq!(sample.in_flight, 99, "not signed yet");
         let honest = |cluster: &Cluster| {
             cluster.members().all(|by| {
                 let core = cluster.core(by);
@@ -140,7 +132,7 @@ fn owner_refutes_relayed_forgery_everywhere() {
         println!("forgery refuted everywhere after {took:?}");
         cluster.run(ms(5000));
         assert!(honest(&cluster) && cluster.all_alive());
-        assert!(incarnation(&cluster, n(1), n(2)) > Incarnation(incarnation_claimed));
+        assert!(incarnation(&cluster, n(1), n(2)) > Incarnation(claimed));
     }
 }
 
@@ -155,11 +147,8 @@ fn owner_never_accepts_forgery() {
     cluster.inject(n(3), n(1), deltas(RELAY, &[forged]));
     cluster.run(ms(50));
     assert_eq!(cluster.core(n(1)).reading(AgentId(6)), None);
-    assert_eq!(
-        incarnation(&cluster, n(2), n(1)),
-        Incarnation(INCARNATION + 1),
-        "the owner raised its incarnation"
-    );
+    let raised = incarnation(&cluster, n(2), n(1));
+    assert_eq!(raised, Incarnation(INCARNATION + 1), "the owner raised its incarnation");
     assert_eq!(cluster.holders(5, 1), 3, "live records are republished");
 }
 
@@ -177,12 +166,9 @@ fn huge_counter_or_incarnation_is_rejected() {
     cluster.inject(n(3), n(1), digest(&[(1, INCARNATION + (1 << 53), 1)]));
     cluster.run(ms(20));
     assert_eq!(cluster.faults.len(), 2);
-    assert!(
-        cluster.faults[0].starts_with("gossip frame from n3: records of n2: counter 4294968296")
-    );
-    assert!(
-        cluster.faults[1].starts_with("gossip frame from n3: records of n2: incarnation i9007")
-    );
+    let faults = &cluster.faults;
+    assert!(faults[0].starts_with("gossip frame from n3: records of n2: counter 4294968296"));
+    assert!(faults[1].starts_with("gossip frame from n3: records of n2: incarnation i9007"));
     assert_eq!(incarnation(&cluster, n(2), n(1)), Incarnation(INCARNATION));
     cluster.publish(n(2), 8, 8);
     cluster.run(ms(20));
@@ -234,10 +220,8 @@ fn false_accusations_make_no_node_suspect() {
     }
     cluster.run(ms(10_000));
     assert_eq!(cluster.status_changes, []);
-    assert!(
-        incarnation(&cluster, n(1), n(2)) > Incarnation(INCARNATION),
-        "the accused published a newer presence"
-    );
+    let raised = incarnation(&cluster, n(1), n(2));
+    assert!(raised > Incarnation(INCARNATION), "the accused published a newer presence");
 }
 
 #[test]
@@ -266,10 +250,8 @@ fn relayed_newer_presence_refutes_suspicion() {
     let relay = |counter: u64| {
         let body = presence_body("two");
         let records = [(counter, PRESENCE.0, PRESENCE.1, Some(&body[..]))];
-        deltas(
-            RELAY,
-            &[Delta { owner: 2, incarnation: 5, since: 0, upto: counter, records: &records }],
-        )
+        let delta = Delta { owner: 2, incarnation: 5, since: 0, upto: counter, records: &records };
+        deltas(RELAY, &[delta])
     };
     let beat = digest(&[]);
     core.peer_up(Time::ZERO, n(2));
@@ -356,7 +338,7 @@ proptest! {
 
     #[test]
     fn mutated_frames_do_not_panic(
-        place in 0..120_usize,
+        offset in 0..120_usize,
         byte in any::<u8>(),
         numbers in prop::array::uniform4(any::<u64>()),
     ) {
@@ -369,7 +351,7 @@ proptest! {
             for kind in [PUSH, RELAY] {
                 let delta = Delta { owner, incarnation, since, upto: counter, records: &records };
                 let mut bytes = deltas(kind, &[delta]).to_vec();
-                if let Some(target) = bytes.get_mut(place) {
+                if let Some(target) = bytes.get_mut(offset) {
                     *target = byte;
                 }
                 if let Err(error) = core.handle_frame(Time::ZERO, n(2), &bytes) {
