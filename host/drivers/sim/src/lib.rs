@@ -10,8 +10,8 @@
 //! * `runtime`, `disk`, `network`: the simulated environment. `cluster`: the nodes in it.
 //! * `config`: the parameters of a run. `chaos`: its faults. `workload`: its clients.
 //! * `world`: routes observations to the `trace` and the `checkers`.
-//! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs is
-//!   reported with the command that replays it.
+//! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs
+//!   is reported with the command that replays it.
 //! * `scenarios`: scripted partitions, failovers and upgrades.
 
 #![forbid(unsafe_code)]

@@ -1,6 +1,5 @@
-//! A linearizability checker. A history is linearizable if some sequential order explains its
-//! results, with each operation taking effect between its start and end (Herlihy and Wing, TOPLAS
-//! 1990).
+//! A linearizability checker. A history is linearizable if a sequential order explains its results,
+//! each operation taking effect between its start and end (Herlihy and Wing, TOPLAS 1990).
 //!
 //! The search is Wing and Gong's with Lowe's cache (Concurrency 2017): pick any operation that no
 //! other must precede, and backtrack when none fits. Events are in a linked list, so both steps
@@ -117,10 +116,8 @@ pub fn check_bounded<M: Model>(
     steps_max: u64,
 ) -> Option<Result<(), Counterexample>> {
     let mut rng = Rng::new(0x11ea);
-    let hashes: Vec<u128> = operations
-        .iter()
-        .map(|_| (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64()))
-        .collect();
+    let hash = |_| (u128::from(rng.next_u64()) << 64) | u128::from(rng.next_u64());
+    let hashes: Vec<u128> = operations.iter().map(hash).collect();
     let mut open = operations.iter().filter(|operation| operation.end.is_some()).count();
     let mut events = Events::new(operations);
     let mut state = M::initial();

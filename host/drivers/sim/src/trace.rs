@@ -18,7 +18,6 @@ pub(crate) fn bytes_hash(bytes: &[u8]) -> u64 {
     fold(hash, u64::try_from(bytes.len()).unwrap_or(u64::MAX))
 }
 
-/// A running hash over all events of a run.
 #[derive(Debug, Default)]
 pub(crate) struct Trace {
     hash: u64,
@@ -41,7 +40,6 @@ impl Trace {
         }
     }
 
-    /// Records an event of one group at a node.
     pub(crate) fn note_in(
         &mut self,
         at: Duration,

@@ -79,7 +79,7 @@ impl World {
         locked(&self.0).journal.trace.annotate(elapsed(), message);
     }
 
-    /// Starts a stable period in which `nodes` reach a quorum. An empty set ends the period.
+    /// Starts a stable period in which these nodes reach a quorum. An empty set ends the period.
     pub(crate) fn set_stable(&self, handles: BTreeSet<NodeId>) {
         let voters = self.voters();
         let stable = StablePeriod { since: elapsed(), handles, voters };
@@ -96,12 +96,10 @@ impl World {
         self.record(invariant.violated(message));
     }
 
-    /// Records the result of a check that the caller made.
     pub(crate) fn record(&self, verdict: Verdict) {
         locked(&self.0).journal.record(verdict);
     }
 
-    /// Runs a check, and records its result.
     pub(crate) fn check(&self, check: impl FnOnce(&mut Checkers) -> Verdict) {
         let mut state = locked(&self.0);
         let verdict = check(&mut state.checkers);
@@ -119,12 +117,8 @@ impl World {
     /// The voter sets that may be in effect, in all groups.
     pub(crate) fn voters(&self) -> Vec<BTreeSet<NodeId>> {
         let state = locked(&self.0);
-        state
-            .groups
-            .values()
-            .flat_map(|checker| checker.voters.configs().flatten())
-            .cloned()
-            .collect()
+        let sets = state.groups.values().flat_map(|checker| checker.voters.configs().flatten());
+        sets.cloned().collect()
     }
 
     /// Checks a node's reply that a group's voters are exactly `voters`.
@@ -138,8 +132,7 @@ impl World {
 
     /// Checks the entries added to a node's log since the last call.
     pub(crate) fn check_log(&self, node: NodeId) {
-        let mut state = locked(&self.0);
-        let state = &mut *state;
+        let state = &mut *locked(&self.0);
         for checker in state.groups.values_mut() {
             let verdict = checker.check_log(node);
             state.journal.record_in(checker.group(), verdict);
@@ -152,8 +145,7 @@ impl World {
 
     /// Checks the log that a starting node recovered.
     pub(crate) fn opened(&self, node: NodeId, layout: ShardLayout, log: &SimLog) {
-        let mut state = locked(&self.0);
-        let state = &mut *state;
+        let state = &mut *locked(&self.0);
         for group in layout.groups() {
             let create = || GroupChecker::new(group, state.initial_voters.clone());
             let verdict =
@@ -219,8 +211,7 @@ impl World {
         group: GroupId,
         check: impl FnOnce(&mut GroupChecker, &mut Journal) -> [Verdict; N],
     ) {
-        let mut state = locked(&self.0);
-        let state = &mut *state;
+        let state = &mut *locked(&self.0);
         let Some(checker) = state.groups.get_mut(&group) else { return };
         for verdict in check(checker, &mut state.journal) {
             state.journal.record_in(group, verdict);
@@ -266,8 +257,7 @@ impl World {
     /// Runs the final checks on a node's state.
     pub(crate) fn check_final(&self, node: NodeId, views: &Views) {
         let counted = views.counts(NAMESPACE_DEFAULT).values().sum();
-        let mut state = locked(&self.0);
-        let state = &mut *state;
+        let state = &mut *locked(&self.0);
         for (group, checker) in &state.groups {
             let verdict =
                 views.group(*group).map_or(Ok(()), |view| checker.check_final(node, view));
@@ -332,7 +322,6 @@ impl Journal {
     }
 }
 
-/// The first eight bytes of a state digest.
 fn digest_prefix(digest: &Digest) -> u64 {
     digest.0.iter().take(8).fold(0, |word, byte| (word << 8) | u64::from(*byte))
 }

@@ -28,7 +28,6 @@ const THREADS: usize = 2;
 
 const PROFILES: [Profile; 2] = [Profile::Default, Profile::Lan];
 
-/// How much of a sweep to run.
 #[derive(Clone, Copy)]
 enum Tier {
     Sample,
@@ -120,10 +119,8 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     assert!(all.iter().all(|one| one.faults > 0), "a sweep injected no faults");
     let simulated: Duration = all.iter().map(|one| one.simulated).sum();
     let faults: u64 = all.iter().map(|one| one.faults).sum();
-    log(&format!(
-        "in all {:.1} cluster-hours and {faults} faults",
-        simulated.as_secs_f64() / 3_600.0
-    ));
+    let hours = simulated.as_secs_f64() / 3_600.0;
+    log(&format!("in all {hours:.1} cluster-hours and {faults} faults"));
 }
 
 fn assert_clean(summary: &Summary) {
@@ -165,10 +162,8 @@ fn check_detected(bug: &Bug) -> Result<String, String> {
     let violations = run_seed(seed, &bug.plan()).violations;
     let Some(broken) = violations.iter().find(|found| bug.invariants.contains(&found.invariant))
     else {
-        return Err(format!(
-            "{} violates none of {:?} in seed {seed}; {RERECORD}",
-            bug.name, bug.invariants
-        ));
+        let Bug { name, invariants, .. } = bug;
+        return Err(format!("{name} violates none of {invariants:?} in seed {seed}; {RERECORD}"));
     };
     if let Some(found) = run_seed(seed, &bug.control()).violations.first() {
         return Err(format!("seed {seed} without {}: {found}", bug.name));
@@ -200,13 +195,8 @@ fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
         {
             // Three nodes are the cheapest, and split their votes just as easily.
             let seeds = if nodes == 3 { 1..=4 } else { 1..=1 };
-            scenarios.extend(seeds.map(|seed| PartitionScenario {
-                partition,
-                nodes,
-                profile,
-                busy,
-                seed,
-            }));
+            let scenario = |seed| PartitionScenario { partition, nodes, profile, busy, seed };
+            scenarios.extend(seeds.map(scenario));
         }
     }
     // Each partition has 24 scenarios. A step coprime to 24 samples different ones for each.
@@ -237,13 +227,8 @@ fn gaps(
     clusters: &[(u64, u64, u64)],
 ) -> [Duration; 2] {
     let scenarios = clusters.iter().flat_map(|&(nodes, down, seeds)| {
-        (1..=tier.pick(seeds / 4, seeds)).map(move |seed| Failover {
-            exit,
-            nodes,
-            down,
-            profile,
-            seed,
-        })
+        let scenario = move |seed| Failover { exit, nodes, down, profile, seed };
+        (1..=tier.pick(seeds / 4, seeds)).map(scenario)
     });
     let gaps = Mutex::new(Vec::new());
     with_each(&Vec::from_iter(scenarios), |scenario| {
@@ -252,7 +237,7 @@ fn gaps(
         gaps.lock().unwrap_or_else(PoisonError::into_inner).push((gap, *scenario));
     });
     let mut gaps = gaps.into_inner().unwrap_or_else(PoisonError::into_inner);
-    gaps.sort_by_key(|(gap, _scene)| *gap);
+    gaps.sort_by_key(|(gap, _scenario)| *gap);
     let ((median, _), (longest, worst)) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     log(&format!("puts stall for {median:.1?} (median), {longest:.1?} in {worst:?}"));
     [median, longest]
@@ -307,10 +292,8 @@ fn shrinking_keeps_few_faults() {
     let Some(seed) = bug.seed() else { panic!("no recorded seed") };
     let Some(shrunk) = shrink(seed, &bug.plan(), Duration::MAX) else { panic!("{RERECORD}") };
     log(&format!("{shrunk:?}"));
-    assert!(
-        bug.invariants.contains(&shrunk.invariant) && 4 * shrunk.remaining.len() <= shrunk.faults,
-        "{shrunk:?}"
-    );
+    let is_small = 4 * shrunk.remaining.len() <= shrunk.faults;
+    assert!(bug.invariants.contains(&shrunk.invariant) && is_small, "{shrunk:?}");
     assert!(shrunk.faults > shrunk.remaining.len() && shrunk.command.contains("--only"));
     let only = shrunk.remaining.iter().map(|(number, _)| *number).collect();
     let again = run_seed(seed, &Plan { only: Some(only), ..bug.plan() });

@@ -29,7 +29,6 @@ const BOOT_DELAY: Duration = Duration::from_millis(5);
 
 const TRANSFER_TIMEOUT_MS: u64 = 2_000;
 
-/// The action that undoes a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Undo {
     Boot(NodeId),
@@ -40,7 +39,6 @@ enum Undo {
     RepairDisk(NodeId),
 }
 
-/// Injects faults into one cluster.
 pub(crate) struct FaultInjector {
     env: ClusterEnv,
     cluster: Cluster,
@@ -66,10 +64,8 @@ impl FaultInjector {
                 return;
             }
             self.undo_due();
-            while let Some((fault_index, fault)) =
-                planned.next_if(|(_, fault)| fault.at <= elapsed())
-            {
-                self.fault_index = fault_index;
+            while let Some((index, fault)) = planned.next_if(|(_, fault)| fault.at <= elapsed()) {
+                self.fault_index = index;
                 self.env.world.set_stable(BTreeSet::new());
                 self.inject(fault).await;
             }
@@ -101,11 +97,8 @@ impl FaultInjector {
             voters.iter().all(has_quorum)
                 && own.iter().all(|other| reachable(*other).is_subset(&own))
         };
-        healthy
-            .difference(&self.cluster.ids_where(SimNode::is_drained))
-            .filter(is_served)
-            .copied()
-            .collect()
+        let drained = self.cluster.ids_where(SimNode::is_drained);
+        healthy.difference(&drained).filter(is_served).copied().collect()
     }
 
     pub(crate) fn heal(&mut self) {
@@ -137,10 +130,8 @@ impl FaultInjector {
             Undo::Heal if self.env.faults.injected().redialled_late => self.env.network.heal_late(),
             Undo::Heal => {
                 self.env.network.heal();
-                for lost in self
-                    .cluster
-                    .ids_where(|node| node.is_running() && self.has_only_stale_peers(node))
-                {
+                let is_lost = |node: &SimNode| node.is_running() && self.has_only_stale_peers(node);
+                for lost in self.cluster.ids_where(is_lost) {
                     self.undo(Undo::Boot(lost));
                 }
             }
@@ -148,10 +139,9 @@ impl FaultInjector {
             Undo::Boot(id) => {
                 self.cluster.on(id, |node| {
                     if self.has_only_stale_peers(node) {
-                        self.env.world.fault(
-                            &format!("the config file of {id} is updated with the current voters"),
-                            0,
-                        );
+                        let text =
+                            format!("the config file of {id} is updated with the current voters");
+                        self.env.world.fault(&text, 0);
                         node.kill();
                         node.add_to_config(self.voters());
                     }
@@ -202,7 +192,6 @@ impl FaultInjector {
         groups.nth(self.fault_index).unwrap_or(GroupId::SYSTEM)
     }
 
-    /// Resolves a target to one of the current nodes.
     pub(crate) fn target(&self, target: Target) -> NodeId {
         let (Target::Index(index) | Target::Leader(index)) = target;
         let ids = self.cluster.ids();
@@ -242,9 +231,9 @@ impl FaultInjector {
             }
             FaultKind::Cut(target, shape) => {
                 let node = self.target(target);
-                let ways = self.cut_links(node, shape);
+                let links = self.cut_links(node, shape);
                 self.note(&fault, node);
-                self.env.network.cut(&ways);
+                self.env.network.cut(&links);
                 self.due.push((elapsed() + duration, Undo::Heal));
             }
             FaultKind::Freeze(target) => {
@@ -256,9 +245,9 @@ impl FaultInjector {
             }
             FaultKind::Slow(target, by) => {
                 let node = self.target(target);
-                let ways = self.cut_links(node, Shape::Isolated);
+                let links = self.cut_links(node, Shape::Isolated);
                 self.note(&fault, node);
-                self.env.network.slow(&ways, by);
+                self.env.network.slow(&links, by);
                 self.due.push((elapsed() + duration, Undo::RestoreLatency));
             }
             FaultKind::ClockJump(target, by_ms) => {
@@ -372,6 +361,6 @@ impl FaultInjector {
         };
         let ids: Vec<NodeId> = others.into_iter().chain([node]).collect();
         let pairs = ids.iter().flat_map(|from| ids.iter().map(|to| (*from, *to)));
-        pairs.filter(|(from, to)| from != to).filter(|way| all(*way)).collect()
+        pairs.filter(|(from, to)| from != to).filter(|link| all(*link)).collect()
     }
 }

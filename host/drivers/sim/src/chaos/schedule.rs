@@ -76,7 +76,6 @@ pub(crate) enum FaultKind {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
-    /// The virtual time of the injection.
     pub(crate) at: Duration,
     pub(crate) kind: FaultKind,
     /// The time until the fault is undone.
@@ -254,10 +253,8 @@ impl Draw<'_> {
             Category::ClockJump => {
                 let most = [200, 5_000, 120_000][usize::try_from(self.below(3)).unwrap_or(0) % 3];
                 let by = i64::try_from(self.below(2 * most)).unwrap_or(0);
-                (
-                    FaultKind::ClockJump(target, by - i64::try_from(most).unwrap_or(0)),
-                    Duration::ZERO,
-                )
+                let by_ms = by - i64::try_from(most).unwrap_or(0);
+                (FaultKind::ClockJump(target, by_ms), Duration::ZERO)
             }
             Category::TransferLeader => {
                 let to = self.rng.bernoulli(500_000).then(|| self.index());

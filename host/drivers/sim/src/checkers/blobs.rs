@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use quorate_types::{Digest, NodeId, RequestError};
 
-use crate::invariant::{Invariant, Verdict};
+use crate::invariant::Invariant::Blob;
+use crate::invariant::Verdict;
 
 /// How many acknowledged blobs are read at the end of a run.
 const READ_MAX: usize = 12;
@@ -22,7 +23,6 @@ impl Blobs {
         self.0.iter().take(READ_MAX).copied().collect()
     }
 
-    /// Checks the result of reading an acknowledged blob from `node`.
     pub(crate) fn read(
         &self,
         node: NodeId,
@@ -31,12 +31,8 @@ impl Blobs {
     ) -> Verdict {
         match got {
             Ok(digest) if digest == of => Ok(()),
-            Ok(_other) => {
-                Invariant::Blob.violated(format!("{node} returned wrong content for blob {of}"))
-            }
-            Err(error) => {
-                Invariant::Blob.violated(format!("{node} lost acknowledged blob {of}: {error}"))
-            }
+            Ok(_other) => Blob.violated(format!("{node} returned wrong content for blob {of}")),
+            Err(error) => Blob.violated(format!("{node} lost acknowledged blob {of}: {error}")),
         }
     }
 }
@@ -52,8 +48,8 @@ mod tests {
         checker.stored(a);
         assert_eq!(checker.sample(), [a]);
         assert_eq!(checker.read(NodeId(1), a, Ok(a)), Ok(()));
-        assert_violates(checker.read(NodeId(1), a, Ok(b)), Invariant::Blob);
+        assert_violates(checker.read(NodeId(1), a, Ok(b)), Blob);
         let gone = Err(RequestError::NotFound("it".to_owned()));
-        assert_violates(checker.read(NodeId(1), a, gone), Invariant::Blob);
+        assert_violates(checker.read(NodeId(1), a, gone), Blob);
     }
 }

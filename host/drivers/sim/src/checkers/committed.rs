@@ -104,7 +104,6 @@ impl Committed {
         }
     }
 
-    /// Runs the same check for the newest committed entries.
     pub(crate) fn check_all_durable<B: LogView>(
         &self,
         logs: &BTreeMap<NodeId, B>,
@@ -199,11 +198,8 @@ mod tests {
         assert_eq!(checker.check_leader(N2, Term(2), &log), Ok(()));
         let short = fake_log(&[(1, 1, "a")]);
         assert_violates(checker.check_leader(N2, Term(2), &short), Invariant::LeaderCompleteness);
-        assert_eq!(
-            checker.check_leader(N2, Term(1), &short),
-            Ok(()),
-            "entries of the leader's own term are exempt"
-        );
+        let verdict = checker.check_leader(N2, Term(1), &short);
+        assert_eq!(verdict, Ok(()), "entries of the leader's own term are exempt");
         let cut = FakeLog { purged: Some((Index(2), Term(1))), ..FakeLog::default() };
         assert_eq!(checker.check_leader(N2, Term(2), &cut), Ok(()));
     }
@@ -217,17 +213,12 @@ mod tests {
         };
         assert_eq!(checker.check_all_durable(&logs(&log), &three()), Ok(()));
         assert_violates(checker.check_all_durable(&logs(&short), &three()), Invariant::Durability);
-        assert_violates(
-            checker.check_durable(Index(2), &logs(&short), &three()),
-            Invariant::Durability,
-        );
+        let verdict = checker.check_durable(Index(2), &logs(&short), &three());
+        assert_violates(verdict, Invariant::Durability);
         assert_eq!(checker.check_durable(Index(1), &logs(&short), &three()), Ok(()));
         checker.restored(N3, Index(2));
-        assert_eq!(
-            checker.check_all_durable(&logs(&short), &three()),
-            Ok(()),
-            "the snapshot covers the entry"
-        );
+        let verdict = checker.check_all_durable(&logs(&short), &three());
+        assert_eq!(verdict, Ok(()), "the snapshot covers the entry");
     }
 
     #[test]

@@ -113,10 +113,8 @@ mod tests {
     #[test]
     fn detects_entry_rewritten_in_same_term() {
         let mut checker = Entries::default();
-        assert_eq!(
-            checker.observe(NodeId(1), &fake_log(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "c")])),
-            Ok(())
-        );
+        let first = fake_log(&[(1, 1, "a"), (2, 1, "b"), (3, 1, "c")]);
+        assert_eq!(checker.observe(NodeId(1), &first), Ok(()));
         // The log is truncated to its first entry and rewritten in the same term.
         let again = fake_log(&[(1, 1, "a"), (2, 1, "x")]);
         assert_violates(checker.observe(NodeId(1), &again), Invariant::LogMatching);

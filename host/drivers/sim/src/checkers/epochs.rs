@@ -1,6 +1,5 @@
 //! Checks adoption across groups. The system group decides which incarnation of an agent is live.
-//! Each shard adopts that decision in an entry of its own, fenced by the system index it was read
-//! at.
+//! Each shard adopts that decision in its own entry, fenced by the system index it was read at.
 //!
 //! The checker reads the log entries, keeps its own model of both sides, and verifies that:
 //!
@@ -107,7 +106,6 @@ impl Epochs {
         self.decided.entry(agent).or_default().insert(index, AgentState { incarnation, live });
     }
 
-    /// Compares a group's state with the model.
     pub(crate) fn compare(&mut self, group: GroupId, view: &Ledger) -> Verdict {
         let Some(shard) = self.shards.get_mut(&group).filter(|shard| shard.is_new) else {
             return Ok(());
@@ -134,17 +132,13 @@ impl ShardModel {
         (index, from): (Index, Index),
         adoption: &AgentAdoption,
     ) -> Verdict {
-        let agent = adoption.agent;
+        let (agent, incarnation) = (adoption.agent, adoption.incarnation);
         let history = decided.get(&agent);
         let expected =
             history.and_then(|agents| agents.range(..=from).next_back()).map(|(_, state)| *state);
         let adopted = match adoption.status {
-            AdoptedStatus::Live => {
-                Some(AgentState { incarnation: adoption.incarnation, live: true })
-            }
-            AdoptedStatus::Retired => {
-                Some(AgentState { incarnation: adoption.incarnation, live: false })
-            }
+            AdoptedStatus::Live => Some(AgentState { incarnation, live: true }),
+            AdoptedStatus::Retired => Some(AgentState { incarnation, live: false }),
             AdoptedStatus::Evicted => None,
         };
         if adopted != expected {
@@ -193,10 +187,8 @@ impl ShardModel {
     fn is_fenced(&self, index: Index, agent: AgentId) -> Verdict {
         let covered =
             self.agents.get(&agent).filter(|state| state.live).map(|state| state.incarnation);
-        let stray = self
-            .leases
-            .iter()
-            .find(|(_, (holder, state))| *holder == agent && Some(*state) != covered);
+        let mut leases = self.leases.iter();
+        let stray = leases.find(|(_, (holder, state))| *holder == agent && Some(*state) != covered);
         match stray {
             None => Ok(()),
             Some((task, (_, state))) => Invariant::Adoption.violated(format!(

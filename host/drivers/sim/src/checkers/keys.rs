@@ -1,10 +1,9 @@
 //! Checks that KV histories are linearizable, and that a key has only one value at each revision.
 //! All keys with the same first segment form one object, because ranges and transactions span keys.
 //!
-//! An outage leaves dozens of requests unanswered, and trying every subset of them is too
-//! expensive. The first search therefore omits the unanswered requests that no log was seen to
-//! apply. That is only a heuristic: if it finds no linearization, a second search includes all
-//! requests.
+//! An outage leaves dozens of requests unanswered, and trying every subset is too expensive. The
+//! first search therefore omits the unanswered requests that no log was seen to apply. That is
+//! only a heuristic: if it finds no linearization, a second search includes all requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +21,6 @@ const STEPS_MAX: u64 = 2_000_000;
 pub(crate) type Cell = Option<(u64, u64)>;
 pub(crate) type Cells = [Cell; KEYS];
 
-/// A condition on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
     Absent,
@@ -40,7 +38,6 @@ pub(crate) enum KeyOp {
     DeleteAll,
 }
 
-/// An atomic action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     One(KeyOp),
@@ -145,32 +142,29 @@ fn holds(cell: Cell, condition: Condition) -> bool {
     }
 }
 
-/// An operation with its request id, if it has one.
 type HistoryEntry = (Operation<Batch>, Option<RequestId>);
 
 #[derive(Default)]
 pub(crate) struct Keys {
     histories: BTreeMap<String, Vec<HistoryEntry>>,
-    /// The ids of the requests that were applied.
     applied: BTreeSet<(ClientId, u64)>,
     values: BTreeMap<(String, usize, Revision), u64>,
 }
 
 impl Keys {
     /// Adds an operation, answered or not, to a segment's history.
-    pub(crate) fn done(&mut self, segment: &str, op: Operation<Batch>, nonce: Option<RequestId>) {
+    pub(crate) fn done(&mut self, segment: &str, op: Operation<Batch>, id: Option<RequestId>) {
         let reads = |action: &Action| matches!(action, Action::Range | Action::One(KeyOp::Get(_)));
         // An unanswered read constrains nothing.
         if op.end.is_some() || !op.op.actions.iter().all(reads) {
-            self.histories.entry(segment.to_owned()).or_default().push((op, nonce));
+            self.histories.entry(segment.to_owned()).or_default().push((op, id));
         }
     }
 
-    /// Records the request ids in an applied command.
     pub(crate) fn applied(&mut self, command: &Command) {
         if let Command::Shard(ShardCommand::Kv(requests)) = command {
-            let nonces = requests.iter().filter_map(|request| request.request_id);
-            self.applied.extend(nonces.map(|nonce| (nonce.client, nonce.seq)));
+            let ids = requests.iter().filter_map(|request| request.request_id);
+            self.applied.extend(ids.map(|id| (id.client, id.seq)));
         }
     }
 
@@ -196,15 +190,15 @@ impl Keys {
 
     /// Checks all histories. A non-linearizable history takes precedence over an abandoned search.
     pub(crate) fn end(&mut self) -> Verdict {
-        let is_likely = |(operation, nonce): &HistoryEntry| {
-            let is_applied = |nonce: RequestId| self.applied.contains(&(nonce.client, nonce.seq));
-            operation.end.is_some() || nonce.is_none_or(is_applied)
+        let is_likely = |(operation, id): &HistoryEntry| {
+            let is_applied = |id: RequestId| self.applied.contains(&(id.client, id.seq));
+            operation.end.is_some() || id.is_none_or(is_applied)
         };
         let mut verdict = Ok(());
         for (segment, history) in std::mem::take(&mut self.histories) {
             let (likely, others): (Vec<_>, Vec<_>) = history.into_iter().partition(is_likely);
             let guessed = likely.len();
-            let all: Vec<_> = likely.into_iter().chain(others).map(|(one, _nonce)| one).collect();
+            let all: Vec<_> = likely.into_iter().chain(others).map(|(one, _id)| one).collect();
             match search(&segment, &all, guessed) {
                 Ok(()) => {}
                 Err(error) if error.invariant == Invariant::Checkable => verdict = Err(error),
@@ -304,8 +298,8 @@ mod tests {
         for (seq, key) in (1..=40).zip((0..KEYS).cycle()) {
             let op =
                 Batch { actions: vec![Action::One(KeyOp::Put(key, seq, None))], answers: None };
-            let nonce = RequestId { client: ClientId(1), seq, acked_below: seq };
-            checker.done("s", Operation { start: seq, end: None, op }, Some(nonce));
+            let id = RequestId { client: ClientId(1), seq, acked_below: seq };
+            checker.done("s", Operation { start: seq, end: None, op }, Some(id));
         }
         let get = done(50, 51, Action::One(KeyOp::Get(0)), Answer::One(KeyResult::Got(cell)));
         checker.done("s", get, None);

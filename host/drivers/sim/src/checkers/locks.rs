@@ -2,8 +2,7 @@
 //! fencing token, and a lease and its lock last for the TTL after each acknowledged keepalive.
 //!
 //! The checker records each change of holder when the first node applies it. Replies to contenders
-//! must match these records, and a write attached to a holder's lease must happen while it holds
-//! the lock.
+//! must match these records, and a write under a holder's lease must occur while it has the lock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -148,17 +147,16 @@ impl Locks {
                     .violated(format!("{name} went to {lease} with token {token} after {newest}"));
             }
         }
-        let Some((earlier, _)) =
-            before.filter(|before| Some(before.0) != holder.map(|(one, _)| one))
-        else {
+        let successor = holder.map(|(lease, _)| lease);
+        let Some((earlier, _)) = before.filter(|before| Some(before.0) != successor) else {
             return Ok(());
         };
-        self.leases.get(&earlier).map_or(Ok(()), |state| state.check_end(earlier, now)).map_err(
-            |error| {
-                let message = format!("{name} went to {holder:?}: {}", error.message);
-                CheckError { message, ..error }
-            },
-        )
+        let verdict =
+            self.leases.get(&earlier).map_or(Ok(()), |state| state.check_end(earlier, now));
+        verdict.map_err(|error| {
+            let message = format!("{name} went to {holder:?}: {}", error.message);
+            CheckError { message, ..error }
+        })
     }
 
     /// Checks a node's reply that `holder` acquired the lock at revision `since`.
@@ -202,7 +200,6 @@ impl Locks {
 }
 
 impl LeaseState {
-    /// Checks that the lease is allowed to end at `now`.
     fn check_end(&self, lease: LeaseId, now: Duration) -> Verdict {
         if self.released || self.until <= now {
             return Ok(());
@@ -236,18 +233,14 @@ mod tests {
         let mut checker = Locks::default();
         assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
         assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
-        assert_violates(
-            checker.changes(LOCK, at(2), Some((B, Token(2))), secs(12)),
-            Invariant::Lock,
-        );
+        let verdict = checker.changes(LOCK, at(2), Some((B, Token(2))), secs(12));
+        assert_violates(verdict, Invariant::Lock);
         let mut checker = Locks::default();
         assert_eq!(checker.renewed(A, secs(10), secs(3)), Ok(()));
         assert_eq!(checker.changes(LOCK, at(1), Some((A, Token(1))), secs(10)), Ok(()));
         assert_eq!(checker.changes(LOCK, at(2), Some((B, Token(2))), secs(13)), Ok(()));
-        assert_violates(
-            checker.changes(LOCK, at(3), Some((A, Token(2))), secs(14)),
-            Invariant::Lock,
-        );
+        let verdict = checker.changes(LOCK, at(3), Some((A, Token(2))), secs(14));
+        assert_violates(verdict, Invariant::Lock);
     }
 
     #[test]

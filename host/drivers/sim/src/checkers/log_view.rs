@@ -14,7 +14,6 @@ pub(crate) trait LogView {
     fn read(&self, range: Range<Index>) -> Vec<Record>;
 }
 
-/// One group's part of a node's log.
 pub(crate) struct GroupLog {
     pub(crate) group: GroupId,
     pub(crate) log: SimLog,

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_types::{EventKind, GroupId, Index, PolicyEpoch};
+use quorate_types::{EventKind, GroupId, Index, PolicyEpoch, TaskState};
 
 use crate::invariant::{Invariant, Verdict};
 
@@ -18,19 +18,15 @@ impl Policies {
         match event {
             EventKind::Policy { epoch, step, .. } if step == "adopted" => {
                 if *epoch <= *adopted {
-                    let message = format!(
+                    return Invariant::PolicyEpoch.violated(format!(
                         "group {group} adopted epoch {epoch} at {index}, after epoch {adopted}"
-                    );
-                    return Invariant::PolicyEpoch.violated(message);
+                    ));
                 }
                 *adopted = *epoch;
                 Ok(())
             }
             EventKind::Task {
-                task,
-                state: quorate_types::TaskState::Leased,
-                policy_epoch: Some(epoch),
-                ..
+                task, state: TaskState::Leased, policy_epoch: Some(epoch), ..
             } if epoch != adopted => Invariant::PolicyEpoch.violated(format!(
                 "{task} was assigned at {index} under epoch {epoch}, but {adopted} is adopted"
             )),
@@ -60,7 +56,7 @@ impl Policies {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::{AgentId, TaskId, TaskState, Token};
+    use quorate_types::{AgentId, TaskId, Token};
 
     use super::*;
     use crate::invariant::assert_violates;
@@ -96,19 +92,14 @@ mod tests {
     fn detects_assignment_under_old_epoch() {
         let mut checker = Policies::default();
         assert_eq!(checker.observe(G, Index(1), &leased(0)), Ok(()));
-        assert_violates(
-            checker.applied(PolicyEpoch(2), [G].into_iter()),
-            Invariant::ReadYourWrites,
-        );
+        let verdict = checker.applied(PolicyEpoch(2), [G].into_iter());
+        assert_violates(verdict, Invariant::ReadYourWrites);
         assert_eq!(checker.observe(G, Index(2), &adopted(2)), Ok(()));
         assert_eq!(checker.applied(PolicyEpoch(2), [G].into_iter()), Ok(()));
         let both = [G, GroupId(1)].into_iter();
         assert_violates(checker.applied(PolicyEpoch(2), both), Invariant::ReadYourWrites);
-        assert_eq!(
-            checker.observe(GroupId(1), Index(2), &leased(0)),
-            Ok(()),
-            "groups are independent"
-        );
+        let verdict = checker.observe(GroupId(1), Index(2), &leased(0));
+        assert_eq!(verdict, Ok(()), "groups are independent");
         assert_eq!(checker.observe(G, Index(3), &leased(2)), Ok(()));
         assert_violates(checker.observe(G, Index(4), &leased(1)), Invariant::PolicyEpoch);
         assert_violates(checker.observe(G, Index(5), &adopted(2)), Invariant::PolicyEpoch);

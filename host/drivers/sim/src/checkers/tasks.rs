@@ -31,7 +31,6 @@ pub(crate) struct Tasks {
     awaited: BTreeMap<TaskId, Duration>,
 }
 
-/// Whether a task may go from state `from` to state `to`.
 const fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
     use TaskState::{Cancelled, Completed, DeadLetter, Leased, Queued, Retrying};
     match (from, to) {
@@ -72,9 +71,9 @@ impl Tasks {
         if state == TaskState::Leased {
             let newest = self.newest.entry(task.shard()).or_default();
             if named <= *newest {
-                let message =
-                    format!("{task} is leased at {at} under {named}, after token {newest}");
-                return Invariant::Fencing.violated(message);
+                return Invariant::Fencing.violated(format!(
+                    "{task} is leased at {at} under {named}, after token {newest}"
+                ));
             }
             *newest = named;
         } else if before.state == TaskState::Leased && named != before.token {
@@ -111,7 +110,6 @@ impl Tasks {
         Invariant::ReadYourWrites.violated(format!("{task} was acknowledged but is not in the log"))
     }
 
-    /// Records that the task should finish promptly.
     pub(crate) fn awaits(&mut self, task: TaskId, now: Duration) {
         if self.state(task).is_none_or(|state| !state.is_final()) {
             self.awaited.entry(task).or_insert(now);

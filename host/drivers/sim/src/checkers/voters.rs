@@ -1,10 +1,8 @@
-//! Checks that voters change by joint consensus, so that the quorums of consecutive sets overlap
-//! (Ongaro's thesis, 4.3), and that acknowledged changes took effect. Other checkers get quorums
-//! here.
+//! Checks that voters change by joint consensus, so that consecutive quorums overlap (Ongaro's
+//! thesis, 4.3), and that acknowledged changes took effect. Other checkers get quorums here.
 //!
-//! A configuration takes effect when it is appended, so a leader may use one that no node has
-//! applied. A quorum may therefore come from the last applied configuration or from a later one in
-//! any log.
+//! A configuration takes effect when appended, so a leader may use one that no node has applied. A
+//! quorum may therefore come from the last applied configuration or from a later one in any log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +45,6 @@ impl Voters {
         Self { current: (Index(0), vec![initial_voters]), known: BTreeMap::new(), all_voters }
     }
 
-    /// Records a membership entry found in a log.
     pub(crate) fn appended(&mut self, at: (Index, Term), sets: Sets) {
         self.all_voters.extend(sets.iter().flatten());
         self.known.insert(at, sets);
@@ -81,7 +78,6 @@ impl Voters {
             .violated(format!("acknowledged voters {voters:?}, but found {now:?}"))
     }
 
-    /// Checks that a leader is or was a voter.
     pub(crate) fn check_leader(&self, node: NodeId, term: Term) -> Verdict {
         if self.all_voters.contains(&node) {
             return Ok(());

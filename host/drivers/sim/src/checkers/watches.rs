@@ -30,11 +30,9 @@ pub(crate) struct Watches {
     watchers: BTreeMap<u64, Watcher>,
     /// Earlier watches that fell behind.
     previous: Vec<Watcher>,
-    /// The newest compacted revision of each group.
     compacted: BTreeMap<GroupId, Revision>,
     /// Each change as it was first delivered.
     first_seen: ChangeTexts,
-    /// The acknowledged changes, by subject.
     acknowledged: BTreeMap<String, BTreeSet<Revision>>,
 }
 
@@ -73,7 +71,6 @@ impl Watches {
         self.acknowledged.entry(subject.to_owned()).or_default().insert(at);
     }
 
-    /// Checks a batch of changes delivered to a watch.
     pub(crate) fn delivered(&mut self, watcher: u64, changes: &Changes) -> Verdict {
         let Some(watcher) = self.watchers.get_mut(&watcher) else { return Ok(()) };
         for change in &changes.changes {
@@ -96,9 +93,8 @@ impl Watches {
 
     /// The final check, after all watchers have had time to catch up.
     pub(crate) fn end(&self) -> Verdict {
-        for Watcher { subject, from, seen, delivered, fell_behind } in
-            self.previous.iter().chain(self.watchers.values())
-        {
+        let watchers = self.previous.iter().chain(self.watchers.values());
+        for Watcher { subject, from, seen, delivered, fell_behind } in watchers {
             let due = self.acknowledged.get(subject).into_iter().flatten();
             let all = self.first_seen.range((subject.clone(), *from)..);
             let all = all.take_while(|((of, _), _)| of == subject).map(|((_, at), _)| at);
@@ -116,14 +112,9 @@ impl Watches {
 }
 
 /// Checks that a change equals its first delivery.
-fn check_same(
-    first_seen: &mut ChangeTexts,
-    subject: &str,
-    at: Revision,
-    what: &KvEvent,
-) -> Verdict {
+fn check_same(known: &mut ChangeTexts, subject: &str, at: Revision, what: &KvEvent) -> Verdict {
     let text = describe(what);
-    let first = first_seen.entry((subject.to_owned(), at)).or_insert_with(|| text.clone());
+    let first = known.entry((subject.to_owned(), at)).or_insert_with(|| text.clone());
     if *first == text {
         return Ok(());
     }

@@ -25,7 +25,6 @@ type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimTransport>;
 /// An input with this prefix produces a result too large to store inline.
 pub(crate) const LARGE: &[u8] = b"large-";
 
-/// An agent's output for `input`.
 pub(crate) fn output_of(input: &[u8]) -> Bytes {
     let digest = Digest::of(input).0;
     if input.starts_with(LARGE) {
@@ -35,7 +34,6 @@ pub(crate) fn output_of(input: &[u8]) -> Bytes {
     }
 }
 
-/// The expected result of a task with this input.
 pub(crate) fn result_of(input: &[u8]) -> Payload {
     let output = output_of(input);
     if output.len() <= INLINE_BYTES_MAX {
@@ -76,9 +74,8 @@ impl PluginHost for FakeAgents {
             let mut rng = locked(&self.rng);
             (5 + rng.below(96), rng.bernoulli(self.fault_ppm), rng.bernoulli(900_000))
         };
-        if let (None, Payload::Inline(body), false) =
-            (order.task, &order.input, self.ended.load(Ordering::Relaxed))
-        {
+        let has_ended = self.ended.load(Ordering::Relaxed);
+        if let (None, Payload::Inline(body), false) = (order.task, &order.input, has_ended) {
             self.world.check(|checkers| checkers.calls.ran(body, order.attempt));
         }
         let blobs = self.blobs.clone();
@@ -86,10 +83,8 @@ impl PluginHost for FakeAgents {
             listener(AgentUpdate::Started).ok();
             SimRuntime::sleep(Duration::from_millis(duration_ms)).await;
             if fails {
-                return Err(WorkFailure {
-                    retry,
-                    ..WorkFailure::retryable("drawn to fail".to_owned())
-                });
+                let failure = WorkFailure::retryable("drawn to fail".to_owned());
+                return Err(WorkFailure { retry, ..failure });
             }
             let input = match order.input {
                 Payload::Inline(input) => input,

@@ -40,7 +40,6 @@ use crate::world::World;
 /// Small enough that a run rolls and recycles segments, but far larger than a record.
 const SEGMENT_BYTES: u32 = 256 << 10;
 const SLOTS: u32 = 8;
-/// How often a joining node is polled for readiness.
 const READY_POLL: Duration = Duration::from_millis(50);
 /// How often a running node is polled for rejection by a peer or a log failure.
 const FAILURE_POLL: Duration = Duration::from_secs(1);
@@ -86,8 +85,10 @@ impl NodeIncarnation {
         let storage = self.open().await?;
         self.log.get_or_init(|| storage.log.clone());
         let boot = self.rng.next_u64();
-        let admitted =
-            storage.admit(self, boot, |post| post).await.map_err(|error| error_chain(&error))?;
+        let admitted = storage
+            .admit(self, boot, |mailbox| mailbox)
+            .await
+            .map_err(|error| error_chain(&error))?;
         self.may_be_rejected.store(false, Ordering::Relaxed);
         let before = std::mem::replace(&mut *locked(&self.health), Health::Healthy);
         let handle = self.start(&admitted).await?;
@@ -95,9 +96,9 @@ impl NodeIncarnation {
         locked(&self.env.all_handles).insert(self.id, (self.number, handle.clone()));
         let check_running = || {
             let refused = admitted.admission.failure().map(|error| error_chain(error));
-            refused
-                .or_else(|| admitted.log.failure().map(|error| error_chain(&*error)))
-                .map_or(Ok(()), Err)
+            let failure =
+                refused.or_else(|| admitted.log.failure().map(|error| error_chain(&*error)));
+            failure.map_or(Ok(()), Err)
         };
         // A load balancer checks readiness before it routes clients to a node.
         while self.joins() && handle.ready().is_err() {
@@ -131,11 +132,10 @@ impl NodeIncarnation {
             directory: DirectoryId(u128::from(self.rng.next_u64()).to_le_bytes()),
             generation: (!self.joins()).then_some(Generation::FIRST),
         };
-        let (dir, incarnation) = ((self.disk.clone(), identity), &*self);
-        let storage =
-            OpenedDir::open(dir, SEGMENT_BYTES, &incarnation.faults, incarnation, |damage| {
-                incarnation.report_corruption(damage)
-            });
+        let dir = (self.disk.clone(), identity);
+        let storage = OpenedDir::open(dir, SEGMENT_BYTES, &self.faults, &*self, |damage| {
+            self.report_corruption(damage)
+        });
         storage.await.map_err(|error| error_chain(&error))
     }
 
@@ -179,13 +179,11 @@ impl NodeIncarnation {
         }
         let (ended, blobs, seed) =
             (Arc::clone(&self.ended), admitted.blobs.clone(), self.rng.next_u64());
-        let guests = Arc::new(FakeAgents::new(world, ended, blobs.clone(), seed, knobs.fault_ppm));
-        let (mailbox, wire) = (admitted.mailbox.clone(), admitted.network.clone());
+        let plugins = Arc::new(FakeAgents::new(world, ended, blobs.clone(), seed, knobs.fault_ppm));
+        let (mailbox, transport) = (admitted.mailbox.clone(), admitted.network.clone());
         let wall = Arc::new(move || runtime::wall(id));
-        let (parts, config) = (
-            Parts { mailbox, groups, blobs, network: wire, plugins: guests, wall },
-            self.kernel_config(),
-        );
+        let parts = Parts { mailbox, groups, blobs, network: transport, plugins, wall };
+        let config = self.kernel_config();
         Ok(EventLoop::start(parts, |now| Kernel::new(config, Box::new(NativeSource), now)))
     }
 
@@ -241,13 +239,13 @@ impl Connector for NodeIncarnation {
         _note_formers: OnFormerMembers,
     ) -> Result<(SimTransport, Dial), Infallible> {
         let (id, network) = (self.id, self.env.network.clone());
-        let wire = network.transport(id);
+        let transport = network.transport(id);
         network.set_peers(id, self.config_members.clone());
         network.attach(id, inbox);
-        Ok((wire, Box::new(move |list| network.set_peers(id, list.into_keys().collect()))))
+        Ok((transport, Box::new(move |list| network.set_peers(id, list.into_keys().collect()))))
     }
 
-    async fn disconnect(&self, _wire: SimTransport) {
+    async fn disconnect(&self, _transport: SimTransport) {
         self.env.network.detach(self.id);
     }
 }

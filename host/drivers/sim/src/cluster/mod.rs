@@ -52,7 +52,6 @@ impl Cluster {
         locked(&self.0).nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
     }
 
-    /// Calls `op` on a node, if the node exists.
     pub(crate) fn on<T>(&self, id: NodeId, op: impl FnOnce(&mut SimNode) -> T) -> Option<T> {
         locked(&self.0).nodes.iter_mut().find(|node| node.id == id).map(op)
     }

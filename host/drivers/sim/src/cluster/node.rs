@@ -23,7 +23,6 @@ use crate::runtime::{self, SimRuntime};
 use crate::sync::locked;
 use crate::world::World;
 
-/// A node's client API.
 pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimTransport>;
 
 /// The incarnation number and handle of each running node. Clones share the map.
@@ -82,7 +81,6 @@ pub(crate) struct SimNode {
     health: Arc<Mutex<Health>>,
 }
 
-/// The condition of the current incarnation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
     /// The data directory is new, and admission needs replies from more than a quorum.
@@ -218,7 +216,6 @@ impl SimNode {
         self.is_unrecoverable() || self.disk.is_tainted()
     }
 
-    /// Stops routing clients to the node.
     pub(crate) fn drain(&mut self) {
         self.drained.store(true, Ordering::Relaxed);
         drop(locked(&self.env.handles).remove(&self.id));
@@ -242,17 +239,12 @@ impl SimNode {
         self.incarnation = Some(Arc::clone(&ended));
         self.boots += 1;
         self.signal = Queue::new(1);
-        let feature_level_known =
-            self.feature_level.or(self.env.faults.injected().feature_level_known);
+        let level = self.feature_level.or(self.env.faults.injected().feature_level_known);
         let incarnation = NodeIncarnation {
             id: self.id,
             env: self.env.clone(),
             config_members: self.config_members.clone(),
-            faults: self
-                .env
-                .faults
-                .clone()
-                .with(|bugs| bugs.feature_level_known = feature_level_known),
+            faults: self.env.faults.clone().with(|bugs| bugs.feature_level_known = level),
             drained: Arc::clone(&self.drained),
             disk: self.disk.clone(),
             rng: self.rng.fork(),
@@ -298,7 +290,6 @@ impl SimNode {
     }
 }
 
-/// The peer id derived from the node's key.
 pub(crate) fn peer_of(id: NodeId) -> String {
     peer_of_key(&Digest(signer_of(id).key().0))
 }

@@ -162,10 +162,7 @@ impl Knobs {
             [None, None, Some(16), Some(64)][usize::try_from(side_rng.below(4)).unwrap_or(0)];
         let log_size = if side_rng.bernoulli(200_000) { LOG_SMALL } else { LogSize::default() };
         let drawn = 1 + rng.below(6);
-        let mut pick = |choices: [u64; 3]| {
-            let [a, b, c] = choices;
-            [a, b, c][usize::try_from(rng.below(3)).unwrap_or(0)]
-        };
+        let mut pick = |choices: [u64; 3]| choices[usize::try_from(rng.below(3)).unwrap_or(0)];
         let rare = pick([400, 1_000, 50_000]);
         let narrow = |value: u64| u32::try_from(value).unwrap_or(0);
         let drawn = Self {

@@ -98,16 +98,8 @@ impl Content {
         if let Some(stray) = &mut self.stray {
             stray.follow(offset, &new);
         }
-        let sync_failed = false;
-        self.pending.push(Change {
-            number,
-            offset,
-            old,
-            old_len,
-            new,
-            truncates: false,
-            sync_failed,
-        });
+        let (truncates, sync_failed) = (false, false);
+        self.pending.push(Change { number, offset, old, old_len, new, truncates, sync_failed });
     }
 
     /// Overwrites the bytes at a wrong offset, and leaves the intended range unchanged.
@@ -131,16 +123,8 @@ impl Content {
     pub(super) fn truncate(&mut self, number: u64, len: usize) {
         let old_len = self.now.len();
         let old = self.now.split_off(len);
-        let (new, sync_failed) = (Bytes::new(), false);
-        self.pending.push(Change {
-            number,
-            offset: len,
-            old,
-            old_len,
-            new,
-            truncates: true,
-            sync_failed,
-        });
+        let (offset, new, truncates, sync_failed) = (len, Bytes::new(), true, false);
+        self.pending.push(Change { number, offset, old, old_len, new, truncates, sync_failed });
     }
 
     /// Makes the writes up to `number` durable, and returns how many there were.

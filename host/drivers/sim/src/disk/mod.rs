@@ -206,7 +206,6 @@ impl Disk for SimDisk {
 pub(crate) struct SimFile {
     disk: SimDisk,
     id: u64,
-    /// Whether an injected bug skips this file's syncs.
     unsynced: bool,
 }
 

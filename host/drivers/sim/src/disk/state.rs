@@ -21,7 +21,6 @@ enum DirChange {
 
 #[derive(Default)]
 pub(super) struct ActiveFaults {
-    /// The extra latency of each access.
     pub(super) stall: Duration,
     pub(super) full: bool,
     pub(super) fail_write: bool,
@@ -39,7 +38,6 @@ pub(super) struct ActiveFaults {
 }
 
 impl ActiveFaults {
-    /// Counts a read, and fails it if a read error is due.
     pub(super) fn read(&mut self) -> io::Result<()> {
         let Some(left) = self.reads_left else { return Ok(()) };
         self.reads_left = left.checked_sub(1);
@@ -117,7 +115,6 @@ impl DiskState {
         Ok(id)
     }
 
-    /// Makes the entries of a directory durable.
     pub(super) fn sync_dir(&mut self, dir: &str) {
         let dir_changes = std::mem::take(&mut self.dir_changes);
         for change in dir_changes {
@@ -144,7 +141,6 @@ impl DiskState {
         });
     }
 
-    /// Fails if the access needs more space and the disk is full.
     pub(super) fn check_space(&mut self, grows: bool) -> io::Result<()> {
         if grows && self.active.full {
             self.active.failed = true;
@@ -231,7 +227,6 @@ fn apply_change(names: &mut Names, change: DirChange) {
     }
 }
 
-/// The names of the entries directly in `dir`.
 pub(super) fn entries_in<'a>(names: &'a Names, dir: &str) -> impl Iterator<Item = &'a str> {
     let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
     names
@@ -269,10 +264,7 @@ mod tests {
         };
         let states: std::collections::BTreeSet<_> = (0..64).map(left).collect();
         let states: Vec<String> = states.into_iter().map(|names| names.join(", ")).collect();
-        assert_eq!(
-            states,
-            ["dir/kept 1", "dir/kept 1, dir/new 2", "dir/kept 2", "dir/kept 2, other/new 3"],
-            "only a prefix of the changes survives"
-        );
+        let kept = ["dir/kept 1", "dir/kept 1, dir/new 2", "dir/kept 2", "dir/kept 2, other/new 3"];
+        assert_eq!(states, kept, "only a prefix of the changes survives");
     }
 }

@@ -4,7 +4,6 @@ use todc_utils::specifications::Specification;
 
 use super::*;
 
-/// A register of small numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RegisterOp {
     Read(u8),

@@ -13,7 +13,6 @@ use crate::runtime::{self, MpscSender};
 
 /// A directed link: (from, to).
 pub(super) type Link = (NodeId, NodeId);
-/// One lane of a link.
 pub(super) type LaneId = (NodeId, NodeId, Lane);
 
 /// A frame in flight.
@@ -113,10 +112,8 @@ impl Links {
         let others: Vec<NodeId> = self.ports.keys().copied().collect();
         let rejected = others.into_iter().filter(|other| !self.is_admitted((node, *other)));
         let rejected: Vec<NodeId> = rejected.collect();
-        let mut notified: BTreeSet<NodeId> = rejected
-            .into_iter()
-            .flat_map(|other| self.disconnect((node, other), DisconnectReason::Closed))
-            .collect();
+        let close = |other| self.disconnect((node, other), DisconnectReason::Closed);
+        let mut notified: BTreeSet<NodeId> = rejected.into_iter().flat_map(close).collect();
         notified.append(&mut self.connect());
         notified
     }
@@ -141,7 +138,6 @@ impl Links {
         notified
     }
 
-    /// The node's own connection ends.
     pub(super) fn ends_of(&self, node: NodeId) -> Vec<ConnectionEnd> {
         self.ends(|(of, _)| *of == node)
     }
@@ -154,10 +150,11 @@ impl Links {
     fn ends(&self, which: impl Fn(&Link) -> bool) -> Vec<ConnectionEnd> {
         let latency = |(of, to): Link| self.slow.get(&(to, of)).copied().unwrap_or(0);
         let ends = self.up.iter().filter(|(link, _)| which(link));
-        let ends = ends
-            .map(|(link, connection)| (*link, *connection, Duration::from_micros(latency(*link))));
-        ends.map(|(link, connection, latency)| ConnectionEnd { link, connection, latency })
-            .collect()
+        let end = |(link, connection): (&Link, &u64)| {
+            let latency = Duration::from_micros(latency(*link));
+            ConnectionEnd { link: *link, connection: *connection, latency }
+        };
+        ends.map(end).collect()
     }
 
     /// Removes a stopped node's ends without generating events.
@@ -179,16 +176,12 @@ impl Links {
         self.up.remove(&link);
         // If the peer has restarted, a redial reaches it instead of being refused.
         let is_back = self.ports.get(&peer).is_some_and(|port| port.inbox.is_some());
-        let how = if how == DisconnectReason::Refused && is_back {
-            DisconnectReason::Closed
-        } else {
-            how
-        };
+        let reconnects = how == DisconnectReason::Refused && is_back;
+        let how = if reconnects { DisconnectReason::Closed } else { how };
         self.push_event(node, NetworkEvent::PeerDown(peer, how));
         BTreeSet::from([node])
     }
 
-    /// Closes both ends of a connection, if there is one.
     pub(super) fn disconnect(
         &mut self,
         (one, other): Link,

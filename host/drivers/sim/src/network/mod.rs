@@ -104,11 +104,8 @@ impl SimNetwork {
     }
 
     /// Closes one end of a connection after the frames in flight, unless its node is paused.
-    fn close_later(
-        &self,
-        ConnectionEnd { link, connection, latency }: ConnectionEnd,
-        how: DisconnectReason,
-    ) {
+    fn close_later(&self, end: ConnectionEnd, how: DisconnectReason) {
+        let ConnectionEnd { link, connection, latency } = end;
         let network = self.clone();
         drop(runtime::spawn_at(link.0, async move {
             // Two sleeps, so that a resumed node first reads the frames that arrived meanwhile.
@@ -134,7 +131,6 @@ impl SimNetwork {
         locked(&self.state).cuts.extend(links);
     }
 
-    /// Makes the ends of these links use different protocol versions.
     pub(crate) fn make_incompatible(&self, links: &[Link]) {
         locked(&self.state).incompatible.extend(links);
     }
@@ -378,11 +374,8 @@ mod tests {
             let present = attach(&network, N1);
             SimRuntime::sleep(pause).await;
             let early = present.send(N2, Lane::Gossip, frame.clone());
-            assert_eq!(
-                early,
-                Err(SendError::Unconnected),
-                "the new incarnation is not connected yet"
-            );
+            let unconnected = Err(SendError::Unconnected);
+            assert_eq!(early, unconnected, "the new incarnation is not connected yet");
             runtime::thaw(N2);
             network.release(N2);
             SimRuntime::sleep(A_WHILE).await;

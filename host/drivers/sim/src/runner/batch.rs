@@ -131,8 +131,8 @@ pub fn run_batch(
     };
     std::thread::scope(|scope| {
         let work = &work;
-        let places = 0..budget.threads.max(1);
-        let workers: Vec<_> = places.map(|worker| scope.spawn(move || work(worker))).collect();
+        let indexes = 0..budget.threads.max(1);
+        let workers: Vec<_> = indexes.map(|worker| scope.spawn(move || work(worker))).collect();
         scope.spawn(|| watchdog.watch(plan));
         let ended: Vec<_> = workers.into_iter().map(ScopedJoinHandle::join).collect();
         watchdog.close();

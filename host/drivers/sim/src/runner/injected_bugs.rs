@@ -1,16 +1,19 @@
-//! Injected bugs, which prove that the checkers work, with the invariants and seeds that catch
-//! them.
+//! Injected bugs that prove the checkers work, with the invariants and seeds that catch them.
 
 use quorate_types::Faults;
 
 use crate::config::Plan;
 use crate::config::bug_names::inject_bug;
-use crate::invariant::Invariant;
+use crate::invariant::Invariant::{
+    self, Adoption, Blob, Conservation, Durability, DurableVote, ElectionSafety, Fencing,
+    Idempotency, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching, Membership, Panic,
+    PolicyEpoch, ReadYourWrites, Recovery, StateDigest, StateMachineSafety, Stopped, Watch,
+};
 use crate::runner::batch::{Budget, Failure, run_batch};
 use crate::runner::run_seed;
 
-/// One `name seed` pair per line, written by `quorate sim injected-bugs --record`. Any change to the
-/// simulated code can alter what a seed does, and the seeds must then be recorded again.
+/// One `name seed` pair per line, written by `quorate sim injected-bugs --record`. Any change to
+/// the simulated code can alter what a seed does, and the seeds must then be recorded again.
 const RECORDED: &str = include_str!("../planted.seeds");
 /// The path of the recorded seeds, relative to the repository root.
 pub const RECORDED_SEEDS_PATH: &str = "host/drivers/sim/src/planted.seeds";
@@ -100,74 +103,44 @@ const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
 
 /// All injected bugs. The tests check each at its recorded seed.
 pub const BUGS: [Bug; 38] = [
-    bug("early-vote", &[Invariant::DurableVote, Invariant::ElectionSafety]),
-    bug("early-append", &[Invariant::Durability, Invariant::LeaderCompleteness]),
-    bug("lossy-recovery", &[Invariant::Durability, Invariant::LeaderCompleteness]),
-    busy("leader-restore", &[Invariant::LogMatching]),
-    bug("dropped-vote", &[Invariant::DurableVote, Invariant::ElectionSafety]),
-    busy("vote-not-carried", &[Invariant::DurableVote, Invariant::Recovery]),
-    bug("mixed-groups", &[Invariant::DurableVote, Invariant::ElectionSafety]),
-    bug(
-        "truncated-too-far",
-        &[Invariant::Recovery, Invariant::Durability, Invariant::LeaderCompleteness],
-    ),
-    busy("truncated-too-little", &[Invariant::LogMatching]),
-    busy(
-        "recycled-as-new",
-        &[
-            Invariant::LogMatching,
-            Invariant::Recovery,
-            Invariant::Durability,
-            Invariant::DurableVote,
-        ],
-    ),
-    bug(
-        "trusted-cache",
-        &[
-            Invariant::Durability,
-            Invariant::DurableVote,
-            Invariant::Recovery,
-            Invariant::LeaderCompleteness,
-        ],
-    ),
-    bug("late-redial", &[Invariant::Liveness]),
-    bug(
-        "wiped-node-votes",
-        &[
-            Invariant::DurableVote,
-            Invariant::Durability,
-            Invariant::LeaderCompleteness,
-            Invariant::ElectionSafety,
-        ],
-    ),
-    bug("unsynced-log", &[Invariant::Durability, Invariant::DurableVote, Invariant::Recovery]),
-    bug("unsynced-snapshot", &[Invariant::Recovery, Invariant::Durability]),
-    bug("unsynced-blob", &[Invariant::Blob]),
-    bug("unsynced-names", &[Invariant::Recovery, Invariant::Durability, Invariant::Blob]),
-    bug("snapshot-without-members", &[Invariant::Liveness, Invariant::Panic, Invariant::Stopped]),
-    bug("unconfirmed-read", &[Invariant::ReadYourWrites, Invariant::Linearizable]),
-    bug("swapped-apply", &[Invariant::StateDigest, Invariant::Conservation]),
-    bug("clock-in-apply", &[Invariant::StateDigest]),
-    bug("applied-twice", &[Invariant::StateDigest]),
-    bug("committed-unasked", &[Invariant::StateMachineSafety]),
-    bug("removed-voter-counts", &[Invariant::Membership]),
-    bug("lost-requeue", &[Invariant::Liveness, Invariant::Adoption]),
-    bug("ignored-fence", &[Invariant::Fencing]),
-    bug("reused-token", &[Invariant::Fencing]),
-    busy("old-epoch", &[Invariant::PolicyEpoch]),
-    bug("forgotten-cancel", &[Invariant::ReadYourWrites]),
-    bug("stale-digest", &[Invariant::StateDigest, Invariant::Recovery, Invariant::Stopped]),
-    Bug {
-        rate: Some(40),
-        ..bug("keys-not-restored", &[Invariant::StateDigest, Invariant::Idempotency])
-    },
-    bug("ignored-version", &[Invariant::Linearizable]),
-    bug("halved-lease", &[Invariant::Lock]),
-    bug("usurped-seat", &[Invariant::Lock]),
-    bug("skipped-changes", &[Invariant::Watch]),
-    bug("untold-compaction", &[Invariant::Watch]),
-    bug("drop-completion=20", &[Invariant::Conservation, Invariant::Fencing]),
-    bug("double-completion=20", &[Invariant::Conservation]),
+    bug("early-vote", &[DurableVote, ElectionSafety]),
+    bug("early-append", &[Durability, LeaderCompleteness]),
+    bug("lossy-recovery", &[Durability, LeaderCompleteness]),
+    busy("leader-restore", &[LogMatching]),
+    bug("dropped-vote", &[DurableVote, ElectionSafety]),
+    busy("vote-not-carried", &[DurableVote, Recovery]),
+    bug("mixed-groups", &[DurableVote, ElectionSafety]),
+    bug("truncated-too-far", &[Recovery, Durability, LeaderCompleteness]),
+    busy("truncated-too-little", &[LogMatching]),
+    busy("recycled-as-new", &[LogMatching, Recovery, Durability, DurableVote]),
+    bug("trusted-cache", &[Durability, DurableVote, Recovery, LeaderCompleteness]),
+    bug("late-redial", &[Liveness]),
+    bug("wiped-node-votes", &[DurableVote, Durability, LeaderCompleteness, ElectionSafety]),
+    bug("unsynced-log", &[Durability, DurableVote, Recovery]),
+    bug("unsynced-snapshot", &[Recovery, Durability]),
+    bug("unsynced-blob", &[Blob]),
+    bug("unsynced-names", &[Recovery, Durability, Blob]),
+    bug("snapshot-without-members", &[Liveness, Panic, Stopped]),
+    bug("unconfirmed-read", &[ReadYourWrites, Linearizable]),
+    bug("swapped-apply", &[StateDigest, Conservation]),
+    bug("clock-in-apply", &[StateDigest]),
+    bug("applied-twice", &[StateDigest]),
+    bug("committed-unasked", &[StateMachineSafety]),
+    bug("removed-voter-counts", &[Membership]),
+    bug("lost-requeue", &[Liveness, Adoption]),
+    bug("ignored-fence", &[Fencing]),
+    bug("reused-token", &[Fencing]),
+    busy("old-epoch", &[PolicyEpoch]),
+    bug("forgotten-cancel", &[ReadYourWrites]),
+    bug("stale-digest", &[StateDigest, Recovery, Stopped]),
+    Bug { rate: Some(40), ..bug("keys-not-restored", &[StateDigest, Idempotency]) },
+    bug("ignored-version", &[Linearizable]),
+    bug("halved-lease", &[Lock]),
+    bug("usurped-seat", &[Lock]),
+    bug("skipped-changes", &[Watch]),
+    bug("untold-compaction", &[Watch]),
+    bug("drop-completion=20", &[Conservation, Fencing]),
+    bug("double-completion=20", &[Conservation]),
 ];
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Runs one seed: starts the cluster and workloads, injects and heals faults, and checks the
-//! result.
+//! Runs one seed: starts the cluster and workloads, injects and heals faults, then checks.
 
 pub(crate) mod batch;
 pub(crate) mod injected_bugs;
@@ -28,7 +27,7 @@ use crate::network::SimNetwork;
 use crate::stats::Stats;
 use crate::workload::rolling_upgrade::{self, RollingUpgrade};
 use crate::workload::{self, Api, membership};
-use crate::world::World;
+use crate::world::{RunResults, World};
 
 /// After all faults are healed, every acknowledged task must finish within this time.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -45,9 +44,7 @@ pub(crate) fn replay_hint(command: &str) -> String {
 }
 
 thread_local! {
-    /// The panic messages of the run on this thread.
     static PANICS: RefCell<Vec<String>> = const { RefCell::new(Vec::new()) };
-    /// The command that replays the run on this thread.
     static COMMAND: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
@@ -75,11 +72,8 @@ impl Outcome {
     pub fn compare(&mut self, again: &Self) {
         if again != self {
             let message = format!("two runs differ: {:x} and {:x}", self.hash, again.hash);
-            self.violations.push(Violation {
-                at: self.lasted,
-                invariant: Invariant::Determinism,
-                message,
-            });
+            let invariant = Invariant::Determinism;
+            self.violations.push(Violation { at: self.lasted, invariant, message });
         }
     }
 }
@@ -134,16 +128,9 @@ pub(crate) fn simulate<F: Future<Output = ()>>(
     let hash = results.hash ^ runtime.hash();
     drop(runtime);
     COMMAND.set(None);
-    let outcome = Outcome {
-        seed,
-        hash,
-        events: results.events,
-        lasted,
-        faults: results.faults,
-        stats: results.stats,
-        violations: results.violations,
-    };
-    (outcome, results.lines)
+    let RunResults { events, faults, stats, violations, lines, .. } = results;
+    let outcome = Outcome { seed, hash, events, lasted, faults, stats, violations };
+    (outcome, lines)
 }
 
 /// Installs a hook that records panics and prints the replay command. Otherwise a task's panic
@@ -210,9 +197,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
     workload::start(&api, &mut rng, knobs.rate, knobs.profile);
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
-    let updates = knobs.older.map(|_| {
-        let updates = RollingUpgrade::new(api.clone(), cluster.clone(), rng.fork());
-        SimRuntime::spawn(updates.roll_out())
+    let upgrade = knobs.older.map(|_| {
+        let upgrade = RollingUpgrade::new(api.clone(), cluster.clone(), rng.fork());
+        SimRuntime::spawn(upgrade.roll_out())
     });
     chaos.run(&planned, duration).await;
     if !world.has_violations() {
@@ -221,8 +208,8 @@ async fn run(seed: u64, plan: Plan, world: World) {
         if membership::may_change(&knobs, &cluster) {
             drop(SimRuntime::timeout(SETTLE_TIMEOUT, operator).await);
         }
-        if let Some(updates) = updates {
-            drop(SimRuntime::timeout(SETTLE_TIMEOUT, updates).await);
+        if let Some(upgrade) = upgrade {
+            drop(SimRuntime::timeout(SETTLE_TIMEOUT, upgrade).await);
         }
         settle(&world, &cluster, &api, &mut rng).await;
         // Check only after settling, because a node may have just restarted.
@@ -296,7 +283,6 @@ fn live_members(cluster: &Cluster) -> Vec<(NodeId, Option<SimHandle>)> {
     handles
 }
 
-/// Checks that every node can make a linearizable read in every group.
 async fn read_all_groups(world: &World, cluster: &Cluster) {
     for (node, handle) in live_members(cluster) {
         let Some(handle) = handle else { continue };

@@ -57,12 +57,12 @@ pub fn shrink(seed: u64, plan: &Plan, wall: Duration) -> Option<Shrunk> {
         }
         part = if fewer { part.min(kept.len()) } else { part / 2 };
     }
-    let told = |number: &usize| Some((*number, all.get(*number)?.to_string()));
+    let describe = |number: &usize| Some((*number, all.get(*number)?.to_string()));
     Some(Shrunk {
         invariant: first.invariant,
         faults: all.len(),
         command: only(&kept).command(seed),
-        remaining: kept.iter().filter_map(told).collect(),
+        remaining: kept.iter().filter_map(describe).collect(),
         runs,
     })
 }

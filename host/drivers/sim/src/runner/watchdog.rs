@@ -1,6 +1,5 @@
-//! A real-time watchdog for seeds that hang. A loop without an await blocks its thread and virtual
-//! time, which nothing inside the run can detect. The watchdog prints the seed and aborts the
-//! process.
+//! A real-time watchdog that prints a hung seed and aborts the process. A loop without an await
+//! blocks its thread and virtual time, which nothing inside the run can detect.
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -43,7 +42,6 @@ impl Watchdog {
         self.wakeup.notify_all();
     }
 
-    /// A seed that has been running for at least `limit`.
     fn overdue(&self, now: Instant, limit: Duration) -> Option<u64> {
         let state = locked(&self.state);
         let late = |since: &Instant| now.saturating_duration_since(*since) >= limit;
@@ -65,11 +63,8 @@ impl Watchdog {
             if state.closed {
                 return;
             }
-            drop(
-                self.wakeup
-                    .wait_timeout(state, POLL_INTERVAL)
-                    .unwrap_or_else(PoisonError::into_inner),
-            );
+            let woken = self.wakeup.wait_timeout(state, POLL_INTERVAL);
+            drop(woken.unwrap_or_else(PoisonError::into_inner));
         }
     }
 }

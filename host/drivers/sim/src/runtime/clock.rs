@@ -29,7 +29,6 @@ impl Clock {
         MILLION.saturating_add_signed(skew)
     }
 
-    /// The clock's reading at a virtual time.
     fn local(&self, virtual_ns: u64) -> u64 {
         let passed = virtual_ns.saturating_sub(EPOCH);
         // Two parts that each fit 64 bits: 128-bit arithmetic is too slow for every step.
@@ -48,7 +47,6 @@ fn narrow(wide: u128) -> u64 {
     u64::try_from(wide).unwrap_or(u64::MAX)
 }
 
-/// All clocks, indexed by node id.
 #[derive(Debug, Default)]
 pub(super) struct Clocks(Vec<Clock>);
 

@@ -13,7 +13,6 @@ use super::channel::{SimOneshot, oneshot};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum JoinError {
-    /// The task panicked with this message.
     Panicked(String),
     /// The task was dropped with its node or the runtime.
     Killed,

@@ -1,7 +1,6 @@
 //! A deterministic async runtime: openraft's `AsyncRuntime` on one thread and virtual time.
 //!
-//! * **Random scheduling.** The seed picks among the ready tasks, so no code can rely on wake
-//!   order.
+//! * **Random scheduling.** The seed picks among ready tasks, so no code can rely on wake order.
 //! * **Per-node clocks.** A task belongs to the node that spawned it and reads that node's clock,
 //!   which has its own origin and skew. Wall clocks also jump. Node 0 reads virtual time.
 //! * **Kill and freeze.** [`kill`] drops all tasks of a node at their current await points.
@@ -112,7 +111,6 @@ pub(crate) fn freeze(node: NodeId) {
     executor::with_core(|core| core.freeze(node));
 }
 
-/// Lets the tasks of `node` run again.
 pub(crate) fn thaw(node: NodeId) {
     executor::with_core(|core| core.thaw(node));
 }

@@ -34,7 +34,6 @@ impl TaskKey {
     }
 }
 
-/// The ready tasks, in no particular order.
 #[derive(Debug, Default)]
 pub(super) struct Ready(Vec<TaskKey>);
 

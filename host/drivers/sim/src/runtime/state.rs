@@ -15,7 +15,6 @@ use super::timers::Timers;
 /// More polls at one instant count as a busy loop. A valid instant takes at most a few thousand:
 /// all tasks of all nodes, each woken several times.
 pub(super) const POLLS_MAX: u64 = 100_000;
-/// How many of the last steps are recorded.
 const STEPS_MAX: usize = 200;
 
 /// The state behind `now`, `spawn` and `sleep`.
@@ -31,7 +30,6 @@ pub(super) struct Core {
     pub(super) steps: Steps,
     /// The ready tasks of frozen nodes.
     frozen: BTreeMap<NodeId, Vec<TaskKey>>,
-    /// How often each node has been frozen.
     freezes: BTreeMap<NodeId, u64>,
     polls: u64,
 }

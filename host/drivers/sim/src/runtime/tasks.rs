@@ -109,7 +109,6 @@ impl TaskSlab {
         task.work
     }
 
-    /// Removes the tasks of `node`, or of all nodes if `None`.
     pub(super) fn remove_all(&mut self, node: Option<NodeId>) -> Vec<TaskFuture> {
         let is_selected = |task: &Option<Task>| {
             task.as_ref().is_some_and(|task| node.is_none_or(|node| node == task.node))

@@ -68,8 +68,8 @@ fn task_uses_clock_of_its_node() {
         assert_eq!(spent, ms(110), "on the node's clock");
         assert_eq!(SimInstant::now() - started, ms(100), "in virtual time");
         assert_eq!(origin.0 - started.0, 1_000);
-        let apart = wall(N1).since(wall(WORLD));
-        assert_eq!(apart, ms(10) - Duration::from_micros(7));
+        let offset = wall(N1).since(wall(WORLD));
+        assert_eq!(offset, ms(10) - Duration::from_micros(7));
         jump(N1, -2_000_000);
         assert_eq!(wall(WORLD).since(wall(N1)), ms(1_990) + Duration::from_micros(7));
     });

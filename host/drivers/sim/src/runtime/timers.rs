@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::task::Waker;
 
-/// A timer's sequence number and slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct TimerId {
     number: u64,
@@ -45,7 +44,6 @@ impl Timers {
         }
     }
 
-    /// Cancels a timer, unless it has fired.
     pub(super) fn cancel(&mut self, id: TimerId) -> Option<Waker> {
         let slot = self.slots.get_mut(id.slot)?;
         let (_, waker) = slot.take_if(|(number, _)| *number == id.number)?;

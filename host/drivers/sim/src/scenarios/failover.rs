@@ -82,8 +82,8 @@ pub fn run_failover(scenario: Failover) -> (Duration, Vec<Violation>) {
 async fn run(scenario: Failover, world: World, acks: Acks) {
     let mut rng = Rng::new(scenario.seed);
     let levels: Vec<_> = (0..scenario.nodes).map(|_node| None).collect();
-    let mut fixture =
-        Fixture::start(world.clone(), &mut rng, &levels, Knobs::calm(scenario.profile)).await;
+    let knobs = Knobs::calm(scenario.profile);
+    let mut fixture = Fixture::start(world.clone(), &mut rng, &levels, knobs).await;
     let leader = fixture.chaos.target(Target::Leader(0));
     let mut followers = fixture.cluster.ids();
     followers.retain(|node| *node != leader);
@@ -140,16 +140,12 @@ fn exit_now(
     }
 }
 
-/// Sends puts forever, and records each acknowledgement.
 async fn put(handle: SimHandle, acks: Acks) {
     loop {
         let (key, value) = ("failover/x".to_owned(), Value::from("x"));
-        let acts = vec![KvOperation::Op(Op::Put { key, value, lease: None, expect: None })];
-        let request = KvRequest {
-            namespace: NAMESPACE_DEFAULT.to_owned(),
-            request_id: None,
-            operations: acts,
-        };
+        let operations = vec![KvOperation::Op(Op::Put { key, value, lease: None, expect: None })];
+        let namespace = NAMESPACE_DEFAULT.to_owned();
+        let request = KvRequest { namespace, request_id: None, operations };
         let (sent, acks) = (elapsed(), Arc::clone(&acks));
         let pending = handle.request(Request::Kv(vec![request]), TIMEOUT_MS);
         drop(SimRuntime::spawn(async move {

@@ -24,7 +24,6 @@ use crate::world::World;
 /// A cluster elects its first leader within this time.
 const STARTUP: Duration = Duration::from_secs(3);
 
-/// A running cluster and its environment.
 pub(crate) struct Fixture {
     pub(crate) env: ClusterEnv,
     pub(crate) cluster: Cluster,
@@ -63,7 +62,6 @@ impl Fixture {
         Self { env, cluster, chaos, nodes: levels.len() }
     }
 
-    /// A client API for a workload that lasts for `duration`.
     pub(crate) fn api(&self, duration: Duration) -> Api {
         Api::new(self.env.world.clone(), Arc::clone(&self.env.handles), duration)
     }

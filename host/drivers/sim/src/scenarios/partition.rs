@@ -1,7 +1,6 @@
 //! Partitions that leave a quorum connected but can stall a naive leader election indefinitely:
-//! unmodified openraft stayed stuck for a whole minute in ten of ten runs. Each partition is
-//! observed for a while, with or without writers. Another scenario checks that an idle cluster
-//! holds no election.
+//! unmodified openraft stayed stuck for a whole minute in ten of ten runs. Each is observed for a
+//! while, with or without writers. Another scenario checks that an idle cluster holds no election.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;

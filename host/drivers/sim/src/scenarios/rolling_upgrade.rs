@@ -46,8 +46,8 @@ async fn run(world: World, known: [Option<u32>; 3], levels: Arc<Mutex<[u32; 2]>>
     workload::start(&api, &mut rng, 10, Profile::Default);
     SimRuntime::sleep(Duration::from_secs(5)).await;
     locked(&levels)[0] = level(&fixture.cluster);
-    let updates = RollingUpgrade::new(api, fixture.cluster.clone(), rng.fork());
-    if SimRuntime::timeout(Duration::from_secs(60), updates.roll_out()).await.is_ok() {
+    let upgrade = RollingUpgrade::new(api, fixture.cluster.clone(), rng.fork());
+    if SimRuntime::timeout(Duration::from_secs(60), upgrade.roll_out()).await.is_ok() {
         locked(&levels)[1] = level(&fixture.cluster);
     }
     // Check that all nodes can read entries written at the new level.

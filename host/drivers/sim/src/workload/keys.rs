@@ -1,8 +1,7 @@
 //! The KV workload. Clients number their requests and retry unanswered ones under the same number.
 //! They abandon some requests, whose outcome is then unknown.
 //!
-//! Clients contend for a few keys in a few segments, and move to new segments to keep histories
-//! short.
+//! Clients contend for a few keys in a few segments, and move on to keep histories short.
 
 mod operations;
 
@@ -30,9 +29,7 @@ use crate::runtime::{SimRuntime, elapsed};
 const SEGMENTS: u64 = 2;
 /// How long a segment stays in use.
 const EPOCH_S: u64 = 12;
-/// How many times a client sends a request before it gives up.
 const TRIES: usize = 3;
-/// How many times each final read is tried.
 const TRIES_AT_END: usize = 8;
 
 struct Client {
@@ -196,21 +193,20 @@ impl Client {
         Some(Answer::One(KeyResult::Got(cell)))
     }
 
-    fn note(&self, segment: &str, operation: Operation<Batch>, nonce: Option<RequestId>) {
-        self.api.world().update(|checkers| checkers.keys.done(segment, operation, nonce));
+    fn note(&self, segment: &str, operation: Operation<Batch>, id: Option<RequestId>) {
+        self.api.world().update(|checkers| checkers.keys.done(segment, operation, id));
     }
 
     /// Draws one to three actions, sometimes in two segments.
     fn draw(&mut self) -> Vec<(String, Action)> {
         let segment = self.segment();
         let count = if self.rng.bernoulli(200_000) { 2 + self.rng.below(2) } else { 1 };
-        (0..count)
-            .map(|_| {
-                let other_segment = self.rng.bernoulli(200_000);
-                let segment = if other_segment { self.segment() } else { segment.clone() };
-                (segment, self.draw_action())
-            })
-            .collect()
+        let draw = |_| {
+            let other_segment = self.rng.bernoulli(200_000);
+            let segment = if other_segment { self.segment() } else { segment.clone() };
+            (segment, self.draw_action())
+        };
+        (0..count).map(draw).collect()
     }
 
     fn draw_action(&mut self) -> Action {
@@ -251,10 +247,11 @@ impl Client {
     async fn write(&mut self) {
         let actions = self.draw();
         self.seq += 1;
-        let nonce = RequestId { client: self.id, seq: self.seq, acked_below: self.seq };
-        let encoded = actions.iter().map(|(segment, action)| to_request(segment, action)).collect();
+        let id = RequestId { client: self.id, seq: self.seq, acked_below: self.seq };
+        let operations =
+            actions.iter().map(|(segment, action)| to_request(segment, action)).collect();
         let namespace = NAMESPACE_DEFAULT.to_owned();
-        let request = KvRequest { namespace, request_id: Some(nonce), operations: encoded };
+        let request = KvRequest { namespace, request_id: Some(id), operations };
         let start = now_ns();
         let answers = match self.send(&request, &actions).await {
             Sent::NotApplied => return,
@@ -262,13 +259,13 @@ impl Client {
             Sent::Answered(each) => each,
         };
         let end = now_ns();
-        self.record_operations(nonce, &actions, answers, (start, end));
+        self.record_operations(id, &actions, answers, (start, end));
     }
 
     /// Records one operation per segment, with a known outcome if all its actions were answered.
     fn record_operations(
         &mut self,
-        nonce: RequestId,
+        id: RequestId,
         actions: &[(String, Action)],
         answers: Vec<Option<(Answer, Vec<ObservedValue>)>>,
         (start, end): (u64, u64),
@@ -303,7 +300,7 @@ impl Client {
             });
             let op = Batch { actions: own, answers: reply };
             let operation = Operation { start, end: known.then_some(end), op };
-            self.note(segment, operation, Some(nonce));
+            self.note(segment, operation, Some(id));
         }
     }
 
@@ -317,11 +314,9 @@ impl Client {
             match answer {
                 Some(Ok(Reply::Kv(mut each))) if each.len() == 1 => {
                     let each = each.pop().unwrap_or_default();
-                    let read: Vec<_> = actions
-                        .iter()
-                        .zip(&each)
-                        .map(|((_, action), one)| self.action_result(action, one))
-                        .collect();
+                    let pairs = actions.iter().zip(&each);
+                    let read: Vec<_> =
+                        pairs.map(|((_, action), one)| self.action_result(action, one)).collect();
                     let whole = read.iter().all(Option::is_some);
                     end = Sent::Answered(read);
                     if whole {
@@ -352,18 +347,12 @@ impl Client {
         }
         SimRuntime::sleep(Duration::from_millis(self.rng.below(500))).await;
         let sent = Request::Kv(vec![request.clone()]);
-        let Some(Ok(Reply::Kv(each))) = self.api.request_any(&mut self.rng, "kv again", sent).await
-        else {
-            return;
-        };
+        let answer = self.api.request_any(&mut self.rng, "kv again", sent).await;
+        let Some(Ok(Reply::Kv(each))) = answer else { return };
         let again = each.first().cloned().unwrap_or_default();
         let is_transient = |one: &Result<OperationResult, RequestError>| {
-            matches!(
-                one,
-                Err(RequestError::Unavailable(_)
-                    | RequestError::Timeout(_)
-                    | RequestError::Busy { .. })
-            )
+            use RequestError::{Busy, Timeout, Unavailable};
+            matches!(one, Err(Unavailable(_) | Timeout(_) | Busy { .. }))
         };
         if !again.iter().any(is_transient) && again != *first {
             let message = format!("{request:?} was answered by {first:?} and then by {again:?}");
@@ -377,20 +366,17 @@ impl Client {
         action: &Action,
         reply: &Result<OperationResult, RequestError>,
     ) -> Option<(Answer, Vec<ObservedValue>)> {
-        let mut held = Vec::new();
+        let mut seen = Vec::new();
         let answer = match (action, reply) {
             (Action::One(op), Ok(OperationResult::Op(done))) => {
-                Answer::One(self.reply(*op, done, &mut held)?)
+                Answer::One(self.reply(*op, done, &mut seen)?)
             }
-            (
-                Action::Txn { then, otherwise, .. },
-                Ok(OperationResult::Txn { held: yes, results }),
-            ) => {
-                let ops = if *yes { then } else { otherwise };
+            (Action::Txn { then, otherwise, .. }, Ok(OperationResult::Txn { held, results })) => {
+                let ops = if *held { then } else { otherwise };
                 let reply = ops.iter().zip(results);
                 let results: Option<Vec<KeyResult>> =
-                    reply.map(|(op, done)| self.reply(*op, done, &mut held)).collect();
-                Answer::Txn { held: *yes, results: results? }
+                    reply.map(|(op, done)| self.reply(*op, done, &mut seen)).collect();
+                Answer::Txn { held: *held, results: results? }
             }
             (_, Err(RequestError::Conflict(_))) => Answer::Conflict,
             (_, Err(error)) => {
@@ -399,24 +385,24 @@ impl Client {
             }
             (_, Ok(other)) => return unexpected_reply(&self.api, other),
         };
-        Some((answer, held))
+        Some((answer, seen))
     }
 
     fn reply(
         &self,
         op: KeyOp,
         done: &OpResult,
-        held: &mut Vec<ObservedValue>,
+        seen: &mut Vec<ObservedValue>,
     ) -> Option<KeyResult> {
         match (op, done) {
             (KeyOp::Get(_), OpResult::Got(None)) => Some(KeyResult::Got(None)),
             (KeyOp::Get(key), OpResult::Got(Some(record))) => {
                 let value = number_in(record)?;
-                held.push((key, record.modified, value));
+                seen.push((key, record.modified, value));
                 Some(KeyResult::Got(Some((value, record.version))))
             }
             (KeyOp::Put(key, value, _), OpResult::Put { revision, version }) => {
-                held.push((key, *revision, value));
+                seen.push((key, *revision, value));
                 Some(KeyResult::Put(*version))
             }
             (KeyOp::Delete(..) | KeyOp::DeleteAll, OpResult::Deleted { count, .. }) => {

@@ -1,7 +1,6 @@
 //! The liveness probe. After each fault or heal that leaves a connected quorum, the probe writes
-//! and reads in every group through a node that reaches the quorum. Unless another fault
-//! intervenes, both must succeed within a bound, and previously acknowledged tasks must finish
-//! within another.
+//! and reads in every group through a node that reaches it. Unless another fault intervenes, both
+//! must succeed within a bound, and previously acknowledged tasks must finish within another.
 
 use std::time::Duration;
 
@@ -101,7 +100,6 @@ impl Probe {
         }
     }
 
-    /// Makes a write and a read in each group.
     async fn probe_all(&mut self, via: &Endpoint, due: Duration) -> Result<(), String> {
         let layout = via.handle.layout();
         for group in layout.groups() {
@@ -156,9 +154,8 @@ impl Probe {
         let (namespace, seq) = (NAMESPACE_DEFAULT.to_owned(), self.seq);
         let value = Value::from(seq.to_string().as_str());
         let put = KvOperation::Op(Op::Put { key: key.clone(), value, lease: None, expect: None });
-        let nonce = Some(RequestId { client: self.id, seq, acked_below: seq });
-        let request =
-            KvRequest { namespace: namespace.clone(), request_id: nonce, operations: vec![put] };
+        let request_id = Some(RequestId { client: self.id, seq, acked_below: seq });
+        let request = KvRequest { namespace: namespace.clone(), request_id, operations: vec![put] };
         let Reply::Kv(each) = self.request(via, due, Request::Kv(vec![request])).await? else {
             return Err("unexpected reply to a write".to_owned());
         };

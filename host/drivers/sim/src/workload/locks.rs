@@ -84,14 +84,11 @@ impl Contender {
     }
 
     /// Sends an operation up to twice under one request id. `None` if the outcome is unknown.
-    async fn send(&mut self, act: KvOperation) -> Option<Result<OperationResult, RequestError>> {
+    async fn send(&mut self, op: KvOperation) -> Option<Result<OperationResult, RequestError>> {
         self.seq += 1;
-        let nonce = Some(RequestId { client: self.id, seq: self.seq, acked_below: self.seq });
-        let request = KvRequest {
-            namespace: NAMESPACE_DEFAULT.to_owned(),
-            request_id: nonce,
-            operations: vec![act],
-        };
+        let request_id = Some(RequestId { client: self.id, seq: self.seq, acked_below: self.seq });
+        let namespace = NAMESPACE_DEFAULT.to_owned();
+        let request = KvRequest { namespace, request_id, operations: vec![op] };
         for _ in 0..2 {
             let sent = Request::Kv(vec![request.clone()]);
             let answer = self.api.request_any(&mut self.rng, "kv act", sent).await;
@@ -148,15 +145,15 @@ impl Contender {
         let (name, value) = (lock.name.to_owned(), Value::from("here"));
         let act = LockOp::Acquire { value };
         match self.send(KvOperation::Seat { kind: lock.kind, name, lease, act }).await? {
-            Ok(OperationResult::Seat(stand)) => {
-                if let LockStatus::Holds { token, revision } = stand {
+            Ok(OperationResult::Seat(status)) => {
+                if let LockStatus::Holds { token, revision } = status {
                     self.api.world().count(|stats| stats.locks += 1);
                     self.api.world().check(|checkers| {
                         checkers.watches.acknowledged(lock.name, revision);
                         checkers.locks.holds(lock.name, (lease, token), revision)
                     });
                 }
-                Some(Ok(stand))
+                Some(Ok(status))
             }
             Ok(_) => None,
             Err(error) => {
@@ -208,12 +205,9 @@ impl Contender {
         if choice < 2 {
             self.api.world().update(|checkers| checkers.locks.released(lease));
         }
-        let name = lock.name.to_owned();
-        let release = LockOp::Release;
+        let (kind, name, act) = (lock.kind, lock.name.to_owned(), LockOp::Release);
         match choice {
-            0 => drop(
-                self.send(KvOperation::Seat { kind: lock.kind, name, lease, act: release }).await,
-            ),
+            0 => drop(self.send(KvOperation::Seat { kind, name, lease, act }).await),
             1 => drop(self.send(KvOperation::Revoke(lease)).await),
             _silence => {}
         }

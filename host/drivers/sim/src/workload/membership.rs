@@ -1,8 +1,7 @@
 //! A simulated operator that adds, promotes, demotes, removes and replaces nodes during a run.
 //!
-//! The operator uses the client API and makes one change at a time, in all groups. Even in seeds
-//! with fixed membership it replaces nodes that lost their data, because their ids cannot be
-//! reused.
+//! The operator uses the client API and makes one change at a time, in all groups. Even seeds with
+//! fixed membership replace nodes that lost their data, because their ids cannot be reused.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,7 +19,6 @@ use crate::workload::Api;
 
 /// A voter change waits for the new voters to catch up, and then for two commits.
 const TIMEOUT_MS: u64 = 12_000;
-/// How many times a rejected or unanswered request is sent.
 const TRIES: usize = 5;
 /// A requested voter set may still take effect for this long, while the leader waits for new voters
 /// to catch up and for two quorums.
@@ -35,7 +33,6 @@ pub(crate) struct Operator {
     rng: Rng,
     /// The next node id. Ids are never reused.
     next: u64,
-    /// The requested voter sets, with the time of each request.
     requested: Vec<(Duration, BTreeSet<NodeId>)>,
 }
 
@@ -101,10 +98,10 @@ impl Operator {
             voters.extend(status.voters);
         }
         let views = self.leader_of(GroupId::SYSTEM)?.views();
-        let roster = views.member_list();
-        roster.is_seeded().then(|| Membership {
-            members: roster.members().map(|member| member.id).collect(),
-            next_id: roster.next_id().0,
+        let list = views.member_list();
+        list.is_seeded().then(|| Membership {
+            members: list.members().map(|member| member.id).collect(),
+            next_id: list.next_id().0,
             voters,
         })
     }
@@ -141,12 +138,8 @@ impl Operator {
         }
         let most = usize::try_from(self.env.knobs.voters_max).unwrap_or(VOTERS_MIN);
         let healthy = self.cluster.ids_where(|node| !node.has_lost_data());
-        let learners: Vec<NodeId> = current
-            .members
-            .iter()
-            .filter(|id| healthy.contains(id) && !current.voters.contains(id))
-            .copied()
-            .collect();
+        let is_learner = |id: &&NodeId| healthy.contains(id) && !current.voters.contains(id);
+        let learners: Vec<NodeId> = current.members.iter().filter(is_learner).copied().collect();
         match self.rng.below(10) {
             0..4 if current.voters.len() + 2 <= most => self.grow(&current, learners).await,
             0..6 if current.voters.len() >= VOTERS_MIN + 2 => self.shrink(&current).await,

@@ -78,7 +78,6 @@ impl Api {
         Self { store_only, ..self }
     }
 
-    /// The handle of `node`, if it is available to clients.
     pub(crate) fn handle(&self, node: NodeId) -> Option<SimHandle> {
         locked(&self.handles).get(&node).map(|(_, handle)| handle.clone())
     }
@@ -101,8 +100,8 @@ impl Api {
     }
 
     /// Picks a random available node among `nodes`.
-    fn one_of(&self, handles: &BTreeSet<NodeId>, rng: &mut Rng) -> Option<Endpoint> {
-        self.draw(rng, |node| handles.contains(&node))
+    fn one_of(&self, nodes: &BTreeSet<NodeId>, rng: &mut Rng) -> Option<Endpoint> {
+        self.draw(rng, |node| nodes.contains(&node))
     }
 
     fn draw(&self, rng: &mut Rng, which: impl Fn(NodeId) -> bool) -> Option<Endpoint> {
@@ -117,9 +116,8 @@ impl Api {
 
     fn is_open(&self, endpoint: &Endpoint) -> bool {
         let handles = locked(&self.handles);
-        handles
-            .get(&endpoint.node)
-            .is_some_and(|(incarnation, _)| *incarnation == endpoint.incarnation)
+        let current = handles.get(&endpoint.node);
+        current.is_some_and(|(incarnation, _)| *incarnation == endpoint.incarnation)
     }
 
     /// Sends a request, and returns `None` if the node stopped meanwhile. A paused node may be
@@ -157,7 +155,6 @@ impl Api {
         self.request_with_timeout(rng, label, request, TIMEOUT_MS).await
     }
 
-    /// Sends a request to a random node, with a custom timeout.
     pub(crate) async fn request_with_timeout(
         &self,
         rng: &mut Rng,
@@ -194,7 +191,6 @@ fn with_slack(timeout_ms: u64) -> Duration {
     timeout + timeout / SLACK_PART + SLACK
 }
 
-/// The record's value, parsed as a number.
 fn number_in(record: &KvRecord) -> Option<u64> {
     std::str::from_utf8(&record.value.0).ok()?.parse().ok()
 }

@@ -18,7 +18,6 @@ use crate::cluster::fake_agents::{LARGE, result_of};
 use crate::cluster::node::CAPABILITY;
 use crate::invariant::Invariant;
 
-/// How many times an owner submits a task before it gives up.
 const TRIES: usize = 12;
 /// The largest blob. Some blobs span two or more chunks.
 const BLOB_BYTES_MAX: u64 = 150_000;
@@ -120,7 +119,6 @@ async fn follow_up(api: Api, mut rng: Rng, task: TaskId) {
     }
 }
 
-/// Reads a task several times, on random nodes.
 async fn read_for_a_while(api: &Api, rng: &mut Rng, task: TaskId) {
     for _ in 0..6 {
         SimRuntime::sleep(Duration::from_millis(rng.below(300))).await;

@@ -18,14 +18,12 @@ use crate::runtime::SimRuntime;
 
 /// The delay before resuming. A stopping node ends watches at once but stays reachable for a while.
 const RESUME_DELAY: Duration = Duration::from_millis(10);
-/// The longest time that a watcher stays away.
 const AWAY_MS: u64 = 15_000;
 /// How often a watcher checks that its node is still up.
 const POLL_INTERVAL: Duration = Duration::from_millis(700);
 /// Every watcher catches up within this time after the last change.
 pub(crate) const CAUGHT_UP: Duration = Duration::from_secs(3);
 
-/// Runs one watcher until the run ends.
 pub(super) async fn watch(api: Api, mut rng: Rng, number: u64) {
     let lock = LOCKS[usize::try_from(number % 2).unwrap_or(0)];
     let (subject, name) = if number < 2 {

@@ -21,7 +21,6 @@ pub(crate) const EXTERNAL: &str = "outside";
 
 const SLOTS: u32 = 4;
 const WAIT_MS: u64 = 1_000;
-/// How many times a worker sends a completion before it gives up.
 const TRIES: usize = 5;
 /// An offset that puts a token far above every issued one.
 const FORGED_OFFSET: u64 = 1 << 40;

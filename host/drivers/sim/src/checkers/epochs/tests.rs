@@ -33,9 +33,9 @@ fn task(state: TaskState) -> EventKind {
     }
 }
 
-fn adopt(from: u64, state: u64, standing: AdoptedStatus) -> Command {
+fn adopt(from: u64, state: u64, status: AdoptedStatus) -> Command {
     let (incarnation, reason) = (Incarnation(state), String::new());
-    let agents = vec![AgentAdoption { agent: AGENT, incarnation, status: standing, reason }];
+    let agents = vec![AgentAdoption { agent: AGENT, incarnation, status, reason }];
     ShardCommand::AdoptAgents { from: Index(from), agents }.into()
 }
 
@@ -65,9 +65,9 @@ fn two_incarnations() -> Epochs {
 
 #[test]
 fn detects_adoption_without_decision() {
-    let seen = |from, state, standing| {
+    let seen = |from, state, status| {
         let verdict =
-            two_incarnations().observe(SHARD, Index(1), Some(&adopt(from, state, standing)), &[]);
+            two_incarnations().observe(SHARD, Index(1), Some(&adopt(from, state, status)), &[]);
         verdict.err().map(|error| error.invariant)
     };
     assert_eq!(seen(5, 1, AdoptedStatus::Live), None);
@@ -82,20 +82,13 @@ fn detects_adoption_without_decision() {
 #[test]
 fn ignores_stale_adoption_and_detects_its_effects() {
     let mut checker = two_incarnations();
-    assert_eq!(
-        checker.observe(SHARD, Index(1), Some(&adopt(9, 2, AdoptedStatus::Live)), &[]),
-        Ok(())
-    );
-    assert_eq!(
-        checker.observe(SHARD, Index(2), Some(&adopt(5, 1, AdoptedStatus::Live)), &[]),
-        Ok(())
-    );
+    let (newer, older) = (adopt(9, 2, AdoptedStatus::Live), adopt(5, 1, AdoptedStatus::Live));
+    assert_eq!(checker.observe(SHARD, Index(1), Some(&newer), &[]), Ok(()));
+    assert_eq!(checker.observe(SHARD, Index(2), Some(&older), &[]), Ok(()));
     let leased = [task(TaskState::Leased)];
     assert_eq!(checker.observe(SHARD, Index(3), Some(&assign(2)), &leased), Ok(()));
-    assert_violates(
-        checker.observe(SHARD, Index(4), Some(&assign(1)), &leased),
-        Invariant::Adoption,
-    );
+    let verdict = checker.observe(SHARD, Index(4), Some(&assign(1)), &leased);
+    assert_violates(verdict, Invariant::Adoption);
     let state = Ledger::new(&quorate_types::Faults::none());
     assert_violates(checker.compare(SHARD, &state), Invariant::Adoption); // The state has no adoptions.
 }

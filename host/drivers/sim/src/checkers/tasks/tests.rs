@@ -68,11 +68,8 @@ fn detects_invalid_transitions() {
         assert_eq!(after(&history).1, Some(Invariant::Conservation), "{again}");
     }
     assert_eq!(after(&[(Completed, 1)]).1, Some(Invariant::Conservation), "never submitted");
-    assert_eq!(
-        after(&[(Queued, 0), (Completed, 1)]).1,
-        Some(Invariant::Conservation),
-        "never leased"
-    );
+    let unleased = [(Queued, 0), (Completed, 1)];
+    assert_eq!(after(&unleased).1, Some(Invariant::Conservation), "never leased");
 }
 
 #[test]
@@ -116,10 +113,8 @@ fn final_check_detects_lost_unfinished_or_wrong_task() {
     assert_eq!(done, Ok(()));
     assert!(checker.is_settled());
     let end = |state, result: &Payload, counted| {
-        checker
-            .end(|_| Some(view(state, Some(result.clone()))), counted)
-            .err()
-            .map(|error| error.invariant)
+        let verdict = checker.end(|_| Some(view(state, Some(result.clone()))), counted);
+        verdict.err().map(|error| error.invariant)
     };
     assert_eq!(end(Completed, &expected, 1), None);
     assert_eq!(end(Completed, &Payload::default(), 1), Some(Invariant::Conservation));

@@ -13,7 +13,6 @@ pub(crate) use watch::SimWatch;
 
 use std::task::Waker;
 
-/// A queue of wakers, each with a waiter id.
 #[derive(Debug, Default)]
 struct Waiters {
     last: u64,

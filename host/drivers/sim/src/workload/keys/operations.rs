@@ -14,9 +14,9 @@ pub(super) fn prefix(segment: &str) -> String {
     format!("{segment}/")
 }
 
-pub(super) fn to_request(segment: &str, act: &Action) -> kv::KvOperation {
+pub(super) fn to_request(segment: &str, action: &Action) -> kv::KvOperation {
     let ops = |ops: &[KeyOp]| ops.iter().map(|op| to_op(segment, *op)).collect();
-    match act {
+    match action {
         Action::One(op) => kv::KvOperation::Op(to_op(segment, *op)),
         Action::Txn { compare, then, otherwise } => {
             let compare = compare.iter().map(|(key, condition)| Compare {
