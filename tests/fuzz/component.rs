@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_wasm::{AgentHost, AgentLimits, Grants, Outline, PolicyHost, PolicyLimits};
+use quorate_wasm::{AgentHost, AgentLimits, Grants, ComponentInfo, PolicyHost, PolicyLimits};
 
 struct Hosts {
     policies: PolicyHost,
@@ -24,7 +24,7 @@ static HOSTS: LazyLock<Hosts> = LazyLock::new(|| {
 
 fuzz_target!(|component: &[u8]| {
     let signed = quorate_signing::verify_plugin(component);
-    let outline = Outline::read(component);
+    let outline = ComponentInfo::read(component);
     let policy = HOSTS.policies.admit(component);
     let agent = HOSTS.agents.admit(component, Grants::ALL);
     // No host accepts an unparsable component, and a modified one fails signature verification.

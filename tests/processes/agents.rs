@@ -154,7 +154,7 @@ async fn crashing_agent_is_restarted_and_reported() {
 }
 
 /// The errors that hostile agents cause.
-const LATE: &str = "deadline: 1 attempts at an agent";
+const LATE: &str = "timed out: no reply after 1 attempt";
 const TRAPPED: &str = "trapped and was stopped";
 
 /// Each hostile agent's name, code, imports and expected error.

@@ -21,13 +21,13 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::TcpListener;
 use tokio::process::Command;
 
-use toy::Toy;
+use toy::FakeNode;
 
 const TOKEN: &str = "open sesame";
 
 /// A cluster, and an environment for running commands against it.
 struct Shell {
-    toy: Toy,
+    toy: FakeNode,
     url: String,
     folder: tempfile::TempDir,
 }
@@ -60,7 +60,7 @@ impl Finished {
 
 impl Shell {
     async fn open() -> Self {
-        let toy = Toy::default();
+        let toy = FakeNode::default();
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
         let component = ("load-aware".to_owned(), Bytes::from("a component"));

@@ -75,13 +75,13 @@ pub fn find(name: &str) -> Option<&'static Builtin> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Outline;
+    use crate::ComponentInfo;
 
     #[test]
     fn builtins_are_small_and_have_minimal_imports() {
         for builtin in all() {
             assert!(builtin.bytes.len() < 64 * 1024, "{}: {}", builtin.name, builtin.bytes.len());
-            let imports = Outline::read(builtin.bytes).unwrap().imports;
+            let imports = ComponentInfo::read(builtin.bytes).unwrap().imports;
             let granted: &[&str] = match (builtin.world, builtin.name) {
                 (World::Balancer | World::Failure, _) | (World::Agent, "dev-echo") => {
                     &["quorate:common/types@0.1.0"]

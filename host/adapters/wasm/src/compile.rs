@@ -146,7 +146,7 @@ impl Compiler {
         }
     }
 
-    /// Loads the component from memory or disk, or compiles it. `cost` is `Outline::compile_cost`.
+    /// Loads the component from memory or disk, or compiles it. `cost` is `ComponentInfo::compile_cost`.
     pub(crate) fn compile(
         &self,
         (digest, wasm): (Digest, &[u8]),

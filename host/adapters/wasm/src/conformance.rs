@@ -17,7 +17,7 @@ use quorate_types::text::error_chain;
 use crate::builtin::World;
 use crate::contract::same_contract;
 use crate::error::AdmitError;
-use crate::inspect::Outline;
+use crate::inspect::ComponentInfo;
 use crate::limits::{Class, ShapeLimits};
 
 pub(crate) use agent::InMemoryEnv;
@@ -48,7 +48,7 @@ impl Check {
 
 /// Infers a component's world from its exports, defaulting to the balancer world.
 pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
-    let outline = Outline::read(component)?;
+    let outline = ComponentInfo::read(component)?;
     let exports = |name| outline.exports.iter().any(|export| same_contract(export, name));
     Ok(match () {
         () if exports(crate::agent::EXPORT) => World::Agent,
@@ -65,7 +65,7 @@ fn check_size(
     limits: &ShapeLimits,
     needs: Result<(), AdmitError>,
 ) -> Result<String, String> {
-    let outline = Outline::read(component).map_err(|error| error.to_string())?;
+    let outline = ComponentInfo::read(component).map_err(|error| error.to_string())?;
     let number = |size: usize| u64::try_from(size).unwrap_or(u64::MAX);
     let (bytes, largest) = (component.len(), outline.largest_body());
     let figures = [

@@ -12,7 +12,7 @@ const PAGE_BYTES: u64 = 64 << 10;
 
 /// The imports, exports and sizes of a component.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outline {
+pub struct ComponentInfo {
     /// Top-level import names, in order.
     pub imports: Vec<String>,
     /// Top-level export names, in order.
@@ -25,7 +25,7 @@ pub struct Outline {
     pub tables: Vec<u64>,
 }
 
-impl Outline {
+impl ComponentInfo {
     /// Parses a component.
     pub fn read(bytes: &[u8]) -> Result<Self, AdmitError> {
         if !bytes.starts_with(b"\0asm") {

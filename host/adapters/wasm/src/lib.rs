@@ -45,7 +45,7 @@ pub use compile::cache::CompileCache;
 pub use compile::subprocess::{CompilerCommand, run_compile_subprocess};
 pub use componentize::{ModuleError, componentize};
 pub use error::{AdmitError, CacheError, HostError, OpenError};
-pub use inspect::Outline;
+pub use inspect::ComponentInfo;
 pub use limit_classes::{AgentHosts, PolicyHosts};
 pub use limits::{AgentLimits, Class, PolicyLimits, ShapeLimits, Slice};
 pub use policy::balancer::{ComponentBalancer, Failure};

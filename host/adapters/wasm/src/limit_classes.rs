@@ -7,7 +7,7 @@ use crate::compile::CompileCounts;
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
 use crate::error::{AdmitError, HostError};
-use crate::inspect::Outline;
+use crate::inspect::ComponentInfo;
 use crate::limits::{AgentLimits, Class, PolicyLimits, ShapeLimits};
 use crate::memory::budget::MemoryBudget;
 use crate::policy::host::{PolicyComponent, PolicyHost};
@@ -36,10 +36,10 @@ pub(crate) fn classify(
     component: &[u8],
     [hot, interpreted]: &[ShapeLimits; 2],
 ) -> Result<(Class, Option<AdmitError>), AdmitError> {
-    match Outline::read_within(component, hot) {
+    match ComponentInfo::read_within(component, hot) {
         Ok(_outline) => Ok((Class::Hot, None)),
         Err(why) if why.exceeds_limits() => {
-            Outline::read_within(component, interpreted)?;
+            ComponentInfo::read_within(component, interpreted)?;
             Ok((Class::Interpreted, Some(why)))
         }
         Err(why) => Err(why),

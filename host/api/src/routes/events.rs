@@ -9,7 +9,7 @@ use axum::response::sse::Event as SseEvent;
 use quorate_types::id::ParseIdError;
 use quorate_types::{Event, EventKind, EventRevision};
 
-use crate::server::sse::{Feed, last_event_id, problem_event, sse};
+use crate::server::sse::{SseSource, last_event_id, problem_event, sse};
 use crate::server::{ApiError, ApiResult, Params, Shared};
 
 fn revision(text: &str) -> Result<EventRevision, ApiError> {
@@ -29,13 +29,13 @@ pub(crate) async fn events(
         Some(text) => Some(revision(&text)?),
         None => None,
     };
-    let feed = Feed::open(&api, after.is_some(), |node| node.events(after)).await?;
+    let feed = SseSource::open(&api, after.is_some(), |node| node.events(after)).await?;
     Ok(sse(futures::stream::unfold(Some(feed), step)))
 }
 
-type Step = Option<(Result<SseEvent, axum::Error>, Option<Feed<Event>>)>;
+type Step = Option<(Result<SseEvent, axum::Error>, Option<SseSource<Event>>)>;
 
-async fn step(feed: Option<Feed<Event>>) -> Step {
+async fn step(feed: Option<SseSource<Event>>) -> Step {
     let mut feed = feed?;
     match feed.next().await? {
         Ok(Event { revision, kind }) => {

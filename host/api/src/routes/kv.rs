@@ -117,10 +117,7 @@ fn condition(params: &Params) -> Result<Option<Expect>, ApiError> {
     if second.is_some() {
         return Err(ApiError::invalid(
             "more than one condition",
-            format!(
-                "pass one of {}, or use POST /v1/kv:txn",
-                CONDITIONS.join(", ")
-            ),
+            format!("pass one of {}, or use POST /v1/kv:txn", CONDITIONS.join(", ")),
         ));
     }
     Ok(first)

@@ -8,7 +8,7 @@ use axum::http::HeaderMap;
 use axum::response::sse::Event as SseEvent;
 use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, Revision};
 
-use crate::server::sse::{Feed, last_event_id, problem_event, sse};
+use crate::server::sse::{SseSource, last_event_id, problem_event, sse};
 use crate::server::{Api, ApiError, ApiResult, Params, params::parsed};
 
 pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revision>, ApiError> {
@@ -19,13 +19,13 @@ pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revis
 }
 
 pub(crate) async fn stream(api: &Api, watch: KvWatch) -> ApiResult {
-    let feed = Feed::open(api, true, |node| node.kv_watch(watch)).await?;
+    let feed = SseSource::open(api, true, |node| node.kv_watch(watch)).await?;
     let reader = WatchReader { feed, ready: VecDeque::new() };
     Ok(sse(futures::stream::unfold(Some(reader), step)))
 }
 
 struct WatchReader {
-    feed: Feed<Changes>,
+    feed: SseSource<Changes>,
     ready: VecDeque<Change>,
 }
 

@@ -41,7 +41,7 @@ pub(crate) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
 type Item<T> = Result<T, RequestError>;
 
 /// A source that holds one of the server's stream permits.
-pub(crate) struct Feed<T> {
+pub(crate) struct SseSource<T> {
     source: Box<dyn Source<Item<T>>>,
     /// The item read while waiting for an early error; `Some(None)` is the end of the source.
     first: Option<Option<Item<T>>>,
@@ -49,7 +49,7 @@ pub(crate) struct Feed<T> {
     _permit: OwnedSemaphorePermit,
 }
 
-impl<T> Feed<T> {
+impl<T> SseSource<T> {
     /// Takes a permit and opens the source. If `may_fail`, waits briefly for an early error. Fails
     /// on such an error, or if too many streams are open.
     pub(crate) async fn open(

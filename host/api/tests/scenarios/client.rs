@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::server::{Server, TOKEN};
-use crate::toy::{Toy, task};
+use crate::toy::{FakeNode, task};
 
 fn client(urls: &[&str]) -> Client {
     let urls = urls.iter().map(ToString::to_string);
@@ -162,7 +162,7 @@ async fn batch_reports_each_outcome() {
 
 #[tokio::test]
 async fn events_resume_on_another_node_without_gap() {
-    let toy = Toy::default();
+    let toy = FakeNode::default();
     let options = || quorate_api::ApiOptions::new(TOKEN);
     let first = Server::with(toy.clone(), options()).await;
     let second = Server::with(toy.clone(), options()).await;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::server::{Server, TOKEN, problem};
-use crate::toy::Toy;
+use crate::toy::FakeNode;
 
 #[tokio::test]
 async fn token_is_required_except_for_health_checks() {
@@ -117,7 +117,7 @@ async fn oversized_content_length_is_rejected_unread() {
 #[tokio::test]
 async fn oversized_chunked_body_is_rejected() {
     let options = ApiOptions { json_bytes_max: 1000, ..ApiOptions::new(TOKEN) };
-    let server = Server::with(Toy::default(), options).await;
+    let server = Server::with(FakeNode::default(), options).await;
     let chunks = (0..20).map(|_| Ok::<_, std::io::Error>(vec![b' '; 100]));
     let body = Body::wrap_stream(futures::stream::iter(chunks));
     let answer = server.auth(Method::POST, "/v1/tasks").body(body).send().await.expect("answered");
@@ -145,7 +145,7 @@ async fn readiness_and_metrics_are_reported() {
 #[tokio::test]
 async fn connections_over_limit_wait() {
     let options = ApiOptions { connections_max: 1, ..ApiOptions::new(TOKEN) };
-    let server = Server::with(Toy::default(), options).await;
+    let server = Server::with(FakeNode::default(), options).await;
     let address = server.url.strip_prefix("http://").expect("plain HTTP").to_owned();
     let first = TcpStream::connect(&address).await.expect("connected");
     let mut second = TcpStream::connect(&address).await.expect("queued by the kernel");

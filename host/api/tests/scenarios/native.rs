@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::server::{Server, TOKEN};
-use crate::toy::{Toy, task};
+use crate::toy::{FakeNode, task};
 
 pub(crate) const NAMESPACE: &str = "default";
 pub(crate) const TTL: Duration = Duration::from_secs(600);
@@ -112,7 +112,7 @@ async fn slow_request_does_not_block_others() {
 
 #[tokio::test]
 async fn session_fails_over_without_duplicates() {
-    let toy = Toy::default();
+    let toy = FakeNode::default();
     let first = Server::with(toy.clone(), ApiOptions::new(TOKEN)).await;
     let second = Server::with(toy.clone(), ApiOptions::new(TOKEN)).await;
     let link = client(&[&first.url, &second.url]).connect_stream().await.expect("connected");
@@ -148,7 +148,7 @@ async fn bound_lease_ends_with_stream_and_frees_lock() {
         let held = two.lock(NAMESPACE, "app/lock", TTL).await.expect("handed over");
         (held.token(), two)
     });
-    let waits = |inside: &crate::toy::Inside| {
+    let waits = |inside: &crate::toy::FakeState| {
         inside.asked.iter().filter(|(one, _)| format!("{one:?}").contains("Acquire")).count() == 2
     };
     server.toy.until(waits).await;
@@ -198,7 +198,7 @@ async fn stream_requires_token() {
     let refused = Client::new(options).expect("an address").connect_stream().await;
     assert_eq!(refused.expect_err("no").kind(), Some(ProblemKind::Unauthorized));
     // During a token rotation, another node may still accept the old token.
-    let changed = Server::with(Toy::default(), ApiOptions::new("changed")).await;
+    let changed = Server::with(FakeNode::default(), ApiOptions::new("changed")).await;
     client(&[&changed.url, &server.url]).connect_stream().await.expect("by the second node");
     let plain = server.auth(reqwest::Method::GET, "/v1/stream").send().await.expect("response");
     crate::server::problem(plain, ProblemKind::Invalid).await;
@@ -264,7 +264,7 @@ async fn malformed_frame_closes_stream() {
 #[tokio::test]
 async fn full_and_closed_servers_report_errors() {
     let options = ApiOptions { sessions_max: 1, ..ApiOptions::new(TOKEN) };
-    let server = Server::with(Toy::default(), options).await;
+    let server = Server::with(FakeNode::default(), options).await;
     let first = link(&server).await;
     let short = ClientOptions {
         timeout: Duration::from_millis(50),

@@ -10,12 +10,12 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::server::{Server, TOKEN, json as body_of, problem};
-use crate::toy::Toy;
+use crate::toy::FakeNode;
 
 async fn server() -> Server {
     let component = |name: &str| (name.to_owned(), Bytes::from(format!("component {name}")));
     let builtins = BTreeMap::from(["round-robin", "load-aware"].map(component));
-    Server::with(Toy::default(), ApiOptions { builtins, ..ApiOptions::new(TOKEN) }).await
+    Server::with(FakeNode::default(), ApiOptions { builtins, ..ApiOptions::new(TOKEN) }).await
 }
 
 #[tokio::test]

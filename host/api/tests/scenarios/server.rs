@@ -11,12 +11,12 @@ use tokio::net::TcpListener;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::toy::Toy;
+use crate::toy::FakeNode;
 
 pub(crate) const TOKEN: &str = "open sesame";
 
 pub(crate) struct Server {
-    pub(crate) toy: Toy,
+    pub(crate) toy: FakeNode,
     pub(crate) url: String,
     stop: Option<oneshot::Sender<()>>,
     serving: JoinHandle<Result<(), ServeError>>,
@@ -25,10 +25,10 @@ pub(crate) struct Server {
 
 impl Server {
     pub(crate) async fn open() -> Self {
-        Self::with(Toy::default(), ApiOptions::new(TOKEN)).await
+        Self::with(FakeNode::default(), ApiOptions::new(TOKEN)).await
     }
 
-    pub(crate) async fn with(toy: Toy, options: ApiOptions) -> Self {
+    pub(crate) async fn with(toy: FakeNode, options: ApiOptions) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("bound"));
         let (stop, stopped) = oneshot::channel::<()>();

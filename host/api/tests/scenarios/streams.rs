@@ -6,7 +6,7 @@ use reqwest::Method;
 use serde_json::json;
 
 use crate::server::{Server, SseReader, TOKEN, json as body_of, problem};
-use crate::toy::Toy;
+use crate::toy::FakeNode;
 
 async fn events(server: &Server, query: &str, last: Option<&str>) -> reqwest::Response {
     let request = server.auth(Method::GET, &format!("/v1/events{query}"));
@@ -61,7 +61,7 @@ async fn compacted_revision_returns_gone() {
 #[tokio::test]
 async fn stream_limit_is_enforced_and_released() {
     let options = ApiOptions { streams_max: 1, ..ApiOptions::new(TOKEN) };
-    let server = Server::with(Toy::default(), options).await;
+    let server = Server::with(FakeNode::default(), options).await;
     let first = events(&server, "", None).await;
     let rejected = events(&server, "", None).await;
     assert_eq!(rejected.status(), 503);

@@ -28,7 +28,7 @@ pub struct StatsByVersion {
     table: BTreeMap<PolicyEpoch, VersionStats>,
     /// For each key, the number of errors so far, or `None` once a call has succeeded.
     failed: BTreeMap<u64, Option<u8>>,
-    tolls: BTreeMap<PolicyEpoch, VersionTotals>,
+    totals: BTreeMap<PolicyEpoch, VersionTotals>,
 }
 
 /// A version's totals since the node started.
@@ -48,12 +48,12 @@ impl StatsByVersion {
 
     /// The totals of the newest versions since the node started.
     pub const fn totals(&self) -> &BTreeMap<PolicyEpoch, VersionTotals> {
-        &self.tolls
+        &self.totals
     }
 
     /// Records a choice for each version that was consulted.
     pub fn record_choice(&mut self, choice: &Choice) {
-        self.tolls.entry(choice.epoch).or_default().decisions += 1;
+        self.totals.entry(choice.epoch).or_default().decisions += 1;
         let differed = u64::from(choice.shadow.is_some_and(|shadow| !shadow.same));
         let secondary = choice.shadow.map(|shadow| (shadow.epoch, shadow.fallback, shadow.failed));
         let by = (choice.epoch, choice.fallback, choice.failed);
@@ -68,7 +68,7 @@ impl StatsByVersion {
     /// Records the end of a call with this key that version `epoch` routed.
     pub(crate) fn ended(&mut self, epoch: PolicyEpoch, key: u64, took_us: u64, outcome: Outcome) {
         let failed = u64::from(outcome != Outcome::Ok);
-        if let Some(totals) = self.tolls.get_mut(&epoch) {
+        if let Some(totals) = self.totals.get_mut(&epoch) {
             totals.errors += failed;
         }
         let Some(stats) = self.table.get_mut(&epoch) else { return };
@@ -93,8 +93,8 @@ impl StatsByVersion {
     /// Drops the statistics of unused versions. Resets all of them when a comparison with a new
     /// version starts, because both samples must cover the same period.
     pub(crate) fn retain(&mut self, versions: &Versions) {
-        let mut spare = self.tolls.len().saturating_sub(TOTALS_MAX);
-        self.tolls.retain(|epoch, _totals| {
+        let mut spare = self.totals.len().saturating_sub(TOTALS_MAX);
+        self.totals.retain(|epoch, _totals| {
             let goes = spare > 0 && versions.all().all(|policy| policy.epoch != *epoch);
             spare -= usize::from(goes);
             !goes

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use quorate_types::{Incarnation, NodeId};
 
-use crate::table::INCARNATION_AHEAD_MAX;
+/// Maximum incarnation jump in a relayed delta, enough for microseconds since 1970. The owner
+/// itself may send any value below `INCARNATION_MAX`.
+pub(crate) const INCARNATION_AHEAD_MAX: u64 = 1 << 52;
 
 /// Maximum cluster size. A digest lists all members in one frame; the full mesh is designed for 64.
 pub const MEMBERS_MAX: usize = 1024;

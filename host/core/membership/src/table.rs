@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use minicbor::{Decode, Encode};
 use quorate_types::{Incarnation, NodeId};
 
+use crate::config::INCARNATION_AHEAD_MAX;
 use crate::record::{
     INCARNATION_MAX, KEYS_MAX, Key, OWNER_BYTES_MAX, PublishError, VALUE_BYTES_MAX, Version,
 };
@@ -17,10 +18,6 @@ use crate::record::{
 /// Maximum accepted counter jump. An honest owner would need 49 days of partition at 1,000 writes
 /// per second; a forged jump to the end of the range is rejected.
 pub(crate) const COUNTER_AHEAD_MAX: u64 = 1 << 32;
-
-/// Maximum incarnation jump in a relayed delta, enough for microseconds since 1970. The owner
-/// itself may send any value below `INCARNATION_MAX`.
-pub(crate) const INCARNATION_AHEAD_MAX: u64 = 1 << 52;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub(crate) struct Record<'b> {

@@ -34,7 +34,7 @@ pub use node::{Node, builtin_balancers};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompilerCommand, Grant, Outline, PolicyHost, PolicyLimits, builtin::World, componentize,
-    conformance, run_compile_subprocess,
+    Class, CompilerCommand, ComponentInfo, Grant, PolicyHost, PolicyLimits, builtin::World,
+    componentize, conformance, run_compile_subprocess,
 };
 pub use secrets::{new_key, peer_id_of, read_token};

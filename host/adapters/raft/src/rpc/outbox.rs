@@ -230,9 +230,9 @@ mod tests {
     use crate::rpc::message::Appended;
 
     #[derive(Clone)]
-    struct NullWire;
+    struct NullNetwork;
 
-    impl Network for NullWire {
+    impl Network for NullNetwork {
         fn send(&self, _to: NodeId, _lane: Lane, _frame: Bytes) -> Result<(), SendError> {
             Ok(())
         }
@@ -249,7 +249,7 @@ mod tests {
 
     #[test]
     fn dropped_request_is_removed() {
-        let outbox = Outbox::<SimRuntime>::new(GroupId(7), NullWire, 1);
+        let outbox = Outbox::<SimRuntime>::new(GroupId(7), NullNetwork, 1);
         assert_eq!(outbox.group(), GroupId(7));
         let message = Message::Appended(Appended::Whole);
         let pending = outbox.request(NodeId(2), Lane::Vote, &message).expect("sent");
@@ -261,7 +261,7 @@ mod tests {
 
     #[test]
     fn reply_racing_disconnect_does_not_revive_peer() {
-        let outbox = Outbox::<TokioRuntime>::new(GroupId(7), NullWire, 1);
+        let outbox = Outbox::<TokioRuntime>::new(GroupId(7), NullNetwork, 1);
         let message = || Message::Appended(Appended::Whole);
         for peer in (0..50).map(NodeId) {
             let request = |_| outbox.request(peer, Lane::Vote, &message()).expect("sent");

@@ -79,11 +79,11 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     }
 
     /// An endpoint for a new incarnation of `node`. Frames of earlier incarnations are lost.
-    pub(super) fn wire(&self, node: NodeId) -> MeshWire<RT> {
+    pub(super) fn wire(&self, node: NodeId) -> MeshNetwork<RT> {
         let mut state = locked(&self.0);
         let port = state.ports.entry(node).or_insert(Port { incarnation: 0, raft: None });
         port.incarnation += 1;
-        MeshWire { mesh: self.clone(), node, incarnation: port.incarnation }
+        MeshNetwork { mesh: self.clone(), node, incarnation: port.incarnation }
     }
 
     pub(super) fn attach(&self, node: NodeId, raft: Raft<RT, SlowDisk<RT>>) {
@@ -118,7 +118,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
 
     fn post(
         &self,
-        from: &MeshWire<RT>,
+        from: &MeshNetwork<RT>,
         to: NodeId,
         lane: Lane,
         frame: Bytes,
@@ -189,19 +189,19 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     }
 }
 
-pub(super) struct MeshWire<RT: AsyncRuntime> {
+pub(super) struct MeshNetwork<RT: AsyncRuntime> {
     mesh: Mesh<RT>,
     node: NodeId,
     incarnation: u64,
 }
 
-impl<RT: AsyncRuntime> Clone for MeshWire<RT> {
+impl<RT: AsyncRuntime> Clone for MeshNetwork<RT> {
     fn clone(&self) -> Self {
         Self { mesh: self.mesh.clone(), node: self.node, incarnation: self.incarnation }
     }
 }
 
-impl<RT: AsyncRuntime> Network for MeshWire<RT> {
+impl<RT: AsyncRuntime> Network for MeshNetwork<RT> {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         self.mesh.post(self, to, lane, frame)
     }

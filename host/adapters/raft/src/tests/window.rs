@@ -26,12 +26,12 @@ type Request = AppendEntriesRequest<Tc<SimRuntime>>;
 
 /// Records every frame, except for those with a scripted send error.
 #[derive(Clone, Default)]
-struct RecordingWire {
+struct RecordingNetwork {
     frames: Arc<Mutex<Vec<Bytes>>>,
     send_errors: Arc<Mutex<VecDeque<Option<SendError>>>>,
 }
 
-impl Network for RecordingWire {
+impl Network for RecordingNetwork {
     fn send(&self, _to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         if let Some(error) = locked(&self.send_errors).pop_front().flatten() {
             return Err(error);
@@ -43,13 +43,13 @@ impl Network for RecordingWire {
 
 /// Both ends of the lane to a follower.
 struct Fixture {
-    port: RecordingWire,
+    port: RecordingNetwork,
     outbox: Arc<Outbox<SimRuntime>>,
 }
 
 impl Fixture {
     fn refusing(send_errors: impl IntoIterator<Item = Option<SendError>>) -> Self {
-        let port = RecordingWire::default();
+        let port = RecordingNetwork::default();
         locked(&port.send_errors).extend(send_errors);
         let outbox = Outbox::new(GroupId(0), port.clone(), 1);
         Self { port, outbox }

@@ -22,7 +22,7 @@ use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
 use crate::engine::{self, Metering};
 use crate::error::{AdmitError, HostError};
-use crate::inspect::Outline;
+use crate::inspect::ComponentInfo;
 use crate::limits::{AgentLimits, SLEEP_MS_MAX, ShapeLimits, Slice};
 use crate::memory::budget::{MemoryBudget, Reservation};
 use crate::memory::limiter::MemoryLimiter;
@@ -137,7 +137,7 @@ impl AgentHost {
     /// compile timeout while another thread compiles.
     pub fn admit(&self, bytes: &[u8], grants: Grants) -> Result<Arc<AgentComponent>, AdmitError> {
         let shape = &self.shared.limits.shape;
-        let outline = Outline::read_within(bytes, shape)?;
+        let outline = ComponentInfo::read_within(bytes, shape)?;
         outline.check_world(WORLD, &[EXPORT], |import| grants.check(import))?;
         let digest = Digest::of(bytes);
         let component = self.compiler.compile((digest, bytes), outline.compile_cost())?;

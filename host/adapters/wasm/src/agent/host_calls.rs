@@ -22,7 +22,7 @@ const KEY_BYTES_MAX: usize = 512;
 const KEYS_MAX: u32 = 1_000;
 const NOTE_BYTES_MAX: usize = 256;
 const CALL_MS_MAX: u32 = 300_000;
-const WEB_MS_MAX: u32 = 60_000;
+const EGRESS_MS_MAX: u32 = 60_000;
 
 type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
@@ -200,7 +200,7 @@ impl http::Host for AgentState {
             return Ok(Err(fault));
         }
         let http::Request { method, url, headers, body, within_ms } = request;
-        let timeout_ms = u64::from(within_ms.clamp(1, WEB_MS_MAX));
+        let timeout_ms = u64::from(within_ms.clamp(1, EGRESS_MS_MAX));
         let request = EgressRequest { method, url, headers, body: body.into(), timeout_ms };
         let response = self.env.send_http(request);
         Ok(self.held(response).await.map(|response| http::Response {

@@ -14,7 +14,7 @@ use crate::agent::{
     AgentDescriptor, AgentEnv, AgentFault, AgentHost, Grants, Level, Work, WorkKind,
 };
 use crate::error::HostError;
-use crate::inspect::Outline;
+use crate::inspect::ComponentInfo;
 use crate::limit_classes::{agent_shapes, classify};
 use crate::limits::{AgentLimits, Class};
 
@@ -71,7 +71,7 @@ pub fn agent_name(component: &[u8]) -> Result<String, String> {
 }
 
 fn describes(descriptor: &AgentDescriptor, component: &[u8]) -> String {
-    let imports = Outline::read(component).map_or(Vec::new(), |outline| outline.imports);
+    let imports = ComponentInfo::read(component).map_or(Vec::new(), |outline| outline.imports);
     let granted: Vec<&str> = imports.iter().filter_map(|import| grant_of(import)).collect();
     let granted = if granted.is_empty() { "nothing".to_owned() } else { granted.join(", ") };
     let capabilities = descriptor.capabilities.names().join(", ");

@@ -15,7 +15,7 @@ use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
 use crate::engine::{self, Metering};
 use crate::error::{AdmitError, HostError, OpenError};
-use crate::inspect::Outline;
+use crate::inspect::ComponentInfo;
 use crate::limits::{PolicyLimits, ShapeLimits};
 use crate::memory::limiter::MemoryLimiter;
 use crate::policy::abi::{ABI_VERSIONS, GuestResult, PolicyAbi, PolicyFactory, RawDescriptor};
@@ -112,7 +112,7 @@ impl PolicyHost {
         known: &[&'static str],
     ) -> Result<(Digest, usize, InstancePre<MemoryLimiter>), AdmitError> {
         let shape = &self.shared.limits.shape;
-        let outline = Outline::read_within(bytes, shape)?;
+        let outline = ComponentInfo::read_within(bytes, shape)?;
         let version = outline.check_world(world, known, |import| {
             if same_contract(import, TYPES) {
                 return Ok(());

@@ -6,8 +6,8 @@ use quorate_policy::{Balancer, Observation, Outcome, Slot};
 use quorate_wasm::builtin::{World, all, find};
 use quorate_wasm::limits::FUNCTION_BYTES_MAX;
 use quorate_wasm::{
-    AgentHost, AgentLimits, CompileCache, ComponentBalancer, Grants, GuardedBalancer, Outline,
-    PolicyHost, PolicyLimits,
+    AgentHost, AgentLimits, CompileCache, ComponentBalancer, ComponentInfo, Grants,
+    GuardedBalancer, PolicyHost, PolicyLimits,
 };
 
 fn host() -> PolicyHost {
@@ -34,7 +34,7 @@ fn builtins_are_admitted_with_headroom() {
     let agents = AgentHost::new(AgentLimits::hot(), None).unwrap();
     let policies = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
     for one in all() {
-        let outline = Outline::read(one.bytes).unwrap();
+        let outline = ComponentInfo::read(one.bytes).unwrap();
         assert!(outline.compile_cost() * 16 < PolicyLimits::hot().shape.compile_cost_max);
         let largest = outline.largest_body();
         assert!(

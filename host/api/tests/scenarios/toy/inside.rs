@@ -22,7 +22,7 @@ const TERM_MS: u64 = 5_000;
 /// The status that the node reports for the active policy.
 const FETCHING: &str = "its component is being fetched";
 
-pub(crate) struct Inside {
+pub(crate) struct FakeState {
     pub(crate) tasks: BTreeMap<TaskId, TaskView>,
     pub(crate) agents: BTreeMap<AgentId, AgentView>,
     pub(crate) events: Vec<Event>,
@@ -42,7 +42,7 @@ pub(crate) struct Inside {
     tokens: u64,
 }
 
-impl Default for Inside {
+impl Default for FakeState {
     fn default() -> Self {
         Self {
             tasks: BTreeMap::new(),
@@ -64,7 +64,7 @@ impl Default for Inside {
     }
 }
 
-impl Inside {
+impl FakeState {
     pub(crate) fn answer(&mut self, request: Request) -> Result<Reply, RequestError> {
         match request {
             Request::Submit(batch) => {

@@ -18,32 +18,32 @@ use quorate_types::{
 };
 use tokio::sync::watch;
 
-pub(crate) use inside::Inside;
+pub(crate) use inside::FakeState;
 
 #[derive(Clone)]
-pub(crate) struct Toy(Arc<Shared>);
+pub(crate) struct FakeNode(Arc<Shared>);
 
 struct Shared {
-    inside: Mutex<Inside>,
+    inside: Mutex<FakeState>,
     changed: watch::Sender<u64>,
 }
 
-impl Default for Toy {
+impl Default for FakeNode {
     fn default() -> Self {
         Self(Arc::new(Shared {
-            inside: Mutex::new(Inside::default()),
+            inside: Mutex::new(FakeState::default()),
             changed: watch::Sender::new(0),
         }))
     }
 }
 
-impl Toy {
-    pub(crate) fn inside(&self) -> MutexGuard<'_, Inside> {
+impl FakeNode {
+    pub(crate) fn inside(&self) -> MutexGuard<'_, FakeState> {
         self.0.inside.lock().expect("the lock is not poisoned")
     }
 
     /// Changes the state atomically, then wakes waiters.
-    pub(crate) fn act(&self, act: impl FnOnce(&mut Inside)) {
+    pub(crate) fn act(&self, act: impl FnOnce(&mut FakeState)) {
         act(&mut self.inside());
         self.notify();
     }
@@ -56,7 +56,7 @@ impl Toy {
         self.inside().errors.push_back(error);
     }
 
-    pub(crate) async fn until(&self, holds: impl Fn(&Inside) -> bool) {
+    pub(crate) async fn until(&self, holds: impl Fn(&FakeState) -> bool) {
         let mut changed = self.0.changed.subscribe();
         while !holds(&self.inside()) {
             changed.changed().await.expect("the toy outlives the test");
@@ -93,7 +93,7 @@ fn is_slow(act: &KvOperation) -> bool {
     matches!(act, KvOperation::Op(op) if op.path().starts_with("slow/"))
 }
 
-impl NodeService for Toy {
+impl NodeService for FakeNode {
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {
         let mut inside = self.inside();
         let chunks = match inside.errors.pop_front() {
@@ -184,7 +184,7 @@ impl NodeService for Toy {
             |revision: &EventRevision| revision.at(GroupId::SYSTEM).unwrap_or((Index(0), 0));
         let lost = after.as_ref().is_some_and(|after| position(after).0.0 < inside.compacted);
         let after = position(&after.or(now).unwrap_or_default());
-        Box::new(Feed { toy: self.clone(), after, lost })
+        Box::new(SseSource { toy: self.clone(), after, lost })
     }
 
     fn layout(&self) -> ShardLayout {
@@ -205,7 +205,7 @@ impl NodeService for Toy {
 }
 
 struct Script {
-    toy: Toy,
+    toy: FakeNode,
     script: VecDeque<Result<CallEvent, RequestError>>,
     stays: bool,
 }
@@ -236,13 +236,13 @@ impl Drop for Script {
     }
 }
 
-struct Feed {
-    toy: Toy,
+struct SseSource {
+    toy: FakeNode,
     after: (Index, u32),
     lost: bool,
 }
 
-impl Feed {
+impl SseSource {
     async fn read(&mut self) -> Option<Result<Event, RequestError>> {
         if self.lost {
             return Some(Err(RequestError::Compacted(format!("what follows {}", self.after.0))));
@@ -261,14 +261,14 @@ impl Feed {
     }
 }
 
-impl Source<Result<Event, RequestError>> for Feed {
+impl Source<Result<Event, RequestError>> for SseSource {
     fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Event, RequestError>>> {
         Box::pin(self.read())
     }
 }
 
 struct KvFeed {
-    toy: Toy,
+    toy: FakeNode,
     watch: KvWatch,
 }
 

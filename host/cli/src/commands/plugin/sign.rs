@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::conformance::{agent_name, world_of};
-use quorate_node::{Class, Outline};
+use quorate_node::{Class, ComponentInfo};
 use quorate_types::Digest;
 use quorate_types::plugin::Manifest;
 use serde::Serialize;
@@ -46,7 +46,7 @@ pub(super) fn default_plugin_name(component: &[u8], file: &Path) -> Option<Strin
 }
 
 fn required_grants(component: &[u8]) -> BTreeSet<String> {
-    let imports = Outline::read(component).map(|outline| outline.imports).unwrap_or_default();
+    let imports = ComponentInfo::read(component).map(|outline| outline.imports).unwrap_or_default();
     let interfaces = imports.iter().filter_map(|import| import.strip_prefix("quorate:host/"));
     interfaces.filter_map(|import| Some(import.split('@').next()?.to_owned())).collect()
 }
@@ -110,7 +110,7 @@ pub(super) fn inspect(args: &InspectArgs, output: Output) -> anyhow::Result<()> 
     let invalid = |reason: String| fatal(Exit::CheckFailed, format!("{path}: {reason}"), "");
     let manifest =
         quorate_signing::verify_plugin(&component).map_err(|error| invalid(error.to_string()))?;
-    let outline = Outline::read(&component).map_err(|error| invalid(error.to_string()))?;
+    let outline = ComponentInfo::read(&component).map_err(|error| invalid(error.to_string()))?;
     let world = world_name(&component, &args.file)?;
     let class = if world == "agent" { Class::of_agent } else { Class::of_policy };
     let class = match class(&component) {

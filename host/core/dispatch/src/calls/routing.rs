@@ -96,7 +96,7 @@ impl Call {
                 "no reachable hosted agent has {wanted} (external workers take tasks only); check \
                  `quorate agent list`"
             ),
-            attempts => format!("{attempts} attempts at an agent with capabilities {wanted}"),
+            attempts => format!("no reply after {attempts} attempt(s) on agents with {wanted}"),
         }
     }
 }
