@@ -1,7 +1,6 @@
 //! The agents on this node: hosted components, and external workers that poll its API.
 //!
-//! The ledger says which leases they hold. This subsystem starts the work, sends heartbeats and
-//! records the results.
+//! The ledger assigns leases. This subsystem starts the work, sends heartbeats and records results.
 //!
 //! The log also assigns the node an incarnation. When the log ends that incarnation, because peers
 //! declared the node down, everything here is fenced: the node drops its tasks and registers again.
@@ -136,7 +135,6 @@ impl Agents {
         WorkId(self.last_work)
     }
 
-    /// Asks the log for an incarnation.
     pub(crate) fn register_node(&self, cx: &mut Ctx<'_>) {
         let (api, shards) = (cx.config.api.clone(), cx.config.layout.shard_count());
         let operation = Operation::NodeUp { api, shards, boot: self.boot };
@@ -235,7 +233,6 @@ impl Agents {
         }
     }
 
-    /// Runs due retries and timeouts.
     pub(crate) fn tick(&mut self, cx: &mut Ctx<'_>) {
         if self.register_node_at.take_if(|at| *at <= cx.now.mono).is_some() {
             self.register_node(cx);

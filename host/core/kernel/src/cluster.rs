@@ -1,5 +1,4 @@
-//! This node's part in running the cluster: liveness, membership changes, the feature level, status
-//! queries and leader balancing.
+//! Cluster management: liveness, membership, the feature level, status and leader balancing.
 
 mod feature_level;
 mod leader_balance;

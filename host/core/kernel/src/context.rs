@@ -79,7 +79,6 @@ impl NodeState {
         self.ledger_clocks.len()
     }
 
-    /// Whether this node has applied its own removal from the cluster.
     pub(crate) fn is_removed(&self) -> bool {
         self.view.member_list().is_former(self.config.node)
     }
@@ -122,7 +121,6 @@ impl<'a> Ctx<'a> {
         Self { now, state, config: &state.config, view: &state.view, outbox }
     }
 
-    /// Whether the cluster has reached a feature level.
     pub(crate) fn supports(&self, level: u32) -> bool {
         self.view.system().feature_level() >= level
     }
@@ -225,7 +223,6 @@ impl<'a> Ctx<'a> {
     }
 }
 
-/// The error for a feature that the cluster's feature level does not include.
 pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
     RequestError::Conflict(format!(
         "{feature} requires a higher feature level; upgrade all nodes, then run: quorate cluster \
@@ -233,7 +230,6 @@ pub(crate) fn needs_upgrade(feature: &str) -> RequestError {
     ))
 }
 
-/// The error for an external worker whose registration is no longer current.
 pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> RequestError {
     RequestError::Conflict(format!(
         "agent {agent} (incarnation {incarnation}) was retired or replaced by a newer registration \

@@ -17,10 +17,8 @@ pub const FRAME_VERSION: u16 = 1;
 /// Margin between the largest response and the largest frame.
 const FRAME_SPARE_BYTES: usize = 1 << 10;
 
-/// The body of a pending request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Operation {
-    /// A request of the node API.
     #[serde(rename = "Door")]
     Api(Box<Request>),
     /// Register the sender, and assign it an incarnation.

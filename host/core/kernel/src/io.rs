@@ -92,8 +92,7 @@ pub struct Supervisor {
     pub agents: Vec<usize>,
     /// The restart strategy.
     pub rule: RestartRule,
-    /// Consecutive crashes that restart an agent. Crashes on one task, or on the calls of one
-    /// caller, count once.
+    /// Consecutive crashes that restart an agent. Those on one task or for one caller count once.
     pub crashes_max: u32,
     /// The period over which crashes are counted.
     pub window: Duration,

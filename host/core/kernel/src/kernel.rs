@@ -195,12 +195,8 @@ impl Kernel {
     /// Takes a snapshot of the kernel's metrics.
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
-        KernelMetrics::collect(
-            &self.state,
-            &s.routing,
-            &s.leader,
-            s.plugins.versions().active.epoch,
-        )
+        let epoch = s.plugins.versions().active.epoch;
+        KernelMetrics::collect(&self.state, &s.routing, &s.leader, epoch)
     }
 
     /// Checks that this node can serve requests: every group has a known leader, the node is

@@ -39,7 +39,6 @@ const REPROPOSE_DELAY: Duration = Duration::from_millis(500);
 /// The default run timeout of a task whose results are compared: ten minutes.
 const COMPARED_RUN_MS: u64 = 600_000;
 
-/// A leader's state for one group.
 #[derive(Debug, Default)]
 struct LedGroup {
     lease_timers: Deadlines<(TaskId, Token)>,
@@ -111,7 +110,6 @@ impl LedGroup {
 
 pub(crate) struct Leader {
     groups: BTreeMap<GroupId, LedGroup>,
-    /// The active version of the balancer policy.
     policy: PolicyRef,
     balancer: TaskBalancer,
     offers: Offers,

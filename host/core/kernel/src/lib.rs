@@ -16,8 +16,7 @@
 //! | `plugins` | Activation, download and staged rollout of components |
 //! | `routing` | Calls made at this node, and the index of agents that can serve them |
 //!
-//! Subsystems borrow a `context` and ask each other for work with a `message`. Only `kernel`
-//! knows all of them.
+//! Subsystems borrow a `context` and request work with a `message`. Only `kernel` knows them all.
 
 #![forbid(unsafe_code)]
 

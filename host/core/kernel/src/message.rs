@@ -81,9 +81,7 @@ pub(crate) enum Message {
     Plugins(ToPlugins),
     /// An effect that waits for the messages posted before it.
     Effect(Effect),
-    /// A control frame from this node to itself.
     Control(ControlFrame),
-    /// A call frame from this node to itself.
     Call(CallFrame),
     /// A request finished or was cancelled, so any state held for it can go.
     RequestClosed(PendingId),
@@ -203,7 +201,6 @@ pub(crate) struct Poll {
     pub(crate) holding: Option<Vec<Token>>,
 }
 
-/// The arguments of a request to put a component into a slot.
 #[derive(Debug)]
 pub(crate) struct ApplySpec {
     pub(crate) slot: String,

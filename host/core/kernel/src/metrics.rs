@@ -20,8 +20,7 @@ pub struct KernelMetric {
     pub value: u64,
 }
 
-/// A snapshot of all metrics. It is taken after every step but rarely read, so names are attached
-/// only in `list`.
+/// A snapshot of all metrics. It is taken every step but rarely read, so only `list` adds names.
 #[derive(Clone, Debug)]
 pub struct KernelMetrics {
     /// Values in the order of `UNLABELLED`.

@@ -1,7 +1,6 @@
 //! The components in slots: activating them, fetching them, and rolling them out in stages.
 //!
-//! This file has the subsystem's state and its one effect, `Prepare`, which fetches, checks and
-//! compiles a component.
+//! This file has the state and the one effect, `Prepare`: fetch, check and compile a component.
 
 mod activation;
 mod canary_stats;
@@ -32,7 +31,6 @@ const READY: &str = "ready";
 /// The status of a slot whose component does not run here yet.
 const LOADING: &str = "its component is being fetched and compiled";
 
-/// The reason for a preparation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
     /// An activation that this node leads.
@@ -49,7 +47,6 @@ enum Cause {
 
 #[derive(Debug)]
 pub(crate) struct Plugins {
-    /// The balancer versions that this node routes with.
     versions: Versions,
     /// Preparations in flight, with their slots.
     preparing: BTreeMap<Ticket, (Cause, String)>,

@@ -139,7 +139,6 @@ impl Requests {
         }
     }
 
-    /// Drops the requests of a peer that disconnected.
     pub(crate) fn cancel_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
         for id in self.pending.received_from(peer) {
             self.remove(cx, id);
@@ -231,8 +230,7 @@ impl Requests {
         }
     }
 
-    /// Resets all backoffs after a leader change or a new connection, and returns the requests to
-    /// dispatch again.
+    /// Resets backoffs after a leader change or new connection. Returns the requests to redispatch.
     pub(crate) fn prepare_redirect(&mut self, state: &NodeState) -> Vec<PendingId> {
         let mut ids = Vec::new();
         for (id, pending) in self.pending.iter_mut() {
@@ -268,8 +266,7 @@ impl Requests {
         self.park(cx, id);
     }
 
-    /// Retries or times out one due request, which is then finished or due later. Returns false if
-    /// none is due.
+    /// Retries or times out one due request, so it is no longer due. Returns false if none is due.
     pub(crate) fn handle_next_due(&mut self, cx: &mut Ctx<'_>) -> bool {
         let Some(id) = self.pending.take_due(cx.now.mono) else { return false };
         let Some(pending) = self.pending.get_mut(id) else {

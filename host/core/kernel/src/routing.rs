@@ -19,7 +19,6 @@ use crate::io::{Effect, KernelConfig};
 /// Equals gossip's flush interval, by which a load sample is already late.
 const LOAD_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A call and the number of one of its attempts.
 type Attempt = (CallId, u32);
 
 pub(crate) struct Routing {
@@ -97,7 +96,6 @@ impl Routing {
         }
     }
 
-    /// Adds a task's placement to the per-version statistics.
     pub(crate) fn count_choice(&mut self, choice: &Choice) {
         self.calls.version_stats.record_choice(choice);
     }

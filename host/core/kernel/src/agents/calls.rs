@@ -62,7 +62,6 @@ impl HostedCalls {
         self.deadlines.earliest().into_iter().chain(self.redeliveries.earliest()).min()
     }
 
-    /// Returns false if the work is not a call.
     pub(super) fn mark_started(&mut self, work: WorkId) -> bool {
         self.table.get_mut(&work).map(|call| call.started = true).is_some()
     }

@@ -183,7 +183,6 @@ impl Agents {
         }
     }
 
-    /// Makes all workers' leases match the ledger.
     pub(super) fn reconcile_workers(&mut self, cx: &mut Ctx<'_>) {
         for agent in self.workers.table.keys().copied().collect::<Vec<_>>() {
             if let Some(worker) = self.workers.table.get_mut(&agent) {

@@ -130,7 +130,6 @@ impl HostedAgents {
         }
     }
 
-    /// Returns the load samples that changed since the last call.
     pub(super) fn take_load_changes(&mut self) -> Vec<(AgentId, LoadSample)> {
         let mut changes = Vec::new();
         for index in std::mem::take(&mut self.changed) {

@@ -20,7 +20,6 @@ use crate::frame::{OpResult, Operation, OperationError, Response, unexpected};
 use crate::io::{KernelConfig, WEIGHT_DEFAULT, WorkResult};
 use crate::message::{Purpose, Target, ToCluster};
 
-/// The interval between checks of whether a denied agent has become trusted.
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Lifecycle state by agent index.
@@ -54,7 +53,6 @@ impl Lifecycle {
 }
 
 impl Agents {
-    /// Registers an agent if it is unregistered and allowed to start.
     pub(super) fn register(&mut self, cx: &mut Ctx<'_>, index: usize) {
         let Some(node_incarnation) = self.node_incarnation else { return };
         if self.hosted.is_registered(index) || !self.may_start(cx, index) {
@@ -305,7 +303,6 @@ impl Agents {
         is_outdated.then(|| (index, capabilities.clone()))
     }
 
-    /// Retries registrations, reports and fetches that are due.
     pub(super) fn tick_lifecycle(&mut self, cx: &mut Ctx<'_>) {
         let now = cx.now.mono;
         let due = self.lifecycle.register_at.iter().filter(|(_index, at)| **at <= now);

@@ -22,7 +22,6 @@ pub(super) struct RunningTask {
     progress: Option<Progress>,
 }
 
-/// A task's phase, which determines what happens when its timer fires.
 #[derive(Clone, Debug)]
 pub(super) enum Phase {
     /// Queued or running at the agent. The timer is the run timeout.

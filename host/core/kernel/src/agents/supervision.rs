@@ -21,7 +21,6 @@ const RESTART_WINDOW: Duration = Duration::from_secs(600);
 /// The pause of the first restart, which doubles with each further one.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The work that an agent crashed on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CrashCause {
     /// Any attempt of this task.
@@ -48,7 +47,6 @@ struct Group {
 #[derive(Debug, Default)]
 pub(super) struct Supervision {
     groups: Vec<Group>,
-    /// The group of each agent index.
     group_index: BTreeMap<usize, usize>,
 }
 
@@ -65,10 +63,9 @@ impl Supervision {
         let all: Vec<Supervisor> = supervisors.iter().cloned().chain(alone).collect();
         let groups = all.iter().enumerate();
         let of = groups.flat_map(|(group, one)| one.agents.iter().map(move |at| (*at, group)));
-        Self {
-            group_index: of.collect(),
-            groups: all.into_iter().map(|rules| Group { rules, ..Group::default() }).collect(),
-        }
+        let group_index = of.collect();
+        let groups = all.into_iter().map(|rules| Group { rules, ..Group::default() }).collect();
+        Self { group_index, groups }
     }
 
     /// The agent that must be registered before this one starts.
@@ -143,8 +140,8 @@ mod tests {
 
     fn group(rule: RestartRule) -> Supervision {
         let agents = vec![1, 0, 3];
-        let within = Duration::from_secs(10);
-        Supervision::new(4, &[Supervisor { agents, rule, crashes_max: 2, window: within }])
+        let window = Duration::from_secs(10);
+        Supervision::new(4, &[Supervisor { agents, rule, crashes_max: 2, window }])
     }
 
     #[test]

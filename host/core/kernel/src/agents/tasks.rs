@@ -1,5 +1,4 @@
-//! Runs leased tasks on hosted agents. A result is sent to the log until it is committed or
-//! permanently rejected.
+//! Runs leased tasks on hosted agents. A result is resent until it commits or is rejected for good.
 
 use std::time::Duration;
 
@@ -36,7 +35,6 @@ impl Agents {
         }
     }
 
-    /// Makes all local work match the leases in the ledger.
     pub(super) fn reconcile_leases(&mut self, cx: &mut Ctx<'_>) {
         let view = cx.view;
         for (index, (agent, incarnation)) in self.hosted.registered() {
@@ -125,8 +123,7 @@ impl Agents {
                 return self.tasks.pause(work, fault.clone(), until);
             }
             if fault.overloaded {
-                // Neither the agent nor the task failed. Returned at once, the task might come
-                // straight back.
+                // Neither the agent nor the task failed. An immediate release might bounce back.
                 let request = Request::ReleaseTask(task, token, fault.message.clone());
                 return self.tasks.finish(work, request, Some(hold_until.max(now)));
             }
@@ -187,7 +184,6 @@ impl Agents {
         Some(request.clone())
     }
 
-    /// Enforces run timeouts, redelivers paused tasks and resends results.
     pub(super) fn tick_tasks(&mut self, cx: &mut Ctx<'_>) {
         while let Some(work) = self.tasks.take_due(cx.now.mono) {
             let Some(running) = self.tasks.get(work) else { continue };
@@ -195,11 +191,8 @@ impl Agents {
             match running.phase.clone() {
                 Phase::Finished(request) => self.record_result(cx, work, request),
                 Phase::Paused(fault) if timed_out => {
-                    self.on_work_finished(
-                        cx,
-                        work,
-                        Err(WorkFailure { retry_after: None, ..fault }),
-                    );
+                    let fault = WorkFailure { retry_after: None, ..fault };
+                    self.on_work_finished(cx, work, Err(fault));
                 }
                 Phase::Paused(_) => self.redeliver_task(cx, work),
                 Phase::Active => {

@@ -49,7 +49,6 @@ impl AgentVersions {
         self.current.get(&index).copied().unwrap_or_default()
     }
 
-    /// The version that the log has in the agent's slot.
     pub(super) fn desired(&self, cx: &Ctx<'_>, index: usize) -> Digest {
         let policy = self.slots.get(index).and_then(|slot| cx.view.policy(slot));
         policy.map_or_else(Digest::default, |policy| policy.digest)

@@ -78,7 +78,6 @@ pub(super) fn raise(cx: &mut Ctx<'_>, id: PendingId, to: Option<u32>) {
 }
 
 impl Cluster {
-    /// Proposes the raise if the members' statuses allow it.
     pub(super) fn finish_raise(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -111,7 +110,6 @@ impl Cluster {
         state.config.raise_level_on_bootstrap && self.bootstrap.in_grace_period && !is_done
     }
 
-    /// Starts the initial raise when it is due.
     pub(crate) fn tick_bootstrap(&mut self, cx: &mut Ctx<'_>) {
         self.bootstrap.in_grace_period = cx.now.mono < Time::ZERO + GRACE_PERIOD;
         let (InitialRaise::DueAt(at), true) =
@@ -177,13 +175,8 @@ mod tests {
     use super::*;
 
     fn node(node: u64, supported: u32) -> NodeView {
-        NodeView {
-            node: NodeId(node),
-            groups: Vec::new(),
-            feature_level: 1,
-            knows_level: supported,
-            policies: BTreeMap::new(),
-        }
+        let (groups, policies) = (Vec::new(), BTreeMap::new());
+        NodeView { node: NodeId(node), groups, feature_level: 1, knows_level: supported, policies }
     }
 
     fn blocker(nodes: &[NodeView], silent: &[u64], to: Option<u32>) -> String {

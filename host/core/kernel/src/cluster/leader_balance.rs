@@ -175,7 +175,6 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// Creates groups with these leaders and the same voters.
     fn led(leaders: &[u64], voters: &[u64]) -> Leaders {
         let groups = (0..).map(GroupId);
         groups.zip(leaders.iter().map(|leader| (NodeId(*leader), ids(voters)))).collect()

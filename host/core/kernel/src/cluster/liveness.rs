@@ -14,8 +14,7 @@ use crate::message::Message;
 const IDLE: LoadSample =
     LoadSample { in_flight: 0, load: 0, latency_us: 0, success_ppm: 1_000_000 };
 
-/// Gossip uses the wall clock at startup as its incarnation, so that peers notice a restart before
-/// the log does.
+/// Gossip's incarnation is the wall clock at startup, so peers see a restart before the log does.
 pub(super) fn new_gossip(config: &KernelConfig, now: Now, seed: u64) -> Membership {
     let members = config.members.keys().copied().collect();
     let local = gossip::Config::new(config.node, members, Incarnation(now.wall.0));

@@ -33,7 +33,6 @@ enum Step {
 
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// The member list that this node last adopted.
     adopted: Arc<MemberList>,
     /// The voters and learners of each group, according to this node's Raft log.
     groups: BTreeMap<GroupId, (Vec<NodeId>, Vec<NodeId>)>,
@@ -169,7 +168,6 @@ impl Cluster {
         current.map(|(group, _)| *group).or(planned.map(|change| change.group))
     }
 
-    /// Handles the result of a group change that was made for request `id`.
     pub(crate) fn on_requested_change(
         &mut self,
         cx: &mut Ctx<'_>,

@@ -56,7 +56,6 @@ fn signer(node: NodeId) -> Signer {
 /// A kernel with a fake event loop that executes and records its effects.
 struct Harness {
     kernel: Kernel,
-    /// Each group's ledger and last index.
     ledgers: BTreeMap<GroupId, (Ledger, u64)>,
     now: Time,
     last_id: u64,
@@ -72,7 +71,6 @@ struct Harness {
     /// Whether work stays queued until the test starts it.
     queue_work: bool,
     dropped: Vec<Digest>,
-    /// The last saved policy state.
     policy_state: Option<Bytes>,
     /// Frames sent to other nodes, except gossip.
     sent: Vec<(NodeId, Lane, Bytes)>,
@@ -83,12 +81,9 @@ struct Harness {
     extra_capability: Option<String>,
     /// Requested group changes, which succeed immediately by default.
     changes: Vec<GroupChange>,
-    /// Errors for the next group changes.
     failures: Vec<GroupChangeError>,
-    /// Whether group changes never complete.
     changes_hang: bool,
     stopped: Option<String>,
-    /// The gossip state of simulated peers.
     peers: BTreeMap<NodeId, Membership>,
 }
 
@@ -236,8 +231,7 @@ impl Harness {
                 Effect::SavePolicyState(state) => self.policy_state = Some(state),
                 Effect::Prepare(ticket, Preparation { digest, slot, .. }) => {
                     self.prepared += 1;
-                    // An agent's plugin is named after its capability, and the test may add
-                    // another.
+                    // An agent's plugin is named after its capability. The test may add another.
                     let name = slot.strip_prefix("agent:").unwrap_or_default().to_owned();
                     let capabilities = [name].into_iter().chain(self.extra_capability.clone());
                     let capabilities = CapabilitySet::from(capabilities.collect::<Vec<_>>());
@@ -265,7 +259,6 @@ impl Harness {
         self.feed(Input::Network(NetworkEvent::Frame { from, lane: Lane::Control, frame }));
     }
 
-    /// Commits the held proposals.
     fn release(&mut self) {
         for effect in self.held.take().unwrap_or_default() {
             let Effect::Propose(ticket, group, entry) = effect else { continue };
@@ -376,14 +369,12 @@ impl Harness {
     }
 }
 
-/// A request to put the component `name`, whose content is that name, into a slot.
 fn apply_policy(slot: &str, name: &str, plan: Plan, force: bool) -> Request {
     let (slot, digest, config) = (slot.to_owned(), Digest::of(name.as_bytes()), String::new());
     let name = name.to_owned();
     Request::ApplyPolicy { slot, name, digest, force, allow_slow: false, plan, config }
 }
 
-/// The command that declares the first incarnation of the node under test down.
 fn node_down() -> SystemCommand {
     let reason = "suspected".to_owned();
     SystemCommand::NodeDown(NodeDown { node: NODE, incarnation: Incarnation(1), reason })
@@ -506,7 +497,6 @@ fn heartbeats_renew_lease_without_log_entries() {
     assert_eq!(env.state(task), TaskState::Leased);
 }
 
-/// A task with a start timeout.
 fn with_start_timeout(capability: &str, start_ms: u64) -> TaskSpec {
     let timeouts = Timeouts { start_ms: Some(start_ms), ..Timeouts::default() };
     TaskSpec { timeouts, ..task(capability) }

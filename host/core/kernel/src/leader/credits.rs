@@ -18,7 +18,6 @@ struct Offer {
     granted: Vec<(GroupId, Index)>,
 }
 
-/// The latest offer of each polling worker.
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     table: BTreeMap<AgentId, Offer>,

@@ -15,13 +15,11 @@ use crate::context::Ctx;
 use crate::io::{ProposalResult, Ticket};
 use crate::routing::Routing;
 
-/// The pause after a failed proposal. A log that is reopening rejects proposals immediately, so an
-/// immediate retry would spin.
+/// The pause after a failed proposal. Without it, retries would spin while a log is reopening.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// Task leases expired by one entry, which keeps it far below `COMMAND_BYTES_MAX`.
 const EXPIRE_BATCH: usize = 1024;
 
-/// The purpose of a proposal in flight.
 #[derive(Debug)]
 pub(super) enum Proposal {
     Assign(AssignBatch),

@@ -69,7 +69,6 @@ struct Pick {
     recorded: Option<u64>,
 }
 
-/// The assignments of one entry, each with its pick.
 #[derive(Debug, Default)]
 pub(super) struct AssignBatch {
     pub(super) assignments: Vec<Assignment>,
@@ -82,7 +81,6 @@ impl AssignBatch {
     }
 }
 
-/// The placement state of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Placement {
     in_flight: BTreeSet<TaskId>,
@@ -186,7 +184,6 @@ impl FreeSlots {
         self.agents.insert(candidate.agent, (candidate, slots));
     }
 
-    /// Takes one of an agent's slots, if it has any.
     fn take(&mut self, agent: AgentId) -> bool {
         let Some((_candidate, slots @ 1..)) = self.agents.get_mut(&agent) else { return false };
         *slots -= 1;
@@ -233,7 +230,6 @@ struct Round<'a> {
     ledger_time: Time,
     /// The kinds of task that other shards have ready.
     rivals: Vec<(GroupId, Vec<Arc<Requirements>>)>,
-    /// Whether slots were left to other shards.
     yielded: bool,
 }
 
@@ -334,10 +330,8 @@ impl Leader {
         }
         // All tasks of a kind share one pool and its state, whichever nodes they exclude.
         if !wanted.excluded_nodes.is_empty() {
-            wanted = Arc::new(Requirements {
-                excluded_nodes: Vec::new(),
-                ..Requirements::clone(&wanted)
-            });
+            let excluded_nodes = Vec::new();
+            wanted = Arc::new(Requirements { excluded_nodes, ..Requirements::clone(&wanted) });
         }
         let instance = |policy: &PolicyRef, state: Option<&Snapshot>| {
             cx.state.source.open(policy, cx.config.seed, state)
@@ -376,12 +370,8 @@ impl Leader {
             routing.count_choice(&choice);
             let recorded = recorder.decided(cx.now.mono, &wanted, pool, &choice);
             batch.assignments.push(assignment);
-            batch.picks.push(Pick {
-                wanted: wanted.clone(),
-                pool: id,
-                decided: choice.decided,
-                recorded,
-            });
+            let decided = choice.decided;
+            batch.picks.push(Pick { wanted: wanted.clone(), pool: id, decided, recorded });
         }
         (!batch.assignments.is_empty()).then_some(batch)
     }
@@ -444,7 +434,6 @@ mod tests {
 
     use super::*;
 
-    /// Creates one agent for each number of free slots.
     fn free(slots: &[u32]) -> FreeSlots {
         let mut free = FreeSlots::default();
         for (agent, slots) in (1..).zip(slots) {

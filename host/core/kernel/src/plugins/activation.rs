@@ -44,7 +44,6 @@ struct Activation {
 #[derive(Debug, Default)]
 pub(super) struct Activations {
     in_flight: BTreeMap<PendingId, Activation>,
-    /// Each member's result of preparing a component.
     reports: BTreeMap<Digest, BTreeMap<NodeId, String>>,
 }
 

@@ -42,7 +42,6 @@ impl CanaryStats {
         }
     }
 
-    /// Whether an open round has all of its responses.
     pub(super) fn is_complete(&self) -> bool {
         self.open && self.awaited.is_empty()
     }

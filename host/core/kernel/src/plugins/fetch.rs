@@ -20,8 +20,7 @@ use crate::context::Ctx;
 use crate::io::{Now, PreparationError};
 use crate::message::Message;
 
-/// The delay after a failed preparation. It doubles each time, because every attempt at a bad
-/// component costs a compilation.
+/// The delay after a failed preparation. It doubles, since each attempt may cost a compilation.
 const ACTIVE_BACKOFF: Duration = Duration::from_secs(1);
 const ACTIVE_BACKOFF_MAX: Duration = Duration::from_secs(64);
 const CANDIDATE_BACKOFF: Duration = Duration::from_secs(10);
@@ -156,8 +155,7 @@ impl Plugins {
         }
     }
 
-    /// Whether this node has applied the log up to its own registration, and has the component that
-    /// is active there.
+    /// Whether this node has applied its own registration and has the component active there.
     fn has_active_policy(&self, cx: &Ctx<'_>, agents: &Agents) -> bool {
         let record = cx.view.node(cx.config.node);
         let is_applied = |own| record.is_some_and(|node| node.incarnation >= own);

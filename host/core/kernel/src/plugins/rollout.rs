@@ -28,7 +28,6 @@ const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 /// A component with this many automatic rollbacks can be applied only by force.
 const ROLLBACKS_MAX: usize = 3;
 
-/// The leader's state for evaluating the current rollout.
 #[derive(Debug, Default)]
 pub(super) struct Evaluation {
     next_round_at: Option<Time>,
@@ -77,7 +76,6 @@ pub(super) fn local_stats(cx: &Ctx<'_>, routing: &Routing) -> StatsByVersion {
     stats
 }
 
-/// The reason to stop a canary whose publisher is no longer trusted.
 fn distrust_reason(cx: &Ctx<'_>, rollout: &Rollout) -> Option<String> {
     rollout.current_stage()?;
     let publisher = rollout.origin.as_ref()?.publisher;
@@ -153,7 +151,6 @@ impl Plugins {
         }
     }
 
-    /// Starts a polling round if one is due and this node leads the system group.
     pub(crate) fn tick_rollout(&mut self, cx: &mut Ctx<'_>, routing: &Routing) {
         if !cx.state.leads(GroupId::SYSTEM) || current_rollout(cx).is_none() {
             if self.evaluation.next_round_at.is_some() {
@@ -225,7 +222,7 @@ impl Plugins {
         let is_over =
             elapsed && new.choices > 0 && (!compares || has_enough_calls(limits, &old, &new));
         let distrust = distrust_reason(cx, rollout);
-        let measured = distrust.is_none();
+        let automatic = distrust.is_none();
         let reason = distrust.or_else(|| rollback_reason(limits, &old, &new, is_over));
         // The version may fail, or run, only on a distant member that has not reported yet.
         let is_partial = self.evaluation.members.is_partial(cx.now.mono);
@@ -235,19 +232,11 @@ impl Plugins {
         match reason.or_else(|| runs_nowhere.then(|| "no node can run it".to_owned())) {
             Some(reason) => {
                 tracing::warn!(policy = rollout.policy.name, reason, "rolling back a policy");
-                Some(SystemCommand::RevertPolicy(Revert {
-                    slot,
-                    epoch,
-                    reason,
-                    automatic: measured,
-                }))
+                Some(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, automatic }))
             }
             None if is_over && new.nodes > 0 && !is_partial => {
-                Some(SystemCommand::AdvancePolicy(Advance {
-                    slot,
-                    epoch,
-                    stage: rollout.stage + 1,
-                }))
+                let stage = rollout.stage + 1;
+                Some(SystemCommand::AdvancePolicy(Advance { slot, epoch, stage }))
             }
             None => None,
         }

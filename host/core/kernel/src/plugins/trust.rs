@@ -9,8 +9,7 @@ use quorate_types::{Reply, RequestError};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::{ApplySpec, PendingId, ToRequests};
 
-/// Names in the audit log are cut to this many bytes, so that an oversized name cannot keep a
-/// denial out of it.
+/// Audited names are cut to this many bytes, so an oversized name cannot keep a denial unlogged.
 const NAME_BYTES_MAX: usize = 128;
 
 pub(super) fn change_registry(cx: &mut Ctx<'_>, id: PendingId, change: RegistryChange) {

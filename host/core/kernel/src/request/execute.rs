@@ -199,8 +199,8 @@ impl Requests {
                 let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config };
                 cx.post(ToPlugins::Apply(id, Box::new(spec)));
             }
-            (Request::ControlRollout { slot, epoch, action: steer }, _) => {
-                cx.post(ToPlugins::Steer(id, slot, epoch, steer));
+            (Request::ControlRollout { slot, epoch, action }, _) => {
+                cx.post(ToPlugins::Steer(id, slot, epoch, action));
             }
             (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id)),
             (Request::ChangeRegistry(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),
@@ -222,7 +222,6 @@ impl Requests {
         }
     }
 
-    /// Answers a request with the outcome of its committed command.
     pub(super) fn on_outcome(&mut self, cx: &mut Ctx<'_>, id: PendingId, outcome: Outcome) {
         let result = match outcome {
             Outcome::Done => {
@@ -244,7 +243,6 @@ impl Requests {
         self.finish(cx, id, result);
     }
 
-    /// Answers a read from the current view.
     #[expect(clippy::wildcard_enum_match_arm, reason = "only reads are queued for a read index")]
     pub(super) fn answer_read(&mut self, cx: &mut Ctx<'_>, id: PendingId, stale: bool) {
         let Some(pending) = self.pending.get(id) else { return };

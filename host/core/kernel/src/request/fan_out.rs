@@ -53,7 +53,6 @@ enum Collected {
     Submit(ItemResults<Submitted>),
     /// The result of each operation, and the number of operations in each KV request.
     Kv(ItemResults<kv::OperationResult>, Vec<usize>),
-    /// The first error, if any.
     Heartbeat(Option<RequestError>),
 }
 

@@ -44,7 +44,6 @@ impl KvBatches {
 }
 
 impl Requests {
-    /// Proposes the writes that were queued in this step.
     pub(crate) fn flush_kv(&mut self, cx: &mut Ctx<'_>) {
         for (group, queued) in std::mem::take(&mut self.kv.queued) {
             let (mut batch, mut requests, mut bytes) = (Vec::new(), 0, 0);

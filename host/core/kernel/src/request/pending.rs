@@ -23,7 +23,6 @@ pub(super) enum Origin {
     Client(ApiRequestId),
     /// A peer, with the id that the request has there.
     Peer(NodeId, u64),
-    /// Another subsystem.
     Internal(Purpose),
     /// The request that was split by group, with the index of this part.
     Part(PendingId, usize),

@@ -20,7 +20,6 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed request, which prevents a busy loop when failures are immediate.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-/// The reads of one group.
 #[derive(Debug, Default)]
 struct Queue {
     next: Vec<PendingId>,
@@ -55,7 +54,6 @@ impl Reads {
         self.waiting.remove(&id);
     }
 
-    /// Whether a read waits for a group that has no known leader.
     pub(super) fn lacks_leader(&self, cx: &Ctx<'_>, id: PendingId) -> bool {
         self.waiting.get(&id).into_iter().flatten().any(|group| cx.state.leader(*group).is_none())
     }
@@ -100,7 +98,6 @@ impl Requests {
         }
     }
 
-    /// Answers the reads whose index this node has applied.
     pub(crate) fn serve_reads(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
         let applied = cx.state.applied.get(&group).copied().unwrap_or_default();
         while let Some(queue) = self.reads.queues.get_mut(&group)

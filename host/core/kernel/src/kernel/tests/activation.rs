@@ -132,7 +132,7 @@ fn unready_member_blocks_activation() {
         let in_slot = env.ledger().policy("balancer").is_some();
         (env.response(sent).expect("a response"), in_slot)
     };
-    let refused = |refusal| Err(OperationError::Refused(refusal));
+    let refused = |error| Err(OperationError::Refused(error));
     let (actual, in_slot) =
         apply(refused(RequestError::Invalid("it does not compile here".to_owned())));
     let Err(RequestError::Conflict(why)) = &actual else { panic!("{actual:?}") };
@@ -231,12 +231,8 @@ fn resent_prepare_request_compiles_once() {
     let leader = NodeId(2);
     let mut env = Harness::with_members(&[], &[NODE, leader]);
     env.feed(Input::Network(NetworkEvent::PeerUp(leader)));
-    let request = Request::PreparePolicy {
-        config: String::new(),
-        slot: "balancer".to_owned(),
-        digest: Digest::of(b"slow"),
-        allow_slow: true,
-    };
+    let (slot, digest) = ("balancer".to_owned(), Digest::of(b"slow"));
+    let request = Request::PreparePolicy { config: String::new(), slot, digest, allow_slow: true };
     let operation = Operation::Api(Box::new(request));
     let sent = ControlFrame::Request { id: 7, group: None, operation, timeout_ms: 120_000 };
     let frame = frame::encode(&sent);

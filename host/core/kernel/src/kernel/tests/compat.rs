@@ -119,7 +119,7 @@ fn lease_view() -> LeaseView {
 }
 
 fn task_view() -> TaskView {
-    let finding = Attestation {
+    let attestation = Attestation {
         witness: WITNESS,
         agent: AGENT,
         token: TOKEN,
@@ -138,7 +138,7 @@ fn task_view() -> TaskView {
         error: Some("failed".into()),
         created: TIME,
         finished: Some(Time(TIME.0 + 2)),
-        found: vec![finding],
+        found: vec![attestation],
     }
 }
 
@@ -167,12 +167,8 @@ fn why() -> RoutingHistory {
         at: TIME,
         ended: Some("failed".into()),
     };
-    RoutingHistory {
-        task: task(),
-        trace: TRACE,
-        waits: Some("no agent".into()),
-        decisions: vec![decision],
-    }
+    let waits = Some("no agent".into());
+    RoutingHistory { task: task(), trace: TRACE, waits, decisions: vec![decision] }
 }
 
 fn node_view() -> NodeView {
@@ -256,13 +252,8 @@ fn routing_decisions() -> Vec<RecordedDecision> {
 }
 
 fn replies() -> Samples<Reply> {
-    let agent = AgentView {
-        id: AGENT,
-        incarnation: INCARNATION,
-        spec: agent_spec(),
-        leases: 2,
-        reading: Some(READING),
-    };
+    let (spec, reading) = (agent_spec(), Some(READING));
+    let agent = AgentView { id: AGENT, incarnation: INCARNATION, spec, leases: 2, reading };
     let member = MemberView {
         node: NODE,
         name: "node-3".into(),
@@ -290,13 +281,8 @@ fn replies() -> Samples<Reply> {
         releases: vec![release()],
         council: Some(FollowedCouncil { council: DIGEST, epoch: 1, mandates: vec![pinned] }),
     };
-    let audit = AuditEntry {
-        index: INDEX,
-        at: TIME,
-        act: "apply".into(),
-        subject: "fewest".into(),
-        denied: Some("why".into()),
-    };
+    let (act, subject, denied) = ("apply".into(), "fewest".into(), Some("why".into()));
+    let audit = AuditEntry { index: INDEX, at: TIME, act, subject, denied };
     variants!(Reply;
         "submitted" => Submitted(submitted()),
         "task" => Task(Box::new(task_view()), true),
@@ -392,10 +378,7 @@ fn call_frames_match_frozen_samples() {
         "unknown" => Unknown,
         "failed" => Failed("why".into()),
     );
-    frames.extend(wrap("response", responses, |update| CallFrame::Update {
-        call,
-        attempt,
-        update,
-    }));
+    let frame = |update| CallFrame::Update { call, attempt, update };
+    frames.extend(wrap("response", responses, frame));
     check("call-frames", &frames, encode, |frame| decode(frame).expect("a frame"));
 }

@@ -54,16 +54,11 @@ fn hosted_call_is_cancelled_at_deadline() {
     assert!(env.steps < 20, "{} steps for a call that is over", env.steps);
 }
 
-/// The result of an agent that defers work by `ms` milliseconds.
 fn unavailable(ms: u64) -> Result<Payload, WorkFailure> {
-    let again_after = Some(Duration::from_millis(ms));
-    Err(WorkFailure {
-        retry_after: again_after,
-        ..WorkFailure::retryable("it is unavailable".to_owned())
-    })
+    let retry_after = Some(Duration::from_millis(ms));
+    Err(WorkFailure { retry_after, ..WorkFailure::retryable("it is unavailable".to_owned()) })
 }
 
-/// The result of an overloaded node.
 fn overloaded() -> Result<Payload, WorkFailure> {
     unavailable(100).map_err(|fault| WorkFailure { overloaded: true, ..fault })
 }

@@ -7,7 +7,6 @@ use quorate_types::{Lane, NetworkEvent, Token};
 use super::*;
 use crate::frame::{Operation, OperationError};
 
-/// Polls for one lease, and lists the leases that the worker holds.
 fn poll_holding(
     env: &mut Harness,
     (agent, incarnation): (AgentId, Incarnation),

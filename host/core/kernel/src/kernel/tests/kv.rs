@@ -1,5 +1,4 @@
-//! KV requests at the leader: batching of writes, size limits of replies, and lease
-//! keepalives and expiry.
+//! KV requests at the leader: write batching, reply size limits, and lease keepalives and expiry.
 
 use quorate_types::cbor;
 use quorate_types::kv::{
@@ -19,12 +18,8 @@ fn put(key: &str, value: &str, lease: Option<LeaseId>) -> KvOperation {
     KvOperation::Op(Op::Put { key, value, lease, expect: None })
 }
 
-fn request(acts: Vec<KvOperation>) -> Request {
-    Request::Kv(vec![KvRequest {
-        namespace: "default".to_owned(),
-        request_id: None,
-        operations: acts,
-    }])
+fn request(operations: Vec<KvOperation>) -> Request {
+    Request::Kv(vec![KvRequest { namespace: "default".to_owned(), request_id: None, operations }])
 }
 
 fn act(env: &mut Harness, act: KvOperation) -> Result<OperationResult, RequestError> {
@@ -57,7 +52,6 @@ fn kv_result(env: &mut Harness, id: ApiRequestId) -> KvResponse {
     responses.remove(0)
 }
 
-/// Sends several requests in one step.
 fn request_together(env: &mut Harness, requests: Vec<Request>) -> Vec<ApiRequestId> {
     let ids: Vec<ApiRequestId> = requests
         .into_iter()
@@ -141,19 +135,15 @@ fn truncated_reply_still_reports_applied_writes() {
     act(&mut env, put("app/large", &large, None)).expect("put");
     let get = Op::Get { key: "app/large".to_owned() };
     let reads = KvOperation::Txn(Txn { then: vec![get; 16], ..Txn::default() });
-    let acts = [vec![reads; 5], vec![put("app/a", "x", None)]].concat();
-    let of = |act| KvRequest {
-        namespace: "default".to_owned(),
-        request_id: None,
-        operations: vec![act],
-    };
-    let reply = env.reply(Request::Kv(acts.into_iter().map(of).collect()));
+    let operations = [vec![reads; 5], vec![put("app/a", "x", None)]].concat();
+    let of = |op| KvRequest { namespace: "default".into(), request_id: None, operations: vec![op] };
+    let reply = env.reply(Request::Kv(operations.into_iter().map(of).collect()));
     assert!(cbor::length(&reply) < FRAME_BYTES_MAX, "the reply fits in a frame");
     let Reply::Kv(responses) = reply else { panic!("{reply:?}") };
     let succeeded: Vec<bool> = responses.iter().map(|answer| answer[0].is_ok()).collect();
     assert_eq!(succeeded, [true, true, true, false, false, true]);
-    let Err(refusal) = &responses[4][0] else { unreachable!("this result is an error") };
-    assert!(refusal.to_string().contains("was applied"), "{refusal}");
+    let Err(error) = &responses[4][0] else { unreachable!("this result is an error") };
+    assert!(error.to_string().contains("was applied"), "{error}");
 }
 
 #[test]
@@ -247,11 +237,8 @@ fn keepalive_renews_before_slow_barrier_and_replies_after() {
     let mut env = Harness::with_agents(&[]);
     let lease = grant(&mut env);
     env.advance(TTL * 3 / 4);
-    let keep = Input::Request {
-        id: ApiRequestId(1_000),
-        request: Request::KeepAlive(lease),
-        timeout: TIMEOUT,
-    };
+    let request = Request::KeepAlive(lease);
+    let keep = Input::Request { id: ApiRequestId(1_000), request, timeout: TIMEOUT };
     env.kernel.handle(env.now(), keep);
     env.kernel.tick(env.now());
     let Some(Effect::Barrier(ticket, group)) = env.kernel.poll_effect() else {
@@ -309,8 +296,8 @@ fn new_leader_gives_leases_full_ttl() {
 fn lease_granted_by_previous_leader_expires() {
     let mut env = Harness::with_agents(&[]);
     let segment = "app".to_owned();
-    let acts = vec![KvOperation::Grant { segment, ttl_ms: 2000 }];
-    let request = KvRequest { namespace: "default".to_owned(), request_id: None, operations: acts };
+    let operations = vec![KvOperation::Grant { segment, ttl_ms: 2000 }];
+    let request = KvRequest { namespace: "default".to_owned(), request_id: None, operations };
     let outcome = env.apply(quorate_ledger::ShardCommand::Kv(vec![request]));
     let Outcome::Kv(responses) = outcome else { panic!("{outcome:?}") };
     let Ok(OperationResult::Granted(info)) = &responses[0][0] else { panic!("{responses:?}") };

@@ -47,7 +47,6 @@ impl Harness {
         responses
     }
 
-    /// The id of the last request sent to another node.
     fn last_request(&mut self) -> u64 {
         let id = |(_to, _lane, frame): (NodeId, Lane, Bytes)| match frame::decode(&frame) {
             Ok(ControlFrame::Request { id, .. }) => Some(id),

@@ -32,7 +32,6 @@ fn crash() -> Result<Payload, WorkFailure> {
 }
 
 impl Harness {
-    /// The node's status for the agent's slot.
     fn slot_status(&mut self) -> String {
         let Reply::Node(node) = self.reply(Request::NodeStatus) else {
             panic!("expected a node status")
@@ -45,7 +44,6 @@ impl Harness {
         versions.for_capability(&self.kernel.state.config, 0, Some(&capability.to_owned()))
     }
 
-    /// Finishes all running work with this result.
     fn finish_all(&mut self, result: &Result<Payload, WorkFailure>) {
         for (work, _order) in std::mem::take(&mut self.work) {
             self.feed(Input::WorkEnded(work, result.clone()));

@@ -51,7 +51,6 @@ impl Harness {
     }
 }
 
-/// A leader that is the only voter, with two connected learners.
 fn with_two_learners() -> Harness {
     let mut env = Harness::with_agents(&[]);
     env.group(&[1], &[]);

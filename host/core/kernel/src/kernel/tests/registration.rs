@@ -38,26 +38,19 @@ impl Harness {
         self.control(LEADER, &ControlFrame::Response { id, result });
     }
 
-    /// Commits the node's registration and responds to it.
     fn register_node(&mut self) {
         let requested = self.requested();
         let [(id, Operation::NodeUp { api, shards, boot })] = &requested[..] else {
             panic!("{requested:?}")
         };
-        let up = NodeUp {
-            node: NODE,
-            name: "one".into(),
-            api: api.clone(),
-            shards: *shards,
-            boot: *boot,
-        };
+        let (shards, boot) = (*shards, *boot);
+        let up = NodeUp { node: NODE, name: "one".into(), api: api.clone(), shards, boot };
         let Outcome::NodeUp(incarnation) = self.apply(SystemCommand::NodeUp(up)) else {
             panic!("expected an incarnation")
         };
         self.respond(*id, Ok(Response::NodeUp(incarnation)));
     }
 
-    /// Takes the one agent registration that was sent to the leader.
     fn registration(&mut self) -> (u64, AgentSpec) {
         let mut requested = self.requested();
         let Some((id, Operation::Api(request))) = requested.pop() else { panic!("{requested:?}") };
@@ -75,7 +68,6 @@ impl Harness {
         Reply::Registered(agent, incarnation)
     }
 
-    /// Submits a task and leases it to this incarnation of an agent.
     fn lease(&mut self, capability: &str, agent: AgentId, incarnation: Incarnation) -> TaskId {
         let submission =
             Submission { spec: task(capability), nonce: (1, 1, self.index(GroupId::SYSTEM)) };
@@ -181,8 +173,8 @@ fn node_registers_despite_full_request_table() {
     env.lead(false);
     for number in 0..u64::try_from(PENDING_MAX).expect("a number") {
         let request = Request::Policies(Consistency::Linearizable);
-        let (id, within) = (ApiRequestId(1_000_000 + number), Duration::from_secs(60));
-        env.kernel.handle(env.now(), Input::Request { id, request, timeout: within });
+        let (id, timeout) = (ApiRequestId(1_000_000 + number), Duration::from_secs(60));
+        env.kernel.handle(env.now(), Input::Request { id, request, timeout });
     }
     let late = env.request(Request::Policies(Consistency::Linearizable));
     assert!(

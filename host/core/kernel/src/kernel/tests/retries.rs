@@ -23,11 +23,8 @@ fn retries_back_off_and_reset_on_leader_change() {
     let mut env = Harness::with_members(&[], &[NODE, NodeId(2), NodeId(3)]);
     for leader in [NodeId(2), NodeId(3)] {
         env.feed(Input::Network(NetworkEvent::PeerUp(leader)));
-        env.feed(Input::Leadership {
-            group: GroupId::SYSTEM,
-            leader: Some(leader),
-            term: Term(leader.0),
-        });
+        let term = Term(leader.0);
+        env.feed(Input::Leadership { group: GroupId::SYSTEM, leader: Some(leader), term });
         let (at_first, later) = (tries(&mut env, leader, 10), tries(&mut env, leader, 1_000));
         assert!(at_first >= 3 && (20..30).contains(&later), "{at_first}, then {later}");
     }

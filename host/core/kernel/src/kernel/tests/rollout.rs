@@ -294,10 +294,10 @@ fn canary_is_withdrawn_when_publisher_is_distrusted() {
 #[test]
 fn promote_and_rollback_are_idempotent_per_epoch() {
     let mut env = node();
-    let steer = |epoch, steer| Request::ControlRollout {
-        slot: "balancer".to_owned(),
-        epoch: PolicyEpoch(epoch),
-        action: steer,
+    let steer = |n, action| Request::ControlRollout {
+        slot: "balancer".into(),
+        epoch: PolicyEpoch(n),
+        action,
     };
     let id = env.request(steer(2, RolloutAction::Promote));
     assert!(
@@ -344,16 +344,9 @@ fn repeated_rollback_uses_history_of_own_slot() {
     assert!(matches!(env.reply(apply), Reply::Applied(_)));
     // A balancer version with the same epoch must not affect the agent's slot.
     env.put("least-used", &[0]);
-    env.reply(Request::ControlRollout {
-        slot: "balancer".to_owned(),
-        epoch: PolicyEpoch(2),
-        action: RolloutAction::RollBack,
-    });
-    let back = |epoch| Request::ControlRollout {
-        slot: slot.clone(),
-        epoch: PolicyEpoch(epoch),
-        action: RolloutAction::RollBack,
-    };
+    let action = RolloutAction::RollBack;
+    env.reply(Request::ControlRollout { slot: "balancer".into(), epoch: PolicyEpoch(2), action });
+    let back = |n| Request::ControlRollout { slot: slot.clone(), epoch: PolicyEpoch(n), action };
     for _repeat in 0..2 {
         assert_eq!(env.reply(back(1)), Reply::Done, "a repeated rollback succeeds");
     }

@@ -1,5 +1,4 @@
-//! One kernel with several groups: routing of requests to their group, and fan-out of those that
-//! span groups.
+//! One kernel with several groups: routing requests to a group, and fanning them out to several.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +37,6 @@ impl Harness {
         held
     }
 
-    /// Submits tasks with these keys at once.
     fn submit_keyed(&mut self, capability: &str, keys: &[&str]) -> Vec<TaskId> {
         let submission = |key: &&str| {
             let spec = TaskSpec { idempotency_key: Some((*key).to_owned()), ..task(capability) };
