@@ -12,7 +12,6 @@ use crate::command::{AgentAdoption, Command, ShardCommand, SystemCommand};
 use crate::outcome::ApplyError;
 
 const HEADER_BYTES: usize = 12;
-/// The initial buffer size, which fits most entries.
 const USUAL_BYTES: usize = 512;
 
 /// Command kinds as numbered in the log. A number is never reused.
@@ -58,9 +57,8 @@ pub(crate) struct ApplyAt {
 }
 
 impl Command {
-    /// Encodes the command as a log entry. `at` is the proposing leader's wall time, and ledger
-    /// time advances to it if it is later. The caller must keep the entry within
-    /// `COMMAND_BYTES_MAX`.
+    /// Encodes the command as a log entry, which the caller must keep within `COMMAND_BYTES_MAX`.
+    /// Ledger time advances to `at`, the proposing leader's wall time, if that is later.
     pub fn encode(&self, at: Time) -> Bytes {
         match self {
             Self::System(command) => encode_system(command, at),

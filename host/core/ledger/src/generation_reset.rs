@@ -1,10 +1,9 @@
 //! Starts a new cluster generation from a backup, or from a survivor after quorum loss.
 //!
 //! The previous generation may have continued past this state, and clients may hold revisions,
-//! fencing tokens, leases, ids and incarnations from that period. Every counter therefore jumps
-//! further than the previous generation can have reached, so no number is reused. All nodes are
-//! marked down, agents retired, leases ended and locks released, and watchers must list again.
-//! Other records are unchanged.
+//! fencing tokens, leases, ids and incarnations from then. Every counter therefore jumps past any
+//! value it can have reached, so no number is reused. All nodes are marked down, agents retired,
+//! leases ended and locks released, and watchers must list again. Other records are unchanged.
 //!
 //! The reset is deterministic: all members that start from the same backup get the same state.
 
@@ -47,8 +46,8 @@ impl Ledger {
 
 impl System {
     fn reset_generation(&mut self, at: ApplyAt, reset: &GenerationReset) {
-        let GenerationReset { members, max_node_id: ids_given, reason } = reset;
-        self.store_member_list(MemberList::of(members.clone(), *ids_given));
+        let GenerationReset { members, max_node_id, reason } = reset;
+        self.store_member_list(MemberList::of(members.clone(), *max_node_id));
         self.counters.agents += GENERATION_GAP;
         // The council may be lost or belong to another cluster. Dropping it gives away nothing,
         // because an operator who can reset the generation already controls the cluster.

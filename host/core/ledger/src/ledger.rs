@@ -157,10 +157,9 @@ impl Ledger {
         sum.digest()
     }
 
-    /// Returns the commands that bring `shard` up to date with `system`, usually none. The shard's
-    /// leader proposes them until none are left, which can take several rounds because an entry
-    /// holds a limited number of agents. Returns none if `system` is older than the shard's last
-    /// adoption. Scans every agent.
+    /// Returns the commands that bring `shard` up to date with `system`: usually none, and none if
+    /// `system` is older than the last adoption. Scans every agent. The shard's leader proposes
+    /// them until none are left, which can take several rounds because entries are limited in size.
     pub fn adoptions(system: &Self, shard: &Self) -> Vec<ShardCommand> {
         let from = system.index;
         let (system, shard) = (&system.system, &shard.shard);
@@ -178,11 +177,8 @@ impl Ledger {
         let newer = system.policies.values();
         let newer = newer.filter(|policy| policy.epoch > shard.adopted_epoch(&policy.slot));
         commands.extend(newer.map(|policy| {
-            ShardCommand::AdoptPolicy(PolicyAdoption {
-                slot: policy.slot.clone(),
-                epoch: policy.epoch,
-                name: policy.name.clone(),
-            })
+            let (slot, name) = (policy.slot.clone(), policy.name.clone());
+            ShardCommand::AdoptPolicy(PolicyAdoption { slot, epoch: policy.epoch, name })
         }));
         commands
     }
@@ -204,9 +200,9 @@ fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption
     {
         return None;
     }
-    let (standing, reason) = match &agent.retired {
+    let (status, reason) = match &agent.retired {
         Some(retired) => (AdoptedStatus::Retired, retired.reason.clone()),
         None => (AdoptedStatus::Live, "its agent registered again".to_owned()),
     };
-    Some(AgentAdoption { agent: id, incarnation, status: standing, reason })
+    Some(AgentAdoption { agent: id, incarnation, status, reason })
 }

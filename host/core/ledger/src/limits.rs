@@ -51,7 +51,6 @@ const RETENTION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 const BYZANTINE_MAX: u8 = 5;
 const STAGES_MAX: usize = 16;
 const STAGE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
-/// The size limit of a policy's configuration.
 const CONFIG_BYTES_MAX: usize = 64 << 10;
 
 /// Capacity limits. Only tests use values other than the default.
@@ -66,7 +65,6 @@ pub(crate) struct Limits {
     pub(crate) open_bytes_max: u64,
     /// Finished tasks. Above this limit, tasks are purged before their retention ends.
     pub(crate) finished_max: usize,
-    /// Inline bytes of finished tasks.
     pub(crate) finished_bytes_max: u64,
 }
 
@@ -198,7 +196,6 @@ pub fn check_plan(plan: &Plan) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Truncates a reason or an error to the length that is stored.
 pub(crate) fn clip(reason: String) -> String {
     clipped(reason, REASON_BYTES_MAX)
 }

@@ -23,7 +23,6 @@ use crate::system::members::MemberList;
 use crate::system::rollout::SlotHistory;
 use crate::system::{Agent, Node, Policy};
 
-/// The maximum number of tasks on a page.
 const PAGE_MAX: usize = 1000;
 /// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
@@ -135,7 +134,6 @@ impl Ledger {
     }
 }
 
-/// The remaining capacity of a page of tasks.
 pub(crate) struct TaskPageBudget {
     pub(crate) tasks: usize,
     pub(crate) bytes: usize,
@@ -149,7 +147,6 @@ impl TaskPageBudget {
     }
 }
 
-/// The filter's namespace, or the default one.
 pub(crate) fn namespace_of(filter: &TaskFilter) -> &str {
     if filter.namespace.is_empty() { NAMESPACE_DEFAULT } else { &filter.namespace }
 }

@@ -63,7 +63,6 @@ impl SetHash {
         }
     }
 
-    /// Removes a record that was added earlier.
     pub(crate) fn remove(&mut self, RecordHash(hash): RecordHash) {
         let mut borrow = false;
         for (limb, addend) in self.0.iter_mut().zip(hash) {
@@ -74,7 +73,6 @@ impl SetHash {
         }
     }
 
-    /// Adds all records of another set.
     pub(crate) fn merge(&mut self, Self(other): Self) {
         self.add(RecordHash(other));
     }

@@ -103,12 +103,8 @@ impl Views {
     pub fn explain(&self, id: TaskId) -> Option<RoutingHistory> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
-        Some(RoutingHistory {
-            task: id,
-            trace: task.spec.trace,
-            waits: self.wait_reason(shard, task),
-            decisions: task.decisions.clone(),
-        })
+        let (waits, decisions) = (self.wait_reason(shard, task), task.decisions.clone());
+        Some(RoutingHistory { task: id, trace: task.spec.trace, waits, decisions })
     }
 
     fn wait_reason(&self, shard: &Ledger, task: &Task) -> Option<String> {
@@ -342,12 +338,6 @@ impl Views {
 
 fn rollout_view(rollout: &Rollout) -> RolloutView {
     let Rollout { policy, plan, stage, since, origin: _ } = rollout;
-    RolloutView {
-        name: policy.name.clone(),
-        digest: policy.digest,
-        epoch: policy.epoch,
-        plan: plan.clone(),
-        stage: *stage,
-        since: *since,
-    }
+    let (name, digest, epoch) = (policy.name.clone(), policy.digest, policy.epoch);
+    RolloutView { name, digest, epoch, plan: plan.clone(), stage: *stage, since: *since }
 }

@@ -9,7 +9,6 @@ use imbl::OrdMap;
 use quorate_types::Digest;
 use quorate_types::kv::Value;
 
-/// The length of a digest in hexadecimal.
 const DIGITS: usize = 64;
 const STEP: usize = 8;
 

@@ -1,5 +1,4 @@
-//! The change log: the most recent changes, for watchers. The log is replicated state, so every
-//! node has the same changes.
+//! The most recent changes, for watchers. They are replicated state, the same on every node.
 
 use std::sync::Arc;
 
@@ -65,7 +64,6 @@ impl ChangeKind {
         }
     }
 
-    /// Converts the change to the form that watchers receive.
     pub(crate) fn to_event(&self) -> KvEvent {
         match self {
             Self::Put(stored) => KvEvent::Put(stored.record.clone()),
@@ -115,7 +113,6 @@ impl ChangeLog {
         self.changes.last().map(|(revision, _logged)| *revision)
     }
 
-    /// Recomputes the hashes of all changes.
     pub(super) fn hashes(&self) -> impl Iterator<Item = RecordHash> {
         let of = |(revision, logged): &(Revision, Arc<ChangeEntry>)| {
             RecordHash::of("kv-change", &ChangeRef(*revision, &logged.namespace, &logged.change))

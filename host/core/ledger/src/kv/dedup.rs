@@ -1,7 +1,6 @@
 //! Request deduplication with client sessions (Raft thesis, section 6.3): a retry gets the cached
-//! response and is not executed again. A client numbers its requests, and each request acknowledges
-//! all responses below some number, which are then dropped. A request with an idempotency key is a
-//! session of its own.
+//! response instead of executing. Requests are numbered, and each acknowledges all responses below
+//! some number, which are then dropped. A request with an idempotency key is a session of its own.
 //!
 //! No request is executed twice until its session has been idle for [`SESSION_TTL`]. If responses
 //! use too much memory, those of the longest-idle sessions are evicted, but their numbers stay, so
@@ -42,11 +41,8 @@ const RESPONSE_BYTES: u64 = 320;
 const OUTCOME_BYTES: u64 = 96;
 
 pub(super) fn response_too_large() -> RequestError {
-    RequestError::TooLarge {
-        what: "the answer to this request so far".to_owned(),
-        got: RESPONSE_BYTES_MAX + 1,
-        limit: RESPONSE_BYTES_MAX,
-    }
+    let what = "the answer to this request so far".to_owned();
+    RequestError::TooLarge { what, got: RESPONSE_BYTES_MAX + 1, limit: RESPONSE_BYTES_MAX }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,14 +89,14 @@ fn read_bytes(done: &OpResult) -> u64 {
     }
 }
 
-pub(super) fn body_digest(acts: &[KvOperation]) -> Digest {
-    Digest::of(&cbor::encode(&acts))
+pub(super) fn body_digest(operations: &[KvOperation]) -> Digest {
+    Digest::of(&cbor::encode(&operations))
 }
 
 /// Returns whether an operation is read-only in every branch.
-pub(super) fn is_read(act: &KvOperation) -> bool {
+pub(super) fn is_read(operation: &KvOperation) -> bool {
     let reads = |op: &Op| matches!(op, Op::Get { .. });
-    match act {
+    match operation {
         KvOperation::Op(op) => reads(op),
         KvOperation::Txn(txn) => txn.then.iter().chain(&txn.otherwise).all(reads),
         KvOperation::Grant { .. } | KvOperation::Revoke(_) | KvOperation::Seat { .. } => false,
@@ -113,14 +109,12 @@ fn is_out_of_capacity(response: &KvResponse) -> bool {
     response.iter().all(is_full)
 }
 
-/// A client and the sequence number of its request.
 pub(super) type ResponseKey = (ClientId, u64);
 
 /// A client's session. While it has cached responses, the session can be rebuilt from them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Session {
-    /// The number of cached responses.
     #[serde(skip)]
     responses: usize,
     /// Requests below this number are no longer executed.
@@ -155,7 +149,7 @@ impl Kv {
         &self,
         nonce: &RequestId,
         body: Option<&Digest>,
-        acts: usize,
+        operations: usize,
     ) -> Option<KvResponse> {
         let error = match self.responses.get(&(nonce.client, nonce.seq)) {
             Some(cached) if cached.0.body.as_ref() != body => key_reused(),
@@ -163,7 +157,7 @@ impl Kv {
             Some(cached) => return Some(cached.0.response.clone()),
             None => self.check_request(nonce).err()?,
         };
-        Some(vec![Err(error); acts])
+        Some(vec![Err(error); operations])
     }
 
     /// Checks that a request without a cached response may be executed.
@@ -195,10 +189,8 @@ impl Kv {
         let expires_at =
             self.longest_idle().map_or(0, |(used, _id)| used + SESSION_TTL.as_secs() + 1);
         let left_s = expires_at.saturating_sub(second(self.counters.clock)).max(1);
-        Err(RequestError::Busy {
-            what: format!("the deduplication table ({limit} clients at most)"),
-            retry_after_ms: left_s * 1000,
-        })
+        let what = format!("the deduplication table ({limit} clients at most)");
+        Err(RequestError::Busy { what, retry_after_ms: left_s * 1000 })
     }
 
     /// Caches a response. Errors are cached too, because the log may contain the request twice.
@@ -225,7 +217,6 @@ impl Kv {
         }
     }
 
-    /// Stores a new or restored response, and updates its session.
     pub(super) fn store_response(&mut self, cached: CachedResponse) {
         let RequestId { client: id, seq, acked_below: below } = cached.nonce;
         let before = self.sessions.get(&id).copied();
@@ -293,7 +284,6 @@ impl Kv {
         self.evicted.iter().filter_map(of)
     }
 
-    /// Recomputes the hashes of all responses and of the sessions without any.
     pub(super) fn session_hashes(&self) -> impl Iterator<Item = RecordHash> {
         let responses = self.responses.values().map(|cached| cached.0.hash());
         responses.chain(self.evicted().map(|(id, session)| session.hash(id)))

@@ -46,7 +46,6 @@ impl Kv {
         Ok(OperationResult::Revoked)
     }
 
-    /// Ends a lease, if it exists.
     pub(super) fn end_lease(&mut self, batch: &mut Batch, id: LeaseId) {
         let Some(lease) = self.drop_lease(id) else { return };
         let attached = self.attached.get(&id).cloned().unwrap_or_default();
@@ -75,13 +74,11 @@ impl Kv {
         if lease.segment == segment {
             return Ok(());
         }
-        Err(RequestError::Across(format!(
-            "lease {id} is for `{}`; ask for another for `{segment}`",
-            lease.segment
-        )))
+        let reason =
+            format!("lease {id} is for `{}`; ask for another for `{segment}`", lease.segment);
+        Err(RequestError::Across(reason))
     }
 
-    /// Checks that another key or lock can be attached to the lease.
     pub(super) fn check_attachable(&self, id: LeaseId) -> Result<(), RequestError> {
         if self.attached.get(&id).map_or(0, OrdSet::len) >= self.limits.attached_max {
             let next = "grant another lease for what else shall end with it";

@@ -17,7 +17,6 @@ use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 /// The overhead of a holder or waiter, excluding its value.
 const HOLDER_BYTES: u64 = 64;
 
-/// Identifies a lock within a namespace.
 pub(super) type LockKey = (LockKind, Arc<str>);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +95,6 @@ impl Lock {
         name_bytes(&self.name) + value_bytes(&self.holder.value) + waiting
     }
 
-    /// Returns a copy with recomputed hashes.
     pub(super) fn rehashed(&self) -> Self {
         let waiting = self.waiting.iter().map(|waiter| waiter.of.clone().into());
         Self { holder: self.holder.of.clone().into(), waiting: waiting.collect(), ..self.clone() }
@@ -176,10 +174,8 @@ impl Kv {
             LockStatus::Gone => {}
         }
         if lock.waiting.len() >= self.limits.waiting_max {
-            return Err(busy(
-                &format!("the queue for {} `{}`", at.0, at.1),
-                self.limits.waiting_max,
-            ));
+            let queue = format!("the queue for {} `{}`", at.0, at.1);
+            return Err(busy(&queue, self.limits.waiting_max));
         }
         self.check_attachable(lease)?;
         self.check_bytes(value_bytes(&value), 0)?;
@@ -240,11 +236,8 @@ impl Kv {
     /// Stores a lock with a new holder, and logs the change.
     fn install(&mut self, lock: Lock) {
         let (namespace, holder) = (Arc::clone(&lock.namespace), lock.holder.of.clone());
-        let change = ChangeKind::Lock {
-            kind: lock.kind,
-            name: Arc::clone(&lock.name),
-            holder: Some(holder.clone()),
-        };
+        let (kind, name) = (lock.kind, Arc::clone(&lock.name));
+        let change = ChangeKind::Lock { kind, name, holder: Some(holder.clone()) };
         self.store_lock(lock);
         self.publish(&namespace, holder.revision, change);
     }
@@ -259,10 +252,8 @@ impl Kv {
     ) -> Result<LockStatus, RequestError> {
         let lock = self.lock_at(namespace, at).filter(|lock| lock.holder.lease == lease);
         let Some(lock) = lock else {
-            return Err(RequestError::Conflict(format!(
-                "lease {lease} does not hold {} `{}`",
-                at.0, at.1
-            )));
+            let reason = format!("lease {lease} does not hold {} `{}`", at.0, at.1);
+            return Err(RequestError::Conflict(reason));
         };
         self.check_bytes(value_bytes(&value), value_bytes(&lock.holder.value))?;
         let mut lock = Lock::clone(lock);

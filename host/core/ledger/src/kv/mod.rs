@@ -104,7 +104,6 @@ pub(crate) struct KvCounters {
     pub(crate) clock: Time,
 }
 
-/// A key's record with its cached hash.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct KeyEntry {
     pub(crate) record: KvRecord,
@@ -239,21 +238,21 @@ impl Kv {
     }
 
     fn request(&mut self, batch: &mut Batch, request: KvRequest) -> KvResponse {
-        let KvRequest { namespace, request_id: nonce, operations: acts } = request;
+        let KvRequest { namespace, request_id: nonce, operations } = request;
         let of_key = nonce.is_some_and(|nonce| nonce.is_keyed());
-        let body = of_key.then(|| dedup::body_digest(&acts));
+        let body = of_key.then(|| dedup::body_digest(&operations));
         if let Some(nonce) = &nonce
-            && let Some(response) = self.cached_response(nonce, body.as_ref(), acts.len())
+            && let Some(response) = self.cached_response(nonce, body.as_ref(), operations.len())
         {
             return response;
         }
-        let read_only = acts.iter().all(dedup::is_read);
+        let read_only = operations.iter().all(dedup::is_read);
         let namespace = self.intern(&namespace);
         let mut budget = dedup::RESPONSE_BYTES_MAX;
         batch.deleted.0 = 0;
-        let acts = acts.into_iter();
+        let operations = operations.into_iter();
         let response: KvResponse =
-            acts.map(|act| self.act(batch, &namespace, act, &mut budget)).collect();
+            operations.map(|act| self.act(batch, &namespace, act, &mut budget)).collect();
         if let Some(nonce) = nonce {
             self.cache_response(nonce, body, &response, read_only);
         }
@@ -301,7 +300,6 @@ impl Kv {
         self.spaces.get(namespace)?.keys.get(key)
     }
 
-    /// Inserts or replaces a key.
     fn store_key(&mut self, namespace: &Arc<str>, record: KvRecord) -> Arc<KeyEntry> {
         let stored = Arc::new(KeyEntry { hash: key_hash(namespace, &record), record });
         self.sum.add(stored.hash);
@@ -367,24 +365,20 @@ impl Kv {
         }
     }
 
-    /// The set hash of the store.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(RecordHash::of("kv", &self.counters));
         sum
     }
 
-    /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(RecordHash::of("kv", &self.counters));
         for (namespace, space) in &self.spaces {
             let keys = space.keys.values();
             keys.for_each(|stored| sum.add(key_hash(namespace, &stored.record)));
-            space
-                .locks
-                .values()
-                .for_each(|lock| sum.add(RecordHash::of("kv-seat", &lock.rehashed())));
+            let locks = space.locks.values();
+            locks.for_each(|lock| sum.add(RecordHash::of("kv-seat", &lock.rehashed())));
         }
         self.leases.values().for_each(|lease| sum.add(RecordHash::of("kv-lease", &**lease)));
         self.session_hashes().for_each(|hash| sum.add(hash));
@@ -418,8 +412,6 @@ fn full(what: &str, limit: impl std::fmt::Display, next: &str) -> RequestError {
 
 /// The error for a limit that other clients will free eventually.
 fn busy(what: &str, limit: usize) -> RequestError {
-    RequestError::Busy {
-        what: format!("{what} ({limit} at most)"),
-        retry_after_ms: crate::limits::BUSY_RETRY_MS,
-    }
+    let what = format!("{what} ({limit} at most)");
+    RequestError::Busy { what, retry_after_ms: crate::limits::BUSY_RETRY_MS }
 }

@@ -201,7 +201,6 @@ impl Kv {
         Err(RequestError::Conflict(format!("key `{key}` is not as expected: {now}")))
     }
 
-    /// Checks that the key may be attached to the lease, if one is given.
     fn check_attach(
         &self,
         namespace: &str,

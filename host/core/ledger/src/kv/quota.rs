@@ -62,7 +62,6 @@ impl Kv {
     }
 }
 
-/// The agent that owns `key`, if any.
 fn owner_of(namespace: &Arc<str>, key: &str) -> Option<(Arc<str>, Box<str>)> {
     key.starts_with(AGENT_KEY_PREFIX).then(|| (Arc::clone(namespace), partition_key(key).into()))
 }

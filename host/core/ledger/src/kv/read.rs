@@ -11,7 +11,6 @@ use quorate_types::kv::{
 
 use super::{KeyEntry, Kv, KvLease, Lock, lease, record_size};
 
-/// The maximum number of items on a page.
 const PAGE_MAX: usize = 1000;
 /// The maximum size of a page: a quarter of a frame.
 const PAGE_BYTES_MAX: u64 = 1 << 20;
@@ -234,7 +233,6 @@ fn page_of(limit: u32) -> usize {
     usize::try_from(limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX)
 }
 
-/// The bytes that a lock counts against a page.
 fn lock_bytes(lock: &LockInfo) -> u64 {
     const WAITER_BYTES: usize = 9;
     let value = lock.holder.as_ref().map_or(0, |holder| holder.value.0.len());

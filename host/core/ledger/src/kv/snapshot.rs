@@ -54,7 +54,6 @@ impl Kv {
         KvHeader { counters: self.counters, records: u64::try_from(records).unwrap_or(u64::MAX) }
     }
 
-    /// The approximate size of the records in a snapshot.
     pub(crate) fn approx_bytes(&self) -> usize {
         let bytes = self.totals.bytes + self.totals.response_bytes + self.change_log.bytes;
         usize::try_from(bytes).unwrap_or(0)

@@ -24,7 +24,6 @@ use crate::{Command, Ledger, Outcome, ShardCommand};
 
 const SPACE: &str = "default";
 
-/// A ledger with its clock and last log index.
 pub(super) struct Store {
     pub(super) ledger: Ledger,
     pub(super) now: Time,
@@ -56,13 +55,8 @@ impl Store {
         }
     }
 
-    pub(super) fn request(
-        &mut self,
-        nonce: Option<RequestId>,
-        acts: Vec<KvOperation>,
-    ) -> KvResponse {
-        let request =
-            KvRequest { namespace: SPACE.to_owned(), request_id: nonce, operations: acts };
+    pub(super) fn request(&mut self, id: Option<RequestId>, ops: Vec<KvOperation>) -> KvResponse {
+        let request = KvRequest { namespace: SPACE.to_owned(), request_id: id, operations: ops };
         let outcome = self.apply(ShardCommand::Kv(vec![request]));
         let Outcome::Kv(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0)
@@ -82,7 +76,6 @@ impl Store {
         info.lease
     }
 
-    /// Returns the ledger as another node would restore it from a snapshot.
     pub(super) fn restored(&self) -> Ledger {
         let mut empty = Ledger::new(&Faults::none());
         empty.shard.kv = Kv::new(self.ledger.shard.kv.limits);

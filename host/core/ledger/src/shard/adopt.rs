@@ -16,7 +16,6 @@ impl Shard {
         self.agents.get(&agent).filter(|adopted| adopted.live).map(|adopted| adopted.incarnation)
     }
 
-    /// The number of leases that this shard ever granted to the agent.
     pub(crate) fn given(&self, agent: AgentId) -> u64 {
         self.agents.get(&agent).map_or(0, |adopted| adopted.given)
     }
@@ -106,10 +105,8 @@ impl Shard {
         let covered = self.assignable(agent);
         let held = self.indexes.leases.get(&agent).into_iter().flatten();
         let leases = held.filter_map(|id| self.task(*id)?.lease().map(|lease| (*id, lease)));
-        leases
-            .filter(|(_id, lease)| covered != Some(lease.incarnation))
-            .map(|(id, lease)| (id, lease.token))
-            .collect()
+        let fenced = leases.filter(|(_id, lease)| covered != Some(lease.incarnation));
+        fenced.map(|(id, lease)| (id, lease.token)).collect()
     }
 
     pub(crate) fn held_leases(&self) -> Vec<(TaskId, Token)> {
@@ -133,13 +130,8 @@ impl Shard {
     ) -> Outcome {
         if epoch > self.adopted_epoch(&slot) {
             self.store_policy(AdoptedPolicy { slot: slot.clone(), epoch, index: at.index });
-            events.push(EventKind::Policy {
-                slot,
-                name,
-                epoch,
-                step: "adopted".to_owned(),
-                group: self.group,
-            });
+            let step = "adopted".to_owned();
+            events.push(EventKind::Policy { slot, name, epoch, step, group: self.group });
         }
         Outcome::Done
     }

@@ -43,12 +43,9 @@ impl Task {
         })
     }
 
-    /// The nodes that have used up their attempts.
     pub(crate) fn exhausted_nodes(&self) -> impl Iterator<Item = NodeId> {
-        self.node_failures
-            .iter()
-            .filter(|entry| entry.times >= NODE_TRIES_MAX)
-            .map(|entry| entry.node)
+        let exhausted = self.node_failures.iter().filter(|entry| entry.times >= NODE_TRIES_MAX);
+        exhausted.map(|entry| entry.node)
     }
 
     /// Counts a failed or lost attempt. Returns whether the task may run again on some node.

@@ -12,20 +12,20 @@ use crate::outcome::{Events, Outcome};
 
 impl Shard {
     pub(super) fn sweep(&mut self, at: ApplyAt, events: &mut Events) -> Outcome {
-        let (mut dead, mut forgotten) = (0, 0);
+        let (mut dead, mut purged) = (0, 0);
         for _bounded in 0..SWEEP_MAX {
             if let Some(id) = self.overdue(at.now) {
                 self.time_out(at, id, events);
                 dead += 1;
             } else if let Some(id) = self.purgeable(at.now) {
                 self.purge(id);
-                forgotten += 1;
+                purged += 1;
             } else {
                 break;
             }
         }
         let more = self.overdue(at.now).or_else(|| self.purgeable(at.now)).is_some();
-        Outcome::Swept { dead, purged: forgotten, more }
+        Outcome::Swept { dead, purged, more }
     }
 
     /// The earliest time at which a sweep has work to do.

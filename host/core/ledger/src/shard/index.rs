@@ -42,7 +42,6 @@ impl Queue {
     }
 }
 
-/// The tasks of one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TasksByState([OrdSet<TaskId>; TaskState::ALL.len()]);
 
@@ -85,18 +84,13 @@ pub(crate) struct TaskIndex {
     pub(super) due: OrdSet<(Time, TaskId)>,
     /// Finished tasks, by the end of their retention.
     pub(crate) expires: OrdSet<(Time, TaskId)>,
-    /// Leased tasks, by agent.
     pub(crate) leases: OrdMap<AgentId, OrdSet<TaskId>>,
-    /// Tasks by namespace and state.
     pub(crate) by_state: OrdMap<Arc<str>, TasksByState>,
-    /// Tasks by namespace and idempotency key.
     pub(super) keys: OrdMap<Arc<(String, String)>, TaskId>,
     pub(super) nonces: OrdMap<SubmitNonce, TaskId>,
     /// Reference counts of blobs.
     pub(crate) blobs: OrdMap<Digest, u64>,
-    /// Inline bytes of unfinished tasks.
     pub(super) open_bytes: u64,
-    /// Inline bytes of finished tasks.
     pub(super) finished_bytes: u64,
 }
 
@@ -111,13 +105,9 @@ struct IndexKeys {
 
 impl IndexKeys {
     fn of(task: &Task) -> Self {
-        Self {
-            ready_from: task.ready_from(),
-            due: task.due(),
-            expires: task.expires(),
-            holder: task.lease().map(|lease| lease.agent),
-            state: task.state(),
-        }
+        let (ready_from, due, expires) = (task.ready_from(), task.due(), task.expires());
+        let holder = task.lease().map(|lease| lease.agent);
+        Self { ready_from, due, expires, holder, state: task.state() }
     }
 }
 
@@ -314,12 +304,10 @@ impl TaskIndex {
     }
 }
 
-/// The attested blobs that may still become the task's result.
 fn pending_blobs<'a>(task: &'a Task, keys: &IndexKeys) -> &'a [Digest] {
     if keys.state.is_final() { &[] } else { &task.blobs }
 }
 
-/// A task's idempotency key, scoped to its namespace.
 pub(super) fn key(task: &Task) -> Option<(String, String)> {
     task.spec.idempotency_key.clone().map(|key| (task.spec.namespace.clone(), key))
 }

@@ -60,14 +60,8 @@ impl Shard {
         self.counters.token = token;
         self.count_decision(assignment.policy_epoch);
         self.count_grant(assignment.agent);
-        let lease = TaskLease {
-            agent: assignment.agent,
-            incarnation: assignment.incarnation,
-            token,
-            policy_epoch: assignment.policy_epoch,
-            term_ms: assignment.term_ms,
-            attester,
-        };
+        let Assignment { agent, incarnation, policy_epoch, term_ms, .. } = assignment;
+        let lease = TaskLease { agent, incarnation, token, policy_epoch, term_ms, attester };
         task.attempts = task.attempts.saturating_add(1);
         task.stage = Phase::Leased(lease.clone());
         task.decided(Decision {
@@ -113,7 +107,6 @@ impl Shard {
         Ok(Outcome::Done)
     }
 
-    /// Stores the task as completed and emits its event.
     pub(super) fn completed(
         &mut self,
         at: ApplyAt,
@@ -151,13 +144,8 @@ impl Shard {
         }
         let lease = self.check_token(&task, token)?.clone();
         reject_unsigned(&lease, id)?;
-        self.failed(
-            at,
-            Task::clone(&task),
-            &lease,
-            (token, AttemptFailure { error, retry }),
-            events,
-        );
+        let failure = AttemptFailure { error, retry };
+        self.failed(at, Task::clone(&task), &lease, (token, failure), events);
         Ok(Outcome::Done)
     }
 
@@ -254,7 +242,6 @@ impl Shard {
         Some(again)
     }
 
-    /// Returns the task's lease if `token` is its fencing token.
     pub(super) fn check_token<'a>(
         &self,
         task: &'a Task,
@@ -277,10 +264,8 @@ impl Shard {
             TaskState::Queued | TaskState::Leased | TaskState::Retrying => {}
             TaskState::Cancelled => return Ok(Outcome::Done),
             TaskState::Completed | TaskState::DeadLetter => {
-                return Err(RequestError::Conflict(format!(
-                    "task {id} has already ended: {}",
-                    task.state()
-                )));
+                let reason = format!("task {id} has already ended: {}", task.state());
+                return Err(RequestError::Conflict(reason));
             }
         }
         self.end(at, &task, Phase::Cancelled { at: at.now }, "cancelled by its owner", events);
@@ -339,8 +324,7 @@ fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, R
     Err(RequestError::Conflict(format!("token {token} is stale for task {}: {now}", task.id)))
 }
 
-/// Exponential backoff with a cap, minus jitter. The jitter is seeded by the task id, so every
-/// replica computes the same delay.
+/// Capped exponential backoff, minus jitter that is seeded by the task id so that replicas agree.
 fn backoff(retry: &Retry, id: TaskId, failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(63);
     let wait_ms = retry.backoff_ms.saturating_mul(1 << doublings).min(retry.backoff_max_ms);

@@ -36,7 +36,6 @@ use crate::set_hash::{RecordHash, SetHash, canonical};
 
 pub(crate) use index::TaskIndex;
 
-/// An agent's latest incarnation, as adopted by the shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AdoptedAgent {
@@ -48,17 +47,14 @@ pub(crate) struct AdoptedAgent {
     pub(crate) given: u64,
 }
 
-/// A slot's latest epoch, as adopted by the shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct AdoptedPolicy {
     pub(crate) slot: String,
     pub(crate) epoch: PolicyEpoch,
-    /// The index of the adoption entry.
     pub(crate) index: Index,
 }
 
-/// The number of assignments made under one balancer epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EpochCount {
@@ -83,7 +79,6 @@ canonical!(AdoptedPolicy { slot, epoch, index });
 canonical!(EpochCount { epoch, count });
 canonical!(ShardCounters { tasks, token, completions, adopted_from });
 
-/// A task's record with its cached hash.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct TaskEntry {
     pub(crate) task: Arc<Task>,
@@ -128,7 +123,6 @@ impl Shard {
         }
     }
 
-    /// Advances the indexes to ledger time `now`.
     pub(crate) fn advance(&mut self, now: Time) {
         let tasks = &self.tasks;
         self.indexes.advance(now, |id| tasks.get(&id).map(|entry| Arc::clone(&entry.task)));
@@ -169,12 +163,10 @@ impl Shard {
         self.tasks.get(&id).map(|entry| &entry.task)
     }
 
-    /// Returns whether this shard has allocated the id.
     pub(crate) fn allocated(&self, id: TaskId) -> bool {
         id.shard() == self.number && id.sequence() < self.counters.tasks
     }
 
-    /// Returns whether the finished tasks exceed their count or size limit.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.indexes.expires.len() > self.limits.finished_max
             || self.indexes.finished_bytes > self.limits.finished_bytes_max
@@ -191,7 +183,6 @@ impl Shard {
         })
     }
 
-    /// Inserts or replaces a task.
     fn store(&mut self, task: Task) {
         let entry = TaskEntry { hash: task.hash(), task: Arc::new(task) };
         self.sum.add(entry.hash);
@@ -234,7 +225,6 @@ impl Shard {
         }
     }
 
-    /// The set hash of this state machine.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(RecordHash::of("shard", &self.counters));
@@ -242,7 +232,6 @@ impl Shard {
         sum
     }
 
-    /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(RecordHash::of("shard", &self.counters));

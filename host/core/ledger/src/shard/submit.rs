@@ -22,7 +22,6 @@ fn same_but_trace(one: &TaskSpec, other: &TaskSpec) -> bool {
     *one == TaskSpec { trace: one.trace, ..other.clone() }
 }
 
-/// An earlier submission of the same task.
 struct Duplicate {
     id: TaskId,
     /// True if the idempotency key matched, and false if a node proposed the same nonce again.

@@ -1,5 +1,4 @@
-//! A task's record: its specification, current phase and attempt history. Every index key is
-//! computed from this record.
+//! A task's record: specification, phase and attempt history. All index keys derive from it.
 
 use std::sync::Arc;
 
@@ -44,7 +43,6 @@ pub(crate) struct TaskLease {
     pub(crate) agent: AgentId,
     pub(crate) incarnation: Incarnation,
     pub(crate) token: Token,
-    /// The epoch of the policy that chose the agent.
     pub(crate) policy_epoch: PolicyEpoch,
     pub(crate) term_ms: u64,
     /// The node that must sign the result, if results are compared.
@@ -75,7 +73,6 @@ pub(crate) struct Task {
     pub(crate) lost: u32,
     /// The token of the last reported failure, used to detect a duplicate report.
     pub(crate) failed: Option<Token>,
-    /// The last error.
     pub(crate) error: Option<String>,
     /// The latest routing decisions, oldest first.
     pub(crate) decisions: Vec<Decision>,
@@ -90,7 +87,6 @@ pub(crate) struct Task {
     pub(crate) node_failures: Vec<NodeFailures>,
 }
 
-/// The failed or lost attempts of one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NodeFailures {
@@ -178,15 +174,11 @@ impl Task {
 
     /// Computes the requirements on the next agent, excluding nodes that may not run it again.
     pub(crate) fn requirements(&self) -> Requirements {
-        let mut elsewhere: Vec<NodeId> = self
-            .attestations
-            .iter()
-            .map(|signed| signed.witness.node)
-            .chain(self.exhausted_nodes())
-            .collect();
-        elsewhere.sort_unstable();
-        elsewhere.dedup();
-        Requirements { excluded_nodes: elsewhere, ..self.spec.requirements() }
+        let attested = self.attestations.iter().map(|signed| signed.witness.node);
+        let mut excluded_nodes: Vec<NodeId> = attested.chain(self.exhausted_nodes()).collect();
+        excluded_nodes.sort_unstable();
+        excluded_nodes.dedup();
+        Requirements { excluded_nodes, ..self.spec.requirements() }
     }
 
     pub(crate) const fn state(&self) -> TaskState {
@@ -246,7 +238,6 @@ impl Task {
         if let Phase::Completed { result, .. } = &self.stage { Some(result) } else { None }
     }
 
-    /// The size of the inline input and result.
     pub(crate) fn inline_bytes(&self) -> u64 {
         let inline = |payload: &Payload| match payload {
             Payload::Inline(bytes) => bytes.len(),
@@ -264,7 +255,6 @@ impl Task {
         self.decisions.push(decision);
     }
 
-    /// Records how the attempt under `token` ended.
     pub(crate) fn attempt_ended(&mut self, token: Token, how: String) {
         if let Some(last) = self.decisions.last_mut().filter(|last| last.token == token) {
             last.ended = Some(how);

@@ -1,5 +1,4 @@
-//! Verification of council decisions, which set the council's members and pin slots to policies.
-//! Requires feature level 8.
+//! Verifies council decisions, which set its members and pin slots to policies (feature level 8).
 //!
 //! A Raft leader could write anything to the log, so no node trusts it. Each node verifies a
 //! decision when it applies the entry, against the members established by earlier decisions, and
@@ -75,11 +74,8 @@ impl System {
     pub(crate) fn followed(&self) -> Option<FollowedCouncil> {
         let members = self.members()?;
         let (council, mandates) = (members.council(), members.pins().values().cloned());
-        Some(FollowedCouncil {
-            council: council.id,
-            epoch: council.epoch,
-            mandates: mandates.collect(),
-        })
+        let mandates = mandates.collect();
+        Some(FollowedCouncil { council: council.id, epoch: council.epoch, mandates })
     }
 }
 
@@ -91,7 +87,6 @@ fn genesis_members(proof: &ApplyDecision) -> Option<Members> {
     cbor::decode::<Genesis>(&proof.genesis.0, usize::MAX).ok()?.initial_members().ok()
 }
 
-/// Describes a decision for the audit log.
 pub(crate) fn describe(proof: &ApplyDecision) -> String {
     decode_decision(proof).map_or("which nobody can read".to_owned(), |decision| {
         let certificate = decision.certificate;

@@ -100,10 +100,8 @@ impl MemberList {
         let reserved = self.reserved.iter().map(|(group, voters)| {
             RecordHash::of("reserved", &(*group, voters.iter().copied().collect::<Vec<NodeId>>()))
         });
-        self.is_seeded()
-            .then(|| reserved.chain([RecordHash::of("roster", self)]))
-            .into_iter()
-            .flatten()
+        let hashes = self.is_seeded().then(|| reserved.chain([RecordHash::of("roster", self)]));
+        hashes.into_iter().flatten()
     }
 
     fn seed(&mut self, members: Vec<ClusterMember>) -> Result<(), RequestError> {
@@ -234,7 +232,6 @@ impl System {
         Ok(Outcome::Done)
     }
 
-    /// Replaces a group's reservation.
     pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> StepResult {
         self.check_seeded()?;
         let Reservation { group, voters } = reservation;

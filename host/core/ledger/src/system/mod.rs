@@ -146,8 +146,7 @@ impl System {
         command: SystemCommand,
         events: &mut Events,
     ) -> Outcome {
-        // From the council's level on, only a proposer that bypasses rollouts uses
-        // `ActivatePolicy`.
+        // From the council's level on, only a proposer bypassing rollouts uses `ActivatePolicy`.
         let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
         let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
         let entry = audit_note(&command);
@@ -191,13 +190,9 @@ impl System {
         if let Some(same) = self.already_active(&policy) {
             return Ok(same);
         }
-        events.push(EventKind::Policy {
-            slot: policy.slot.clone(),
-            name: policy.name.clone(),
-            epoch: policy.epoch,
-            step: "activated".to_owned(),
-            group: GroupId::SYSTEM,
-        });
+        let (slot, name, epoch) = (policy.slot.clone(), policy.name.clone(), policy.epoch);
+        let step = "activated".to_owned();
+        events.push(EventKind::Policy { slot, name, epoch, step, group: GroupId::SYSTEM });
         let outcome = Outcome::Activated(policy.epoch, at.index);
         self.store_policy(policy);
         Ok(outcome)
@@ -244,7 +239,7 @@ impl System {
 /// Returns the audit entry for a command that changes the cluster's configuration or plugins.
 /// Commands that nodes issue on their own produce events instead.
 fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
-    let (act, subject) = match command {
+    let (operation, subject) = match command {
         SystemCommand::OfferPolicy(offer) => {
             let policy = &offer.activate;
             let digest = policy.digest.short();
@@ -289,7 +284,7 @@ fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
         | SystemCommand::AdvancePolicy(_)
         | SystemCommand::Audit(_) => return None,
     };
-    Some(AuditNote { operation: act.to_owned(), subject, denied: None })
+    Some(AuditNote { operation: operation.to_owned(), subject, denied: None })
 }
 
 fn name_of(agent: &Agent) -> (String, String) {
@@ -355,14 +350,12 @@ impl System {
         Some(item)
     }
 
-    /// The set hash of this state machine.
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
         sum.add(RecordHash::of("system", &self.counters));
         sum
     }
 
-    /// Computes the set hash from scratch.
     pub(crate) fn recompute_sum(&self) -> SetHash {
         let mut sum = SetHash::default();
         sum.add(RecordHash::of("system", &self.counters));

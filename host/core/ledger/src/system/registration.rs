@@ -42,10 +42,9 @@ impl System {
         let node =
             self.nodes.get(&id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?;
         if node.incarnation != incarnation {
-            return Err(RequestError::Conflict(format!(
-                "node {id} is at incarnation {}, not {incarnation}",
-                node.incarnation
-            )));
+            let reason =
+                format!("node {id} is at incarnation {}, not {incarnation}", node.incarnation);
+            return Err(RequestError::Conflict(reason));
         }
         if node.down.is_none() {
             let reason = clip(reason);
@@ -72,11 +71,8 @@ impl System {
     fn retire(&mut self, at: ApplyAt, agent: &Agent, reason: String, events: &mut Events) {
         let retired = Some(Retired { at: at.now, reason: reason.clone() });
         self.store_agent(Agent { retired, ..agent.clone() });
-        events.push(EventKind::AgentDown {
-            agent: agent.id,
-            incarnation: agent.incarnation,
-            reason,
-        });
+        let incarnation = agent.incarnation;
+        events.push(EventKind::AgentDown { agent: agent.id, incarnation, reason });
     }
 
     pub(super) fn register(&mut self, spec: AgentSpec, events: &mut Events) -> StepResult {
@@ -87,11 +83,8 @@ impl System {
         let (id, incarnation) = if let Some(before) = before {
             if before.retired.is_none() {
                 let reason = "it registered again".to_owned();
-                events.push(EventKind::AgentDown {
-                    agent: before.id,
-                    incarnation: before.incarnation,
-                    reason,
-                });
+                let incarnation = before.incarnation;
+                events.push(EventKind::AgentDown { agent: before.id, incarnation, reason });
             }
             (before.id, Incarnation(before.incarnation.0 + 1))
         } else {
@@ -99,17 +92,12 @@ impl System {
             self.counters.agents += 1;
             (AgentId(self.counters.agents), Incarnation(1))
         };
-        events.push(EventKind::AgentUp {
-            agent: id,
-            incarnation,
-            node: spec.node,
-            name: spec.name.clone(),
-        });
+        let name = spec.name.clone();
+        events.push(EventKind::AgentUp { agent: id, incarnation, node: spec.node, name });
         self.store_agent(Agent { id, incarnation, spec, retired: None });
         Ok(Outcome::Registered(id, incarnation))
     }
 
-    /// Checks that the agent's node is up, in the incarnation that the specification names.
     fn check_node_is_up(&self, spec: &AgentSpec) -> Result<(), RequestError> {
         let id = spec.node;
         let node =
@@ -135,10 +123,8 @@ impl System {
             return Ok(());
         }
         let Some((_at, oldest)) = self.retired.get_min().copied() else {
-            return Err(RequestError::Busy {
-                what: "the agent registry".to_owned(),
-                retry_after_ms: BUSY_RETRY_MS,
-            });
+            let what = "the agent registry".to_owned();
+            return Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS });
         };
         if let Some(agent) = self.agents.remove(&oldest) {
             self.sum.remove(RecordHash::of("agent", &*agent));

@@ -1,10 +1,9 @@
 //! Staged rollouts of policy versions, and each slot's rollout history.
 //!
-//! A new version is *offered* with a plan and gets its epoch then. The version *advances* through
-//! the canary stages, is activated, and soaks. It can be *reverted* at any point. The leader
-//! decides each step from measurements. This module only records the steps, so that all nodes
-//! follow at the same index and a new leader can continue. An epoch is never reused: a restored
-//! policy gets a new one.
+//! A new version is *offered* with a plan and gets its epoch then. It *advances* through the canary
+//! stages, is activated, and soaks, and can be *reverted* at any point. The leader decides each
+//! step from measurements. This module only records the steps, so that all nodes follow at the same
+//! index and a new leader can continue. Epochs are never reused: a restored policy gets a new one.
 
 use std::sync::Arc;
 
@@ -264,8 +263,8 @@ impl System {
         if let Some(subject) = subject
             && self.counters.feature_level >= FEATURE_LEVEL_STAGE_AUDIT
         {
-            let act = "advance policy".to_owned();
-            self.audit(at, AuditNote { operation: act, subject, denied: None })?;
+            let operation = "advance policy".to_owned();
+            self.audit(at, AuditNote { operation, subject, denied: None })?;
         }
         Ok(Outcome::Done)
     }
@@ -274,11 +273,11 @@ impl System {
     pub(crate) fn revert(
         &mut self,
         at: ApplyAt,
-        Revert { slot, epoch, reason, automatic: measured }: Revert,
+        Revert { slot, epoch, reason, automatic }: Revert,
         events: &mut Events,
     ) -> StepResult {
         let mut history = self.history_of(&slot);
-        let turn = if measured { RolloutEvent::RolledBack } else { RolloutEvent::Withdrawn };
+        let turn = if automatic { RolloutEvent::RolledBack } else { RolloutEvent::Withdrawn };
         if let Some(rollout) = history.rollout.take()
             && rollout.current_stage().is_some()
         {
@@ -298,7 +297,7 @@ impl System {
         let before = match self.check_pinned(&before) {
             Ok(()) => before,
             // Removing a failing policy needs no decision, but its replacement must be allowed.
-            Err(_disallowed) if measured && slot == SLOT_BALANCER => Policy::native(&slot),
+            Err(_disallowed) if automatic && slot == SLOT_BALANCER => Policy::native(&slot),
             Err(disallowed) => return Err(disallowed),
         };
         events.push(history.record(at, turn, &current, clip(reason)));
@@ -318,12 +317,8 @@ impl System {
         };
         let disallowed =
             |history: &&Arc<SlotHistory>| history.rollout.as_ref().is_some_and(on_trial);
-        let disallowed: Vec<SlotHistory> = self
-            .rollouts
-            .values()
-            .filter(disallowed)
-            .map(|history| SlotHistory::clone(history))
-            .collect();
+        let histories = self.rollouts.values().filter(disallowed);
+        let disallowed: Vec<_> = histories.map(|history| SlotHistory::clone(history)).collect();
         for mut history in disallowed {
             let Some(rollout) = history.rollout.take() else { continue };
             let reason = "the council has decided otherwise".to_owned();
@@ -348,7 +343,6 @@ impl System {
         self.store_policy(policy);
     }
 
-    /// The highest epoch allocated for a slot.
     pub(crate) fn last_epoch(&self, slot: &str) -> PolicyEpoch {
         let current = self.policies.get(slot).map_or(PolicyEpoch(0), |policy| policy.epoch);
         current.max(self.rollouts.get(slot).map_or(PolicyEpoch(0), |history| history.last_epoch))

@@ -77,7 +77,7 @@ fn system_commands() -> Samples<SystemCommand> {
 }
 
 fn shard_commands() -> Samples<ShardCommand> {
-    let assignment = |witness| Assignment {
+    let assignment = |attester| Assignment {
         task: task(),
         agent: AGENT,
         incarnation: INCARNATION,
@@ -87,12 +87,12 @@ fn shard_commands() -> Samples<ShardCommand> {
         candidates: 3,
         load: READING,
         term_ms: 10_000,
-        attester: witness,
+        attester,
     };
-    let adoption = |standing| AgentAdoption {
+    let adoption = |status| AgentAdoption {
         agent: AGENT,
         incarnation: INCARNATION,
-        status: standing,
+        status,
         reason: "why".into(),
     };
     let states =

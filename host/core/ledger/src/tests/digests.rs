@@ -85,7 +85,7 @@ fn task_state_and_history_affect_digest() {
         attester: None,
     };
     let witness = Attester { node: N1, key: Digest::default() };
-    let finding = Attestation {
+    let signed = Attestation {
         witness,
         agent: AgentId(1),
         token: Token(1),
@@ -144,9 +144,9 @@ fn task_state_and_history_affect_digest() {
             &|task| {
                 task.stage = Phase::Leased(TaskLease { attester: Some(witness), ..lease.clone() });
             },
-            &|task| task.attestations = vec![finding],
-            &|task| task.attestations = vec![Attestation { result: Digest::of(b"x"), ..finding }],
-            &|task| task.attestations = vec![finding; 2],
+            &|task| task.attestations = vec![signed],
+            &|task| task.attestations = vec![Attestation { result: Digest::of(b"x"), ..signed }],
+            &|task| task.attestations = vec![signed; 2],
             &|task| task.blobs = vec![Digest::of(b"x")],
             &|task| task.node_failures = vec![NodeFailures { node: N1, times: 1 }],
             &|task| task.node_failures = vec![NodeFailures { node: N1, times: 2 }],
@@ -190,12 +190,12 @@ fn members_and_reservations_affect_digest() {
         world.apply(SystemCommand::RemoveMember(NodeId(id)));
         world.ledger.system.sum()
     };
-    let after_reset = |ids_given: u64| {
+    let after_reset = |max_node_id: u64| {
         let world = seeded(&[1, 2]);
         let last = world.ledger.index();
         let members = vec![member(1), member(2)];
         let reset =
-            GenerationReset { members, max_node_id: NodeId(ids_given), reason: "x".to_owned() };
+            GenerationReset { members, max_node_id: NodeId(max_node_id), reason: "x".to_owned() };
         world.ledger.reset_generation(last, &reset).system.sum()
     };
     let sums = [

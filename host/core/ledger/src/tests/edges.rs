@@ -75,11 +75,11 @@ fn retired_incarnation_is_never_revived() {
         world.assign(id, worker);
     }
     assert_eq!(world.views().leases_granted(worker.0), 2);
-    let adopt = |world: &mut World, incarnation: u64, standing| {
+    let adopt = |world: &mut World, incarnation: u64, status| {
         let from = world.ledger.index();
         let reason = "from a deposed leader".to_owned();
         let incarnation = Incarnation(incarnation);
-        let agents = vec![AgentAdoption { agent: worker.0, incarnation, status: standing, reason }];
+        let agents = vec![AgentAdoption { agent: worker.0, incarnation, status, reason }];
         world.outcome(ShardCommand::AdoptAgents { from, agents })
     };
     let requeued = adopt(&mut world, 1, AdoptedStatus::Retired);

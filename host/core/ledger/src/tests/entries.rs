@@ -20,6 +20,9 @@ fn one_of_each() -> Vec<Command> {
     let (id, token) = (TaskId::new(0, 3), Token(7));
     let (agent_id, incarnation) = (AgentId(2), Incarnation(1));
     let reason = "because".to_owned();
+    let retire = RetireAgent { agent: agent_id, incarnation, reason: reason.clone() };
+    let status = AdoptedStatus::Retired;
+    let adoption = AgentAdoption { agent: agent_id, incarnation, status, reason: reason.clone() };
     let system = [
         SystemCommand::NodeUp(NodeUp {
             node: N1,
@@ -30,11 +33,7 @@ fn one_of_each() -> Vec<Command> {
         }),
         SystemCommand::NodeDown(NodeDown { node: N1, incarnation, reason: reason.clone() }),
         SystemCommand::RegisterAgent(agent("a", N1, incarnation, &["x", "y"])),
-        SystemCommand::RetireAgent(RetireAgent {
-            agent: agent_id,
-            incarnation,
-            reason: reason.clone(),
-        }),
+        SystemCommand::RetireAgent(retire),
         activation("round-robin"),
         SystemCommand::RaiseFeatureLevel(1),
         SystemCommand::SeedMembers(vec![member(1)]),
@@ -59,15 +58,7 @@ fn one_of_each() -> Vec<Command> {
         fail(id, token, true),
         ShardCommand::Expire { leases: vec![(id, token)], reason: reason.clone() },
         ShardCommand::Cancel(id),
-        ShardCommand::AdoptAgents {
-            from: Index(7),
-            agents: vec![AgentAdoption {
-                agent: agent_id,
-                incarnation,
-                status: AdoptedStatus::Retired,
-                reason,
-            }],
-        },
+        ShardCommand::AdoptAgents { from: Index(7), agents: vec![adoption] },
         ShardCommand::AdoptPolicy(PolicyAdoption {
             slot: "balancer".to_owned(),
             epoch: PolicyEpoch(1),

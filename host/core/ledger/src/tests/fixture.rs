@@ -31,15 +31,10 @@ impl World {
     }
 
     pub(super) fn with(faults: &Faults, limits: Limits) -> Self {
-        Self {
-            ledger: Ledger::with_limits(GroupId::SYSTEM, faults, limits),
-            now: Time(1_000_000),
-            index: Index(0),
-            nonce: 0,
-        }
+        let ledger = Ledger::with_limits(GroupId::SYSTEM, faults, limits);
+        Self { ledger, now: Time(1_000_000), index: Index(0), nonce: 0 }
     }
 
-    /// Continues the log after `index`.
     pub(super) fn skip_to(&mut self, index: Index) {
         self.index = index;
     }
@@ -78,7 +73,6 @@ impl World {
         error
     }
 
-    /// Registers a node's start.
     pub(super) fn start(&mut self, node: NodeId, boot: u64) -> Incarnation {
         let up = NodeUp { node, name: format!("node-{}", node.0), api: None, shards: 1, boot };
         let outcome = self.outcome(SystemCommand::NodeUp(up));
@@ -93,7 +87,6 @@ impl World {
         (agent, incarnation)
     }
 
-    /// The views of a single-group cluster with this ledger.
     pub(super) fn views(&self) -> Views {
         let mut views = Views::new(ShardLayout::ONE);
         views.set(GroupId::SYSTEM, Arc::new(self.ledger.clone()));
@@ -200,10 +193,8 @@ pub(super) fn agent(
 }
 
 pub(super) fn task(capabilities: &[&str]) -> TaskSpec {
-    TaskSpec {
-        capabilities: capabilities.iter().map(|name| (*name).to_owned()).collect(),
-        ..TaskSpec::default()
-    }
+    let capabilities = capabilities.iter().map(|name| (*name).to_owned()).collect();
+    TaskSpec { capabilities, ..TaskSpec::default() }
 }
 
 pub(super) fn assignment(
@@ -237,7 +228,6 @@ pub(super) fn text(content: &str) -> Payload {
     Payload::Inline(content.to_owned().into())
 }
 
-/// The task states that the events report.
 pub(super) fn states(events: &[EventKind]) -> Vec<(TaskId, TaskState)> {
     let states = events.iter().filter_map(|event| match event {
         EventKind::Task { task, state, .. } => Some((*task, *state)),

@@ -10,17 +10,14 @@ use crate::generation_reset::GenerationReset;
 use crate::limits::GENERATION_GAP;
 use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
 
-fn reset(ids: &[u64], ids_given: u64) -> GenerationReset {
+fn reset(ids: &[u64], max_node_id: u64) -> GenerationReset {
     let members = ids.iter().copied().map(member).collect();
-    GenerationReset { members, max_node_id: NodeId(ids_given), reason: "restored".to_owned() }
+    GenerationReset { members, max_node_id: NodeId(max_node_id), reason: "restored".to_owned() }
 }
 
-fn keys(acts: Vec<KvOperation>) -> ShardCommand {
-    ShardCommand::Kv(vec![KvRequest {
-        namespace: "default".to_owned(),
-        request_id: None,
-        operations: acts,
-    }])
+fn keys(operations: Vec<KvOperation>) -> ShardCommand {
+    let namespace = "default".to_owned();
+    ShardCommand::Kv(vec![KvRequest { namespace, request_id: None, operations }])
 }
 
 /// An active cluster with a leased task, a completed task, keys and a lock.
@@ -45,12 +42,8 @@ fn before() -> Running {
         |key: &str, lease| Op::Put { key: key.to_owned(), value: "x".into(), lease, expect: None };
     world.apply(keys(vec![grant, KvOperation::Op(put("app/kept", None))]));
     let (lease, _ttl) = world.ledger.kv_leases_from(LeaseId(0)).next().expect("granted");
-    let acquire = KvOperation::Seat {
-        kind: LockKind::Lock,
-        name: "app/lock".to_owned(),
-        lease,
-        act: LockOp::Acquire { value: "".into() },
-    };
+    let (name, act) = ("app/lock".to_owned(), LockOp::Acquire { value: "".into() });
+    let acquire = KvOperation::Seat { kind: LockKind::Lock, name, lease, act };
     world.apply(keys(vec![KvOperation::Op(put("app/bound", Some(lease))), acquire]));
     let lock = world.ledger.shard.kv.counters.token;
     Running { world, held, done, worker, lock }

@@ -48,7 +48,6 @@ enum Action {
     Restore,
 }
 
-/// Usually 0, sometimes 1 or 2.
 fn lag() -> impl Strategy<Value = u64> {
     prop_oneof![6 => Just(0_u64), 1 => Just(1_u64), 1 => Just(2_u64)]
 }
@@ -255,7 +254,6 @@ impl History {
         self.apply(ShardCommand::Submit(vec![submission]));
     }
 
-    /// Replaces one replica with its restored snapshot.
     fn restore(&mut self) {
         let snapshot = self.other.snapshot();
         let empty = Ledger::with_limits(GroupId::SYSTEM, &Faults::none(), LIMITS);

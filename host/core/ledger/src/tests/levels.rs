@@ -40,7 +40,6 @@ fn history() -> Vec<Command> {
     ]
 }
 
-/// Applies the commands, and returns the digest after each.
 fn apply(ledger: &mut Ledger, commands: &[Command]) -> Vec<quorate_types::Digest> {
     let each = commands.iter().map(|command| {
         let index = Index(ledger.index().0 + 1);

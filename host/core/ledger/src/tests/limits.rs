@@ -9,7 +9,6 @@ use crate::{Activate, Outcome, ShardCommand, SystemCommand, check_agent, check_t
 /// Sets a field to its limit plus `beyond`.
 type Fill<T> = (&'static str, fn(&mut T, usize));
 
-/// Sets a field to an invalid value.
 type Invalidate<T> = (&'static str, fn(&mut T));
 
 fn letters(count: usize) -> String {

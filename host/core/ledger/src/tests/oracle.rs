@@ -49,7 +49,6 @@ impl Oracle {
         }
     }
 
-    /// Observes an applied command, its outcome and its events.
     pub(super) fn observe(
         &mut self,
         command: Option<&ShardCommand>,
@@ -95,7 +94,6 @@ impl Oracle {
         assert_eq!(chosen.policy_epoch, self.epoch, "assigned under an epoch that was not adopted");
     }
 
-    /// Checks the whole ledger against the observed history.
     pub(super) fn check(&mut self, ledger: &Ledger) {
         assert!(ledger.time() >= self.newest_time, "ledger time ran back");
         self.newest_time = ledger.time();

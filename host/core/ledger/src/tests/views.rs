@@ -20,7 +20,6 @@ const SYSTEM: GroupId = GroupId::SYSTEM;
 const ONE: GroupId = GroupId(1);
 const TWO: GroupId = GroupId(2);
 
-/// The system group and two shards.
 struct Groups {
     ledgers: BTreeMap<GroupId, Ledger>,
     layout: ShardLayout,
@@ -47,7 +46,6 @@ impl Groups {
         }
     }
 
-    /// Registers an agent and adopts it in both shards.
     fn with_agent(&mut self) -> (AgentId, Incarnation) {
         let up = NodeUp { node: N1, name: "one".to_owned(), api: None, shards: 2, boot: 1 };
         assert_eq!(self.apply(SYSTEM, SystemCommand::NodeUp(up)), Outcome::NodeUp(Incarnation(1)));
@@ -83,7 +81,6 @@ impl Groups {
         responses.remove(0).remove(0).expect("done")
     }
 
-    /// Grants a lease and acquires a lock with it.
     fn lock(&mut self, shard: GroupId, segment: &str) -> LeaseId {
         let done =
             self.act(shard, KvOperation::Grant { segment: segment.to_owned(), ttl_ms: 1000 });

@@ -20,14 +20,9 @@ fn revision(index: u64) -> Revision {
 }
 
 fn record(value: &str) -> KvRecord {
-    KvRecord {
-        key: "app/a".into(),
-        value: value.into(),
-        created: revision(1),
-        modified: revision(2),
-        version: 2,
-        lease: None,
-    }
+    let (created, modified) = (revision(1), revision(2));
+    let (key, value) = ("app/a".into(), value.into());
+    KvRecord { key, value, created, modified, version: 2, lease: None }
 }
 
 fn holder(lease: u64) -> Holder {
@@ -52,13 +47,8 @@ fn key_record_affects_digest() {
 #[test]
 fn lock_holder_and_waiters_affect_digest() {
     let (namespace, name) = ("default".into(), "app/lock".into());
-    let lock = Lock {
-        namespace,
-        kind: LockKind::Lock,
-        name,
-        holder: holder(1).into(),
-        waiting: Vec::new(),
-    };
+    let (kind, waiting) = (LockKind::Lock, Vec::new());
+    let lock = Lock { namespace, kind, name, holder: holder(1).into(), waiting };
     let waiter = |number, lease| Waiter { number, lease: LeaseId(lease), value: "".into() }.into();
     assert_distinct(
         &lock,
@@ -77,10 +67,8 @@ fn lock_holder_and_waiters_affect_digest() {
 fn logged_changes_affect_digest() {
     let put = |value| {
         let record = record(value);
-        ChangeKind::Put(Arc::new(KeyEntry {
-            hash: key_hash(&Arc::from("default"), &record),
-            record,
-        }))
+        let hash = key_hash(&Arc::from("default"), &record);
+        ChangeKind::Put(Arc::new(KeyEntry { hash, record }))
     };
     let deleted = |key: &str, expired| ChangeKind::Deleted { key: key.into(), expired };
     let lock = |kind, holder| ChangeKind::Lock { kind, name: "app/a".into(), holder };
@@ -113,14 +101,8 @@ fn cached_responses_affect_digest() {
         let (namespace, segment) = ("default".to_owned(), "app".to_owned());
         let lease = LeaseId(lease);
         let granted = revision(1);
-        with(Ok(OperationResult::Granted(LeaseInfo {
-            lease,
-            namespace,
-            segment,
-            ttl_ms: 1,
-            granted,
-            holds: 0,
-        })))
+        let info = LeaseInfo { lease, namespace, segment, ttl_ms: 1, granted, holds: 0 };
+        with(Ok(OperationResult::Granted(info)))
     };
     let with_status = |status| with(Ok(OperationResult::Seat(status)));
     let holds =

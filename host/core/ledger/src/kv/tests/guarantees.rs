@@ -186,13 +186,8 @@ fn watch_resumes_or_reports_compaction() {
 
 #[test]
 fn exceeded_limits_are_named_in_errors() {
-    let limits = KvLimits {
-        keys_max: 2,
-        bytes_max: 100,
-        leases_max: 1,
-        attached_max: 1,
-        ..KvLimits::default()
-    };
+    let base = KvLimits::default();
+    let limits = KvLimits { keys_max: 2, bytes_max: 100, leases_max: 1, attached_max: 1, ..base };
     let mut store = Store::new(limits);
     store.put("app/a", "x").expect("put");
     let long = "x".repeat(KV_VALUE_BYTES_MAX + 1);

@@ -19,7 +19,7 @@ const PREFIXES: [&str; 3] = ["a/", "a/x", "b/"];
 
 #[derive(Clone, Debug)]
 enum KvAction {
-    Request { client: u8, lag: u64, fresh: bool, acts: Vec<KvOperation> },
+    Request { client: u8, lag: u64, fresh: bool, ops: Vec<KvOperation> },
     Expire(Vec<LeaseId>),
     Restore,
 }
@@ -87,10 +87,10 @@ fn act() -> impl Strategy<Value = KvOperation> {
 }
 
 fn actions() -> impl Strategy<Value = KvAction> {
-    let acts = proptest::collection::vec(act(), 1..4);
+    let ops = proptest::collection::vec(act(), 1..4);
     prop_oneof![
-        20 => (0..3_u8, 0..4_u64, proptest::bool::weighted(0.8), acts)
-            .prop_map(|(client, lag, fresh, acts)| KvAction::Request { client, lag, fresh, acts }),
+        20 => (0..3_u8, 0..4_u64, proptest::bool::weighted(0.8), ops)
+            .prop_map(|(client, lag, fresh, ops)| KvAction::Request { client, lag, fresh, ops }),
         2 => proptest::collection::vec(lease(), 1..3).prop_map(KvAction::Expire),
         1 => Just(KvAction::Restore),
     ]
@@ -106,7 +106,7 @@ impl KvHistory {
     fn play(&mut self, one: &KvAction) {
         let next = Index(self.store.index.0 + 2);
         match one {
-            KvAction::Request { client, lag, fresh, acts } => {
+            KvAction::Request { client, lag, fresh, ops } => {
                 let sent = &mut self.sent[usize::from(*client)];
                 *sent += u64::from(*fresh || *sent == 0);
                 let seq = if *fresh { *sent } else { sent.saturating_sub(*lag).max(1) };
@@ -114,11 +114,11 @@ impl KvHistory {
                 let nonce = nonce(u128::from(*client), seq, seq.saturating_sub(*lag).max(1))
                     .filter(|_| *client < 2);
                 self.model.start_entry(next);
-                let expected = self.model.request(nonce, acts);
-                let got = self.store.request(nonce, acts.clone());
+                let expected = self.model.request(nonce, ops);
+                let got = self.store.request(nonce, ops.clone());
                 assert_eq!(got.len(), expected.len());
                 for (got, expected) in got.iter().zip(&expected) {
-                    assert_eq!(got.as_ref().ok(), expected.as_ref().ok(), "{got:?} for {acts:?}");
+                    assert_eq!(got.as_ref().ok(), expected.as_ref().ok(), "{got:?} for {ops:?}");
                 }
             }
             KvAction::Expire(leases) => {
@@ -219,10 +219,10 @@ proptest! {
         let mut sent = 0;
         for one in actions {
             match one {
-                KvAction::Request { client, lag, acts, .. } => {
+                KvAction::Request { client, lag, ops, .. } => {
                     sent += 1;
                     let below = u64::saturating_sub(sent, lag).max(1);
-                    store.request(nonce(u128::from(client), sent, below), acts);
+                    store.request(nonce(u128::from(client), sent, below), ops);
                 }
                 KvAction::Expire(leases) => {
                     store.apply(ShardCommand::KvExpire(leases));

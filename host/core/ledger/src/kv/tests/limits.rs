@@ -131,13 +131,12 @@ fn change_log_compacts_by_size() {
 
 const DELETED_MAX: usize = 10_000;
 
-/// Creates a store with `count` keys under `app/d/`.
 fn filled(count: usize) -> Store {
     let mut store = Store::new(KvLimits::default());
     let keys: Vec<String> = (0..count).map(|nth| format!("app/d/{nth}")).collect();
     for some in keys.chunks(KV_OPERATIONS_MAX) {
-        let acts = some.iter().map(|key| put(key, "", None, None)).collect();
-        store.request(None, acts);
+        let operations = some.iter().map(|key| put(key, "", None, None)).collect();
+        store.request(None, operations);
     }
     store
 }

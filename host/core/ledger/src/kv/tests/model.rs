@@ -44,16 +44,16 @@ impl Model {
         revision
     }
 
-    pub(super) fn request(&mut self, nonce: Option<RequestId>, acts: &[KvOperation]) -> KvResponse {
+    pub(super) fn request(&mut self, nonce: Option<RequestId>, ops: &[KvOperation]) -> KvResponse {
         if let Some(nonce) = nonce {
             if let Some(response) = self.responses.get(&(nonce.client.0, nonce.seq)) {
                 return response.clone();
             }
             if nonce.seq < self.below.get(&nonce.client.0).copied().unwrap_or(0) {
-                return acts.iter().map(|_| rejected()).collect();
+                return ops.iter().map(|_| rejected()).collect();
             }
         }
-        let response: KvResponse = acts.iter().map(|act| self.act(act)).collect();
+        let response: KvResponse = ops.iter().map(|act| self.act(act)).collect();
         if let Some(RequestId { client, seq, acked_below: below }) = nonce {
             let known = self.below.entry(client.0).or_default();
             *known = below.max(*known);
@@ -111,14 +111,9 @@ impl Model {
                 let before = self.keys.get(key);
                 let created = before.map_or(self.at, |record| record.created);
                 let version = before.map_or(1, |record| record.version + 1);
-                let record = KvRecord {
-                    key: key.as_str().into(),
-                    value: value.clone(),
-                    created,
-                    modified: self.at,
-                    version,
-                    lease: *lease,
-                };
+                let (value, modified, lease) = (value.clone(), self.at, *lease);
+                let record =
+                    KvRecord { key: key.as_str().into(), value, created, modified, version, lease };
                 self.keys.insert(key.clone(), record.clone());
                 Ok(OpResult::Put { revision: self.change(KvEvent::Put(record)), version })
             }

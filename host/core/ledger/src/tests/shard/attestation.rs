@@ -27,7 +27,7 @@ fn signer(node: u64) -> Signer {
     Signer::from_seed([u8::try_from(node).expect("few"); 32])
 }
 
-fn witness(node: u64) -> Attester {
+fn attester(node: u64) -> Attester {
     Attester { node: NodeId(node), key: Digest(signer(node).key().0) }
 }
 
@@ -53,11 +53,10 @@ impl Cluster {
         Self { world, workers, task }
     }
 
-    fn lease(&mut self, node: u64, witness: Option<Attester>) -> Result<Token, AssignError> {
+    fn lease(&mut self, node: u64, attester: Option<Attester>) -> Result<Token, AssignError> {
         let epoch = self.world.ledger.adopted_epoch(SLOT_BALANCER);
         let worker = self.workers[usize::try_from(node).expect("small") - 1];
-        self.world
-            .try_assign(Assignment { attester: witness, ..assignment(self.task, worker, epoch) })
+        self.world.try_assign(Assignment { attester, ..assignment(self.task, worker, epoch) })
     }
 
     /// The command that attests `result` under this lease, signed by node `by`.
@@ -67,23 +66,21 @@ impl Cluster {
 
     fn end(&self, token: Token, found: AttemptResult, by: u64) -> ShardCommand {
         let task = self.task;
-        let finding = self.world.ledger.attestation(task, token, &found).expect("compared");
-        let Attestation { signature, .. } = sign(&signer(by), task, finding, found.is_err());
+        let attestation = self.world.ledger.attestation(task, token, &found).expect("compared");
+        let Attestation { signature, .. } = sign(&signer(by), task, attestation, found.is_err());
         ShardCommand::Attest { task, token, found, signature }
     }
 
-    /// Leases the task to a node's agent, which reports a failure.
     fn fails(&mut self, node: u64, retry: bool) {
-        let token = self.lease(node, Some(witness(node))).expect("a lease");
+        let token = self.lease(node, Some(attester(node))).expect("a lease");
         let failure = AttemptFailure { error: "reported failure".to_owned(), retry };
         let failed = self.end(token, Err(failure), node);
         assert_eq!(self.world.outcome(failed), Outcome::Done);
         self.world.wait(Duration::from_secs(60));
     }
 
-    /// Leases the task to a node's agent, which reports `result`.
     fn reports(&mut self, node: u64, result: &str) {
-        let token = self.lease(node, Some(witness(node))).expect("a lease");
+        let token = self.lease(node, Some(attester(node))).expect("a lease");
         let attest = self.attest(token, result, node);
         assert_eq!(self.world.outcome(attest.clone()), Outcome::Done);
         let before = self.world.task(self.task);
@@ -117,8 +114,8 @@ fn byzantine_node_is_outvoted_in_any_order() {
         }
         assert_eq!(cluster.result(), (TaskState::Completed, Some(text("true"))));
         let found = cluster.world.task(cluster.task).found;
-        let dissenters = found.iter().filter(|finding| finding.result != Digest::of(b"true"));
-        let dissenters: Vec<u64> = dissenters.map(|finding| finding.witness.node.0).collect();
+        let dissenters = found.iter().filter(|signed| signed.result != Digest::of(b"true"));
+        let dissenters: Vec<u64> = dissenters.map(|signed| signed.witness.node.0).collect();
         assert_eq!(
             dissenters,
             if byzantine == 3 { vec![] } else { vec![byzantine] },
@@ -152,7 +149,7 @@ fn task_is_dead_lettered_without_matching_results() {
 fn node_cannot_attest_for_another_or_twice() {
     let mut cluster = Cluster::new();
     assert_eq!(cluster.lease(1, None), Err(AssignError::Attester), "no attester");
-    let token = cluster.lease(1, Some(witness(1))).expect("a lease");
+    let token = cluster.lease(1, Some(attester(1))).expect("a lease");
     for rejected in [cluster.attest(token, "true", 2), complete(cluster.task, token, "true")] {
         let error = cluster.world.refusal(rejected);
         assert!(matches!(error, RequestError::Conflict(_)), "{error}");
@@ -166,7 +163,7 @@ fn node_cannot_attest_for_another_or_twice() {
     cluster.world.refusal(crate::tests::fixture::fail(task, token, false));
     let attest = cluster.attest(token, "true", 1);
     cluster.world.apply(attest);
-    assert_eq!(cluster.lease(1, Some(witness(1))), Err(AssignError::Attester), "already attested");
+    assert_eq!(cluster.lease(1, Some(attester(1))), Err(AssignError::Attester), "already attested");
     let wanted: Vec<_> = cluster.world.ledger.ready_queues(cluster.world.now).cloned().collect();
     assert_eq!(wanted[0].excluded_nodes, [NodeId(1)]);
 }
@@ -175,14 +172,14 @@ fn node_cannot_attest_for_another_or_twice() {
 fn byzantine_node_uses_only_its_own_attempts() {
     let mut cluster = Cluster::new();
     cluster.fails(1, false);
-    assert_eq!(cluster.lease(1, Some(witness(1))), Err(AssignError::Attester));
+    assert_eq!(cluster.lease(1, Some(attester(1))), Err(AssignError::Attester));
     cluster.reports(2, "true");
     cluster.reports(3, "true");
     assert_eq!(cluster.result(), (TaskState::Completed, Some(text("true"))));
 
     let mut cluster = Cluster::new();
     (0..3).for_each(|_attempt| cluster.fails(1, true));
-    assert_eq!(cluster.lease(1, Some(witness(1))), Err(AssignError::Attester), "no attempts left");
+    assert_eq!(cluster.lease(1, Some(attester(1))), Err(AssignError::Attester), "no attempts left");
     cluster.fails(2, false);
     assert_eq!(cluster.result(), (TaskState::DeadLetter, None), "one failing node is honest");
 }
@@ -193,7 +190,7 @@ fn blob_results_must_match_in_size() {
     let digest = Digest::of(b"stored");
     let blob = |size| Payload::Blob { digest, size };
     for (node, size) in [(1, 6), (2, 7), (3, 6)] {
-        let token = cluster.lease(node, Some(witness(node))).expect("a lease");
+        let token = cluster.lease(node, Some(attester(node))).expect("a lease");
         let end = cluster.end(token, Ok(blob(size)), node);
         assert_eq!(cluster.world.outcome(end), Outcome::Done);
         assert!(cluster.world.views().refers_to(&digest), "a candidate result is retained");
@@ -205,7 +202,7 @@ fn blob_results_must_match_in_size() {
 fn attestations_survive_snapshot() {
     let mut cluster = Cluster::new();
     cluster.reports(2, "true");
-    cluster.lease(1, Some(witness(1))).expect("a lease");
+    cluster.lease(1, Some(attester(1))).expect("a lease");
     let ledger = &cluster.world.ledger;
     let restored = Ledger::restore(Ledger::new(&Faults::none()), &ledger.snapshot());
     let restored = restored.expect("a valid snapshot");
@@ -231,14 +228,10 @@ fn queries_report_comparison_and_last_attestation() {
     assert_eq!(ids.map(|id| cluster.world.ledger.is_compared(id)), [true, false, false]);
     assert_eq!(ids.map(|id| cluster.world.views().is_compared(id)), [true, false, false]);
     cluster.reports(1, "true");
-    let token = cluster.lease(2, Some(witness(2))).expect("a lease");
+    let token = cluster.lease(2, Some(attester(2))).expect("a lease");
     let newest = |cluster: &Cluster| {
-        let of = |id| {
-            [
-                cluster.world.ledger.last_attested_token(id),
-                cluster.world.views().last_attested_token(id),
-            ]
-        };
+        let world = &cluster.world;
+        let of = |id| [world.ledger.last_attested_token(id), world.views().last_attested_token(id)];
         [of(compared), of(plain)]
     };
     let [before, none] = newest(&cluster);

@@ -305,11 +305,8 @@ fn tasks_are_ordered_by_priority_then_age() {
     let mut world = World::new();
     let [low, first, second, high] =
         [1, 5, 5, 9].map(|priority| world.submit(TaskSpec { priority, ..task(&["x"]) }));
-    let later = TaskSpec {
-        priority: 7,
-        not_before: Some(world.now + Duration::from_secs(1)),
-        ..task(&["x"])
-    };
+    let not_before = Some(world.now + Duration::from_secs(1));
+    let later = TaskSpec { priority: 7, not_before, ..task(&["x"]) };
     let later = world.submit(later);
     let wanted = task(&["x"]).requirements();
     let order = |world: &World, now| -> Vec<_> {
@@ -359,11 +356,8 @@ fn assignment_requires_adopted_epoch() {
         Outcome::Activated(policy.epoch, policy.index),
         "activating the active policy has no effect"
     );
-    let stale = crate::PolicyAdoption {
-        slot: "balancer".to_owned(),
-        epoch: PolicyEpoch(1),
-        name: "round-robin".to_owned(),
-    };
+    let (slot, name) = ("balancer".to_owned(), "round-robin".to_owned());
+    let stale = crate::PolicyAdoption { slot, epoch: PolicyEpoch(1), name };
     assert_eq!(world.activate("load-aware"), PolicyEpoch(2));
     world.adopt();
     world.apply(ShardCommand::AdoptPolicy(stale));
@@ -426,11 +420,8 @@ fn retirement_affects_tasks_only_after_adoption() {
     let worker = world.with_agent(&[]);
     let id = world.submit(task(&[]));
     let token = world.assign(id, worker);
-    let retire = SystemCommand::RetireAgent(crate::RetireAgent {
-        agent: worker.0,
-        incarnation: worker.1,
-        reason: "drained".to_owned(),
-    });
+    let ((agent, incarnation), reason) = (worker, "drained".to_owned());
+    let retire = SystemCommand::RetireAgent(crate::RetireAgent { agent, incarnation, reason });
     world.apply(retire);
     assert_eq!(world.state(id), TaskState::Leased, "until the shard adopts it");
     assert_eq!(world.outcome(complete(id, token, "in time")), Outcome::Done);

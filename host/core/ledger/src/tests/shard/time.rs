@@ -12,8 +12,8 @@ use crate::{Outcome, ShardCommand};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn swept(dead: u32, forgotten: u32) -> Outcome {
-    Outcome::Swept { dead, purged: forgotten, more: false }
+fn swept(dead: u32, purged: u32) -> Outcome {
+    Outcome::Swept { dead, purged, more: false }
 }
 
 #[test]
@@ -68,12 +68,8 @@ fn finished_task_is_purged_with_key_and_blobs() {
     let mut world = World::new();
     let worker = world.with_agent(&[]);
     let blob = Digest::of(b"large");
-    let spec = TaskSpec {
-        idempotency_key: Some("k".to_owned()),
-        input: Payload::Blob { digest: blob, size: 5 },
-        retention_ms: 1000,
-        ..task(&[])
-    };
+    let (idempotency_key, input) = (Some("k".to_owned()), Payload::Blob { digest: blob, size: 5 });
+    let spec = TaskSpec { idempotency_key, input, retention_ms: 1000, ..task(&[]) };
     let id = world.submit(spec.clone());
     let token = world.assign(id, worker);
     world.apply(complete(id, token, "x"));

@@ -34,9 +34,9 @@ fn genesis(cluster: &str) -> Genesis {
 /// A decision for `change`, signed by the members with these key seeds.
 fn decided(members: &Members, change: &Change, seeds: &[u8]) -> Decision {
     let signature = members.sign(change, &signer(OPERATOR)).expect("an operator");
-    let warrant = members.authorize(change, &[signature]).expect("a valid signature");
-    let amendment = Some(Reconfiguration { change: change.clone(), authorization: warrant });
-    let body = cbor::encode(&Batch { reconfiguration: amendment, ..Batch::default() });
+    let authorization = members.authorize(change, &[signature]).expect("a valid signature");
+    let reconfiguration = Some(Reconfiguration { change: change.clone(), authorization });
+    let body = cbor::encode(&Batch { reconfiguration, ..Batch::default() });
     let (epoch, value) = (members.council().epoch, Digest::of(&body));
     let sign = |seed: &u8| {
         let signer = signer(*seed);
@@ -71,7 +71,6 @@ fn apply_decision(decision: &Decision) -> SystemCommand {
     SystemCommand::ChangeRegistry(RegistryChange::Heed(ApplyDecision { genesis, decision }))
 }
 
-/// A ledger and its council's current members.
 struct Fixture {
     world: World,
     members: Members,
@@ -110,21 +109,15 @@ impl Fixture {
         history.rollout.as_ref().is_some_and(|rollout| rollout.current_stage().is_some())
     }
 
-    /// Ends the active policy's soak period.
     fn end_soak(&mut self) {
         let advance = Advance { slot: SLOT_BALANCER.to_owned(), epoch: self.epoch(), stage: 1 };
         assert_eq!(self.world.outcome(SystemCommand::AdvancePolicy(advance)), Outcome::Done);
     }
 
-    fn revert(&mut self, measured: bool) -> Outcome {
+    fn revert(&mut self, automatic: bool) -> Outcome {
         let (epoch, slot) = (self.epoch(), SLOT_BALANCER.to_owned());
         let reason = "worse".to_owned();
-        self.world.outcome(SystemCommand::RevertPolicy(Revert {
-            slot,
-            epoch,
-            reason,
-            automatic: measured,
-        }))
+        self.world.outcome(SystemCommand::RevertPolicy(Revert { slot, epoch, reason, automatic }))
     }
 }
 
@@ -184,11 +177,8 @@ fn rollback_cannot_restore_disallowed_policy() {
 fn generation_reset_drops_council() {
     let mut fixture = Fixture::open();
     fixture.decide(&takes(Some("one")));
-    let reset = GenerationReset {
-        members: vec![member(1)],
-        max_node_id: NodeId(1),
-        reason: "restored".to_owned(),
-    };
+    let reason = "restored".to_owned();
+    let reset = GenerationReset { members: vec![member(1)], max_node_id: NodeId(1), reason };
     let (last, before) = (fixture.world.ledger.index(), fixture.world.ledger.clone());
     fixture.world.ledger = before.reset_generation(last, &reset);
     assert_eq!(fixture.world.ledger.plugin_registry().council, None);

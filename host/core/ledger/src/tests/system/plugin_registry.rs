@@ -46,13 +46,8 @@ fn trust(name: &str) -> SystemCommand {
 }
 
 fn release(version: &str, content: &[u8]) -> Release {
-    Release {
-        name: "fewest".to_owned(),
-        version: version.parse().expect("a version"),
-        publisher: KEY,
-        digest: Digest::of(content),
-        size: 9,
-    }
+    let (name, version) = ("fewest".to_owned(), version.parse().expect("a version"));
+    Release { name, version, publisher: KEY, digest: Digest::of(content), size: 9 }
 }
 
 fn offer(version: &str) -> SystemCommand {
@@ -166,15 +161,14 @@ fn audit_log_keeps_newest_operations_and_denials() {
     world.outcome(SystemCommand::AdmitMember(member(4)));
     world.outcome(SystemCommand::RemoveMember(quorate_types::NodeId(4)));
     let denied = Some("nobody has signed it".to_owned());
-    let (act, subject) = ("apply policy".to_owned(), "x".to_owned());
-    world.outcome(SystemCommand::Audit(AuditNote {
-        operation: act,
-        subject,
-        denied: denied.clone(),
-    }));
+    let (operation, subject) = ("apply policy".to_owned(), "x".to_owned());
+    world.outcome(SystemCommand::Audit(AuditNote { operation, subject, denied: denied.clone() }));
     let audit = world.ledger.audit(10);
-    let acts: Vec<&str> = audit.iter().map(|entry| entry.act.as_str()).collect();
-    assert_eq!(acts, ["apply policy", "remove member", "admit member", "raise feature level"]);
+    let operations: Vec<&str> = audit.iter().map(|entry| entry.act.as_str()).collect();
+    assert_eq!(
+        operations,
+        ["apply policy", "remove member", "admit member", "raise feature level"]
+    );
     assert_eq!((&audit[0].denied, &audit[1].denied), (&denied, &None));
     for number in 0..1010 {
         world.outcome(trust(&format!("acme-{number}")));
@@ -182,12 +176,9 @@ fn audit_log_keeps_newest_operations_and_denials() {
     let audit = world.ledger.audit(usize::MAX);
     assert_eq!((audit.len(), audit[0].subject.starts_with("acme-1009 ")), (1000, true));
     for _time in 0..1010 {
-        let (act, subject) = ("apply policy".to_owned(), "\x1b[2J".to_owned());
-        world.outcome(SystemCommand::Audit(AuditNote {
-            operation: act,
-            subject,
-            denied: denied.clone(),
-        }));
+        let (operation, subject) = ("apply policy".to_owned(), "\x1b[2J".to_owned());
+        let note = AuditNote { operation, subject, denied: denied.clone() };
+        world.outcome(SystemCommand::Audit(note));
     }
     let audit = world.ledger.audit(usize::MAX);
     let done = audit.iter().filter(|entry| entry.denied.is_none()).count();

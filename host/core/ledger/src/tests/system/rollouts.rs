@@ -32,14 +32,9 @@ pub(super) fn advance(epoch: u64, stage: u32) -> SystemCommand {
     SystemCommand::AdvancePolicy(Advance { slot, epoch, stage })
 }
 
-fn revert(epoch: u64, measured: bool) -> SystemCommand {
+fn revert(epoch: u64, automatic: bool) -> SystemCommand {
     let (slot, epoch) = (SLOT_BALANCER.to_owned(), PolicyEpoch(epoch));
-    SystemCommand::RevertPolicy(Revert {
-        slot,
-        epoch,
-        reason: "3 traps".to_owned(),
-        automatic: measured,
-    })
+    SystemCommand::RevertPolicy(Revert { slot, epoch, reason: "3 traps".to_owned(), automatic })
 }
 
 impl World {
