@@ -14,7 +14,6 @@ use crate::digest_map::DigestMap;
 pub const COMMAND_BYTES_MAX: usize = 64 << 10;
 /// Maximum pending commands; more are rejected.
 const PENDING_MAX: usize = 16 << 10;
-/// Maximum commands per batch.
 const COMMANDS_MAX: usize = 4096;
 /// Heights for which decided commands are remembered, so that a client's retry is decided once.
 const KNOWN_HEIGHTS: usize = 1024;
@@ -36,9 +35,8 @@ pub(crate) struct Mempool {
     /// Pending commands by digest; `order` has their arrival order.
     pending: DigestMap<Bytes>,
     order: VecDeque<Digest>,
-    /// Digests of recently decided commands.
     known: DigestMap<()>,
-    amendment: Option<Reconfiguration>,
+    reconfiguration: Option<Reconfiguration>,
 }
 
 impl From<Recent> for Mempool {
@@ -62,13 +60,13 @@ impl Mempool {
     }
 
     /// Queues a reconfiguration. Returns false if a different one is pending.
-    pub(crate) fn add_reconfig(&mut self, amendment: Reconfiguration) -> bool {
-        let queued = self.amendment.get_or_insert_with(|| amendment.clone());
-        *queued == amendment
+    pub(crate) fn add_reconfig(&mut self, reconfiguration: Reconfiguration) -> bool {
+        let queued = self.reconfiguration.get_or_insert_with(|| reconfiguration.clone());
+        *queued == reconfiguration
     }
 
     pub(crate) const fn has_reconfig(&self) -> bool {
-        self.amendment.is_some()
+        self.reconfiguration.is_some()
     }
 
     pub(crate) fn has_capacity(&self, more: usize) -> bool {
@@ -91,10 +89,9 @@ impl Mempool {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.pending.is_empty() && self.amendment.is_none()
+        self.pending.is_empty() && self.reconfiguration.is_none()
     }
 
-    /// Pending commands in arrival order.
     fn in_order(&self) -> impl Iterator<Item = (&Digest, &Bytes)> {
         self.order.iter().filter_map(|digest| Some((digest, self.pending.get(digest)?)))
     }
@@ -107,8 +104,8 @@ impl Mempool {
             bytes <= BATCH_BYTES_MAX
         });
         let (digests, commands) = fits.map(|(digest, command)| (*digest, command.clone())).unzip();
-        let (parent, amendment) = (self.recent.parent, self.amendment.clone());
-        Content::of(Batch { parent, commands, reconfiguration: amendment }, digests)
+        let (parent, reconfiguration) = (self.recent.parent, self.reconfiguration.clone());
+        Content::of(Batch { parent, commands, reconfiguration }, digests)
     }
 
     /// Decodes a proposed or decided batch. Most of its commands are pending here in the same
@@ -125,12 +122,11 @@ impl Mempool {
         Content::new(body, batch, digests)
     }
 
-    /// Rebuilds a compact proposal's batch. Returns `None` if a command is missing or a limit is
-    /// exceeded.
+    /// Rebuilds a compact proposal's batch, unless a command is missing or a limit is exceeded.
     pub(crate) fn fill(
         &self,
         digests: Vec<Digest>,
-        amendment: Option<Reconfiguration>,
+        reconfiguration: Option<Reconfiguration>,
     ) -> Option<Content> {
         let mut bytes = 0;
         let command = |digest: &Digest| {
@@ -141,20 +137,19 @@ impl Mempool {
         let commands = digests.iter().take(COMMANDS_MAX).map(command);
         let commands = commands.collect::<Option<Vec<Bytes>>>()?;
         let is_all = commands.len() == digests.len();
-        let batch = Batch { parent: self.recent.parent, commands, reconfiguration: amendment };
+        let batch = Batch { parent: self.recent.parent, commands, reconfiguration };
         is_all.then(|| Content::of(batch, digests))
     }
 
     /// Whether the batch may be decided next. All honest members reach the same result.
     pub(crate) fn is_valid(&self, content: &Content, members: &Members) -> bool {
         let Content { batch: Some(batch), digests, .. } = content else { return false };
-        let amends =
-            batch.reconfiguration.as_ref().map(|amendment| members.reconfigured(amendment).is_ok());
+        let reconfigures = batch.reconfiguration.as_ref().map(|r| members.reconfigured(r).is_ok());
         let mut sorted = digests.clone();
         sorted.sort_unstable();
         batch.parent == self.recent.parent
-            && amends != Some(false)
-            && (amends == Some(true) || !batch.commands.is_empty())
+            && reconfigures != Some(false)
+            && (reconfigures == Some(true) || !batch.commands.is_empty())
             && batch.commands.len() <= COMMANDS_MAX
             && !sorted.array_windows().any(|[one, next]| one == next)
             && !digests.iter().any(|digest| self.known.contains(digest))
@@ -169,7 +164,8 @@ impl Mempool {
         members: &Members,
         remembers: bool,
     ) {
-        self.amendment.take_if(|amendment| members.reconfigured(amendment).is_err());
+        self.reconfiguration
+            .take_if(|reconfiguration| members.reconfigured(reconfiguration).is_err());
         for digest in &digests {
             self.pending.remove(digest);
             // Usually the oldest pending command.
@@ -192,7 +188,6 @@ impl Mempool {
     }
 }
 
-/// The result of adding a command to the mempool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Added {
     New,
@@ -209,7 +204,6 @@ pub(crate) struct Content {
     pub(crate) body: Bytes,
     /// `None` if the body does not decode.
     pub(crate) batch: Option<Batch>,
-    /// Digests of the batch's commands.
     pub(crate) digests: Vec<Digest>,
 }
 
@@ -227,5 +221,4 @@ impl Content {
     }
 }
 
-/// Proposal bodies by digest.
 pub(crate) type Bodies = BTreeMap<Digest, Content>;

@@ -22,7 +22,6 @@ use quorate_types::rng::Rng;
 
 use crate::message::Message;
 
-/// The number of past messages that a Byzantine member remembers.
 const HISTORY_MAX: usize = 1_024;
 
 /// Rewrites a member's outgoing messages according to a Byzantine behaviour.
@@ -34,7 +33,6 @@ pub struct Byzantine {
     history: VecDeque<Message>,
 }
 
-/// The state available to a behaviour.
 struct Context<'a> {
     council: &'a Council,
     index: ValidatorIndex,
@@ -68,8 +66,8 @@ impl Byzantine {
     }
 
     /// Returns the messages that member `index` sends to `to` instead of `message`.
-    /// [`ByzantineBehaviour::Twin`] and [`ByzantineBehaviour::Amnesiac`] do not tamper: a twin runs twice, and an
-    /// amnesiac loses its log.
+    /// [`ByzantineBehaviour::Twin`] and [`ByzantineBehaviour::Amnesiac`] do not tamper: a twin runs
+    /// twice, and an amnesiac loses its log.
     pub fn tamper(
         &mut self,
         council: &Council,

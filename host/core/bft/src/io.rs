@@ -30,8 +30,8 @@ pub struct Timeouts {
 impl Default for Timeouts {
     /// Timeouts for a local network.
     fn default() -> Self {
-        let [propose, vote, more, status] = [100, 50, 50, 100].map(Duration::from_millis);
-        Self { propose, vote, increment: more, status }
+        let [propose, vote, increment, status] = [100, 50, 50, 100].map(Duration::from_millis);
+        Self { propose, vote, increment, status }
     }
 }
 
@@ -52,8 +52,7 @@ pub struct Config {
     pub members: Members,
     /// The replica's signing key.
     pub signer: Signer,
-    /// The last position signed with this key, from `Effect::Log`. Stored with the key, not the
-    /// log.
+    /// The key's last signed position, from `Effect::Log`. Stored with the key, not the log.
     pub last_signed: Option<SignPosition>,
     /// The timeouts.
     pub timeouts: Timeouts,

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::fmt;
 
 use arc_malachitebft_core_driver::{Driver, Input, Output, ThresholdParams};
-use arc_malachitebft_core_types as malachite;
+use arc_malachitebft_core_types::{self as malachite, PolkaSignature};
 use arc_malachitebft_core_types::{NilOrVal, Round, TimeoutKind, Validity, VoteType};
 use quorate_signing::council::{
     Certificate, Council, Signature, Signed, Statement, Step, ValidatorIndex, VoteKey,
@@ -30,29 +30,23 @@ pub struct Timer {
 /// An input to the rules. The caller has already checked the signature and the proposer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum RuleInput {
-    /// A round starts.
     Round(u32),
     /// This member proposes a value of its own.
     Value(u32, Digest),
     /// A member's proposal, and whether its value is valid.
     Proposal(Signed, bool),
-    /// A member's vote.
     Vote(Signed),
     /// A quorum has prevoted a value.
     Polka(Certificate),
-    /// A timeout expired.
     #[serde(rename = "Late")]
     Timeout(Timer),
 }
 
-/// An output of the rules.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RuleOutput {
-    /// Start this round.
     Round(u32),
     /// Sign and broadcast this statement.
     Sign(Statement),
-    /// Schedule this timeout.
     Schedule(Timer),
     /// Propose a value in this round.
     Propose(u32),
@@ -86,7 +80,6 @@ impl Rules {
         Self { driver, council: council.clone() }
     }
 
-    /// Processes one input and returns the outputs in order.
     pub(crate) fn feed(&mut self, input: &RuleInput) -> Vec<RuleOutput> {
         let height = self.driver.height();
         let converted = match input {
@@ -113,9 +106,7 @@ impl Rules {
                 polka_signatures: polka
                     .signatures
                     .iter()
-                    .map(|(index, signature)| {
-                        malachite::PolkaSignature::new(Addr(*index), *signature)
-                    })
+                    .map(|(index, signature)| PolkaSignature::new(Addr(*index), *signature))
                     .collect(),
             }),
             RuleInput::Timeout(Timer { round, step }) => {
@@ -130,15 +121,13 @@ impl Rules {
         match self.driver.process(converted) {
             Ok(outputs) => outputs.into_iter().filter_map(convert).collect(),
             Err(error) => {
-                // The caller checks heights and members. An input that is still invalid has no
-                // effect.
+                // The caller checks heights and members. Any other invalid input has no effect.
                 tracing::error!(%error, ?input, "the voting rules rejected an input");
                 Vec::new()
             }
         }
     }
 
-    /// The prevote quorum for this round and value, if one is known.
     pub(crate) fn polka(&self, round: u32, value: Digest) -> Option<Certificate> {
         let polka = self.driver.polka_certificate(Round::new(round), &value)?;
         let signatures = polka.polka_signatures.iter();
@@ -169,7 +158,6 @@ fn convert(output: Output<Ctx>) -> Option<RuleOutput> {
     })
 }
 
-/// Binds our types to malachite's.
 #[derive(Clone, Debug)]
 struct Ctx;
 
@@ -200,7 +188,6 @@ struct Proposal {
     lock: Option<u32>,
 }
 
-/// A prevote or a precommit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Vote {
     addr: Addr,
@@ -225,16 +212,9 @@ impl Proposal {
     }
 
     fn statement(&self) -> Statement {
-        let Self { addr, height, round, value, lock } = self;
-        let (index, value) = (addr.0, Some(value.0));
-        Statement {
-            validator: index,
-            height: height.0,
-            round: *round,
-            step: Step::Propose,
-            value,
-            lock: *lock,
-        }
+        let Self { addr: Addr(validator), height: Height(height), round, lock, .. } = *self;
+        let value = Some(self.value.0);
+        Statement { validator, height, round, step: Step::Propose, value, lock }
     }
 }
 

@@ -23,8 +23,8 @@ pub struct Status {
 
 /// Omits the field when empty, because older releases reject it.
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde gives a reference")]
-const fn is_empty(named: &u32) -> bool {
-    *named == 0
+const fn is_empty(accused: &u32) -> bool {
+    *accused == 0
 }
 
 /// A consensus message. The authenticated connection identifies the sender.
@@ -70,7 +70,6 @@ pub enum Message {
 }
 
 impl Message {
-    /// The height of a proposal or vote.
     pub(crate) const fn height(&self) -> Option<u64> {
         match self {
             Self::Proposal { signed, .. }

@@ -85,7 +85,6 @@ impl std::fmt::Debug for Replica {
 }
 
 impl Replica {
-    /// Creates a replica in the genesis state.
     fn new(config: Config) -> Self {
         let members = config.members.clone();
         let index = members.index_of(config.signer.key());
@@ -188,9 +187,9 @@ impl Replica {
                     self.on_pending(now);
                 }
             }
-            Message::Reconfigure(amendment) => {
-                if !self.mempool.has_reconfig() && self.members.reconfigured(&amendment).is_ok() {
-                    self.mempool.add_reconfig(amendment);
+            Message::Reconfigure(change) => {
+                if !self.mempool.has_reconfig() && self.members.reconfigured(&change).is_ok() {
+                    self.mempool.add_reconfig(change);
                     self.on_pending(now);
                 }
             }
@@ -203,9 +202,9 @@ impl Replica {
                     self.on_proposal(now, signed, content, polka);
                 }
             }
-            Message::CompactProposal { signed, digests, reconfiguration: amendment, polka } => {
+            Message::CompactProposal { signed, digests, reconfiguration, polka } => {
                 if self.is_proposer(&signed) {
-                    match self.expand(&signed, digests, amendment.map(|one| *one)) {
+                    match self.expand(&signed, digests, reconfiguration.map(|one| *one)) {
                         Some(content) => self.on_proposal(now, signed, content, polka),
                         None => self.request_proposal(now, signed.statement.round),
                     }
@@ -232,10 +231,8 @@ impl Replica {
         }
         self.verify_due(now);
         if self.status_at <= now {
-            self.broadcast(
-                &Message::Status(self.votes.status(self.height, self.accused_mask())),
-                0,
-            );
+            let status = self.votes.status(self.height, self.accused_mask());
+            self.broadcast(&Message::Status(status), 0);
             self.relayed.clear();
             let busy = self.started || self.newest > self.height;
             self.status_at = now + self.config.timeouts.status * if busy { 1 } else { IDLE };
@@ -371,7 +368,6 @@ impl Replica {
         outputs
     }
 
-    /// Advances the last-signed position.
     fn mark(&mut self, own: &Signed) -> SignPosition {
         let mark = SignPosition::from(&own.statement);
         self.last_signed = self.last_signed.max(Some(mark));
@@ -421,7 +417,6 @@ impl Replica {
         }
     }
 
-    /// Sends a peer what its status shows to be missing.
     fn resend(&mut self, now: Time, to: VoteKey, status: &Status) {
         self.send_evidence(to, status.accused);
         let after = self.records;

@@ -76,8 +76,7 @@ impl PrevVotes {
         self.seen.insert((stmt.round, stmt.step, stmt.validator), signed);
     }
 
-    /// Whether the statement is from the deciding round but not for the decided value (maybe
-    /// honestly).
+    /// Whether the statement is from the deciding round but for another value, which may be honest.
     pub(crate) fn dissents(&self, signed: &Signed) -> bool {
         signed.statement.round == self.round && signed.statement.value != Some(self.value)
     }
@@ -159,7 +158,6 @@ impl VoteSet {
         mask.fold(0, |mask, ((_round, _step, index), _signed)| mask | index.bit())
     }
 
-    /// Whether a quorum has voted for the same value on a step.
     fn is_agreed(&self, round: u32, step: Step, quorum: usize) -> bool {
         let mut counts: BTreeMap<Option<Digest>, usize> = BTreeMap::new();
         for (_key, signed) in self.verified.range(on(round, step)) {
@@ -168,7 +166,6 @@ impl VoteSet {
         counts.into_values().any(|count| count >= quorum)
     }
 
-    /// Builds the commit certificate from the precommits for `value`.
     pub(crate) fn decision(&self, epoch: u64, round: u32, value: Digest) -> Option<Certificate> {
         let votes = self.verified.range(on(round, Step::Precommit)).map(|(_key, signed)| *signed);
         let votes: Vec<Signed> =
@@ -177,12 +174,12 @@ impl VoteSet {
     }
 
     pub(crate) fn status(&self, height: u64, accused: u32) -> Status {
-        let mut heard: BTreeMap<u32, [u32; 3]> = BTreeMap::new();
+        let mut received: BTreeMap<u32, [u32; 3]> = BTreeMap::new();
         // Unverified votes count too: they came from their signer, so nobody needs to resend them.
         for (round, step, index) in self.verified.keys().chain(self.deferred.keys()) {
-            heard.entry(*round).or_default()[step_index(*step)] |= index.bit();
+            received.entry(*round).or_default()[step_index(*step)] |= index.bit();
         }
-        Status { height, received: heard.into_iter().collect(), accused }
+        Status { height, received: received.into_iter().collect(), accused }
     }
 
     /// The verified statements that the sender of `status` lacks.
@@ -195,7 +192,6 @@ impl VoteSet {
     }
 }
 
-/// The key range of one step.
 const fn on(round: u32, step: Step) -> RangeInclusive<(u32, Step, ValidatorIndex)> {
     (round, step, ValidatorIndex(0))..=(round, step, ValidatorIndex(u8::MAX))
 }

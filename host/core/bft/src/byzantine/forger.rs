@@ -12,9 +12,9 @@ pub(super) fn tamper(message: Message) -> Vec<Message> {
             signed.signature.0[40] ^= 1;
             Message::Proposal { signed, body, polka }
         }
-        Message::CompactProposal { mut signed, digests, reconfiguration: amendment, polka } => {
+        Message::CompactProposal { mut signed, digests, reconfiguration, polka } => {
             signed.signature.0[40] ^= 1;
-            Message::CompactProposal { signed, digests, reconfiguration: amendment, polka }
+            Message::CompactProposal { signed, digests, reconfiguration, polka }
         }
         Message::Decided(mut decision) => {
             decision.certificate.signatures.pop();

@@ -10,9 +10,9 @@ pub(super) fn tamper(message: Message) -> Vec<Message> {
         Message::Proposal { signed, polka, body: _ } => {
             Message::Proposal { signed, body: Bytes::from_static(b"something else"), polka }
         }
-        Message::CompactProposal { signed, mut digests, reconfiguration: amendment, polka } => {
+        Message::CompactProposal { signed, mut digests, reconfiguration, polka } => {
             digests.pop();
-            Message::CompactProposal { signed, digests, reconfiguration: amendment, polka }
+            Message::CompactProposal { signed, digests, reconfiguration, polka }
         }
         Message::Decided(decision) => {
             Message::Decided(Decision { body: Bytes::from_static(b"something else"), ..decision })

@@ -9,11 +9,9 @@ pub(super) fn tamper(message: Message, ctx: &mut Context<'_>) -> Vec<Message> {
     let count = u64::try_from(ctx.history.len()).unwrap_or(u64::MAX);
     let mut all = vec![message];
     if count > 0 {
-        let positions =
-            std::iter::repeat_with(|| usize::try_from(ctx.rng.below(count)).unwrap_or(0));
-        all.extend(
-            positions.take(REPLAYS).filter_map(|position| ctx.history.get(position)).cloned(),
-        );
+        let random = || usize::try_from(ctx.rng.below(count)).unwrap_or(0);
+        let positions = std::iter::repeat_with(random).take(REPLAYS);
+        all.extend(positions.filter_map(|at| ctx.history.get(at)).cloned());
     }
     all
 }

@@ -78,13 +78,8 @@ impl Replica {
         let (height, members) = (self.height, self.members.clone());
         let (recent, last_signed) = (self.mempool.recent().clone(), self.last_signed);
         let proofs = self.accused.values().copied().collect();
-        self.log(Stored::Checkpoint(Box::new(Checkpoint {
-            height,
-            members,
-            recent,
-            last_signed,
-            proofs,
-        })));
+        let checkpoint = Checkpoint { height, members, recent, last_signed, proofs };
+        self.log(Stored::Checkpoint(Box::new(checkpoint)));
         self.effects.push_back(Effect::Forget { before: self.records });
     }
 
@@ -101,10 +96,10 @@ impl Replica {
         let held = held.filter(|content| content.body == decision.body);
         let Content { batch, digests, .. } =
             held.unwrap_or_else(|| self.mempool.read(decision.body.clone()));
-        let amendment = batch.and_then(|batch| batch.reconfiguration);
-        let amends = amendment.is_some();
+        let reconfiguration = batch.and_then(|batch| batch.reconfiguration);
+        let reconfigures = reconfiguration.is_some();
         // The batch is valid, or no honest member would have voted for it.
-        if let Some(next) = amendment.and_then(|one| self.members.reconfigured(&one).ok()) {
+        if let Some(next) = reconfiguration.and_then(|one| self.members.reconfigured(&one).ok()) {
             // Evidence is valid for one epoch. A member that equivocates again is reported again.
             self.accused.clear();
             self.set_members(next);
@@ -114,15 +109,10 @@ impl Replica {
         self.mempool.apply_decision(decided, &self.members, !faults.injected().decided_forgotten);
         // The decision is durable on a quorum once this member's own votes are: every other honest
         // member persisted its vote before sending it.
-        let (height, after) =
-            (self.height, if faults.injected().reported_early { 0 } else { self.last_own_record });
-        let reported = decision.clone();
-        self.effects.push_back(Effect::Decided {
-            decision: reported,
-            digests,
-            reconfigures: amends,
-            after,
-        });
+        let after = if faults.injected().reported_early { 0 } else { self.last_own_record };
+        let effect = Effect::Decided { decision: decision.clone(), digests, reconfigures, after };
+        self.effects.push_back(effect);
+        let height = self.height;
         self.recent.insert(height, decision);
         self.recent.retain(|recent, _decision| recent + window > height);
         self.height += 1;

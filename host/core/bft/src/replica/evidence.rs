@@ -2,8 +2,7 @@
 //!
 //! An equivocator sends each member only one of its votes. So any vote of the deciding round that
 //! dissents from the decision is relayed to all, and members that got the other vote then hold
-//! both. Evidence is logged and sent to peers whose status lacks it. Consensus never waits for
-//! this.
+//! both. Evidence is logged and sent to peers whose status lacks it. Consensus never waits for it.
 
 use quorate_signing::council::{Evidence, Signed, VoteKey};
 
@@ -13,7 +12,6 @@ use crate::message::Message;
 use crate::vote_set::{Novelty, PrevVotes};
 
 impl Replica {
-    /// Verifies evidence and, if valid, reports the equivocator.
     pub(super) fn on_evidence(&mut self, evidence: Evidence) {
         let index = evidence.one.statement.validator;
         let known = self.members.key_at(index).is_none_or(|key| self.accused.contains_key(&key));
@@ -31,27 +29,25 @@ impl Replica {
 
     /// Reports evidence without logging it. Returns false if the equivocator is already known.
     pub(super) fn remember(&mut self, evidence: Evidence) -> bool {
-        let culprit = self.members.key_at(evidence.one.statement.validator);
-        let Some(culprit) = culprit.filter(|culprit| !self.accused.contains_key(culprit)) else {
+        let key = self.members.key_at(evidence.one.statement.validator);
+        let Some(equivocator) = key.filter(|key| !self.accused.contains_key(key)) else {
             return false;
         };
-        self.accused.insert(culprit, evidence);
-        self.effects.push_back(Effect::Accuse { equivocator: culprit, evidence });
+        self.accused.insert(equivocator, evidence);
+        self.effects.push_back(Effect::Accuse { equivocator, evidence });
         true
     }
 
-    /// A bitmask of the known equivocators.
     pub(super) fn accused_mask(&self) -> u32 {
-        let mask = self.accused.keys().filter_map(|culprit| self.members.index_of(*culprit));
+        let mask = self.accused.keys().filter_map(|key| self.members.index_of(*key));
         mask.fold(0, |mask, index| mask | index.bit())
     }
 
-    /// Sends a peer the evidence that it lacks.
     pub(super) fn send_evidence(&mut self, to: VoteKey, accused_mask: u32) {
-        let lacks = |culprit: &VoteKey| {
-            self.members.index_of(*culprit).is_some_and(|index| accused_mask & index.bit() == 0)
+        let lacks = |key: &VoteKey| {
+            self.members.index_of(*key).is_some_and(|index| accused_mask & index.bit() == 0)
         };
-        let lacking = self.accused.iter().filter(|(culprit, _evidence)| lacks(culprit));
+        let lacking = self.accused.iter().filter(|(key, _evidence)| lacks(key));
         let lacking: Vec<Evidence> = lacking.map(|(_culprit, evidence)| *evidence).collect();
         for evidence in lacking {
             self.send(to, Message::Evidence(evidence), self.records);

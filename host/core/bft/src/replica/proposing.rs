@@ -15,15 +15,15 @@ use crate::message::Message;
 impl Replica {
     /// Whether this is a new proposal, validly signed by its round's proposer.
     pub(super) fn is_proposer(&mut self, signed: &Signed) -> bool {
-        let Statement { validator: index, height, round, step, value, lock } = signed.statement;
+        let Statement { validator, height, round, step, value, lock } = signed.statement;
         let is_proposer = step == Step::Propose
-            && index == self.members.council().proposer(height, round)
+            && validator == self.members.council().proposer(height, round)
             && lock.is_none_or(|lock| lock < round)
             && value.is_some()
             && self.is_new(signed)
             && self.verify(signed);
         if is_proposer {
-            self.unsuspect(index);
+            self.unsuspect(validator);
         }
         is_proposer
     }
@@ -33,11 +33,12 @@ impl Replica {
         &self,
         signed: &Signed,
         digests: Vec<Digest>,
-        amendment: Option<Reconfiguration>,
+        reconfiguration: Option<Reconfiguration>,
     ) -> Option<Content> {
         let value = signed.statement.value?;
         let held = self.bodies.get(&value).cloned();
-        held.or_else(|| self.mempool.fill(digests, amendment)).filter(|found| found.value == value)
+        held.or_else(|| self.mempool.fill(digests, reconfiguration))
+            .filter(|found| found.value == value)
     }
 
     /// Handles a proposal whose proposer has been verified.
@@ -90,21 +91,15 @@ impl Replica {
 
     /// The message for a statement's first broadcast, in which a proposal is compact.
     pub(super) fn compact_message(&self, signed: Signed) -> Option<Message> {
-        let full_message = self.full_message(signed)?;
+        let full = self.full_message(signed)?;
         let content = signed.statement.value.and_then(|value| self.bodies.get(&value));
         let Some(Content { batch: Some(batch), digests, .. }) = content else {
-            return Some(full_message);
+            return Some(full);
         };
-        let Message::Proposal { signed, polka, .. } = full_message else {
-            return Some(full_message);
-        };
-        let amendment = batch.reconfiguration.clone().map(Box::new);
-        Some(Message::CompactProposal {
-            signed,
-            digests: digests.clone(),
-            reconfiguration: amendment,
-            polka,
-        })
+        let Message::Proposal { signed, polka, .. } = full else { return Some(full) };
+        let reconfiguration = batch.reconfiguration.clone().map(Box::new);
+        let digests = digests.clone();
+        Some(Message::CompactProposal { signed, digests, reconfiguration, polka })
     }
 
     pub(super) fn propose(&mut self, now: Time) {

@@ -10,8 +10,7 @@ use crate::malachite::{RuleInput, RuleOutput};
 impl Replica {
     /// Restores a replica from its log, which is empty for a new member. The log must be complete
     /// except for the first `forgotten` records, which [`Effect::Forget`](crate::Effect::Forget)
-    /// released. Decisions in the log are reported again, since the caller may have missed the
-    /// last.
+    /// released. Logged decisions are reported again, since the caller may have missed the last.
     ///
     /// # Errors
     /// Fails if the log is inconsistent or stale.

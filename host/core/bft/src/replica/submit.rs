@@ -42,14 +42,14 @@ impl Replica {
     pub fn reconfigure(
         &mut self,
         now: Time,
-        amendment: Reconfiguration,
+        reconfiguration: Reconfiguration,
     ) -> Result<(), ReconfigureError> {
         self.run_replayed(now);
-        self.members.reconfigured(&amendment)?;
-        if !self.mempool.add_reconfig(amendment.clone()) {
+        self.members.reconfigured(&reconfiguration)?;
+        if !self.mempool.add_reconfig(reconfiguration.clone()) {
             return Err(ReconfigureError::Busy);
         }
-        self.broadcast(&Message::Reconfigure(amendment), 0);
+        self.broadcast(&Message::Reconfigure(reconfiguration), 0);
         self.on_pending(now);
         self.verify_due(now);
         Ok(())

@@ -29,7 +29,6 @@ pub(super) struct ReplyCount {
 const SUSPECT_DIVISOR: u32 = 4;
 
 impl Replica {
-    /// Stops suspecting a member.
     pub(super) fn unsuspect(&mut self, index: ValidatorIndex) {
         self.suspected &= !index.bit();
     }
@@ -52,21 +51,19 @@ impl Replica {
         }
     }
 
-    /// Whether a peer's status is within its rate limit.
     pub(super) fn allow_status(&mut self, now: Time, from: VoteKey, status: &Status) -> bool {
         let duration = self.config.timeouts.status;
-        self.reply_counts.retain(|_key, reply_counts| reply_counts.since + duration > now);
+        self.reply_counts.retain(|_key, replies| replies.since + duration > now);
         let initial = ReplyCount { since: now, open: 0, past: 0 };
-        let reply_counts = self.reply_counts.entry(from).or_insert(initial);
+        let replies = self.reply_counts.entry(from).or_insert(initial);
         let (count, limit) = match status.height < self.height {
-            true => (&mut reply_counts.past, PAST_MAX),
-            false => (&mut reply_counts.open, OPEN_MAX),
+            true => (&mut replies.past, PAST_MAX),
+            false => (&mut replies.open, OPEN_MAX),
         };
         *count += 1;
         *count <= limit
     }
 
-    /// Suspects the proposer if its proposal timeout expired.
     pub(super) fn suspect(&mut self, timer: Timer) {
         let proposer = self.members.council().proposer(self.height, timer.round);
         let has_proposal = self.votes.voters(timer.round, &[Step::Propose]) != 0;

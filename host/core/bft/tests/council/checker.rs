@@ -51,18 +51,15 @@ impl Checker {
         }
     }
 
-    /// The validator set of a height, as far as it is decided.
     fn members_at(&self, height: u64) -> &Members {
         let found = self.members.range(..=height).next_back();
         found.map(|(_since, members)| members).unwrap()
     }
 
-    /// The latest validator set.
     pub(crate) fn newest(&self) -> &Members {
         self.members_at(u64::MAX)
     }
 
-    /// The size of each validator set so far.
     pub(crate) fn sizes(&self) -> impl Iterator<Item = usize> {
         self.members.values().map(|members| members.council().members.len())
     }
@@ -167,7 +164,6 @@ impl Checker {
         all.filter(|index| self.is_honest(*index))
     }
 
-    /// Whether every honest member has decided all submitted commands.
     pub(crate) fn all_done(&self) -> bool {
         let done = |index: ValidatorIndex| {
             let decided = self.by_member.get(&index);
@@ -214,7 +210,6 @@ impl Checker {
         u64::try_from(self.decided.len()).unwrap()
     }
 
-    /// The number of members that were accused.
     pub(crate) fn accused(&self) -> usize {
         self.accused.iter().map(|(_by, byz)| byz).collect::<BTreeSet<_>>().len()
     }

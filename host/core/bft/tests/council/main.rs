@@ -23,14 +23,13 @@ const THREADS: usize = 2;
 /// and three more heights were decided.
 const SCENARIOS: [(u8, u64); 3] = [(4, 6_000), (7, 2_000), (10, 2_000)];
 
-/// The percentage of the scenarios to run. `.ci/soak councils` sets `QUORATE_SCENARIOS_PERCENT` to 100.
+/// The percentage of scenarios to run. `.ci/soak councils` sets `QUORATE_SCENARIOS_PERCENT` to 100.
 #[expect(clippy::disallowed_methods, reason = "the test tier sets the sample size")]
 fn percent() -> u64 {
     let requested = std::env::var("QUORATE_SCENARIOS_PERCENT").ok();
     requested.and_then(|percent| percent.parse().ok()).unwrap_or(2)
 }
 
-/// A random Byzantine behaviour.
 fn kind(rng: &mut Rng) -> ByzantineBehaviour {
     let all = u64::try_from(ByzantineBehaviour::ALL.len()).unwrap();
     ByzantineBehaviour::ALL[usize::try_from(rng.below(all)).unwrap()]
@@ -59,8 +58,7 @@ fn council_tolerates_byzantine_members() {
     for (members, wanted) in SCENARIOS {
         let wanted = wanted * percent() / 100;
         let total = Mutex::new([0_u64; 4]);
-        // Each batch replaces the scenarios that did not count, so the seeds that run do not depend on
-        // thread scheduling.
+        // Each batch replaces the uncounted scenarios, so the seeds do not depend on scheduling.
         let [counted, all, heights, named] = loop {
             let so_far @ [counted, all, ..] = *total.lock().unwrap();
             if counted == wanted {
@@ -114,7 +112,6 @@ fn report(text: &str) {
     writeln!(std::io::stderr(), "{text}").ok();
 }
 
-/// Enables an injected bug.
 type Inject = fn(&mut Faults);
 
 /// Injected bugs by name. Each must be found within a thousand seeds.

@@ -39,7 +39,6 @@ impl Member {
         Self::with_window(index, 4096)
     }
 
-    /// A member that checkpoints every `window` heights.
     fn with_window(index: u8, window: u64) -> Self {
         let signers: Vec<Signer> = (1..=4).map(|seed| Signer::from_seed([seed; 32])).collect();
         let keys = signers.iter().map(Signer::key).collect();
@@ -77,7 +76,6 @@ impl Member {
         output.collect()
     }
 
-    /// The member's own votes among those messages.
     fn votes(&mut self) -> Vec<(Step, Option<Digest>)> {
         let index = ValidatorIndex(self.index);
         let own = self.sent().into_iter().filter_map(|message| {
@@ -111,7 +109,6 @@ impl Member {
         self.members.council().sign(&self.signers[usize::from(by)], item)
     }
 
-    /// Delivers a vote for the current height from its signer.
     fn receive_vote(&mut self, by: u8, round: u32, step: Step, value: Option<Digest>) {
         let vote = self.signed(by, (self.replica.height(), round), step, value);
         self.receive(by, Message::Vote(vote));
@@ -166,7 +163,6 @@ impl Member {
         Batch { parent: self.parent, commands, reconfiguration: None }
     }
 
-    /// Advances one status interval and returns the status sent.
     fn next_status(&mut self) -> Option<Status> {
         self.now += STATUS;
         self.replica.tick(self.now);
@@ -176,7 +172,6 @@ impl Member {
         })
     }
 
-    /// Counts the status messages sent during `span`.
     fn statuses(&mut self, span: Duration) -> usize {
         let end = self.now + span;
         let mut count = 0;
@@ -197,8 +192,8 @@ fn operator() -> Signer {
 /// A reconfiguration signed by the operator.
 fn wanted(members: &Members, change: Change) -> Reconfiguration {
     let signed = members.sign(&change, &operator()).unwrap();
-    let warrant = members.authorize(&change, &[signed]).unwrap();
-    Reconfiguration { change, authorization: warrant }
+    let authorization = members.authorize(&change, &[signed]).unwrap();
+    Reconfiguration { change, authorization }
 }
 
 #[test]
@@ -436,7 +431,6 @@ fn proposer_waits_for_commands() {
     assert!(member.sent().iter().any(is_proposal));
 }
 
-/// Measures the proposal timeout of the current height.
 fn proposal_timeout(member: &mut Member) -> Duration {
     let (initial, text) = (member.now, format!("{}", member.replica.height()));
     member.receive(1, Message::Commands(vec![command(&text)]));
@@ -664,7 +658,7 @@ struct Older {
 
 #[test]
 fn status_without_accused_matches_old_encoding() {
-    let status = |named| Status { height: 7, received: vec![(0, [1, 2, 3])], accused: named };
+    let status = |accused| Status { height: 7, received: vec![(0, [1, 2, 3])], accused };
     let older = cbor::encode(&Older { height: 7, heard: vec![(0, [1, 2, 3])] });
     assert_eq!(cbor::encode(&status(0)), older);
     let written = cbor::encode(&status(8));

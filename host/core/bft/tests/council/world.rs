@@ -26,12 +26,9 @@ enum Event {
     Crashes(usize),
     /// A process's clock jumps forward by this many microseconds.
     Jumps(usize, u64),
-    /// A process crashes as soon as it has an unsynced record.
     CrashUnsynced(usize),
     Submits,
-    /// The operator submits a reconfiguration.
     Reconfigure,
-    /// Clients retry their commands.
     Retry,
 }
 
@@ -74,7 +71,6 @@ impl Process {
 pub(crate) struct World {
     now: Time,
     rng: Rng,
-    /// The genesis validator set.
     members: Members,
     operator: Signer,
     signers: Vec<Signer>,
@@ -101,7 +97,6 @@ impl World {
         Self::with_followers(members, 0, rng)
     }
 
-    /// A council, plus followers that may join it.
     pub(crate) fn with_followers(members: u8, followers: u8, rng: Rng) -> Self {
         let signers: Vec<Signer> =
             (0..members + followers).map(|index| Signer::from_seed([index + 1; 32])).collect();
@@ -166,12 +161,10 @@ impl World {
         self.queue.insert((self.now + Duration::from_micros(us), self.events), event);
     }
 
-    /// Injects these bugs into all members.
     pub(crate) fn inject(&mut self, faults: Faults) {
         self.faults = faults;
     }
 
-    /// Makes a member Byzantine.
     pub(crate) fn corrupt(&mut self, index: u8, kind: ByzantineBehaviour) {
         let at = usize::from(index);
         self.checker.mark_byzantine(ValidatorIndex(index));
@@ -187,13 +180,11 @@ impl World {
         Byzantine::new(kind, self.signers[at].clone(), self.rng.fork())
     }
 
-    /// Partitions the honest members by the parity of their index.
     pub(crate) fn partition(&mut self) {
         self.split = true;
     }
 
-    /// Runs a partition plan. Each of `sides` is one phase, with a bit per process. The network
-    /// heals after the last phase.
+    /// Runs one phase per entry of `sides`, with a bit per process, then heals the network.
     pub(crate) fn run_partitions(&mut self, phase: Duration, sides: &[u16]) {
         self.phase = phase;
         for (at, proc) in self.procs.iter_mut().enumerate() {
@@ -222,7 +213,6 @@ impl World {
         Replica::restored(config, proc.forgotten, proc.records[..older].iter().cloned())
     }
 
-    /// Runs with client commands, message loss, delays and crashes.
     pub(crate) fn run_faulty(&mut self, span: Duration) {
         self.loss_ppm = u32::try_from(self.rng.below(200_000)).unwrap();
         self.slowest_us = 100 + self.rng.below(10_000);
@@ -269,7 +259,6 @@ impl World {
         }
     }
 
-    /// Whether every honest member accuses this member in time.
     pub(crate) fn is_accused(&mut self, byz: u8, timeout: Duration) -> bool {
         let end = self.now + timeout;
         self.run(end, |world| world.checker.all_accuse(ValidatorIndex(byz)));
@@ -280,7 +269,6 @@ impl World {
         self.trace
     }
 
-    /// Describes the state of every process.
     pub(crate) fn describe(&self) -> String {
         let proc =
             |proc: &Process| format!("{}: {:?} {:?}\n", proc.index, proc.kind(), proc.replica);
@@ -354,12 +342,12 @@ impl World {
                 let change = self.change();
                 let members = self.checker.newest();
                 let signed = members.sign(&change, &self.operator).unwrap();
-                let warrant = members.authorize(&change, &[signed]).unwrap();
-                let amendment = Reconfiguration { change, authorization: warrant };
+                let authorization = members.authorize(&change, &[signed]).unwrap();
+                let request = Reconfiguration { change, authorization };
                 for at in 0..self.procs.len() {
-                    let amendment = amendment.clone();
+                    let request = request.clone();
                     // The change may be invalid, another may be pending, or the member may lag.
-                    self.act(at, |replica, now| replica.reconfigure(now, amendment).unwrap_or(()));
+                    self.act(at, |replica, now| replica.reconfigure(now, request).unwrap_or(()));
                 }
             }
             Event::Retry => {
@@ -373,7 +361,6 @@ impl World {
         }
     }
 
-    /// A random process.
     fn random_process(&mut self) -> usize {
         let procs = u64::try_from(self.procs.len()).unwrap();
         usize::try_from(self.rng.below(procs)).unwrap()
@@ -498,8 +485,7 @@ impl World {
                 };
                 let kind = byz.behaviour();
                 let tampered = byz.tamper(self.members.council(), index, to, message.clone());
-                // A twin misbehaves once its other copy has sent too, and an amnesiac once it has
-                // restarted.
+                // A twin misbehaves once both copies have sent; an amnesiac, after a restart.
                 let is_other =
                     |one: &Process| one.index == index && one.parity != self.procs[at].parity;
                 let has_spoken = |one: &Process| one.byz.as_ref().is_some_and(Byzantine::has_sent);
