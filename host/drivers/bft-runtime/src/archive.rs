@@ -25,7 +25,6 @@ const FIRST_FRAME: u64 = 8 + TABLE_BYTES;
 const HEAD_BYTES: usize = 8;
 
 struct Newest<F> {
-    /// The next height to append.
     next: u64,
     /// The open file's number, handle and end offset.
     file: Option<(u64, Arc<F>, u64)>,
@@ -113,9 +112,8 @@ impl<D: Disk> Archive<D> {
             Some(_) | None => Arc::new(self.disk.open(&path(number), OpenMode::Existing).await?),
         };
         let found = read(file.as_ref(), height).await?;
-        found
-            .map(|(content, _end)| Some(content))
-            .ok_or_else(|| corrupt("an archived decision is missing or corrupt"))
+        let missing = || corrupt("an archived decision is missing or corrupt");
+        found.map(|(content, _end)| Some(content)).ok_or_else(missing)
     }
 
     /// Appends the next decision, or skips an archived one. A failure leaves the archive unchanged.
@@ -155,7 +153,6 @@ impl<D: Disk> Archive<D> {
         Ok(())
     }
 
-    /// Makes all appended decisions durable.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         let file = self.lock().file.as_ref().map(|(_number, file, _end)| Arc::clone(file));
         match file {
@@ -164,7 +161,6 @@ impl<D: Disk> Archive<D> {
         }
     }
 
-    /// Stores the decision that started `epoch` in its own file.
     pub(crate) async fn write_epoch(&self, epoch: u64, content: Bytes) -> io::Result<()> {
         self.write_file(&epoch_name(epoch), content).await
     }
@@ -174,7 +170,6 @@ impl<D: Disk> Archive<D> {
         self.read_file("key").await
     }
 
-    /// Records the key that writes the log from now on.
     pub(crate) async fn write_key(&self, key: Bytes) -> io::Result<()> {
         self.write_file("key", key).await
     }
@@ -232,8 +227,8 @@ async fn read<F: DiskFile>(file: &F, height: u64) -> io::Result<Option<(Bytes, u
     if offset < FIRST_FRAME || head.len() < HEAD_BYTES {
         return Ok(None);
     }
-    let (length, stored) =
-        (usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX), head.get_u32_le());
+    let length = usize::try_from(head.get_u32_le()).unwrap_or(usize::MAX);
+    let stored = head.get_u32_le();
     if length > FRAME_BYTES_MAX {
         return Ok(None);
     }

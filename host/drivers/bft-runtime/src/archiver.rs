@@ -18,17 +18,14 @@ use crate::service::read;
 
 /// Bytes written between syncs. Larger syncs would delay the members' votes.
 const SYNCED_BYTES: usize = 1 << 20;
-/// Retry interval while the disk is full.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// A job for the archiver.
 pub(crate) enum Job {
     Store { decision: Decision, epoch: Option<u64>, replies: Vec<(Responder, CouncilResult)> },
     Recall(VoteKey, u64),
     Forget(u64),
 }
 
-/// Runs the archiver until its queue closes.
 pub(crate) async fn run_archiver<RT: AsyncRuntime, D: Disk>(
     log: Log<RT, D>,
     archive: Archive<D>,
@@ -47,7 +44,6 @@ pub(crate) async fn run_archiver<RT: AsyncRuntime, D: Disk>(
     }
 }
 
-/// A decision that is not yet written.
 struct Unwritten {
     height: u64,
     epoch: Option<u64>,
@@ -61,7 +57,6 @@ struct Archiver<RT: AsyncRuntime, D: Disk> {
     inputs: Queue<Input>,
     /// In height order. Longer than one only while the disk is full; the logs hold these too.
     unwritten: VecDeque<Unwritten>,
-    /// The time to retry after a full disk.
     retry_at: Option<RT::Instant>,
     unsynced: usize,
 }

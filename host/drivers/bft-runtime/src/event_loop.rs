@@ -88,7 +88,6 @@ enum Held {
     Forget(u64),
 }
 
-/// A decision to report once record `after` is durable.
 struct PendingDecision {
     after: u64,
     decision: Decision,
@@ -102,12 +101,11 @@ struct EventLoop<RT: AsyncRuntime, W: Network> {
     replica: Replica,
     signer: Signer,
     sessions: Sessions,
-    net: W,
+    network: W,
     inputs: Queue<Input>,
     batches: Queue<Batch>,
     jobs: Queue<Job>,
     waiters: Waiters,
-    /// Pending reconfigurations and their clients.
     reconfiguring: Vec<(Reconfiguration, Responder)>,
     /// Commands to submit at the end of the step.
     proposals: Vec<(Digest, Bytes)>,
@@ -142,20 +140,20 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
         seed,
         log,
         disk,
-        key_disk: key_dir,
-        network: net,
-        queue: inbound,
-        random: entropy,
-        byzantine: behaviour,
+        key_disk,
+        network,
+        queue,
+        random,
+        byzantine,
     } = parts;
     let archive = Archive::open(disk).await?;
     let key = Signer::from_seed(*seed).key();
-    let (signed, position) = LastSigned::open(&key_dir, key).await?;
+    let (signed, position) = LastSigned::open(&key_disk, key).await?;
     let council = members.council().id;
-    let config = |signer, signed| Config {
+    let config = |signer, last_signed| Config {
         members: members.clone(),
         signer,
-        last_signed: signed,
+        last_signed,
         timeouts: Timeouts::default(),
         window: WINDOW,
         faults: quorate_bft::Faults::default(),
@@ -163,7 +161,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     let mut forgotten = log.purged(GroupId::COUNCIL).map_or(0, |(index, _term)| index.0);
     let mut records = log.read(GroupId::COUNCIL, Index(0)..Index(u64::MAX));
     let written = forgotten + u64::try_from(records.len()).unwrap_or(u64::MAX);
-    let forgets = behaviour == Some(ByzantineBehaviour::Amnesiac);
+    let forgets = byzantine == Some(ByzantineBehaviour::Amnesiac);
     let position = position.filter(|_position| !forgets);
     let own = Bytes::copy_from_slice(&Digest::from(key).0);
     let wrote = archive.key().await?;
@@ -187,7 +185,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
             reset_log(&log, written).await?;
             // Follow under a random key, which has signed nothing.
             let random_seed =
-                Zeroizing::new(Digest::of(&Zeroizing::new([&seed[..], &entropy()].concat())).0);
+                Zeroizing::new(Digest::of(&Zeroizing::new([&seed[..], &random()].concat())).0);
             let follower =
                 Replica::restored(config(Signer::from_seed(*random_seed), None), written, []);
             let Ok(replica) = follower else { unreachable!("an empty log always restores") };
@@ -196,12 +194,12 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     };
     let (batches, jobs) = (Queue::new(usize::MAX), Queue::new(usize::MAX));
     let (notify, newest) = <RT::Watch as Watch>::channel(archive.last());
-    let inputs = inbound.inputs;
+    let inputs = queue.inputs;
     drop(RT::spawn(log_writer::write(log.clone(), signed, batches.clone(), inputs.clone())));
     let archiving = run_archiver(log, archive.clone(), jobs.clone(), inputs.clone(), notify);
     drop(RT::spawn(archiving));
-    let tamperer = behaviour.map(|behaviour| {
-        let rng_seed = entropy().first_chunk().map_or(0, |drawn| u64::from_le_bytes(*drawn));
+    let tamperer = byzantine.map(|behaviour| {
+        let rng_seed = random().first_chunk().map_or(0, |drawn| u64::from_le_bytes(*drawn));
         Tamperer::new(behaviour, Signer::from_seed(*seed), Rng::new(rng_seed))
     });
     let metrics = SharedMetrics::default();
@@ -212,9 +210,9 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     let event_loop = EventLoop::<RT, W> {
         node,
         signer: Signer::from_seed(*seed),
-        sessions: Sessions::new(&seed, council, node, entropy),
+        sessions: Sessions::new(&seed, council, node, random),
         replica,
-        net,
+        network,
         inputs: inputs.clone(),
         batches,
         jobs,
@@ -237,17 +235,15 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     Ok(CouncilHandle { inputs, archive, newest, metrics })
 }
 
-/// Discards all council records in the log.
 async fn reset_log<RT: AsyncRuntime, D: Disk>(
     log: &Log<RT, D>,
     written: u64,
 ) -> Result<(), OpenError> {
     use openraft_rt::{Oneshot, OneshotSender as _};
     let (done, purged) = <RT::Oneshot as Oneshot>::channel();
-    log.purge_upto(GroupId::COUNCIL, Index(written), Term(0), move |result| {
-        drop(done.send(result))
-    })
-    .map_err(|error| OpenError::Log(error.to_string()))?;
+    let on_done = move |result| drop(done.send(result));
+    log.purge_upto(GroupId::COUNCIL, Index(written), Term(0), on_done)
+        .map_err(|error| OpenError::Log(error.to_string()))?;
     match purged.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(OpenError::Log(error.to_string())),
@@ -329,23 +325,21 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
             Input::Durable(upto) => {
                 self.durable = self.durable.max(upto);
                 self.report_decided();
-                while let Some((_after, held)) =
-                    self.held.pop_front_if(|(after, _held)| *after <= self.durable)
-                {
+                while let Some((_, held)) = self.held.pop_front_if(|(at, _)| *at <= self.durable) {
                     self.release(held);
                 }
             }
             Input::Recalled(to, decision) => self.send_message(to, Message::Decided(decision)),
-            Input::Decide(motion, reply_to) => {
-                let command = Bytes::from(cbor::encode(&motion));
+            Input::Decide(proposal, reply_to) => {
+                let command = Bytes::from(cbor::encode(&proposal));
                 let digest = Digest::of(&command);
-                if self.waiters.wait(digest, motion, reply_to) {
+                if self.waiters.wait(digest, proposal, reply_to) {
                     self.proposals.push((digest, command));
                 }
             }
-            Input::Reconfigure(amendment, reply_to) => {
-                match self.replica.reconfigure(now, amendment.clone()) {
-                    Ok(()) => self.reconfiguring.push((amendment, reply_to)),
+            Input::Reconfigure(change, reply_to) => {
+                match self.replica.reconfigure(now, change.clone()) {
+                    Ok(()) => self.reconfiguring.push((change, reply_to)),
                     Err(error) => reply_to(Err(RequestError::Conflict(error.to_string()))),
                 }
             }
@@ -384,15 +378,15 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
                 Effect::Send { to, message, after } => {
                     self.hold(after, Held::Send(to, message.into()))
                 }
-                Effect::Decided { decision, digests, reconfigures: amends, after, .. } => {
-                    let epoch = amends.then_some(decision.certificate.epoch + 1);
+                Effect::Decided { decision, digests, reconfigures, after, .. } => {
+                    let epoch = reconfigures.then_some(decision.certificate.epoch + 1);
                     self.decided.push_back(PendingDecision { after, decision, digests, epoch });
                     self.report_decided();
                 }
                 Effect::Recall { to, height } => {
                     self.jobs.push_always(Job::Recall(to, height));
                 }
-                Effect::Accuse { equivocator: key, evidence } => self.accuse(key, &evidence),
+                Effect::Accuse { equivocator, evidence } => self.accuse(equivocator, &evidence),
             }
         }
         let (first, records, mark) = &mut self.step_records;

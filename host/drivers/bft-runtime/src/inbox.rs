@@ -21,10 +21,8 @@ const FRAMES_MAX: usize = 1_024;
 const BYTES_MAX: usize = 16 << 20;
 
 pub(crate) type CouncilResult = Result<CouncilReply, RequestError>;
-/// A callback that delivers the reply to a client.
 pub(crate) type Responder = Box<dyn FnOnce(CouncilResult) + Send>;
 
-/// An input to the event loop.
 pub(crate) enum Input {
     Frame(NodeId, Lane, Bytes, FramePermit),
     Up(NodeId),
@@ -48,7 +46,6 @@ impl std::fmt::Debug for Input {
 pub(crate) struct StopGuard(pub(crate) Queue<Input>);
 
 impl StopGuard {
-    /// Logs the failure, unless the replica is shutting down anyway.
     pub(crate) fn log_failure(&self, cannot: &str, error: &(dyn std::error::Error + 'static)) {
         if !self.0.is_closed() {
             tracing::error!(cannot, error, "the council replica on this node has stopped");
@@ -75,7 +72,6 @@ impl Default for CouncilQueue {
     }
 }
 
-/// One peer's usage of the queue.
 #[derive(Debug, Default)]
 struct Usage {
     frames: usize,
@@ -151,15 +147,15 @@ impl CouncilQueue {
 impl<I: Inbox> Inbox for CouncilInbox<I> {
     async fn deliver(&self, event: NetworkEvent) {
         match (&event, &self.queue) {
-            (NetworkEvent::Frame { from, lane, frame }, ear) if is_ours(*lane, frame) => {
-                if let Some(ear) = ear {
-                    ear.receive(*from, *lane, frame.clone());
+            (NetworkEvent::Frame { from, lane, frame }, queue) if is_ours(*lane, frame) => {
+                if let Some(queue) = queue {
+                    queue.receive(*from, *lane, frame.clone());
                 }
                 return;
             }
-            (NetworkEvent::PeerUp(peer), Some(ear)) => ear.inputs.push_always(Input::Up(*peer)),
-            (NetworkEvent::PeerDown(peer, _how), Some(ear)) => {
-                ear.inputs.push_always(Input::Down(*peer));
+            (NetworkEvent::PeerUp(peer), Some(queue)) => queue.inputs.push_always(Input::Up(*peer)),
+            (NetworkEvent::PeerDown(peer, _how), Some(queue)) => {
+                queue.inputs.push_always(Input::Down(*peer));
             }
             (
                 NetworkEvent::Frame { .. } | NetworkEvent::PeerUp(_) | NetworkEvent::PeerDown(..),
@@ -176,18 +172,18 @@ mod tests {
 
     #[test]
     fn flooding_peer_does_not_starve_others() {
-        let (ear, flooder, honest) = (CouncilQueue::default(), NodeId(1), NodeId(2));
-        let send = |peer, bytes| ear.receive(peer, Lane::Vote, vec![0; bytes].into());
+        let (queue, flooder, honest) = (CouncilQueue::default(), NodeId(1), NodeId(2));
+        let send = |peer, bytes| queue.receive(peer, Lane::Vote, vec![0; bytes].into());
         for _ in 0..2 * FRAMES_MAX {
             send(flooder, 1);
         }
-        assert_eq!(ear.inputs.len(), FRAMES_MAX);
+        assert_eq!(queue.inputs.len(), FRAMES_MAX);
         send(honest, 1);
-        assert_eq!(ear.inputs.len(), FRAMES_MAX + 1);
-        while ear.inputs.try_pop().is_some() {}
+        assert_eq!(queue.inputs.len(), FRAMES_MAX + 1);
+        while queue.inputs.try_pop().is_some() {}
         for _ in 0..8 {
             send(flooder, BYTES_MAX / 4);
         }
-        assert_eq!(ear.inputs.len(), 4, "handled frames release their quota");
+        assert_eq!(queue.inputs.len(), 4, "handled frames release their quota");
     }
 }

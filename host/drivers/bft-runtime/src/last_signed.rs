@@ -15,15 +15,12 @@ use quorate_types::{Digest, Disk, DiskFile, OpenMode, cbor};
 const PAGE_BYTES: usize = 512;
 const HEAD_BYTES: usize = 8;
 
-/// The last-signed file of one key.
 pub(crate) struct LastSigned<D: Disk> {
     file: D::File,
-    /// The page to write next.
     next: u64,
 }
 
 impl<D: Disk> LastSigned<D> {
-    /// Opens or creates the file, and returns the stored position.
     pub(crate) async fn open(
         key_dir: &D,
         key: VoteKey,
@@ -44,7 +41,6 @@ impl<D: Disk> LastSigned<D> {
         Ok((Self { file, next }, newest.map(|(mark, _at)| mark)))
     }
 
-    /// Stores `mark` durably.
     pub(crate) async fn write(&mut self, mark: SignPosition) -> io::Result<()> {
         let at = self.next * u64::try_from(PAGE_BYTES).unwrap_or(0);
         self.file.write_and_sync(at, page(&mark)).await?;

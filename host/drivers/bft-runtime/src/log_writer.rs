@@ -1,7 +1,6 @@
 //! The log writer task: makes records and the last-signed position durable before votes are sent.
 //!
-//! Records accumulate while a batch is written, so a slow disk gets fewer writes and no added
-//! delay.
+//! Records accumulate during a write, so a slow disk gets fewer writes and no added delay.
 
 use std::io;
 
@@ -18,7 +17,6 @@ use crate::last_signed::LastSigned;
 /// Consecutive log records.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    /// The number of the first record.
     pub(crate) first: u64,
     /// The records, in CBOR.
     pub(crate) records: Vec<Bytes>,
@@ -27,7 +25,6 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
-    /// The number of the record after this batch.
     const fn next(&self) -> u64 {
         self.first + self.records.len() as u64
     }

@@ -21,7 +21,6 @@ pub struct CouncilMetrics {
     pub signatures: u64,
 }
 
-/// A shared handle to the latest metrics.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedMetrics(Arc<Mutex<CouncilMetrics>>);
 

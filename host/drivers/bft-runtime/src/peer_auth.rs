@@ -51,11 +51,9 @@ impl Frame {
     }
 }
 
-/// The result of receiving a frame.
 pub(crate) enum Received {
     /// An authenticated message from this member, in CBOR.
     Message(VoteKey, Bytes),
-    /// A handshake frame to send back.
     Reply(Bytes),
     Nothing,
 }
@@ -72,7 +70,6 @@ struct Established {
     lanes: [Session; 2],
 }
 
-/// The peer sessions of one member or follower.
 pub(crate) struct Sessions {
     council: Digest,
     secret: ExchangeSecret,
@@ -81,7 +78,6 @@ pub(crate) struct Sessions {
     peers: BTreeMap<NodeId, Peer>,
 }
 
-/// The lane that carries a message.
 pub(crate) const fn lane_of(message: &Message) -> Lane {
     match message {
         Message::Vote(_) | Message::Status(_) | Message::Evidence(_) => Lane::Vote,
@@ -93,7 +89,6 @@ pub(crate) const fn lane_of(message: &Message) -> Lane {
     }
 }
 
-/// The index of a lane's session.
 const fn lane_idx(lane: Lane) -> Option<usize> {
     match lane {
         Lane::Vote => Some(0),
@@ -126,7 +121,6 @@ impl Sessions {
         self.peers.remove(&node);
     }
 
-    /// The connected node that holds `key`, if any.
     pub(crate) fn node_of(&self, key: VoteKey) -> Option<NodeId> {
         self.holders(key).next()
     }
@@ -157,8 +151,7 @@ impl Sessions {
 
     /// Handles a frame that starts with [`HEAD`].
     pub(crate) fn receive(&mut self, from: NodeId, lane: Lane, frame: &[u8]) -> Received {
-        let decoded =
-            frame.strip_prefix(&HEAD).map(|decoded| cbor::decode(decoded, FRAME_BYTES_MAX));
+        let decoded = frame.strip_prefix(&HEAD).map(|rest| cbor::decode(rest, FRAME_BYTES_MAX));
         let (Some(Ok(decoded)), Some(lane_idx)) = (decoded, lane_idx(lane)) else {
             tracing::warn!(%from, "cannot decode a council frame");
             return Received::Nothing;
@@ -170,23 +163,17 @@ impl Sessions {
                     tracing::warn!(%from, "council greeting rejected: wrong council or invalid signature");
                     return Received::Nothing;
                 }
-                if peer
-                    .line
-                    .as_ref()
-                    .is_none_or(|line| (line.key, line.nonce) != (greeting.key, nonce))
-                {
+                let current = peer.line.as_ref().map(|line| (line.key, line.nonce));
+                if current != Some((greeting.key, nonce)) {
                     let own = (self.greeting.key, peer.nonce.0);
                     let other = (greeting.key, nonce.0);
                     let session = |lane| {
-                        let line = SessionContext { council: self.council, lane, own, other };
-                        Session::new(&self.secret, greeting.exchange_key, &line)
+                        let ctx = SessionContext { council: self.council, lane, own, other };
+                        Session::new(&self.secret, greeting.exchange_key, &ctx)
                     };
                     let lanes = session(0).zip(session(1));
-                    peer.line = lanes.map(|(short, long)| Established {
-                        key: greeting.key,
-                        nonce,
-                        lanes: [short, long],
-                    });
+                    let key = greeting.key;
+                    peer.line = lanes.map(|lanes| Established { key, nonce, lanes: lanes.into() });
                 }
                 if known == Some(peer.nonce) {
                     return Received::Nothing;
@@ -194,10 +181,9 @@ impl Sessions {
                 Received::Reply(Frame::Hello(self.greeting, peer.nonce, Some(nonce)).write())
             }
             Frame::Message(number, tag, body) => {
-                let checked = peer
-                    .line
-                    .as_mut()
-                    .map(|line| (line.key, line.lanes[lane_idx].check(number, &tag, &body)));
+                let line = peer.line.as_mut();
+                let checked =
+                    line.map(|it| (it.key, it.lanes[lane_idx].check(number, &tag, &body)));
                 match checked {
                     Some((key, Ok(()))) => Received::Message(key, body),
                     Some((key, Err(error))) => {
@@ -218,7 +204,6 @@ mod tests {
 
     const COUNCIL: Digest = Digest([5; 32]);
 
-    /// The sessions of nodes 1 and 2.
     fn ends() -> [Sessions; 2] {
         [1, 2].map(|node: u8| {
             let nonce = std::sync::atomic::AtomicU8::new(0);
@@ -236,7 +221,6 @@ mod tests {
         Signer::from_seed([seed; 32]).key()
     }
 
-    /// Delivers greetings until the handshake is complete.
     fn greet(ends: &mut [Sessions; 2], mut frames: Vec<(usize, Bytes)>) {
         let mut sent = 0;
         while let Some((to, frame)) = frames.pop() {

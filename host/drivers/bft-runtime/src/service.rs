@@ -176,7 +176,6 @@ impl<RT: AsyncRuntime, D: Disk> CouncilHandle<RT, D> {
     }
 }
 
-/// Decodes an archived decision.
 pub(crate) fn read(content: &[u8]) -> Option<Decision> {
     cbor::decode(content, FRAME_BYTES_MAX).ok()
 }
@@ -214,38 +213,34 @@ impl Waiters {
         if all.len() > WAITERS_MAX
             && let Some(first) = all.pop_front()
         {
-            first(Err(RequestError::Timeout(
-                "superseded by newer retries of this proposal".to_owned(),
-            )));
+            let reason = "superseded by newer retries of this proposal".to_owned();
+            first(Err(RequestError::Timeout(reason)));
         }
         // A retry is submitted again, because the first broadcast may have been lost.
         true
     }
 
-    /// Fails all waiters of a proposal that cannot be submitted now.
     pub(crate) fn reject(&mut self, digest: &Digest, error: &RequestError) {
         for reply_to in self.waiting.remove(digest).into_iter().flat_map(|entry| entry.reply_to) {
             reply_to(Err(error.clone()));
         }
     }
 
-    /// Records a decision and returns the replies to deliver.
     pub(crate) fn decided(
         &mut self,
         height: u64,
         digests: Vec<Digest>,
     ) -> Vec<(Responder, CouncilResult)> {
-        let mut reply_to = Vec::new();
+        let mut replies = Vec::new();
         for (index, digest) in (0..).zip(&digests) {
-            if let Some(Waiting { motion, reply_to: all }) = self.waiting.remove(digest) {
-                reply_to.extend(
-                    all.into_iter().map(|one| (one, answer(motion.clone(), (height, index)))),
-                );
+            if let Some(Waiting { motion, reply_to }) = self.waiting.remove(digest) {
+                let reply = |one| (one, answer(motion.clone(), (height, index)));
+                replies.extend(reply_to.into_iter().map(reply));
             }
         }
         // The replica reports recent heights again after a restart.
         if height <= self.last {
-            return reply_to;
+            return replies;
         }
         self.last = height;
         self.known.extend(digests.iter().copied().zip((0..).map(|index| (height, index))));
@@ -255,6 +250,6 @@ impl Waiters {
                 self.known.remove(&old);
             }
         }
-        reply_to
+        replies
     }
 }

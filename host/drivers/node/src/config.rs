@@ -162,8 +162,7 @@ pub struct ApiSection {
 pub struct PluginsSection {
     /// Whether plugins without a trusted signature are accepted. Meant for development.
     pub unsigned: bool,
-    /// Whether routing decisions are retained for ten minutes, for `quorate policy explain` and
-    /// `replay`.
+    /// Whether to keep routing decisions ten minutes for `quorate policy explain` and `replay`.
     pub record: bool,
     /// The number of agent threads; 0 means one per processor.
     pub threads: usize,
@@ -232,8 +231,7 @@ pub struct AgentSection {
     /// The number of calls and tasks that the agent runs concurrently.
     #[serde(default = "one")]
     pub slots: u32,
-    /// The agent's share of work under weighted policies. With 0 it gets work only if no other
-    /// agent is available.
+    /// The agent's share of work under weighted policies. With 0 it is used only as a last resort.
     #[serde(default = "one")]
     pub weight: u32,
     /// The agent's namespace.
@@ -254,7 +252,6 @@ pub struct AgentSection {
 }
 
 impl AgentSection {
-    /// Parses the granted interfaces.
     pub(crate) fn grants(&self) -> Result<Grants, String> {
         let Some(names) = &self.grants else { return Ok(Grants::ALL) };
         names.iter().map(|name| name.parse::<Grant>().map_err(|error| error.to_string())).collect()
@@ -327,9 +324,8 @@ impl NodeConfig {
             .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
         let mut config = Self::parse(file, &text)?;
         let folder = file.parent().unwrap_or(Path::new("."));
-        for path in
-            [&mut config.node.data_dir, &mut config.node.key_file, &mut config.api.token_file]
-        {
+        let (node, api) = (&mut config.node, &mut config.api);
+        for path in [&mut node.data_dir, &mut node.key_file, &mut api.token_file] {
             *path = folder.join(&*path);
         }
         if let Some(council) = &mut config.council {
@@ -382,9 +378,8 @@ impl NodeConfig {
             return invalid(format!("node {} is not among the members", self.node.id));
         }
         if self.node.join && self.members.len() < 2 {
-            return invalid(
-                "`join = true` needs at least one other [[member]] to contact".to_owned(),
-            );
+            let reason = "`join = true` needs at least one other [[member]] to contact";
+            return invalid(reason.to_owned());
         }
         if !self.api.listen.ip().is_loopback() {
             return invalid(format!(
@@ -426,7 +421,6 @@ impl NodeConfig {
         Ok(())
     }
 
-    /// Returns the supervisors, with agent names resolved to indexes.
     pub(crate) fn supervisors(&self) -> Vec<Supervisor> {
         let index_of = |name: &String| self.agents.iter().position(|agent| agent.name == *name);
         let one = |section: &SupervisorSection| Supervisor {

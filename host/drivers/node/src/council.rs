@@ -32,20 +32,18 @@ pub fn read_genesis(file: &Path) -> Result<(Genesis, Members), String> {
     Ok((genesis, members))
 }
 
-/// A running council replica.
 pub(crate) struct CouncilReplica {
     pub(crate) replica: CouncilHandle<TokioRuntime, FileDisk>,
     /// A separate thread, so that signature checks do not delay Raft, gossip or the transport.
     pub(crate) thread: RuntimeThread,
 }
 
-/// Starts the replica from the council directory.
 pub(crate) async fn open(
     section: &CouncilSection,
     node: NodeId,
     faults: &Faults,
     (log, disk): (Log<TokioRuntime, FileDisk>, FileDisk),
-    (wire, inbox): (Transport, CouncilQueue),
+    (network, queue): (Transport, CouncilQueue),
 ) -> Result<CouncilReplica, StartError> {
     let file = section.dir.join(GENESIS);
     let (_genesis, members) =
@@ -55,20 +53,20 @@ pub(crate) async fn open(
         dir: section.dir.clone(),
         source,
     };
-    let safe = FileDisk::open(&section.dir).map_err(|error| bad(error.into()))?;
-    let draw = Arc::new(entropy::<16>);
-    let character = faults.injected().byzantine;
+    let key_disk = FileDisk::open(&section.dir).map_err(|error| bad(error.into()))?;
+    let random = Arc::new(entropy::<16>);
+    let byzantine = faults.injected().byzantine;
     let parts = CouncilParts {
         node,
         members,
         seed,
         log,
         disk,
-        key_disk: safe,
-        network: wire,
-        queue: inbox,
-        random: draw,
-        byzantine: character,
+        key_disk,
+        network,
+        queue,
+        random,
+        byzantine,
     };
     // The replica's polls are long and its messages wait for the disk thread, so check every poll.
     let thread = RuntimeThread::start("quorate-council", 1).map_err(StartError::Thread)?;

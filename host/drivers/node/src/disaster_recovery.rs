@@ -4,10 +4,9 @@
 //! The directory holds each group's state as a snapshot after a large index gap (`quorate_ledger`'s
 //! `GenerationReset`), a log purged up to that index, and a vote in a term that the previous
 //! generation cannot have reached. All new voters start from the same position and elect a leader
-//! as after any restart. The directory is built under a temporary name and renamed once it is
-//! durable.
+//! as after any restart. The directory is built under a temporary name and renamed once durable.
 //!
-//! The file `former` lists the previous generation's members that were left out, one `NODE PEER
+//! The file `formers` lists the previous generation's members that were left out, one `NODE PEER
 //! ADDRESS` per line. They may connect so that admission can reject them with a reason.
 
 pub mod recover;
@@ -78,7 +77,6 @@ pub(crate) struct GroupState {
     pub(crate) ledger: Ledger,
 }
 
-/// Returns the member list of the system group.
 fn member_list_of(states: &[GroupState]) -> Option<&MemberList> {
     let system = states.iter().find(|state| state.position.group == GroupId::SYSTEM)?;
     Some(system.ledger.member_list())
@@ -129,8 +127,8 @@ pub enum CreateDirError {
 }
 
 impl CreateDirError {
-    fn at(position: &Path) -> impl Fn(BoxError) -> Self + '_ {
-        |source| Self::Write { path: position.to_owned(), source }
+    fn at(path: &Path) -> impl Fn(BoxError) -> Self + '_ {
+        |source| Self::Write { path: path.to_owned(), source }
     }
 }
 
@@ -165,8 +163,7 @@ async fn write(
     }
     log.close().await?;
     if plan.members.len() == 1 {
-        // A sole voter admits itself: any peer that knew another directory is of the old
-        // generation.
+        // A sole voter admits itself: only peers of the old generation knew another directory.
         let own = VoterClaim { directory, boot_count: 0, boot_id: 0, position: 0 };
         VoterDirectories::open(disk.clone()).await?.check_and_record(node, own).await?;
     }
@@ -200,7 +197,6 @@ async fn init_group(
     Ok(())
 }
 
-/// Returns the members in the config file.
 fn members_of(config: &NodeConfig) -> Vec<ClusterMember> {
     let member = |member: &crate::config::MemberSection| ClusterMember {
         id: NodeId(member.id),
@@ -235,7 +231,6 @@ pub(crate) fn former_members(root: &Path) -> BTreeMap<NodeId, PeerAddress> {
     text.lines().filter_map(former).collect()
 }
 
-/// Returns the path `DIR.SUFFIX`.
 fn sibling(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".");
@@ -248,7 +243,7 @@ fn sibling(dir: &Path, suffix: &str) -> PathBuf {
 pub(crate) fn unfinished(dir: &Path) -> Option<(&'static str, PathBuf)> {
     let left = [("recover", RECOVERED), ("restore", RESTORED)];
     let left = left.map(|(command, suffix)| (command, sibling(dir, suffix)));
-    left.into_iter().find(|(_command, position)| !dir.exists() && position.exists())
+    left.into_iter().find(|(_command, path)| !dir.exists() && path.exists())
 }
 
 /// Removes the leftovers of an interrupted attempt.
@@ -259,7 +254,6 @@ fn clear(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns a random nonzero generation nonce.
 fn new_nonce() -> u128 {
     u128::from_le_bytes(entropy()).max(1)
 }

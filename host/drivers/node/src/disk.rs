@@ -33,7 +33,6 @@ const LOCK: &str = "lock";
 /// Threads for everything but the log: enough for a few concurrent blob and snapshot writers. More
 /// would only queue in the OS.
 const THREADS: usize = 4;
-/// The size of one write when a file is extended.
 const ZEROES_BYTES: usize = 1 << 20;
 /// Owner-only access, because the log holds tenants' data.
 const FILE_MODE: u32 = 0o600;
@@ -74,7 +73,6 @@ struct Shared {
     lock: Weak<File>,
 }
 
-/// The conditions that block writes.
 #[derive(Debug)]
 struct WriteGuard {
     /// The first failed sync.
@@ -124,8 +122,7 @@ impl FileDisk {
         Self::locked(root, options.open(&path).map_err(failed("open", &path))?, false)
     }
 
-    /// Drops the disk and waits for the lock to be released, since the I/O threads and background
-    /// work finish asynchronously.
+    /// Drops the disk and waits for the lock, which I/O threads and background work release later.
     pub(crate) async fn release(self, timeout: Duration) {
         let (lock, root) = (self.0.lock.clone(), self.0.root.clone());
         drop(self);
@@ -228,21 +225,13 @@ impl Disk for FileDisk {
     async fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let (from, to) = (self.locate(from)?, self.locate(to)?);
         let guard = Arc::clone(&self.0.guard);
-        self.run(move || {
-            guard.check()?;
-            std::fs::rename(from, to)
-        })
-        .await
+        self.run(move || guard.check().and_then(|()| std::fs::rename(from, to))).await
     }
 
     async fn remove(&self, path: &str) -> io::Result<()> {
         let location = self.locate(path)?;
         let guard = Arc::clone(&self.0.guard);
-        self.run(move || {
-            guard.check()?;
-            std::fs::remove_file(location)
-        })
-        .await
+        self.run(move || guard.check().and_then(|()| std::fs::remove_file(location))).await
     }
 
     async fn sync_dir(&self, dir: &str) -> io::Result<()> {
@@ -351,11 +340,7 @@ impl DiskFile for FileOnDisk {
 
     async fn write_at(&self, offset: u64, data: Bytes) -> io::Result<()> {
         let guard = Arc::clone(&self.disk.0.guard);
-        self.run(move |file| {
-            guard.check()?;
-            file.write_all_at(&data, offset)
-        })
-        .await
+        self.run(move |file| guard.check().and_then(|()| file.write_all_at(&data, offset))).await
     }
 
     async fn sync(&self) -> io::Result<()> {
@@ -379,11 +364,7 @@ impl DiskFile for FileOnDisk {
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
         let guard = Arc::clone(&self.disk.0.guard);
-        self.run(move |file| {
-            guard.check()?;
-            resize(file, len)
-        })
-        .await
+        self.run(move |file| guard.check().and_then(|()| resize(file, len))).await
     }
 }
 

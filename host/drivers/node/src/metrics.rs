@@ -16,7 +16,6 @@ use quorate_wasm::{AgentHosts, CompileCounts, GuardCounts};
 use crate::disk::FileDisk;
 use crate::plugins::policies::Policies;
 
-/// The subsystems that report metrics.
 pub(crate) struct MetricSources {
     pub(crate) transport: Transport,
     pub(crate) log: Log<TokioRuntime, FileDisk>,
@@ -95,11 +94,8 @@ fn lanes(page: &mut Page, counts: &Counts) {
         ]
         .map(|(reason, count)| ([("lane", lane_name(lane)), ("reason", reason)], count))
     });
-    page.counters(
-        "quorate_transport_frames_dropped_total",
-        "Frames dropped before reaching a connection, by reason.",
-        dropped,
-    );
+    let help = "Frames dropped before reaching a connection, by reason.";
+    page.counters("quorate_transport_frames_dropped_total", help, dropped);
 }
 
 fn connections(page: &mut Page, counts: &Counts) {
@@ -153,11 +149,8 @@ fn log(page: &mut Page, counts: &LogCounts) {
     ] {
         page.counter(name, help, count);
     }
-    page.gauge(
-        "quorate_log_batch_operations_max",
-        "Operations in the largest group commit.",
-        counts.batch_operations_max,
-    );
+    let help = "Operations in the largest group commit.";
+    page.gauge("quorate_log_batch_operations_max", help, counts.batch_operations_max);
 }
 
 fn groups(page: &mut Page, statuses: &[GroupStatus]) {
@@ -188,11 +181,8 @@ fn groups(page: &mut Page, statuses: &[GroupStatus]) {
     let ages = names.iter().zip(statuses).filter_map(|(name, status)| {
         Some(([("group", name.as_str())], status.quorum_ack_age?.as_secs_f64()))
     });
-    page.gauges(
-        "quorate_raft_quorum_ack_age_seconds",
-        "On a leader, time since a quorum last responded.",
-        ages,
-    );
+    let help = "On a leader, time since a quorum last responded.";
+    page.gauges("quorate_raft_quorum_ack_age_seconds", help, ages);
 }
 
 fn number(node: Option<NodeId>) -> u64 {
@@ -229,7 +219,6 @@ fn council(page: &mut Page, counts: &CouncilCounts) {
     }
 }
 
-/// Writes the failure and fallback counts of each policy.
 fn guards(page: &mut Page, counts: &[(String, GuardCounts)], fallback_pools: u64) {
     let by_policy = |of: fn(&GuardCounts) -> u64| {
         counts.iter().map(move |(policy, count)| ([("policy", policy.as_str())], of(count)))
@@ -249,16 +238,10 @@ fn guards(page: &mut Page, counts: &[(String, GuardCounts)], fallback_pools: u64
          picks, refused tables.",
         failures,
     );
-    page.counters(
-        "quorate_policy_fallbacks_total",
-        "Decisions made by the native fallback instead of a component.",
-        by_policy(|count| count.fallbacks),
-    );
-    page.counters(
-        "quorate_policy_restarts_total",
-        "Policy instances restarted after a failure.",
-        by_policy(|count| count.restarts),
-    );
+    let help = "Decisions made by the native fallback instead of a component.";
+    page.counters("quorate_policy_fallbacks_total", help, by_policy(|count| count.fallbacks));
+    let help = "Policy instances restarted after a failure.";
+    page.counters("quorate_policy_restarts_total", help, by_policy(|count| count.restarts));
     page.counter(
         "quorate_policy_stand_ins_total",
         "Pools started on the native fallback because the component was unavailable on this node.",
@@ -266,7 +249,6 @@ fn guards(page: &mut Page, counts: &[(String, GuardCounts)], fallback_pools: u64
     );
 }
 
-/// Writes the compile counts of each engine.
 fn compiles(page: &mut Page, engines: [(&str, CompileCounts); 2]) {
     let samples = engines.into_iter().flat_map(|(engine, count)| {
         [
@@ -277,9 +259,6 @@ fn compiles(page: &mut Page, engines: [(&str, CompileCounts); 2]) {
         ]
         .map(|(from, count)| ([("engine", engine), ("from", from)], count))
     });
-    page.counters(
-        "quorate_component_compiles_total",
-        "Component loads, by source of the compiled code: a cache or the compiler.",
-        samples,
-    );
+    let help = "Component loads, by source of the compiled code: a cache or the compiler.";
+    page.counters("quorate_component_compiles_total", help, samples);
 }

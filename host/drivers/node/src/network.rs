@@ -74,11 +74,8 @@ fn dial(
             let is_back = peers.values().any(|peer| peer.peer_id == former.peer_id);
             !is_back && !peers.contains_key(node)
         };
-        let away: BTreeMap<NodeId, PeerAddress> = former_members
-            .iter()
-            .filter(is_new)
-            .map(|(node, former)| (*node, former.clone()))
-            .collect();
+        let away = former_members.iter().filter(is_new);
+        let away: BTreeMap<_, _> = away.map(|(node, former)| (*node, former.clone())).collect();
         on_former_members(away.keys().copied().collect());
         peers.extend(away);
         transport.set_peers(peers);

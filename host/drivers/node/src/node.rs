@@ -68,10 +68,8 @@ impl std::fmt::Debug for Node {
 
 /// Returns the name and component of each built-in balancer.
 pub fn builtin_balancers() -> impl Iterator<Item = (&'static str, &'static [u8])> {
-    builtin::all()
-        .iter()
-        .filter(|found| found.world == builtin::World::Balancer)
-        .map(|found| (found.name, found.bytes))
+    let balancers = builtin::all().iter().filter(|found| found.world == builtin::World::Balancer);
+    balancers.map(|found| (found.name, found.bytes))
 }
 
 impl Node {
@@ -155,7 +153,7 @@ impl NodeParts {
         let options = raft_options(config, faults);
         let boot = u64::from_le_bytes(entropy());
         let admitted = storage
-            .admit(&connector, boot, |inside| CouncilInbox { queue: inbox.clone(), inner: inside })
+            .admit(&connector, boot, |inner| CouncilInbox { queue: inbox.clone(), inner })
             .await;
         let admitted = admitted.map_err(|error| match error {
             AdmitError::Network(source) => StartError::Transport(source),
@@ -218,12 +216,8 @@ impl AgentThreads {
         if threads > 0 {
             builder.worker_threads(threads);
         }
-        builder
-            .thread_name("quorate-guest")
-            .enable_all()
-            .build()
-            .map(|runtime| Self(Some(runtime)))
-            .map_err(|error| StartError::Engine(error.to_string()))
+        let runtime = builder.thread_name("quorate-guest").enable_all().build();
+        runtime.map(|runtime| Self(Some(runtime))).map_err(|error| engine(&error))
     }
 
     fn handle(&self) -> Result<tokio::runtime::Handle, StartError> {
@@ -246,7 +240,6 @@ fn wall_clock() -> Time {
     Time(u64::try_from(since.as_micros()).unwrap_or(u64::MAX))
 }
 
-/// Opens or creates this node's data directory.
 async fn open(
     connector: &TransportConnector<'_>,
     faults: &Faults,
@@ -344,41 +337,33 @@ fn kernel_config(
     signer: Signer,
     faults: Faults,
 ) -> KernelConfig {
-    let members = config
-        .members
-        .iter()
-        .map(|member| {
-            let info = MemberInfo {
-                name: member.name.clone(),
-                peer: member.peer.clone(),
-                address: member.address.to_string(),
-            };
-            (NodeId(member.id), info)
-        })
-        .collect();
-    let agents = config
-        .agents
-        .iter()
-        .zip(components.agents.iter())
-        .map(|(section, hosted)| LocalAgent {
-            name: section.name.clone(),
-            namespace: section.namespace.clone(),
-            capabilities: section.capabilities.clone().unwrap_or_else(|| hosted.capabilities()),
-            slots: section.slots,
-            weight: section.weight,
-            plugin: hosted.plugin().to_owned(),
-            signature: hosted.signature.clone(),
-            fixed_capabilities: section.capabilities.is_some(),
-        })
-        .collect();
+    let members = config.members.iter().map(|member| {
+        let info = MemberInfo {
+            name: member.name.clone(),
+            peer: member.peer.clone(),
+            address: member.address.to_string(),
+        };
+        (NodeId(member.id), info)
+    });
+    let agents = config.agents.iter().zip(components.agents.iter());
+    let agents = agents.map(|(section, hosted)| LocalAgent {
+        name: section.name.clone(),
+        namespace: section.namespace.clone(),
+        capabilities: section.capabilities.clone().unwrap_or_else(|| hosted.capabilities()),
+        slots: section.slots,
+        weight: section.weight,
+        plugin: hosted.plugin().to_owned(),
+        signature: hosted.signature.clone(),
+        fixed_capabilities: section.capabilities.is_some(),
+    });
     KernelConfig {
         node: config.id(),
         layout: config.layout(),
-        members,
+        members: members.collect(),
         api: Some(format!("http://{}", config.api.listen)),
         boot: u64::from_le_bytes(entropy()),
         seed: u64::from_le_bytes(entropy()),
-        agents,
+        agents: agents.collect(),
         supervisors: config.supervisors(),
         lease_ttl: LEASE_TTL_DEFAULT,
         spans_sites: Profile::from(config.raft.profile) == Profile::Wan,

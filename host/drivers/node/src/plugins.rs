@@ -24,21 +24,17 @@ use hosted_agent::{HostedAgent, check_name, fault_of, granted};
 use policies::Policies;
 use trust::TrustPolicy;
 
-/// This node's agents and policies.
 pub(crate) struct Components {
     pub(crate) agents: Arc<[HostedAgent]>,
     pub(crate) policies: Policies,
-    /// The engines that compile and run agents.
     pub(crate) hosts: Arc<AgentHosts>,
     pub(crate) trust_policy: TrustPolicy,
     pub(crate) policy_state: Arc<StateFile>,
     /// The runtime on which agents run.
     pub(crate) threads: tokio::runtime::Handle,
-    /// Injected bug: task results are falsified.
     pub(crate) forges_results: bool,
 }
 
-/// Falsifies a task result.
 fn forged(output: Payload) -> Payload {
     match output {
         Payload::Inline(bytes) => Payload::Inline([&bytes[..], b"!"].concat().into()),

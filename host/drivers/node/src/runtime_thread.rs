@@ -24,8 +24,7 @@ pub(crate) struct RuntimeThread {
 }
 
 impl RuntimeThread {
-    /// Starts the thread. At most `queue_interval` polls pass before a task woken by another thread
-    /// runs.
+    /// Starts the thread. A task woken by another thread runs within `queue_interval` polls.
     pub(crate) fn start(name: &str, queue_interval: u32) -> io::Result<Self> {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_all().global_queue_interval(queue_interval).build()?;
@@ -40,10 +39,7 @@ impl RuntimeThread {
         Ok(Self { runtime: handle, end: Some(end), thread: Mutex::new(Some(thread)) })
     }
 
-    /// Runs `work` on the thread.
-    ///
-    /// # Errors
-    /// The work panicked, or the thread stopped first.
+    /// Runs `work` on the thread. Fails if the work panics or the thread stops first.
     pub(crate) async fn run<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
@@ -51,7 +47,6 @@ impl RuntimeThread {
         self.runtime.spawn(work).await.map_err(io::Error::other)
     }
 
-    /// Stops the thread and waits for it to exit.
     pub(crate) async fn stop(mut self) {
         drop(self.end.take());
         let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();

@@ -20,22 +20,18 @@ pub fn peer_id_of(key: &str) -> Option<String> {
 pub(crate) fn entropy<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     if let Err(error) = getrandom::fill(&mut bytes) {
-        // Keys and identities cannot be created without entropy.
         panic!("cannot read system entropy: {error}");
     }
     bytes
 }
 
-/// Reads a key's seed, which is zeroed on drop.
 pub(crate) fn read_key(file: &Path) -> Result<Zeroizing<[u8; 32]>, StartError> {
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
     refuse_open_file(file)?;
     let text = std::fs::read_to_string(file).map_err(|error| bad(error.to_string()))?;
     let text = Zeroizing::new(text);
-    let seed: Digest = text
-        .trim()
-        .parse()
-        .map_err(|_bad| bad("a node key must be 64 hexadecimal digits".to_owned()))?;
+    let not_hex = |_error| bad("a node key must be 64 hexadecimal digits".to_owned());
+    let seed: Digest = text.trim().parse().map_err(not_hex)?;
     Ok(Zeroizing::new(seed.0))
 }
 

@@ -13,7 +13,6 @@ use quorate_types::Digest;
 
 const DIGEST_BYTES: usize = 32;
 
-/// A checksummed state file.
 #[derive(Debug)]
 pub(crate) struct StateFile {
     path: PathBuf,
@@ -37,9 +36,7 @@ impl StateFile {
             }
         };
         match whole.split_first_chunk::<DIGEST_BYTES>() {
-            Some((digest, state_file)) if Digest::of(state_file).0 == *digest => {
-                state_file.to_vec()
-            }
+            Some((digest, content)) if Digest::of(content).0 == *digest => content.to_vec(),
             Some(_) | None => {
                 tracing::warn!(file = %self.path.display(), "discarding a corrupt state file");
                 Vec::new()
@@ -48,10 +45,10 @@ impl StateFile {
     }
 
     /// Replaces the content. Blocks.
-    pub(crate) fn write(&self, state_file: &[u8]) -> io::Result<()> {
+    pub(crate) fn write(&self, content: &[u8]) -> io::Result<()> {
         let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let temporary = self.path.with_extension("new");
-        fs::write(&temporary, [&Digest::of(state_file).0, state_file].concat())?;
+        fs::write(&temporary, [&Digest::of(content).0, content].concat())?;
         fs::rename(&temporary, &self.path)
     }
 }

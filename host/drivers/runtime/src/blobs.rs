@@ -57,13 +57,10 @@ enum Frame {
 /// The version at the start of every blob frame.
 pub(crate) const FRAME_VERSION: u16 = 1;
 
+/// The outcome of a request. `TimedOut` also covers a disconnected peer.
 enum Outcome {
-    /// The request timed out, or the peer disconnected.
     TimedOut,
-    Part {
-        total: u64,
-        bytes: Bytes,
-    },
+    Part { total: u64, bytes: Bytes },
     Absent,
     Stored,
     Refused(String),
@@ -158,11 +155,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         let lost = {
             let mut state = self.lock();
             state.up.remove(&peer);
-            let (lost, stored): (BTreeMap<_, _>, BTreeMap<_, _>) =
-                std::mem::take(&mut state.pending)
-                    .into_iter()
-                    .partition(|(_, (to, _))| *to == peer);
-            state.pending = stored;
+            let pending = std::mem::take(&mut state.pending).into_iter();
+            let (lost, rest): (BTreeMap<_, _>, _) = pending.partition(|(_, (to, _))| *to == peer);
+            state.pending = rest;
             lost
         };
         for (_id, (_to, sender)) in lost {
@@ -211,13 +206,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         self.put(content).await
     }
 
-    /// Returns a blob's size in bytes without fetching it. A size reported by a peer is not
-    /// verified.
+    /// Returns a blob's size in bytes without fetching it. A peer's answer is not verified.
     pub async fn bytes(&self, digest: Digest) -> Result<u64, RequestError> {
-        let read_local = self.0.store.part(digest, 0, 0).await;
-        if let Some((total, _nothing)) =
-            read_local.map_err(|error| read_error(&digest.short(), &error))?
-        {
+        let local = self.0.store.part(digest, 0, 0).await;
+        if let Some((total, _bytes)) = local.map_err(|error| read_error(&digest.short(), &error))? {
             return Ok(total);
         }
         for peer in self.peers_for(digest) {
@@ -375,7 +367,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         peers
     }
 
-    /// Like `peers_for`, but only the peers whose copies count.
     fn holders_for(&self, digest: Digest) -> Vec<NodeId> {
         let mut peers = self.peers_for(digest);
         peers.retain(|peer| self.is_holder(*peer));

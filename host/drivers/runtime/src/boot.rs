@@ -127,9 +127,8 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let (log, recovered) = match Log::open(disk.clone(), options.clone(), faults).await {
             Ok(opened) => opened,
             Err(corruption) => {
-                let salvage = Salvage::scan(&disk, &options, corruption)
-                    .await
-                    .map_err(RepairError::from)??;
+                let scanned = Salvage::scan(&disk, &options, corruption).await;
+                let salvage = scanned.map_err(RepairError::from)??;
                 on_corruption(&salvage.error);
                 let session = connect().await?;
                 let repaired = session.client.repair(salvage, || session.discovery.listed()).await;
@@ -171,11 +170,8 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let generation = LocalGeneration::from(generation);
         let discovery = Discovery::new(node, generation.clone(), connector.configured_members());
         let file = discovery.listed();
-        let server = RepairServer::new(
-            (cluster.clone(), generation.clone()),
-            log.clone(),
-            snapshots.clone(),
-        );
+        let origin = (cluster.clone(), generation.clone());
+        let server = RepairServer::new(origin, log.clone(), snapshots.clone());
         let (wal, listed) = (log.clone(), discovery.clone());
         let position = Box::new(move || wal.counts().position);
         let voters = Box::new(move || listed.voters());

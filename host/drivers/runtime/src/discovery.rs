@@ -8,8 +8,7 @@
 //! others share.
 //!
 //! All listed members may be gone, so a node without a leader also contacts the peers in its config
-//! file. Those may not be members, and only discovery messages are exchanged until a list names
-//! them.
+//! file. Those may not be members, so they exchange only discovery messages until they are listed.
 //!
 //! Messages are short frames on the `Control` lane with their own magic prefix. Each list carries
 //! its generation. A new generation starts at a far higher index, so its list would otherwise
@@ -51,12 +50,10 @@ const RECONNECTED_AFTER: Duration = Duration::from_secs(2);
 const MAGIC: [u8; 4] = *b"mem2";
 /// Requests a list newer than an index, of the sender's generation (any, for a joining node).
 const REQUEST: u8 = b'?';
-/// Carries a [`PeerList`].
 const LIST: u8 = b'!';
 /// Carries the sender's cluster id. Admission, the next filter, handles this kind.
 pub(crate) const CLUSTER: u8 = b'#';
 
-/// Returns the prefix of a frame of this kind.
 pub(crate) const fn frame_prefix(kind: u8) -> [u8; 5] {
     let [one, two, three, four] = MAGIC;
     [one, two, three, four, kind]
@@ -105,9 +102,7 @@ struct DiscoveryShared<W> {
     file: BTreeMap<NodeId, Contact>,
     state: Mutex<DiscoveryState>,
     network: OnceLock<(W, Dial)>,
-    /// Receives the member count when it changes.
     count: OnceLock<OnMemberCount>,
-    /// Whether any connected peer is unlisted.
     has_unlisted: AtomicBool,
 }
 
@@ -131,7 +126,6 @@ struct DiscoveryState {
     up: BTreeSet<NodeId>,
     /// Connected peers that are hidden from the rest of the node.
     unlisted: BTreeSet<NodeId>,
-    /// The system group's voters.
     voters: BTreeSet<NodeId>,
 }
 
@@ -158,11 +152,8 @@ impl DiscoveryState {
         if generation.is_some() && self.received.generation == generation && self.received.at > at {
             return Some(self.received.clone());
         }
-        self.seen.is_seeded().then(|| PeerList {
-            generation,
-            at,
-            members: self.seen.members().cloned().collect(),
-        })
+        let members = || self.seen.members().cloned().collect();
+        self.seen.is_seeded().then(|| PeerList { generation, at, members: members() })
     }
 }
 
@@ -184,15 +175,9 @@ impl<W: Network> Discovery<W> {
         let state = DiscoveryState { listed: file.clone(), ..DiscoveryState::default() };
         let (state, network, count) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
         let has_unlisted = AtomicBool::new(false);
-        Self(Arc::new(DiscoveryShared {
-            node,
-            generation,
-            file,
-            state,
-            network,
-            count,
-            has_unlisted,
-        }))
+        let shared =
+            DiscoveryShared { node, generation, file, state, network, count, has_unlisted };
+        Self(Arc::new(shared))
     }
 
     /// Attaches the network, applies the list saved on `disk` if there is one, and spawns the
@@ -216,10 +201,8 @@ impl<W: Network> Discovery<W> {
         if seen.is_seeded() {
             callback(seen.members().count());
         }
-        assert!(
-            self.0.count.set(Box::new(callback)).is_ok(),
-            "the callback is registered only once"
-        );
+        let is_first = self.0.count.set(Box::new(callback)).is_ok();
+        assert!(is_first, "the callback is registered only once");
     }
 
     /// Returns the known members, which may include this node.
@@ -227,7 +210,6 @@ impl<W: Network> Discovery<W> {
         self.0.state().listed.keys().copied().collect()
     }
 
-    /// Looks up this node's key, `peer`, in the newest list.
     pub(crate) fn listing(&self, peer: &str) -> Listing {
         let PeerList { members, .. } =
             self.0.state().newest_list(&self.0.generation).unwrap_or_default();
@@ -245,7 +227,6 @@ impl<W: Network> Discovery<W> {
         self.0.state().voters.clone()
     }
 
-    /// Updates the list from a newly applied state.
     fn follow(&self, view: &Ledger) {
         let applied = view.member_list();
         let passed = {
@@ -296,12 +277,11 @@ impl<W: Network> DiscoveryShared<W> {
             list.extend(state.listed.clone());
             list
         };
-        if let Some((_wire, dial)) = self.network.get() {
+        if let Some((_network, dial)) = self.network.get() {
             dial(list);
         }
     }
 
-    /// Starts or stops dialling the members in the config file.
     fn set_isolated(&self, is_isolated: bool, is_reconnected: bool) {
         let changes_something = {
             let mut state = self.state();
@@ -325,14 +305,11 @@ impl<W: Network> DiscoveryShared<W> {
         self.state().received = list.clone();
         // A joining node may see a foreign list first, so it retains the configured members.
         let is_joining = self.generation.get().is_none();
-        self.connect(
-            list.members.iter(),
-            if is_joining { self.file.clone() } else { BTreeMap::new() },
-        );
+        let retained = if is_joining { self.file.clone() } else { BTreeMap::new() };
+        self.connect(list.members.iter(), retained);
     }
 
-    /// Records a connection. Returns whether the peer is unlisted and was dialled only as a
-    /// fallback.
+    /// Records a connection. Returns whether the peer is an unlisted one, dialled as a fallback.
     fn peer_up(&self, peer: NodeId) -> bool {
         let mut state = self.state();
         state.up.insert(peer);
@@ -373,7 +350,6 @@ impl<W: Network> DiscoveryShared<W> {
         self.has_unlisted.load(Ordering::Acquire) && self.state().unlisted.contains(&peer)
     }
 
-    /// Requests a list that is newer than this node's.
     fn request(&self, peer: NodeId) {
         let newest = self.state().newest(&self.generation);
         self.send(peer, REQUEST, &(self.generation.get(), newest));
@@ -439,8 +415,7 @@ async fn refresh<RT: AsyncRuntime, W: Network, D: Disk>(node: Weak<DiscoveryShar
             let now = <RT::Instant as Instant>::now();
             *(if has_leader { &mut led_at } else { &mut lost_at }) = now;
             node.set_isolated(now - led_at >= ISOLATED_AFTER, now - lost_at >= RECONNECTED_AFTER);
-            // With a leader, the log delivers the list. That leader may be stale, so ask one peer
-            // per round.
+            // The leader's log delivers the list, but it may be stale, so ask one peer per round.
             let count = if has_list && has_leader { 1 } else { up.len() };
             let in_turn = up.iter().cycle().skip(round % up.len().max(1));
             in_turn.take(count).for_each(|peer| node.request(*peer));
@@ -457,7 +432,6 @@ async fn refresh<RT: AsyncRuntime, W: Network, D: Disk>(node: Weak<DiscoveryShar
     }
 }
 
-/// Encodes the frame in which a member sends the list in its log.
 #[cfg(test)]
 pub(crate) fn list_frame(generation: Generation, log: &Ledger) -> Bytes {
     let members = log.member_list().members().cloned().collect();

@@ -65,20 +65,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let kernel = make(Now { mono: Time::ZERO, wall: (parts.wall)() });
         let waiters = Arc::new(Mutex::new(Waiters::default()));
         let handle = Handle::new(parts.clone(), Arc::clone(&waiters));
-        let (running, ended) = <RT::Oneshot as Oneshot>::channel();
+        let (_running, ended) = <RT::Oneshot as Oneshot>::channel();
         drop(RT::spawn(scan_blobs(parts.clone(), ended)));
         let running_work = BTreeMap::new();
         let backlog = Backlog::default();
-        let event_loop = Self {
-            kernel,
-            parts,
-            waiters,
-            running_work,
-            origin,
-            backlog,
-            timer: None,
-            _running: running,
-        };
+        let event_loop =
+            Self { kernel, parts, waiters, running_work, origin, backlog, timer: None, _running };
         drop(RT::spawn(event_loop.run()));
         handle
     }
@@ -301,7 +293,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
     }
 }
 
-/// Fails the node if the loop panics.
 struct PanicGuard(Mailbox);
 
 impl Drop for PanicGuard {
@@ -318,8 +309,7 @@ enum Next {
     Closed,
 }
 
-/// Converts output to the form that its consumer needs: large task results become blobs, and call
-/// replies are inline.
+/// Converts output for its consumer: large task results become blobs, and call replies are inline.
 async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(
     blobs: &BlobExchange<RT, D, W>,
     output: Payload,

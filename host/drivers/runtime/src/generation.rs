@@ -30,7 +30,6 @@ impl LocalGeneration {
         differ(self.get(), theirs)
     }
 
-    /// Sets the generation if it is still unknown.
     pub(crate) fn learn(&self, generation: Generation) {
         self.0.get_or_init(|| generation);
     }

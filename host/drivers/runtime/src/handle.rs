@@ -41,7 +41,6 @@ const CALL_EVENTS_MAX: usize = 4096;
 /// Limit on the reply bytes buffered for all callers together.
 const UNREAD_BYTES_MAX: usize = 512 << 20;
 
-/// Time that a stopping node waits for its Raft groups to shut down.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Writes additional metrics to a page.
@@ -108,7 +107,6 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
 }
 
 impl<RT: AsyncRuntime> Waiters<RT> {
-    /// Removes and returns the sender for a request's response.
     pub(crate) fn requester(&mut self, id: ApiRequestId) -> Option<ResponseSender<RT>> {
         self.requests.remove(&id)
     }
@@ -133,7 +131,6 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         self.counts = Some(counts);
     }
 
-    /// Fails all pending requests and calls at shutdown.
     pub(crate) fn end(&mut self) {
         let stopped = || RequestError::Unavailable("this node is stopping".to_owned());
         self.ended = true;
@@ -304,9 +301,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
             let mut waiters = self.lock();
             let id = CallId(waiters.next_id());
             if waiters.ended {
-                queue.push_always(Err(RequestError::Unavailable(
-                    "this node is stopping".to_owned(),
-                )));
+                let reason = "this node is stopping".to_owned();
+                queue.push_always(Err(RequestError::Unavailable(reason)));
                 queue.close();
             } else {
                 waiters.calls.insert(id, queue.clone());
@@ -385,7 +381,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         let metrics = counts.map(|counts| counts.list()).unwrap_or_default();
         for family in metrics.chunk_by(|one, next| one.name == next.name) {
             let of_versions =
-                family.iter().filter_map(|figure| Some((figure.epoch?, figure.value)));
+                family.iter().filter_map(|metric| Some((metric.epoch?, metric.value)));
             let of_versions: Vec<_> =
                 of_versions.map(|(epoch, value)| (epoch.to_string(), value)).collect();
             match family {

@@ -71,12 +71,8 @@ impl Observer for Mailbox {
             log_applied(group, index, events, view);
         }
         // This input must not be lost, and Raft bounds the entries in flight.
-        self.inputs.push_always(Input::Applied {
-            group,
-            index,
-            events: events.to_vec(),
-            view: Arc::clone(view),
-        });
+        let (events, view) = (events.to_vec(), Arc::clone(view));
+        self.inputs.push_always(Input::Applied { group, index, events, view });
     }
 
     fn restored(&self, group: GroupId, index: Index, view: &Arc<Ledger>) {
@@ -100,7 +96,6 @@ impl Observer for Mailbox {
     }
 }
 
-/// Logs an entry's task state changes with their trace ids.
 fn log_applied(group: GroupId, index: Index, events: &[EventKind], view: &Ledger) {
     for event in events {
         let EventKind::Task { task, state, .. } = event else { continue };

@@ -9,8 +9,7 @@ use quorate_types::service::ReplyFuture;
 
 /// Runs a node's agents and prepares its plugins.
 pub trait PluginHost: Send + Sync + 'static {
-    /// Runs a call or task, and reports its start and progress to `listener`. Dropping the future
-    /// cancels the work.
+    /// Runs a call or task, reporting its start and progress to `listener`. Cancelled when dropped.
     fn run(
         &self,
         order: WorkOrder,

@@ -49,8 +49,7 @@ impl<T> Queue<T> {
         Ok(())
     }
 
-    /// Appends regardless of the limit, for items that must not be lost and that their source
-    /// bounds.
+    /// Appends regardless of the limit, for items that must not be lost and are bounded at source.
     pub fn push_always(&self, item: T) {
         let mut state = self.lock();
         if !state.closed {
@@ -120,8 +119,7 @@ impl<T> Queue<T> {
     }
 }
 
-/// Yields once to the thread's other tasks, which the consumer of a queue that other threads keep
-/// filling would otherwise starve.
+/// Yields once, so that a consumer that other threads keep busy does not starve other tasks.
 pub async fn yield_now() {
     let mut has_yielded = false;
     poll_fn(|context| {

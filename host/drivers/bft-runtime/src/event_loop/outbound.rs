@@ -44,7 +44,7 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
     }
 
     pub(super) fn send(&self, to: NodeId, lane: Lane, frame: Bytes) {
-        if let Err(error) = self.net.send(to, lane, frame) {
+        if let Err(error) = self.network.send(to, lane, frame) {
             tracing::debug!(%to, ?lane, %error, "cannot send a council frame");
         }
     }

@@ -63,15 +63,14 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
     /// Builds the replies for all pending reconfigurations after one has been decided.
     pub(super) fn reconfigured(&mut self, decision: &Decision) -> Vec<(Responder, CouncilResult)> {
         let (decided, status) = (decision.reconfiguration(), Box::new(self.status()));
-        let answer = |amendment: Reconfiguration| {
-            if decided == Some(amendment) {
+        let answer = |change: Reconfiguration| {
+            if decided == Some(change) {
                 return Ok(CouncilReply::Status(status.clone()));
             }
-            let why =
-                "another reconfiguration was decided first; sign this change again".to_owned();
-            Err(RequestError::Conflict(why))
+            let why = "another reconfiguration was decided first; sign this change again";
+            Err(RequestError::Conflict(why.to_owned()))
         };
         let all = std::mem::take(&mut self.reconfiguring).into_iter();
-        all.map(|(amendment, reply_to)| (reply_to, answer(amendment))).collect()
+        all.map(|(change, reply_to)| (reply_to, answer(change))).collect()
     }
 }

@@ -1,5 +1,4 @@
-//! Every BFT message, and the authenticated frames that carry messages, keep the encoding of
-//! their frozen samples.
+//! Every BFT message and authenticated frame keeps the encoding of its frozen sample.
 
 #[path = "../../../../../tests/fixtures/samples.rs"]
 mod samples;
@@ -79,8 +78,8 @@ fn messages_match_frozen_samples() {
         "pin-policy" => Pin(pinned),
     );
     messages.extend(wrap("reconfigure", changes, |change| {
-        let warrant = Authorization::Operators(certificate(Step::Precommit));
-        Message::Reconfigure(Reconfiguration { change, authorization: warrant })
+        let authorization = Authorization::Operators(certificate(Step::Precommit));
+        Message::Reconfigure(Reconfiguration { change, authorization })
     }));
     check("bft-messages", &messages, cbor::encode, |bytes| {
         cbor::decode(bytes, bytes.len()).expect("a message")

@@ -6,7 +6,6 @@ use quorate_types::suggest::closest_match;
 
 use super::ConfigError;
 
-/// The known keys, by section.
 const KEYS: [(&str, &[&str]); 10] = [
     (
         "",
@@ -36,7 +35,6 @@ const KEYS: [(&str, &[&str]); 10] = [
     ("supervisor", &["agents", "restart", "crashes", "within_s"]),
 ];
 
-/// Fails on the first unknown key.
 pub(super) fn check(file: &Path, table: &toml::Table) -> Result<(), ConfigError> {
     check_section(file, "", table)?;
     for (section, value) in table {

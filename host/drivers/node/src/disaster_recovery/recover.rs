@@ -1,5 +1,4 @@
-//! Recovers from a permanent loss of quorum: one survivor becomes the sole voter of a new
-//! generation.
+//! Recovers from a permanent quorum loss: one survivor becomes the sole voter of a new generation.
 //!
 //! The survivor's whole log is applied, including entries not known to be committed, because it may
 //! hold the last copy of an acknowledged one. Entries that it lacks are lost without trace. The
@@ -19,11 +18,8 @@ use serde::Serialize;
 
 use super::{
     BoxError, CreateDirError, FORMER_MEMBERS_FILE, GroupState, LogPosition, NewGeneration, Plan,
-    RECOVERED,
-};
-use super::{
-    check_replaceable, clear, create_dir, max_node_id, member_list_of, members_of, new_nonce,
-    sibling,
+    RECOVERED, check_replaceable, clear, create_dir, max_node_id, member_list_of, members_of,
+    new_nonce, sibling,
 };
 use crate::config::NodeConfig;
 use crate::disk::{FileDisk, FileDiskError, sync_folder, sync_name};
@@ -175,17 +171,17 @@ async fn find(config: &NodeConfig) -> Result<Replayed, RecoverError> {
         return Err(corrupt(corruption.into()));
     }
     let snapshots = Snapshots::open_read_only(disk.clone());
-    let (mut statuses, mut states) = (Vec::new(), Vec::new());
+    let (mut groups, mut states) = (Vec::new(), Vec::new());
     for group in config.layout().groups() {
         let (status, state) = replay(config, &log, &snapshots, group).await.map_err(corrupt)?;
         if status.position.last == Index(0) {
             return Err(RecoverError::NoLog { dir: dir.clone(), group });
         }
-        statuses.push(status);
+        groups.push(status);
         states.push(state);
     }
     let (generation, dir) = (generation.unwrap_or_default(), dir.clone());
-    let survivor = Survivor { node, cluster, generation, groups: statuses, dir };
+    let survivor = Survivor { node, cluster, generation, groups, dir };
     Ok(Replayed { survivor, states, disk })
 }
 
@@ -208,9 +204,8 @@ async fn replay(
         && let Some(found) = recovered.groups.get(&group)
     {
         if found.purged.is_some_and(|(purged, _)| purged > position.last) {
-            return Err(
-                format!("group {group}: the log was purged and no snapshot covers it").into()
-            );
+            let reason = format!("group {group}: the log was purged and no snapshot covers it");
+            return Err(reason.into());
         }
         let mark = found.committed.as_ref().map(|mark| log_committed(mark)).transpose()?;
         committed = committed.max(mark.unwrap_or_default());
@@ -271,7 +266,7 @@ async fn finish(
     staging: &Path,
     dir: &Path,
 ) -> Result<Option<NewGeneration>, RecoverError> {
-    // `former` is the last file written to a new directory.
+    // `formers` is the last file written to a new directory.
     if dir.exists() || !staging.join(FORMER_MEMBERS_FILE).exists() {
         return Ok(None);
     }

@@ -173,18 +173,8 @@ pub fn restore<'a>(
         put_in_place(&staging, dir).map_err(|error| CreateDirError::at(dir)(error.into()))?;
         let voters = plan.members.iter().map(|member| member.id).collect();
         let (node, cluster) = (config.id(), config.cluster.id.clone());
-        Ok((
-            NewGeneration {
-                node,
-                cluster,
-                generation,
-                voters,
-                groups,
-                dir: dir.clone(),
-                old_dir: None,
-            },
-            found,
-        ))
+        let (dir, old_dir) = (dir.clone(), None);
+        Ok((NewGeneration { node, cluster, generation, voters, groups, dir, old_dir }, found))
     })
 }
 
@@ -215,12 +205,11 @@ fn check(
         let (what, found) = (check.what.clone(), check.found.clone());
         return Err(RestoreError::Corrupt { what, found });
     }
+    let backup = head.generation;
     match generation {
-        None => Ok(head.generation.next(backup_bits(found.digest) | new_nonce() & RANDOM_BITS)),
-        Some(requested)
-            if requested != head.generation.next(requested.nonce) || requested.nonce == 0 =>
-        {
-            Err(RestoreError::Generation { requested, backup: head.generation })
+        None => Ok(backup.next(backup_bits(found.digest) | new_nonce() & RANDOM_BITS)),
+        Some(requested) if requested != backup.next(requested.nonce) || requested.nonce == 0 => {
+            Err(RestoreError::Generation { requested, backup })
         }
         Some(requested) if requested.nonce & !RANDOM_BITS != backup_bits(found.digest) => {
             Err(RestoreError::OtherBackup { requested, file: file.to_owned() })
@@ -270,7 +259,6 @@ async fn check_members_stopped(config: &NodeConfig) -> Result<(), RestoreError> 
     Ok(())
 }
 
-/// Returns the backup's members that are not in the new cluster.
 fn former_members_of(states: &[GroupState], members: &[ClusterMember]) -> Vec<ClusterMember> {
     let before = states.iter().flat_map(|state| state.ledger.member_list().members());
     let is_member =
@@ -278,7 +266,6 @@ fn former_members_of(states: &[GroupState], members: &[ClusterMember]) -> Vec<Cl
     before.filter(|former| !is_member(former)).cloned().collect()
 }
 
-/// Durably renames the new directory into place.
 fn put_in_place(staging: &Path, dir: &Path) -> io::Result<()> {
     sync_folder(staging)?;
     // A rename replaces only an empty directory.

@@ -55,7 +55,6 @@ impl Threads {
     }
 }
 
-/// Returns the next job, or `None` once the sender is dropped.
 fn next(queue: &Mutex<Receiver<Job>>) -> Option<Job> {
     queue.lock().unwrap_or_else(PoisonError::into_inner).recv().ok()
 }

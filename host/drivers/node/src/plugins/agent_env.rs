@@ -20,19 +20,18 @@ use crate::secrets::entropy;
 /// Timeout of key operations, which outlasts an election. The agent's work blocks meanwhile.
 const KV_TIMEOUT_MS: u64 = 10_000;
 
-/// State shared by all agents of a node.
 pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
     service: OnceLock<Weak<dyn NodeService>>,
     request_ids: Mutex<RequestIdAllocator>,
-    web: HttpEgress,
+    http: HttpEgress,
 }
 
 impl Default for SharedEnv {
     fn default() -> Self {
         let (service, request_ids) =
             (OnceLock::new(), Mutex::new(RequestIdAllocator::new(client())));
-        Self { service, request_ids, web: HttpEgress::default() }
+        Self { service, request_ids, http: HttpEgress::default() }
     }
 }
 
@@ -42,10 +41,8 @@ fn client() -> ClientId {
 
 impl SharedEnv {
     pub(crate) fn open(&self, service: &Arc<dyn NodeService>) {
-        assert!(
-            self.service.set(Arc::downgrade(service)).is_ok(),
-            "the service is attached only once"
-        );
+        let is_first = self.service.set(Arc::downgrade(service)).is_ok();
+        assert!(is_first, "the service is attached only once");
     }
 
     fn service(&self) -> Result<Arc<dyn NodeService>, RequestError> {
@@ -66,10 +63,10 @@ impl SharedEnv {
         if let Op::Put { key, value, .. } = &op {
             service.check_agents_key(&namespace, key, value.0.len())?;
         }
-        let number = RequestIdGuard::next(&self.request_ids);
+        let guard = RequestIdGuard::next(&self.request_ids);
         let request = KvRequest {
             namespace,
-            request_id: Some(number.request_id),
+            request_id: Some(guard.request_id),
             operations: vec![KvOperation::Op(op)],
         };
         let reply = service.request(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?;
@@ -105,7 +102,6 @@ impl Drop for RequestIdGuard<'_> {
     }
 }
 
-/// One agent's view of its node.
 #[derive(Clone)]
 pub(crate) struct AgentEnvironment {
     pub(crate) shared_env: Arc<SharedEnv>,
@@ -229,11 +225,8 @@ impl AgentEnv for AgentEnvironment {
                 if reply.len() + chunk.len() > EGRESS_BYTES_MAX {
                     let bytes = |count| u64::try_from(count).unwrap_or(u64::MAX);
                     let (got, limit) = (bytes(reply.len() + chunk.len()), bytes(EGRESS_BYTES_MAX));
-                    return Err(RequestError::TooLarge {
-                        what: "the reply".to_owned(),
-                        got,
-                        limit,
-                    });
+                    let what = "the reply".to_owned();
+                    return Err(RequestError::TooLarge { what, got, limit });
                 }
                 reply.extend_from_slice(&chunk);
             }
@@ -246,6 +239,6 @@ impl AgentEnv for AgentEnvironment {
         request: EgressRequest,
     ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
         let (shared_env, hosts) = (Arc::clone(&self.shared_env), Arc::clone(&self.hosts));
-        Box::pin(async move { shared_env.web.send(&hosts, request).await })
+        Box::pin(async move { shared_env.http.send(&hosts, request).await })
     }
 }

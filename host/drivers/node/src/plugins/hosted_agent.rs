@@ -28,10 +28,8 @@ use crate::secrets::entropy;
 /// Instantiation takes milliseconds, or tenths of a second with an embedded language runtime, or
 /// seconds on a loaded machine.
 const READY_TIMEOUT_MS: u64 = 30_000;
-/// Retry delay for work that finds the instance pool full.
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// An agent that runs inside this node.
 pub(crate) struct HostedAgent {
     env: AgentEnvironment,
     /// The configured grants. Each version's manifest narrows them.
@@ -71,20 +69,17 @@ impl Idle {
         }
     }
 
-    /// Counts the idle instances that share a pool with `component`.
     fn count_in_pool_of(&self, component: &AgentComponent) -> usize {
         let shares = |one: &&AgentInstance| one.component().shares_instance_pool(component);
         self.instances.iter().filter(shares).count()
     }
 }
 
-/// Returns the grants in a signed manifest.
 pub(crate) fn granted(manifest: &Manifest) -> Grants {
     manifest.grants.iter().filter_map(|name| name.parse::<Grant>().ok()).collect()
 }
 
-/// Checks that the signed name matches the component's own, which identifies it and scopes its
-/// keys.
+/// Checks that the signed name is the component's own, which identifies it and scopes its keys.
 pub(crate) fn check_name(manifest: Option<&Manifest>, name: &str) -> Result<(), String> {
     match manifest {
         Some(manifest) if manifest.name != name => Err(format!(
@@ -117,10 +112,9 @@ impl HostedAgent {
             })?),
         };
         let signature = trust_policy.signature(&component)?;
-        let manifest = if let SignatureStatus::Signed(manifest) = &signature {
-            Some(&**manifest)
-        } else {
-            None
+        let manifest = match &signature {
+            SignatureStatus::Signed(manifest) => Some(&**manifest),
+            SignatureStatus::NotRequired | SignatureStatus::Missing => None,
         };
         let limit = manifest.map_or(Grants::ALL, granted);
         let own = hosts.admit(&component, grants.and(limit)).map_err(|error| error.to_string())?;
@@ -148,19 +142,16 @@ impl HostedAgent {
         })
     }
 
-    /// The name that the component declares.
     pub(crate) fn plugin(&self) -> &str {
         &self.env.plugin
     }
 
-    /// The capabilities that the component declares.
     pub(crate) fn capabilities(&self) -> CapabilitySet {
         self.own.descriptor().capabilities.clone()
     }
 
     /// Checks that a new version comes from the configured component's publisher. An agent's keys
-    /// are scoped by plugin name, and must not pass to another publisher while the first is
-    /// trusted.
+    /// are scoped by plugin name, so they must not change publisher while the first is trusted.
     pub(crate) fn check_owner(&self, origin: &PluginOrigin, trust: &Trust) -> Result<(), String> {
         match &self.signature {
             SignatureStatus::Signed(own)
@@ -237,7 +228,6 @@ impl HostedAgent {
     }
 
     fn instantiate(&self, component: &Arc<AgentComponent>) -> AgentInstance {
-        // Every instance gets its own random seed.
         let seed = u64::from_le_bytes(entropy());
         component.start(Arc::new(self.env.clone()), seed).with_log_limit(self.log.clone())
     }
@@ -262,8 +252,7 @@ fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), String> {
     ))
 }
 
-/// Evicts an idle instance from the component's pool, taken from the agent that has the most.
-/// Returns false if there is none.
+/// Evicts an idle instance in the component's pool from the agent with the most; false if none.
 pub(crate) fn evict_idle(all: &[HostedAgent], component: &AgentComponent) -> bool {
     let idlest = all.iter().max_by_key(|agent| agent.idle().count_in_pool_of(component));
     let gone = idlest.and_then(|agent| {
@@ -287,9 +276,8 @@ fn work_of(order: WorkOrder) -> Work {
     }
 }
 
-/// Converts an agent fault for the kernel.
 pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
-    let again_after = match fault {
+    let retry_after = match fault {
         AgentFault::Full => Some(FULL_RETRY_DELAY),
         AgentFault::Unavailable(ms) if *ms > 0 => Some(Duration::from_millis(*ms)),
         AgentFault::Unavailable(_)
@@ -302,14 +290,8 @@ pub(crate) fn fault_of(fault: &AgentFault) -> WorkFailure {
         | AgentFault::OutOfMemory => None,
     };
     let (retry, crashed) = (fault.is_retryable(), fault.is_crash());
-    let crowded = matches!(fault, AgentFault::Full | AgentFault::OutOfMemory);
-    WorkFailure {
-        message: fault.to_string(),
-        retry,
-        crashed,
-        retry_after: again_after,
-        overloaded: crowded,
-    }
+    let overloaded = matches!(fault, AgentFault::Full | AgentFault::OutOfMemory);
+    WorkFailure { message: fault.to_string(), retry, crashed, retry_after, overloaded }
 }
 
 #[cfg(test)]

@@ -1,5 +1,4 @@
-//! Compiles policy components once per digest, and instantiates them with a native fallback
-//! whenever the kernel needs one.
+//! Compiles policy components once per digest, and instantiates them with a native fallback.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +19,6 @@ use quorate_wasm::{
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::TrustPolicy;
 
-/// The world that a policy's manifest must name.
 const BALANCER: &str = "balancer";
 
 /// Policy names with counters. At this limit, the counters of unused policies are dropped.
@@ -54,10 +52,10 @@ impl Policies {
         component: &Bytes,
     ) -> Result<Option<PluginOrigin>, PreparationError> {
         let provenance = trust_policy.verify(BALANCER, preparation, component)?;
-        let Preparation { digest, allow_slow, in_use, dry_run: rehearsal, .. } = preparation;
+        let Preparation { digest, allow_slow, in_use, dry_run, .. } = preparation;
         let admitted = self.admit(*digest, component, *allow_slow, in_use);
         let admitted = admitted.map_err(PreparationError::NotReady)?;
-        if let Some(DryRun { config, policy_state }) = rehearsal {
+        if let Some(DryRun { config, policy_state }) = dry_run {
             smoke_test(&admitted, config, policy_state.as_ref()).map_err(|error| match error {
                 SmokeTestError::Configuration(reason) => PreparationError::Misconfigured(reason),
                 SmokeTestError::ContractViolation(reason) => PreparationError::NotReady(reason),
@@ -86,12 +84,10 @@ impl Policies {
         counters.iter().map(|(policy, counters)| (policy.clone(), counters.read())).collect()
     }
 
-    /// Returns the number of pools that started on the native fallback.
     pub(crate) fn fallback_pools(&self) -> u64 {
         self.fallback_pools.load(Ordering::Relaxed)
     }
 
-    /// Returns the compile cache statistics.
     pub(crate) fn compiles(&self) -> CompileCounts {
         self.hosts.compiles()
     }
@@ -99,7 +95,6 @@ impl Policies {
     fn counters_of(&self, policy: &str) -> Arc<GuardCounters> {
         let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         if counters.len() >= COUNTED_MAX && !counters.contains_key(policy) {
-            // Drop the counters that no instance uses.
             counters.retain(|_policy, counters| Arc::strong_count(counters) > 1);
         }
         Arc::clone(counters.entry(policy.to_owned()).or_default())
@@ -155,10 +150,8 @@ fn instantiate(
     policy_state: Option<&Snapshot>,
 ) -> Result<(GuardedBalancer, bool), OpenError> {
     let reads = &component.descriptor().reads_schemas;
-    if let Some(policy_state) =
-        policy_state.filter(|policy_state| reads.contains(&policy_state.schema))
-    {
-        match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, policy_state) {
+    if let Some(state) = policy_state.filter(|state| reads.contains(&state.schema)) {
+        match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, state) {
             Ok(guarded) => return Ok((guarded, true)),
             Err(error) => {
                 tracing::warn!(policy = policy.name, %error, "cannot restore policy state");

@@ -21,7 +21,6 @@ const TOO_EARLY: &str = "trusted publishers need feature level 4; upgrade all no
 /// Verifies components against the node's config and the cluster's trusted publishers.
 #[derive(Clone)]
 pub(crate) struct TrustPolicy {
-    /// Whether unsigned components are accepted.
     unsigned: bool,
     /// Built-in components, which need no signature.
     builtins: Arc<BTreeSet<Digest>>,
@@ -29,7 +28,6 @@ pub(crate) struct TrustPolicy {
     earlier: Arc<BTreeSet<Digest>>,
 }
 
-/// The provenance of an accepted component.
 #[derive(Default)]
 pub(crate) struct Provenance {
     /// The publisher and version, to be recorded in the log.
@@ -58,7 +56,6 @@ impl TrustPolicy {
         Self { earlier: Arc::new(earlier), ..self }
     }
 
-    /// Checks that a component may run in a slot of the given `world`.
     pub(crate) fn verify(
         &self,
         world: &str,
@@ -83,8 +80,7 @@ impl TrustPolicy {
         let is_builtin = self.builtins.contains(digest)
             || preparation.is_committed() && self.earlier.contains(digest);
         let Some(trust) = &preparation.trust else {
-            // Before publishers exist, components already in use stay, and new ones need an
-            // exemption.
+            // Until publishers exist, components in use stay, and new ones need an exemption.
             let accepted = self.unsigned || is_builtin || preparation.is_committed();
             return if accepted { Ok(Provenance::default()) } else { denied(TOO_EARLY.to_owned()) };
         };
@@ -122,9 +118,7 @@ impl TrustPolicy {
         }
         let manifest =
             quorate_signing::verify_plugin(component).map_err(|error| error.to_string())?;
-        Ok(manifest.map_or(SignatureStatus::Missing, |manifest| {
-            SignatureStatus::Signed(Box::new(manifest))
-        }))
+        Ok(manifest.map(Box::new).map_or(SignatureStatus::Missing, SignatureStatus::Signed))
     }
 }
 
@@ -145,13 +139,13 @@ mod tests {
         state_file(dir.path()).write(&earlier.0).expect("written");
         let trust_policy = || TrustPolicy::new(false).with_state_file(&state_file(dir.path()));
         let component = builtin::find("least-used").expect("built in").bytes;
-        let provenance = |trust_policy: &TrustPolicy, rehearsal: Option<DryRun>| {
+        let provenance = |trust_policy: &TrustPolicy, dry_run: Option<DryRun>| {
             let preparation = Preparation {
                 slot: "balancer".to_owned(),
                 digest: earlier,
                 allow_slow: false,
                 trust: Some(Trust::default()),
-                dry_run: rehearsal,
+                dry_run,
                 in_use: BTreeSet::new(),
             };
             trust_policy.verify("balancer", &preparation, component).is_ok()

@@ -16,7 +16,6 @@ use serde::Serialize;
 
 use super::Check;
 
-/// The name of the blob check.
 const BLOBS: &str = "blobs";
 
 /// The content of a backup and the results of its checks.
@@ -50,7 +49,7 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
     let (mut reader, head) = BackupReader::open(BufReader::new(File::open(file)?))?;
     let layout = ShardLayout::new(head.shards).unwrap_or(ShardLayout::ONE);
     let (mut groups, mut checks) = (Vec::new(), Vec::new());
-    let (mut wanted, mut named, mut there) = (BTreeSet::new(), BTreeSet::new(), 0);
+    let (mut wanted, mut named, mut count) = (BTreeSet::new(), BTreeSet::new(), 0);
     let mut digest = Digest::default();
     while let Some(item) = reader.next_item()? {
         match item {
@@ -70,7 +69,7 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
                 groups.push(group);
             }
             BackupItem::Blob(blob, _content) => {
-                there += 1;
+                count += 1;
                 wanted.remove(&blob);
                 named.remove(&blob);
             }
@@ -79,9 +78,9 @@ pub fn inspect_backup(file: &Path) -> Result<BackupReport, BackupError> {
         }
     }
     checks.push(Check::of("groups", complete(layout, &groups)));
-    checks.push(Check::of(BLOBS, blobs(&head, there, &wanted, named.len())));
+    checks.push(Check::of(BLOBS, blobs(&head, count, &wanted, named.len())));
     let missing = wanted.into_iter().collect();
-    Ok(BackupReport { head, groups, blobs: there, missing, digest, checks })
+    Ok(BackupReport { head, groups, blobs: count, missing, digest, checks })
 }
 
 /// Decodes a group's snapshot, and checks it against its own digest and the backup's.
@@ -119,15 +118,15 @@ fn complete(layout: ShardLayout, groups: &[BackupGroup]) -> Result<String, Strin
 /// may not be blob references at all.
 fn blobs(
     head: &BackupHeader,
-    there: u64,
+    count: u64,
     missing: &BTreeSet<Digest>,
     named: usize,
 ) -> Result<String, String> {
     match (head.blobs, missing.first()) {
         (true, None) if named > 0 => {
-            Ok(format!("{there}, each matching its digest; {named} digests in keys match no blob"))
+            Ok(format!("{count}, each matching its digest; {named} digests in keys match no blob"))
         }
-        (_, None) => Ok(format!("{there}, each matching its digest")),
+        (_, None) => Ok(format!("{count}, each matching its digest")),
         (false, Some(_)) => Ok(format!("{} were left out", missing.len())),
         (true, Some(first)) => Err(format!(
             "{} referenced blobs are missing, starting with {first}: no node had them",

@@ -40,8 +40,7 @@ impl Check {
     }
 }
 
-/// Verifies a whole data directory. An unreadable item is a failed check; an unreadable directory
-/// is an error.
+/// Verifies a data directory. An unreadable item fails its check; an unreadable root is an error.
 pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Vec<Check>, InspectError>> {
     Box::pin(async move {
         let disk = FileDisk::open_to_read(root)?;
@@ -55,10 +54,8 @@ pub fn verify(root: &Path) -> BorrowedFuture<'_, Result<Vec<Check>, InspectError
         let Identity { cluster, node, directory, .. } = &identity;
         let found = format!("{node} of `{cluster}`, directory {directory}");
         checks.push(Check::of("identity", Ok::<_, InspectError>(found)));
-        checks.push(Check::of(
-            "life",
-            read_boot_count(&disk).await.map(|count| format!("{count} so far")),
-        ));
+        let boots = read_boot_count(&disk).await;
+        checks.push(Check::of("life", boots.map(|count| format!("{count} so far"))));
         let others = VoterDirectories::open(disk.clone()).await;
         checks.push(Check::of("directories", others.map(|_valid| "of peers".to_owned())));
         let log =
@@ -96,7 +93,6 @@ fn layout_of(log: &LogReport, snapshots: &[SnapshotFile]) -> ShardLayout {
     shards.and_then(ShardLayout::new).unwrap_or(ShardLayout::ONE)
 }
 
-/// Checks every snapshot, and returns the valid ledgers.
 async fn check_snapshots(
     disk: &FileDisk,
     files: &[SnapshotFile],

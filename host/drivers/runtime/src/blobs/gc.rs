@@ -26,7 +26,6 @@ const DROPPING_POLL: Duration = Duration::from_millis(1);
 #[derive(Debug)]
 pub(super) struct Candidates<I> {
     since: BTreeMap<Digest, I>,
-    /// Blobs whose deletion is in progress.
     dropping: BTreeSet<Digest>,
 }
 

@@ -23,17 +23,14 @@ const ROUNDS: u32 = 3;
 /// Pause between passes, long enough to re-establish a connection.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// The outcome of pulling from one peer.
 pub(super) enum Pulled {
     Whole(Bytes),
     /// The peer does not have the blob, or has different content under its digest.
     Absent,
-    /// The peer did not respond, or stopped responding.
     TimedOut,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
-    /// Fetches a blob that is not stored locally.
     pub(super) async fn fetch(&self, digest: Digest) -> Result<Bytes, RequestError> {
         let mut received = BytesMut::new();
         let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from([self.0.node]));
@@ -77,9 +74,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
             let (total, bytes) = match pending.await {
                 Outcome::Part { total, bytes } => (total, bytes),
                 Outcome::TimedOut => return Pulled::TimedOut,
-                Outcome::Absent | Outcome::Stored | Outcome::Refused(_) => {
-                    return Pulled::Absent;
-                }
+                Outcome::Absent | Outcome::Stored | Outcome::Refused(_) => return Pulled::Absent,
             };
             if total > BLOB_BYTES_MAX || (bytes.is_empty() && offset < total) {
                 return Pulled::Absent;

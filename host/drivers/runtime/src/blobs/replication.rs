@@ -17,11 +17,9 @@ use quorate_types::{Digest, Disk, Network, NodeId, RequestError};
 use super::server::SERVED_MAX;
 use super::{BlobExchange, ExchangeShared, Frame, Outcome, REQUEST_TIMEOUT};
 
-/// Retry interval for under-replicated blobs.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between full scans, which find copies that were lost silently.
 const SCAN_INTERVAL: Duration = Duration::from_secs(24 * 3600);
-/// Time that one call of `leave` waits.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 const LEAVE_POLL: Duration = Duration::from_millis(10);
 /// Concurrent requests to one peer: as many as it serves at once.
@@ -56,8 +54,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         drop(RT::spawn(scan(Arc::downgrade(&self.0), round)));
     }
 
-    /// Succeeds once this node is not a holder and all its blobs have enough copies elsewhere, so
-    /// that it can be removed.
+    /// Succeeds once this node can be removed: it is no holder, and its blobs have enough copies.
     pub(crate) async fn leave(&self) -> Result<(), RequestError> {
         let is_over = || {
             let holders = &self.lock().holders;
@@ -118,7 +115,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         found
     }
 
-    /// Stops re-replication at shutdown.
     pub(crate) fn stop_replication(&self) {
         self.lock().holders.round += 1;
     }

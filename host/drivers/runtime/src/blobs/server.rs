@@ -8,7 +8,6 @@ use quorate_types::{Digest, Disk, Network, NodeId};
 use super::pull::Pulled;
 use super::{BlobExchange, ChunkRequest, Frame};
 
-/// Limit on concurrent chunk reads for peers.
 pub(super) const SERVED_MAX: usize = 64;
 /// Limit on queued chunk reads. Each takes at most milliseconds, so the last is still on time.
 /// Further requests are dropped, and their senders try another peer.
@@ -17,21 +16,21 @@ const QUEUED_MAX: usize = 1024;
 /// pulling from each other cannot starve each other's reads.
 const ACCEPTED_MAX: usize = 256;
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
-    pub(super) fn serve(&self, pending: ChunkRequest) {
+    pub(super) fn serve(&self, request: ChunkRequest) {
         {
             let mut state = self.lock();
             if !try_acquire(&mut state.serving, SERVED_MAX) {
                 if state.queued.len() < QUEUED_MAX {
-                    state.queued.push_back(pending);
+                    state.queued.push_back(request);
                 } else {
-                    tracing::warn!(from = %pending.from, "dropped a blob read: the queue is full");
+                    tracing::warn!(from = %request.from, "dropped a blob read: the queue is full");
                 }
                 return;
             }
         }
         let this = self.clone();
         drop(RT::spawn(async move {
-            let mut next = Some(pending);
+            let mut next = Some(request);
             while let Some(ChunkRequest { from, id, digest, offset }) = next {
                 let reply = match this.0.store.part(digest, offset, BLOB_CHUNK_BYTES).await {
                     Ok(Some((total, bytes))) => Frame::Part { id, total, bytes },
@@ -84,10 +83,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         inline: Option<Bytes>,
     ) -> Frame {
         if total > BLOB_BYTES_MAX {
-            return Frame::Refused {
-                id,
-                reason: format!("{total} bytes; the limit is {BLOB_BYTES_MAX}"),
-            };
+            let reason = format!("{total} bytes; the limit is {BLOB_BYTES_MAX}");
+            return Frame::Refused { id, reason };
         }
         let pulled = match inline {
             Some(content) if Digest::of_yielding(&content).await == digest => {

@@ -27,7 +27,6 @@ impl Backlog {
         self.0.is_empty()
     }
 
-    /// Sends a frame, or queues it behind those already buffered.
     pub(crate) fn send(&mut self, network: &impl Network, to: NodeId, frame: Bytes) {
         if !self.0.contains_key(&to) {
             match network.send(to, Lane::Call, frame.clone()) {
@@ -44,7 +43,6 @@ impl Backlog {
         buffer.frames.push_back(frame);
     }
 
-    /// Sends buffered frames until the lanes are full.
     pub(crate) fn flush(&mut self, network: &impl Network) {
         self.0.retain(|to, buffer| {
             while let Some(frame) = buffer.frames.front() {

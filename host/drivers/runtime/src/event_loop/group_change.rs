@@ -1,5 +1,4 @@
-//! Executes the kernel's membership and leadership changes on a Raft group, and classifies their
-//! errors as retryable or final.
+//! Executes a Raft group's membership and leadership changes, and marks errors retryable or final.
 
 use openraft_rt::AsyncRuntime;
 use quorate_kernel::{GroupChange, GroupChangeError};

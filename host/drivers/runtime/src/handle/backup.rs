@@ -55,7 +55,6 @@ enum Stage {
     Ended,
 }
 
-/// A backup in progress.
 pub(crate) struct Backup<RT: AsyncRuntime, D: Disk, W: Network> {
     handle: Handle<RT, D, W>,
     with_blobs: bool,
@@ -72,7 +71,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Header => Some(self.header().await),
             Stage::Writing(mut content) => {
-                let next_chunk = if !content.rest.is_empty() {
+                let chunk = if !content.rest.is_empty() {
                     content.writer.part(&mut content.rest)
                 } else if let Some(captured) = content.groups.pop_front() {
                     content.rest = captured.ledger.snapshot();
@@ -90,7 +89,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
                     return Some(Ok(content.writer.end()));
                 };
                 self.stage = Stage::Writing(content);
-                Some(Ok(next_chunk))
+                Some(Ok(chunk))
             }
             Stage::Ended => None,
         }
@@ -128,7 +127,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         Ok(first)
     }
 
-    /// Captures the groups after a read barrier.
     async fn capture(&self, groups: Vec<GroupId>) -> Result<Vec<CapturedGroup>, RequestError> {
         self.handle.request(Request::ReadBarrier(groups.clone()), BARRIER_MS).await?;
         let rafts = &self.handle.parts().groups;

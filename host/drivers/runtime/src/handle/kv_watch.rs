@@ -11,32 +11,24 @@ use quorate_types::service::{BorrowedFuture, Source};
 
 use crate::inbox::notify::{Notifier, Subscription};
 
-/// Limit on changes per batch.
 const BATCH_MAX: usize = 256;
 /// Entries without a matching change after which a watcher gets a progress notification, so that it
 /// can resume before its revision is compacted. One is sent earlier if that revision falls into the
 /// older half of the retained changes.
 const PROGRESS_INTERVAL: u64 = 10_000;
 
-/// An active watch.
 pub(crate) struct KvWatchStream<F> {
     watch: KvWatch,
     view: F,
     subscription: Subscription,
-    /// The last revision reported to the watcher.
     reported: Option<Revision>,
     ended: bool,
 }
 
 impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
     pub(crate) fn new(watch: KvWatch, notifier: Notifier, view: F) -> Self {
-        Self {
-            reported: watch.after,
-            watch,
-            view,
-            subscription: notifier.subscribe(),
-            ended: false,
-        }
+        let (reported, subscription) = (watch.after, notifier.subscribe());
+        Self { watch, view, subscription, reported, ended: false }
     }
 
     async fn changes(&mut self) -> Option<Result<Changes, RequestError>> {

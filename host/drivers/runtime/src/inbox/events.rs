@@ -34,7 +34,6 @@ struct Watcher {
 #[derive(Default)]
 struct EventLogState {
     retained: VecDeque<RetainedEvent>,
-    /// The newest event of each group.
     newest: EventRevision,
     /// Events up to and including this revision are no longer retained.
     compacted: EventRevision,
@@ -47,9 +46,8 @@ pub struct EventLog(Arc<Mutex<EventLogState>>);
 
 impl std::fmt::Debug for EventLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("EventLog")
-            .field("retained", &self.lock().retained.len())
-            .finish_non_exhaustive()
+        let retained = self.lock().retained.len();
+        f.debug_struct("EventLog").field("retained", &retained).finish_non_exhaustive()
     }
 }
 

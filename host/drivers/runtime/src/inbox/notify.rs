@@ -63,7 +63,6 @@ fn wake(mut state: MutexGuard<'_, NotifierState>) {
     waiters.into_values().for_each(Waker::wake);
 }
 
-/// One watcher's reusable subscription.
 pub(crate) struct Subscription {
     notifier: Notifier,
     id: u64,
@@ -76,8 +75,7 @@ impl Subscription {
         self.seen = self.notifier.lock().version;
     }
 
-    /// Waits for the first notification after `mark_seen`. Returns false once the notifier is
-    /// closed.
+    /// Waits for the first notification after `mark_seen`. Returns false if the notifier is closed.
     pub(crate) async fn changed(&mut self) -> bool {
         poll_fn(|context| {
             let mut state = self.notifier.lock();

@@ -12,7 +12,6 @@ use quorate_types::{Lane, NodeId, cbor};
 const PAIR: u8 = 0x82;
 const TRIPLE: u8 = 0x83;
 
-/// A protocol version mismatch between a peer and this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the peer uses protocol version {theirs} on lane {lane:?}, but this node uses version {own}; \

@@ -102,16 +102,11 @@ pub struct LocalNode {
 impl LocalNode {
     fn claim(&self) -> VoterClaim {
         let position = (self.position)();
-        VoterClaim {
-            directory: self.directory,
-            boot_count: self.boot_count,
-            boot_id: self.boot,
-            position,
-        }
+        let Self { directory, boot_count, boot: boot_id, .. } = *self;
+        VoterClaim { directory, boot_count, boot_id, position }
     }
 }
 
-/// The last heartbeat received from a peer.
 struct LastHeartbeat<I> {
     boot: u64,
     at: I,
@@ -313,8 +308,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
-    /// Checks a claim. Returns `None` while two incarnations may overlap, or if the claim cannot be
-    /// persisted.
+    /// Checks a claim. Returns `None` while two incarnations may overlap, or if persisting fails.
     async fn check_claim(
         &self,
         from: NodeId,
@@ -353,13 +347,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
         let now = RT::Instant::now();
         let mut heartbeats = lock(&self.heartbeats);
         if claim.boot_id == known.boot_id {
-            let next = heartbeats.get(&from).and_then(|heartbeats| heartbeats.next);
+            let next = heartbeats.get(&from).and_then(|last| last.next);
             let next = next.map(|(boot, count)| (boot, count + 1));
             heartbeats.insert(from, LastHeartbeat { boot: claim.boot_id, at: now, next });
             return None;
         }
-        let former =
-            heartbeats.get_mut(&from).filter(|heartbeats| heartbeats.boot == known.boot_id)?;
+        let former = heartbeats.get_mut(&from).filter(|last| last.boot == known.boot_id)?;
         if now >= former.at + HEARTBEAT_TIMEOUT {
             heartbeats.remove(&from);
             return None;
@@ -395,7 +388,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
         is_new
     }
 
-    /// Marks this process as rejected.
     fn fail(&self, error: AdmissionError) {
         if self.rejection.set(error).is_ok() {
             // Fences off all Raft frames.

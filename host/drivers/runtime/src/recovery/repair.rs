@@ -6,9 +6,8 @@
 //! neither votes nor acknowledges anything.
 //!
 //! Each status names the sender's cluster and generation ([`ClusterIdentity`]). A foreign voter
-//! fails the repair. It cannot be skipped, because it may have held the only other copy of an
-//! acknowledged entry, and it cannot be used, because a new generation's far higher indexes would
-//! always win.
+//! fails the repair. It cannot be skipped, as it may have held the only other copy of an
+//! acknowledged entry, or used, as a new generation's far higher indexes would always win.
 //!
 //! Every running node serves repair requests ([`RepairServer`]). Frames use the bulk `Blob` lane
 //! with their own magic prefix, and unanswered requests are retried. If the source truncates its
@@ -48,7 +47,6 @@ pub use server::{RepairFilter, RepairServer, Replicas};
 const MAGIC: [u8; 4] = *b"fix2";
 /// Bytes of entries or snapshot data per response: a quarter of a frame.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Retry interval for unanswered requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Pause before a repair restarts, long enough for an election to finish.
 const RESTART_DELAY: Duration = Duration::from_millis(500);
@@ -107,12 +105,8 @@ pub struct ClusterIdentity {
 
 impl std::fmt::Display for ClusterIdentity {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "generation {} of cluster `{}`",
-            self.generation.unwrap_or_default(),
-            self.cluster
-        )
+        let generation = self.generation.unwrap_or_default();
+        write!(f, "generation {generation} of cluster `{}`", self.cluster)
     }
 }
 
@@ -122,7 +116,6 @@ impl ClusterIdentity {
     }
 }
 
-/// A voter's log status in one group.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct LogStatus {
     group: GroupId,
@@ -249,9 +242,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairClient<RT, D, W> {
                 return Err(salvage.error.into());
             }
             if let Some(contents) = self.copy_all(&salvage, &responses).await? {
-                return Ok(salvage
-                    .rewrite(PhantomData::<RT>, &self.disk, &self.options, contents)
-                    .await?);
+                let rewrite =
+                    salvage.rewrite(PhantomData::<RT>, &self.disk, &self.options, contents);
+                return Ok(rewrite.await?);
             }
             RT::sleep(RESTART_DELAY).await;
         }
@@ -329,10 +322,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairClient<RT, D, W> {
             let now = RT::Instant::now();
             if now >= retry_at {
                 retry_at = now + RETRY_INTERVAL;
-                missing
-                    .iter()
-                    .chain(responses.keys())
-                    .for_each(|voter| self.send(*voter, &RepairMessage::StatusRequest));
+                let voters = missing.iter().chain(responses.keys());
+                voters.for_each(|voter| self.send(*voter, &RepairMessage::StatusRequest));
             }
             if now >= log_at {
                 log_at = now + LOG_INTERVAL;

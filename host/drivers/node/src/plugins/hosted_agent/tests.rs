@@ -8,7 +8,6 @@ use quorate_types::plugin::{Publisher, PublisherKey};
 
 use super::*;
 
-/// Returns the config section of an agent.
 fn section(name: &str, slots: u32) -> AgentSection {
     let text = format!("name = \"{name}\"\nplugin = \"code-indexer\"\nslots = {slots}");
     toml::from_str(&text).expect("an agent's section")

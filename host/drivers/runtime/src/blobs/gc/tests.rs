@@ -7,7 +7,6 @@ use quorate_types::{Lane, NodeId, SendError};
 
 use super::*;
 
-/// A network that discards every frame.
 #[derive(Clone)]
 struct NullNetwork;
 
@@ -30,7 +29,6 @@ async fn put(exchange: &Exchange, text: &'static str) -> Digest {
     exchange.put(Bytes::from_static(text.as_bytes())).await.expect("stored")
 }
 
-/// Scans the blob's folder, with only `referred` being referenced.
 async fn scan(exchange: &Exchange, blob: Digest, referred: &[Digest]) -> Vec<Digest> {
     exchange.expired(blob.0[0], |one| referred.contains(one)).await
 }

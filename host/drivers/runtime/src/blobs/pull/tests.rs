@@ -13,7 +13,6 @@ use super::*;
 
 type LinkedExchange = BlobExchange<SimRuntime, MemoryDisk, Endpoint>;
 
-/// State shared by all endpoints.
 #[derive(Default)]
 struct Links {
     nodes: BTreeMap<NodeId, LinkedExchange>,

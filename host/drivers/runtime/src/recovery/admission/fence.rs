@@ -12,7 +12,6 @@ use quorate_types::{
 use super::Admission;
 use super::message::{Envelope, MESSAGE_BYTES_MAX, decode_cluster};
 
-/// Whether the lane carries votes or log entries.
 const fn is_fenced(lane: Lane) -> bool {
     match lane {
         Lane::Append | Lane::Vote | Lane::Snapshot => true,
@@ -71,8 +70,7 @@ impl<I: Inbox, RT: AsyncRuntime, D: Disk, W: Network> Inbox for AdmissionFilter<
                 if frame.len() <= MESSAGE_BYTES_MAX =>
             {
                 if let Some(envelope) = Envelope::read(frame) {
-                    // Boxed so that the future of every frame is not as large as that of a file
-                    // write.
+                    // Boxed so that every frame's future is not as large as a file write's.
                     if Box::pin(self.admission.handle_message(*from, envelope)).await {
                         self.inner.deliver(NetworkEvent::PeerUp(*from)).await;
                     }

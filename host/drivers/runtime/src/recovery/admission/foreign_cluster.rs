@@ -14,8 +14,7 @@
 //! * A rejection applies to the whole generation, so it is forwarded to all members. A node that
 //!   was down or has just started may not know of it, and waits [`CHALLENGE_TIMEOUT`] for it before
 //!   stopping. Raft frames are fenced meanwhile, so an abandoned cluster acknowledges nothing.
-//! * Abandoned members that return therefore stop when they meet the new generation, even as a
-//!   majority.
+//! * Abandoned members that return thus stop on meeting the new generation, even as a majority.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +37,6 @@ pub(super) const CHALLENGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 const _: () = assert!(CHALLENGE_TIMEOUT.as_secs() < STABLE_AFTER.as_secs());
 
-/// The cluster or generation of a foreign peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum ForeignOrigin {
     Cluster(String),
@@ -53,7 +51,6 @@ struct Challenge<I> {
     until: I,
 }
 
-/// This node's generation and the foreign peers that it has met.
 pub(super) struct ForeignPeers<I> {
     generation: LocalGeneration,
     others: BTreeMap<NodeId, ForeignOrigin>,
@@ -73,15 +70,8 @@ impl<I: Instant> ForeignPeers<I> {
     pub(super) fn new(generation: LocalGeneration) -> Self {
         let (others, initial_voters) = (BTreeMap::new(), BTreeSet::new());
         let (rejected, surviving) = (BTreeSet::new(), BTreeSet::new());
-        Self {
-            generation,
-            others,
-            initial_voters,
-            quorum: None,
-            rejected,
-            challenge: None,
-            surviving,
-        }
+        let (quorum, challenge) = (None, None);
+        Self { generation, others, initial_voters, quorum, rejected, challenge, surviving }
     }
 
     pub(super) fn rejected(&self) -> BTreeSet<Generation> {
@@ -135,9 +125,8 @@ impl<I: Instant> ForeignPeers<I> {
         Some((origin, is_new))
     }
 
-    /// Forgets a disconnected peer. It may return with another directory or a corrupt log. Its
-    /// repair requests then precede its claim, and must be answered so that it learns that it is
-    /// foreign.
+    /// Forgets a disconnected peer. It may return with another directory or a corrupt log; its
+    /// repair requests then precede its claim, and must be answered to tell it that it is foreign.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.others.remove(&peer);
     }
@@ -163,9 +152,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     }
 
     /// Returns a callback that sets the former members: nodes of an earlier generation that are not
-    /// in this one. They are notified of the new generation but never accepted, even with a
-    /// matching generation (after rejoining and being removed again). The callback may outlive
-    /// `self`.
+    /// in this one. They are notified of the new generation but never accepted, even if theirs
+    /// matches (after rejoining and being removed again). The callback may outlive `self`.
     pub fn former_members_callback(&self) -> Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync> {
         let former = Arc::clone(&self.0.former);
         Box::new(move |newest| *lock(&former) = newest)
@@ -179,7 +167,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         lock(&self.0.foreign).others.contains_key(&peer)
     }
 
-    /// Handles a peer's cluster id.
     pub(super) fn handle_cluster_id(&self, from: NodeId, theirs: &str) {
         lock(&self.0.unanswered).insert(from);
         let own = &self.0.own.cluster;
@@ -308,13 +295,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
-    /// Loads the generations that earlier incarnations rejected.
     pub(super) async fn load_rejected(&self) {
         match rejected_generations(self.directories.lock().await.disk()).await {
             Ok(noted) => noted.into_iter().for_each(|later| lock(&self.foreign).reject(later)),
-            Err(error) => {
-                tracing::warn!(%error, "cannot read the rejected generations");
-            }
+            Err(error) => tracing::warn!(%error, "cannot read the rejected generations"),
         }
     }
 
@@ -382,9 +366,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
             }
         }
         match others.first().copied() {
-            Some((witness, now))
-                if others.iter().all(|(_, generation)| generation.number > own.number) =>
-            {
+            Some((witness, now)) if others.iter().all(|(_, it)| it.number > own.number) => {
                 Some(AdmissionError::EarlierGeneration { node, witness, own, now })
             }
             Some(_) | None => Some(AdmissionError::Outnumbered { node, own, others }),

@@ -1,8 +1,7 @@
 //! The wire format of admission messages.
 //!
-//! They are short frames on the `Control` lane, with a magic prefix that distinguishes them from
-//! the kernel's CBOR frames. Numbers are big-endian. Frames of a cluster's first generation omit
-//! it.
+//! They are short frames on the `Control` lane, whose magic prefix distinguishes them from the
+//! kernel's CBOR frames. Numbers are big-endian. Frames omit the generation if it is the first.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use quorate_storage::{ClaimVerdict, DirectoryId, VoterClaim};
@@ -12,9 +11,7 @@ use crate::discovery;
 
 /// Magic prefix and version. As CBOR, the first byte would start a four-byte string.
 const MAGIC: [u8; 4] = *b"dir2";
-/// The prefix of frames that carry a generation.
 const MAGIC_WITH_GENERATION: [u8; 4] = *b"dir3";
-/// The prefix of a frame that carries the sender's cluster id.
 const CLUSTER_PREFIX: [u8; 5] = discovery::frame_prefix(discovery::CLUSTER);
 const GENERATION_BYTES: usize = 4 + 16;
 /// The generation number sent by a joining node that has not learned one yet.
@@ -27,7 +24,6 @@ pub(super) fn encode_cluster(id: &str) -> Bytes {
     [&CLUSTER_PREFIX[..], id.as_bytes()].concat().into()
 }
 
-/// Returns the cluster id, if the frame carries one.
 pub(super) fn decode_cluster(frame: &[u8]) -> Option<&str> {
     std::str::from_utf8(frame.strip_prefix(&CLUSTER_PREFIX)?).ok()
 }
@@ -79,16 +75,13 @@ impl Envelope {
     }
 
     pub(super) fn read(frame: &[u8]) -> Option<Self> {
-        let (of, rest) = match frame.strip_prefix(&MAGIC) {
+        let (generation, rest) = match frame.strip_prefix(&MAGIC) {
             Some(rest) => (Some(Generation::FIRST), rest),
             None => {
                 let rest = frame.strip_prefix(&MAGIC_WITH_GENERATION)?;
                 let (mut named, rest) = rest.split_at_checked(GENERATION_BYTES)?;
-                (
-                    Some(get_generation(&mut named))
-                        .filter(|generation| generation.number != UNKNOWN),
-                    rest,
-                )
+                let generation = get_generation(&mut named);
+                ((generation.number != UNKNOWN).then_some(generation), rest)
             }
         };
         let (kind, mut rest) = rest.split_first()?;
@@ -102,7 +95,7 @@ impl Envelope {
             (b'=', GENERATION_BYTES) => Message::Continues { beside: get_generation(&mut rest) },
             _unknown => return None,
         };
-        Some(Self { generation: of, message })
+        Some(Self { generation, message })
     }
 }
 

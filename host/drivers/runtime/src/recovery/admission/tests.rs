@@ -79,7 +79,6 @@ impl Network for TestNet {
     }
 }
 
-/// Collects the events that pass the filter.
 struct Collector(Passed);
 
 impl Inbox for Collector {
@@ -115,7 +114,6 @@ async fn voter(mesh: &Mesh, own: LocalNode, disk: &MemoryDisk) -> (SimNode, Pass
     (admission, passed)
 }
 
-/// Connects the given nodes to each other.
 fn connect(nodes: &[&SimNode]) {
     for admission in nodes {
         let others = nodes.iter().map(|other| other.0.own.node);

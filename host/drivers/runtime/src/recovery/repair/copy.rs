@@ -17,7 +17,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for a chunk. The source reads a whole snapshot before the first, which takes seconds.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A copy in progress.
 pub(super) struct Transfer<'a, RT, D, W> {
     pub(super) client: &'a RepairClient<RT, D, W>,
     pub(super) from: NodeId,
@@ -44,15 +43,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Transfer<'_, RT, D, W> {
         Ok(Some(GroupContents { vote: None, committed: None, purged, records }))
     }
 
-    /// Requests the voter's status. Returns `None` on a timeout.
     pub(super) async fn status(&self) -> Result<Option<LogStatus>, RepairError> {
         let (group, request) = (self.group, RepairMessage::StatusRequest);
-        let statuses = self
-            .request(&request, STATUS_TIMEOUT, |message| {
-                let RepairMessage::Status(_cluster, statuses) = message else { return None };
-                Some(statuses)
-            })
-            .await?;
+        let matching = |message| {
+            let RepairMessage::Status(_cluster, statuses) = message else { return None };
+            Some(statuses)
+        };
+        let statuses = self.request(&request, STATUS_TIMEOUT, matching).await?;
         Ok(statuses.into_iter().flatten().find(|status| status.group == group))
     }
 
@@ -80,19 +77,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Transfer<'_, RT, D, W> {
         loop {
             let wanted = u64::try_from(body.len()).unwrap_or(u64::MAX);
             let request = RepairMessage::SnapshotRequest { group, offset: wanted };
-            let found = self
-                .request(&request, CHUNK_TIMEOUT, |message| {
-                    let RepairMessage::Snapshot { group: of, offset, found } = message else {
-                        return None;
-                    };
-                    (of == group && offset == wanted).then_some(found)
-                })
-                .await?;
+            let matching = |message| {
+                let RepairMessage::Snapshot { group: of, offset, found } = message else {
+                    return None;
+                };
+                (of == group && offset == wanted).then_some(found)
+            };
+            let found = self.request(&request, CHUNK_TIMEOUT, matching).await?;
             let Some(chunk) = found.flatten() else { return Ok(None) };
-            let first_chunk = first.get_or_insert_with(|| chunk.clone());
-            if (first_chunk.index, first_chunk.total) != (chunk.index, chunk.total)
-                || chunk.index < index
-            {
+            let head = first.get_or_insert_with(|| chunk.clone());
+            if (head.index, head.total) != (chunk.index, chunk.total) || chunk.index < index {
                 // The snapshot was replaced, or is too old.
                 return Ok(None);
             }
@@ -120,14 +114,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Transfer<'_, RT, D, W> {
         let (mut records, mut cursor) = (Vec::new(), after);
         while recency(cursor) < recency(last) {
             let request = RepairMessage::EntriesRequest { group, after: cursor };
-            let found = self
-                .request(&request, CHUNK_TIMEOUT, |message| {
-                    let RepairMessage::Entries { group: of, after, found } = message else {
-                        return None;
-                    };
-                    (of == group && after == cursor).then_some(found)
-                })
-                .await?;
+            let matching = |message| {
+                let RepairMessage::Entries { group: of, after, found } = message else {
+                    return None;
+                };
+                (of == group && after == cursor).then_some(found)
+            };
+            let found = self.request(&request, CHUNK_TIMEOUT, matching).await?;
             let Some(found) = found.flatten().filter(|found| !found.is_empty()) else {
                 return Ok(None);
             };

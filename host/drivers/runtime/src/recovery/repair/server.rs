@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use openraft_rt::{AsyncRuntime, Mutex};
 use quorate_raft::log_vote;
-use quorate_storage::{Log, SnapshotMeta, Snapshots};
+use quorate_storage::{Log, Record, SnapshotMeta, Snapshots};
 use quorate_types::{Disk, GroupId, Inbox, Index, Lane, Network, NetworkEvent, NodeId, Term};
 
 use super::{CHUNK_BYTES, ClusterIdentity, Entry, LogStatus, RepairMessage, SnapshotChunk};
@@ -80,8 +80,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairServer<RT, D, W> {
 
     async fn serve(&self, from: NodeId, message: RepairMessage) {
         let Some(network) = self.0.network.get() else { return };
-        if let Some(respond_to) = self.respond_to(message).await
-            && let Err(error) = network.send(from, Lane::Blob, respond_to.write())
+        if let Some(response) = self.respond_to(message).await
+            && let Err(error) = network.send(from, Lane::Blob, response.write())
         {
             tracing::debug!(%from, %error, "cannot send a repair response");
         }
@@ -95,20 +95,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairServer<RT, D, W> {
                 // A council member's log is specific to that member and useless to others.
                 let groups = groups.filter(|group| *group != GroupId::COUNCIL);
                 let statuses = groups.map(|group| self.status(group, replicas)).collect();
-                let origin = ClusterIdentity {
-                    cluster: self.0.cluster.clone(),
-                    generation: self.0.generation.get(),
-                };
-                Some(RepairMessage::Status(origin, statuses))
+                let (cluster, generation) = (self.0.cluster.clone(), self.0.generation.get());
+                Some(RepairMessage::Status(ClusterIdentity { cluster, generation }, statuses))
             }
             RepairMessage::EntriesRequest { group, after } => {
                 Some(RepairMessage::Entries { group, after, found: self.entries(group, after) })
             }
-            RepairMessage::SnapshotRequest { group, offset } => Some(RepairMessage::Snapshot {
-                group,
-                offset,
-                found: self.chunk(group, offset).await,
-            }),
+            RepairMessage::SnapshotRequest { group, offset } => {
+                let found = self.chunk(group, offset).await;
+                Some(RepairMessage::Snapshot { group, offset, found })
+            }
             RepairMessage::TakeSnapshot { group, index } => {
                 replicas.snapshot_upto(group, index);
                 None
@@ -148,16 +144,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairServer<RT, D, W> {
         };
         let mut bytes = 0;
         let records = log.read(group, from..Index(from.0.saturating_add(4_096)));
-        let fits = |record: &quorate_storage::Record| {
+        let fits = |record: &Record| {
             let first = bytes == 0;
             bytes += record.payload.len() + 32;
             first || bytes <= CHUNK_BYTES
         };
-        let entry = |record: quorate_storage::Record| Entry {
-            index: record.index,
-            term: record.term,
-            payload: record.payload,
-        };
+        let entry = |Record { index, term, payload }| Entry { index, term, payload };
         Some(records.into_iter().take_while(fits).map(entry).collect())
     }
 
@@ -193,7 +185,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairServer<RT, D, W> {
             bytes,
         };
         if at + chunk.bytes.len() == body.len() {
-            // Release the cache after the last chunk.
             *read = None;
         }
         Some(chunk)

@@ -52,7 +52,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> RepairClient<RT, D, W> {
         }
     }
 
-    /// Tries each peer once.
     async fn fetch_from_any(
         &self,
         others: &BTreeSet<NodeId>,

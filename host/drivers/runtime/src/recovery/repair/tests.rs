@@ -50,7 +50,6 @@ impl Inbox for NullInbox {
     async fn deliver(&self, _event: NetworkEvent) {}
 }
 
-/// Attaches an inbox to the network.
 fn attach(mesh: &Inboxes, me: NodeId, inbox: impl Inbox) {
     let arrives = Queue::new(IN_FLIGHT_MAX);
     mesh.lock().expect("not poisoned").insert(me, arrives.clone());
@@ -97,7 +96,6 @@ async fn voter(
     voter_of((identity(Generation::FIRST), &[1, 2, 3]), mesh, node, term, entries).await
 }
 
-/// Like `voter`, with the given cluster and set of known voters.
 async fn voter_of(
     cluster: (ClusterIdentity, &'static [u64]),
     mesh: &Inboxes,

@@ -8,7 +8,6 @@ use crate::recovery::admission::foreign_cluster::{CHALLENGE_TIMEOUT, STABLE_AFTE
 
 pub(super) const LATER: Generation = Generation { number: 1, nonce: 0xabc };
 
-/// Sets a node's generation and the voters that its log reports.
 pub(super) fn in_generation(
     generation: Option<Generation>,
     voters: &[u64],
@@ -18,7 +17,6 @@ pub(super) fn in_generation(
     LocalNode { generation: generation.into(), voters: Box::new(move || voters.clone()), ..local }
 }
 
-/// Creates a data directory of the given generation.
 async fn directory(generation: Option<Generation>, node: u64) -> MemoryDisk {
     let disk = MemoryDisk::new();
     let (cluster, peer, directory) = ("harbour".to_owned(), "peer".to_owned(), own(9));

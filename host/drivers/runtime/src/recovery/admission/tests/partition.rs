@@ -65,7 +65,6 @@ impl Member {
         listener.restored(GroupId::SYSTEM, log.index(), log);
     }
 
-    /// Ends the process and returns its disk.
     async fn end(self, mesh: &Mesh, others: &[&Self]) -> MemoryDisk {
         if let Some(end) = lock(mesh).remove(&self.node) {
             end.close();
@@ -164,7 +163,6 @@ fn joining_node_ignores_foreign_member_list() {
     });
 }
 
-/// The events that passed the filters.
 #[derive(Clone, Default)]
 struct Recorder(Arc<StdMutex<Vec<NetworkEvent>>>);
 
