@@ -93,7 +93,7 @@ async fn untrusted_plugins_are_denied_and_audited() {
         let denied = node.audit(100).await.expect("the audit").into_iter();
         let denied: Vec<String> = denied.filter_map(|entry| entry.denied).collect();
         let fragments =
-            ["asks for", "older than", "changed after", "does not trust", "is not signed"];
+            ["not granted", "older than", "changed after", "does not trust", "is not signed"];
         assert_eq!(denied.len(), fragments.len(), "{denied:?}");
         for (reason, fragment) in denied.iter().zip(fragments) {
             assert!(reason.contains(fragment), "`{reason}` does not say `{fragment}`");

@@ -6,7 +6,7 @@
 //! * `endpoint`: a server with limited concurrency and a bounded queue.
 //! * `caller`: a node that drives a policy instance as a router does.
 //! * `engine`: the event loop of one run.
-//! * [`figures`]: statistics of one or several runs.
+//! * [`stats`]: statistics of one or several runs.
 //! * [`comparison`], [`chart`]: the ranking of policies, and its SVG rendering.
 //! * [`replay`]: runs a policy on decisions that were recorded in a live cluster.
 //!

@@ -162,7 +162,7 @@ pub(crate) enum ToPlugins {
     },
     /// Fetch the version that the log has in this agent slot.
     FetchAgent(String, Digest),
-    Steer(PendingId, String, PolicyEpoch, RolloutAction),
+    ControlRollout(PendingId, String, PolicyEpoch, RolloutAction),
     ChangeRegistry(PendingId, RegistryChange),
     AuditDenial {
         id: PendingId,

@@ -95,7 +95,9 @@ impl Plugins {
             ToPlugins::FetchAgent(slot, digest) => {
                 self.prepare(cx, agents, Cause::Agent, (slot, digest), None);
             }
-            ToPlugins::Steer(id, slot, epoch, how) => rollout::steer(cx, id, &slot, epoch, how),
+            ToPlugins::ControlRollout(id, slot, epoch, how) => {
+                rollout::control_rollout(cx, id, &slot, epoch, how)
+            }
             ToPlugins::ChangeRegistry(id, change) => trust::change_registry(cx, id, change),
             ToPlugins::AuditDenial { id, subject, reason } => {
                 trust::audit_denial(cx, id, subject, reason);

@@ -16,9 +16,10 @@ use quorate_types::rng::Rng;
 use quorate_types::{Incarnation, NodeId, Time};
 
 use crate::config::Config;
+use crate::config::INCARNATION_AHEAD_MAX;
 use crate::frame::{Deltas, Digest, DigestEntry, FrameFault, FramePacker, Message};
 use crate::record::{KEYS_MAX, Key, PublishError, Version};
-use crate::table::{INCARNATION_AHEAD_MAX, Origin, Table, owner};
+use crate::table::{Origin, Table, owner};
 
 /// Maximum frames (1 MiB) in reply to one digest; the next digest continues. Three digests
 /// synchronize 64 nodes with a thousand agents each.

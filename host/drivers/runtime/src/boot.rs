@@ -63,7 +63,7 @@ pub enum OpenDirError<E> {
     Directories(#[from] VoterDirectoriesError),
     /// The boot count cannot be incremented.
     #[error(transparent)]
-    Life(#[from] BootCounterError),
+    BootCounter(#[from] BootCounterError),
     /// The snapshots are unreadable.
     #[error(transparent)]
     Snapshots(#[from] SnapshotError),

@@ -62,7 +62,7 @@ impl Session<'_> {
                 };
                 let is_soaking = rollout.epoch == policy.epoch;
                 let action = if is_soaking { RolloutAction::Keep } else { RolloutAction::Promote };
-                self.steer(&args.slot, rollout.epoch, action).await
+                self.control_rollout(&args.slot, rollout.epoch, action).await
             }
             PolicyCommand::Rollback(args) => self.roll_back(&args.slot).await,
         }
@@ -99,10 +99,10 @@ impl Session<'_> {
     pub(super) async fn roll_back(&self, slot: &str) -> anyhow::Result<()> {
         let policy = self.slot(slot).await?;
         let epoch = policy.rollout.map_or(policy.epoch, |rollout| rollout.epoch);
-        self.steer(slot, epoch, RolloutAction::RollBack).await
+        self.control_rollout(slot, epoch, RolloutAction::RollBack).await
     }
 
-    async fn steer(
+    async fn control_rollout(
         &self,
         slot: &str,
         epoch: PolicyEpoch,

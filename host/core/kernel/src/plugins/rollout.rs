@@ -84,7 +84,7 @@ fn distrust_reason(cx: &Ctx<'_>, rollout: &Rollout) -> Option<String> {
 }
 
 /// Promotes, keeps or rolls back a version at an operator's request. A repeated request succeeds.
-pub(super) fn steer(
+pub(super) fn control_rollout(
     cx: &mut Ctx<'_>,
     id: PendingId,
     slot: &str,

@@ -200,7 +200,7 @@ impl Requests {
                 cx.post(ToPlugins::Apply(id, Box::new(spec)));
             }
             (Request::ControlRollout { slot, epoch, action }, _) => {
-                cx.post(ToPlugins::Steer(id, slot, epoch, action));
+                cx.post(ToPlugins::ControlRollout(id, slot, epoch, action));
             }
             (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id)),
             (Request::ChangeRegistry(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),

@@ -294,23 +294,23 @@ fn canary_is_withdrawn_when_publisher_is_distrusted() {
 #[test]
 fn promote_and_rollback_are_idempotent_per_epoch() {
     let mut env = node();
-    let steer = |n, action| Request::ControlRollout {
+    let control_rollout = |n, action| Request::ControlRollout {
         slot: "balancer".into(),
         epoch: PolicyEpoch(n),
         action,
     };
-    let id = env.request(steer(2, RolloutAction::Promote));
+    let id = env.request(control_rollout(2, RolloutAction::Promote));
     assert!(
         matches!(env.response(id), Some(Err(RequestError::Conflict(_)))),
         "there is no rollout"
     );
     env.put("least-used", &[0, 0]);
     for _repeat in 0..2 {
-        assert_eq!(env.reply(steer(2, RolloutAction::Promote)), Reply::Done);
+        assert_eq!(env.reply(control_rollout(2, RolloutAction::Promote)), Reply::Done);
         assert!(env.slot().rollout.is_some(), "the version is active and soaking");
     }
     for _repeat in 0..2 {
-        assert_eq!(env.reply(steer(2, RolloutAction::RollBack)), Reply::Done);
+        assert_eq!(env.reply(control_rollout(2, RolloutAction::RollBack)), Reply::Done);
         assert_eq!(env.slot().name, "round-robin", "a repeated rollback changes nothing");
     }
     let task = env.submit("echo");
@@ -321,7 +321,7 @@ fn promote_and_rollback_are_idempotent_per_epoch() {
     let Reply::PolicyStats(arms) = reply else { panic!("{reply:?}") };
     let calls = arms[&PolicyEpoch(3)].calls;
     assert!(calls > 10 && arms.contains_key(&PolicyEpoch(4)), "{arms:?}");
-    env.reply(steer(4, RolloutAction::RollBack));
+    env.reply(control_rollout(4, RolloutAction::RollBack));
     assert_eq!((env.slot().epoch, env.slot().rollout), (PolicyEpoch(3), None));
 }
 
