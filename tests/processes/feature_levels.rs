@@ -55,7 +55,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     assert!(shown(&output, &format!("n1 1 {NEWEST}")) && shown(&output, "n3 1 1"), "{output}");
     let (code, output) = request("feature-level raise");
     assert_eq!(code, Some(4), "{output}");
-    assert!(output.contains("n3 runs a binary that supports feature level 1 at most"), "{output}");
+    assert!(output.contains("binary of n3 supports feature level 1 at most"), "{output}");
     done("status");
 
     // Upgrade the node in place, which allows the level to be raised.

@@ -22,6 +22,9 @@ const NODE_LOG: &str = "info,openraft=warn,openraft::core::heartbeat=error,openr
 /// Holds a `tracing` filter. The defaults for libraries still apply unless the filter names them,
 /// so that `info` does not enable every library's output.
 const LOG_VARIABLE: &str = "QUORATE_LOG";
+/// Filters that use the released name of a renamed crate keep working.
+const RENAMED_LOG_TARGETS: [(&str, &str); 2] =
+    [("quorate_crank", "quorate_runtime"), ("quorate_council", "quorate_bft_runtime")];
 
 /// Runs the command in `arguments`, which exclude the binary's name, and prints any error once.
 /// Child nodes are started as `launch` specifies.
@@ -88,7 +91,10 @@ fn run(cli: Cli, launch: &Launch) -> anyhow::Result<()> {
 
 /// Sends logs to standard error. Nodes log at `info`, other commands at `warn`.
 fn init_logging(cli: &Cli) -> anyhow::Result<()> {
-    let directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
+    let mut directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
+    for (released, renamed) in RENAMED_LOG_TARGETS {
+        directives = directives.replace(released, renamed);
+    }
     // The per-library defaults would override a global `off` or `error`.
     let is_quiet = directives.split(',').any(|directive| matches!(directive, "off" | "error"));
     let is_verbose = matches!(cli.command, Command::Node(_)) && !is_quiet;

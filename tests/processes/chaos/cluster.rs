@@ -204,7 +204,7 @@ fn rewrite(file: &Path, at: usize, members: &[Member]) {
     let number = |id: NodeId| toml::Value::Integer(i64::try_from(id.0).expect("in range"));
     let node = table["node"].as_table_mut().expect("a section");
     node.insert("id".to_owned(), number(members[at].id));
-    node.insert("joins".to_owned(), true.into());
+    node.insert("join".to_owned(), true.into());
     node.insert("listen".to_owned(), members[at].address.to_string().into());
     let members = members.iter().map(|member| {
         toml::Value::Table(toml::Table::from_iter([

@@ -40,7 +40,7 @@ Examples:
   quorate dev                               Start a local cluster
   quorate task submit -c echo -i hello      Submit a task
   quorate plugin new crier --world agent    Create an agent; `quorate dev --plugin crier` runs it
-  quorate call shout --input hello          Call that agent
+  quorate call shout --input hello          Call that agent's `shout` capability
 
 Exit codes: 0 ok, 1 failed, 2 usage, 3 not found, 4 conflict, 5 denied, 6 no quorum or timeout,
 7 check failed."
@@ -54,6 +54,7 @@ pub(crate) struct Cli {
 
 /// Flags that every command accepts.
 #[derive(Debug, Args)]
+#[command(next_help_heading = "Global options")]
 pub(crate) struct Global {
     /// Node API URLs, comma-separated. The CLI fails over between them.
     #[arg(long, global = true, env = "QUORATE_URL", value_delimiter = ',', value_name = "URL")]
@@ -111,7 +112,7 @@ pub(crate) enum Command {
     Audit(AuditCommand),
     /// Propose a value to the council for a Byzantine fault tolerant decision.
     Decide(DecideArgs),
-    /// Manage the council, and list or verify its decisions.
+    /// Manage the council (the BFT validator set), and list or verify its decisions.
     #[command(subcommand)]
     Bft(BftCommand),
     /// Run a node, or create its key.

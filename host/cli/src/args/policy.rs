@@ -10,7 +10,7 @@ use crate::exit::{Exit, fatal};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
-    /// List slots with their active policy and any rollout in progress.
+    /// List policy slots, such as `balancer`, with their active policy and any rollout.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate policy ls -o json")]
     Ls {
         /// Read the node's local state without contacting the leader. May be out of date.
@@ -56,7 +56,7 @@ Examples:
         #[arg(long, value_parser = parse_millis, default_value = "10m", value_name = "DURATION")]
         since: u64,
     },
-    /// Activate the candidate now, skipping its remaining stages, or end the soak period.
+    /// Activate the candidate now, skipping its remaining stages, or stop monitoring a new policy.
     #[command(after_help = "Example:\n  quorate policy promote")]
     Promote(SlotArgs),
     /// Withdraw the candidate, or roll back the active policy.

@@ -63,8 +63,8 @@ Examples:
   quorate dev --signed
   quorate dev --plugin fetch --plugin answer --http example.org")]
 pub(crate) struct DevArgs {
-    /// Number of nodes. 1, 3, 5 or 7 are Raft voters and the rest are learners. 4, 7 or 10 nodes
-    /// also form a council.
+    /// Number of nodes. The largest odd number of them, up to 7, are Raft voters: 3 of 4, for
+    /// example. The rest are learners. 4, 7 or 10 nodes also form a council.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
     pub(crate) nodes: u8,
     /// Number of shards, each with its own leader. Fixed when the data directory is created.

@@ -157,7 +157,7 @@ fn choose_level(
     let behind = nodes.iter().filter(|view| view.knows_level < wanted);
     let behind: Vec<NodeId> = behind.map(|view| view.node).collect();
     let reason = format!(
-        "{} runs a binary that supports feature level {lowest} at most, not {wanted}; upgrade it, \
+        "the binary of {} supports feature level {lowest} at most, not {wanted}; upgrade it, \
          then run: quorate cluster feature-level raise",
         join(&behind)
     );
@@ -198,7 +198,7 @@ mod tests {
     fn outdated_and_silent_members_are_named() {
         let reason = blocker(&[node(1, 2), node(2, 1), node(3, 1)], &[], None);
         assert!(
-            reason.starts_with("n2, n3 runs a binary") && reason.contains("level 1 at most, not 2")
+            reason.starts_with("the binary of n2, n3") && reason.contains("level 1 at most, not 2")
         );
         let reason = blocker(&[node(1, 2)], &[], Some(4));
         assert!(reason.contains("n1") && reason.contains("not 4"), "{reason}");

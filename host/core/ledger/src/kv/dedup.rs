@@ -77,6 +77,7 @@ fn bytes_of(response: &KvResponse) -> u64 {
             results.iter().map(|done| OUTCOME_BYTES + read_bytes(done)).sum()
         }
         Ok(OperationResult::Granted(_) | OperationResult::Revoked | OperationResult::Seat(_)) => 0,
+        // The size decides evictions, so these error texts must be the same in every release.
         Err(error) => u64::try_from(error.to_string().len()).unwrap_or(u64::MAX),
     };
     response.iter().map(|outcome| OUTCOME_BYTES + one(outcome)).sum()

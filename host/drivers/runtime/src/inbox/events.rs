@@ -205,11 +205,7 @@ mod tests {
         there.append(G0, Index(1), &[down(1)]);
         there.append(G0, Index(2), &[down(3)]);
         let left = received(&there.watch(revision(&seen[1])));
-        assert_eq!(
-            left,
-            ["each event arrives once, in any interleaving", "0-2.0_1-6.0"],
-            "each event once, whatever came between"
-        );
+        assert_eq!(left, ["0-1.0_1-6.0", "0-2.0_1-6.0"], "each event arrives exactly once");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Implements `wit/balancing.wit`. The algorithm is in `fewest.rs`.
+//! A load-balancing policy. It exports `wit/balancing.wit`, and leaves each pick to `fewest.rs`.
 
 mod fewest;
 
