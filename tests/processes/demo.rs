@@ -55,6 +55,7 @@ fn leader_kill_and_policy_swap_lose_nothing() {
 }
 
 #[test]
+#[ignore = "soak suite: processes"]
 fn sharded_demo_loses_nothing() {
     loses_nothing(&["--shards", "2"]);
 }
@@ -62,6 +63,7 @@ fn sharded_demo_loses_nothing() {
 /// Three nodes are Raft voters, and a Byzantine fourth completes the council. On busy machines,
 /// calls fail in some runs for an unknown reason; such a run is reported and retried.
 #[test]
+#[ignore = "soak suite: processes"]
 fn demo_loses_nothing_and_catches_byzantine_member() {
     assert!((0..2).any(|_run| run_with_byzantine_member() == 0), "calls failed in both runs");
 }
