@@ -5,7 +5,7 @@
 use std::sync::LazyLock;
 
 use libfuzzer_sys::fuzz_target;
-use quorate_wasm::{AgentHost, AgentLimits, Grants, ComponentInfo, PolicyHost, PolicyLimits};
+use quorate_wasm::{AgentHost, AgentLimits, ComponentInfo, Grants, PolicyHost, PolicyLimits};
 
 struct Hosts {
     policies: PolicyHost,
