@@ -112,9 +112,9 @@ fn verifications_per_second() -> f64 {
     let members = signers.iter().map(Signer::key).collect();
     let council = Council { id: Digest::of(b"bench"), epoch: 0, members };
     let quorum = council.quorum();
-    let sign = |(seat, signer): (u8, &Signer)| {
-        let (seat, step, value) = (ValidatorIndex(seat), Step::Prevote, Some(council.id));
-        let statement = Statement { validator: seat, height: 1, round: 0, step, value, lock: None };
+    let sign = |(validator, signer): (u8, &Signer)| {
+        let (validator, step, value) = (ValidatorIndex(validator), Step::Prevote, Some(council.id));
+        let statement = Statement { validator, height: 1, round: 0, step, value, lock: None };
         council.sign(signer, statement)
     };
     let votes: Vec<_> = (0..).zip(&signers).take(quorum).map(sign).collect();
