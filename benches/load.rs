@@ -86,7 +86,8 @@ pub async fn load<T: Target>(target: &Arc<T>, clients: u32, budget: Budget) -> M
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeSet;
-    use std::sync::Mutex;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -94,7 +95,7 @@ mod tests {
 
     impl Target for Recorder {
         async fn request(&self, client: u32, nth: u64) {
-            assert!(self.0.lock().unwrap().insert((client, nth)), "duplicate request");
+            assert!(self.0.lock().insert((client, nth)), "duplicate request");
             tokio::task::yield_now().await;
         }
     }
@@ -107,7 +108,7 @@ mod tests {
         let measured = runtime.block_on(load(&target, 7, budget));
         assert_eq!(measured.latencies.len(), 100);
         assert!(measured.latencies.is_sorted() && measured.rate() > 0.0);
-        let sent = target.0.lock().unwrap();
+        let sent = target.0.lock();
         let last = sent.iter().filter(|(client, _)| *client == 0).count();
         assert!(last == 0 || sent.contains(&(0, u64::try_from(last).unwrap())), "no gaps");
         let both = measured.clone().merge(measured.clone());

@@ -19,13 +19,14 @@
 mod cluster;
 
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster::args::{list, number, runs_once, value};
 use cluster::percentile::percentile;
 use cluster::table::Table;
 use cluster::{BenchCluster, TIMEOUT};
+use parking_lot::Mutex;
 use quorate_client::StreamSession;
 use quorate_types::GroupId;
 use tokio::runtime::Builder;
@@ -124,7 +125,7 @@ async fn put(link: StreamSession, acks: Acks) {
             let sent = Instant::now();
             // A failed put counts as unacknowledged.
             if link.put("default", "bench/failover", "x".into()).await.is_ok() {
-                acks.lock().unwrap().push((sent, Instant::now()));
+                acks.lock().push((sent, Instant::now()));
             }
         });
     }
@@ -173,7 +174,7 @@ async fn round(cluster: &mut BenchCluster, disruption: Disruption) -> (Duration,
         Disruption::Transfer => {}
     }
     cluster.local.wait_all_ready(TIMEOUT).await.unwrap();
-    let acks = acks.lock().unwrap();
+    let acks = acks.lock();
     let before = acks.iter().filter(|(_sent, acked)| *acked < disrupted);
     let mut before: Vec<Duration> = before.map(|(sent, acked)| *acked - *sent).collect();
     before.sort_unstable();
@@ -191,7 +192,7 @@ fn signal(pid: u32, name: &str) -> Instant {
 async fn first_after(acks: &Acks, disrupted: Instant) -> Duration {
     let until = disrupted + TIMEOUT;
     loop {
-        let first = acks.lock().unwrap().iter().find(|(sent, _acked)| *sent > disrupted).copied();
+        let first = acks.lock().iter().find(|(sent, _acked)| *sent > disrupted).copied();
         match first {
             Some((_sent, acked)) => return acked - disrupted,
             None if Instant::now() > until => {
@@ -204,7 +205,7 @@ async fn first_after(acks: &Acks, disrupted: Instant) -> Duration {
 
 /// The longest time between two acknowledgements.
 fn longest_since(acks: &Acks, since: Instant) -> Duration {
-    let acks = acks.lock().unwrap();
+    let acks = acks.lock();
     let acked: Vec<Instant> =
         acks.iter().map(|(_sent, acked)| *acked).filter(|at| *at > since).collect();
     acked

@@ -12,12 +12,13 @@ mod native;
 
 use std::collections::BTreeMap;
 use std::hint::black_box;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use code_index_format::{Input, encode_task};
 use criterion::Criterion;
+use parking_lot::Mutex;
 use quorate_benches::{Case, Report, runs_once};
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, Payload, RequestError, TraceId};
@@ -37,14 +38,14 @@ struct Store(Mutex<BTreeMap<Digest, Bytes>>);
 impl Store {
     fn put(&self, content: Bytes) -> Digest {
         let digest = Digest::of(&content);
-        self.0.lock().unwrap().insert(digest, content);
+        self.0.lock().insert(digest, content);
         digest
     }
 
     fn bytes_of(&self, payload: Payload) -> Bytes {
         match payload {
             Payload::Inline(bytes) => bytes,
-            Payload::Blob { digest, .. } => self.0.lock().unwrap()[&digest].clone(),
+            Payload::Blob { digest, .. } => self.0.lock()[&digest].clone(),
         }
     }
 }
@@ -55,7 +56,7 @@ impl AgentEnv for Store {
     }
 
     fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
-        let found = self.0.lock().unwrap().get(&digest).cloned();
+        let found = self.0.lock().get(&digest).cloned();
         Box::pin(
             async move { found.ok_or_else(|| RequestError::NotFound(format!("blob {digest}"))) },
         )

@@ -4,8 +4,9 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
-use std::sync::{Arc, Condvar, Mutex};
+use std::sync::Arc;
 
+use parking_lot::{Condvar, Mutex};
 use quorate_benches::load::Target;
 use tokio::sync::oneshot;
 
@@ -42,7 +43,7 @@ impl Target for Plain {
         let (sender, receiver) = oneshot::channel();
         let (waiting, arrived) = &*self.0;
         {
-            let mut waiting = waiting.lock().unwrap();
+            let mut waiting = waiting.lock();
             let end = waiting.bytes.len() + ENTRY_BYTES;
             waiting.bytes.resize(end, 7);
             waiting.waiters.push(sender);
@@ -54,7 +55,7 @@ impl Target for Plain {
 
 impl Drop for Plain {
     fn drop(&mut self) {
-        self.0.0.lock().unwrap().closed = true;
+        self.0.0.lock().closed = true;
         self.0.1.notify_one();
     }
 }
@@ -63,8 +64,10 @@ fn write(file: &File, (waiting, arrived): &(Mutex<Waiting>, Condvar)) {
     let mut at = 0;
     loop {
         let idle = |waiting: &mut Waiting| waiting.waiters.is_empty() && !waiting.closed;
-        let batch =
-            std::mem::take(&mut *arrived.wait_while(waiting.lock().unwrap(), idle).unwrap());
+        let mut guard = waiting.lock();
+        arrived.wait_while(&mut guard, idle);
+        let batch = std::mem::take(&mut *guard);
+        drop(guard);
         if at + batch.bytes.len() > FILE_BYTES {
             at = 0;
         }

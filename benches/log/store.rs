@@ -2,10 +2,10 @@
 //! after snapshots.
 
 use std::path::Path;
-use std::sync::Mutex;
 
 use bytes::Bytes;
 use openraft_rt_tokio::TokioRuntime;
+use parking_lot::Mutex;
 use quorate_benches::load::Target;
 use quorate_node::FileDisk;
 use quorate_raft::Compaction;
@@ -37,7 +37,7 @@ impl Target for Store {
         let (sender, receiver) = oneshot::channel();
         {
             // Indexes must be consecutive, so the append happens under the lock.
-            let mut last = self.last.lock().unwrap();
+            let mut last = self.last.lock();
             *last += 1;
             let payload = Bytes::from_static(&[7; ENTRY_BYTES]);
             let record = Record { index: Index(*last), term: TERM, payload };

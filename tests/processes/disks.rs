@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::council::{decided, motion};
 use crate::harness::{
@@ -85,21 +87,21 @@ async fn put(link: StreamSession, writer: usize, boot: u64, puts: Puts) {
         let (key, value) = (format!("power/{writer}.{}", nth % 16), format!("{boot}.{nth}"));
         // A failed put may have been applied, but was not acknowledged.
         if let Ok((_revision, version)) = link.put("default", &key, value.as_str().into()).await {
-            puts.lock().expect("no panic").insert(key, (version, value));
+            puts.lock().insert(key, (version, value));
         }
     }
 }
 
 /// The number of keys last written during this boot.
 fn put_in(boot: u64, puts: &Puts) -> usize {
-    let (puts, begins) = (puts.lock().expect("no panic"), format!("{boot}."));
+    let (puts, begins) = (puts.lock(), format!("{boot}."));
     puts.values().filter(|(_version, value)| value.starts_with(&begins)).count()
 }
 
 /// Asserts that every key has its acknowledged version or a newer one.
 async fn assert_keys_survived(client: &Client, puts: &Puts) {
     let link = client.connect_stream().await.expect("a reply");
-    let puts = puts.lock().expect("no panic").clone();
+    let puts = puts.lock().clone();
     for (key, (version, value)) in puts {
         let (record, _as_of) =
             link.get("default", &key, Consistency::Linearizable).await.expect("a reply");
@@ -179,7 +181,7 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() {
         let (code, output) = storage("verify", &mount.point.join(format!("node-{node}/data")));
         assert_eq!(code, Some(0), "{output}");
     }
-    let keys = puts.lock().expect("no panic");
+    let keys = puts.lock();
     let versions: u64 = keys.values().map(|(version, _)| version).sum();
     println!(
         "{} tasks and {versions} puts acknowledged, {cuts} power cuts, none lost",

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
 use std::ops::RangeBounds;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 
 use futures::{Stream, TryStreamExt as _};
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
@@ -12,6 +12,7 @@ use openraft::storage::{
     EntryResponder, IOFlushed, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine,
 };
 use openraft::{EntryPayload, LogState, OptionalSend};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::bare::Types;
 
@@ -28,7 +29,7 @@ pub(crate) struct MemoryLog(Arc<Mutex<Log>>);
 
 impl MemoryLog {
     fn log(&self) -> MutexGuard<'_, Log> {
-        self.0.lock().unwrap()
+        self.0.lock()
     }
 }
 
@@ -92,11 +93,11 @@ pub(crate) struct StateMachine(Arc<Mutex<SnapshotMetaOf<Types>>>);
 
 impl StateMachine {
     fn snapshot(&self) -> SnapshotOf<Types, ()> {
-        SnapshotOf::<Types, ()> { meta: self.0.lock().unwrap().clone(), snapshot: () }
+        SnapshotOf::<Types, ()> { meta: self.0.lock().clone(), snapshot: () }
     }
 
     fn advance(&self, entry: EntryOf<Types>) {
-        let mut meta = self.0.lock().unwrap();
+        let mut meta = self.0.lock();
         meta.last_log_id = Some(entry.log_id);
         if let EntryPayload::Membership(members) = entry.payload {
             meta.last_membership = StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
@@ -119,7 +120,7 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn applied_state(
         &mut self,
     ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
-        let meta = self.0.lock().unwrap();
+        let meta = self.0.lock();
         Ok((meta.last_log_id, meta.last_membership.clone()))
     }
 
@@ -146,7 +147,7 @@ impl RaftStateMachine<Types> for StateMachine {
         meta: &SnapshotMetaOf<Types>,
         _nothing: (),
     ) -> io::Result<()> {
-        *self.0.lock().unwrap() = meta.clone();
+        *self.0.lock() = meta.clone();
         Ok(())
     }
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::sync::{Mutex, PoisonError};
 
 use anyhow::{Context as _, ensure};
+use parking_lot::Mutex;
 use quorate_types::Digest;
 use quorate_types::rng::Rng;
 
@@ -35,7 +35,7 @@ pub fn free() -> anyhow::Result<SocketAddr> {
 /// Reserves `port`, unless it is in use or was handed out before.
 pub(crate) fn exactly(port: u16) -> anyhow::Result<SocketAddr> {
     let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-    let is_new = RESERVED.lock().unwrap_or_else(PoisonError::into_inner).insert(port);
+    let is_new = RESERVED.lock().insert(port);
     ensure!(is_new, "port {port} was requested twice");
     TcpListener::bind(address).with_context(|| {
         format!("port {port} is in use; choose another with --port, or omit the flag")

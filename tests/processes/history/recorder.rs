@@ -1,10 +1,11 @@
 //! A key-value workload that records every call and return.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::Mutex;
 use quorate_client::{ClientError, StreamSession};
 use quorate_types::Time;
 use quorate_types::history::{Completion, History, Invocation};
@@ -85,7 +86,7 @@ impl Recorder {
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut History, Time) -> T) -> T {
-        let mut history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut history = self.history.lock();
         // Read the clock under the lock, so that the history is sorted by time.
         act(&mut history, self.now())
     }

@@ -7,18 +7,19 @@
 //! would make the replica diverge.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use openraft::EntryPayload;
+use parking_lot::Mutex;
 use quorate_ledger::{Ledger, Outcome, RestoreError};
 use quorate_types::{EventKind, Faults, GroupId, Index};
 
 use crate::allow_list::AllowList;
 use crate::observer::Observer;
-use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, index_of, index_or_none, locked};
+use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, index_of, index_or_none};
 
 struct AppliedState {
     ledger: Ledger,
@@ -84,13 +85,13 @@ impl Applier {
 
     /// Returns the generation for a new instance and fences all older ones.
     pub(crate) fn next_generation(&self) -> u64 {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.generation += 1;
         state.generation
     }
 
     pub(crate) fn applied(&self) -> (Option<LogId>, StoredMembership) {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         (state.applied, state.membership.clone())
     }
 
@@ -99,13 +100,13 @@ impl Applier {
     }
 
     pub(crate) fn failure(&self) -> Option<String> {
-        locked(&self.state).failure.clone()
+        self.state.lock().failure.clone()
     }
 
     /// Applies entries in order, publishes the new state and notifies the observer. One lock covers
     /// all three steps, so that notifications are in log order for any caller.
     pub(crate) fn apply(&self, generation: u64, entries: &[Entry]) -> Batch {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         if let Err(error) = state.admit(generation) {
             return Batch { outcomes: Vec::new(), failure: Some(error) };
         }
@@ -157,7 +158,7 @@ impl Applier {
     }
 
     pub(crate) fn freeze(&self) -> FrozenState {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         let mut last_membership = state.membership.clone();
         if self.faults.injected().snapshot_forgets_members {
             last_membership = StoredMembership::default();
@@ -182,7 +183,7 @@ impl Applier {
         meta: &SnapshotMeta,
         ledger: Ledger,
     ) -> io::Result<()> {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.admit(generation)?;
         state.ledger = ledger;
         state.applied = meta.last_log_id;

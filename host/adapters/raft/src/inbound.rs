@@ -4,8 +4,8 @@
 //! Votes, transfers and heartbeats each run in their own task and never queue behind appends.
 //! Snapshot chunks are reassembled by [`crate::snapshot::receive`] and then installed.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -16,6 +16,7 @@ use openraft::raft::{
     AppendEntriesRequest, TransferLeaderError, TransferLeaderRequest, VoteRequest,
 };
 use openraft_rt::{AsyncRuntime, Instant, Mpsc, MpscReceiver, MpscSender, Select2};
+use parking_lot::Mutex;
 use quorate_ledger::Command;
 use quorate_types::{Disk, Lane, NodeId};
 
@@ -31,7 +32,7 @@ use crate::rpc::outbox::Outbox;
 use crate::rpc::pipeline::appended;
 use crate::settings::Timing;
 use crate::snapshot::receive::{SnapshotReceiver, Step};
-use crate::types::{Entry, LogId, MpscRx, MpscTx, Snapshot, SnapshotMeta, Tc, locked};
+use crate::types::{Entry, LogId, MpscRx, MpscTx, Snapshot, SnapshotMeta, Tc};
 
 /// Maximum queued appends. The one leader has at most 32 in flight, so the queue fills only during
 /// a leader change. A full queue applies backpressure to the peer's lane.
@@ -181,7 +182,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
     fn take_chunk(&self, from: NodeId, lane: Lane, id: u64, chunk: Chunk) {
         let Some(raft) = self.slot.current() else { return };
         let transfer = chunk.transfer;
-        let (head, body) = match locked(&self.receiver).take(from, id, chunk) {
+        let (head, body) = match self.receiver.lock().take(from, id, chunk) {
             Step::Install(head, body) => (head, body),
             Step::Wait => return,
             Step::Reply(received) => {
@@ -197,7 +198,7 @@ impl<RT: AsyncRuntime, D: Disk> Inbound<RT, D> {
                 tracing::warn!(%from, %error, "a snapshot was not installed");
             }
             let vote = installed.ok().map(|response| response.vote);
-            let answer = locked(&receiver).finished(transfer, vote);
+            let answer = receiver.lock().finished(transfer, vote);
             if let Some((sender, id, received)) = answer {
                 outbox.reply(sender, lane, id, &Message::Received(received));
             }

@@ -11,18 +11,19 @@ pub(crate) mod size;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
 use openraft::{LogState, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant as _, Oneshot, OneshotSender};
+use parking_lot::Mutex;
 use quorate_storage::{Log, LogError, Record, SnapshotMeta, SubmitError};
 use quorate_types::limits::{COMMAND_BYTES_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Disk, Faults, GroupId, Index, NodeId};
 
 use crate::log::size::{EntrySizes, Unsynced};
-use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, locked, log_id, term_of};
+use crate::types::{Entry, LogId, Tc, Vote, index_of, index_or_none, log_id, term_of};
 
 /// Maximum bytes of commands in one append to a follower. A larger command is sent alone.
 const APPEND_BYTES_MAX: usize = 1 << 20;
@@ -67,16 +68,16 @@ impl<RT: AsyncRuntime, D: Disk> LogStore<RT, D> {
     }
 
     pub(crate) fn bytes_after(&self, index: Index) -> u64 {
-        locked(&self.entry_sizes).bytes_after(index)
+        self.entry_sizes.lock().bytes_after(index)
     }
 
     /// The last entry before the longest suffix that fits `bytes_kept`.
     pub(crate) fn last_beyond(&self, bytes_kept: u64) -> Option<Index> {
-        locked(&self.entry_sizes).last_beyond(bytes_kept)
+        self.entry_sizes.lock().last_beyond(bytes_kept)
     }
 
     pub(crate) fn unsynced_for(&self) -> Option<Duration> {
-        let oldest = locked(&self.unsynced).oldest()?;
+        let oldest = self.unsynced.lock().oldest()?;
         Some(RT::Instant::now().saturating_duration_since(oldest))
     }
 
@@ -253,14 +254,14 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
         let records: Vec<Record> = records.collect();
         let sizes: Vec<_> =
             records.iter().map(|record| (record.index, record.payload.len())).collect();
-        let number = locked(&self.unsynced).start(RT::Instant::now());
+        let number = self.unsynced.lock().start(RT::Instant::now());
         let callback = Arc::new(Mutex::new(Some(callback)));
         loop {
             self.log.wait_for_capacity(&records).await;
             let (callback, unsynced) = (Arc::clone(&callback), Arc::clone(&self.unsynced));
             let submitted = self.log.append(self.group, records.clone(), move |result| {
-                locked(&unsynced).end(number);
-                if let Some(callback) = locked(&callback).take() {
+                unsynced.lock().end(number);
+                if let Some(callback) = callback.lock().take() {
                     callback.io_completed(result.map_err(io::Error::other));
                 }
             });
@@ -268,7 +269,7 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
                 // Another group used the capacity first.
                 Err(SubmitError::Busy { .. } | SubmitError::Full { .. }) => {}
                 Ok(()) => {
-                    let mut entry_sizes = locked(&self.entry_sizes);
+                    let mut entry_sizes = self.entry_sizes.lock();
                     sizes.into_iter().for_each(|(index, bytes)| entry_sizes.append(index, bytes));
                     return Ok(());
                 }
@@ -279,14 +280,14 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
 
     async fn truncate_after(&mut self, last: Option<LogId>) -> Result<(), io::Error> {
         let index = index_or_none(last.as_ref());
-        locked(&self.entry_sizes).truncate_after(index);
+        self.entry_sizes.lock().truncate_after(index);
         durable::<RT>(|done| self.log.truncate_after(self.group, index, done)).await
     }
 
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         // No need to wait: entries that reappear after a crash are purged again.
         let (index, term) = (index_of(upto.index), term_of(&upto));
-        locked(&self.entry_sizes).purge_upto(index);
+        self.entry_sizes.lock().purge_upto(index);
         self.log.purge_upto(self.group, index, term, |_later| {}).map_err(io::Error::other)
     }
 }

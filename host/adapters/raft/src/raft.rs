@@ -6,13 +6,14 @@ pub(crate) mod reads;
 pub(crate) mod transfer;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ServerState;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Watch, WatchReceiver};
+use parking_lot::Mutex;
 use quorate_ledger::Ledger;
 use quorate_storage::{Log, Snapshots};
 use quorate_types::limits::FRAME_BYTES_MAX;
@@ -35,7 +36,7 @@ use crate::rpc::client::CHUNK_BYTES;
 use crate::rpc::outbox::Outbox;
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S, openraft_config};
 use crate::state_machine::SnapshotStore;
-use crate::types::{OneshotTx, index_of, index_or_none, locked, term_of};
+use crate::types::{OneshotTx, index_of, index_or_none, term_of};
 
 const _: () = assert!(CHUNK_BYTES < FRAME_BYTES_MAX);
 
@@ -345,7 +346,7 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         {
             tracing::info!(group = %self.inner.group, %next, %error, "stopping without a leadership transfer");
         }
-        let stop = locked(&self.inner.stop).take();
+        let stop = self.inner.stop.lock().take();
         if stop.is_some_and(|stop| stop.send(()).is_err()) {
             tracing::debug!(group = %self.inner.group, "the group had already stopped");
         }

@@ -5,7 +5,6 @@
 use std::cmp::Ordering;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use openraft::impls::{BoxedErrorSource, InlineBatch, OneshotResponder};
@@ -138,10 +137,4 @@ pub(crate) fn term_of(id: &LogId) -> Term {
 /// The leader named by a committed vote.
 pub(crate) fn leader_of(vote: &Vote) -> Option<NodeId> {
     vote.committed.then_some(NodeId(vote.leader_id.voted_for))
-}
-
-/// Locks a mutex that is never held across an await. Ignores poisoning, because no critical section
-/// here leaves its data inconsistent.
-pub(crate) fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use parking_lot::Mutex;
 use quorate_types::limits::BLOB_BYTES_MAX;
 use quorate_types::{Digest, Disk, DiskFile};
 use sha2::{Digest as _, Sha256};
@@ -238,11 +239,11 @@ impl<D: Disk> Blobs<D> {
 
     async fn make_folder(&self, dir: &str) -> Result<(), DiskError> {
         let folders = &self.shared.folders;
-        if folders.lock().unwrap_or_else(PoisonError::into_inner).contains(dir) {
+        if folders.lock().contains(dir) {
             return Ok(());
         }
         make_dir(&self.disk, DIR, dir).await?;
-        folders.lock().unwrap_or_else(PoisonError::into_inner).insert(dir.to_owned());
+        folders.lock().insert(dir.to_owned());
         Ok(())
     }
 }

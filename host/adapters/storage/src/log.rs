@@ -33,10 +33,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 use std::ops::Range;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Watch, WatchReceiver, WatchSender};
+use parking_lot::Mutex;
 use quorate_types::{Disk, Faults, GroupId, Index, Term};
 
 use crate::data_dir::DirectoryId;
@@ -315,7 +316,7 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
     }
 
     fn wake(&self) {
-        let wake = self.0.wake.lock().unwrap_or_else(PoisonError::into_inner);
+        let wake = self.0.wake.lock();
         // The writer needs only a notification, so the value stays unchanged.
         wake.send_if_modified(|_unchanged| true);
     }

@@ -7,9 +7,10 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Bound;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::{Disk, DiskFile, OpenMode};
 
 /// Size of an atomic write in bytes.
@@ -91,11 +92,11 @@ impl MemoryDisk {
     /// Simulates a power loss in which `keep`, called in write order, decides whether each 512-byte
     /// sector of an unsynced write survives. Unsynced directory entries are lost.
     pub fn crash_keeping(&self, mut keep: impl FnMut() -> bool) -> Self {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.epoch += 1;
         state.names = state.durable.clone();
         for content in state.names.values() {
-            let mut content = lock(content);
+            let mut content = content.lock();
             let pending = std::mem::take(&mut content.pending);
             for change in pending.iter().rev() {
                 undo(&mut content.now, change);
@@ -115,7 +116,7 @@ impl MemoryDisk {
 
     /// Simulates a process kill: handles are invalidated, and unsynced writes stay pending.
     pub fn kill(&self) -> Self {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.epoch += 1;
         state.syncs_left = None;
         state.space_left = None;
@@ -124,38 +125,38 @@ impl MemoryDisk {
 
     /// Syncs so far, `sync_dir` not counted.
     pub fn syncs(&self) -> u64 {
-        lock(&self.state).syncs
+        self.state.lock().syncs
     }
 
     /// Lets `count` more syncs succeed, then fails all until a crash or kill. As on Linux, the data
     /// of a failed sync stays readable but is lost on power loss.
     pub fn fail_syncs_after(&self, count: u64) {
-        lock(&self.state).syncs_left = Some(count);
+        self.state.lock().syncs_left = Some(count);
     }
 
     /// Lets files grow by `bytes` more before the disk is full. Overwrites need no space.
     pub fn fill_after(&self, bytes: usize) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         (state.space_left, state.space) = (Some(bytes), bytes);
     }
 
     /// Removes the space limit.
     pub fn free_up(&self) {
-        lock(&self.state).space_left = None;
+        self.state.lock().space_left = None;
     }
 
     /// The file's content as a reader sees it now.
     pub fn bytes(&self, path: &str) -> Option<Vec<u8>> {
-        let content = lock(&self.state).names.get(path).map(Arc::clone)?;
-        let now = lock(&content).now.clone();
+        let content = self.state.lock().names.get(path).map(Arc::clone)?;
+        let now = content.lock().now.clone();
         Some(now)
     }
 
     /// Edits a file directly and durably, to simulate corruption. Returns whether it exists.
     pub fn tamper(&self, path: &str, change: impl FnOnce(&mut Vec<u8>)) -> bool {
-        let content = lock(&self.state).names.get(path).map(Arc::clone);
+        let content = self.state.lock().names.get(path).map(Arc::clone);
         content.is_some_and(|content| {
-            let mut content = lock(&content);
+            let mut content = content.lock();
             content.pending.clear();
             change(&mut content.now);
             true
@@ -164,17 +165,17 @@ impl MemoryDisk {
 
     /// Every file, sorted.
     pub fn paths(&self) -> Vec<String> {
-        lock(&self.state).names.keys().cloned().collect()
+        self.state.lock().names.keys().cloned().collect()
     }
 
     /// Returns an independent copy of the disk in which all files are durable.
     pub fn fork(&self) -> Self {
-        let from = lock(&self.state);
+        let from = self.state.lock();
         let names: Names = from
             .names
             .iter()
             .map(|(path, content)| {
-                let now = lock(content).now.clone();
+                let now = content.lock().now.clone();
                 (path.clone(), Arc::new(Mutex::new(Content { now, pending: Vec::new() })))
             })
             .collect();
@@ -266,7 +267,7 @@ impl MemoryFile {
 impl DiskFile for MemoryFile {
     async fn read_at(&self, offset: u64, len: usize) -> io::Result<Bytes> {
         let _state = self.live()?;
-        let content = lock(&self.content);
+        let content = self.content.lock();
         let start = position(offset)?.min(content.now.len());
         let end = start.saturating_add(len).min(content.now.len());
         Ok(Bytes::copy_from_slice(&content.now[start..end]))
@@ -274,7 +275,7 @@ impl DiskFile for MemoryFile {
 
     async fn write_at(&self, offset: u64, data: Bytes) -> io::Result<()> {
         let mut state = self.live()?;
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let offset = position(offset)?;
         take_space(&mut state, (offset + data.len()).saturating_sub(content.now.len()))?;
         change(&mut content, offset, data);
@@ -283,7 +284,7 @@ impl DiskFile for MemoryFile {
 
     async fn sync(&self) -> io::Result<()> {
         let mut state = self.live()?;
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         if let Some(left) = state.syncs_left.as_mut() {
             *left = left.checked_sub(1).ok_or_else(|| {
                 content.pending.iter_mut().for_each(|change| change.sync_failed = true);
@@ -302,12 +303,12 @@ impl DiskFile for MemoryFile {
 
     async fn len(&self) -> io::Result<u64> {
         let _state = self.live()?;
-        u64::try_from(lock(&self.content).now.len()).map_err(io::Error::other)
+        u64::try_from(self.content.lock().now.len()).map_err(io::Error::other)
     }
 
     async fn set_len(&self, len: u64) -> io::Result<()> {
         let mut state = self.live()?;
-        let mut content = lock(&self.content);
+        let mut content = self.content.lock();
         let (len, old_len) = (position(len)?, content.now.len());
         take_space(&mut state, len.saturating_sub(old_len))?;
         if len > old_len {
@@ -322,12 +323,8 @@ impl DiskFile for MemoryFile {
     }
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 fn live(state: &Mutex<State>, epoch: u64) -> io::Result<MutexGuard<'_, State>> {
-    let state = lock(state);
+    let state = state.lock();
     if state.epoch == epoch {
         Ok(state)
     } else {

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use libp2p::PeerId;
 use libp2p::identity::{Keypair, PublicKey};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::NodeId;
 
 use crate::options::{PeerAddress, StartError, TransportOptions};
@@ -121,8 +121,7 @@ impl Members {
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
-        // No critical section leaves the table inconsistent, so poisoning is harmless.
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.table.lock()
     }
 
     /// Whether this node, rather than `node`, chooses among duplicate connections.

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_types::{Inbox, Lane, Network, NodeId, SendError};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -127,7 +128,7 @@ impl Transport {
         self.0.stop.try_send(()).ok();
         // An error means that the thread has exited without signalling.
         self.0.stopped.clone().wait_for(|stopped| *stopped).await.ok();
-        let thread = self.0.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.0.thread.lock().take();
         if let Some(thread) = thread
             && thread.join().is_err()
         {

@@ -13,9 +13,10 @@ pub(crate) mod tiered_code;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_types::Digest;
 use quorate_types::limits::PREPARE_TIMEOUT;
 use wasmtime::Engine;
@@ -173,11 +174,11 @@ impl Compiler {
     }
 
     pub(crate) fn counts(&self) -> CompileCounts {
-        *locked(&self.counts)
+        *self.counts.lock()
     }
 
     fn count(&self, which: impl FnOnce(&mut CompileCounts) -> &mut u64) {
-        *which(&mut locked(&self.counts)) += 1;
+        *which(&mut self.counts.lock()) += 1;
     }
 
     fn compile_uncached(
@@ -206,7 +207,7 @@ impl Compiler {
         quick: bool,
         answer: SyncSender<CompileResult>,
     ) -> Result<(), AdmitError> {
-        let mut waiters = locked(&self.state.waiters);
+        let mut waiters = self.state.waiters.lock();
         if let Some(waiting) = waiters.get_mut(&digest) {
             waiting.push(answer);
             return Ok(());
@@ -228,7 +229,7 @@ impl Compiler {
     }
 
     fn jobs(&self) -> Result<SyncSender<Job>, AdmitError> {
-        let mut jobs = locked(&self.jobs);
+        let mut jobs = self.jobs.lock();
         if let Some(jobs) = jobs.as_ref() {
             return Ok(jobs.clone());
         }
@@ -261,7 +262,7 @@ impl CompileState {
             }
             // Update the flag after caching, so that readers who see it find the new code.
             self.set_optimization_pending(digest, quick && result.is_ok());
-            let waiting = locked(&self.waiters).remove(&digest).unwrap_or_default();
+            let waiting = self.waiters.lock().remove(&digest).unwrap_or_default();
             for answer in waiting {
                 // A caller that timed out finds the result in the cache on its next request.
                 answer.try_send(result.clone()).ok();
@@ -296,20 +297,20 @@ impl CompileState {
     }
 
     pub(crate) fn is_unoptimized(&self, digest: Digest) -> bool {
-        locked(&self.quick).contains(&digest)
+        self.quick.lock().contains(&digest)
     }
 
     pub(crate) fn optimized(&self, digest: Digest) -> Result<Component, NotOptimized> {
         if self.is_unoptimized(digest) {
             return Err(NotOptimized::Pending);
         }
-        let cached = locked(&self.cached);
+        let cached = self.cached.lock();
         let found = cached.iter().find(|cached| cached.digest == digest);
         found.map(|cached| cached.component.clone()).ok_or(NotOptimized::Evicted)
     }
 
     pub(crate) fn set_optimization_pending(&self, digest: Digest, will_follow: bool) {
-        let mut quick = locked(&self.quick);
+        let mut quick = self.quick.lock();
         if will_follow {
             quick.insert(digest)
         } else {
@@ -318,7 +319,7 @@ impl CompileState {
     }
 
     fn lookup(&self, digest: Digest) -> Option<Component> {
-        let mut cached = locked(&self.cached);
+        let mut cached = self.cached.lock();
         let index = cached.iter().position(|cached| cached.digest == digest)?;
         let entry = cached.remove(index)?;
         let component = entry.component.clone();
@@ -327,7 +328,7 @@ impl CompileState {
     }
 
     pub(crate) fn insert(&self, digest: Digest, component: &Component) {
-        let mut cached = locked(&self.cached);
+        let mut cached = self.cached.lock();
         cached.retain(|one| one.digest != digest);
         cached.push_back(CachedComponent { digest, component: component.clone() });
         let sizes: Vec<usize> = cached.iter().map(|one| code_bytes(&one.component)).collect();
@@ -351,10 +352,6 @@ fn surplus(sizes: &[usize]) -> usize {
         left += 1;
     }
     sizes.len() - left
-}
-
-fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! Advances an engine's epoch from a background thread. The thread starts with the first
 //! [`TickGuard`], sleeps while there is none, and stops when the ticker is dropped.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use wasmtime::{Engine, EngineWeak};
 
 pub(crate) struct Ticker {
@@ -44,7 +45,7 @@ impl Ticker {
     /// Ticks until the guard is dropped. If the thread cannot be spawned, logs an error; the epoch
     /// then stands still and only fuel limits guests.
     pub(crate) fn hold(&self) -> TickGuard {
-        let mut thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut thread = self.thread.lock();
         if thread.is_none() {
             let shared = Arc::clone(&self.shared);
             match std::thread::Builder::new()
@@ -65,7 +66,7 @@ impl Drop for Ticker {
     fn drop(&mut self) {
         self.shared.lock().ended = true;
         self.shared.changed.notify_all();
-        let thread = self.thread.get_mut().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.get_mut().take();
         if let Some(Err(_panic)) = thread.map(JoinHandle::join) {
             tracing::error!("the wasm epoch thread panicked");
         }
@@ -87,20 +88,18 @@ impl Drop for TickGuard {
 
 impl TickerState {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn run(&self) {
         let mut state = self.lock();
         while !state.ended {
             if state.holds == 0 {
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.changed.wait(&mut state);
                 continue;
             }
             // A new guard or shutdown ends the wait early. An extra tick is harmless.
-            let woken = self.changed.wait_timeout(state, self.period);
-            let (guard, _timeout) = woken.unwrap_or_else(PoisonError::into_inner);
-            state = guard;
+            self.changed.wait_for(&mut state, self.period);
             self.ticks.fetch_add(1, Ordering::Relaxed);
             match self.engine.upgrade() {
                 Some(engine) => engine.increment_epoch(),

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use axum::body::Body;
 use axum::extract::{Request as HttpRequest, State};
@@ -17,6 +17,7 @@ use axum::response::{IntoResponse, Response};
 use bytes::BytesMut;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
@@ -384,7 +385,7 @@ impl Session {
     }
 
     fn bound(&self) -> MutexGuard<'_, BTreeSet<(LeaseId, String)>> {
-        self.bound.lock().unwrap_or_else(PoisonError::into_inner)
+        self.bound.lock()
     }
 
     async fn revoke_bound(&self) {

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// Bucket bounds in microseconds, with labels in seconds. They span a local read to a long poll.
 const BUCKETS: [(u64, &str); 8] = [
@@ -38,7 +39,7 @@ impl RequestMetrics {
             .into_iter()
             .find(|known| *known == method)
             .unwrap_or("OTHER");
-        let mut rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut rows = self.0.lock();
         let row = rows.entry((method, route.to_owned(), status)).or_default();
         row.count += 1;
         row.sum_us += us;
@@ -53,7 +54,7 @@ impl RequestMetrics {
             "# HELP quorate_api_request_seconds Time until response headers are ready.\n\
                         # TYPE quorate_api_request_seconds histogram\n"
                 .to_owned();
-        let rows = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let rows = self.0.lock();
         for ((method, route, status), row) in rows.iter() {
             let labels = format!("method=\"{method}\",route=\"{route}\",status=\"{status}\"");
             // Writing to a string does not fail.

@@ -1,9 +1,9 @@
 //! A native stream's bounded output buffer. While it is full, replies wait unencoded.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::BytesMut;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Buffer limit in bytes. The last reply, at most one frame, may exceed it.
@@ -37,7 +37,7 @@ impl Outbox {
     }
 
     fn waiting(&self) -> MutexGuard<'_, BytesMut> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 
     /// Swaps the empty `written` for the buffered bytes. Returns false if none arrive in time.

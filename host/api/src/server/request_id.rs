@@ -2,8 +2,7 @@
 //! client, and switches to a new client id when a slow request holds the window open. Each
 //! `Idempotency-Key` is a separate client with a single request.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::Digest;
 use quorate_types::kv::{self, ClientId, RequestId};
 
@@ -29,7 +28,7 @@ impl RequestIds {
     }
 
     fn open(&self) -> MutexGuard<'_, kv::RequestIdAllocator> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

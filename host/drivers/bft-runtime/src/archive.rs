@@ -10,9 +10,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use parking_lot::Mutex;
 use quorate_storage::{open_if_exists, write_atomic};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Disk, DiskFile, OpenMode};
@@ -82,8 +83,8 @@ impl<D: Disk> Archive<D> {
         Ok(archive)
     }
 
-    fn lock(&self) -> std::sync::MutexGuard<'_, Newest<D::File>> {
-        self.newest.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> parking_lot::MutexGuard<'_, Newest<D::File>> {
+        self.newest.lock()
     }
 
     /// The last archived height, or 0 if there is none.

@@ -1,9 +1,10 @@
 //! The event loop's inputs, and the inbox that diverts council frames to it from the network.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_bft::{Decision, Reconfiguration};
 use quorate_runtime::queue::Queue;
 use quorate_signing::council::VoteKey;
@@ -85,7 +86,7 @@ struct Quotas(Arc<Mutex<BTreeMap<NodeId, Usage>>>);
 
 impl Quotas {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Usage>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Reserves space for a frame, unless the peer has used up its quota.

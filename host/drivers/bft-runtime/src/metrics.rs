@@ -1,6 +1,8 @@
 //! Metrics of this node's council replica, counted since the node started.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 
 /// The metrics of one member or follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,10 +28,10 @@ pub(crate) struct SharedMetrics(Arc<Mutex<CouncilMetrics>>);
 
 impl SharedMetrics {
     pub(crate) fn get(&self) -> CouncilMetrics {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 
     pub(crate) fn set(&self, counts: CouncilMetrics) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = counts;
+        *self.0.lock() = counts;
     }
 }

@@ -6,9 +6,9 @@
 //! council's signature checks, large digests and snapshots, and the HTTP server.
 
 use std::io;
-use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 
+use parking_lot::Mutex;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
@@ -49,7 +49,7 @@ impl RuntimeThread {
 
     pub(crate) async fn stop(mut self) {
         drop(self.end.take());
-        let thread = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let thread = self.thread.lock().take();
         let Some(thread) = thread else { return };
         if !matches!(tokio::task::spawn_blocking(|| thread.join()).await, Ok(Ok(()))) {
             tracing::error!("the node's thread panicked");

@@ -7,8 +7,8 @@
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_types::Digest;
 
 const DIGEST_BYTES: usize = 32;
@@ -46,7 +46,7 @@ impl StateFile {
 
     /// Replaces the content. Blocks.
     pub(crate) fn write(&self, content: &[u8]) -> io::Result<()> {
-        let _alone = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _alone = self.writing.lock();
         let temporary = self.path.with_extension("new");
         fs::write(&temporary, [&Digest::of(content).0, content].concat())?;
         fs::rename(&temporary, &self.path)

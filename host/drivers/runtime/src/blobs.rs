@@ -15,12 +15,13 @@ mod replication;
 mod server;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_storage::{BlobError, Blobs};
 use quorate_types::limits::{BLOB_BYTES_MAX, BLOB_CHUNK_BYTES, FRAME_BYTES_MAX};
 use quorate_types::{Digest, Disk, Lane, Network, NodeId, RequestError, cbor};
@@ -374,7 +375,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     }
 
     fn lock(&self) -> MutexGuard<'_, ExchangeState<RT>> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock()
     }
 }
 

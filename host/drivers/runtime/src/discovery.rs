@@ -22,11 +22,12 @@ mod observer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::{ClusterMember, Ledger, MemberList};
 use quorate_storage::{load_members, save_members};
 use quorate_types::limits::FRAME_BYTES_MAX;
@@ -253,7 +254,7 @@ impl<W: Network> Discovery<W> {
 
 impl<W: Network> DiscoveryShared<W> {
     fn state(&self) -> MutexGuard<'_, DiscoveryState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn connect<'m>(

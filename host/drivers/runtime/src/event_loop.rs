@@ -6,11 +6,12 @@ mod group_change;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Select2};
+use parking_lot::Mutex;
 use quorate_kernel::io::Input;
 use quorate_kernel::{
     Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkFailure, WorkId,
@@ -201,7 +202,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
     }
 
     fn with_waiters<T>(&self, apply: impl FnOnce(&mut Waiters<RT>) -> T) -> T {
-        apply(&mut self.waiters.lock().unwrap_or_else(PoisonError::into_inner))
+        apply(&mut self.waiters.lock())
     }
 
     fn raft(&self, group: GroupId) -> Raft<RT, D> {

@@ -6,11 +6,12 @@ mod kv_watch;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
+use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::io::Input;
 use quorate_kernel::{ApiRequestId, KernelMetric, KernelMetrics};
 use quorate_ledger::Views;
@@ -236,7 +237,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiters<RT>> {
-        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiters.lock()
     }
 }
 

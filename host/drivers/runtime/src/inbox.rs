@@ -6,9 +6,10 @@ pub(crate) mod notify;
 mod protocol_version;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use openraft_rt::AsyncRuntime;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::io::Input;
 use quorate_ledger::Ledger;
 use quorate_raft::Observer;
@@ -153,7 +154,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
     }
 
     fn early(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
-        self.0.early.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.early.lock()
     }
 
     /// Reports a peer's reachability to the blob exchange, or records it until that is attached.

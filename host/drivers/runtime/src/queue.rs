@@ -4,8 +4,10 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
+
+use parking_lot::{Mutex, MutexGuard};
 
 struct QueueState<T> {
     items: VecDeque<T>,
@@ -115,7 +117,7 @@ impl<T> Queue<T> {
 
     fn lock(&self) -> MutexGuard<'_, QueueState<T>> {
         // No code under this lock can panic and leave the queue inconsistent.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -28,7 +28,6 @@ mod runner;
 mod runtime;
 mod scenarios;
 mod stats;
-mod sync;
 mod trace;
 mod workload;
 mod world;

@@ -2,8 +2,10 @@
 //! network and clients report their observations here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::runtime::elapsed;
 use quorate_ledger::{Ledger, Views};
@@ -14,7 +16,6 @@ use crate::checkers::{Checkers, GroupChecker};
 use crate::disk::SimLog;
 use crate::invariant::{CheckError, Invariant, Verdict, Violation};
 use crate::stats::Stats;
-use crate::sync::locked;
 use crate::trace::Trace;
 
 /// Further violations are dropped, because they add no information.
@@ -64,31 +65,31 @@ impl World {
 
     /// Traces a disk or network event.
     pub(crate) fn note(&self, node: NodeId, kind: &str, sizes: (u64, u64)) {
-        locked(&self.0).journal.trace.note(elapsed(), node.0, kind, sizes);
+        self.0.lock().journal.trace.note(elapsed(), node.0, kind, sizes);
     }
 
     /// Traces a fault, and adds `count` to the number of faults.
     pub(crate) fn fault(&self, message: &str, count: u64) {
-        let journal = &mut locked(&self.0).journal;
+        let journal = &mut self.0.lock().journal;
         journal.faults += count;
         journal.trace.message(elapsed(), message);
     }
 
     /// Adds a message to the trace, without affecting its hash.
     pub(crate) fn annotate(&self, message: impl FnOnce() -> String) {
-        locked(&self.0).journal.trace.annotate(elapsed(), message);
+        self.0.lock().journal.trace.annotate(elapsed(), message);
     }
 
     /// Starts a stable period in which these nodes reach a quorum. An empty set ends the period.
     pub(crate) fn set_stable(&self, handles: BTreeSet<NodeId>) {
         let voters = self.voters();
         let stable = StablePeriod { since: elapsed(), handles, voters };
-        locked(&self.0).stable = Some(stable).filter(|stable| !stable.handles.is_empty());
+        self.0.lock().stable = Some(stable).filter(|stable| !stable.handles.is_empty());
     }
 
     /// The current stable period, unless the voters have changed since it started.
     pub(crate) fn stable_period(&self) -> Option<StablePeriod> {
-        let stable = locked(&self.0).stable.clone()?;
+        let stable = self.0.lock().stable.clone()?;
         (stable.voters == self.voters()).then_some(stable)
     }
 
@@ -97,26 +98,26 @@ impl World {
     }
 
     pub(crate) fn record(&self, verdict: Verdict) {
-        locked(&self.0).journal.record(verdict);
+        self.0.lock().journal.record(verdict);
     }
 
     pub(crate) fn check(&self, check: impl FnOnce(&mut Checkers) -> Verdict) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let verdict = check(&mut state.checkers);
         state.journal.record(verdict);
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut Checkers)) {
-        change(&mut locked(&self.0).checkers);
+        change(&mut self.0.lock().checkers);
     }
 
     pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Checkers) -> T) -> T {
-        read(&locked(&self.0).checkers)
+        read(&self.0.lock().checkers)
     }
 
     /// The voter sets that may be in effect, in all groups.
     pub(crate) fn voters(&self) -> Vec<BTreeSet<NodeId>> {
-        let state = locked(&self.0);
+        let state = self.0.lock();
         let sets = state.groups.values().flat_map(|checker| checker.voters.configs().flatten());
         sets.cloned().collect()
     }
@@ -127,12 +128,12 @@ impl World {
     }
 
     pub(crate) fn count(&self, add: impl FnOnce(&mut Stats)) {
-        add(&mut locked(&self.0).journal.stats);
+        add(&mut self.0.lock().journal.stats);
     }
 
     /// Checks the entries added to a node's log since the last call.
     pub(crate) fn check_log(&self, node: NodeId) {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         for checker in state.groups.values_mut() {
             let verdict = checker.check_log(node);
             state.journal.record_in(checker.group(), verdict);
@@ -140,12 +141,12 @@ impl World {
     }
 
     pub(crate) fn last_entry(&self, node: NodeId, group: GroupId) -> Option<Index> {
-        locked(&self.0).groups.get(&group)?.last_entry(node)
+        self.0.lock().groups.get(&group)?.last_entry(node)
     }
 
     /// Checks the log that a starting node recovered.
     pub(crate) fn opened(&self, node: NodeId, layout: ShardLayout, log: &SimLog) {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         for group in layout.groups() {
             let create = || GroupChecker::new(group, state.initial_voters.clone());
             let verdict =
@@ -161,7 +162,7 @@ impl World {
 
     pub(crate) fn stopped(&self, node: NodeId) {
         let logs: Vec<_> = {
-            let mut state = locked(&self.0);
+            let mut state = self.0.lock();
             state.groups.values_mut().map(|checker| checker.stopped(node)).collect()
         };
         drop(logs); // Outside the lock: dropping the last handle stops the log writer.
@@ -211,7 +212,7 @@ impl World {
         group: GroupId,
         check: impl FnOnce(&mut GroupChecker, &mut Journal) -> [Verdict; N],
     ) {
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         let Some(checker) = state.groups.get_mut(&group) else { return };
         for verdict in check(checker, &mut state.journal) {
             state.journal.record_in(group, verdict);
@@ -226,7 +227,7 @@ impl World {
         events: &[EventKind],
         view: &Ledger,
     ) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let WorldState { journal, checkers, groups, .. } = &mut *state;
         let unseen = groups.get_mut(&group).and_then(|checker| checker.unseen(node, index));
         let Some(mut commands) = unseen else { return };
@@ -251,13 +252,13 @@ impl World {
     }
 
     pub(crate) fn is_settled(&self) -> bool {
-        locked(&self.0).checkers.tasks.is_settled()
+        self.0.lock().checkers.tasks.is_settled()
     }
 
     /// Runs the final checks on a node's state.
     pub(crate) fn check_final(&self, node: NodeId, views: &Views) {
         let counted = views.counts(NAMESPACE_DEFAULT).values().sum();
-        let state = &mut *locked(&self.0);
+        let state = &mut *self.0.lock();
         for (group, checker) in &state.groups {
             let verdict =
                 views.group(*group).map_or(Ok(()), |view| checker.check_final(node, view));
@@ -268,12 +269,12 @@ impl World {
     }
 
     pub(crate) fn has_violations(&self) -> bool {
-        !locked(&self.0).journal.violations.is_empty()
+        !self.0.lock().journal.violations.is_empty()
     }
 
     /// Ends the run: drops the logs and returns the results.
     pub(crate) fn close(&self) -> RunResults {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let logs: Vec<_> = state.groups.values_mut().map(GroupChecker::take_logs).collect();
         let journal = &mut state.journal;
         let closed = RunResults {

@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
@@ -76,7 +76,7 @@ sweeps! {
 /// Held by each test, so that they run one after another.
 fn serialize() -> MutexGuard<'static, ()> {
     static CORES: Mutex<()> = Mutex::new(());
-    CORES.lock().unwrap_or_else(PoisonError::into_inner)
+    CORES.lock()
 }
 
 /// Prints to stderr, bypassing the test runner's capture of passing tests.
@@ -177,9 +177,9 @@ fn injected_bugs_are_detected_at_recorded_seeds() {
     let missed = Mutex::new(Vec::new());
     with_each(&BUGS, |bug| match check_detected(bug) {
         Ok(seen) => log(&seen),
-        Err(message) => missed.lock().unwrap_or_else(PoisonError::into_inner).push(message),
+        Err(message) => missed.lock().push(message),
     });
-    let missed = missed.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let missed = missed.into_inner();
     assert!(missed.is_empty(), "{}", missed.join("\n"));
 }
 
@@ -206,12 +206,12 @@ fn no_partition_leaves_a_connected_quorum_without_a_leader(tier: Tier) {
     with_each(&scenarios, |scenario| {
         let PartitionReport { leaderless, unserved, violations } = run_partition(*scenario);
         assert_eq!(violations, [], "{scenario:?}");
-        let mut worst = worst.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut worst = worst.lock();
         let so_far =
             worst.entry(format!("{:?}", scenario.partition)).or_insert([Duration::ZERO; 2]);
         *so_far = [leaderless.max(so_far[0]), unserved.max(so_far[1])];
     });
-    let worst = worst.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let worst = worst.into_inner();
     log(&format!("longest time without a leader and without a write: {worst:?}"));
     assert!(worst.values().flatten().all(|longest| *longest <= LEADERLESS_MAX));
 }
@@ -234,9 +234,9 @@ fn gaps(
     with_each(&Vec::from_iter(scenarios), |scenario| {
         let (gap, violations) = run_failover(*scenario);
         assert_eq!(violations, [], "{scenario:?}");
-        gaps.lock().unwrap_or_else(PoisonError::into_inner).push((gap, *scenario));
+        gaps.lock().push((gap, *scenario));
     });
-    let mut gaps = gaps.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let mut gaps = gaps.into_inner();
     gaps.sort_by_key(|(gap, _scenario)| *gap);
     let ((median, _), (longest, worst)) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     log(&format!("puts stall for {median:.1?} (median), {longest:.1?} in {worst:?}"));

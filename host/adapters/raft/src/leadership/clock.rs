@@ -5,14 +5,14 @@
 //! cannot campaign before the minimum election timeout, so its ticker pauses until then. Any other
 //! node uses openraft's ticker.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::{AsyncRuntime, Instant};
+use parking_lot::Mutex;
 use quorate_types::Disk;
 
 use crate::instance::{Instance, InstanceSlot, leads};
-use crate::types::locked;
 
 pub(crate) struct TickPause<RT: AsyncRuntime, D: Disk> {
     /// The instance may be replaced during a pause.
@@ -30,7 +30,7 @@ impl<RT: AsyncRuntime, D: Disk> TickPause<RT, D> {
 
     /// Records contact with the leader at `at`, and pauses the ticker for `duration` from then.
     pub(crate) fn start(self: &Arc<Self>, at: RT::Instant) {
-        let mut last_contact = locked(&self.last_contact);
+        let mut last_contact = self.last_contact.lock();
         let paused = last_contact.is_some();
         *last_contact = last_contact.max(Some(at));
         self.tick(false);
@@ -47,7 +47,7 @@ impl<RT: AsyncRuntime, D: Disk> TickPause<RT, D> {
 
     /// The end of the pause. Once that has passed, resumes the ticker and returns `None`.
     fn until(&self) -> Option<RT::Instant> {
-        let mut last_contact = locked(&self.last_contact);
+        let mut last_contact = self.last_contact.lock();
         let until = last_contact.map(|at| at + self.duration);
         let until = until.filter(|until| *until > <RT::Instant as Instant>::now());
         if until.is_none() {

@@ -6,17 +6,18 @@
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
+use parking_lot::Mutex;
 use quorate_types::{DisconnectReason, GroupId, Lane, Network, NodeId, SendError};
 
 use crate::rpc::message::{Message, encode};
-use crate::types::{OneshotRx, OneshotTx, locked};
+use crate::types::{OneshotRx, OneshotTx};
 
 /// The type-erased network, so that only `Raft::start` is generic over it.
 type SendFrame = Box<dyn Fn(NodeId, Lane, Bytes) -> Result<(), SendError> + Send + Sync>;
@@ -195,7 +196,7 @@ impl<RT: AsyncRuntime> Outbox<RT> {
     }
 
     fn with<T>(&self, peer: NodeId, update: impl FnOnce(&mut PeerState<RT>) -> T) -> T {
-        update(locked(&self.peers).entry(peer).or_default())
+        update(self.peers.lock().entry(peer).or_default())
     }
 }
 

@@ -282,12 +282,12 @@ pub(crate) fn appended<RT: AsyncRuntime>(response: AppendEntriesResponse<Tc<RT>>
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Mutex;
 
     use bytes::Bytes;
     use futures::StreamExt;
     use openraft::EntryPayload;
     use openraft_rt_tokio::TokioRuntime;
+    use parking_lot::Mutex;
     use quorate_types::{GroupId, Network};
 
     use super::*;
@@ -299,7 +299,7 @@ mod tests {
 
     impl Network for Sink {
         fn send(&self, _to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
-            crate::types::locked(&self.0).push(frame);
+            self.0.lock().push(frame);
             Ok(())
         }
     }
@@ -358,7 +358,7 @@ mod tests {
         let first = {
             let mut answered = std::pin::pin!(pipeline.next());
             assert!(futures::poll!(answered.as_mut()).is_pending());
-            let request_id = Frame::decode(&crate::types::locked(&frames)[0]).expect("whole").id;
+            let request_id = Frame::decode(&frames.lock()[0]).expect("whole").id;
             let taken = Appended::Upto(Some(id(0)));
             outbox.complete(peer, request_id, Message::Appended(taken));
             answered.await

@@ -5,12 +5,11 @@
 //! the time a snapshot is read for sending, no new one is started and none already started is
 //! reported to openraft, unless the log grows too large.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-
-use crate::types::locked;
+use parking_lot::Mutex;
 
 /// One group's snapshot transfers. The atomics are independent, so relaxed ordering suffices.
 #[derive(Debug, Default)]
@@ -50,13 +49,13 @@ impl ActiveSends {
     /// Registers a transfer before its snapshot is read.
     pub(crate) fn start(self: &Arc<Self>) -> SendGuard {
         self.in_flight.fetch_add(1, Ordering::Relaxed);
-        SendGuard { all: Arc::clone(self), _snapshot: Arc::clone(&locked(&self.newest)) }
+        SendGuard { all: Arc::clone(self), _snapshot: Arc::clone(&self.newest.lock()) }
     }
 
     /// Records that a newer snapshot is on disk. The returned predicate is true while that snapshot
     /// must wait for an older transfer.
     pub(crate) fn supersede(&self) -> impl Fn() -> bool {
-        let older = std::mem::take(&mut *locked(&self.newest));
+        let older = std::mem::take(&mut *self.newest.lock());
         move || Arc::strong_count(&older) > 1 && self.blocks_new_snapshots()
     }
 

@@ -1,14 +1,14 @@
 //! An observer that records each node's events, and a checker for invariants across nodes.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime, Watch, WatchSender};
+use parking_lot::Mutex;
 use quorate_ledger::Ledger;
 use quorate_types::{Digest, EventKind, GroupId, Index, NodeId, Term};
 
 use crate::observer::Observer;
-use crate::types::locked;
 
 #[derive(Default)]
 pub(super) struct Checker {
@@ -63,7 +63,7 @@ pub(super) struct RecordingObserver<RT: AsyncRuntime> {
 
 impl<RT: AsyncRuntime> RecordingObserver<RT> {
     fn notify(&self) {
-        locked(&self.notifier).send_if_modified(|version| {
+        self.notifier.lock().send_if_modified(|version| {
             *version += 1;
             true
         });
@@ -72,8 +72,8 @@ impl<RT: AsyncRuntime> RecordingObserver<RT> {
 
 impl<RT: AsyncRuntime> Observer for RecordingObserver<RT> {
     fn applied(&self, _group: GroupId, index: Index, events: &[EventKind], view: &Arc<Ledger>) {
-        let mut observed = locked(&self.observed);
-        let mut checker = locked(&self.checker);
+        let mut observed = self.observed.lock();
+        let mut checker = self.checker.lock();
         if index <= observed.applied {
             checker.report(format!("{} observed {index} after {}", self.node, observed.applied));
         }
@@ -85,24 +85,24 @@ impl<RT: AsyncRuntime> Observer for RecordingObserver<RT> {
     }
 
     fn restored(&self, _group: GroupId, index: Index, view: &Arc<Ledger>) {
-        let mut observed = locked(&self.observed);
+        let mut observed = self.observed.lock();
         observed.applied = index;
         observed.restored.push(index);
-        locked(&self.checker).state(self.node, view);
+        self.checker.lock().state(self.node, view);
         drop(observed);
         self.notify();
     }
 
     fn leadership(&self, _group: GroupId, leader: Option<NodeId>, term: Term) {
-        locked(&self.observed).leadership.push((leader, term));
+        self.observed.lock().leadership.push((leader, term));
         if let Some(leader) = leader {
-            locked(&self.checker).leader(term, leader);
+            self.checker.lock().leader(term, leader);
         }
         self.notify();
     }
 
     fn failed(&self, _group: GroupId, reason: String) {
-        locked(&self.observed).failed.push(reason);
+        self.observed.lock().failed.push(reason);
         self.notify();
     }
 }

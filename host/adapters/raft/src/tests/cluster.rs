@@ -1,11 +1,12 @@
 //! The test fixture: an in-process cluster with operations to submit tasks and inject faults.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Select2, Watch, WatchReceiver};
+use parking_lot::Mutex;
 use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_storage::{DirectoryId, Log, LogOptions, Snapshots};
 use quorate_types::limits::INLINE_BYTES_MAX;
@@ -20,7 +21,6 @@ use super::slow_disk::SlowDisk;
 use crate::raft::propose::ProposeError;
 use crate::raft::{GroupStatus, Raft, RaftOptions};
 use crate::settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S};
-use crate::types::locked;
 
 pub(super) const GROUP: GroupId = GroupId(0);
 
@@ -108,7 +108,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
     }
 
     pub(super) fn observed(&self, id: NodeId) -> Observed {
-        locked(&self.nodes[&id].recorder.as_ref().unwrap().observed).clone()
+        self.nodes[&id].recorder.as_ref().unwrap().observed.lock().clone()
     }
 
     pub(super) fn status(&self, id: NodeId) -> GroupStatus {
@@ -322,7 +322,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
             assert_eq!(view.digest(), views[0].1.digest(), "{id} and {}", views[0].0);
             assert_eq!(view.digest(), view.recompute_digest(), "{id}");
         }
-        assert_eq!(locked(&self.checker).violations(), [] as [String; 0]);
+        assert_eq!(self.checker.lock().violations(), [] as [String; 0]);
     }
 
     pub(super) fn applied(&self, id: NodeId) -> Index {

@@ -2,17 +2,17 @@
 //! or from a dead incarnation are dropped.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Watch, WatchReceiver, WatchSender};
+use parking_lot::Mutex;
 use quorate_types::rng::Rng;
 use quorate_types::{Lane, Network, NodeId, SendError};
 
 use super::slow_disk::SlowDisk;
 use crate::raft::Raft;
-use crate::types::locked;
 
 type Notifier<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Sender<u64>;
 type Listener<RT> = <<RT as AsyncRuntime>::Watch as Watch>::Receiver<u64>;
@@ -75,26 +75,26 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     }
 
     pub(super) fn set_conditions(&self, conditions: Conditions) {
-        locked(&self.0).conditions = conditions;
+        self.0.lock().conditions = conditions;
     }
 
     /// An endpoint for a new incarnation of `node`. Frames of earlier incarnations are lost.
     pub(super) fn wire(&self, node: NodeId) -> MeshNetwork<RT> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let port = state.ports.entry(node).or_insert(Port { incarnation: 0, raft: None });
         port.incarnation += 1;
         MeshNetwork { mesh: self.clone(), node, incarnation: port.incarnation }
     }
 
     pub(super) fn attach(&self, node: NodeId, raft: Raft<RT, SlowDisk<RT>>) {
-        if let Some(port) = locked(&self.0).ports.get_mut(&node) {
+        if let Some(port) = self.0.lock().ports.get_mut(&node) {
             port.raft = Some(raft);
         }
     }
 
     pub(super) fn detach(&self, node: NodeId) {
         let raft = {
-            let mut state = locked(&self.0);
+            let mut state = self.0.lock();
             let port = state.ports.get_mut(&node);
             port.and_then(|port| {
                 port.incarnation += 1;
@@ -105,15 +105,15 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     }
 
     pub(super) fn cut(&self, from: NodeId, to: NodeId) {
-        locked(&self.0).cuts.insert((from, to));
+        self.0.lock().cuts.insert((from, to));
     }
 
     pub(super) fn heal(&self) {
-        locked(&self.0).cuts.clear();
+        self.0.lock().cuts.clear();
     }
 
     pub(super) fn carried(&self, to: NodeId, lane: Lane) -> (usize, usize) {
-        locked(&self.0).carried.get(&(to, lane)).copied().unwrap_or_default()
+        self.0.lock().carried.get(&(to, lane)).copied().unwrap_or_default()
     }
 
     fn post(
@@ -123,7 +123,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
         lane: Lane,
         frame: Bytes,
     ) -> Result<(), SendError> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let incarnation_of = |node| {
             state.ports.get(&node).filter(|port| port.raft.is_some()).map(|port| port.incarnation)
         };
@@ -161,7 +161,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
     async fn carry(self, key: (NodeId, NodeId, Lane), mut listener: Listener<RT>) {
         let (from, to, lane) = key;
         loop {
-            let next = locked(&self.0).links.get_mut(&key).and_then(|link| link.queue.pop_front());
+            let next = self.0.lock().links.get_mut(&key).and_then(|link| link.queue.pop_front());
             let Some(packet) = next else {
                 if listener.changed().await.is_err() {
                     return;
@@ -170,7 +170,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
             };
             RT::sleep_until(packet.at).await;
             let raft = {
-                let state = locked(&self.0);
+                let state = self.0.lock();
                 let incarnation =
                     |node| state.ports.get(&node).map_or(0, |port: &Port<RT>| port.incarnation);
                 let current = packet.incarnations == (incarnation(from), incarnation(to));
@@ -179,7 +179,7 @@ impl<RT: AsyncRuntime> Mesh<RT> {
             };
             if let Some(raft) = raft {
                 {
-                    let mut state = locked(&self.0);
+                    let mut state = self.0.lock();
                     let (frames, bytes) = state.carried.entry((to, lane)).or_default();
                     (*frames, *bytes) = (*frames + 1, *bytes + packet.frame.len());
                 }

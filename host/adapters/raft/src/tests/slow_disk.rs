@@ -3,16 +3,15 @@
 
 use std::io;
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
+use parking_lot::Mutex;
 use quorate_storage::{MemoryDisk, MemoryFile};
 use quorate_types::rng::Rng;
 use quorate_types::{Disk, DiskFile, OpenMode};
-
-use crate::types::locked;
 
 struct SyncLatency {
     rng: Rng,
@@ -48,11 +47,11 @@ impl<RT> SlowDisk<RT> {
     }
 
     pub(super) fn slow_down(&self, longest: Duration) {
-        locked(&self.latency).longest_us = u64::try_from(longest.as_micros()).unwrap();
+        self.latency.lock().longest_us = u64::try_from(longest.as_micros()).unwrap();
     }
 
     pub(super) fn set_stalled(&self, stalled: bool) {
-        locked(&self.latency).stalled = stalled;
+        self.latency.lock().stalled = stalled;
     }
 
     pub(super) fn memory(&self) -> &MemoryDisk {
@@ -61,17 +60,17 @@ impl<RT> SlowDisk<RT> {
 
     /// Simulates power loss, keeping each unsynced sector with probability one half.
     pub(super) fn crash(&self) -> Self {
-        let disk = self.disk.crash_keeping(|| locked(&self.latency).rng.bernoulli(500_000));
+        let disk = self.disk.crash_keeping(|| self.latency.lock().rng.bernoulli(500_000));
         Self { disk, ..self.clone() }
     }
 }
 
 async fn take_time<RT: AsyncRuntime>(latency: &Mutex<SyncLatency>) {
-    while locked(latency).stalled {
+    while latency.lock().stalled {
         RT::sleep(Duration::from_millis(5)).await;
     }
     let duration = {
-        let mut latency = locked(latency);
+        let mut latency = latency.lock();
         let longest = latency.longest_us;
         if longest == 0 {
             return;

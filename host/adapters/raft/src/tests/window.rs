@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,12 +12,13 @@ use openraft::errors::RPCError;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError};
 use openraft_rt::{AsyncRuntime, Instant};
 use openraft_rt_sim::{SimInstant, SimRuntime};
+use parking_lot::Mutex;
 use quorate_types::{DisconnectReason, GroupId, Lane, Network, NodeId, SendError};
 
 use crate::rpc::message::{Appended, Frame, Message, Received};
 use crate::rpc::outbox::Outbox;
 use crate::rpc::pipeline::Pipeline;
-use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Tc, Vote, locked};
+use crate::types::{CommittedLeaderId, Entry, Framed, LogId, Tc, Vote};
 
 const FOLLOWER: NodeId = NodeId(2);
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -33,10 +34,10 @@ struct RecordingNetwork {
 
 impl Network for RecordingNetwork {
     fn send(&self, _to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        if let Some(error) = locked(&self.send_errors).pop_front().flatten() {
+        if let Some(error) = self.send_errors.lock().pop_front().flatten() {
             return Err(error);
         }
-        locked(&self.frames).push(frame);
+        self.frames.lock().push(frame);
         Ok(())
     }
 }
@@ -50,7 +51,7 @@ struct Fixture {
 impl Fixture {
     fn refusing(send_errors: impl IntoIterator<Item = Option<SendError>>) -> Self {
         let port = RecordingNetwork::default();
-        locked(&port.send_errors).extend(send_errors);
+        port.send_errors.lock().extend(send_errors);
         let outbox = Outbox::new(GroupId(0), port.clone(), 1);
         Self { port, outbox }
     }
@@ -64,11 +65,11 @@ impl Fixture {
     }
 
     fn sent(&self) -> usize {
-        locked(&self.port.frames).len()
+        self.port.frames.lock().len()
     }
 
     fn answer(&self, nth: usize, message: Message) {
-        let id = Frame::decode(&locked(&self.port.frames)[nth]).unwrap().id;
+        let id = Frame::decode(&self.port.frames.lock()[nth]).unwrap().id;
         self.outbox.complete(FOLLOWER, id, message);
     }
 

@@ -3,9 +3,10 @@
 //! held briefly and never across an await.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::{GroupId, Index, Term};
 
 use super::counters::Counters;
@@ -222,9 +223,8 @@ impl Shared {
         Self { queue: Mutex::new(queue), counters: Counters::default(), space }
     }
 
-    /// Ignores poisoning, because each critical section leaves the queue consistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 
     /// Marks the writer as stopped, which rejects new operations. Returns the pending ones.

@@ -7,9 +7,10 @@
 //! file is free. `space` describes what happens when that fails.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender};
+use parking_lot::Mutex;
 use quorate_types::{Disk, DiskFile, OpenMode};
 
 use super::space::{RETRY_AFTER, Space};
@@ -71,7 +72,7 @@ impl<RT: AsyncRuntime> Allocation<RT> {
         let slot = Arc::clone(&result);
         let _detached = RT::spawn(async move {
             let filled = fill_spare(disk, size).await;
-            *slot.lock().unwrap_or_else(PoisonError::into_inner) = Some(filled);
+            *slot.lock() = Some(filled);
             // If the receiver is gone, the log has stopped and needs no spare.
             sender.send(()).ok();
         });
@@ -81,12 +82,12 @@ impl<RT: AsyncRuntime> Allocation<RT> {
     async fn join(self) -> Option<Result<(), DiskError>> {
         let Self { result, done } = self;
         drop(done.await);
-        let mut result = result.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut result = result.lock();
         result.take()
     }
 
     fn try_result(&self) -> Option<Result<(), DiskError>> {
-        self.result.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.result.lock().take()
     }
 }
 

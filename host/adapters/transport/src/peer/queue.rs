@@ -4,9 +4,9 @@
 //! frames never reach the peer's next incarnation.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Lane, SendError};
 use tokio::sync::Notify;
@@ -51,9 +51,8 @@ impl LaneQueue {
         Self { state: Mutex::new(state), ready: Notify::new(), bound }
     }
 
-    /// No critical section leaves the state inconsistent, so poisoning is harmless.
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     pub(crate) fn push(&self, frame: Bytes) -> Result<(), SendError> {

@@ -1,8 +1,9 @@
 //! Agent admission, per-store state, and the `log`, `clock` and `random` host interfaces.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::text::clipped;
@@ -319,7 +320,7 @@ impl RateLimiter {
 impl log::Host for AgentState {
     fn write(&mut self, level: log::Level, text: String) -> wasmtime::Result<()> {
         let (may, unreported) = {
-            let mut lines = self.log.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut lines = self.log.0.lock();
             lines.admit(self.env.now_ms(), self.limits.log_lines_max)
         };
         if unreported > 0 {

@@ -1,9 +1,10 @@
 //! Tiered compilation: a component may start with unoptimized code and get optimized code later.
 //! New instances use the latest code, and running ones can detect the change by its version.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_types::Digest;
 use wasmtime::component::Component;
 
@@ -35,7 +36,7 @@ impl<F: Clone> TieredCode<F> {
     }
 
     pub(crate) fn newest(&self, link: impl FnOnce(&Component) -> wasmtime::Result<F>) -> (F, u32) {
-        let mut linked = self.linked.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut linked = self.linked.lock();
         if self.optimization_pending.load(Ordering::Relaxed) {
             match self.state.optimized(self.digest).map(|optimized| link(&optimized)) {
                 Err(NotOptimized::Pending) => {

@@ -1,9 +1,10 @@
 //! Conformance checks for agents, and an in-memory environment to run them in.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::{clipped, error_chain};
@@ -52,7 +53,7 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
     let mut instance = agent.start(Arc::clone(&env) as Arc<dyn AgentEnv>, 7);
     let first = instance.handle(work.clone()).await;
     let again = instance.handle(Work { attempt: 2, ..work }).await;
-    let lines = env.lines.lock().unwrap_or_else(PoisonError::into_inner).join("; ");
+    let lines = env.lines.lock().join("; ");
     let logged = if lines.is_empty() { "nothing".to_owned() } else { clipped(lines, 200) };
     Ok(vec![
         world,
@@ -112,11 +113,11 @@ impl AgentEnv for InMemoryEnv {
     }
 
     fn log(&self, _level: Level, text: &str) {
-        self.lines.lock().unwrap_or_else(PoisonError::into_inner).push(text.to_owned());
+        self.lines.lock().push(text.to_owned());
     }
 
     fn get_key(&self, key: String) -> ReplyFuture<Result<Option<(Bytes, Revision)>, RequestError>> {
-        let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.lock();
         Box::pin(std::future::ready(Ok(keys.get(&key).cloned())))
     }
 
@@ -126,7 +127,7 @@ impl AgentEnv for InMemoryEnv {
         value: Option<Bytes>,
         expect: Option<Expect>,
     ) -> ReplyFuture<Result<Option<Revision>, RequestError>> {
-        let mut keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut keys = self.keys.lock();
         let known = keys.get(&key).map(|(_value, revision)| *revision);
         let as_expected = match expect {
             Some(Expect::Absent) => known.is_none(),
@@ -150,7 +151,7 @@ impl AgentEnv for InMemoryEnv {
         after: Option<String>,
         limit: u32,
     ) -> ReplyFuture<Result<Vec<String>, RequestError>> {
-        let keys = self.keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let keys = self.keys.lock();
         let wanted = |key: &&String| {
             key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after)
         };
@@ -160,14 +161,14 @@ impl AgentEnv for InMemoryEnv {
     }
 
     fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
-        let blobs = self.blobs.lock().unwrap_or_else(PoisonError::into_inner);
+        let blobs = self.blobs.lock();
         let none = || RequestError::NotFound(format!("blob {digest}"));
         Box::pin(std::future::ready(blobs.get(&digest).cloned().ok_or_else(none)))
     }
 
     fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = Digest::of(&content);
-        self.blobs.lock().unwrap_or_else(PoisonError::into_inner).insert(digest, content);
+        self.blobs.lock().insert(digest, content);
         Box::pin(std::future::ready(Ok(digest)))
     }
 }

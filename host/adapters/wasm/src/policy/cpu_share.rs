@@ -5,8 +5,7 @@
 //! Short calls are sampled together: a policy that is running at nearly every epoch tick is
 //! starving the event loop. Time spent descheduled does not count against a call.
 
-use std::sync::{Mutex, PoisonError};
-
+use parking_lot::Mutex;
 use wasmtime::{StoreContextMut, Trap, UpdateDeadline};
 
 use crate::engine::POLICY_TICK;
@@ -34,7 +33,7 @@ impl CpuShare {
     /// Records a call that ran from tick `from` to `to`. Returns whether the limit is now exceeded.
     #[cold]
     pub(crate) fn exceeds_share(&self, from: u64, to: u64) -> bool {
-        let mut window = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut window = self.0.lock();
         if to.saturating_sub(window.started) > WINDOW_TICKS {
             *window = Window { started: from, samples: 0 };
         }

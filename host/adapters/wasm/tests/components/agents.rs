@@ -3,12 +3,13 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
+use parking_lot::Mutex;
 use quorate_types::progress::{AgentUpdate, Listener, Progress};
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, Payload, RequestError, TraceId};
@@ -45,11 +46,11 @@ impl AgentEnv for Node {
     }
 
     fn log(&self, level: Level, text: &str) {
-        self.lines.lock().unwrap().push((level, text.to_owned()));
+        self.lines.lock().push((level, text.to_owned()));
     }
 
     fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
-        let found = self.blobs.lock().unwrap().get(&digest).cloned();
+        let found = self.blobs.lock().get(&digest).cloned();
         Box::pin(async move {
             YieldOnce(false).await;
             found.ok_or_else(|| RequestError::NotFound(format!("blob {digest}")))
@@ -58,7 +59,7 @@ impl AgentEnv for Node {
 
     fn write_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
         let digest = Digest::of(&content);
-        self.blobs.lock().unwrap().insert(digest, content);
+        self.blobs.lock().insert(digest, content);
         Box::pin(async move {
             YieldOnce(false).await;
             Ok(digest)
@@ -236,13 +237,13 @@ async fn blobs_are_read_and_written_through_the_node() {
     let (mut agent, node) = start(AgentLimits::hot(), &component);
     let content = Bytes::from(vec![7; (1 << 20) + 5]);
     let digest = Digest::of(&content);
-    node.blobs.lock().unwrap().insert(digest, content.clone());
+    node.blobs.lock().insert(digest, content.clone());
 
     let input = Payload::Blob { digest, size: 1_048_581 };
     let written = agent.handle(Work { input, ..work("") }).await;
     let twice = [&content[..1 << 20], &content[..1 << 20]].concat();
     assert_eq!(written, inline(Digest::of(&twice).to_string()));
-    assert_eq!(node.blobs.lock().unwrap()[&Digest::of(&twice)], twice);
+    assert_eq!(node.blobs.lock()[&Digest::of(&twice)], twice);
 
     let input = Payload::Blob { digest: Digest::of(b"unknown"), size: 7 };
     let missing = agent.handle(Work { input, ..work("") }).await;
@@ -296,7 +297,7 @@ async fn arguments_larger_than_the_limit_trap() {
     let (mut agent, node) = start(AgentLimits::hot(), &agent(&["log"], shout));
     let trapped = agent.handle(work("x")).await.unwrap_err();
     assert!(matches!(trapped, AgentFault::Trapped(_)), "{trapped}");
-    assert!(node.lines.lock().unwrap().is_empty());
+    assert!(node.lines.lock().is_empty());
 }
 
 #[tokio::test]
@@ -308,12 +309,12 @@ async fn log_lines_are_truncated_and_rate_limited() {
         (call $inline (local.get 9) (i32.const 0))";
     let (mut agent, node) = start(AgentLimits::hot(), &agent(&["log"], chatter));
     agent.handle(work("x")).await.unwrap();
-    let lines = std::mem::take(&mut *node.lines.lock().unwrap());
+    let lines = std::mem::take(&mut *node.lines.lock());
     assert_eq!(lines.len(), 100);
     assert!(lines.iter().all(|(level, text)| *level == Level::Warn && text.len() == 8 << 10));
     node.now_ms.store(1_000, Ordering::Relaxed);
     agent.handle(work("x")).await.unwrap();
-    let (level, text) = node.lines.lock().unwrap()[0].clone();
+    let (level, text) = node.lines.lock()[0].clone();
     assert_eq!((level, text.as_str()), (Level::Warn, "50 log lines dropped: rate limit exceeded"));
 }
 
@@ -329,7 +330,7 @@ async fn instances_share_log_limit() {
         let mut fresh = component.start(env, seed).with_log_limit(log.clone());
         fresh.handle(work("x")).await.unwrap();
     }
-    assert_eq!(node.lines.lock().unwrap().len(), 100, "of 150 instances, a line each");
+    assert_eq!(node.lines.lock().len(), 100, "of 150 instances, a line each");
 }
 
 #[tokio::test]
@@ -454,7 +455,7 @@ async fn listener_gets_call_parts_and_task_progress() {
     let listener = || -> Option<Listener> {
         let updates = Arc::clone(&updates);
         Some(Arc::new(move |update| {
-            updates.lock().unwrap().push(update);
+            updates.lock().push(update);
             Ok(())
         }))
     };
@@ -466,7 +467,7 @@ async fn listener_gets_call_parts_and_task_progress() {
         "a task has no parts"
     );
     let progress = Progress { done_ppm: 700_000, note: "digger".to_owned() };
-    let updates = std::mem::take(&mut *updates.lock().unwrap());
+    let updates = std::mem::take(&mut *updates.lock());
     assert_eq!(updates, [AgentUpdate::Chunk("part".into()), AgentUpdate::Progress(progress)]);
     assert_eq!(agent.handle(work("part")).await, inline("1"), "nobody listens");
 }

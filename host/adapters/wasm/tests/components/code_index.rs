@@ -2,11 +2,12 @@
 //! and compare every result with a naive word count.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use code_index_format::{Input, Query, Shard, decode_answer, encode_task, merge, shard_of};
+use parking_lot::Mutex;
 use quorate_types::rng::Rng;
 use quorate_types::service::ReplyFuture;
 use quorate_types::{Digest, Payload, RequestError, TraceId};
@@ -28,7 +29,7 @@ impl Store {
     fn put(&self, content: impl Into<Bytes>) -> Digest {
         let content = content.into();
         let digest = Digest::of(&content);
-        self.blobs.lock().unwrap().insert(digest, content);
+        self.blobs.lock().insert(digest, content);
         digest
     }
 
@@ -36,7 +37,7 @@ impl Store {
         match payload {
             Payload::Inline(bytes) => bytes,
             Payload::Blob { digest, size } => {
-                let content = self.blobs.lock().unwrap().get(&digest).cloned().unwrap();
+                let content = self.blobs.lock().get(&digest).cloned().unwrap();
                 assert_eq!(u64::try_from(content.len()), Ok(size));
                 content
             }
@@ -50,7 +51,7 @@ impl AgentEnv for Store {
     }
 
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
-        let found = self.blobs.lock().unwrap().get(&digest).map(Bytes::len);
+        let found = self.blobs.lock().get(&digest).map(Bytes::len);
         let answer = match found {
             _any if self.is_unreachable.load(Ordering::Relaxed) => {
                 Err(RequestError::Unavailable("its node is lost".to_owned()))
@@ -62,8 +63,8 @@ impl AgentEnv for Store {
     }
 
     fn read_blob(&self, digest: Digest) -> ReplyFuture<Result<Bytes, RequestError>> {
-        self.reads.lock().unwrap().push(digest);
-        let found = self.blobs.lock().unwrap().get(&digest).cloned();
+        self.reads.lock().push(digest);
+        let found = self.blobs.lock().get(&digest).cloned();
         Box::pin(
             async move { found.ok_or_else(|| RequestError::NotFound(format!("blob {digest}"))) },
         )
@@ -193,13 +194,13 @@ async fn searcher_loads_shards_lazily_and_caches_them() {
     let (shards, _read) = merge(postings.iter().map(AsRef::as_ref), SHARDS).unwrap();
     let digests: Vec<[u8; 32]> = shards.into_iter().map(|shard| store.put(shard).0).collect();
     let mut searcher = start("code-searcher", &store);
-    store.reads.lock().unwrap().clear();
+    store.reads.lock().clear();
     for _ in 0..3 {
         let query = Query { shards: digests.clone(), words: vec![b"alpha".to_vec()] };
         searcher.handle(work("code-search", query.encode())).await.unwrap();
     }
     let index = usize::try_from(shard_of(b"alpha", SHARDS)).unwrap();
-    assert_eq!(*store.reads.lock().unwrap(), [Digest(digests[index])]);
+    assert_eq!(*store.reads.lock(), [Digest(digests[index])]);
 
     let mut rotated = digests.clone();
     rotated.rotate_left(1);

@@ -5,10 +5,11 @@ mod inside;
 
 use std::collections::VecDeque;
 use std::future;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::kv::{Changes, KvOperation, KvWatch};
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
@@ -39,7 +40,7 @@ impl Default for FakeNode {
 
 impl FakeNode {
     pub(crate) fn inside(&self) -> MutexGuard<'_, FakeState> {
-        self.0.inside.lock().expect("the lock is not poisoned")
+        self.0.inside.lock()
     }
 
     /// Changes the state atomically, then wakes waiters.

@@ -1,13 +1,14 @@
 //! State and operations shared by the demo's concurrent tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use code_index_format::Query;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_client::{CallRequest, Client, EventStream};
 use quorate_types::{Digest, Payload, TaskId};
 use tokio::sync::watch;
@@ -71,15 +72,15 @@ impl Demo {
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().unwrap_or_else(PoisonError::into_inner)
+        self.record.lock()
     }
 
     pub(crate) fn set_status(&self, text: impl Into<String>) {
-        *self.set_status.lock().unwrap_or_else(PoisonError::into_inner) = text.into();
+        *self.set_status.lock() = text.into();
     }
 
     pub(crate) fn status(&self) -> String {
-        self.set_status.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.set_status.lock().clone()
     }
 
     pub(crate) fn completions(&self) -> watch::Receiver<usize> {

@@ -2,9 +2,9 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_balancer_sim::stats::{latency, share};
 use quorate_balancer_sim::{
     Chart, ComparedPolicy, Comparison, PolicyResult, RunStats, Scenario, Setup,
@@ -87,7 +87,7 @@ fn compare(candidates: &[ComparedPolicy], setup: &Setup, seeds: u64) -> anyhow::
                 let message = format!("{} in {}: {error}", entrant.name(), setup.scenario.name());
                 fatal(Exit::CheckFailed, message, "see docs/plugins.md for the balancer contract")
             });
-            results.lock().unwrap_or_else(PoisonError::into_inner).push(result);
+            results.lock().push(result);
         }
     };
     std::thread::scope(|scope| {
@@ -95,7 +95,7 @@ fn compare(candidates: &[ComparedPolicy], setup: &Setup, seeds: u64) -> anyhow::
             scope.spawn(work);
         }
     });
-    let results = results.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let results = results.into_inner();
     let results = results.into_iter().collect::<anyhow::Result<_>>()?;
     Ok(Comparison::new(setup, seeds, results))
 }

@@ -8,10 +8,10 @@ mod world;
 
 use std::collections::BTreeSet;
 use std::io::Write as _;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_bft::{Faults, RestoreError};
 use quorate_signing::council::byzantine_max;
 use quorate_types::ByzantineBehaviour;
@@ -60,13 +60,13 @@ fn council_tolerates_byzantine_members() {
         let total = Mutex::new([0_u64; 4]);
         // Each batch replaces the uncounted scenarios, so the seeds do not depend on scheduling.
         let [counted, all, heights, named] = loop {
-            let so_far @ [counted, all, ..] = *total.lock().unwrap();
+            let so_far @ [counted, all, ..] = *total.lock();
             if counted == wanted {
                 break so_far;
             }
             for_each(wanted - counted, |number| {
                 let counts = run_checked(members, all + number);
-                let mut total = total.lock().unwrap();
+                let mut total = total.lock();
                 (0..4).for_each(|at| total[at] += counts[at]);
             });
         };
@@ -188,9 +188,9 @@ fn reconfiguration_preserves_safety() {
         world.run_stable(Duration::from_secs(30));
         let violation = world.checker.violation();
         assert_eq!(violation, None, "members {members}, seed {seed}\n{}", world.describe());
-        sizes.lock().unwrap().extend(world.checker.sizes());
+        sizes.lock().extend(world.checker.sizes());
     });
-    assert_eq!(sizes.into_inner().unwrap(), (4..=10).collect());
+    assert_eq!(sizes.into_inner(), (4..=10).collect());
 }
 
 /// Puts a twin at each validator index, and so at each position in the proposer order, and splits

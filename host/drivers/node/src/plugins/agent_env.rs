@@ -1,9 +1,10 @@
 //! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
 use quorate_http_egress::HttpEgress;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
 use quorate_types::kv::{
@@ -91,14 +92,14 @@ struct RequestIdGuard<'a> {
 
 impl<'a> RequestIdGuard<'a> {
     fn next(request_ids: &'a Mutex<RequestIdAllocator>) -> Self {
-        let request_id = request_ids.lock().unwrap_or_else(PoisonError::into_inner).next(client);
+        let request_id = request_ids.lock().next(client);
         Self { request_ids, request_id }
     }
 }
 
 impl Drop for RequestIdGuard<'_> {
     fn drop(&mut self) {
-        self.request_ids.lock().unwrap_or_else(PoisonError::into_inner).done(&self.request_id);
+        self.request_ids.lock().done(&self.request_id);
     }
 }
 

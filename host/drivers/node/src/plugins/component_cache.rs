@@ -2,8 +2,9 @@
 //! bounded because a component with an embedded language runtime is hundreds of megabytes of code.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::PREPARED_CACHE_SIZE;
 use quorate_types::Digest;
 
@@ -45,7 +46,7 @@ impl<T> ComponentCache<T> {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<(Digest, Arc<T>)>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

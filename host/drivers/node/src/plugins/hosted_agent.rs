@@ -5,10 +5,11 @@
 //! capacity is retried.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::{PreparationError, WorkFailure, WorkOrder};
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener};
@@ -233,7 +234,7 @@ impl HostedAgent {
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }
 

@@ -1,10 +1,11 @@
 //! Compiles policy components once per digest, and instantiates them with a native fallback.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_dispatch::{GuardedPolicy, NativeSource, PolicyRef, PolicySource};
 use quorate_kernel::{DryRun, Preparation, PreparationError};
 use quorate_policy::{Balancer, Snapshot};
@@ -80,7 +81,7 @@ impl Policies {
 
     /// Returns the failure and fallback counts of each policy.
     pub(crate) fn guards(&self) -> Vec<(String, GuardCounts)> {
-        let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let counters = self.counters.lock();
         counters.iter().map(|(policy, counters)| (policy.clone(), counters.read())).collect()
     }
 
@@ -93,7 +94,7 @@ impl Policies {
     }
 
     fn counters_of(&self, policy: &str) -> Arc<GuardCounters> {
-        let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counters = self.counters.lock();
         if counters.len() >= COUNTED_MAX && !counters.contains_key(policy) {
             counters.retain(|_policy, counters| Arc::strong_count(counters) > 1);
         }

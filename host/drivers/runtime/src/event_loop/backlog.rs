@@ -62,7 +62,9 @@ impl Backlog {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex, PoisonError};
+    use std::sync::Arc;
+
+    use parking_lot::Mutex;
 
     use super::*;
 
@@ -72,7 +74,7 @@ mod tests {
 
     impl Network for TinyNetwork {
         fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
-            let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut held = self.0.lock();
             match () {
                 () if to == NodeId(9) => Err(SendError::Unconnected),
                 () if held.len() == 2 => Err(SendError::Full),
@@ -87,8 +89,7 @@ mod tests {
     #[test]
     fn buffered_frames_are_sent_in_order() {
         let (network, mut backlog) = (TinyNetwork::default(), Backlog::default());
-        let taken =
-            || std::mem::take(&mut *network.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let taken = || std::mem::take(&mut *network.0.lock());
         for frame in ["a", "b", "c", "d", "e"] {
             backlog.send(&network, NodeId(1), frame.into());
         }

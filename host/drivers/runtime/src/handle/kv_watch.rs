@@ -75,9 +75,9 @@ impl<F: Fn() -> Arc<Ledger> + Send> Source<Result<Changes, RequestError>> for Kv
 #[cfg(test)]
 mod tests {
     use std::future::Future as _;
-    use std::sync::Mutex;
     use std::task::{Context, Poll, Waker};
 
+    use parking_lot::Mutex;
     use quorate_ledger::{Command, ShardCommand};
     use quorate_types::kv::{KvOperation, KvRequest, Op, WatchTarget};
     use quorate_types::{Faults, GroupId, Index, Time};
@@ -96,7 +96,7 @@ mod tests {
         }
 
         fn put(&self, index: u64, key: &str) {
-            let mut held = self.ledger.lock().expect("not poisoned");
+            let mut held = self.ledger.lock();
             let mut ledger = Ledger::clone(&held);
             let op = Op::Put { key: key.to_owned(), value: "x".into(), lease: None, expect: None };
             let namespace = "default".to_owned();
@@ -115,7 +115,7 @@ mod tests {
             let ledger = Arc::clone(&self.ledger);
             let subject = WatchTarget::Prefix("app/".to_owned());
             let watch = KvWatch { namespace: "default".to_owned(), subject, after };
-            let view = move || Arc::clone(&ledger.lock().expect("not poisoned"));
+            let view = move || Arc::clone(&ledger.lock());
             KvWatchStream::new(watch, self.notifier.clone(), view)
         }
     }
@@ -157,7 +157,7 @@ mod tests {
     fn idle_watch_gets_progress_before_compaction() {
         let node = Node::new();
         {
-            let mut held = node.ledger.lock().expect("not poisoned");
+            let mut held = node.ledger.lock();
             *held = Arc::new(Ledger::clone(&held).with_change_log_limit(16));
         }
         node.put(1, "app/a");

@@ -4,8 +4,9 @@
 //! a watcher can resume on any node.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::revision::EventPosition;
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{Event, EventKind, EventRevision, GroupId, Index, RequestError};
@@ -105,7 +106,7 @@ impl EventLog {
     }
 
     fn lock(&self) -> MutexGuard<'_, EventLogState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

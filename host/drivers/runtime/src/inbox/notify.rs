@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::GroupId;
 use quorate_types::kv::Revision;
 
@@ -52,7 +53,7 @@ impl Notifier {
     }
 
     fn lock(&self) -> MutexGuard<'_, NotifierState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,8 +4,8 @@
 //! the mismatch is logged once per connection.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use quorate_types::{Lane, NodeId, cbor};
 
 /// CBOR headers of arrays with two and three elements.
@@ -37,7 +37,7 @@ impl VersionFilter {
     ) -> Result<(), (VersionMismatch, bool)> {
         match versions(lane, frame) {
             Some((theirs, own)) if theirs != own => {
-                let mut reported = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut reported = self.0.lock();
                 Err((VersionMismatch { lane, theirs, own }, reported.insert(from)))
             }
             Some(_) | None => Ok(()),
@@ -46,7 +46,7 @@ impl VersionFilter {
 
     /// Forgets a disconnected peer, which may return with another binary.
     pub(crate) fn forget(&self, peer: NodeId) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(&peer);
+        self.0.lock().remove(&peer);
     }
 }
 

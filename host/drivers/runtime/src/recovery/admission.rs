@@ -31,11 +31,12 @@ mod message;
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex as StdMutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Mutex, Select2};
+use parking_lot::Mutex as BlockingMutex;
 use quorate_storage::{ClaimVerdict, DirectoryId, VoterClaim, VoterDirectories};
 use quorate_types::quorum::majority;
 use quorate_types::{DisconnectReason, Disk, Lane, Network, NodeId};
@@ -122,17 +123,17 @@ struct AdmissionState<RT: AsyncRuntime, D: Disk, W> {
     directories: RT::Mutex<VoterDirectories<D>>,
     network: OnceLock<W>,
     /// Peers that have accepted this incarnation.
-    accepted: StdMutex<BTreeSet<NodeId>>,
+    accepted: BlockingMutex<BTreeSet<NodeId>>,
     /// Wakes [`Admission::admit`] to check its condition again.
     changed: Queue<()>,
     rejection: OnceLock<AdmissionError>,
-    up: StdMutex<BTreeSet<NodeId>>,
+    up: BlockingMutex<BTreeSet<NodeId>>,
     /// Peers that are waiting to be accepted. Only those send their cluster id.
-    unanswered: StdMutex<BTreeSet<NodeId>>,
-    heartbeats: StdMutex<BTreeMap<NodeId, LastHeartbeat<RT::Instant>>>,
-    foreign: StdMutex<ForeignPeers<RT::Instant>>,
+    unanswered: BlockingMutex<BTreeSet<NodeId>>,
+    heartbeats: BlockingMutex<BTreeMap<NodeId, LastHeartbeat<RT::Instant>>>,
+    foreign: BlockingMutex<ForeignPeers<RT::Instant>>,
     /// Former members, which may connect only to learn of the new generation.
-    former: Arc<StdMutex<BTreeSet<NodeId>>>,
+    former: Arc<BlockingMutex<BTreeSet<NodeId>>>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W> Clone for Admission<RT, D, W> {
@@ -147,24 +148,20 @@ impl<RT: AsyncRuntime, D: Disk, W> std::fmt::Debug for Admission<RT, D, W> {
     }
 }
 
-fn lock<T>(table: &StdMutex<T>) -> MutexGuard<'_, T> {
-    table.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     /// Creates the admission state from this node's identity and its records of the peers.
     pub fn new(own: LocalNode, directories: VoterDirectories<D>) -> Self {
-        let foreign = StdMutex::new(ForeignPeers::new(own.generation.clone()));
+        let foreign = BlockingMutex::new(ForeignPeers::new(own.generation.clone()));
         Self(Arc::new(AdmissionState {
             own,
             directories: RT::Mutex::new(directories),
             network: OnceLock::new(),
-            accepted: StdMutex::default(),
+            accepted: BlockingMutex::default(),
             changed: Queue::new(1),
             rejection: OnceLock::new(),
-            up: StdMutex::default(),
-            unanswered: StdMutex::default(),
-            heartbeats: StdMutex::default(),
+            up: BlockingMutex::default(),
+            unanswered: BlockingMutex::default(),
+            heartbeats: BlockingMutex::default(),
             foreign,
             former: Arc::default(),
         }))
@@ -183,7 +180,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     }
 
     fn is_accepted_by(&self, peer: NodeId) -> bool {
-        !lock(&self.0.foreign).is_challenged() && lock(&self.0.accepted).contains(&peer)
+        !self.0.foreign.lock().is_challenged() && self.0.accepted.lock().contains(&peer)
     }
 
     /// Waits until this node may vote. `voters` are the members in its config file. A new directory
@@ -199,7 +196,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         let is_known = before.is_some_and(|before| before.directory == own.directory);
         if !is_known {
             // Only a new directory trusts the config file; otherwise the voters may have changed.
-            lock(&self.0.foreign).set_initial_voters(voters.clone());
+            self.0.foreign.lock().set_initial_voters(voters.clone());
         }
         // A quorum, counting this node, is all that it ever needs.
         let quorum = majority(voters.len().max(1)) - 1;
@@ -212,9 +209,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
             }
             let now = RT::Instant::now();
             let listed = listing();
-            let is_challenged = lock(&self.0.foreign).is_challenged();
+            let is_challenged = self.0.foreign.lock().is_challenged();
             let missing: Vec<NodeId> = {
-                let accepted = lock(&self.0.accepted);
+                let accepted = self.0.accepted.lock();
                 let enough = accepted.len() >= needed || has_enough_witnesses(&accepted, &listed);
                 if !is_challenged && (enough || (is_known && now >= started + REJECTION_WINDOW)) {
                     break;
@@ -248,19 +245,19 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     }
 
     fn peer_up(&self, peer: NodeId) {
-        lock(&self.0.up).insert(peer);
+        self.0.up.lock().insert(peer);
         self.0.send_claim(peer);
     }
 
     /// Handles a disconnect. Returns whether the peer had accepted this node.
     fn peer_gone(&self, peer: NodeId, gone: DisconnectReason) -> bool {
-        lock(&self.0.up).remove(&peer);
-        lock(&self.0.foreign).forget(peer);
+        self.0.up.lock().remove(&peer);
+        self.0.foreign.lock().forget(peer);
         if gone == DisconnectReason::Refused {
             // The process is known to be dead, so its successor need not wait.
-            lock(&self.0.heartbeats).remove(&peer);
+            self.0.heartbeats.lock().remove(&peer);
         }
-        lock(&self.0.accepted).remove(&peer)
+        self.0.accepted.lock().remove(&peer)
     }
 
     /// Handles a message. Returns whether its sender has just accepted this node.
@@ -275,7 +272,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
                     return false;
                 }
                 if let Some((verdict, known)) = self.0.check_claim(from, claim).await
-                    && (lock(&self.0.unanswered).remove(&from) || verdict != ClaimVerdict::Valid)
+                    && (self.0.unanswered.lock().remove(&from) || verdict != ClaimVerdict::Valid)
                 {
                     self.0.send_to(from, Message::Response { boot: claim.boot_id, verdict, known });
                 }
@@ -345,7 +342,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
         claim: &VoterClaim,
     ) -> Option<Option<ClaimVerdict>> {
         let now = RT::Instant::now();
-        let mut heartbeats = lock(&self.heartbeats);
+        let mut heartbeats = self.heartbeats.lock();
         if claim.boot_id == known.boot_id {
             let next = heartbeats.get(&from).and_then(|last| last.next);
             let next = next.map(|(boot, count)| (boot, count + 1));
@@ -381,7 +378,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
     /// Records an acceptance unless this node was rejected. Returns whether it is new.
     fn record_acceptance(&self, peer: NodeId) -> bool {
         let is_new = {
-            let mut accepted = lock(&self.accepted);
+            let mut accepted = self.accepted.lock();
             self.rejection.get().is_none() && accepted.insert(peer)
         };
         self.notify();
@@ -391,7 +388,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
     fn fail(&self, error: AdmissionError) {
         if self.rejection.set(error).is_ok() {
             // Fences off all Raft frames.
-            lock(&self.accepted).clear();
+            self.accepted.lock().clear();
             self.notify();
         }
     }
@@ -403,12 +400,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
 
     /// Sends this node's claim, preceded by the cluster id if the peer has not accepted it yet.
     fn send_claim(&self, peer: NodeId) {
-        let is_accepted = lock(&self.accepted).contains(&peer);
+        let is_accepted = self.accepted.lock().contains(&peer);
         if !is_accepted {
             self.send(peer, message::encode_cluster(&self.own.cluster));
         }
         self.send_to(peer, Message::Claim(self.own.claim()));
-        let rejected = lock(&self.foreign).rejected();
+        let rejected = self.foreign.lock().rejected();
         rejected.into_iter().for_each(|beside| self.send_to(peer, Message::Continues { beside }));
     }
 
@@ -438,9 +435,9 @@ async fn send_heartbeats<RT: AsyncRuntime, D: Disk, W: Network>(
         let Some(admission) = admission.upgrade() else { return };
         let now = RT::Instant::now();
         let has_quorum = admission.has_quorum();
-        lock(&admission.foreign).record_quorum(now, has_quorum);
+        admission.foreign.lock().record_quorum(now, has_quorum);
         admission.fail_if_challenge_expired(now);
-        let peers: Vec<NodeId> = lock(&admission.up).iter().copied().collect();
+        let peers: Vec<NodeId> = admission.up.lock().iter().copied().collect();
         peers.into_iter().for_each(|peer| admission.send_claim(peer));
         if now >= flushed_at + FLUSH_INTERVAL {
             flushed_at = now;

@@ -1,8 +1,10 @@
 //! Fake agents that take a random time and sometimes fail.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 use crate::runtime::SimRuntime;
 use bytes::Bytes;
@@ -17,7 +19,6 @@ use quorate_types::{Digest, Payload, RequestError};
 
 use crate::disk::SimDisk;
 use crate::network::SimTransport;
-use crate::sync::locked;
 use crate::world::World;
 
 type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimTransport>;
@@ -71,7 +72,7 @@ impl PluginHost for FakeAgents {
         listener: Listener,
     ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let (duration_ms, fails, retry) = {
-            let mut rng = locked(&self.rng);
+            let mut rng = self.rng.lock();
             (5 + rng.below(96), rng.bernoulli(self.fault_ppm), rng.bernoulli(900_000))
         };
         let has_ended = self.ended.load(Ordering::Relaxed);

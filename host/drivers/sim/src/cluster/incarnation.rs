@@ -2,11 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use parking_lot::Mutex;
 use quorate_dispatch::NativeSource;
 use quorate_kernel::{
     Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo, WEIGHT_DEFAULT,
@@ -34,7 +35,6 @@ use crate::disk::SimDisk;
 use crate::invariant::Invariant;
 use crate::network::SimTransport;
 use crate::runtime::{self, SimRuntime};
-use crate::sync::locked;
 use crate::world::World;
 
 /// Small enough that a run rolls and recycles segments, but far larger than a record.
@@ -69,11 +69,11 @@ impl NodeIncarnation {
         let (id, world) = (self.id, &self.env.world);
         world.set_stable(BTreeSet::new());
         if self.disk.has_failed() {
-            *locked(&self.health) = Health::Stopped;
+            *self.health.lock() = Health::Stopped;
         } else if self.may_be_rejected.load(Ordering::Relaxed) {
             world.fault(&format!("{id} is unrecoverable: {reason}"), 0);
             world.count(|stats| stats.rejected += 1);
-            *locked(&self.health) = Health::Unrecoverable;
+            *self.health.lock() = Health::Unrecoverable;
         } else {
             world.report(Invariant::Recovery, format!("{id} exited unexpectedly: {reason}"));
         }
@@ -90,10 +90,10 @@ impl NodeIncarnation {
             .await
             .map_err(|error| error_chain(&error))?;
         self.may_be_rejected.store(false, Ordering::Relaxed);
-        let before = std::mem::replace(&mut *locked(&self.health), Health::Healthy);
+        let before = std::mem::replace(&mut *self.health.lock(), Health::Healthy);
         let handle = self.start(&admitted).await?;
         self.env.world.count(|stats| stats.repaired += u64::from(before == Health::Repairing));
-        locked(&self.env.all_handles).insert(self.id, (self.number, handle.clone()));
+        self.env.all_handles.lock().insert(self.id, (self.number, handle.clone()));
         let check_running = || {
             let refused = admitted.admission.failure().map(|error| error_chain(error));
             let failure =
@@ -106,14 +106,14 @@ impl NodeIncarnation {
             check_running()?;
         }
         if !self.drained.load(Ordering::Relaxed) {
-            locked(&self.env.handles).insert(self.id, (self.number, handle.clone()));
+            self.env.handles.lock().insert(self.id, (self.number, handle.clone()));
         }
         while SimRuntime::timeout(FAILURE_POLL, self.signal.pop()).await.is_err() {
             check_running()?;
         }
         self.env.world.set_stable(BTreeSet::new());
-        *locked(&self.health) = Health::Stopped;
-        drop(locked(&self.env.handles).remove(&self.id));
+        *self.health.lock() = Health::Stopped;
+        drop(self.env.handles.lock().remove(&self.id));
         handle.stop().await;
         admitted.log.close().await.map_err(|error| error_chain(&error))?;
         self.signal.close();
@@ -149,7 +149,7 @@ impl NodeIncarnation {
         }
         world.set_stable(BTreeSet::new());
         self.may_be_rejected.store(false, Ordering::Relaxed);
-        *locked(&self.health) = Health::Repairing;
+        *self.health.lock() = Health::Repairing;
     }
 
     async fn start(
@@ -310,7 +310,7 @@ impl Observer for CheckedObserver {
                 self.world.report(Invariant::Stopped, message);
             }
             self.world.set_stable(BTreeSet::new());
-            *locked(&self.health) = Health::Stopped;
+            *self.health.lock() = Health::Stopped;
             self.inner.failed(group, reason);
         }
     }

@@ -5,13 +5,13 @@ mod incarnation;
 pub(crate) mod node;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use quorate_types::NodeId;
 use quorate_types::quorum::fault_tolerance;
 
 use crate::cluster::node::{SimHandle, SimNode};
-use crate::sync::locked;
 
 /// The nodes of a cluster. Clones share them.
 #[derive(Clone, Default)]
@@ -32,12 +32,12 @@ impl Cluster {
     }
 
     pub(crate) fn add(&self, node: SimNode) {
-        locked(&self.0).nodes.push(node);
+        self.0.lock().nodes.push(node);
     }
 
     /// Powers a node off permanently.
     pub(crate) fn remove(&self, id: NodeId) {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         if let Some(index) = state.nodes.iter().position(|node| node.id == id) {
             state.nodes.remove(index).crash();
         }
@@ -45,34 +45,34 @@ impl Cluster {
 
     /// The ids of all nodes, in the order in which they were added.
     pub(crate) fn ids(&self) -> Vec<NodeId> {
-        locked(&self.0).nodes.iter().map(|node| node.id).collect()
+        self.0.lock().nodes.iter().map(|node| node.id).collect()
     }
 
     pub(crate) fn ids_where(&self, predicate: impl Fn(&SimNode) -> bool) -> BTreeSet<NodeId> {
-        locked(&self.0).nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
+        self.0.lock().nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
     }
 
     pub(crate) fn on<T>(&self, id: NodeId, op: impl FnOnce(&mut SimNode) -> T) -> Option<T> {
-        locked(&self.0).nodes.iter_mut().find(|node| node.id == id).map(op)
+        self.0.lock().nodes.iter_mut().find(|node| node.id == id).map(op)
     }
 
     pub(crate) fn each(&self, op: impl FnMut(&mut SimNode)) {
-        locked(&self.0).nodes.iter_mut().for_each(op);
+        self.0.lock().nodes.iter_mut().for_each(op);
     }
 
     /// Each node's handle, or `None` while the node is down.
     pub(crate) fn handles(&self) -> Vec<(NodeId, Option<SimHandle>)> {
-        locked(&self.0).nodes.iter().map(|node| (node.id, node.handle())).collect()
+        self.0.lock().nodes.iter().map(|node| (node.id, node.handle())).collect()
     }
 
     /// Replaces the voter sets that are, or will soon be, in effect.
     pub(crate) fn set_voters(&self, sets: Vec<BTreeSet<NodeId>>) {
-        locked(&self.0).sets = sets;
+        self.0.lock().sets = sets;
     }
 
     /// Whether a node may lose its data. A majority of every voter set must keep theirs.
     pub(crate) fn may_lose_data(&self, id: NodeId) -> bool {
-        let state = locked(&self.0);
+        let state = self.0.lock();
         let is_lost = |other: &NodeId| {
             let node = state.nodes.iter().find(|node| node.id == *other);
             *other == id || node.is_none_or(SimNode::has_lost_data)

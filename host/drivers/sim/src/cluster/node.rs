@@ -6,8 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use quorate_runtime::Handle;
 use quorate_runtime::queue::Queue;
 use quorate_signing::council::Signer;
@@ -20,7 +21,6 @@ use crate::config::Knobs;
 use crate::disk::{SimDisk, SimLog};
 use crate::network::{SimNetwork, SimTransport};
 use crate::runtime::{self, SimRuntime};
-use crate::sync::locked;
 use crate::world::World;
 
 pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimTransport>;
@@ -50,7 +50,7 @@ pub(crate) struct ClusterEnv {
 impl ClusterEnv {
     /// Ends the node's tasks and disconnects it from the network and the checkers.
     pub(super) fn end_process(&self, id: NodeId) {
-        let handles = [&self.handles, &self.all_handles].map(|handles| locked(handles).remove(&id));
+        let handles = [&self.handles, &self.all_handles].map(|handles| handles.lock().remove(&id));
         self.network.detach(id);
         self.world.stopped(id);
         runtime::kill(id);
@@ -175,7 +175,7 @@ impl SimNode {
     }
 
     pub(crate) fn handle(&self) -> Option<SimHandle> {
-        locked(&self.env.all_handles).get(&self.id).map(|(_, handle)| handle.clone())
+        self.env.all_handles.lock().get(&self.id).map(|(_, handle)| handle.clone())
     }
 
     pub(crate) fn leads(&self, group: GroupId) -> bool {
@@ -185,30 +185,29 @@ impl SimNode {
     }
 
     pub(crate) fn has_stopped(&self) -> bool {
-        *locked(&self.health) == Health::Stopped
-            || self.log.get().and_then(SimLog::failure).is_some()
+        *self.health.lock() == Health::Stopped || self.log.get().and_then(SimLog::failure).is_some()
     }
 
     /// Whether the node cannot start because its data is corrupt.
     pub(crate) fn is_unrecoverable(&self) -> bool {
-        *locked(&self.health) == Health::Unrecoverable
+        *self.health.lock() == Health::Unrecoverable
     }
 
     /// Whether the node takes part in the cluster, or soon will without help.
     pub(crate) fn is_healthy(&self) -> bool {
-        self.is_running() && *locked(&self.health) == Health::Healthy
+        self.is_running() && *self.health.lock() == Health::Healthy
     }
 
     /// Whether the node needs replies from more than a quorum before it can start.
     pub(crate) fn awaits_admission(&self) -> bool {
-        matches!(*locked(&self.health), Health::New | Health::Repairing)
+        matches!(*self.health.lock(), Health::New | Health::Repairing)
     }
 
     /// Erases the disk of a powered-off node. It restarts under the same id and must be rejected.
     pub(crate) fn wipe(&mut self) {
         self.disk.wipe();
         self.logged.clear();
-        *locked(&self.health) = Health::New;
+        *self.health.lock() = Health::New;
     }
 
     /// Whether the node has, or may have, permanently lost data.
@@ -218,7 +217,7 @@ impl SimNode {
 
     pub(crate) fn drain(&mut self) {
         self.drained.store(true, Ordering::Relaxed);
-        drop(locked(&self.env.handles).remove(&self.id));
+        drop(self.env.handles.lock().remove(&self.id));
     }
 
     pub(crate) fn is_drained(&self) -> bool {
@@ -227,9 +226,9 @@ impl SimNode {
 
     pub(crate) fn undrain(&mut self) {
         if self.drained.swap(false, Ordering::Relaxed)
-            && let Some((incarnation, handle)) = locked(&self.env.all_handles).get(&self.id)
+            && let Some((incarnation, handle)) = self.env.all_handles.lock().get(&self.id)
         {
-            locked(&self.env.handles).insert(self.id, (*incarnation, handle.clone()));
+            self.env.handles.lock().insert(self.id, (*incarnation, handle.clone()));
         }
     }
 
@@ -257,7 +256,7 @@ impl SimNode {
         };
         if self.has_stopped() {
             // The previous incarnation may have stopped before it was admitted.
-            *locked(&self.health) = Health::New;
+            *self.health.lock() = Health::New;
         }
         drop(runtime::spawn_at(self.id, incarnation.run_to_exit()));
     }
@@ -298,7 +297,7 @@ pub(crate) fn peer_of(id: NodeId) -> String {
 pub(super) fn signer_of(id: NodeId) -> Signer {
     static KNOWN: Mutex<BTreeMap<NodeId, Signer>> = Mutex::new(BTreeMap::new());
     let make = || Signer::from_seed(Digest::of(&id.0.to_be_bytes()).0);
-    locked(&KNOWN).entry(id).or_insert_with(make).clone()
+    KNOWN.lock().entry(id).or_insert_with(make).clone()
 }
 
 /// The node's listen address, which is never dialled.

@@ -12,18 +12,18 @@ mod content;
 mod state;
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
+use parking_lot::{Mutex, MutexGuard};
 use quorate_types::faults::Bugs;
 use quorate_types::{Disk, DiskFile, Faults, OpenMode};
 
 use self::content::Content;
 use self::state::{DiskState, entries_in};
 use crate::runtime::SimRuntime;
-use crate::sync::locked;
 
 /// The extra latency of each access to a stalled disk.
 const STALL: Duration = Duration::from_millis(700);
@@ -64,12 +64,12 @@ impl SimDisk {
 
     /// Whether a power loss now could lose data.
     pub(crate) fn is_unsynced(&self) -> bool {
-        locked(&self.state).contents.values().any(Content::is_unsynced)
+        self.state.lock().contents.values().any(Content::is_unsynced)
     }
 
     /// Simulates a power loss, and returns the disk for the next incarnation.
     pub(crate) fn crash(&self) -> Self {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         state.crash();
         Self { incarnation: state.incarnation, ..self.clone() }
     }
@@ -77,7 +77,7 @@ impl SimDisk {
     /// Simulates a process kill, and returns the disk for the next incarnation. All writes stay
     /// readable, durable or not, and a misdirected write counts as corruption.
     pub(crate) fn kill(&self) -> Self {
-        let state = &mut *locked(&self.state);
+        let state = &mut *self.state.lock();
         for content in state.contents.values_mut() {
             state.active.corrupt |= content.settle();
         }
@@ -87,7 +87,7 @@ impl SimDisk {
 
     /// Injects a fault that lasts until `repair`.
     pub(crate) fn fail(&self, how: DiskFault) {
-        let active = &mut locked(&self.state).active;
+        let active = &mut self.state.lock().active;
         match how {
             DiskFault::Stall => active.stall = STALL,
             DiskFault::Full => active.full = true,
@@ -99,7 +99,7 @@ impl SimDisk {
 
     /// Clears all faults. Lost data stays lost.
     pub(crate) fn repair(&self) {
-        let active = &mut locked(&self.state).active;
+        let active = &mut self.state.lock().active;
         active.stall = Duration::ZERO;
         (active.full, active.fail_write, active.fail_sync) = (false, false, false);
         (active.misdirect, active.reads_left) = (None, None);
@@ -107,33 +107,33 @@ impl SimDisk {
 
     /// Flips a durable bit. Returns whether it found one.
     pub(crate) fn rot(&self, draw: u64) -> bool {
-        locked(&self.state).rot(draw)
+        self.state.lock().rot(draw)
     }
 
     /// Erases the disk. The node must be powered off.
     pub(crate) fn wipe(&self) {
-        locked(&self.state).wipe();
+        self.state.lock().wipe();
     }
 
     /// Sends the next write to a wrong offset.
     pub(crate) fn misdirect(&self, draw: u64) {
-        let active = &mut locked(&self.state).active;
+        let active = &mut self.state.lock().active;
         (active.misdirect, active.tainted) = (Some(draw), true);
     }
 
     /// Whether corruption has been injected, even if it has not taken effect yet.
     pub(crate) fn is_tainted(&self) -> bool {
-        locked(&self.state).active.tainted
+        self.state.lock().active.tainted
     }
 
     /// Whether the disk has lost durable data, in any incarnation.
     pub(crate) fn is_corrupt(&self) -> bool {
-        locked(&self.state).active.corrupt
+        self.state.lock().active.corrupt
     }
 
     /// Whether the disk has returned an error in this incarnation.
     pub(crate) fn has_failed(&self) -> bool {
-        locked(&self.state).active.failed
+        self.state.lock().active.failed
     }
 
     /// Whether an injected bug skips the syncs of this file.
@@ -145,7 +145,7 @@ impl SimDisk {
     }
 
     fn lock_state(&self) -> io::Result<MutexGuard<'_, DiskState>> {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         if state.incarnation == self.incarnation {
             Ok(state)
         } else {

@@ -12,18 +12,18 @@
 mod links;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime as _, Mpsc as _, MpscReceiver as _};
+use parking_lot::Mutex;
 use quorate_types::service::BorrowedFuture;
 use quorate_types::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, NodeId, SendError};
 
 use self::links::{ConnectionEnd, LaneId, Link, Links, Packet};
 use crate::config::Knobs;
 use crate::runtime::{self, MpscReceiver, SimMpsc, SimRuntime, WORLD};
-use crate::sync::locked;
 use crate::world::World;
 
 type SharedInbox = Arc<dyn AnyInbox>;
@@ -64,7 +64,7 @@ impl SimNetwork {
 
     /// Creates the transport for a new incarnation of `node`.
     pub(crate) fn transport(&self, node: NodeId) -> SimTransport {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let port = state.ports.entry(node).or_default();
         port.incarnation += 1;
         SimTransport { network: self.clone(), node, incarnation: port.incarnation }
@@ -73,7 +73,7 @@ impl SimNetwork {
     /// Attaches `node`, and connects it to every reachable peer.
     pub(crate) fn attach(&self, node: NodeId, inbox: impl Inbox) {
         let notified = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             if let Some(port) = state.ports.get_mut(&node) {
                 port.inbox = Some(Arc::new(inbox));
             }
@@ -86,7 +86,7 @@ impl SimNetwork {
     /// Detaches `node` immediately. Its peers notice shortly afterwards.
     pub(crate) fn detach(&self, node: NodeId) {
         let (inbox, lanes, ends) = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             let Some(port) = state.ports.get_mut(&node) else { return };
             port.incarnation += 1;
             port.events.clear();
@@ -112,7 +112,7 @@ impl SimNetwork {
             SimRuntime::sleep(REFUSED_AFTER / 2).await;
             SimRuntime::sleep(REFUSED_AFTER / 2 + latency).await;
             let notified = {
-                let mut state = locked(&network.state);
+                let mut state = network.state.lock();
                 let mut notified = state.break_end(link, connection, how);
                 notified.append(&mut state.connect());
                 notified
@@ -122,23 +122,23 @@ impl SimNetwork {
     }
 
     pub(crate) fn set_peers(&self, node: NodeId, peers: BTreeSet<NodeId>) {
-        let notified = locked(&self.state).set_peers(node, peers);
+        let notified = self.state.lock().set_peers(node, peers);
         self.notify(notified);
     }
 
     /// Drops all frames on these links, without either end ever noticing.
     pub(crate) fn cut_silently(&self, links: &[Link]) {
-        locked(&self.state).cuts.extend(links);
+        self.state.lock().cuts.extend(links);
     }
 
     pub(crate) fn make_incompatible(&self, links: &[Link]) {
-        locked(&self.state).incompatible.extend(links);
+        self.state.lock().incompatible.extend(links);
     }
 
     /// Drops all frames on these links. Both ends time out later.
     pub(crate) fn cut(&self, links: &[Link]) {
         let generation = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             state.cuts.extend(links);
             state.generation += 1;
             state.generation
@@ -148,7 +148,7 @@ impl SimNetwork {
             SimRuntime::sleep(TIMEOUT_AFTER).await;
             let mut notified = BTreeSet::new();
             {
-                let mut state = locked(&network.state);
+                let mut state = network.state.lock();
                 for link in links {
                     if state.generation >= generation && state.cuts.contains(&link) {
                         notified.append(&mut state.disconnect(link, DisconnectReason::Timeout));
@@ -161,7 +161,7 @@ impl SimNetwork {
 
     pub(crate) fn heal(&self) {
         let notified = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             state.cuts.clear();
             state.generation += 1;
             state.connect()
@@ -172,36 +172,36 @@ impl SimNetwork {
     /// Heals all partitions with the `late-redial` bug: peers reconnect only much later.
     pub(crate) fn heal_late(&self) {
         {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             state.cuts.clear();
             state.generation += 1;
         }
         let network = self.clone();
         drop(runtime::spawn_at(WORLD, async move {
             SimRuntime::sleep(REDIALLED_LATE).await;
-            let notified = locked(&network.state).connect();
+            let notified = network.state.lock().connect();
             network.notify(notified);
         }));
     }
 
     /// Whether frames flow both ways between two nodes, at normal latency.
     pub(crate) fn is_healthy(&self, link: Link) -> bool {
-        locked(&self.state).is_healthy(link)
+        self.state.lock().is_healthy(link)
     }
 
     pub(crate) fn slow(&self, links: &[Link], by: Duration) {
         let by_us = u64::try_from(by.as_micros()).unwrap_or(u64::MAX);
-        locked(&self.state).slow.extend(links.iter().map(|link| (*link, by_us)));
+        self.state.lock().slow.extend(links.iter().map(|link| (*link, by_us)));
     }
 
     pub(crate) fn restore_latency(&self) {
-        locked(&self.state).slow.clear();
+        self.state.lock().slow.clear();
     }
 
     /// Marks a node as paused. Its peers time out later, because it answers no pings.
     pub(crate) fn hold(&self, node: NodeId) {
         let generation = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             state.paused.insert(node);
             state.generation += 1;
             state.generation
@@ -210,7 +210,7 @@ impl SimNetwork {
         drop(runtime::spawn_at(WORLD, async move {
             SimRuntime::sleep(TIMEOUT_AFTER).await;
             let (notified, ends) = {
-                let mut state = locked(&network.state);
+                let mut state = network.state.lock();
                 if state.generation < generation || !state.paused.contains(&node) {
                     return;
                 }
@@ -226,7 +226,7 @@ impl SimNetwork {
 
     pub(crate) fn release(&self, node: NodeId) {
         let notified = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             if !state.paused.remove(&node) {
                 return;
             }
@@ -237,7 +237,7 @@ impl SimNetwork {
 
     /// Stops loss, duplication and extra latency.
     pub(crate) fn stop_faults(&self) {
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         (state.loss_ppm, state.repeat_ppm) = (0, 0);
         state.slow.clear();
     }
@@ -253,7 +253,7 @@ impl SimNetwork {
     async fn deliver_events(&self, node: NodeId) {
         loop {
             let (event, inbox) = {
-                let mut state = locked(&self.state);
+                let mut state = self.state.lock();
                 let Some(port) = state.ports.get_mut(&node) else { return };
                 let Some(inbox) = port.inbox.clone() else { return };
                 let Some(event) = port.events.pop_front() else { return };
@@ -278,7 +278,7 @@ impl SimNetwork {
         frame: Bytes,
     ) -> Result<(), SendError> {
         let lane_id = (from.node, to, lane);
-        let mut state = locked(&self.state);
+        let mut state = self.state.lock();
         let Some((at, connection, copies)) = state.send(lane_id, from.incarnation)? else {
             return Ok(());
         };
@@ -301,7 +301,7 @@ impl SimNetwork {
         while let Some(packet) = packets.recv().await {
             runtime::sleep_until(packet.at).await;
             self.deliver_events(to).await;
-            let arrived = locked(&self.state).arrive(lane_id, &packet);
+            let arrived = self.state.lock().arrive(lane_id, &packet);
             let Some(inbox) = arrived else { continue };
             let size = u64::try_from(packet.frame.len()).unwrap_or(u64::MAX);
             let link = from.0 * 16 + u64::from(lane.number());
@@ -313,7 +313,7 @@ impl SimNetwork {
     /// Drops all inboxes and lanes, to break reference cycles.
     pub(crate) fn end(&self) {
         let (inboxes, lanes) = {
-            let mut state = locked(&self.state);
+            let mut state = self.state.lock();
             let inboxes: Vec<_> = state.ports.values_mut().map(|port| port.inbox.take()).collect();
             (inboxes, std::mem::take(&mut state.lanes))
         };

@@ -3,16 +3,16 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::thread::ScopedJoinHandle;
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 use crate::config::Plan;
 use crate::invariant::{Invariant, Violation};
 use crate::runner::watchdog::Watchdog;
 use crate::runner::{Outcome, replay_hint, run_seed};
 use crate::stats::Stats;
-use crate::sync::locked;
 
 /// One seed in this many runs twice, to check determinism.
 const REPEAT_EVERY: u64 = 20;
@@ -117,7 +117,7 @@ pub fn run_batch(
     let summary = Mutex::new(Summary::default());
     let watchdog = Watchdog::default();
     let work = |worker: usize| {
-        while budget.wall.is_none_or(|wall| started.elapsed() < wall) && !stop(&locked(&summary)) {
+        while budget.wall.is_none_or(|wall| started.elapsed() < wall) && !stop(&summary.lock()) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
                 return;
@@ -126,7 +126,7 @@ pub fn run_batch(
             let first = run_seed(seed, plan);
             let again = seed.is_multiple_of(REPEAT_EVERY).then(|| run_seed(seed, plan));
             watchdog.end(worker);
-            locked(&summary).add(first, again, plan);
+            summary.lock().add(first, again, plan);
         }
     };
     std::thread::scope(|scope| {
@@ -140,5 +140,5 @@ pub fn run_batch(
             std::panic::resume_unwind(panic);
         }
     });
-    summary.into_inner().unwrap_or_else(PoisonError::into_inner)
+    summary.into_inner()
 }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
-use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex};
 
 use crate::config::Plan;
 use crate::runner::replay_hint;
-use crate::sync::locked;
 
 /// The slowest seed takes a few seconds. A seed counts as hung once it has run for this long and
 /// also for as long as it simulates.
@@ -30,20 +30,20 @@ pub(crate) struct Watchdog {
 
 impl Watchdog {
     pub(crate) fn start(&self, worker: usize, seed: u64, now: Instant) {
-        locked(&self.state).running.insert(worker, (seed, now));
+        self.state.lock().running.insert(worker, (seed, now));
     }
 
     pub(crate) fn end(&self, worker: usize) {
-        locked(&self.state).running.remove(&worker);
+        self.state.lock().running.remove(&worker);
     }
 
     pub(crate) fn close(&self) {
-        locked(&self.state).closed = true;
+        self.state.lock().closed = true;
         self.wakeup.notify_all();
     }
 
     fn overdue(&self, now: Instant, limit: Duration) -> Option<u64> {
-        let state = locked(&self.state);
+        let state = self.state.lock();
         let late = |since: &Instant| now.saturating_duration_since(*since) >= limit;
         state.running.values().find(|(_, since)| late(since)).map(|(seed, _)| *seed)
     }
@@ -59,12 +59,11 @@ impl Watchdog {
                 writeln!(std::io::stderr(), "{message}; {hint}").ok();
                 std::process::abort();
             }
-            let state = locked(&self.state);
+            let mut state = self.state.lock();
             if state.closed {
                 return;
             }
-            let woken = self.wakeup.wait_timeout(state, POLL_INTERVAL);
-            drop(woken.unwrap_or_else(PoisonError::into_inner));
+            self.wakeup.wait_for(&mut state, POLL_INTERVAL);
         }
     }
 }

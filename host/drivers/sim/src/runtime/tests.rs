@@ -1,9 +1,10 @@
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft_rt::testing::Suite;
 use openraft_rt::{AsyncRuntime as _, Instant as _};
+use parking_lot::Mutex;
 
 use super::*;
 
@@ -27,7 +28,7 @@ fn order(seed: u64) -> (Vec<u64>, u64) {
             let order = Arc::clone(&order);
             SimRuntime::spawn(async move {
                 for _ in 0..3 {
-                    order.lock().unwrap().push(name);
+                    order.lock().push(name);
                     SimRuntime::sleep(ms(5)).await;
                 }
             })
@@ -36,7 +37,7 @@ fn order(seed: u64) -> (Vec<u64>, u64) {
         for task in tasks {
             task.await.unwrap();
         }
-        let order = order.lock().unwrap();
+        let order = order.lock();
         order.clone()
     });
     (order, runtime.hash())

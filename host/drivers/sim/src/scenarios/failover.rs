@@ -4,10 +4,11 @@
 //! A put is sent through a surviving node every 2 ms, without waiting for earlier ones. Entries are
 //! therefore in flight when the leader exits, and the followers' logs differ.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use parking_lot::Mutex;
 use quorate_raft::Profile;
 use quorate_types::kv::{KvOperation, KvRequest, Op, Value};
 use quorate_types::member::{MemberRequest, NewLeader};
@@ -22,7 +23,6 @@ use crate::invariant::{Invariant, Violation};
 use crate::runner::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
 use crate::scenarios::Fixture;
-use crate::sync::locked;
 use crate::world::World;
 
 const PUT_INTERVAL: Duration = Duration::from_millis(2);
@@ -74,7 +74,7 @@ pub fn run_failover(scenario: Failover) -> (Duration, Vec<Violation>) {
     let recorded = Arc::clone(&acks);
     let (outcome, _lines) =
         simulate(scenario.seed, &plan, false, move |world| run(scenario, world, recorded));
-    let acks = locked(&acks);
+    let acks = acks.lock();
     let gaps = acks.array_windows().map(|[(_, before), (_, after)]| *after - *before);
     (gaps.max().unwrap_or(Duration::MAX), outcome.violations)
 }
@@ -108,7 +108,7 @@ async fn run(scenario: Failover, world: World, acks: Acks) {
     let exited_at = elapsed();
     world.fault(&format!("{leader} is {:?}", scenario.exit), 1);
     exit_now(&fixture, scenario.exit, leader, (node, &handle));
-    while locked(&acks).iter().filter(|(sent, _)| *sent > exited_at).count() < AFTER {
+    while acks.lock().iter().filter(|(sent, _)| *sent > exited_at).count() < AFTER {
         if elapsed() > exited_at + Duration::from_millis(TIMEOUT_MS) {
             world.report(Invariant::Liveness, format!("puts did not resume in {scenario:?}"));
             break;
@@ -152,7 +152,7 @@ async fn put(handle: SimHandle, acks: Acks) {
             if let Ok(Reply::Kv(each)) = pending.await
                 && each.iter().flatten().all(Result::is_ok)
             {
-                locked(&acks).push((sent, elapsed()));
+                acks.lock().push((sent, elapsed()));
             }
         }));
         SimRuntime::sleep(PUT_INTERVAL).await;

@@ -2,10 +2,11 @@
 //! unmodified openraft stayed stuck for a whole minute in ten of ten runs. Each is observed for a
 //! while, with or without writers. Another scenario checks that an idle cluster holds no election.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use parking_lot::Mutex;
 use quorate_raft::{GroupStatus, Profile};
 use quorate_types::quorum::majority;
 use quorate_types::rng::Rng;
@@ -18,7 +19,6 @@ use crate::network::SimNetwork;
 use crate::runner::simulate;
 use crate::runtime::{SimRuntime, elapsed, spawn_at};
 use crate::scenarios::Fixture;
-use crate::sync::locked;
 use crate::workload::Api;
 use crate::world::World;
 
@@ -116,7 +116,7 @@ pub fn run_partition(scenario: PartitionScenario) -> PartitionReport {
     let found = Arc::clone(&report);
     let (outcome, _lines) =
         simulate(scenario.seed, &plan, false, move |world| run(scenario, world, found));
-    let report = locked(&report).clone();
+    let report = report.lock().clone();
     PartitionReport { violations: outcome.violations, ..report }
 }
 
@@ -137,14 +137,14 @@ pub fn idle_elections(
             Fixture::start(world, &mut Rng::new(seed), &[None; IDLE_NODES], knobs).await;
         let first = fixture.term();
         SimRuntime::sleep(duration).await;
-        *locked(&found) = fixture.term().0 - first.0;
+        *found.lock() = fixture.term().0 - first.0;
         if !fixture.has_leader() {
             fixture.env.world.report(Invariant::Liveness, "no leader at the end of the run");
         }
         fixture.end();
     };
     let (outcome, _lines) = simulate(seed, &plan, false, idle);
-    let elections = *locked(&elections);
+    let elections = *elections.lock();
     (elections, outcome.violations)
 }
 
@@ -212,9 +212,9 @@ async fn run(scenario: PartitionScenario, world: World, found: Arc<Mutex<Partiti
         write_everywhere(&fixture, &acks, LEADERLESS_MAX + BUSY);
         SimRuntime::sleep(LEADERLESS_MAX + BUSY).await;
     }
-    let (last, longest) = *locked(&acks);
+    let (last, longest) = *acks.lock();
     let unserved = longest.max(elapsed() - last);
-    *locked(&found) = PartitionReport { leaderless, unserved, violations: Vec::new() };
+    *found.lock() = PartitionReport { leaderless, unserved, violations: Vec::new() };
     if leaderless > LEADERLESS_MAX {
         let message = format!("a connected quorum had no leader for {leaderless:?}: {scenario:?}");
         fixture.env.world.report(Invariant::Liveness, message);
@@ -227,7 +227,7 @@ async fn run(scenario: PartitionScenario, world: World, found: Arc<Mutex<Partiti
 }
 
 fn write_everywhere(fixture: &Fixture, acks: &AckGaps, duration: Duration) {
-    *locked(acks) = (elapsed(), Duration::ZERO);
+    *acks.lock() = (elapsed(), Duration::ZERO);
     let api = fixture.api(duration);
     for node in fixture.cluster.ids() {
         drop(SimRuntime::spawn(write(api.clone(), node, Arc::clone(acks))));
@@ -247,7 +247,7 @@ async fn write(api: Api, node: NodeId, acks: AckGaps) {
         if let Ok(Ok(Reply::Submitted(each))) = pending.await
             && each.iter().all(Result::is_ok)
         {
-            let mut acks = locked(&acks);
+            let mut acks = acks.lock();
             let since = elapsed() - acks.0;
             *acks = (elapsed(), since.max(acks.1));
         }

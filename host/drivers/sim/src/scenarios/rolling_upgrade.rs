@@ -1,9 +1,10 @@
 //! A rolling upgrade of three nodes under load, without other faults.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use parking_lot::Mutex;
 use quorate_raft::Profile;
 use quorate_types::rng::Rng;
 
@@ -12,7 +13,6 @@ use crate::config::{Knobs, Plan};
 use crate::invariant::Violation;
 use crate::runner::simulate;
 use crate::runtime::SimRuntime;
-use crate::sync::locked;
 use crate::workload;
 use crate::workload::rolling_upgrade::{RollingUpgrade, level};
 use crate::world::World;
@@ -34,7 +34,7 @@ pub fn run_rolling_upgrade(known: [Option<u32>; 3]) -> UpgradeReport {
     let found = Arc::clone(&levels);
     let plan = Plan { nodes: Some(3), ..Plan::default() };
     let (outcome, _lines) = simulate(1, &plan, false, move |world| run(world, known, found));
-    let levels = *locked(&levels);
+    let levels = *levels.lock();
     UpgradeReport { levels, acks: outcome.stats.acks, violations: outcome.violations }
 }
 
@@ -45,10 +45,10 @@ async fn run(world: World, known: [Option<u32>; 3], levels: Arc<Mutex<[u32; 2]>>
     let api = fixture.api(Duration::from_secs(30));
     workload::start(&api, &mut rng, 10, Profile::Default);
     SimRuntime::sleep(Duration::from_secs(5)).await;
-    locked(&levels)[0] = level(&fixture.cluster);
+    levels.lock()[0] = level(&fixture.cluster);
     let upgrade = RollingUpgrade::new(api, fixture.cluster.clone(), rng.fork());
     if SimRuntime::timeout(Duration::from_secs(60), upgrade.roll_out()).await.is_ok() {
-        locked(&levels)[1] = level(&fixture.cluster);
+        levels.lock()[1] = level(&fixture.cluster);
     }
     // Check that all nodes can read entries written at the new level.
     SimRuntime::sleep(Duration::from_secs(5)).await;

@@ -26,7 +26,6 @@ use quorate_types::{Digest, NodeId, NodeService as _, Reply, Request, RequestErr
 
 use crate::cluster::node::{Handles, SimHandle};
 use crate::invariant::Invariant;
-use crate::sync::locked;
 use crate::world::World;
 
 const TIMEOUT_MS: u64 = 2_000;
@@ -79,7 +78,7 @@ impl Api {
     }
 
     pub(crate) fn handle(&self, node: NodeId) -> Option<SimHandle> {
-        locked(&self.handles).get(&node).map(|(_, handle)| handle.clone())
+        self.handles.lock().get(&node).map(|(_, handle)| handle.clone())
     }
 
     pub(crate) fn world(&self) -> &World {
@@ -105,7 +104,7 @@ impl Api {
     }
 
     fn draw(&self, rng: &mut Rng, which: impl Fn(NodeId) -> bool) -> Option<Endpoint> {
-        let handles = locked(&self.handles);
+        let handles = self.handles.lock();
         let open = || handles.iter().filter(|(node, _)| which(**node));
         let count = u64::try_from(open().count()).unwrap_or(0);
         let drawn = usize::try_from(rng.below(count.max(1))).unwrap_or(0);
@@ -115,7 +114,7 @@ impl Api {
     }
 
     fn is_open(&self, endpoint: &Endpoint) -> bool {
-        let handles = locked(&self.handles);
+        let handles = self.handles.lock();
         let current = handles.get(&endpoint.node);
         current.is_some_and(|(incarnation, _)| *incarnation == endpoint.incarnation)
     }

@@ -17,10 +17,7 @@ export!(Plugin);
 
 impl Guest for Plugin {
     fn describe() -> Descriptor {
-        Descriptor {
-            name: "answer".into(),
-            capabilities: vec!["answer".into()],
-        }
+        Descriptor { name: "answer".into(), capabilities: vec!["answer".into()] }
     }
 
     /// Takes a question on the first line and one URL per further line. Returns passages, best
@@ -31,9 +28,7 @@ impl Guest for Plugin {
         };
         let input = String::from_utf8(input).map_err(|error| Fault::Invalid(error.to_string()))?;
         let mut lines = input.lines().filter(|line| !line.trim().is_empty());
-        let question = lines
-            .next()
-            .ok_or_else(|| Fault::Invalid("there is no question".into()))?;
+        let question = lines.next().ok_or_else(|| Fault::Invalid("there is no question".into()))?;
         let pages: Vec<&str> = lines.collect();
         let mut passages = Vec::new();
         for (done, page) in pages.iter().enumerate() {
@@ -44,10 +39,8 @@ impl Guest for Plugin {
             passages.extend(found.lines().map(|text| ((*page).to_owned(), text.to_owned())));
         }
         let best = rank::best(question, &passages, PASSAGES);
-        let lines: Vec<String> = best
-            .iter()
-            .map(|(page, text)| format!("{page}\t{text}"))
-            .collect();
+        let lines: Vec<String> =
+            best.iter().map(|(page, text)| format!("{page}\t{text}")).collect();
         Ok(Payload::Inline(lines.join("\n").into_bytes()))
     }
 }

@@ -10,10 +10,7 @@ const B: f64 = 0.75;
 
 fn words(text: &str) -> Vec<String> {
     let words = text.split(|c: char| !c.is_alphanumeric());
-    words
-        .filter(|word| !word.is_empty())
-        .map(str::to_lowercase)
-        .collect()
+    words.filter(|word| !word.is_empty()).map(str::to_lowercase).collect()
 }
 
 /// Returns the matching passages, best first. Ties keep their input order.
@@ -37,11 +34,7 @@ pub fn best<'a>(question: &str, passages: &'a [Passage], most: usize) -> Vec<&'a
     let mut scored: Vec<(f64, &Passage)> = texts.iter().map(score).zip(passages).collect();
     scored.retain(|(score, _passage)| *score > 0.0);
     scored.sort_by(|(one, _), (other, _)| other.total_cmp(one));
-    scored
-        .into_iter()
-        .take(most)
-        .map(|(_score, passage)| passage)
-        .collect()
+    scored.into_iter().take(most).map(|(_score, passage)| passage).collect()
 }
 
 #[cfg(test)]
@@ -50,11 +43,7 @@ mod tests {
 
     #[test]
     fn rare_words_count_more_than_common_ones() {
-        let passages = [
-            "Owls hunt at night.",
-            "Owls are birds.",
-            "Many birds sing at dawn.",
-        ];
+        let passages = ["Owls hunt at night.", "Owls are birds.", "Many birds sing at dawn."];
         let passages = passages.map(|text| ("page".to_owned(), text.to_owned()));
         let found = best("When do owls hunt?", &passages, 2);
         let found: Vec<&str> = found.iter().map(|(_page, text)| text.as_str()).collect();

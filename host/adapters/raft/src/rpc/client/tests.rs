@@ -1,14 +1,13 @@
 //! Tests of sending snapshots in chunks to a scripted peer.
 
-use std::sync::Mutex;
-
 use openraft_rt_sim::{SimInstant, SimRuntime};
+use parking_lot::Mutex;
 use quorate_types::{GroupId, Network, SendError};
 
 use super::*;
 use crate::rpc::message::Frame;
 use crate::settings::Profile;
-use crate::types::{SnapshotMeta, locked};
+use crate::types::SnapshotMeta;
 
 const PEER: NodeId = NodeId(2);
 /// Time per chunk at the test's rate limit.
@@ -31,7 +30,7 @@ impl Network for MockPeer {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
         let Frame { id, message, .. } = Frame::decode(&frame).expect("whole");
         let Message::Chunk(Chunk { offset, data, .. }) = message else { panic!("{message:?}") };
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         if let Some(error) = state.send_errors.pop() {
             return Err(error);
         }
@@ -51,8 +50,8 @@ impl MockPeer {
     fn answering(answers: &[Received]) -> (Self, Client<SimRuntime>) {
         let peer = Self::default();
         let outbox = Outbox::new(GroupId(0), peer.clone(), 1);
-        locked(&peer.0).outbox = Some(Arc::clone(&outbox));
-        locked(&peer.0).answers = answers.to_vec();
+        peer.0.lock().outbox = Some(Arc::clone(&outbox));
+        peer.0.lock().answers = answers.to_vec();
         let timing = Profile::Default.timing();
         let snapshot_bytes_per_s = 100 * to_u64(CHUNK_BYTES);
         let factory = ClientFactory { outbox, timing, snapshot_bytes_per_s };
@@ -61,7 +60,7 @@ impl MockPeer {
     }
 
     fn chunks(&self) -> Vec<(u64, usize)> {
-        locked(&self.0).chunks.clone()
+        self.0.lock().chunks.clone()
     }
 }
 
@@ -112,11 +111,11 @@ fn waits_for_disconnected_peer_and_retries_full_lane() {
             let snapshot = Snapshot { meta: SnapshotMeta::default(), snapshot: body };
             client.send_snapshot(vote, snapshot, CHUNK_RETRY).await.is_ok()
         };
-        locked(&peer.0).send_errors = vec![SendError::Unconnected; 50];
+        peer.0.lock().send_errors = vec![SendError::Unconnected; 50];
         let started = SimInstant::now();
         assert!(!send().await, "the first attempt fails");
         assert_eq!((started.elapsed(), peer.chunks().len()), (50 * BACKOFF, 1));
-        locked(&peer.0).send_errors = vec![SendError::Full; 3];
+        peer.0.lock().send_errors = vec![SendError::Full; 3];
         assert!(send().await);
         assert_eq!(peer.chunks().len(), 3);
     });

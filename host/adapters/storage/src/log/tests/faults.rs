@@ -7,7 +7,7 @@ fn crash_on_ack(disk: &MemoryDisk) -> (Arc<Mutex<Option<MemoryDisk>>>, Done) {
     let (disk, slot) = (disk.clone(), Arc::clone(&crashed));
     let done = move |result: Result<(), _>| {
         assert!(result.is_ok(), "acknowledged");
-        *slot.lock().expect("not poisoned") = Some(disk.crash());
+        *slot.lock() = Some(disk.crash());
     };
     (crashed, Box::new(done))
 }
@@ -23,7 +23,7 @@ fn left_after(faults: &Faults, submit: impl FnOnce(&SimLog, Done)) -> (Seen, See
         submit(&log, done);
         // Returns once the writer has hit the crashed disk or has nothing left to write.
         drop(log.close().await);
-        let disk = crashed.lock().expect("not poisoned").take().expect("acknowledged");
+        let disk = crashed.lock().take().expect("acknowledged");
         let log = open(&disk).await;
         (seen(&log, A), seen(&log, B))
     })

@@ -145,19 +145,16 @@ fn accepted_operations_complete_once_space_is_freed() {
         for index in 1..=60 {
             let completions = Arc::clone(&completions);
             let done = move |result: Result<(), _>| {
-                completions.lock().expect("not poisoned").push((index, result.is_ok()));
+                completions.lock().push((index, result.is_ok()));
             };
             log.append(A, vec![record(index, 1, &"x".repeat(900))], done).expect("accepted");
         }
         SimRuntime::sleep(Duration::from_secs(5)).await;
-        assert!(
-            log.is_full() && completions.lock().expect("not poisoned").is_empty(),
-            "one batch, not yet durable"
-        );
+        assert!(log.is_full() && completions.lock().is_empty(), "one batch, not yet durable");
         disk.free_up();
         vote(&log, A, "behind them all").await;
         let expected: Vec<_> = (1..=60).map(|index| (index, true)).collect();
-        assert_eq!(*completions.lock().expect("not poisoned"), expected);
+        assert_eq!(*completions.lock(), expected);
         assert!(!log.is_full());
         assert_eq!(indices(&reopen(&disk.crash()).await, A).len(), 60);
     });

@@ -106,11 +106,11 @@ fn completions_come_in_order() {
         let order = Arc::new(Mutex::new(Vec::new()));
         for index in 1..=9 {
             let order = Arc::clone(&order);
-            let done = move |_| order.lock().expect("not poisoned").push(index);
+            let done = move |_| order.lock().push(index);
             log.append(A, vec![record(index, 1, "x")], done).expect("accepted");
         }
         vote(&log, B, "last").await;
-        assert_eq!(*order.lock().expect("not poisoned"), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
+        assert_eq!(*order.lock(), [1, 2, 3, 4, 5, 6, 7, 8, 9]);
     });
 }
 
@@ -218,7 +218,7 @@ fn operations_after_failed_batch_also_fail() {
         for index in 1..=3 {
             let results = Arc::clone(&results);
             let done = move |result: Result<(), _>| {
-                results.lock().expect("not poisoned").push(result.is_err());
+                results.lock().push(result.is_err());
             };
             // Each is a batch of its own.
             let payload = Bytes::from(vec![0; 5 << 20]);
@@ -226,7 +226,7 @@ fn operations_after_failed_batch_also_fail() {
             log.append(A, vec![big], done).expect("accepted");
         }
         assert!(log.close().await.is_err());
-        assert_eq!(*results.lock().expect("not poisoned"), [true; 3]);
+        assert_eq!(*results.lock(), [true; 3]);
     });
 }
 

@@ -109,19 +109,19 @@ async fn full_pool_evicts_idle_instances_without_crash() {
     let updates = Arc::new(Mutex::new(Vec::new()));
     let recorded = Arc::clone(&updates);
     let listener: Listener = Arc::new(move |update| {
-        recorded.lock().expect("not poisoned").push(update);
+        recorded.lock().push(update);
         Ok(())
     });
     let work = || second.work(Arc::clone(&second.own), order(), Arc::clone(&listener), &all);
     let refused = fault_of(&work().await.expect_err("the pool is full"));
     assert!(refused.overloaded && refused.retry_after.is_some(), "{refused:?}");
     assert!(!refused.crashed, "{refused:?}");
-    assert!(updates.lock().expect("not poisoned").is_empty(), "the work has not started");
+    assert!(updates.lock().is_empty(), "the work has not started");
 
     first.idle().instances.extend(every.pop());
     let answer = work().await.expect_err("the input is empty");
     assert!(matches!(answer, AgentFault::Invalid(_)), "{answer}");
-    assert_eq!(*updates.lock().expect("not poisoned"), [AgentUpdate::Started]);
+    assert_eq!(*updates.lock(), [AgentUpdate::Started]);
     assert!(first.idle().instances.is_empty(), "the idle instance was evicted");
 }
 

@@ -1,9 +1,10 @@
 //! Tests of transfers from peers that stall, reconnect or send wrong data.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex;
 use quorate_storage::{Blobs, MemoryDisk};
 use quorate_types::limits::BLOB_CHUNK_BYTES;
 use quorate_types::{Lane, SendError, cbor};
@@ -29,7 +30,7 @@ struct Endpoint {
 
 impl Network for Endpoint {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        let mut links = self.links.lock().expect("not poisoned");
+        let mut links = self.links.lock();
         let (_version, decoded) = cbor::decode::<(u16, Frame)>(&frame, 1 << 20).expect("a frame");
         if matches!(decoded, Frame::Part { .. }) {
             if let Some(left) = links.left.get_mut(&self.node) {
@@ -60,7 +61,7 @@ impl BlobNodes {
             let store = Blobs::open(MemoryDisk::new()).await.expect("opens");
             let end = Endpoint { node, links: Arc::clone(&links) };
             let exchange = LinkedExchange::new(node, 3, store, end);
-            links.lock().expect("not poisoned").nodes.insert(node, exchange);
+            links.lock().nodes.insert(node, exchange);
         }
         let fixture = Self(links);
         for peer in [2, 3].map(NodeId) {
@@ -70,7 +71,7 @@ impl BlobNodes {
     }
 
     fn node(&self, node: NodeId) -> LinkedExchange {
-        self.0.lock().expect("not poisoned").nodes[&node].clone()
+        self.0.lock().nodes[&node].clone()
     }
 
     async fn store_local(&self, nodes: &[NodeId], content: &Bytes) -> Digest {
@@ -82,11 +83,11 @@ impl BlobNodes {
     }
 
     fn stall(&self, node: NodeId, after_parts: u32) {
-        self.0.lock().expect("not poisoned").left.insert(node, after_parts);
+        self.0.lock().left.insert(node, after_parts);
     }
 
     fn parts(&self, node: NodeId) -> u32 {
-        self.0.lock().expect("not poisoned").parts.get(&node).copied().unwrap_or(0)
+        self.0.lock().parts.get(&node).copied().unwrap_or(0)
     }
 }
 

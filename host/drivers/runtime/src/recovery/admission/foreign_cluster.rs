@@ -26,7 +26,7 @@ use quorate_types::quorum::majority;
 use quorate_types::{Disk, Generation, Network, NodeId};
 
 use super::message::Message;
-use super::{Admission, AdmissionError, AdmissionState, lock};
+use super::{Admission, AdmissionError, AdmissionState};
 use crate::generation::LocalGeneration;
 
 /// A quorum is stable after lasting this long without an equally long gap. A returning node meets
@@ -156,27 +156,27 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     /// matches (after rejoining and being removed again). The callback may outlive `self`.
     pub fn former_members_callback(&self) -> Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync> {
         let former = Arc::clone(&self.0.former);
-        Box::new(move |newest| *lock(&former) = newest)
+        Box::new(move |newest| *former.lock() = newest)
     }
 
     pub(super) fn is_former(&self, peer: NodeId) -> bool {
-        lock(&self.0.former).contains(&peer)
+        self.0.former.lock().contains(&peer)
     }
 
     pub(super) fn is_foreign(&self, peer: NodeId) -> bool {
-        lock(&self.0.foreign).others.contains_key(&peer)
+        self.0.foreign.lock().others.contains_key(&peer)
     }
 
     pub(super) fn handle_cluster_id(&self, from: NodeId, theirs: &str) {
-        lock(&self.0.unanswered).insert(from);
+        self.0.unanswered.lock().insert(from);
         let own = &self.0.own.cluster;
-        if lock(&self.0.foreign).record_cluster(from, own, theirs) {
+        if self.0.foreign.lock().record_cluster(from, own, theirs) {
             tracing::error!(
                 peer = %from, %theirs, %own,
                 "ignoring a peer that is configured for another cluster; correct `id` under \
                  [cluster] in its config file"
             );
-            lock(&self.0.accepted).remove(&from);
+            self.0.accepted.lock().remove(&from);
         }
     }
 
@@ -188,10 +188,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         claim: VoterClaim,
     ) -> bool {
         let own = self.generation();
-        let Some((origin, is_new)) = lock(&self.0.foreign).observe(from, generation) else {
+        let Some((origin, is_new)) = self.0.foreign.lock().observe(from, generation) else {
             return !self.is_former(from);
         };
-        lock(&self.0.accepted).remove(&from);
+        self.0.accepted.lock().remove(&from);
         if let Some(error) = self.0.outnumbered() {
             self.0.fail(error);
             return false;
@@ -207,7 +207,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
             tracing::warn!(peer = %from, %theirs, %own, "a member belongs to another generation of the cluster");
         }
         let outlives = theirs.number < own.number && self.0.has_quorum();
-        if outlives || lock(&self.0.foreign).rejected.contains(&theirs) {
+        if outlives || self.0.foreign.lock().rejected.contains(&theirs) {
             let (boot, verdict) = (claim.boot_id, ClaimVerdict::OtherGeneration);
             self.0.send_to(from, Message::Response { boot, verdict, known: claim });
         }
@@ -239,7 +239,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         if own.number < theirs.number && !self.continues_beside(theirs).await {
             return self.0.challenge(witness, theirs);
         }
-        let is_new = own.number != theirs.number && lock(&self.0.foreign).surviving.insert(witness);
+        let is_new = own.number != theirs.number && self.0.foreign.lock().surviving.insert(witness);
         if is_new && own.number < theirs.number {
             tracing::error!(
                 peer = %witness, %theirs, %own,
@@ -261,7 +261,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
     /// Whether this generation is known to have had a quorum when it met the later one.
     async fn continues_beside(&self, later: Generation) -> bool {
         let (is_rejected, is_stable) = {
-            let foreign = lock(&self.0.foreign);
+            let foreign = self.0.foreign.lock();
             (foreign.rejected.contains(&later), foreign.is_stable(RT::Instant::now()))
         };
         if !is_rejected && is_stable {
@@ -280,7 +280,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         let is_here = generation.is_some()
             && generation == self.0.own.generation.get()
             && !self.is_foreign(peer);
-        if is_here && !lock(&self.0.foreign).rejected.contains(&later) {
+        if is_here && !self.0.foreign.lock().rejected.contains(&later) {
             self.reject(later).await;
         }
     }
@@ -289,7 +289,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         if let Err(error) = reject_generation(self.0.directories.lock().await.disk(), later).await {
             tracing::error!(%error, "cannot persist a rejected generation; a restart may stop this node");
         }
-        lock(&self.0.foreign).reject(later);
+        self.0.foreign.lock().reject(later);
         self.0.notify();
     }
 }
@@ -297,7 +297,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
 impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
     pub(super) async fn load_rejected(&self) {
         match rejected_generations(self.directories.lock().await.disk()).await {
-            Ok(noted) => noted.into_iter().for_each(|later| lock(&self.foreign).reject(later)),
+            Ok(noted) => noted.into_iter().for_each(|later| self.foreign.lock().reject(later)),
             Err(error) => tracing::warn!(%error, "cannot read the rejected generations"),
         }
     }
@@ -306,7 +306,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
     fn challenge(&self, witness: NodeId, later: Generation) {
         let until = RT::Instant::now() + CHALLENGE_TIMEOUT;
         let is_new = {
-            let mut foreign = lock(&self.foreign);
+            let mut foreign = self.foreign.lock();
             let is_new = !foreign.is_challenged();
             foreign.challenge.get_or_insert(Challenge { witness, later, until });
             is_new
@@ -322,7 +322,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
 
     /// Stops this node if no member has rejected the later generation in time.
     pub(super) fn fail_if_challenge_expired(&self, now: RT::Instant) {
-        let challenge = lock(&self.foreign).challenge.filter(|challenge| now >= challenge.until);
+        let challenge = self.foreign.lock().challenge.filter(|challenge| now >= challenge.until);
         if let Some(Challenge { witness, later, .. }) = challenge {
             let (node, own) = (self.own.node, self.own.generation.get().unwrap_or_default());
             self.fail(AdmissionError::EarlierGeneration { node, witness, own, now: later });
@@ -331,21 +331,21 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
 
     fn voters(&self) -> BTreeSet<NodeId> {
         let known = (self.own.voters)();
-        if known.is_empty() { lock(&self.foreign).initial_voters.clone() } else { known }
+        if known.is_empty() { self.foreign.lock().initial_voters.clone() } else { known }
     }
 
     /// Whether a quorum of voters, counting this node if it is one, has accepted this node.
     pub(super) fn has_quorum(&self) -> bool {
         let voters = self.voters();
-        let accepted = lock(&self.accepted);
+        let accepted = self.accepted.lock();
         let here = |voter: &&NodeId| **voter == self.own.node || accepted.contains(voter);
         voters.iter().filter(here).count() >= majority(voters.len())
     }
 
     /// Returns an error if so many voters are foreign that the rest is no quorum.
     fn outnumbered(&self) -> Option<AdmissionError> {
-        let (voters, up) = (self.voters(), lock(&self.up).clone());
-        let foreign = lock(&self.foreign);
+        let (voters, up) = (self.voters(), self.up.lock().clone());
+        let foreign = self.foreign.lock();
         let met = foreign.others.iter().map(|(peer, origin)| (*peer, origin));
         let foreign_voters: Vec<_> =
             met.filter(|(peer, _)| voters.contains(peer) && up.contains(peer)).collect();

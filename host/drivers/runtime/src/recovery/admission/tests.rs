@@ -58,7 +58,7 @@ fn every_quorum_includes_a_witness() {
 }
 
 type Arrival = (NodeId, Lane, Bytes);
-type Mesh = Arc<StdMutex<BTreeMap<NodeId, Queue<Arrival>>>>;
+type Mesh = Arc<BlockingMutex<BTreeMap<NodeId, Queue<Arrival>>>>;
 type Passed = Queue<NetworkEvent>;
 
 /// Limit on frames in flight; each node sends only a few.
@@ -73,7 +73,7 @@ struct TestNet {
 
 impl Network for TestNet {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        let mesh = lock(&self.mesh);
+        let mesh = self.mesh.lock();
         let end = mesh.get(&to).ok_or(SendError::Unconnected)?;
         end.push((self.me, lane, frame)).map_err(|_full| SendError::Full)
     }
@@ -95,7 +95,7 @@ async fn voter(mesh: &Mesh, own: LocalNode, disk: &MemoryDisk) -> (SimNode, Pass
     admission.open(TestNet { me, mesh: Arc::clone(mesh) });
     let arrives = Queue::new(IN_FLIGHT_MAX);
     let others: Vec<NodeId> = {
-        let mut mesh = lock(mesh);
+        let mut mesh = mesh.lock();
         if let Some(former) = mesh.insert(me, arrives.clone()) {
             former.close();
         }
@@ -166,7 +166,7 @@ impl Cluster {
         for admission in &self.nodes {
             admission.peer_gone(NodeId(2), DisconnectReason::Refused);
         }
-        lock(&self.mesh).remove(&NodeId(3));
+        self.mesh.lock().remove(&NodeId(3));
     }
 }
 
@@ -174,7 +174,7 @@ impl Cluster {
 fn restart_does_not_wait_for_peers() {
     run(async {
         let cluster = cluster().await;
-        lock(&cluster.mesh).clear();
+        cluster.mesh.lock().clear();
         let disk = cluster.disks[1].crash();
         let (again, _) = voter(&cluster.mesh, local(2, own(2), 2, 100), &disk).await;
         let began = <SimRuntime as AsyncRuntime>::Instant::now();
@@ -188,7 +188,7 @@ fn restart_does_not_wait_for_peers() {
 fn removed_members_are_not_awaited() {
     run(async {
         let cluster = cluster().await;
-        lock(&cluster.mesh).remove(&NodeId(3));
+        cluster.mesh.lock().remove(&NodeId(3));
         let (new, _) = voter(&cluster.mesh, local(5, own(5), 1, 0), &MemoryDisk::new()).await;
         let (file, long) = ((1..=5).map(NodeId).collect(), Duration::from_secs(60));
         let among = |members: &'static [u64]| {
@@ -220,7 +220,7 @@ fn key_under_another_id_is_rejected_until_admitted() {
 fn wiped_directory_is_rejected() {
     run(async {
         let cluster = cluster().await;
-        lock(&cluster.mesh).clear();
+        cluster.mesh.lock().clear();
         let disk = cluster.disks[0].crash();
         let (_one, _) = voter(&cluster.mesh, local(1, own(1), 2, 100), &disk).await;
         let emptied = local(2, SECOND, 1, 0);

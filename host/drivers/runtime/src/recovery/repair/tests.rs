@@ -1,17 +1,18 @@
 //! Repair tests, using in-memory logs and an in-memory network.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex as StdMutex};
 
 use openraft_rt_sim::SimRuntime;
+use parking_lot::Mutex as BlockingMutex;
 use quorate_storage::{DirectoryId, Log, MemoryDisk, Record, SnapshotMeta};
 use quorate_types::{Faults, SendError};
 
 use super::*;
 
 type SimLog = Log<SimRuntime, MemoryDisk>;
-type Inboxes = Arc<StdMutex<BTreeMap<NodeId, Queue<(NodeId, Bytes)>>>>;
+type Inboxes = Arc<BlockingMutex<BTreeMap<NodeId, Queue<(NodeId, Bytes)>>>>;
 
 /// Limit on frames in flight; each voter has one request and one response.
 const IN_FLIGHT_MAX: usize = 100;
@@ -27,7 +28,7 @@ struct RepairNet {
 
 impl Network for RepairNet {
     fn send(&self, to: NodeId, _lane: Lane, frame: Bytes) -> Result<(), SendError> {
-        let mesh = self.mesh.lock().expect("not poisoned");
+        let mesh = self.mesh.lock();
         let end = mesh.get(&to).ok_or(SendError::Unconnected)?;
         end.push((self.me, frame)).map_err(|_full| SendError::Full)
     }
@@ -52,7 +53,7 @@ impl Inbox for NullInbox {
 
 fn attach(mesh: &Inboxes, me: NodeId, inbox: impl Inbox) {
     let arrives = Queue::new(IN_FLIGHT_MAX);
-    mesh.lock().expect("not poisoned").insert(me, arrives.clone());
+    mesh.lock().insert(me, arrives.clone());
     drop(SimRuntime::spawn(async move {
         while let Some((from, frame)) = arrives.pop().await {
             inbox.deliver(NetworkEvent::Frame { from, lane: Lane::Blob, frame }).await;
@@ -403,8 +404,8 @@ fn corrupt_snapshot_is_replaced_from_same_generation() {
         let (log, client) = (open(ME, &disk).await.expect("new"), client(&mesh, &disk).await);
         let alone = client.replace(lost().await, &log, || [ME].into()).await;
         assert!(alone.expect_err("no peers").to_string().contains("is corrupt at byte 52"));
-        let lists = StdMutex::new(vec![[ME].into(), [ME, NodeId(2)].into()]);
-        let next = || lists.lock().expect("valid").pop().expect("it ends at the second list");
+        let lists = BlockingMutex::new(vec![[ME].into(), [ME, NodeId(2)].into()]);
+        let next = || lists.lock().pop().expect("it ends at the second list");
         let shrinking = client.replace(lost().await, &log, next);
         let alone =
             SimRuntime::timeout(Duration::from_secs(60), shrinking).await.expect("finishes");

@@ -2,16 +2,16 @@
 
 use std::collections::VecDeque;
 use std::future::{Future, poll_fn};
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use openraft_rt::mpsc::{SendError, TryRecvError};
 use openraft_rt::{Mpsc, MpscReceiver, MpscSender, MpscWeakSender, OptionalSend};
+use parking_lot::Mutex;
 
 use super::{Waiters, wake_all};
 use crate::runtime::sleep::wake_at;
-use crate::sync::locked;
 
 struct Queue<T> {
     queue: VecDeque<T>,
@@ -54,7 +54,7 @@ impl Mpsc for SimMpsc {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        locked(&self.0).senders += 1;
+        self.0.lock().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
@@ -62,7 +62,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let reader = {
-            let mut state = locked(&self.0);
+            let mut state = self.0.lock();
             state.senders -= 1;
             if state.senders == 0 { state.reader.take() } else { None }
         };
@@ -76,7 +76,7 @@ impl<T> Sender<T> {
     /// Sends `msg`, or returns it if the channel is full or closed. A waiting receiver is woken at
     /// virtual time `due`, because it would only sleep until then.
     pub(crate) fn try_send(&self, msg: T, due: Duration) -> Result<(), T> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         if !state.has_receiver || state.queue.len() >= state.capacity {
             return Err(msg);
         }
@@ -96,7 +96,7 @@ struct WaitGuard<'a, T>(&'a Shared<T>, Option<u64>);
 impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if self.1.is_some() {
-            let waker = locked(self.0).writers.leave(self.1);
+            let waker = self.0.lock().writers.leave(self.1);
             drop(waker);
         }
     }
@@ -108,7 +108,7 @@ impl<T: OptionalSend> MpscSender<SimMpsc, T> for Sender<T> {
         // The closure must borrow the guard: a copy of its id would not be removed on drop.
         let mut guard = WaitGuard(&self.0, None);
         poll_fn(|context| {
-            let mut state = locked(guard.0);
+            let mut state = guard.0.lock();
             let has_capacity = state.queue.len() < state.capacity;
             let Some(taken) = msg.take_if(|_| has_capacity || !state.has_receiver) else {
                 state.writers.wait(&mut guard.1, context.waker());
@@ -143,7 +143,7 @@ impl<T: OptionalSend> MpscWeakSender<SimMpsc, T> for WeakSender<T> {
     fn upgrade(&self) -> Option<Sender<T>> {
         let shared = self.0.upgrade()?;
         {
-            let mut state = locked(&shared);
+            let mut state = shared.lock();
             if state.senders == 0 {
                 return None;
             }
@@ -156,7 +156,7 @@ impl<T: OptionalSend> MpscWeakSender<SimMpsc, T> for WeakSender<T> {
 impl<T> Receiver<T> {
     /// Pops a message and wakes all blocked senders, so that a cancelled one cannot stall the rest.
     fn next(&self, reader: Option<&Waker>) -> Result<T, TryRecvError> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         let Some(value) = state.queue.pop_front() else {
             if state.senders == 0 {
                 return Err(TryRecvError::Disconnected);
@@ -192,7 +192,7 @@ impl<T: OptionalSend> MpscReceiver<T> for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let (left, writers) = {
-            let mut state = locked(&self.0);
+            let mut state = self.0.lock();
             state.has_receiver = false;
             (std::mem::take(&mut state.queue), state.writers.take())
         };
@@ -204,6 +204,6 @@ impl<T> Drop for Receiver<T> {
 #[cfg(test)]
 impl<T> Sender<T> {
     pub(super) fn waiting(&self) -> usize {
-        locked(&self.0).writers.waiting.len()
+        self.0.lock().writers.waiting.len()
     }
 }

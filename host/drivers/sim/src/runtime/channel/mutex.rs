@@ -3,13 +3,12 @@
 
 use std::future::poll_fn;
 use std::ops::{Deref, DerefMut};
-use std::sync::Mutex as StdMutex;
 use std::task::Poll;
 
 use openraft_rt::{Mutex, OptionalSend};
+use parking_lot::Mutex as BlockingMutex;
 
 use super::{Waiters, wake_all};
-use crate::sync::locked;
 
 struct Locked<T> {
     /// `None` while the mutex is locked.
@@ -17,7 +16,7 @@ struct Locked<T> {
     waiters: Waiters,
 }
 
-pub(crate) struct SimMutex<T>(StdMutex<Locked<T>>);
+pub(crate) struct SimMutex<T>(BlockingMutex<Locked<T>>);
 
 pub(crate) struct Guard<'a, T> {
     lock: &'a SimMutex<T>,
@@ -49,7 +48,7 @@ impl<T> DerefMut for Guard<'_, T> {
 impl<T> Drop for Guard<'_, T> {
     fn drop(&mut self) {
         let waiting = {
-            let mut state = locked(&self.lock.0);
+            let mut state = self.lock.0.lock();
             state.value = self.value.take();
             state.waiters.take()
         };
@@ -63,7 +62,7 @@ struct WaitGuard<'a, T>(&'a SimMutex<T>, Option<u64>);
 impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if self.1.is_some() {
-            let waker = locked(&self.0.0).waiters.leave(self.1);
+            let waker = self.0.0.lock().waiters.leave(self.1);
             drop(waker);
         }
     }
@@ -74,7 +73,7 @@ impl<T: OptionalSend + 'static> Mutex<T> for SimMutex<T> {
 
     fn new(value: T) -> Self {
         let value = Some(Box::new(value));
-        Self(StdMutex::new(Locked { value, waiters: Waiters::default() }))
+        Self(BlockingMutex::new(Locked { value, waiters: Waiters::default() }))
     }
 
     async fn lock(&self) -> Guard<'_, T> {
@@ -82,7 +81,7 @@ impl<T: OptionalSend + 'static> Mutex<T> for SimMutex<T> {
         let mut guard = WaitGuard(self, None);
         poll_fn(|context| {
             let lock = guard.0;
-            let mut state = locked(&lock.0);
+            let mut state = lock.0.lock();
             match state.value.take() {
                 Some(value) => Poll::Ready(Guard { lock, value: Some(value) }),
                 None => {
@@ -98,6 +97,6 @@ impl<T: OptionalSend + 'static> Mutex<T> for SimMutex<T> {
 #[cfg(test)]
 impl<T> SimMutex<T> {
     pub(super) fn waiting(&self) -> usize {
-        locked(&self.0).waiters.waiting.len()
+        self.0.lock().waiters.waiting.len()
     }
 }

@@ -2,12 +2,11 @@
 
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use openraft_rt::{Oneshot, OneshotSender, OptionalSend};
-
-use crate::sync::locked;
+use parking_lot::Mutex;
 
 #[derive(Debug)]
 struct Slot<T> {
@@ -44,7 +43,7 @@ impl Oneshot for SimOneshot {
 
 impl<T: OptionalSend> OneshotSender<T> for Sender<T> {
     fn send(self, value: T) -> Result<(), T> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         if !state.has_receiver {
             return Err(value);
         }
@@ -57,7 +56,7 @@ impl<T: OptionalSend> OneshotSender<T> for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let waker = {
-            let mut state = locked(&self.0);
+            let mut state = self.0.lock();
             state.has_sender = false;
             state.waker.take()
         };
@@ -71,7 +70,7 @@ impl<T> Future for Receiver<T> {
     type Output = Result<T, Canceled>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let mut state = locked(&self.0);
+        let mut state = self.0.lock();
         if let Some(value) = state.value.take() {
             return Poll::Ready(Ok(value));
         }
@@ -88,7 +87,7 @@ impl<T> Future for Receiver<T> {
 impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         let left = {
-            let mut state = locked(&self.0);
+            let mut state = self.0.lock();
             state.has_receiver = false;
             (state.value.take(), state.waker.take())
         };

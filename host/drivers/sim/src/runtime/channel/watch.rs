@@ -1,16 +1,16 @@
 //! A watch channel: all receivers see the latest value.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard};
 use std::task::Poll;
 
 use openraft_rt::watch::{RecvError, SendError};
 use openraft_rt::{OptionalSend, OptionalSync, Watch, WatchReceiver, WatchSender};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 
 use super::{Waiters, wake_all};
-use crate::sync::locked;
 
 #[derive(Debug)]
 pub(crate) struct SimWatch;
@@ -33,18 +33,18 @@ struct Channel<T> {
 
 impl<T> Channel<T> {
     fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.newest.read().unwrap_or_else(PoisonError::into_inner)
+        self.newest.read()
     }
 
     /// Applies `change`, and wakes the receivers if it returns true.
     fn change(&self, change: impl FnOnce(&mut T) -> bool) -> bool {
-        if !change(&mut self.newest.write().unwrap_or_else(PoisonError::into_inner)) {
+        if !change(&mut self.newest.write()) {
             return false;
         }
         self.version.store(self.version.load(Relaxed) + 1, Relaxed);
         if self.is_awaited.load(Relaxed) {
             self.is_awaited.store(false, Relaxed);
-            let waiting = locked(&self.wait_state).waiters.take();
+            let waiting = self.wait_state.lock().waiters.take();
             wake_all(waiting);
         }
         true
@@ -82,7 +82,7 @@ impl Watch for SimWatch {
 
 impl<T> Clone for Sender<T> {
     fn clone(&self) -> Self {
-        locked(&self.0.wait_state).senders += 1;
+        self.0.wait_state.lock().senders += 1;
         Self(Arc::clone(&self.0))
     }
 }
@@ -90,7 +90,7 @@ impl<T> Clone for Sender<T> {
 impl<T> Drop for Sender<T> {
     fn drop(&mut self) {
         let waiting = {
-            let mut wait_state = locked(&self.0.wait_state);
+            let mut wait_state = self.0.wait_state.lock();
             wait_state.senders -= 1;
             if wait_state.senders > 0 {
                 return;
@@ -150,7 +150,7 @@ struct WaitGuard<'a, T>(&'a Channel<T>, Option<u64>);
 impl<T> Drop for WaitGuard<'_, T> {
     fn drop(&mut self) {
         if self.1.is_some() && self.0.is_awaited.load(Relaxed) {
-            let waker = locked(&self.0.wait_state).waiters.leave(self.1);
+            let waker = self.0.wait_state.lock().waiters.leave(self.1);
             drop(waker);
         }
     }
@@ -165,7 +165,7 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<SimWatch, T> for Receiver<T> 
             if std::mem::replace(seen, version) != version {
                 return Poll::Ready(Ok(()));
             }
-            let mut wait_state = locked(&guard.0.wait_state);
+            let mut wait_state = guard.0.wait_state.lock();
             if wait_state.senders == 0 {
                 return Poll::Ready(Err(RecvError(())));
             }
@@ -189,6 +189,6 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<SimWatch, T> for Receiver<T> 
 #[cfg(test)]
 impl<T> Sender<T> {
     pub(super) fn waiting(&self) -> usize {
-        locked(&self.0.wait_state).waiters.waiting.len()
+        self.0.wait_state.lock().waiters.waiting.len()
     }
 }

@@ -43,7 +43,7 @@ impl Cluster {
     /// Ends the first node and notifies the others.
     fn lose_first(&mut self) {
         drop((self.nodes.remove(0), self.passed.remove(0)));
-        if let Some(end) = lock(&self.mesh).remove(&NodeId(1)) {
+        if let Some(end) = self.mesh.lock().remove(&NodeId(1)) {
             end.close();
         }
         for admission in &self.nodes {
@@ -166,11 +166,11 @@ fn abandoned_majority_stops_on_return() {
         pause(STABLE_AFTER * 2).await;
         let Cluster { mesh, disks, nodes, passed } = cluster;
         drop((nodes, passed));
-        std::mem::take(&mut *lock(&mesh)).values().for_each(Queue::close);
+        std::mem::take(&mut *mesh.lock()).values().for_each(Queue::close);
         let (recovered, _) = sole(LATER, 1, &mesh).await;
         pause(STABLE_AFTER * 2).await;
         // The abandoned nodes meet each other first.
-        let endpoint = lock(&mesh).remove(&NodeId(1)).expect("exists");
+        let endpoint = mesh.lock().remove(&NodeId(1)).expect("exists");
         let mut back = Vec::new();
         for (node, disk) in [(2, &disks[1]), (3, &disks[2])] {
             let own = local(node, own(u8::try_from(node).expect("fits")), 2, 100);
@@ -180,7 +180,7 @@ fn abandoned_majority_stops_on_return() {
         connect(&[&back[0], &back[1]]);
         pause(HEARTBEAT).await;
         assert!(back[0].is_accepted_by(NodeId(3)), "they would be a quorum");
-        lock(&mesh).insert(NodeId(1), endpoint);
+        mesh.lock().insert(NodeId(1), endpoint);
         connect(&[&recovered, &back[0], &back[1]]);
         pause(HEARTBEAT).await;
         let pass = back[0].is_accepted_by(NodeId(3)) || back[1].is_accepted_by(NodeId(2));

@@ -49,7 +49,7 @@ async fn member(mesh: &Mesh, own: LocalNode, disk: MemoryDisk) -> Member {
     };
     let filters = Arc::new(DiscoveryFilter { discovery: discovery.clone(), inner });
     let (arrives, opened) = (Queue::new(IN_FLIGHT_MAX), Arc::clone(&filters));
-    lock(mesh).insert(node, arrives.clone());
+    mesh.lock().insert(node, arrives.clone());
     drop(SimRuntime::spawn(async move {
         while let Some((from, lane, frame)) = arrives.pop().await {
             opened.deliver(NetworkEvent::Frame { from, lane, frame }).await;
@@ -66,7 +66,7 @@ impl Member {
     }
 
     async fn end(self, mesh: &Mesh, others: &[&Self]) -> MemoryDisk {
-        if let Some(end) = lock(mesh).remove(&self.node) {
+        if let Some(end) = mesh.lock().remove(&self.node) {
             end.close();
         }
         for other in others {
@@ -164,11 +164,11 @@ fn joining_node_ignores_foreign_member_list() {
 }
 
 #[derive(Clone, Default)]
-struct Recorder(Arc<StdMutex<Vec<NetworkEvent>>>);
+struct Recorder(Arc<BlockingMutex<Vec<NetworkEvent>>>);
 
 impl Inbox for Recorder {
     async fn deliver(&self, event: NetworkEvent) {
-        lock(&self.0).push(event);
+        self.0.lock().push(event);
     }
 }
 
@@ -180,17 +180,17 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
         let discovery = Discovery::new(NodeId(1), Some(Generation::FIRST).into(), file);
         let (net, recorder) =
             (TestNet { me: NodeId(1), mesh: Mesh::default() }, Recorder::default());
-        let dialled: Arc<StdMutex<BTreeSet<NodeId>>> = Arc::default();
+        let dialled: Arc<BlockingMutex<BTreeSet<NodeId>>> = Arc::default();
         let recorded = Arc::clone(&dialled);
         let dial =
-            Box::new(move |list: BTreeMap<_, _>| *lock(&recorded) = list.into_keys().collect());
+            Box::new(move |list: BTreeMap<_, _>| *recorded.lock() = list.into_keys().collect());
         discovery.open::<SimRuntime, _>(net, dial, MemoryDisk::new()).await;
         let filter = DiscoveryFilter { discovery: discovery.clone(), inner: recorder.clone() };
         let listener =
             DiscoveryObserver { discovery: discovery.clone(), inner: Mailbox::default() };
         let is_dialled = |ids: &[u64]| {
             let ids: BTreeSet<NodeId> = ids.iter().copied().map(NodeId).collect();
-            *lock(&dialled) == ids
+            *dialled.lock() == ids
         };
         let old = listing(100, &[1, 2, 3]);
         listener.restored(GroupId::SYSTEM, old.index(), &old);
@@ -200,7 +200,7 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
         assert!(is_dialled(&[1, 2, 3]), "a node with a leader dials only members");
         // Node 2 remains the last known leader.
         filter.deliver(NetworkEvent::PeerDown(NodeId(2), DisconnectReason::Refused)).await;
-        lock(&recorder.0).clear();
+        recorder.0.lock().clear();
         pause(STABLE_AFTER).await;
         assert!(is_dialled(&[1, 2, 3, 5]));
 
@@ -210,7 +210,7 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
                 .deliver(NetworkEvent::Frame { from: unlisted, lane: Lane::Control, frame })
                 .await;
         };
-        let inner = |recorder: &Recorder| lock(&recorder.0).len();
+        let inner = |recorder: &Recorder| recorder.0.lock().len();
         filter.deliver(NetworkEvent::PeerUp(unlisted)).await;
         send(Bytes::from_static(b"an entry")).await;
         assert_eq!(inner(&recorder), 0, "an unlisted peer is filtered");
@@ -218,7 +218,7 @@ fn isolated_node_uses_configured_peers_only_for_discovery() {
         assert!(is_dialled(&[1, 2, 4, 5]));
         assert_eq!(discovery.listed(), [1, 4, 5].map(NodeId).into());
         assert!(
-            matches!(lock(&recorder.0)[..], [NetworkEvent::PeerUp(NodeId(5))]),
+            matches!(recorder.0.lock()[..], [NetworkEvent::PeerUp(NodeId(5))]),
             "the peer is now listed"
         );
         send(Bytes::from_static(b"an entry")).await;
