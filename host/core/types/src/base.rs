@@ -10,6 +10,7 @@ pub mod id;
 pub mod limits;
 pub mod metrics;
 pub mod network;
+pub mod parse;
 pub mod quorum;
 pub mod rng;
 pub mod suggest;

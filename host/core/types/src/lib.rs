@@ -21,14 +21,11 @@ mod model;
 mod protocol;
 
 pub use base::{
-    cbor, deadlines, disk, error, faults, generation, id, limits, metrics, network, quorum, rng,
-    suggest, text, time,
+    cbor, deadlines, disk, error, faults, generation, id, limits, metrics, network, parse, quorum,
+    rng, suggest, text, time,
 };
-pub use model::{
-    agent, attestation, council, history, kv, member, plugin, progress, replay, revision, rollout,
-    sharding, task, view,
-};
-pub use protocol::{http, http_egress, problem, service, stream_protocol};
+pub use model::*;
+pub use protocol::*;
 
 // Released module paths.
 #[doc(hidden)]

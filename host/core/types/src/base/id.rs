@@ -4,11 +4,12 @@ use std::fmt;
 use std::str::FromStr;
 use std::task::Poll;
 
+use hex::FromHex;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
 
 macro_rules! number {
-    ($(#[$doc:meta])* $name:ident, $inner:ty, $prefix:literal) => {
+    ($(#[$doc:meta])* $name:ident, $inner:ty, $prefix:literal, $kind:literal) => {
         $(#[$doc])*
         #[derive(
             Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
@@ -29,7 +30,7 @@ macro_rules! number {
                     .unwrap_or(text)
                     .parse()
                     .map($name)
-                    .map_err(|_source| ParseIdError { kind: stringify!($name), text: text.to_owned() })
+                    .map_err(|_source| ParseIdError { kind: $kind, text: text.to_owned() })
             }
         }
     };
@@ -46,44 +47,44 @@ pub struct ParseIdError {
 }
 
 fn article(kind: &str) -> &'static str {
-    if kind.starts_with(['A', 'E', 'I', 'O', 'U']) { "an" } else { "a" }
+    if kind.starts_with(['a', 'e', 'i', 'o', 'u']) { "an" } else { "a" }
 }
 
 number!(
     /// A node: one process with one data directory. Assigned at admission and never reused.
-    NodeId, u64, "n"
+    NodeId, u64, "n", "node id such as n1"
 );
 number!(
     /// A Raft group. Group 0 is the system group; shards follow.
-    GroupId, u32, "g"
+    GroupId, u32, "g", "group id such as g0"
 );
 number!(
     /// A registered agent, numbered by the system state machine.
-    AgentId, u64, "a"
+    AgentId, u64, "a", "agent id such as a7"
 );
 number!(
     /// One run of a node or an agent. A newer incarnation fences all older ones.
-    Incarnation, u64, "i"
+    Incarnation, u64, "i", "incarnation such as i1"
 );
 number!(
     /// One activation of a policy in its slot. Each activation increments the epoch.
-    PolicyEpoch, u64, "e"
+    PolicyEpoch, u64, "e", "epoch such as e3"
 );
 number!(
     /// A position in a Raft log. The first entry has index 1; 0 means none.
-    Index, u64, ""
+    Index, u64, "", "index, which is a whole number"
 );
 number!(
     /// A Raft term.
-    Term, u64, ""
+    Term, u64, "", "term, which is a whole number"
 );
 number!(
     /// A fencing token. Each lease of a shard gets a larger one, which exposes a stale holder.
-    Token, u64, ""
+    Token, u64, "", "fencing token, which is a whole number"
 );
 number!(
     /// One routed call, unique within the node that accepted it and its incarnation.
-    CallId, u64, "c"
+    CallId, u64, "c", "call id such as c1"
 );
 
 impl GroupId {
@@ -129,9 +130,8 @@ impl FromStr for TaskId {
     type Err = ParseIdError;
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
         text.strip_prefix('t')
-            .filter(|hex| hex.len() == 16)
-            .and_then(|hex| u64::from_str_radix(hex, 16).ok())
-            .map(Self)
+            .and_then(|digits| FromHex::from_hex(digits).ok())
+            .map(|bytes| Self(u64::from_be_bytes(bytes)))
             .ok_or_else(|| ParseIdError {
                 kind: "task id, which is t and 16 hexadecimal digits",
                 text: text.to_owned(),
@@ -152,8 +152,9 @@ impl fmt::Display for TraceId {
 impl FromStr for TraceId {
     type Err = ParseIdError;
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        let id = (text.len() == 32).then(|| u128::from_str_radix(text, 16).ok()).flatten();
-        id.map(Self).ok_or_else(|| ParseIdError { kind: "TraceId", text: text.to_owned() })
+        let kind = "trace id of 32 hexadecimal digits";
+        let id = FromHex::from_hex(text).map(|bytes| Self(u128::from_be_bytes(bytes)));
+        id.map_err(|_source| ParseIdError { kind, text: text.to_owned() })
     }
 }
 
@@ -209,7 +210,7 @@ impl Digest {
 
 impl fmt::Display for Digest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -222,17 +223,9 @@ impl fmt::Debug for Digest {
 impl FromStr for Digest {
     type Err = ParseIdError;
     fn from_str(text: &str) -> Result<Self, ParseIdError> {
-        let bad =
-            || ParseIdError { kind: "digest of 64 hexadecimal digits", text: text.to_owned() };
-        if text.len() != 64 || !text.is_ascii() {
-            return Err(bad());
-        }
-        let mut bytes = [0; 32];
-        for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
-            let pair = std::str::from_utf8(pair).map_err(|_source| bad())?;
-            *byte = u8::from_str_radix(pair, 16).map_err(|_source| bad())?;
-        }
-        Ok(Self(bytes))
+        let kind = "digest of 64 hexadecimal digits";
+        let digest = FromHex::from_hex(text).map(Self);
+        digest.map_err(|_source| ParseIdError { kind, text: text.to_owned() })
     }
 }
 
@@ -313,7 +306,7 @@ mod tests {
     #[test]
     fn parse_error_names_the_expected_kind() {
         let message = "x".parse::<AgentId>().expect_err("no number").to_string();
-        assert_eq!(message, "`x` is not an AgentId");
+        assert_eq!(message, "`x` is not an agent id such as a7");
         let message = "x".parse::<TaskId>().expect_err("no number").to_string();
         assert_eq!(message, "`x` is not a task id, which is t and 16 hexadecimal digits");
     }
@@ -327,5 +320,6 @@ mod tests {
         assert_eq!(digest.to_string().parse(), Ok(digest));
         assert!("ba78".parse::<Digest>().is_err(), "too short");
         assert!("é".repeat(32).parse::<Digest>().is_err(), "not hexadecimal");
+        assert!("+f".repeat(32).parse::<Digest>().is_err(), "a sign is not a digit");
     }
 }
