@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use crate::balancer::Fault;
-use crate::endpoint_table::invalid;
 
 /// A policy's configuration: a flat JSON object of unsigned integers, or empty.
 #[derive(Debug, Default)]
@@ -30,7 +29,9 @@ impl Config {
     pub fn number(&self, key: &str, default: u64, max: u64) -> Result<u64, Fault> {
         match self.0.get(key).copied().unwrap_or(default) {
             number if (1..=max).contains(&number) => Ok(number),
-            _ => Err(invalid("a number of the configuration is out of range")),
+            _ => {
+                Err(Fault::Invalid(format!("a number of the configuration is out of range: {key}")))
+            }
         }
     }
 }

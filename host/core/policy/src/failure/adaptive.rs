@@ -5,33 +5,32 @@ use std::collections::BTreeMap;
 
 use quorate_types::rng::Rng;
 
-use super::{Action, Cause, Failure, FailurePolicy, HeartbeatStats, config_u32, parse_config};
+use super::{
+    Action, Cause, DURATION_MS_MAX, Ejection, Failure, FailurePolicy, HeartbeatStats, Peer,
+    Successes, config_u32, count_successes, doubled, parse_config, phi,
+};
 use crate::balancer::{Fault, Snapshot};
 use crate::endpoint_table::wrong_length;
 
 const SCHEMA: u32 = 0x4152_0001;
-const KEYS: [&str; 4] = ["pause-ms", "pause-max-ms", "failures-max", "eject-ms"];
-const LONGEST_MS: u64 = 600_000;
-/// The normal CDF, as pairs of z in thousandths and probability in parts per million.
-const NORMAL: [(u64, u64); 9] = [
-    (0, 500_000),
-    (500, 691_462),
-    (1_000, 841_345),
-    (1_500, 933_193),
-    (2_000, 977_250),
-    (2_500, 993_790),
-    (3_000, 998_650),
-    (3_500, 999_767),
-    (4_000, 1_000_000),
+const KEYS: [&str; 6] = [
+    "pause-ms",
+    "pause-max-ms",
+    "failures-max",
+    "eject-ms",
+    "node-deviation-ms",
+    "agent-deviation-ms",
 ];
 
-/// Rates silence against the usual heartbeat interval, and ejects endpoints that keep failing.
+/// Rates silence against the usual heartbeat interval, and ejects agents that keep failing.
 #[derive(Debug)]
 pub struct AdaptiveRetry {
     pause_ms: u32,
     pause_max_ms: u32,
     failures_max: u32,
     eject_ms: u32,
+    node_deviation_ms: u32,
+    agent_deviation_ms: u32,
     rng: Rng,
     consecutive_failures: BTreeMap<u64, u32>,
     applied: u64,
@@ -47,9 +46,11 @@ impl AdaptiveRetry {
         };
         Ok(Self {
             pause_ms: config_u32(&config, "pause-ms", 50, 60_000)?,
-            pause_max_ms: config_u32(&config, "pause-max-ms", 10_000, LONGEST_MS)?,
+            pause_max_ms: config_u32(&config, "pause-max-ms", 10_000, DURATION_MS_MAX)?,
             failures_max: config_u32(&config, "failures-max", 3, 1_000)?,
-            eject_ms: config_u32(&config, "eject-ms", 1_000, LONGEST_MS)?,
+            eject_ms: config_u32(&config, "eject-ms", 1_000, DURATION_MS_MAX)?,
+            node_deviation_ms: config_u32(&config, "node-deviation-ms", 350, 60_000)?,
+            agent_deviation_ms: config_u32(&config, "agent-deviation-ms", 3_500, 60_000)?,
             rng,
             consecutive_failures,
             applied,
@@ -57,10 +58,18 @@ impl AdaptiveRetry {
     }
 
     fn pause(&mut self, failure: &Failure) -> Action {
-        let times = 1_u64 << (failure.attempt.max(1) - 1).min(20);
-        let most = (u64::from(self.pause_ms) * times).min(self.pause_max_ms.into());
-        let pause = u32::try_from(self.rng.below(most + 1)).unwrap_or(u32::MAX);
-        if pause < failure.left_ms { Action::RetryAfter(pause) } else { Action::GiveUp }
+        let most = doubled(self.pause_ms, failure.attempt.saturating_sub(1), self.pause_max_ms);
+        let after_ms = u32::try_from(self.rng.below(u64::from(most) + 1)).unwrap_or(most);
+        let retry = Action::Retry { after_ms, elsewhere: false };
+        if after_ms < failure.left_ms { retry } else { Action::GiveUp }
+    }
+
+    fn suspicion(&self, stats: &HeartbeatStats) -> u32 {
+        let floor_ms = match stats.peer {
+            Peer::Node => self.node_deviation_ms,
+            Peer::Agent => self.agent_deviation_ms,
+        };
+        phi::suspicion(stats, floor_ms.max(stats.mean_ms.div_ceil(10)))
     }
 }
 
@@ -69,47 +78,33 @@ fn decode_state(body: &[u8]) -> Result<(Rng, BTreeMap<u64, u32>), Fault> {
     if body.len() < 8 || body.len() % 12 != 8 {
         return Err(wrong_length());
     }
-    let (state, endpoints) = body.split_at(8);
-    let endpoint = |record: &[u8]| {
-        let (endpoint, failures) = record.split_at(8);
-        (number(endpoint), u32::try_from(number(failures)).unwrap_or(u32::MAX))
+    let (state, agents) = body.split_at(8);
+    let agent = |record: &[u8]| {
+        let (agent, failures) = record.split_at(8);
+        (number(agent), u32::try_from(number(failures)).unwrap_or(u32::MAX))
     };
-    Ok((Rng::new(number(state)), endpoints.chunks(12).map(endpoint).collect()))
-}
-
-fn suspicion(heartbeats: &HeartbeatStats) -> u32 {
-    let HeartbeatStats { silent_ms, mean_ms, deviation_ms } = *heartbeats;
-    if silent_ms <= mean_ms {
-        return 0;
-    }
-    let deviation = u64::from(deviation_ms).max(u64::from(mean_ms).div_ceil(10)).max(1);
-    let z = u64::from(silent_ms - mean_ms) * 1_000 / deviation;
-    let between = NORMAL.windows(2).find(|rows| z < rows[1].0);
-    let ppm = between.map_or(1_000_000, |rows| {
-        let ((from, low), (to, high)) = (rows[0], rows[1]);
-        low + (high - low) * (z - from) / (to - from)
-    });
-    u32::try_from(ppm).unwrap_or(1_000_000)
+    Ok((Rng::new(number(state)), agents.chunks(12).map(agent).collect()))
 }
 
 impl FailurePolicy for AdaptiveRetry {
-    fn assess(&mut self, heartbeats: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
-        Ok(heartbeats.iter().map(suspicion).collect())
+    fn assess(&mut self, peers: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
+        Ok(peers.iter().map(|stats| self.suspicion(stats)).collect())
     }
 
     fn plan(&mut self, failure: &Failure) -> Result<Vec<Action>, Fault> {
-        self.applied += 1;
-        let failures =
-            self.consecutive_failures.get(&failure.endpoint).map_or(1, |before| before + 1);
-        self.consecutive_failures.insert(failure.endpoint, failures);
+        self.applied = self.applied.saturating_add(1);
+        let failures = self
+            .consecutive_failures
+            .get(&failure.agent)
+            .map_or(1, |before| before.saturating_add(1));
+        self.consecutive_failures.insert(failure.agent, failures);
         if self.consecutive_failures.len() > 1_024 {
             self.consecutive_failures.pop_first();
         }
         let mut plan = Vec::new();
         if failures >= self.failures_max {
-            let times = 1_u64 << (failures - self.failures_max).min(20);
-            let duration_ms = (u64::from(self.eject_ms) * times).min(LONGEST_MS);
-            plan.push(Action::Eject(u32::try_from(duration_ms).unwrap_or(u32::MAX)));
+            let duration_ms = doubled(self.eject_ms, failures - self.failures_max, DURATION_MS_MAX);
+            plan.push(Action::Eject(Ejection::timed(duration_ms)));
         }
         plan.push(match failure.cause {
             _any if failure.is_over() => Action::GiveUp,
@@ -119,16 +114,18 @@ impl FailurePolicy for AdaptiveRetry {
         Ok(plan)
     }
 
-    fn succeeded(&mut self, endpoint: u64) -> Result<(), Fault> {
-        self.applied += 1;
-        self.consecutive_failures.remove(&endpoint);
+    fn succeeded(&mut self, _now_ms: u64, batch: &[Successes]) -> Result<(), Fault> {
+        self.applied = count_successes(self.applied, batch);
+        for successes in batch {
+            self.consecutive_failures.remove(&successes.agent);
+        }
         Ok(())
     }
 
     fn save(&mut self) -> Result<Snapshot, Fault> {
         let mut body = self.rng.state().to_le_bytes().to_vec();
-        for (endpoint, failures) in &self.consecutive_failures {
-            body.extend_from_slice(&endpoint.to_le_bytes());
+        for (agent, failures) in &self.consecutive_failures {
+            body.extend_from_slice(&agent.to_le_bytes());
             body.extend_from_slice(&failures.to_le_bytes());
         }
         Ok(Snapshot { schema: SCHEMA, applied: self.applied, body })
@@ -140,38 +137,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn suspicion_depends_on_heartbeat_statistics() {
-        let of = |silent_ms, mean_ms, deviation_ms| {
-            suspicion(&HeartbeatStats { silent_ms, mean_ms, deviation_ms })
-        };
-        assert_eq!([of(100, 100, 10), of(110, 100, 10), of(115, 100, 10)], [0, 841_345, 933_193]);
-        assert_eq!(of(112, 100, 10), 841_345 + (933_193 - 841_345) * 200 / 500);
-        assert_eq!(of(u32::MAX, 0, 0), 1_000_000);
-        assert!(of(400, 300, 100) < of(400, 300, 20), "less jitter, more suspicion");
-    }
-
-    #[test]
     fn repeated_failures_eject_until_success() {
         let Ok(mut policy) = AdaptiveRetry::open(br#"{"failures-max": 2}"#, 7, None) else {
             panic!("the configuration is valid")
         };
-        let failure = Failure {
-            endpoint: 9,
-            cause: Cause::Error,
-            attempt: 1,
-            attempts_max: 9,
-            left_ms: 60_000,
-            repeatable: true,
-        };
+        let failure = crate::failure::failed_call();
         let mut ejected = |cause| {
             let plan = policy.plan(&Failure { cause, ..failure }).unwrap_or_default();
             (matches!(plan[0], Action::Eject(_)), plan[0], plan[plan.len() - 1])
         };
         assert!(!ejected(Cause::Error).0);
-        assert_eq!(ejected(Cause::Lost), (true, Action::Eject(1_000), Action::Requeue));
-        assert_eq!(ejected(Cause::Crashed).1, Action::Eject(2_000));
-        assert_eq!(policy.succeeded(9), Ok(()));
+        assert_eq!(
+            ejected(Cause::Lost),
+            (true, Action::Eject(Ejection::timed(1_000)), Action::Requeue)
+        );
+        assert_eq!(ejected(Cause::Crashed).1, Action::Eject(Ejection::timed(2_000)));
+        assert_eq!(policy.succeeded(0, &[Successes { agent: 9, count: 1, probes: 0 }]), Ok(()));
         let plan = policy.plan(&failure).unwrap_or_default();
-        assert!(matches!(plan[..], [Action::RetryAfter(0..=50)]), "{plan:?}");
+        assert!(matches!(plan[..], [Action::Retry { after_ms: 0..=50, .. }]), "{plan:?}");
     }
 }
