@@ -17,8 +17,8 @@ use std::process::{Command, ExitCode};
 
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
-/// Packages in `plugins/`. Each becomes `OUT_DIR/<name>.wasm`.
-const PLUGINS: [&str; 16] = [
+/// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
+const PLUGINS: [&str; 19] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -30,12 +30,19 @@ const PLUGINS: [&str; 16] = [
     "softmax",
     "q-learning",
     "bandit",
+    "standard",
     "fixed-retry",
     "adaptive-retry",
     "code-indexer",
     "code-searcher",
     "dev-echo",
+    "testing/always-fails",
+    "testing/misbehaving",
 ];
+
+fn packages() -> impl Iterator<Item = &'static str> {
+    PLUGINS.into_iter().map(|folder| folder.trim_start_matches("testing/"))
+}
 
 fn main() -> ExitCode {
     match build() {
@@ -55,7 +62,7 @@ fn build() -> Result<(), Box<dyn Error>> {
     add_target()?;
     let target_dir = guest_target_dir(&out_dir);
     build_guests(&root, &target_dir)?;
-    for name in PLUGINS {
+    for name in packages() {
         let module = format!("{GUEST_TARGET}/release/{}.wasm", name.replace('-', "_"));
         let component = componentize(&fs::read(target_dir.join(module))?)
             .map_err(|why| format!("cannot wrap plugin {name} as a component: {why}"))?;
@@ -129,7 +136,7 @@ fn build_guests(root: &Path, target_dir: &Path) -> Result<(), Box<dyn Error>> {
         .arg(root.join("plugins/Cargo.toml"))
         .arg("--target-dir")
         .arg(target_dir)
-        .args(PLUGINS.iter().flat_map(|name| ["--package", name]))
+        .args(packages().flat_map(|name| ["--package", name]))
         .env("CARGO_ENCODED_RUSTFLAGS", guest_flags(root))
         .current_dir(root.join("plugins"));
     let status = cargo.status()?;

@@ -1,4 +1,4 @@
-//! Bindings that wit-bindgen generates for the three worlds. Shared types are generated once.
+//! Bindings that wit-bindgen generates for each world. Shared types are generated once.
 
 #![allow(missing_docs, unreachable_pub, clippy::all, reason = "generated from wit/")]
 
@@ -28,7 +28,7 @@ pub mod agent {
 
 pub mod failure {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/failure"],
+        path: ["../../wit/common", "../../wit/failure-0.0.1"],
         world: "quorate:failure/failure-policy",
         generate_all,
         with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
@@ -36,5 +36,20 @@ pub mod failure {
         pub_export_macro: true,
         export_macro_name: "export_judge",
         default_bindings_module: "quorate_sdk::exported::failure",
+    });
+}
+
+pub mod handling {
+    wit_bindgen::generate!({
+        path: ["../../wit/common", "../../wit/failure"],
+        // The generated macros are named after the world, and both versions share its name.
+        inline: "package quorate:sdk; world handler { export quorate:failure/handling@0.1.0; }",
+        world: "quorate:sdk/handler",
+        generate_all,
+        with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
+        additional_derives: [PartialEq, Eq],
+        pub_export_macro: true,
+        export_macro_name: "export_handling",
+        default_bindings_module: "quorate_sdk::exported::handling",
     });
 }

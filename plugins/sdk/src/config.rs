@@ -34,7 +34,7 @@ impl Config {
         if (1..=max).contains(&number) {
             Ok(number)
         } else {
-            Err(invalid("a number of the configuration is out of range"))
+            Err(Fault::Invalid(["a number of the configuration is out of range: ", key].concat()))
         }
     }
 

@@ -1,4 +1,5 @@
-//! The [`FailurePolicy`] trait and its adapter to the WIT interface.
+//! The [`FailurePolicy`] trait and its adapter to `quorate:failure@0.0.1`, which has no circuit
+//! breaker. New policies use [`failure_handling`](crate::failure_handling).
 
 use core::cell::RefCell;
 

@@ -2,7 +2,8 @@
 //!
 //! - Balancers implement [`balancer::Balancer`] and call [`export_balancer!`].
 //! - Agents implement [`agent::Agent`] and call [`export_agent!`].
-//! - Failure policies implement [`failure::FailurePolicy`] and call [`export_failure_policy!`].
+//! - Failure policies implement [`failure_handling::FailureHandler`] and call
+//!   [`export_failure_handler!`].
 //!
 //! The SDK handles the rest of the WIT contract: validating input, mapping slots to indexes,
 //! counting observations and transferring bytes. Policies built with it import only types.
@@ -15,6 +16,7 @@ mod bindings;
 pub mod choices;
 pub mod config;
 pub mod failure;
+pub mod failure_handling;
 pub mod reward;
 pub mod splitmix;
 pub mod tournament;
@@ -28,7 +30,7 @@ pub use tournament::Tournament;
 /// Internal items used by the export macros.
 #[doc(hidden)]
 pub mod exported {
-    pub use crate::bindings::{agent, failure, policy};
+    pub use crate::bindings::{agent, failure, handling, policy};
 }
 
 /// Creates a fault for invalid input, which is not retried.

@@ -43,7 +43,7 @@ macro_rules! builtin {
     };
 }
 
-static BUILTINS: [Builtin; 16] = [
+static BUILTINS: [Builtin; 17] = [
     builtin!("round-robin", Balancer),
     builtin!("least-used", Balancer),
     builtin!("load-aware", Balancer),
@@ -55,12 +55,21 @@ static BUILTINS: [Builtin; 16] = [
     builtin!("least-connections", Balancer),
     builtin!("prequal", Balancer),
     builtin!("bounded-hash", Balancer),
+    builtin!("standard", Failure),
     builtin!("fixed-retry", Failure),
     builtin!("adaptive-retry", Failure),
     builtin!("code-indexer", Agent),
     builtin!("code-searcher", Agent),
     builtin!("dev-echo", Agent),
 ];
+
+/// Components that fail on purpose, built from `plugins/testing/`. They are not in [`all`].
+pub mod testing {
+    /// The failure policy `misbehaving`, whose configuration selects its faults.
+    pub const MISBEHAVING: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/misbehaving.wasm"));
+    /// The agent `always-fails`, which has the capability `echo` and fails all work.
+    pub const FAILING_AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/always-fails.wasm"));
+}
 
 /// Returns all built-in components.
 pub fn all() -> &'static [Builtin] {

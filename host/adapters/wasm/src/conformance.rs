@@ -9,6 +9,7 @@ mod balancer;
 pub mod benchmark;
 mod failure;
 mod nodes;
+mod policy;
 
 use serde::Serialize;
 
@@ -19,13 +20,16 @@ use crate::contract::same_contract;
 use crate::error::AdmitError;
 use crate::inspect::ComponentInfo;
 use crate::limits::{Class, ShapeLimits};
+use crate::policy::failure::FailureWorld;
+use crate::policy::world::World as _;
 
 pub(crate) use agent::InMemoryEnv;
 pub use agent::{agent_name, check_agent};
-pub use balancer::{SmokeTestError, check_balancer, pick_fuel, smoke_test};
+pub use balancer::{check_balancer, pick_fuel, smoke_test};
 pub(crate) use balancer::{fill, slots_of};
-pub use failure::check_failure;
+pub use failure::{check_failure, smoke_test_failure};
 pub use nodes::{answers, check_nodes};
+pub use policy::SmokeTestError;
 
 /// The result of one conformance check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -52,7 +56,9 @@ pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
     let exports = |name| outline.exports.iter().any(|export| same_contract(export, name));
     Ok(match () {
         () if exports(crate::agent::EXPORT) => World::Agent,
-        () if exports(crate::policy::failure::EXPORT) => World::Failure,
+        () if FailureWorld::VERSIONS.iter().any(|version| exports(version.export)) => {
+            World::Failure
+        }
         () => World::Balancer,
     })
 }

@@ -8,7 +8,7 @@
 //! authenticated cache (`compile`), a check of resource needs against the instance pool, a type
 //! check against the world, and a trial instantiation that calls `describe`. Any failure is an
 //! [`AdmitError`], so an unresolved import cannot trap later. A guest trap never panics the host:
-//! [`GuardedBalancer`] falls back to native code and restarts the component, and [`AgentInstance`]
+//! [`Guarded`] falls back to native code and restarts the component, and [`AgentInstance`]
 //! returns a typed fault and restarts with the next work item.
 //!
 //! For plugin authors, [`conformance`] checks a component against its contract and measures its
@@ -48,7 +48,11 @@ pub use error::{AdmitError, CacheError, HostError, OpenError};
 pub use inspect::ComponentInfo;
 pub use limit_classes::{AgentHosts, PolicyHosts};
 pub use limits::{AgentLimits, Class, PolicyLimits, ShapeLimits, Slice};
-pub use policy::balancer::{ComponentBalancer, Failure};
-pub use policy::failure::{ComponentFailurePolicy, FailureComponent};
-pub use policy::fallback::{GuardCounters, GuardCounts, GuardedBalancer};
+pub use policy::balancer::{BalancerWorld, ComponentBalancer};
+pub use policy::failure::{ComponentFailurePolicy, FailureComponent, FailureWorld};
+pub use policy::fallback::{
+    GuardCounters, GuardCounts, Guarded, GuardedBalancer, GuardedFailurePolicy,
+};
 pub use policy::host::{PolicyComponent, PolicyHost};
+pub use policy::instance::{Failure, PolicyInstance};
+pub use policy::world::PolicyWorld;

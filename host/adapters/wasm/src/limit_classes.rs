@@ -10,7 +10,9 @@ use crate::error::{AdmitError, HostError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{AgentLimits, Class, PolicyLimits, ShapeLimits};
 use crate::memory::budget::MemoryBudget;
+use crate::policy::failure::FailureComponent;
 use crate::policy::host::{PolicyComponent, PolicyHost};
+use crate::policy::world::PolicyWorld;
 
 impl Class {
     /// Returns a policy's class: `hot` if it fits those limits, otherwise `interpreted`.
@@ -70,15 +72,33 @@ impl PolicyHosts {
         Ok(Self { hot: host(Class::Hot)?, interpreted: host(Class::Interpreted)? })
     }
 
-    /// Calls [`PolicyHost::admit`] on the host for the component's class. The `interpreted` class
-    /// is rejected unless `slow` is set.
+    /// Admits a balancer, as [`Self::admit_as`] does.
     pub fn admit(&self, component: &[u8], slow: bool) -> Result<Arc<PolicyComponent>, AdmitError> {
+        self.admit_as(component, slow)
+    }
+
+    /// Admits a failure policy, as [`Self::admit_as`] does.
+    pub fn admit_failure(
+        &self,
+        component: &[u8],
+        slow: bool,
+    ) -> Result<Arc<FailureComponent>, AdmitError> {
+        self.admit_as(component, slow)
+    }
+
+    /// Calls [`PolicyHost::admit_as`] on the host for the component's class. The `interpreted`
+    /// class is rejected unless `slow` is set.
+    pub fn admit_as<W: PolicyWorld>(
+        &self,
+        component: &[u8],
+        slow: bool,
+    ) -> Result<Arc<PolicyComponent<W>>, AdmitError> {
         match classify(component, &policy_shapes())? {
-            (Class::Hot, _) => self.hot.admit(component),
+            (Class::Hot, _) => self.hot.admit_as(component),
             (Class::Interpreted, Some(why)) if !slow => {
                 Err(AdmitError::NeedsAllowSlow { why: Box::new(why) })
             }
-            (Class::Interpreted, _) => self.interpreted.admit(component),
+            (Class::Interpreted, _) => self.interpreted.admit_as(component),
         }
     }
 

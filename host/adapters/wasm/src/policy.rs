@@ -1,6 +1,8 @@
 //! Hosts policy components: balancers and failure policies. Both run synchronously under a fuel
 //! limit and import only types, which makes them deterministic.
 
+#![allow(private_bounds, reason = "`PolicyWorld` is sealed by its private supertrait")]
+
 mod abi;
 pub(crate) mod balancer;
 mod bindings;
@@ -8,4 +10,6 @@ mod cpu_share;
 pub(crate) mod failure;
 pub(crate) mod fallback;
 pub(crate) mod host;
+pub(crate) mod instance;
 mod slot_set;
+pub(crate) mod world;

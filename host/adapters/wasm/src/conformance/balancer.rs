@@ -1,62 +1,42 @@
 //! Conformance checks for balancers: each guarantee of the contract, and the fuel cost of calls.
 
-use std::sync::Arc;
-
-use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snapshot};
+use quorate_policy::{Balancer, Feature, Observation, Outcome, Slot, Snapshot};
 use quorate_types::Digest;
 use quorate_types::text::error_chain;
 
-use super::{Check, check_size};
+use super::Check;
+use super::policy::{
+    CheckResult, SEED, SmokeTestError, Trial, check_costs, check_fuel, check_policy, open_as_node,
+};
 use crate::compile::subprocess::CompilerCommand;
-use crate::error::{HostError, OpenError};
-use crate::limit_classes::{classify, policy_shapes};
+use crate::error::HostError;
 use crate::limits::{Class, PolicyLimits};
-use crate::policy::balancer::ComponentBalancer;
+use crate::policy::balancer::{BalancerWorld, ComponentBalancer};
 use crate::policy::host::{PolicyComponent, PolicyHost};
 
-const SEED: u64 = 7;
 /// The typical pool size, for which the fuel budgets are set.
 const SLOTS: usize = 100;
 /// The largest pool size in the node's benchmarks.
 const SLOTS_MAX: usize = 10_000;
 const PICKS: u64 = 200;
 const IN_FLIGHT: usize = 10;
-/// Invalid JSON, an unknown key, and invalid UTF-8.
-const INVALID_CONFIGS: [&[u8]; 3] = [b"{", b"{\"no-such-key\": 1}", b"\xff"];
 
 /// Checks a balancer opened with `config`, which is UTF-8 JSON or empty.
 pub fn check_balancer(component: &[u8], config: &[u8]) -> Result<Vec<Check>, HostError> {
-    let classify = classify(component, &policy_shapes());
-    let class = classify.as_ref().map_or(Class::Interpreted, |(class, _why)| *class);
-    let limits = PolicyLimits::of(class);
-    let admitted = match PolicyHost::new(PolicyLimits::trial(), None)?.admit(component) {
-        Ok(admitted) => admitted,
-        Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
-    };
-    let needs = admitted.check_needs(&limits.shape);
-    let size = Check::of("size", check_size(component, &classify, &limits.shape, needs));
-    let trial = Trial { component: admitted, config, class, limits };
-    let world = Check::of("world", Ok(trial.describes()));
-    let opened = Check::of("opens", trial.opens());
-    if !opened.passed {
-        return Ok(vec![world, size, opened]);
-    }
-    Ok(vec![
-        world,
-        size,
-        opened,
-        Check::of("strange config", trial.survives_invalid_configs()),
-        Check::of("no endpoints", trial.picks_from(0)),
-        Check::of("1 endpoint", trial.picks_from(1)),
-        Check::of("10000 endpoints", trial.picks_from(SLOTS_MAX)),
-        Check::of("endpoints removed", trial.skips_removed_slots()),
-        Check::of("equal picks twice", trial.repeats()),
-        Check::of("a batch", trial.batches()),
-        Check::of("save and restore", trial.restores_state()),
-        Check::of("cost of a pick", trial.pick_cost()),
-        Check::of("cost of the rest", trial.other_costs()),
-        Check::of("memory", trial.memory()),
-    ])
+    check_policy(component, config, Trial::<BalancerWorld>::describes, |trial| {
+        vec![
+            Check::of("no endpoints", trial.picks_from(0)),
+            Check::of("1 endpoint", trial.picks_from(1)),
+            Check::of("10000 endpoints", trial.picks_from(SLOTS_MAX)),
+            Check::of("endpoints removed", trial.skips_removed_slots()),
+            Check::of("equal picks twice", trial.repeats()),
+            Check::of("a batch", trial.batches()),
+            Check::of("save and restore", trial.restores_state()),
+            Check::of("cost of a pick", trial.pick_cost()),
+            Check::of("cost of the rest", trial.other_costs()),
+            Check::of("memory", trial.memory()),
+        ]
+    })
 }
 
 /// Smoke-tests a policy under the limits of its class before a node activates it. The policy must
@@ -69,29 +49,7 @@ pub fn smoke_test(
     config: &[u8],
     prior: Option<&Snapshot>,
 ) -> Result<(), SmokeTestError> {
-    let reads = &component.descriptor().reads_schemas;
-    let prior = prior.filter(|prior| reads.contains(&prior.schema));
-    let restored = match prior.map(|prior| component.restore(config, SEED, prior)) {
-        // Start from empty state, as a node would.
-        None | Some(Err(OpenError::Open(Fault::Invalid(_) | Fault::UnsupportedSchema(_)))) => None,
-        Some(Ok(restored)) => Some(restored),
-        Some(Err(error)) => {
-            let why = error_chain(&error);
-            let why = format!("failed to restore the active policy's state: {why}");
-            return Err(SmokeTestError::ContractViolation(why));
-        }
-    };
-    let mut policy = match restored {
-        Some(restored) => restored,
-        None => component.open(config, SEED).map_err(|error| match error {
-            OpenError::Open(Fault::Invalid(why)) => SmokeTestError::Configuration(why),
-            other @ (OpenError::Instantiate(_)
-            | OpenError::Open(_)
-            | OpenError::SnapshotTooLarge { .. }) => {
-                SmokeTestError::ContractViolation(error_chain(&other))
-            }
-        })?,
-    };
+    let mut policy = open_as_node(component, config, prior)?;
     let usual = slots_of(SLOTS);
     let others: Vec<Slot> = usual.iter().map(|slot| slot + 1).collect();
     for slots in [&usual[..], &others[..1], &[]] {
@@ -99,23 +57,6 @@ pub fn smoke_test(
         run_picks(&mut policy, 0)?;
     }
     policy.save().map(drop).map_err(|fault| error_chain(&fault).into())
-}
-
-/// An error from a policy's smoke test.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SmokeTestError {
-    /// The policy rejected its configuration.
-    #[error("{0}")]
-    Configuration(String),
-    /// The policy violated its contract.
-    #[error("{0}")]
-    ContractViolation(String),
-}
-
-impl From<String> for SmokeTestError {
-    fn from(why: String) -> Self {
-        Self::ContractViolation(why)
-    }
 }
 
 /// Returns the highest fuel cost among sample picks from a typical pool. Deterministic.
@@ -145,16 +86,7 @@ pub(super) fn answers(
     Ok(Digest::of(format!("{picked:?} {fuel}").as_bytes()))
 }
 
-struct Trial<'a> {
-    component: Arc<PolicyComponent>,
-    config: &'a [u8],
-    class: Class,
-    limits: PolicyLimits,
-}
-
-type CheckResult = Result<String, String>;
-
-impl Trial<'_> {
+impl Trial<'_, BalancerWorld> {
     fn describes(&self) -> String {
         let descriptor = self.component.descriptor();
         let wants: Vec<&str> = descriptor.features.iter().map(|feature| feature.name()).collect();
@@ -162,40 +94,10 @@ impl Trial<'_> {
         format!("a balancer that imports types alone; `{}`, which wants {wants}", descriptor.name)
     }
 
-    fn open(&self) -> Result<ComponentBalancer, String> {
-        self.component.open(self.config, SEED).map_err(|error| error_chain(&error))
-    }
-
     fn filled(&self, slots: usize) -> Result<ComponentBalancer, String> {
         let mut policy = self.open()?;
         fill(&mut policy, &slots_of(slots))?;
         Ok(policy)
-    }
-
-    fn opens(&self) -> CheckResult {
-        let used = self.open()?.fuel_used();
-        check_fuel("slow to open", used, self.limits.open_fuel)
-    }
-
-    /// An invalid configuration may be rejected or ignored, but must not crash the instance.
-    fn survives_invalid_configs(&self) -> CheckResult {
-        let mut refusals = Vec::new();
-        for config in INVALID_CONFIGS {
-            match self.component.open(config, SEED) {
-                Ok(_ignored) => {}
-                Err(OpenError::Open(Fault::Invalid(reason))) => refusals.push(reason),
-                Err(error) => {
-                    let config = String::from_utf8_lossy(config);
-                    let error = error_chain(&error);
-                    return Err(format!("`{config}` is not refused as invalid: {error}"));
-                }
-            }
-        }
-        let strange = INVALID_CONFIGS.len();
-        Ok(match refusals.first() {
-            Some(reason) => format!("{} of {strange} refused: {reason}", refusals.len()),
-            None => format!("{strange} of {strange} ignored"),
-        })
     }
 
     /// `ComponentBalancer` already rejects picks outside the pool.
@@ -250,15 +152,7 @@ impl Trial<'_> {
         let mut old = self.filled(SLOTS)?;
         run_picks(&mut old, 0)?;
         let saved = old.save().map_err(|fault| error_chain(&fault))?;
-        let descriptor = self.component.descriptor();
-        if saved.schema != descriptor.state_schema
-            || !descriptor.reads_schemas.contains(&saved.schema)
-        {
-            return Err(format!(
-                "the policy saves schema {}, declares {} and reads {:?}",
-                saved.schema, descriptor.state_schema, descriptor.reads_schemas
-            ));
-        }
+        self.check_schema(&saved)?;
         let restored = self.component.restore(self.config, SEED, &saved);
         let mut new = restored.map_err(|error| error_chain(&error))?;
         fill(&mut new, &slots_of(SLOTS))?;
@@ -295,13 +189,7 @@ impl Trial<'_> {
         let restored = self.component.restore(self.config, SEED, &saved);
         let restored = restored.map_err(|error| error_chain(&error))?;
         costs.push(("restore", restored.fuel_used(), self.limits.open_fuel));
-        for (call, used, allowed) in &costs {
-            check_fuel(&format!("`{call}` is too slow for its class"), *used, *allowed)?;
-        }
-        let per_cent =
-            |(call, used, allowed): (&'static str, u64, u64)| (100 * used / allowed.max(1), call);
-        let (highest, call) = costs.into_iter().map(per_cent).max().unwrap_or_default();
-        Ok(format!("`{call}` takes {highest} % of its budget"))
+        check_costs(costs)
     }
 
     const fn too_slow(&self) -> &'static str {
@@ -389,11 +277,4 @@ fn same(left: &[Slot], right: &[Slot]) -> Result<(), String> {
         }
         None => Ok(()),
     }
-}
-
-fn check_fuel(message: &str, used: u64, allowed: u64) -> CheckResult {
-    if used > allowed {
-        return Err(format!("{message}: {used} fuel where {allowed} is allowed"));
-    }
-    Ok(format!("{used} fuel where {allowed} is allowed"))
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use wit_parser::{Function, Resolve, Type, TypeDefKind, TypeId, WorldItem, WorldKey};
 
 /// In dependency order.
-const PACKAGES: [&str; 5] = ["common", "host", "balancer", "agent", "failure"];
+const PACKAGES: [&str; 6] = ["common", "host", "balancer", "agent", "failure-0.0.1", "failure"];
 
 /// The definitions of types and functions as text, by name.
 type Items = BTreeMap<String, String>;
@@ -22,7 +22,7 @@ fn own() -> &'static Path {
 
 fn read(packages: &Path) -> Items {
     let mut resolve = Resolve::default();
-    // The oldest contract has no failure package.
+    // Older releases lack some packages.
     for package in PACKAGES.map(|name| packages.join(name)).iter().filter(|path| path.exists()) {
         resolve.push_path(package).unwrap();
     }
@@ -42,9 +42,10 @@ fn read(packages: &Path) -> Items {
         }
     }
     for (_id, world) in &resolve.worlds {
+        let name = format!("{} in {}", world.name, resolve.packages[world.package.unwrap()].name);
         for key in world.imports.keys() {
             let import = resolve.name_world_key(key);
-            items.insert(format!("import {import} of world {}", world.name), String::new());
+            items.insert(format!("import {import} of world {name}"), String::new());
         }
         let exports = world.exports.iter().map(|(key, item)| match (key, item) {
             (WorldKey::Interface(id), WorldItem::Interface { .. }) => {
@@ -53,7 +54,7 @@ fn read(packages: &Path) -> Items {
             (key, _other) => format!("{key:?}"),
         });
         let exports: Vec<String> = exports.collect();
-        items.insert(format!("world {}", world.name), exports.join(", "));
+        items.insert(format!("world {name}"), exports.join(", "));
     }
     items
 }

@@ -1,10 +1,13 @@
-//! Abstracts over versions of the balancer ABI. Each supported version has generated bindings and
+//! Abstracts over versions of the policy ABIs. Each supported version has generated bindings and
 //! an adapter that converts to the types of [`quorate_policy`].
 
+mod failure_v0_0;
+mod failure_v0_1;
 mod v0_1;
 #[cfg(test)]
 mod v0_2;
 
+use quorate_policy::failure::{Action, Failure, HeartbeatStats, Successes};
 use quorate_policy::{Fault, Observation, Slot, Snapshot};
 use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
@@ -27,7 +30,8 @@ pub(crate) type GuestResult<T> = wasmtime::Result<Result<T, Fault>>;
 /// A feature index, with slots and their new values.
 pub(crate) type Patch<'a> = (u32, &'a [Slot], &'a [i64]);
 
-pub(crate) trait PolicyAbi: Send {
+/// The functions that every policy world has.
+pub(crate) trait Lifecycle: Send {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor>;
     fn open(
         &mut self,
@@ -36,6 +40,10 @@ pub(crate) trait PolicyAbi: Send {
         seed: u64,
         prior: Option<&Snapshot>,
     ) -> GuestResult<ResourceAny>;
+    fn save(&mut self, store: &mut GuestStore, resource: ResourceAny) -> GuestResult<Snapshot>;
+}
+
+pub(crate) trait BalancerAbi: Lifecycle {
     fn replace(
         &mut self,
         store: &mut GuestStore,
@@ -70,22 +78,123 @@ pub(crate) trait PolicyAbi: Send {
         pool: ResourceAny,
         ended: &[Observation],
     ) -> wasmtime::Result<()>;
-    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot>;
 }
 
-pub(crate) trait PolicyFactory: Send + Sync {
-    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>>;
+pub(crate) trait FailureAbi: Lifecycle {
+    fn assess(
+        &mut self,
+        store: &mut GuestStore,
+        handler: ResourceAny,
+        peers: &[HeartbeatStats],
+    ) -> wasmtime::Result<Vec<u32>>;
+    fn plan(
+        &mut self,
+        store: &mut GuestStore,
+        handler: ResourceAny,
+        failure: &Failure,
+    ) -> wasmtime::Result<Vec<Action>>;
+    fn succeeded(
+        &mut self,
+        store: &mut GuestStore,
+        handler: ResourceAny,
+        now_ms: u64,
+        batch: &[Successes],
+    ) -> wasmtime::Result<()>;
+    /// Returns the number of items that `succeeded` passes to the guest, which sets its fuel.
+    fn success_items(&self, batch: &[Successes]) -> usize {
+        batch.len()
+    }
+}
+
+pub(crate) trait PolicyFactory<A: ?Sized>: Send + Sync {
+    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<A>>;
     fn component(&self) -> &Component;
 }
 
-pub(crate) struct AbiVersion {
+/// A component that was type-checked against one version of a world.
+pub(crate) type Fitted<A> = wasmtime::Result<Box<dyn PolicyFactory<A>>>;
+
+pub(crate) struct AbiVersion<A: ?Sized> {
     pub(crate) export: &'static str,
-    pub(crate) fit: fn(InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn PolicyFactory>>,
+    pub(crate) fit: fn(InstancePre<MemoryLimiter>) -> Fitted<A>,
 }
 
-/// The supported versions, oldest first.
-pub(crate) const ABI_VERSIONS: &[AbiVersion] = &[
+pub(crate) const BALANCER_VERSIONS: &[AbiVersion<dyn BalancerAbi>] = &[
     AbiVersion { export: "quorate:balancer/balancing@0.1.0", fit: v0_1::fit },
     #[cfg(test)]
     AbiVersion { export: "quorate:balancer/balancing@0.2.0", fit: v0_2::fit },
 ];
+
+pub(crate) const FAILURE_VERSIONS: &[AbiVersion<dyn FailureAbi>] = &[
+    AbiVersion { export: "quorate:failure/handling@0.1.0", fit: failure_v0_1::fit },
+    AbiVersion { export: "quorate:failure/judging@0.0.1", fit: failure_v0_0::fit },
+];
+
+/// Converts the `fault` of a bindings module, each of which has its own copy of the type.
+macro_rules! fault {
+    ($bindings:ident) => {
+        |raw| match raw {
+            $bindings::Fault::Invalid(reason) => Fault::Invalid(reason),
+            $bindings::Fault::UnsupportedSchema(schema) => Fault::UnsupportedSchema(schema),
+            $bindings::Fault::OverBudget => Fault::OverBudget,
+            $bindings::Fault::Unavailable(ms) => Fault::Unavailable(ms),
+            $bindings::Fault::Internal(reason) => Fault::Internal(reason),
+        }
+    };
+}
+use fault;
+
+/// Implements [`Lifecycle`] and [`PolicyFactory`] for a version of the failure world. The adapter
+/// wraps the generated `FailurePolicy`, and has a method `resource` for the guest's resource.
+macro_rules! failure_lifecycle {
+    ($adapter:ident, $bindings:ident, $interface:ident) => {
+        pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> Fitted<dyn FailureAbi> {
+            Ok(Box::new(FailurePolicyPre::new(pre)?))
+        }
+
+        impl PolicyFactory<dyn FailureAbi> for FailurePolicyPre<MemoryLimiter> {
+            fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn FailureAbi>> {
+                Ok(Box::new($adapter(FailurePolicyPre::instantiate(self, store)?)))
+            }
+
+            fn component(&self) -> &Component {
+                self.instance_pre().component()
+            }
+        }
+
+        impl Lifecycle for $adapter {
+            fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
+                let raw = self.0.$interface().call_describe(store)?;
+                let $bindings::Descriptor { name, state_schema, reads_schemas } = raw;
+                let (features, max_batch) = (Vec::new(), 1);
+                Ok(RawDescriptor { name, state_schema, reads_schemas, features, max_batch })
+            }
+
+            fn open(
+                &mut self,
+                store: &mut GuestStore,
+                config: &[u8],
+                seed: u64,
+                prior: Option<&Snapshot>,
+            ) -> GuestResult<ResourceAny> {
+                let opened = match prior.cloned() {
+                    None => self.resource().call_open(store, config, seed),
+                    Some(Snapshot { schema, applied, body }) => {
+                        let prior = $bindings::Snapshot { schema, applied, body };
+                        self.resource().call_restore(store, config, seed, &prior)
+                    }
+                };
+                Ok(opened?.map_err(super::fault!($bindings)))
+            }
+
+            fn save(&mut self, store: &mut GuestStore, this: ResourceAny) -> GuestResult<Snapshot> {
+                let saved = self.resource().call_save(store, this)?;
+                Ok(saved.map_err(super::fault!($bindings)).map(|saved| {
+                    let $bindings::Snapshot { schema, applied, body } = saved;
+                    Snapshot { schema, applied, body }
+                }))
+            }
+        }
+    };
+}
+use failure_lifecycle;

@@ -7,6 +7,13 @@ pub(crate) mod policy {
     });
 }
 
+pub(crate) mod failure_v0_0 {
+    wasmtime::component::bindgen!({
+        world: "quorate:failure/failure-policy",
+        path: ["../../../wit/common", "../../../wit/failure-0.0.1"],
+    });
+}
+
 pub(crate) mod failure {
     wasmtime::component::bindgen!({
         world: "quorate:failure/failure-policy",

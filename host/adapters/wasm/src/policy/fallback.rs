@@ -1,52 +1,61 @@
-//! A balancer that falls back to native code when its component fails.
+//! A policy that falls back to native code when its component fails.
 //!
-//! When the component traps, exceeds its budget, returns an illegal pick or rejects a table, the
-//! native policy of the same name makes the current decision, and a new instance is created with
-//! the current table. The failed instance's learned state is lost. The host's measurements survive,
-//! because they are in the table.
+//! When the component traps, exceeds its budget, gives an illegal answer or rejects a table, the
+//! native policy of the same name makes the current decision, and a new instance is created. The
+//! failed instance's learned state is lost. The host's measurements and circuit breakers survive.
 //!
 //! Policies have no clock, so backoff is counted in decisions. The first failure restarts the
 //! component immediately, and each further failure waits four times as long. A long run of
 //! successes resets the backoff.
 
 mod backoff;
+mod balancer;
 mod counters;
-mod native;
+mod failure;
+pub(super) mod native;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+use quorate_policy::{Descriptor, Fault, Snapshot};
 
 use crate::error::OpenError;
-use crate::policy::balancer::{ComponentBalancer, check_patch, check_table};
+use crate::policy::balancer::BalancerWorld;
+use crate::policy::failure::FailureWorld;
 use crate::policy::host::PolicyComponent;
+use crate::policy::instance::PolicyInstance;
+use crate::policy::world::World;
 use backoff::Backoff;
-use native::{Native, Table};
 
 pub use counters::{GuardCounters, GuardCounts};
 
 /// A balancer component with a native fallback.
-pub struct GuardedBalancer {
-    component: Arc<PolicyComponent>,
+pub type GuardedBalancer = Guarded<BalancerWorld>;
+
+/// A failure policy component with a native fallback. `assess` and `plan` are its decisions.
+pub type GuardedFailurePolicy = Guarded<FailureWorld>;
+
+/// A policy component with a native fallback.
+pub struct Guarded<W: World> {
+    component: Arc<PolicyComponent<W>>,
     config: Vec<u8>,
     seed: u64,
-    live: Option<ComponentBalancer>,
+    live: Option<PolicyInstance<W>>,
     /// Version of the compiled code in use.
     code: u32,
-    native: Native,
-    table: Table,
+    fallback: W::Fallback,
     backoff: Backoff,
     counters: Arc<GuardCounters>,
+    last_fault: Option<Fault>,
     last_was_fallback: bool,
     failed_since_decision: bool,
     failed_before_decision: bool,
 }
 
-impl GuardedBalancer {
+impl<W: World> Guarded<W> {
     /// Like [`PolicyComponent::open`]. A failure to open is returned and has no fallback.
     pub fn open(
-        component: Arc<PolicyComponent>,
+        component: Arc<PolicyComponent<W>>,
         config: &[u8],
         seed: u64,
     ) -> Result<Self, OpenError> {
@@ -56,7 +65,7 @@ impl GuardedBalancer {
 
     /// Like [`PolicyComponent::restore`].
     pub fn restore(
-        component: Arc<PolicyComponent>,
+        component: Arc<PolicyComponent<W>>,
         config: &[u8],
         seed: u64,
         prior: &Snapshot,
@@ -66,10 +75,10 @@ impl GuardedBalancer {
     }
 
     fn new(
-        component: Arc<PolicyComponent>,
+        component: Arc<PolicyComponent<W>>,
         config: &[u8],
         seed: u64,
-        live: ComponentBalancer,
+        live: PolicyInstance<W>,
     ) -> Self {
         Self {
             code: component.code_version(),
@@ -77,17 +86,17 @@ impl GuardedBalancer {
             config: config.to_vec(),
             seed,
             live: Some(live),
-            native: Native::default(),
-            table: Table::default(),
+            fallback: W::Fallback::default(),
             backoff: Backoff::default(),
             counters: Arc::default(),
+            last_fault: None,
             last_was_fallback: false,
             failed_since_decision: false,
             failed_before_decision: false,
         }
     }
 
-    /// Uses these counters, which other balancers may share.
+    /// Uses these counters, which other instances may share.
     pub fn counting(mut self, counters: Arc<GuardCounters>) -> Self {
         self.counters = counters;
         self
@@ -109,17 +118,27 @@ impl GuardedBalancer {
     }
 
     /// Returns the component instance, if a healthy one exists.
-    pub fn live(&self) -> Option<&ComponentBalancer> {
+    pub fn live(&self) -> Option<&PolicyInstance<W>> {
         self.live.as_ref()
     }
 
-    /// Makes a decision with the component, or with the native fallback if that fails.
+    /// Returns the component's latest failure, even if a new instance has recovered from it.
+    pub fn last_fault(&self) -> Option<&Fault> {
+        self.last_fault.as_ref()
+    }
+
+    /// Returns the component's self-description.
+    pub fn descriptor(&self) -> &Descriptor {
+        self.component.descriptor()
+    }
+
+    /// Makes a decision with the component. Returns `None` if the native fallback must make it.
     #[inline]
     fn decide<R>(
         &mut self,
         decisions: u64,
-        mut call: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
-    ) -> Result<R, Fault> {
+        call: impl FnOnce(&mut PolicyInstance<W>) -> Result<R, Fault>,
+    ) -> Option<R> {
         self.failed_before_decision = std::mem::take(&mut self.failed_since_decision);
         if self.live.is_none() && self.backoff.spend(decisions) {
             self.restart();
@@ -129,27 +148,32 @@ impl GuardedBalancer {
                 Ok(answer) => {
                     self.backoff.record_success(decisions);
                     self.last_was_fallback = false;
-                    return Ok(answer);
+                    return Some(answer);
                 }
                 Err(fault) => self.handle_failure(&fault),
             }
         }
-        self.fall_back(call)
-    }
-
-    #[cold]
-    fn fall_back<R>(
-        &mut self,
-        mut call: impl FnMut(&mut dyn Balancer) -> Result<R, Fault>,
-    ) -> Result<R, Fault> {
         self.last_was_fallback = true;
         // This decision already reports the failure.
         self.failed_since_decision = false;
         self.counters.fallbacks.fetch_add(1, Ordering::Relaxed);
-        let descriptor = self.component.descriptor();
-        let name = &descriptor.name;
-        let native = self.native.ready(name, &self.config, self.seed, &self.table, descriptor)?;
-        call(native)
+        None
+    }
+
+    /// Passes input to the component, if a healthy instance exists.
+    fn notify(&mut self, call: impl FnOnce(&mut PolicyInstance<W>) -> Result<(), Fault>) {
+        if let Some(Err(fault)) = self.live.as_mut().map(call) {
+            self.handle_failure(&fault);
+        }
+    }
+
+    fn snapshot(&mut self) -> Result<Snapshot, Fault> {
+        let Some(live) = &mut self.live else { return Err(Fault::Unavailable(0)) };
+        let saved = live.snapshot();
+        if let (Err(fault), Some(_)) = (&saved, live.failure()) {
+            self.handle_failure(fault);
+        }
+        saved
     }
 
     /// Counts a failure and drops the instance. After a first failure, restarts it immediately.
@@ -158,7 +182,8 @@ impl GuardedBalancer {
         self.failed_since_decision = true;
         let failure = self.live.take().and_then(|live| live.failure());
         self.counters.failed(failure);
-        self.native.current = false;
+        W::component_failed(&mut self.fallback);
+        self.last_fault = Some(fault.clone());
         self.backoff.record_failure();
         tracing::warn!(
             policy = self.component.descriptor().name,
@@ -179,7 +204,7 @@ impl GuardedBalancer {
         self.code
     }
 
-    /// Switches to optimized code once it is ready, preserving the state and the table.
+    /// Switches to optimized code once it is ready, preserving the state.
     #[inline]
     fn upgrade_if_ready(&mut self) {
         let code = self.component.code_version();
@@ -191,12 +216,11 @@ impl GuardedBalancer {
     #[cold]
     fn switch_to_optimized(&mut self) {
         let Some(live) = &mut self.live else { return };
-        let saved = live.save().map_err(|fault| fault.to_string());
+        let saved = live.snapshot().map_err(|fault| fault.to_string());
         let better = saved.and_then(|saved| {
             let restored = self.component.restore(&self.config, self.seed, &saved);
             let mut better = restored.map_err(|error| error.to_string())?;
-            let Table { revision, members, columns } = &self.table;
-            let filled = better.replace(*revision, members.slots(), columns);
+            let filled = W::prime(&mut better, &self.fallback);
             filled.map(|()| better).map_err(|fault| fault.to_string())
         });
         let policy = &self.component.descriptor().name;
@@ -209,23 +233,21 @@ impl GuardedBalancer {
         }
     }
 
-    /// Creates a new instance with the current table. A failure increases the backoff.
+    /// Creates a new instance. A failure increases the backoff.
     #[cold]
     fn restart(&mut self) {
         // Change the seed, or a randomized policy would repeat the path that led to the trap.
         self.seed = self.seed.wrapping_add(1);
         self.counters.restarts.fetch_add(1, Ordering::Relaxed);
         let opened = self.component.open(&self.config, self.seed);
-        let outcome = opened.map_err(|error| (None, error.to_string())).and_then(|mut fresh| {
-            match fresh.replace(
-                self.table.revision,
-                self.table.members.slots(),
-                &self.table.columns,
+        let outcome =
+            opened.map_err(|error| (None, error.to_string())).and_then(|mut fresh| match W::prime(
+                &mut fresh,
+                &self.fallback,
             ) {
                 Ok(()) => Ok(fresh),
                 Err(fault) => Err((fresh.failure(), fault.to_string())),
-            }
-        });
+            });
         match outcome {
             Ok(fresh) => self.live = Some(fresh),
             Err((failure, reason)) => {
@@ -239,68 +261,5 @@ impl GuardedBalancer {
                 );
             }
         }
-    }
-}
-
-impl Balancer for GuardedBalancer {
-    fn describe(&self) -> &Descriptor {
-        self.component.descriptor()
-    }
-
-    fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        check_table(self.component.descriptor(), slots, columns)?;
-        self.upgrade_if_ready();
-        self.table.replace(revision, slots, columns);
-        self.native.current = false;
-        if let Some(Err(fault)) =
-            self.live.as_mut().map(|live| live.replace(revision, slots, columns))
-        {
-            self.handle_failure(&fault);
-        }
-        Ok(())
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        let descriptor = self.component.descriptor();
-        let index = check_patch(descriptor, &self.table.members, feature, slots, values)?;
-        self.table.patch(index, slots, values);
-        self.native.patch(feature, slots, values);
-        if let Some(Err(fault)) = self.live.as_mut().map(|live| live.patch(feature, slots, values))
-        {
-            self.handle_failure(&fault);
-        }
-        Ok(())
-    }
-
-    #[inline]
-    fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault> {
-        self.decide(1, |policy| policy.pick(key, cost))
-    }
-
-    fn pick_batch(&mut self, first_key: u64, count: u32, out: &mut Vec<Slot>) -> Result<(), Fault> {
-        self.decide(u64::from(count), |policy| policy.pick_batch(first_key, count, out))
-    }
-
-    fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        // Check here too, because `replace` may not be called for days.
-        self.upgrade_if_ready();
-        match &mut self.live {
-            Some(live) => {
-                if let Err(fault) = live.observe(ended) {
-                    self.handle_failure(&fault);
-                }
-                Ok(())
-            }
-            None => self.native.observe(ended),
-        }
-    }
-
-    fn save(&mut self) -> Result<Snapshot, Fault> {
-        let Some(live) = &mut self.live else { return Err(Fault::Unavailable(0)) };
-        let saved = live.save();
-        if let (Err(fault), Some(_)) = (&saved, live.failure()) {
-            self.handle_failure(fault);
-        }
-        saved
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_policy::{Descriptor, Feature, Snapshot};
 use quorate_types::Digest;
-use wasmtime::component::{Component, InstancePre, Linker, ResourceAny};
+use wasmtime::component::{Component, InstancePre, Linker};
 use wasmtime::{Engine, Store};
 
 use crate::compile::cache::CompileCache;
@@ -18,13 +18,15 @@ use crate::error::{AdmitError, HostError, OpenError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{PolicyLimits, ShapeLimits};
 use crate::memory::limiter::MemoryLimiter;
-use crate::policy::abi::{ABI_VERSIONS, GuestResult, PolicyAbi, PolicyFactory, RawDescriptor};
-use crate::policy::balancer::{ComponentBalancer, abort_fault};
+use crate::policy::abi::{Lifecycle, PolicyFactory, RawDescriptor};
+use crate::policy::balancer::BalancerWorld;
 use crate::policy::cpu_share::{self, CpuShare};
-use crate::ticker::{TickGuard, Ticker};
+use crate::policy::failure::FailureComponent;
+use crate::policy::instance::{PolicyInstance, Sandbox, abort_fault};
+use crate::policy::world::{PolicyWorld, World};
+use crate::ticker::Ticker;
 use crate::trap::{Abort, reason};
 
-const WORLD: &str = "quorate:balancer/policy@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 
 const NAME_BYTES_MAX: usize = 64;
@@ -39,19 +41,21 @@ pub struct PolicyHost {
     linker: Linker<MemoryLimiter>,
 }
 
-pub(crate) struct PolicyRuntime {
+struct PolicyRuntime {
     engine: Engine,
     limits: PolicyLimits,
     ticker: Option<Ticker>,
 }
 
+type Factory<W> = Arc<dyn PolicyFactory<<W as World>::Abi>>;
+
 /// An admitted policy.
-pub struct PolicyComponent {
+pub struct PolicyComponent<W: World = BalancerWorld> {
     shared: Arc<PolicyRuntime>,
     digest: Digest,
     descriptor: Arc<Descriptor>,
-    code: TieredCode<Arc<dyn PolicyFactory>>,
-    /// Index into `ABI_VERSIONS`.
+    code: TieredCode<Factory<W>>,
+    /// Index into the versions of the world.
     abi_version: usize,
     /// CPU use of all its instances. Set when they share a thread with the event loop.
     share: Option<Arc<CpuShare>>,
@@ -82,13 +86,26 @@ impl PolicyHost {
         self.compiler.counts()
     }
 
+    /// Admits a balancer, as [`Self::admit_as`] does.
+    pub fn admit(&self, bytes: &[u8]) -> Result<Arc<PolicyComponent>, AdmitError> {
+        self.admit_as(bytes)
+    }
+
+    /// Admits a failure policy, as [`Self::admit_as`] does.
+    pub fn admit_failure(&self, bytes: &[u8]) -> Result<Arc<FailureComponent>, AdmitError> {
+        self.admit_as(bytes)
+    }
+
     /// Validates, compiles and trial-instantiates a component. Blocks for up to about the class's
     /// compile timeout while another thread compiles.
-    pub fn admit(&self, bytes: &[u8]) -> Result<Arc<PolicyComponent>, AdmitError> {
-        let known: Vec<&str> = ABI_VERSIONS.iter().map(|abi_version| abi_version.export).collect();
-        let (digest, abi_version, pre) = self.compiled(bytes, WORLD, &known)?;
-        let factory: Arc<dyn PolicyFactory> = (ABI_VERSIONS[abi_version].fit)(pre)
-            .map_err(|error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) })?
+    pub fn admit_as<W: PolicyWorld>(
+        &self,
+        bytes: &[u8],
+    ) -> Result<Arc<PolicyComponent<W>>, AdmitError> {
+        let known: Vec<&str> = W::VERSIONS.iter().map(|abi_version| abi_version.export).collect();
+        let (digest, abi_version, pre) = self.compiled(bytes, W::NAME, &known)?;
+        let factory: Factory<W> = (W::VERSIONS[abi_version].fit)(pre)
+            .map_err(|error| AdmitError::WorldDiffers { world: W::NAME, reason: reason(&error) })?
             .into();
         let failed =
             |(step, abort): (_, Abort)| AdmitError::TrialFailed { step, reason: abort.to_string() };
@@ -100,12 +117,8 @@ impl PolicyHost {
         Ok(Arc::new(PolicyComponent { shared, digest, descriptor, code, abi_version, share }))
     }
 
-    pub(crate) fn shared(&self) -> &Arc<PolicyRuntime> {
-        &self.shared
-    }
-
     /// Compiles a component that implements a known version of the world and imports only types.
-    pub(crate) fn compiled(
+    fn compiled(
         &self,
         bytes: &[u8],
         world: &'static str,
@@ -130,7 +143,7 @@ impl PolicyHost {
     }
 }
 
-impl PolicyComponent {
+impl<W: World> PolicyComponent<W> {
     /// Returns the policy's self-description.
     pub fn descriptor(&self) -> &Descriptor {
         &self.descriptor
@@ -150,20 +163,18 @@ impl PolicyComponent {
         self.code.version(|component| self.fit(component))
     }
 
-    fn newest(&self) -> (Arc<dyn PolicyFactory>, u32) {
+    fn newest(&self) -> (Factory<W>, u32) {
         self.code.newest(|component| self.fit(component))
     }
 
-    fn fit(&self, component: &Component) -> wasmtime::Result<Arc<dyn PolicyFactory>> {
+    fn fit(&self, component: &Component) -> wasmtime::Result<Factory<W>> {
         let pre = Linker::new(&self.shared.engine).instantiate_pre(component)?;
-        Ok((ABI_VERSIONS[self.abi_version].fit)(pre)?.into())
+        Ok((W::VERSIONS[self.abi_version].fit)(pre)?.into())
     }
 
-    /// Opens an instance with an empty pool. `config` is UTF-8 JSON or empty.
-    pub fn open(&self, config: &[u8], seed: u64) -> Result<ComponentBalancer, OpenError> {
-        let mut instance = self.instantiate()?;
-        let opened = instance.abi.open(&mut instance.store, config, seed, None);
-        self.opened(instance, opened)
+    /// Opens an instance. `config` is UTF-8 JSON or empty. A balancer starts with an empty pool.
+    pub fn open(&self, config: &[u8], seed: u64) -> Result<PolicyInstance<W>, OpenError> {
+        self.start(config, seed, None)
     }
 
     /// Like [`Self::open`], but restores a predecessor's state.
@@ -172,97 +183,60 @@ impl PolicyComponent {
         config: &[u8],
         seed: u64,
         prior: &Snapshot,
-    ) -> Result<ComponentBalancer, OpenError> {
+    ) -> Result<PolicyInstance<W>, OpenError> {
         let (got, limit) = (prior.body.len(), self.shared.limits.snapshot_bytes_max);
         if got > limit {
             return Err(OpenError::SnapshotTooLarge { got, limit });
         }
-        let mut instance = self.instantiate()?;
-        let opened = instance.abi.open(&mut instance.store, config, seed, Some(prior));
-        self.opened(instance, opened)
+        self.start(config, seed, Some(prior))
     }
 
-    fn instantiate(&self) -> Result<BalancerInstance, OpenError> {
+    fn start(
+        &self,
+        config: &[u8],
+        seed: u64,
+        prior: Option<&Snapshot>,
+    ) -> Result<PolicyInstance<W>, OpenError> {
         let (factory, _version) = self.newest();
         let failed = |(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}"));
-        let (instance, _raw) = self.shared.instantiate(factory.as_ref()).map_err(failed)?;
-        Ok(instance)
-    }
-
-    fn opened(
-        &self,
-        instance: BalancerInstance,
-        opened: GuestResult<ResourceAny>,
-    ) -> Result<ComponentBalancer, OpenError> {
-        match opened {
-            Ok(Ok(pool)) => Ok(ComponentBalancer::new(
-                instance,
-                pool,
-                Arc::clone(&self.descriptor),
-                self.shared.limits.clone(),
-                self.share.clone(),
-            )),
-            Ok(Err(fault)) => Err(OpenError::Open(fault)),
-            Err(error) => Err(OpenError::Open(abort_fault(&Abort::of(&error)))),
-        }
+        let (mut sandbox, _raw) = self.shared.instantiate(factory.as_ref()).map_err(failed)?;
+        let opened = sandbox.abi.open(&mut sandbox.store, config, seed, prior);
+        let opened = opened.unwrap_or_else(|error| Err(abort_fault(&Abort::of(&error))));
+        Ok(PolicyInstance::new(
+            sandbox,
+            opened.map_err(OpenError::Open)?,
+            Arc::clone(&self.descriptor),
+            self.shared.limits.clone(),
+            self.share.clone(),
+        ))
     }
 }
 
-/// A store for one instance, with enough fuel to instantiate and open it.
-pub(crate) struct PolicyStore {
-    pub(crate) store: Store<MemoryLimiter>,
-    limits: PolicyLimits,
-    timeout_ticks: Option<u64>,
-    /// Keeps the epoch ticker running as long as the instance exists.
-    _hold: Option<TickGuard>,
-}
-
-impl PolicyStore {
-    pub(crate) fn refuel(&mut self, items: usize) -> wasmtime::Result<()> {
-        if let Some(ticks) = self.timeout_ticks {
-            self.store.data_mut().late_since = None;
-            self.store.set_epoch_deadline(ticks);
-        }
-        self.store.set_fuel(self.limits.fuel_for_items(items))
-    }
-}
-
-/// A store and its instance, after `describe` and before `open`.
-pub(crate) struct BalancerInstance {
-    pub(crate) store: Store<MemoryLimiter>,
-    pub(crate) abi: Box<dyn PolicyAbi>,
-    pub(crate) timeout_ticks: Option<u64>,
-    /// Keeps the epoch ticker running as long as the instance exists.
-    pub(crate) hold: Option<TickGuard>,
-}
+/// The step of instantiation that failed, and how.
+type FailedStep = (&'static str, Abort);
 
 impl PolicyRuntime {
-    pub(crate) fn instance(&self) -> wasmtime::Result<PolicyStore> {
-        let _hold = self.ticker.as_ref().map(Ticker::hold);
+    /// Creates an instance and returns it with the result of `describe`, which must come first.
+    /// The store has enough fuel left to open the policy.
+    fn instantiate<A: Lifecycle + ?Sized>(
+        &self,
+        factory: &dyn PolicyFactory<A>,
+    ) -> Result<(Sandbox<A>, RawDescriptor), FailedStep> {
+        let failed = |step| move |error: wasmtime::Error| (step, Abort::of(&error));
+        let hold = self.ticker.as_ref().map(Ticker::hold);
         let timeout_ticks = self.limits.net.map(ticks);
         let limiter = MemoryLimiter::within(self.limits.shape.memory_bytes_max);
         let mut store = Store::new(&self.engine, limiter);
         store.limiter(|limiter| limiter);
         store.set_hostcall_fuel(self.limits.snapshot_bytes_max.saturating_mul(2));
-        store.set_fuel(self.limits.open_fuel)?;
+        store.set_fuel(self.limits.open_fuel).map_err(failed("instantiate"))?;
         if let Some(ticks) = timeout_ticks {
             store.epoch_deadline_callback(cpu_share::on_epoch_deadline);
             store.set_epoch_deadline(ticks);
         }
-        Ok(PolicyStore { store, limits: self.limits.clone(), timeout_ticks, _hold })
-    }
-
-    /// Creates an instance and returns it with the result of `describe`, which must come first.
-    fn instantiate(
-        &self,
-        factory: &dyn PolicyFactory,
-    ) -> Result<(BalancerInstance, RawDescriptor), (&'static str, Abort)> {
-        let failed = |step| move |error: wasmtime::Error| (step, Abort::of(&error));
-        let PolicyStore { mut store, timeout_ticks, _hold: hold, limits: _ } =
-            self.instance().map_err(failed("instantiate"))?;
         let mut abi = factory.instantiate(&mut store).map_err(failed("instantiate"))?;
         let raw = abi.describe(&mut store).map_err(failed("describe"))?;
-        Ok((BalancerInstance { store, abi, timeout_ticks, hold }, raw))
+        Ok((Sandbox { store, abi, timeout_ticks, hold }, raw))
     }
 }
 

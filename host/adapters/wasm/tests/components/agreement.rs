@@ -7,7 +7,6 @@ use std::sync::{Arc, LazyLock};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestRunner};
-use quorate_policy::failure::{self, Cause, Failure, FailurePolicy as _, HeartbeatStats};
 use quorate_policy::{Balancer, Fault, Feature, Observation, Outcome, Slot, Snapshot};
 use quorate_wasm::{OpenError, PolicyComponent, PolicyHost, PolicyLimits, builtin};
 
@@ -396,77 +395,5 @@ fn configurations_and_saved_states_are_refused_alike() {
             }
         }
         assert_eq!(opened, configs_read * states_read, "{name}");
-    }
-}
-
-#[derive(Clone, Debug)]
-enum Event {
-    Assess(Vec<HeartbeatStats>),
-    Plan(Failure),
-    Succeeded(u64),
-    /// Continues with a successor restored from the saved state.
-    Restore(u64),
-}
-
-fn event() -> impl Strategy<Value = Event> {
-    let span = || prop_oneof![6 => 0_u32..2_000, 1 => Just(0), 1 => any::<u32>()];
-    let stats = (span(), span(), span()).prop_map(|(silent_ms, mean_ms, deviation_ms)| {
-        HeartbeatStats { silent_ms, mean_ms, deviation_ms }
-    });
-    let causes = [Cause::Error, Cause::Timeout, Cause::Refused, Cause::Crashed, Cause::Lost];
-    let failure = (0_u64..6, 0_usize..5, 0_u32..40, 1_u32..40, span(), any::<bool>()).prop_map(
-        move |(endpoint, cause, attempt, attempts_max, left_ms, repeatable)| {
-            let cause = causes[cause];
-            Failure { endpoint, cause, attempt, attempts_max, left_ms, repeatable }
-        },
-    );
-    prop_oneof![
-        2 => vec(stats, 0..5).prop_map(Event::Assess),
-        8 => failure.prop_map(Event::Plan),
-        2 => (0_u64..6).prop_map(Event::Succeeded),
-        1 => any::<u64>().prop_map(Event::Restore),
-    ]
-}
-
-#[test]
-fn failure_policies_and_their_references_agree() {
-    let configs = ["", r#"{"pause-ms": 7}"#, r#"{"pause-ms": 0}"#, r#"{"pause": 7}"#, "{"];
-    for name in failure::NAMES {
-        let component = HOST.admit_failure(builtin::find(name).unwrap().bytes).unwrap();
-        let mut runner = TestRunner::new(Config::with_cases(CASES));
-        let cases = (0..configs.len(), any::<u64>(), vec(event(), 0..60));
-        let agree = runner.run(&cases, |(config, seed, events)| {
-            let config = configs[config].as_bytes();
-            let opened = component.open(config, seed, None);
-            let native = failure::open(name, config, seed, None).unwrap();
-            let (mut guest, mut native) = match (opened, native) {
-                (Ok(guest), Ok(native)) => (guest, native),
-                (Err(OpenError::Open(Fault::Invalid(_))), Err(Fault::Invalid(_))) => return Ok(()),
-                (guest, native) => {
-                    panic!("{name}: {:?} and {:?}", guest.err(), native.err());
-                }
-            };
-            for event in events {
-                match event {
-                    Event::Assess(stats) => {
-                        prop_assert_eq!(guest.assess(&stats), native.assess(&stats))
-                    }
-                    Event::Plan(failure) => {
-                        prop_assert_eq!(guest.plan(&failure), native.plan(&failure))
-                    }
-                    Event::Succeeded(endpoint) => {
-                        prop_assert_eq!(guest.succeeded(endpoint), native.succeeded(endpoint));
-                    }
-                    Event::Restore(seed) => {
-                        let saved = guest.save().unwrap();
-                        prop_assert_eq!(&saved, &native.save().unwrap());
-                        guest = component.open(config, seed, Some(&saved)).unwrap();
-                        native = failure::open(name, config, seed, Some(&saved)).unwrap().unwrap();
-                    }
-                }
-            }
-            Ok(())
-        });
-        agree.unwrap();
     }
 }

@@ -45,7 +45,7 @@ fn builtins_are_admitted_with_headroom() {
         let name = match one.world {
             World::Balancer => policies.admit(one.bytes).unwrap().descriptor().name.clone(),
             World::Agent => agents.admit(one.bytes, Grants::ALL).unwrap().descriptor().name.clone(),
-            World::Failure => policies.admit_failure(one.bytes).unwrap().name().to_owned(),
+            World::Failure => policies.admit_failure(one.bytes).unwrap().descriptor().name.clone(),
         };
         assert_eq!(name, one.name);
     }

@@ -12,6 +12,7 @@ mod agreement;
 mod builtins;
 mod code_index;
 mod conformance;
+mod failure;
 mod fallback;
 mod hostile;
 

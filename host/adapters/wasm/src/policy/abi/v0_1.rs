@@ -3,19 +3,22 @@
 use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use super::{GuestResult, GuestStore, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
+use super::{
+    BalancerAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory, RawDescriptor,
+    fault,
+};
 use crate::memory::limiter::MemoryLimiter;
 use crate::policy::bindings::policy::exports::quorate::balancer::balancing::{self, GuestPool};
 use crate::policy::bindings::policy::{Policy, PolicyPre};
 
 struct FactoryV1(PolicyPre<MemoryLimiter>);
 
-pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn PolicyFactory>> {
+pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> Fitted<dyn BalancerAbi> {
     Ok(Box::new(FactoryV1(PolicyPre::new(pre)?)))
 }
 
-impl PolicyFactory for FactoryV1 {
-    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>> {
+impl PolicyFactory<dyn BalancerAbi> for FactoryV1 {
+    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn BalancerAbi>> {
         let policy = self.0.instantiate(store)?;
         Ok(Box::new(AdapterV1 { policy, ended: Ended::default() }))
     }
@@ -45,7 +48,7 @@ impl AdapterV1 {
     }
 }
 
-impl PolicyAbi for AdapterV1 {
+impl Lifecycle for AdapterV1 {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
         let raw = self.policy.quorate_balancer_balancing().call_describe(store)?;
         let balancing::Descriptor { name, state_schema, reads_schemas, features, max_batch } = raw;
@@ -66,9 +69,18 @@ impl PolicyAbi for AdapterV1 {
                 self.pool().call_restore(store, config, seed, &prior)
             }
         };
-        Ok(opened?.map_err(fault))
+        Ok(opened?.map_err(fault!(balancing)))
     }
 
+    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
+        let saved = self.pool().call_save(store, pool)?;
+        let snapshot =
+            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
+        Ok(saved.map(snapshot).map_err(fault!(balancing)))
+    }
+}
+
+impl BalancerAbi for AdapterV1 {
     fn replace(
         &mut self,
         store: &mut GuestStore,
@@ -77,7 +89,10 @@ impl PolicyAbi for AdapterV1 {
         slots: &[Slot],
         columns: &[i64],
     ) -> GuestResult<()> {
-        Ok(self.pool().call_replace(store, pool, revision, slots, columns)?.map_err(fault))
+        Ok(self
+            .pool()
+            .call_replace(store, pool, revision, slots, columns)?
+            .map_err(fault!(balancing)))
     }
 
     fn patch(
@@ -86,7 +101,7 @@ impl PolicyAbi for AdapterV1 {
         pool: ResourceAny,
         (feature, slots, values): Patch<'_>,
     ) -> GuestResult<()> {
-        Ok(self.pool().call_patch(store, pool, feature, slots, values)?.map_err(fault))
+        Ok(self.pool().call_patch(store, pool, feature, slots, values)?.map_err(fault!(balancing)))
     }
 
     #[inline]
@@ -120,13 +135,6 @@ impl PolicyAbi for AdapterV1 {
         let Ended { slots, latencies_us, outcomes } = &self.ended;
         self.pool().call_observe(store, pool, slots, latencies_us, outcomes)
     }
-
-    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
-        let saved = self.pool().call_save(store, pool)?;
-        let snapshot =
-            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
-        Ok(saved.map(snapshot).map_err(fault))
-    }
 }
 
 impl Ended {
@@ -143,15 +151,5 @@ impl Ended {
             Outcome::Refused => balancing::Outcome::Refused,
             Outcome::Unused => balancing::Outcome::Unused,
         }));
-    }
-}
-
-fn fault(raw: balancing::Fault) -> Fault {
-    match raw {
-        balancing::Fault::Invalid(reason) => Fault::Invalid(reason),
-        balancing::Fault::UnsupportedSchema(schema) => Fault::UnsupportedSchema(schema),
-        balancing::Fault::OverBudget => Fault::OverBudget,
-        balancing::Fault::Unavailable(ms) => Fault::Unavailable(ms),
-        balancing::Fault::Internal(reason) => Fault::Internal(reason),
     }
 }

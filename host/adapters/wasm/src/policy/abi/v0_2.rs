@@ -3,7 +3,9 @@
 use quorate_policy::{Fault, Observation, Outcome, Slot, Snapshot};
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use super::{GuestResult, GuestStore, Patch, PolicyAbi, PolicyFactory, RawDescriptor};
+use super::{
+    BalancerAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory, RawDescriptor,
+};
 use crate::memory::limiter::MemoryLimiter;
 
 mod bindings {
@@ -18,12 +20,12 @@ use bindings::{Policy, PolicyPre};
 
 struct FactoryV2(PolicyPre<MemoryLimiter>);
 
-pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> wasmtime::Result<Box<dyn PolicyFactory>> {
+pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> Fitted<dyn BalancerAbi> {
     Ok(Box::new(FactoryV2(PolicyPre::new(pre)?)))
 }
 
-impl PolicyFactory for FactoryV2 {
-    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn PolicyAbi>> {
+impl PolicyFactory<dyn BalancerAbi> for FactoryV2 {
+    fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn BalancerAbi>> {
         Ok(Box::new(AdapterV2(self.0.instantiate(store)?)))
     }
 
@@ -40,7 +42,7 @@ impl AdapterV2 {
     }
 }
 
-impl PolicyAbi for AdapterV2 {
+impl Lifecycle for AdapterV2 {
     fn describe(&mut self, store: &mut GuestStore) -> wasmtime::Result<RawDescriptor> {
         let raw = self.0.quorate_balancer_balancing().call_describe(store)?;
         let balancing::Descriptor { name, state_schema, reads_schemas, features, max_batch } = raw;
@@ -58,6 +60,15 @@ impl PolicyAbi for AdapterV2 {
         Ok(self.pool().call_open(store, config, seed)?.map_err(fault))
     }
 
+    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
+        let saved = self.pool().call_save(store, pool)?;
+        let snapshot =
+            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
+        Ok(saved.map(snapshot).map_err(fault))
+    }
+}
+
+impl BalancerAbi for AdapterV2 {
     fn replace(
         &mut self,
         store: &mut GuestStore,
@@ -118,13 +129,6 @@ impl PolicyAbi for AdapterV2 {
         };
         let ended: Vec<balancing::End> = ended.iter().map(end).collect();
         self.pool().call_observe(store, pool, &ended)
-    }
-
-    fn save(&mut self, store: &mut GuestStore, pool: ResourceAny) -> GuestResult<Snapshot> {
-        let saved = self.pool().call_save(store, pool)?;
-        let snapshot =
-            |balancing::Snapshot { schema, applied, body }| Snapshot { schema, applied, body };
-        Ok(saved.map(snapshot).map_err(fault))
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::policy::balancer::Failure;
+use crate::policy::instance::Failure;
 
 /// Atomic counters that metrics can read while a worker is picking.
 #[derive(Debug, Default)]
@@ -22,7 +22,7 @@ pub struct GuardCounts {
     pub traps: u64,
     /// Calls that ran out of fuel or wall time.
     pub over_budget: u64,
-    /// Picks that were not in the pool.
+    /// Answers that the contract forbids, such as a pick outside the pool or an empty plan.
     pub illegal: u64,
     /// Tables that the component rejected.
     pub refused: u64,

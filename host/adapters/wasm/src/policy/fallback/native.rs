@@ -1,4 +1,4 @@
-//! The native policy that replaces a failed component, and the host's copy of the endpoint table.
+//! The native policy that replaces a failed balancer, and the host's copy of the endpoint table.
 
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
 
@@ -7,13 +7,19 @@ use crate::policy::slot_set::SlotSet;
 const DEFAULT_FALLBACK: &str = "round-robin";
 
 #[derive(Default)]
-pub(super) struct Native {
-    balancer: Option<Box<dyn Balancer>>,
-    pub(super) current: bool,
+pub(crate) struct BalancerFallback {
+    pub(crate) native: Native,
+    pub(crate) table: Table,
 }
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(crate) struct Native {
+    balancer: Option<Box<dyn Balancer>>,
+    pub(crate) current: bool,
+}
+
+#[derive(Default)]
+pub(crate) struct Table {
     pub(super) revision: u64,
     pub(super) members: SlotSet,
     pub(super) columns: Vec<i64>,
@@ -66,6 +72,10 @@ fn native(name: &str, config: &[u8], seed: u64) -> Result<Box<dyn Balancer>, Fau
 }
 
 impl Table {
+    pub(crate) fn copy_to(&self, balancer: &mut dyn Balancer) -> Result<(), Fault> {
+        balancer.replace(self.revision, self.members.slots(), &self.columns)
+    }
+
     pub(super) fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) {
         self.revision = revision;
         self.members.replace(slots);

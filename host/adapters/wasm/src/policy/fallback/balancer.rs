@@ -1,0 +1,70 @@
+//! A guarded balancer, which keeps a copy of the endpoint table for its fallback and its restarts.
+
+use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+
+use super::GuardedBalancer;
+use super::native::BalancerFallback;
+use crate::policy::balancer::{check_patch, check_table};
+
+impl GuardedBalancer {
+    #[cold]
+    fn native(&mut self) -> Result<&mut dyn Balancer, Fault> {
+        let descriptor = self.component.descriptor();
+        let BalancerFallback { native, table } = &mut self.fallback;
+        native.ready(&descriptor.name, &self.config, self.seed, table, descriptor)
+    }
+}
+
+impl Balancer for GuardedBalancer {
+    fn describe(&self) -> &Descriptor {
+        self.component.descriptor()
+    }
+
+    fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
+        check_table(self.component.descriptor(), slots, columns)?;
+        self.upgrade_if_ready();
+        self.fallback.table.replace(revision, slots, columns);
+        self.fallback.native.current = false;
+        self.notify(|live| live.replace(revision, slots, columns));
+        Ok(())
+    }
+
+    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
+        let BalancerFallback { native, table } = &mut self.fallback;
+        let index =
+            check_patch(self.component.descriptor(), &table.members, feature, slots, values)?;
+        table.patch(index, slots, values);
+        native.patch(feature, slots, values);
+        self.notify(|live| live.patch(feature, slots, values));
+        Ok(())
+    }
+
+    #[inline]
+    fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault> {
+        match self.decide(1, |live| live.pick(key, cost)) {
+            Some(picked) => Ok(picked),
+            None => self.native()?.pick(key, cost),
+        }
+    }
+
+    fn pick_batch(&mut self, first_key: u64, count: u32, out: &mut Vec<Slot>) -> Result<(), Fault> {
+        match self.decide(u64::from(count), |live| live.pick_batch(first_key, count, out)) {
+            Some(()) => Ok(()),
+            None => self.native()?.pick_batch(first_key, count, out),
+        }
+    }
+
+    fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
+        // Check here too, because `replace` may not be called for days.
+        self.upgrade_if_ready();
+        if self.live.is_none() {
+            return self.fallback.native.observe(ended);
+        }
+        self.notify(|live| live.observe(ended));
+        Ok(())
+    }
+
+    fn save(&mut self) -> Result<Snapshot, Fault> {
+        self.snapshot()
+    }
+}

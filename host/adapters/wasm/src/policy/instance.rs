@@ -1,0 +1,164 @@
+//! One instance of a policy component, in either world.
+//!
+//! Each call sets the fuel and epoch deadline, then enters the guest through functions that were
+//! resolved and type-checked at instantiation. After a trap, an exceeded budget or an illegal
+//! result, the instance's state is unknown and it is never called again.
+
+use std::sync::Arc;
+
+use quorate_policy::{Descriptor, Fault, Snapshot};
+use wasmtime::Store;
+use wasmtime::component::ResourceAny;
+
+use crate::limits::PolicyLimits;
+use crate::memory::limiter::MemoryLimiter;
+use crate::policy::abi::Lifecycle as _;
+use crate::policy::cpu_share::CpuShare;
+use crate::policy::world::World;
+use crate::ticker::TickGuard;
+use crate::trap::Abort;
+
+/// The way in which a policy instance failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The guest trapped.
+    Trap,
+    /// Fuel or wall time ran out.
+    OverBudget,
+    /// The guest gave an answer that its contract forbids, such as a slot outside the pool.
+    Illegal,
+    /// The guest rejected a valid endpoint table.
+    Refused,
+}
+
+/// A store and its instance, after `describe` and before `open`.
+pub(super) struct Sandbox<A: ?Sized> {
+    pub(super) store: Store<MemoryLimiter>,
+    pub(super) abi: Box<A>,
+    pub(super) timeout_ticks: Option<u64>,
+    /// Keeps the epoch ticker running as long as the instance exists.
+    pub(super) hold: Option<TickGuard>,
+}
+
+/// One instance of an admitted policy.
+pub struct PolicyInstance<W: World> {
+    pub(super) sandbox: Sandbox<W::Abi>,
+    resource: ResourceAny,
+    pub(super) descriptor: Arc<Descriptor>,
+    pub(super) limits: PolicyLimits,
+    pub(super) state: W::State,
+    pub(super) failure: Option<Failure>,
+    /// Set when the policy shares its thread with the event loop.
+    share: Option<Arc<CpuShare>>,
+    /// Fuel given to the last call.
+    given: u64,
+    has_decided: bool,
+}
+
+impl<W: World> PolicyInstance<W> {
+    pub(super) fn new(
+        sandbox: Sandbox<W::Abi>,
+        resource: ResourceAny,
+        descriptor: Arc<Descriptor>,
+        limits: PolicyLimits,
+        share: Option<Arc<CpuShare>>,
+    ) -> Self {
+        let given = limits.open_fuel;
+        let (state, failure, has_decided) = (W::State::default(), None, false);
+        Self { sandbox, resource, descriptor, limits, state, failure, share, given, has_decided }
+    }
+
+    /// Returns why this instance failed, or `None` while it is healthy.
+    pub fn failure(&self) -> Option<Failure> {
+        self.failure
+    }
+
+    /// Returns the fuel used by the last call, which is deterministic across machines.
+    pub fn fuel_used(&self) -> u64 {
+        self.given.saturating_sub(self.sandbox.store.get_fuel().unwrap_or(0))
+    }
+
+    /// Returns the total size of the instance's linear memories.
+    pub fn memory_bytes(&self) -> usize {
+        self.sandbox.store.data().memory_bytes()
+    }
+
+    /// Returns extra fuel for the first decision, because interpreters initialize lazily.
+    #[inline]
+    pub(super) fn warm_up_fuel(&mut self) -> u64 {
+        if std::mem::replace(&mut self.has_decided, true) { 0 } else { self.limits.bulk_fuel }
+    }
+
+    pub(crate) fn snapshot(&mut self) -> Result<Snapshot, Fault> {
+        let fuel = self.limits.open_fuel;
+        let saved = self.enter(fuel, |guest, store, resource| guest.save(store, resource))??;
+        let (got, limit) = (saved.body.len(), self.limits.snapshot_bytes_max);
+        if got > limit {
+            return Err(Fault::Internal(format!(
+                "the policy saved a snapshot of {got} bytes and the limit is {limit}"
+            )));
+        }
+        Ok(saved)
+    }
+
+    #[inline]
+    pub(super) fn enter<R>(
+        &mut self,
+        fuel: u64,
+        call: impl FnOnce(&mut W::Abi, &mut Store<MemoryLimiter>, ResourceAny) -> wasmtime::Result<R>,
+    ) -> Result<R, Fault> {
+        if self.failure.is_some() {
+            return Err(Fault::Internal("the instance has failed before".to_owned()));
+        }
+        self.given = fuel;
+        let started = self.ticks();
+        let Sandbox { store, abi, timeout_ticks, .. } = &mut self.sandbox;
+        let ready = store.set_fuel(fuel);
+        if let Some(ticks) = *timeout_ticks {
+            store.data_mut().late_since = None;
+            store.set_epoch_deadline(ticks);
+        }
+        let answer = match ready.and_then(|()| call(abi.as_mut(), store, self.resource)) {
+            Ok(answer) => answer,
+            Err(error) => return Err(self.abort(&error)),
+        };
+        let ended = self.ticks();
+        if ended != started
+            && let Some(share) = &self.share
+            && share.exceeds_share(started, ended)
+        {
+            self.failure = Some(Failure::OverBudget);
+            return Err(Fault::OverBudget);
+        }
+        Ok(answer)
+    }
+
+    /// Returns the engine's tick count, which stays 0 without a wall-clock limit.
+    #[inline]
+    fn ticks(&self) -> u64 {
+        self.sandbox.hold.as_ref().map_or(0, TickGuard::ticks)
+    }
+
+    #[cold]
+    fn abort(&mut self, error: &wasmtime::Error) -> Fault {
+        let abort = Abort::of(error);
+        self.failure = Some(match abort {
+            Abort::OverBudget => Failure::OverBudget,
+            Abort::Trap(_) => Failure::Trap,
+        });
+        abort_fault(&abort)
+    }
+
+    #[cold]
+    pub(super) fn illegal(&mut self, what: String) -> Fault {
+        self.failure = Some(Failure::Illegal);
+        Fault::Internal(what)
+    }
+}
+
+pub(crate) fn abort_fault(abort: &Abort) -> Fault {
+    match abort {
+        Abort::OverBudget => Fault::OverBudget,
+        Abort::Trap(reason) => Fault::Internal(reason.clone()),
+    }
+}
