@@ -2,11 +2,11 @@
 //! that uses TLS.
 //!
 //! An allowlist entry is a host as written in a URL, with the port unless it is the scheme's
-//! default. `*.example.org` matches every subdomain. An allowed name is trusted whatever it
-//! resolves to. Redirects are not followed, since they could leave the allowlist, and proxy
-//! environment variables are ignored.
+//! default. `*.example.org` matches every subdomain, and an entry with a scheme allows only that
+//! scheme. An allowed name is trusted whatever it resolves to. Redirects are not followed, since
+//! they could leave the allowlist, and proxy environment variables are ignored.
 
-use std::sync::Arc;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,9 +15,9 @@ use hyper::body::Body as _;
 use hyper::header::{HeaderName, HeaderValue};
 use hyper::{Method, Request, Uri};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::rt::TokioExecutor;
+use hyper_util::client::legacy::{Builder, Client};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use quorate_types::RequestError;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
 use quorate_types::text::error_chain;
@@ -34,14 +34,21 @@ const RESERVED_HEADERS: [&str; 8] = [
     "upgrade",
 ];
 
+/// Time after which an unused connection is closed. Most servers wait at least a minute.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Unused connections kept per host, since each costs a file descriptor. Others are closed.
+const IDLE_MAX: usize = 32;
+
 type Body = Full<Bytes>;
-type Connector = HttpsConnector<HttpConnector>;
+type TlsClient = Client<HttpsConnector<HttpConnector>, Body>;
 
 /// An HTTP client whose connection pool is shared by all agents of a node.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct HttpEgress {
-    client: Client<Connector, Body>,
-    has_roots: bool,
+    builder: Builder,
+    plain: Client<HttpConnector, Body>,
+    /// Built by the first HTTPS request, because only that needs the system's CA certificates.
+    tls: OnceLock<TlsClient>,
 }
 
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is slow to build")]
@@ -51,28 +58,30 @@ fn default_provider() -> rustls::crypto::CryptoProvider {
 
 impl Default for HttpEgress {
     fn default() -> Self {
-        let builder = HttpsConnectorBuilder::new();
-        let (builder, has_roots) = match builder.with_provider_and_native_roots(default_provider())
-        {
-            Ok(builder) => (builder, true),
-            Err(_none_found) => {
-                (HttpsConnectorBuilder::new().with_tls_config(empty_trust_store()), false)
-            }
-        };
-        let connector = builder.https_or_http().enable_http1().build();
-        Self { client: Client::builder(TokioExecutor::new()).build(connector), has_roots }
+        Self::new(IDLE_TIMEOUT)
     }
 }
 
-fn empty_trust_store() -> rustls::ClientConfig {
-    let builder = rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()));
-    let Ok(builder) = builder.with_safe_default_protocol_versions() else {
-        unreachable!("ring supports the default protocol versions")
-    };
-    builder.with_root_certificates(rustls::RootCertStore::empty()).with_no_client_auth()
-}
-
 impl HttpEgress {
+    fn new(idle_timeout: Duration) -> Self {
+        let mut builder = Client::builder(TokioExecutor::new());
+        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(idle_timeout);
+        builder.pool_max_idle_per_host(IDLE_MAX);
+        Self { plain: builder.build_http(), builder, tls: OnceLock::new() }
+    }
+
+    fn tls(&self) -> Result<&TlsClient, RequestError> {
+        if let Some(client) = self.tls.get() {
+            return Ok(client);
+        }
+        let roots = HttpsConnectorBuilder::new().with_provider_and_native_roots(default_provider());
+        let roots = roots.map_err(|_none_found| {
+            let why = "this machine has no root certificates; install ca-certificates";
+            RequestError::Unavailable(why.to_owned())
+        })?;
+        Ok(self.tls.get_or_init(|| self.builder.build(roots.https_only().enable_http1().build())))
+    }
+
     /// Sends a request if its host is in the `hosts` allowlist.
     ///
     /// # Errors
@@ -100,17 +109,16 @@ impl HttpEgress {
         let authority = uri
             .authority()
             .ok_or_else(|| invalid("the URL must start with http:// or https://"))?;
-        if !hosts.iter().any(|host| rule_matches(host, authority.as_str())) {
+        let scheme = uri.scheme_str().unwrap_or_default();
+        let mut rules = hosts.iter().filter_map(|rule| rule_for(rule, scheme));
+        if !rules.any(|rule| rule_matches(rule, authority.as_str())) {
             return Err(RequestError::Denied(format!(
                 "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
          under [[agent]] in the config file",
                 if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
             )));
         }
-        if uri.scheme_str() == Some("https") && !self.has_roots {
-            let why = "this machine has no root certificates; install ca-certificates";
-            return Err(RequestError::Unavailable(why.to_owned()));
-        }
+        let tls = (scheme == "https").then(|| self.tls()).transpose()?;
         let method =
             Method::from_bytes(method.as_bytes()).map_err(|_bad| invalid("invalid method"))?;
         let mut sent = Request::new(Full::new(body));
@@ -127,7 +135,11 @@ impl HttpEgress {
         let lost = |error: &dyn std::error::Error| {
             RequestError::Unavailable(format!("{url}: {}", error_chain(error)))
         };
-        let response = self.client.request(sent).await.map_err(|error| lost(&error))?;
+        let response = match tls {
+            Some(client) => client.request(sent),
+            None => self.plain.request(sent),
+        };
+        let response = response.await.map_err(|error| lost(&error))?;
         let (head, body) = response.into_parts();
         let limit = u64::try_from(EGRESS_BYTES_MAX).unwrap_or(u64::MAX);
         // Report the announced length, or one byte over the limit if that is larger.
@@ -149,6 +161,25 @@ impl HttpEgress {
         let headers = head.headers.iter().filter_map(text).collect();
         Ok(EgressResponse { status: head.status.as_u16(), headers, body })
     }
+}
+
+/// Returns the host and port of an allowlist rule, unless the rule names another scheme.
+fn rule_for<'a>(rule: &'a str, scheme: &str) -> Option<&'a str> {
+    let rule = rule.trim().trim_end_matches('/');
+    let (named, host) = rule.split_once("://").unwrap_or((scheme, rule));
+    named.eq_ignore_ascii_case(scheme).then_some(host)
+}
+
+/// Explains why an allowlist rule can never match, if that is so.
+pub fn rule_warning(rule: &str) -> Option<String> {
+    let host = rule_for(rule, "http").or_else(|| rule_for(rule, "https")).unwrap_or_default();
+    let host = host.strip_prefix("*.").unwrap_or(host);
+    (host.is_empty() || host.contains(['*', '/', ',', ' '])).then(|| {
+        format!(
+            "the `http` entry {rule:?} allows nothing; give each host an entry such as \
+             \"example.org\", \"*.example.org\" or \"example.org:8443\""
+        )
+    })
 }
 
 /// Whether an allowlist rule matches a URL's host and port. URLs with a user name never match.
@@ -213,6 +244,37 @@ mod tests {
             received.starts_with("GET /page?q=1 HTTP/1.1") && received.contains("text/plain"),
             "{received}"
         );
+    }
+
+    #[tokio::test]
+    async fn idle_connection_is_closed_and_plain_http_loads_no_certificates() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let address = listener.local_addr().expect("bound").to_string();
+        let egress = HttpEgress::new(Duration::from_millis(50));
+        let serving = async {
+            let (mut stream, _peer) = listener.accept().await.expect("a client");
+            assert_ne!(stream.read(&mut [0; 4096]).await.expect("a request"), 0);
+            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await.expect("sent");
+            stream.read_to_end(&mut Vec::new()).await.expect("the client closes the connection");
+        };
+        let (url, hosts) = (format!("http://{address}/"), [address]);
+        let serving = tokio::time::timeout(Duration::from_secs(60), serving);
+        let (response, closed) = tokio::join!(egress.send(&hosts, get(&url)), serving);
+        assert_eq!(response.expect("a response").status, 200);
+        closed.expect("the idle timeout applies");
+        assert!(egress.tls.get().is_none());
+    }
+
+    #[test]
+    fn rule_with_a_scheme_allows_only_that_scheme() {
+        assert_eq!(rule_for(" HTTPS://example.org/", "https"), Some("example.org"));
+        assert_eq!(rule_for("https://example.org", "http"), None);
+        for rule in ["example.org:81", "*.example.org", "https://example.org/"] {
+            assert_eq!(rule_warning(rule), None);
+        }
+        for rule in ["*", "", "example.org/v1", "a.org,b.org", "ftp://example.org"] {
+            assert!(rule_warning(rule).is_some(), "{rule}");
+        }
     }
 
     #[tokio::test]

@@ -18,7 +18,8 @@ use sha2::{Digest as _, Sha256};
 use crate::atomic_file::{CHUNK_BYTES, make_dir, open_if_exists, write_atomic};
 use crate::disk_error::{DiskError, failed};
 
-const DIR: &str = "blobs";
+/// The directory of the blob store, within the data directory.
+pub const DIR: &str = "blobs";
 const TEMPORARY: &str = "blobs/tmp";
 /// Blob writes leave 5 % of the disk free for the log, up to this many bytes.
 const RESERVED_MAX: u64 = 1 << 30;

@@ -42,7 +42,7 @@ pub struct DirectoryId(pub [u8; 16]);
 
 impl fmt::Display for DirectoryId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 
@@ -243,9 +243,7 @@ fn parse(bytes: &[u8]) -> Result<Identity, DataDirError> {
 }
 
 pub(crate) fn directory_id(text: &str) -> Option<DirectoryId> {
-    let valid = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let number = valid.then(|| u128::from_str_radix(text, 16).ok()).flatten()?;
-    Some(DirectoryId(number.to_be_bytes()))
+    hex::FromHex::from_hex(text).ok().map(DirectoryId)
 }
 
 #[cfg(test)]

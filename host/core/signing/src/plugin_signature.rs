@@ -101,28 +101,14 @@ fn split(component: &[u8]) -> Option<(&[u8], &[u8])> {
 
 /// Writes a WebAssembly length: LEB128, at most 32 bits.
 fn write_length(out: &mut Vec<u8>, length: usize) {
-    let mut rest = length;
-    loop {
-        let [low, ..] = (rest & 0x7f).to_le_bytes();
-        rest >>= 7;
-        if rest == 0 {
-            return out.push(low);
-        }
-        out.push(low | 0x80);
-    }
+    let written = leb128::write::unsigned(out, length as u64);
+    assert!(written.is_ok(), "writing to memory cannot fail");
 }
 
 fn read_length(bytes: &mut &[u8]) -> Option<usize> {
-    let mut length = 0_usize;
-    for shift in (0..35).step_by(7) {
-        let (byte, rest) = bytes.split_first()?;
-        *bytes = rest;
-        length |= usize::from(byte & 0x7f).checked_shl(shift)?;
-        if byte & 0x80 == 0 {
-            return Some(length);
-        }
-    }
-    None
+    // A 32-bit number has at most five bytes.
+    let mut limited = std::io::Read::take(bytes, 5);
+    leb128::read::unsigned(&mut limited).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

@@ -3,9 +3,12 @@
 use std::convert::Infallible;
 
 use bytes::BytesMut;
+use minicbor::data::Type;
 use minicbor::encode::Write;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+
+use crate::parse::{NESTING_MAX, plain_message};
 
 /// An error from decoding CBOR.
 #[derive(Debug, thiserror::Error)]
@@ -53,6 +56,52 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, Deco
     let mut rest = bytes;
     let value = decode_first(&mut rest)?;
     if rest.is_empty() { Ok(value) } else { Err(DecodeError::Trailing(rest.len())) }
+}
+
+/// Like [`decode`], for a client's input: refuses nesting deeper than [`NESTING_MAX`], and shows
+/// no Rust type in errors. Stored and replicated data must always decode alike, and use `decode`.
+pub fn decode_input<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
+    // Each level takes a byte at least.
+    if (NESTING_MAX..=limit).contains(&bytes.len()) {
+        check_nesting(bytes).map_err(|error| DecodeError::Malformed(error.to_string()))?;
+    }
+    decode(bytes, limit).map_err(|error| match error {
+        DecodeError::Malformed(message) => DecodeError::Malformed(plain_message(&message)),
+        DecodeError::TooLarge { .. } | DecodeError::Trailing(_) => error,
+    })
+}
+
+fn check_nesting(bytes: &[u8]) -> Result<(), minicbor::decode::Error> {
+    let mut decoder = minicbor::Decoder::new(bytes);
+    // The items left in each open array or map, or `None` if a break ends it.
+    let mut open = vec![Some(1_u64)];
+    while let Some(left) = open.last_mut() {
+        if *left == Some(0) {
+            open.pop();
+            continue;
+        }
+        let kind = decoder.datatype()?;
+        if kind == Type::Tag {
+            decoder.tag()?;
+            continue;
+        }
+        *left = left.map(|items| items - 1);
+        if kind == Type::Break && left.is_none() {
+            decoder.set_position(decoder.position() + 1);
+            open.pop();
+        } else if matches!(kind, Type::Array | Type::ArrayIndef) {
+            open.push(decoder.array()?);
+        } else if matches!(kind, Type::Map | Type::MapIndef) {
+            open.push(decoder.map()?.map(|entries| entries.saturating_mul(2)));
+        } else {
+            decoder.skip()?;
+        }
+        if open.len() > NESTING_MAX + 1 {
+            let cause = format!("maps and arrays are nested deeper than {NESTING_MAX} levels");
+            return Err(minicbor::decode::Error::message(cause));
+        }
+    }
+    Ok(())
 }
 
 /// Decodes the first value and advances `rest` past it. On error, `rest` is unchanged.
@@ -174,6 +223,31 @@ mod tests {
         let bytes = [&[0xa2][..], &head, &deep].concat();
         let read: Known = decode(&bytes, 2 << 20).expect("unknown fields are skipped");
         assert_eq!(read.known, 9);
+    }
+
+    #[test]
+    fn client_input_has_a_nesting_limit() {
+        use serde::de::IgnoredAny;
+        // Arrays and maps, with a length and without one, and tagged arrays.
+        let forms: [(&[u8], &[u8]); 5] = [
+            (&[0x82, 0], &[]),
+            (&[0xa1, 0], &[]),
+            (&[0x9f], &[0xff]),
+            (&[0xbf, 0], &[0xff]),
+            (&[0xc6, 0x81], &[]),
+        ];
+        for (open, close) in forms {
+            let read = |levels| {
+                let bytes = [open.repeat(levels), vec![0], close.repeat(levels)].concat();
+                decode_input::<IgnoredAny>(&bytes, 1 << 20).map_err(|error| error.to_string())
+            };
+            read(NESTING_MAX).expect("at the limit");
+            for levels in [NESTING_MAX + 1, 100_000] {
+                assert!(read(levels).is_err_and(|error| error.contains("deeper than 64 levels")));
+            }
+        }
+        let wide: Vec<_> = (0..100).map(|_| kinds()).collect();
+        assert_eq!(decode_input(&encode(&wide), 1 << 20).ok(), Some(wide));
     }
 
     #[test]

@@ -84,8 +84,11 @@ impl Page {
     }
 }
 
+/// The format has escapes for three characters. Other control characters are spelt out, because
+/// some readers end a line at them.
 fn escaped(text: &str) -> String {
-    text.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
+    let line = |line| crate::text::escaped(line).replace('\\', "\\\\").replace('"', "\\\"");
+    text.split('\n').map(line).collect::<Vec<_>>().join("\\n")
 }
 
 #[cfg(test)]
@@ -107,6 +110,14 @@ mod tests {
              q_frames_total{lane=\"a\\\"b\\\\\\n\"} 1\nq_frames_total{lane=\"c\"} 2\n\
              # HELP q_leads Whether it leads.\n# TYPE q_leads gauge\nq_leads 1\n"
         );
+    }
+
+    #[test]
+    fn label_cannot_forge_a_line() {
+        let mut page = Page::default();
+        page.gauges("q", "Help.", [([("policy", "a\"} 1\rq 2\u{2028}\x1b")], 0)]);
+        let sample = r#"q{policy="a\"} 1\\rq 2\\u{2028}\\u{1b}"} 0"#;
+        assert_eq!(page.into_text().lines().skip(2).collect::<Vec<_>>(), [sample]);
     }
 
     #[test]
