@@ -5,9 +5,9 @@
 //! `poll_timeout` returns. Then drain `poll_effect`.
 //!
 //! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
-//!   all agents are busy, the call waits for `BUSY_WAIT`.
-//! * If a node is lost during an attempt, the work may have run. An idempotent call is retried
-//!   unless part of its reply was forwarded. Any other call fails with an error that says so.
+//!   all agents are busy, the call waits for at least `BUSY_WAIT`.
+//! * After any other failure the work may have run. The failure policy may retry an idempotent call
+//!   unless part of its reply was forwarded. Any other call fails.
 //! * A full queue can drop a frame without closing its lane. So the end of a reply states the total
 //!   length, and a reply with a gap is treated like a lost node.
 
@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_policy::failure::Cause;
+use quorate_policy::failure::guard::Next;
 use quorate_policy::{Outcome, Snapshot};
 use quorate_types::cbor::DecodeError;
 use quorate_types::deadlines::Deadlines;
@@ -25,26 +27,25 @@ use quorate_types::{
     AgentId, CallId, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, Time,
 };
 
-use crate::endpoints::Candidate;
+use crate::failure::FailureHandler;
 use crate::policy_loader::{PolicyRef, PolicySource};
 use crate::policy_state::PolicyStates;
-use crate::pool::{ChoiceToken, Pool, PoolState};
+use crate::pool::ChoiceToken;
 use crate::pools::{PoolId, Pools};
 use crate::recorder::Recorder;
 use crate::registry::Registry;
 use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
 
+mod retries;
 mod routing;
 
-use routing::{choose_excluding, key_of, pool_for};
+use routing::key_of;
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
 const CALLS_MAX: usize = 10_000;
 /// Delay before rerouting when every agent is busy or none is available.
 const BUSY_WAIT: Duration = Duration::from_millis(5);
-/// Picks leased from a policy at a time. Small, because each load sample replaces the table.
-const PICKS_LEASED: u32 = 8;
 
 /// The hosting node's response to an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -57,8 +58,31 @@ pub enum Delivery {
     Busy,
     /// The node does not host this agent or incarnation. The work did not start.
     Unknown,
-    /// The agent failed.
+    /// The agent rejected the input, so another attempt would fail too.
     Failed(String),
+    /// The agent failed, and another attempt may succeed.
+    Faulted {
+        /// The agent's error.
+        message: String,
+        /// Whether the agent crashed.
+        crashed: bool,
+    },
+}
+
+/// The parts of the node that calls depend on.
+pub struct CallCtx<'a> {
+    /// The agents that can take calls.
+    pub registry: &'a Registry,
+    /// The factory for balancers.
+    pub source: &'a dyn PolicySource,
+    /// The failure policy.
+    pub failures: &'a mut FailureHandler,
+}
+
+impl std::fmt::Debug for CallCtx<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("CallCtx").finish_non_exhaustive()
+    }
 }
 
 /// An action for the kernel to perform for a call.
@@ -100,12 +124,21 @@ pub enum CallEffect {
     },
 }
 
-#[derive(Debug)]
-struct Attempt {
+/// The recipient of an attempt.
+#[derive(Clone, Copy, Debug)]
+struct Target {
     agent: AgentId,
     node: NodeId,
+    /// Whether the attempt tests a half-open breaker.
+    probe: bool,
+}
+
+#[derive(Debug)]
+struct Attempt {
+    target: Target,
     pool: PoolId,
-    decided: ChoiceToken,
+    /// `None` if the host chose the agent, rather than the balancer.
+    decided: Option<ChoiceToken>,
     started_at: Time,
     epoch: PolicyEpoch,
     /// The decision's number in the recorder, if it was sampled.
@@ -122,7 +155,13 @@ struct Call {
     no_agents_at: Option<u64>,
     deadline: Time,
     attempts: u32,
+    /// Attempts that failed, not counting refusals.
+    failures: u32,
     current: Option<Attempt>,
+    /// What follows if the current attempt is still silent when the policy's `wait` is over.
+    after_wait: Option<Next>,
+    /// The agent that just failed, if the policy wants the retry elsewhere.
+    avoid: Option<AgentId>,
     /// Agents that were busy in this round.
     refused_by: BTreeSet<AgentId>,
     forwarded_bytes: u64,
@@ -198,7 +237,7 @@ impl Calls {
         let saved = found.and_then(|(wanted, id, pool)| {
             let attempts = self.calls.values().filter_map(|call| call.current.as_ref());
             let open = attempts.filter(|attempt| attempt.pool == id);
-            Some((Arc::clone(wanted), pool.save_state(open.map(|attempt| attempt.decided))?))
+            Some((Arc::clone(wanted), pool.save_state(open.filter_map(|attempt| attempt.decided))?))
         });
         self.states.record(now, saved).then(|| self.states.encode())
     }
@@ -239,14 +278,7 @@ impl Calls {
     }
 
     /// Starts a call.
-    pub fn start(
-        &mut self,
-        now: Time,
-        id: CallId,
-        spec: CallSpec,
-        registry: &Registry,
-        source: &dyn PolicySource,
-    ) {
+    pub fn start(&mut self, now: Time, id: CallId, spec: CallSpec, cx: &mut CallCtx<'_>) {
         if self.calls.len() >= CALLS_MAX {
             let busy =
                 RequestError::Busy { what: "the node's call table".into(), retry_after_ms: 50 };
@@ -263,7 +295,10 @@ impl Calls {
             no_agents_at: None,
             deadline,
             attempts: 0,
+            failures: 0,
             current: None,
+            after_wait: None,
+            avoid: None,
             refused_by: BTreeSet::new(),
             forwarded_bytes: 0,
             started_at: now,
@@ -271,12 +306,14 @@ impl Calls {
         };
         self.deadlines.set(id, deadline);
         self.calls.insert(id, call);
-        self.route(now, id, registry, source);
+        self.route(now, id, cx);
     }
 
     /// Cancels a call whose caller has gone away.
-    pub fn cancel(&mut self, now: Time, id: CallId) {
-        self.abandon(now, id, Outcome::Unused);
+    pub fn cancel(&mut self, now: Time, id: CallId, failures: &mut FailureHandler) {
+        if let Some(Target { agent, probe, .. }) = self.abandon(now, id, Outcome::Unused) {
+            failures.unused(now, agent, probe);
+        }
         self.remove(id);
     }
 
@@ -288,13 +325,16 @@ impl Calls {
         from: NodeId,
         (id, attempt): (CallId, u32),
         response: Delivery,
-        registry: &Registry,
-        source: &dyn PolicySource,
+        cx: &mut CallCtx<'_>,
     ) {
         let at_node = |call: &&mut Call| {
-            call.attempts == attempt && call.current.as_ref().is_some_and(|at| at.node == from)
+            call.attempts == attempt
+                && call.current.as_ref().is_some_and(|at| at.target.node == from)
         };
         let Some(call) = self.calls.get_mut(&id).filter(at_node) else { return };
+        if call.after_wait.take().is_some() {
+            self.waiting.cancel(id);
+        }
         match response {
             Delivery::Chunk(bytes) => {
                 call.forwarded_bytes += u64::try_from(bytes.len()).unwrap_or(u64::MAX);
@@ -302,187 +342,110 @@ impl Calls {
                 self.effects.push_back(CallEffect::Reply { call: id, event });
             }
             Delivery::Done(bytes) if bytes != call.forwarded_bytes => {
-                if self.close(now, id, Outcome::Error).is_some() {
-                    let reason =
-                        "part of the reply was lost in transit; the call may have run".to_owned();
-                    self.lost_attempt(now, id, reason, registry, source);
-                }
+                self.lost(now, id, "part of the reply was lost in transit".to_owned(), cx);
             }
             Delivery::Done(_whole) => {
-                if let Some((agent, epoch)) = self.close(now, id, Outcome::Ok) {
+                if let Some((Target { agent, probe, .. }, epoch)) = self.close(now, id, Outcome::Ok)
+                {
+                    cx.failures.succeeded(now, agent, probe);
                     let event = CallEvent::Done { agent, policy_epoch: epoch, attempts: attempt };
-                    self.finish(id, Ok(event));
+                    self.finish(now, id, Ok(event), cx);
                 }
             }
-            Delivery::Busy | Delivery::Unknown => {
-                if let Some((agent, _epoch)) = self.close(now, id, Outcome::Refused) {
-                    if let Some(call) = self.calls.get_mut(&id) {
-                        call.refused_by.insert(agent);
-                    }
-                    self.route(now, id, registry, source);
-                }
-            }
+            Delivery::Busy | Delivery::Unknown => self.refused(now, id, cx),
             Delivery::Failed(reason) => {
-                if self.close(now, id, Outcome::Error).is_some() {
-                    self.finish(id, Err(RequestError::Agent(reason)));
+                if let Some((target, _epoch)) = self.close(now, id, Outcome::Error) {
+                    // The agent works. Otherwise one caller's bad input could eject healthy agents.
+                    cx.failures.succeeded(now, target.agent, target.probe);
+                    self.finish(now, id, Err(RequestError::Agent(reason)), cx);
                 }
             }
-        }
-    }
-
-    /// Ends all attempts on a lost node. They may or may not have run.
-    pub fn lost_node(
-        &mut self,
-        now: Time,
-        node: NodeId,
-        registry: &Registry,
-        source: &dyn PolicySource,
-    ) {
-        let at_node =
-            |call: &Call| call.current.as_ref().is_some_and(|attempt| attempt.node == node);
-        let lost: Vec<CallId> =
-            self.calls.iter().filter(|(_id, call)| at_node(call)).map(|(id, _call)| *id).collect();
-        for id in lost {
-            if self.close(now, id, Outcome::Error).is_none() {
-                continue;
+            Delivery::Faulted { message, crashed } => {
+                let cause = if crashed { Cause::Crashed } else { Cause::Error };
+                self.failed(now, id, (cause, RequestError::Agent(message)), cx);
             }
-            let reason = format!("node {node} was lost during the call; it may have run");
-            self.lost_attempt(now, id, reason, registry, source);
-        }
-    }
-
-    /// Handles an attempt that ended without a complete reply. Retries an idempotent call if the
-    /// caller has received nothing yet.
-    fn lost_attempt(
-        &mut self,
-        now: Time,
-        id: CallId,
-        reason: String,
-        registry: &Registry,
-        source: &dyn PolicySource,
-    ) {
-        let Some(call) = self.calls.get(&id) else { return };
-        if call.forwarded_bytes > 0 || !call.spec.idempotent {
-            self.finish(id, Err(RequestError::Unavailable(reason)));
-        } else {
-            self.retried += 1;
-            self.route(now, id, registry, source);
         }
     }
 
     /// Handles expired timers. Returns whether a pool switched policy, which may have been slow.
-    pub fn tick(&mut self, now: Time, registry: &Registry, source: &dyn PolicySource) -> bool {
-        let switched = self.pools.tick(now, |policy, saved| source.open(policy, self.seed, saved));
+    pub fn tick(&mut self, now: Time, cx: &mut CallCtx<'_>) -> bool {
+        let switched =
+            self.pools.tick(now, |policy, saved| cx.source.open(policy, self.seed, saved));
         while let Some(id) = self.deadlines.pop_expired(now) {
-            self.abandon(now, id, Outcome::Timeout);
-            let reason = self.calls.get(&id).map_or_else(String::new, Call::timeout_reason);
-            self.finish(id, Err(RequestError::Timeout(reason)));
+            let target = self.abandon(now, id, Outcome::Timeout);
+            let Some(call) = self.calls.get_mut(&id) else { continue };
+            let mut reason = call.timeout_reason();
+            if let Some(target) = target {
+                // No time is left for a retry, but the policy may eject an agent that hangs.
+                call.plan((now, id), target, Cause::Timeout, cx);
+                reason = call.in_doubt(reason);
+            }
+            self.finish(now, id, Err(RequestError::Timeout(reason)), cx);
         }
         while let Some(id) = self.waiting.pop_expired(now) {
-            if let Some(call) = self.calls.get_mut(&id) {
-                call.refused_by.clear();
-                self.route(now, id, registry, source);
-            }
+            self.resume(now, id, cx);
         }
         switched
     }
 
-    fn route(&mut self, now: Time, id: CallId, registry: &Registry, source: &dyn PolicySource) {
-        let Some(call) = self.calls.get_mut(&id) else { return };
-        let instance =
-            |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, self.seed, saved);
-        let open =
-            |versions: &Versions, eligible: &[Candidate], saved: Option<&PoolState>| match saved {
-                Some(saved) => {
-                    Pool::restore(versions, PICKS_LEASED, instance, saved, eligible.to_vec())
-                }
-                None => Pool::new(versions, PICKS_LEASED, instance),
-            };
-        self.pools.switch_if_outdated(&call.wanted, instance);
-        let pool = pool_for((&mut self.pools, &mut self.states), call, registry, open);
-        let chosen = pool.and_then(|(id, pool)| {
-            let choice = choose_excluding(pool, call.key, &call.refused_by)?;
-            Some((id, self.recorder.decided(now, &call.wanted, pool, &choice), choice))
-        });
-        let Some((pool, recorded, choice)) = chosen else {
-            self.waiting.set(id, now + BUSY_WAIT);
-            return;
-        };
-        call.attempts += 1;
-        let &Candidate { agent, incarnation, node, .. } = &choice.candidate;
-        tracing::debug!(
-            trace = %call.spec.trace,
-            call = %id,
-            attempt = call.attempts,
-            %agent,
-            %node,
-            candidates = choice.candidates,
-            policy_epoch = choice.epoch.0,
-            fallback = choice.fallback,
-            "call routed"
-        );
-        let (decided, epoch) = (choice.decided, choice.epoch);
-        call.decided_by = Some(epoch);
-        call.current =
-            Some(Attempt { agent, node, pool, decided, started_at: now, epoch, recorded });
-        self.effects.push_back(CallEffect::Dispatch {
-            call: id,
-            attempt: call.attempts,
-            agent,
-            incarnation,
-            node,
-            timeout: call.deadline.since(now),
-            spec: Box::new(call.spec.clone()),
-        });
-        self.version_stats.record_choice(&choice);
-    }
-
-    fn close(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<(AgentId, PolicyEpoch)> {
+    /// Ends the current attempt, and reports its outcome to the balancer.
+    fn close(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<(Target, PolicyEpoch)> {
         let call = self.calls.get_mut(&id)?;
         let attempt = call.current.take()?;
+        if call.after_wait.take().is_some() {
+            self.waiting.cancel(id);
+        }
         let ran = match outcome {
             Outcome::Refused | Outcome::Unused => false,
             Outcome::Ok | Outcome::Error | Outcome::Timeout => true,
         };
         let took = if ran { now.since(attempt.started_at) } else { Duration::ZERO };
         let took_us = micros(took);
+        self.recorder.ended(attempt.recorded, took_us, outcome);
+        let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
         // If the pool has been closed, no policy is left to observe the outcome.
         if let Some(pool) = self.pools.of(&call.wanted, attempt.pool) {
-            pool.close(attempt.decided, took_us, outcome);
+            pool.close(decided, took_us, outcome);
         }
-        self.recorder.ended(attempt.recorded, took_us, outcome);
         if ran {
             call.decided_by = None;
             self.states.count_finished();
             let total_us = micros(now.since(call.started_at));
             self.version_stats.ended(attempt.epoch, call.key, total_us, outcome);
         }
-        Some((attempt.agent, attempt.epoch))
+        Some((attempt.target, attempt.epoch))
     }
 
-    fn abandon(&mut self, now: Time, id: CallId, outcome: Outcome) {
-        let call = self.calls.get(&id);
-        let sent = call.and_then(|call| Some((call.attempts, call.current.as_ref()?.node)));
-        if let Some((attempt, node)) = sent {
-            self.close(now, id, outcome);
-            self.effects.push_back(CallEffect::Abandon { call: id, attempt, node });
-        } else if let Some(call) = self.calls.get(&id)
-            && let Some(epoch) = call.decided_by.filter(|_epoch| outcome == Outcome::Timeout)
-        {
+    /// Stops waiting for the current attempt, if there is one, and returns its recipient.
+    fn abandon(&mut self, now: Time, id: CallId, outcome: Outcome) -> Option<Target> {
+        let closed = self.close(now, id, outcome);
+        let call = self.calls.get(&id)?;
+        if let Some((Target { node, .. }, _epoch)) = closed {
+            self.effects.push_back(CallEffect::Abandon { call: id, attempt: call.attempts, node });
+        } else if let Some(epoch) = call.decided_by.filter(|_epoch| outcome == Outcome::Timeout) {
             // The chosen agents were busy until the deadline, which counts against the version.
             self.version_stats.ended(epoch, call.key, micros(now.since(call.started_at)), outcome);
         }
+        closed.map(|(target, _epoch)| target)
     }
 
-    fn finish(&mut self, id: CallId, event: Result<CallEvent, RequestError>) {
+    fn finish(
+        &mut self,
+        now: Time,
+        id: CallId,
+        event: Result<CallEvent, RequestError>,
+        cx: &mut CallCtx<'_>,
+    ) {
+        if let Some(call) = self.remove(id) {
+            cx.failures.call_ended(id, now.since(call.started_at), event.is_ok());
+        }
         self.effects.push_back(CallEffect::Reply { call: id, event });
-        self.remove(id);
     }
 
-    fn remove(&mut self, id: CallId) {
-        self.calls.remove(&id);
+    fn remove(&mut self, id: CallId) -> Option<Call> {
         self.deadlines.cancel(id);
         self.waiting.cancel(id);
+        self.calls.remove(&id)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Load balancing: chooses an agent for each call or task, and tracks in-flight calls.
+//! Chooses an agent for each call or task, tracks in-flight calls, and handles failed attempts.
 //!
 //! * [`policy_loader`]: opens policy instances, each with a native fallback.
 //! * [`endpoints`]: the immutable table of agents that a router chooses from.
@@ -7,6 +7,7 @@
 //! * [`registry`]: the live index of agents by namespace and capability.
 //! * [`versions`], [`version_stats`], [`canary_analysis`]: rollouts of a new policy version.
 //! * [`calls`]: attempts, deadlines and retries; [`recorder`]: a sample of recent decisions.
+//! * [`failure`]: the failure policy, with its guard rails and circuit breakers.
 //! * `policy_state`: saves policy state across restarts.
 //!
 //! The crate does not depend on Raft, sockets or clocks.
@@ -16,6 +17,7 @@
 pub mod calls;
 pub mod canary_analysis;
 pub mod endpoints;
+pub mod failure;
 pub mod policy_loader;
 mod policy_state;
 pub mod pool;
@@ -26,10 +28,13 @@ pub mod router;
 pub mod version_stats;
 pub mod versions;
 
-pub use calls::{CallEffect, Calls, Delivery};
+pub use calls::{CallCtx, CallEffect, Calls, Delivery};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoint, Endpoints, SlotTable};
-pub use policy_loader::{GuardedPolicy, NativeSource, PolicyRef, PolicySource};
+pub use failure::{
+    FailedAttempt, FailureCounts, FailureEvent, FailureHandler, Member, Planned, Subject,
+};
+pub use policy_loader::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
 pub use pool::{Choice, ChoiceToken, Pool, ShadowPick};
 pub use pools::{POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;

@@ -1,6 +1,7 @@
 //! The interface for instantiating policies. The kernel requests an instance by digest. The node
 //! supplies a component with a native fallback; the simulator supplies either kind.
 
+use quorate_policy::failure::{self, FailurePolicy};
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::{Digest, PolicyEpoch};
 
@@ -42,6 +43,18 @@ pub trait GuardedPolicy: Send {
     fn restored_state(&self) -> bool;
 }
 
+/// A failure policy that always answers, using its native fallback when the component cannot.
+pub trait GuardedFailure: Send {
+    /// The policy to call.
+    fn policy(&mut self) -> &mut dyn FailurePolicy;
+
+    /// Whether the last answer was the fallback's.
+    fn fell_back(&self) -> bool;
+
+    /// Whether the component failed during the last answer or since the one before it.
+    fn failed(&self) -> bool;
+}
+
 /// A factory for policy instances.
 pub trait PolicySource: Send {
     /// Opens `policy` with `seed`, restoring `saved` if it is compatible. If the component is
@@ -52,6 +65,18 @@ pub trait PolicySource: Send {
         seed: u64,
         saved: Option<&Snapshot>,
     ) -> Box<dyn GuardedPolicy>;
+
+    /// Like `open`, for a failure policy. By default, opens the native policy of the same name.
+    fn open_failure(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        saved: Option<&Snapshot>,
+    ) -> Box<dyn GuardedFailure> {
+        let PolicyRef { name, config, .. } = policy;
+        let restored = saved.and_then(|saved| failure::open(name, config, seed, Some(saved))?.ok());
+        Box::new(NativeFailure(restored.unwrap_or_else(|| failure::fallback(name, config, seed))))
+    }
 
     /// Whether the component itself is ready to answer.
     fn ready(&self, digest: &Digest) -> bool;
@@ -86,6 +111,21 @@ impl PolicySource for NativeSource {
 
     fn ready(&self, _digest: &Digest) -> bool {
         true
+    }
+}
+
+/// A native failure policy, which never falls back.
+struct NativeFailure(Box<dyn FailurePolicy>);
+
+impl GuardedFailure for NativeFailure {
+    fn policy(&mut self) -> &mut dyn FailurePolicy {
+        self.0.as_mut()
+    }
+    fn fell_back(&self) -> bool {
+        false
+    }
+    fn failed(&self) -> bool {
+        false
     }
 }
 

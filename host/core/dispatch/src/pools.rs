@@ -68,6 +68,11 @@ impl Pools {
         self.pools.is_empty()
     }
 
+    /// The versions that pools use.
+    pub(crate) const fn versions(&self) -> &Versions {
+        &self.versions
+    }
+
     /// Closes all pools.
     pub fn clear(&mut self) {
         self.pools.clear();

@@ -54,15 +54,31 @@ impl StatsByVersion {
     /// Records a choice for each version that was consulted.
     pub fn record_choice(&mut self, choice: &Choice) {
         self.totals.entry(choice.epoch).or_default().decisions += 1;
-        let differed = u64::from(choice.shadow.is_some_and(|shadow| !shadow.same));
+        let differed = choice.shadow.is_some_and(|shadow| !shadow.same);
         let secondary = choice.shadow.map(|shadow| (shadow.epoch, shadow.fallback, shadow.failed));
         let by = (choice.epoch, choice.fallback, choice.failed);
         for (epoch, fallback, failed) in std::iter::once(by).chain(secondary) {
-            let stats = self.table.entry(epoch).or_default();
-            stats.choices += u64::from(!fallback);
-            stats.traps += u64::from(failed);
-            stats.differed += differed;
+            self.record_answer(epoch, fallback, differed);
+            if failed {
+                self.record_trap(epoch);
+            }
         }
+    }
+
+    /// Records that a version was consulted, and whether the other version answered differently.
+    pub(crate) fn record_answer(&mut self, epoch: PolicyEpoch, fallback: bool, differed: bool) {
+        let stats = self.table.entry(epoch).or_default();
+        stats.choices += u64::from(!fallback);
+        stats.differed += u64::from(differed);
+    }
+
+    pub(crate) fn record_trap(&mut self, epoch: PolicyEpoch) {
+        self.table.entry(epoch).or_default().traps += 1;
+    }
+
+    /// Starts counting a version's calls before its first answer.
+    pub(crate) fn track(&mut self, epoch: PolicyEpoch) {
+        self.table.entry(epoch).or_default();
     }
 
     /// Records the end of a call with this key that version `epoch` routed.

@@ -1,39 +1,108 @@
 //! Selects the pool for a call, and an agent from that pool.
 
-use std::collections::BTreeSet;
-
-use quorate_policy::Outcome;
+use quorate_policy::{Outcome, Snapshot};
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, Digest, TraceId};
+use quorate_types::{AgentId, CallId, Digest, Time, TraceId};
 
-use super::Call;
+use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target};
 use crate::endpoints::Candidate;
+use crate::failure::{FailureHandler, Member};
+use crate::policy_loader::PolicyRef;
 use crate::policy_state::PolicyStates;
 use crate::pool::{Choice, Pool, PoolState};
 use crate::pools::{PoolId, Pools};
-use crate::registry::Registry;
 use crate::versions::Versions;
 
-/// Returns the call's pool, updated to the current registry. A pool is opened only if an agent is
-/// eligible, because callers can request arbitrary capabilities.
-pub(super) fn pool_for<'a>(
+/// Picks leased from a policy at a time. Small, because each load sample replaces the table.
+const PICKS_LEASED: u32 = 8;
+
+impl Calls {
+    /// Sends the next attempt and returns true, or else lets the call wait for an agent.
+    pub(super) fn route(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) -> bool {
+        let Some(call) = self.calls.get_mut(&id) else { return false };
+        let (source, seed) = (cx.source, self.seed);
+        let instance =
+            |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, seed, saved);
+        let open =
+            |versions: &Versions, eligible: &[Candidate], saved: Option<&PoolState>| match saved {
+                Some(saved) => {
+                    Pool::restore(versions, PICKS_LEASED, instance, saved, eligible.to_vec())
+                }
+                None => Pool::new(versions, PICKS_LEASED, instance),
+            };
+        self.pools.switch_if_outdated(&call.wanted, instance);
+        let active = self.pools.versions().active.epoch;
+        let pool = pool_for(now, (&mut self.pools, &mut self.states), call, cx, open);
+        let chosen = pool.and_then(|(id, pool)| {
+            let (candidate, choice) = call.choose(now, pool, cx.failures)?;
+            let record = |choice| self.recorder.decided(now, &call.wanted, pool, choice);
+            Some((id, candidate, choice.as_ref().and_then(record), choice))
+        });
+        let Some((pool, Candidate { agent, incarnation, node, .. }, recorded, choice)) = chosen
+        else {
+            self.waiting.set(id, now + BUSY_WAIT);
+            return false;
+        };
+        call.attempts += 1;
+        call.decided_by = choice.as_ref().map(|choice| choice.epoch);
+        let epoch = call.decided_by.unwrap_or(active);
+        tracing::debug!(
+            trace = %call.spec.trace,
+            call = %id,
+            attempt = call.attempts,
+            %agent,
+            %node,
+            candidates = choice.as_ref().map_or(1, |choice| choice.candidates),
+            policy_epoch = epoch.0,
+            fallback = choice.as_ref().is_some_and(|choice| choice.fallback),
+            "call routed"
+        );
+        let target = Target { agent, node, probe: cx.failures.started(now, agent) };
+        let decided = choice.as_ref().map(|choice| choice.decided);
+        call.current = Some(Attempt { target, pool, decided, started_at: now, epoch, recorded });
+        self.effects.push_back(CallEffect::Dispatch {
+            call: id,
+            attempt: call.attempts,
+            agent,
+            incarnation,
+            node,
+            timeout: call.deadline.since(now),
+            spec: Box::new(call.spec.clone()),
+        });
+        if let Some(choice) = &choice {
+            self.version_stats.record_choice(choice);
+        }
+        true
+    }
+}
+
+/// Returns the call's pool, updated to the current registry and without its ejected agents. A pool
+/// is opened only if an agent is eligible, because callers can request arbitrary capabilities.
+fn pool_for<'a>(
+    now: Time,
     (pools, states): (&'a mut Pools, &mut PolicyStates),
     call: &mut Call,
-    registry: &Registry,
+    CallCtx { registry, failures, .. }: &CallCtx<'_>,
     open: impl FnOnce(&Versions, &[Candidate], Option<&PoolState>) -> Pool,
 ) -> Option<(PoolId, &'a mut Pool)> {
     if call.no_agents_at == Some(registry.membership_revision()) {
         return None;
     }
-    let (wanted, revision) = (&call.wanted, registry.revision());
+    // Both revisions only increase, so their sum changes with either.
+    let (wanted, revision) = (&call.wanted, registry.revision() + failures.revision());
     // Look up twice, because a conditionally returned borrow lasts for the whole function.
     if pools.current(wanted, revision).is_some() {
         return pools.current(wanted, revision);
     }
-    let eligible: Vec<Candidate> = registry.eligible(wanted).cloned().collect();
+    let mut eligible: Vec<Candidate> = registry.eligible(wanted).cloned().collect();
     if eligible.is_empty() {
         call.no_agents_at = Some(registry.membership_revision());
         return None;
+    }
+    if failures.restricts() {
+        let members: Vec<Member> = eligible.iter().map(|one| (one.agent, one.node)).collect();
+        let excluded = failures.excluded(now, &members);
+        eligible.retain(|candidate| !excluded.contains(&candidate.agent));
     }
     if states.mark_returned(wanted, &eligible) {
         pools.close(wanted);
@@ -61,18 +130,14 @@ pub(super) fn key_of(id: CallId, spec: &CallSpec) -> u64 {
     half(spec.trace.0) ^ half(spec.trace.0 >> 64)
 }
 
-/// Chooses an agent that is not in `refused`. Skipped choices are closed as unused.
-pub(super) fn choose_excluding(
-    pool: &mut Pool,
-    key: u64,
-    refused: &BTreeSet<AgentId>,
-) -> Option<Choice> {
+/// Asks the balancer for an agent that `is_allowed`. Skipped choices are closed as unused.
+fn choose_among(pool: &mut Pool, key: u64, is_allowed: impl Fn(AgentId) -> bool) -> Option<Choice> {
     let mut skipped = Vec::new();
     let mut found = None;
     while let Some(choice) =
         pool.choose(Some(key), u64::try_from(skipped.len()).unwrap_or(u64::MAX))
     {
-        if !refused.contains(&choice.candidate.agent) {
+        if is_allowed(choice.candidate.agent) {
             found = Some(choice);
             break;
         }
@@ -89,6 +154,35 @@ pub(super) fn choose_excluding(
 }
 
 impl Call {
+    /// Chooses the agent for the next attempt. Also returns the balancer's choice, if it made one.
+    fn choose(
+        &self,
+        now: Time,
+        pool: &mut Pool,
+        failures: &FailureHandler,
+    ) -> Option<(Candidate, Option<Choice>)> {
+        let avoid = self.avoid.filter(|_agent| pool.table().rows().len() > 1);
+        let is_allowed = |agent| Some(agent) != avoid && !self.refused_by.contains(&agent);
+        let find = |pool: &Pool, matches: &dyn Fn(AgentId) -> bool| {
+            let mut all = pool.table().rows().iter().map(|row| &row.candidate);
+            all.find(|one| is_allowed(one.agent) && matches(one.agent)).cloned()
+        };
+        // A balancer may shun a half-open agent for its past errors, so the host sends the probes.
+        if failures.restricts()
+            && self.failures == 0
+            && self.spec.key.is_none()
+            && let Some(probed) = find(pool, &|agent| failures.is_probing(now, agent))
+        {
+            return Some((probed, None));
+        }
+        match choose_among(pool, self.key, is_allowed) {
+            Some(choice) => Some((choice.candidate.clone(), Some(choice))),
+            // The balancer insists on the agent that just failed.
+            None if avoid.is_some() => Some((find(pool, &|_any| true)?, None)),
+            None => None,
+        }
+    }
+
     pub(super) fn timeout_reason(&self) -> String {
         let wanted = &self.wanted;
         match self.attempts {

@@ -1,12 +1,15 @@
 //! Tests of call routing across two nodes, including lost frames and restored policy state.
 
 mod compat;
+mod retries;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate_types::{CapabilitySet, Digest, LoadSample, TraceId};
 
 use super::*;
+use crate::endpoints::Candidate;
+use crate::failure::tests::handler;
 use crate::policy_loader::{GuardedPolicy, NativeSource};
 use crate::pools::POOLS_MAX;
 use crate::registry::Entry;
@@ -42,6 +45,14 @@ fn calls() -> (Calls, Registry) {
     (Calls::new(policy, 7), registry)
 }
 
+fn ctx<'a>(
+    registry: &'a Registry,
+    source: &'a dyn PolicySource,
+    failures: &'a mut FailureHandler,
+) -> CallCtx<'a> {
+    CallCtx { registry, source, failures }
+}
+
 fn spec(idempotent: bool) -> CallSpec {
     CallSpec {
         namespace: "default".to_owned(),
@@ -73,9 +84,15 @@ fn after(
     responses: Vec<Delivery>,
 ) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>) {
     let (mut calls, registry) = calls();
-    calls.start(NOW, CALL, spec(idempotent), &registry, &NativeSource);
+    calls.start(NOW, CALL, spec(idempotent), &mut ctx(&registry, &NativeSource, &mut handler()));
     for response in responses {
-        calls.deliver(NOW, FIRST, (CALL, 1), response, &registry, &NativeSource);
+        calls.deliver(
+            NOW,
+            FIRST,
+            (CALL, 1),
+            response,
+            &mut ctx(&registry, &NativeSource, &mut handler()),
+        );
     }
     effects(&mut calls)
 }
@@ -117,15 +134,27 @@ fn idempotent_call_is_retried_if_nothing_was_forwarded() {
 #[test]
 fn responses_from_other_nodes_are_ignored() {
     let (mut calls, registry) = calls();
-    calls.start(NOW, CALL, spec(true), &registry, &NativeSource);
+    calls.start(NOW, CALL, spec(true), &mut ctx(&registry, &NativeSource, &mut handler()));
     let forged = Delivery::Failed("forged".into());
     for response in [chunk(), Delivery::Busy, forged, Delivery::Done(0)] {
-        calls.deliver(NOW, NodeId(2), (CALL, 1), response, &registry, &NativeSource);
+        calls.deliver(
+            NOW,
+            NodeId(2),
+            (CALL, 1),
+            response,
+            &mut ctx(&registry, &NativeSource, &mut handler()),
+        );
     }
     let (events, sent) = effects(&mut calls);
     assert_eq!((events.len(), sent), (0, vec![1]), "other nodes are ignored");
     for response in [chunk(), Delivery::Done(4)] {
-        calls.deliver(NOW, FIRST, (CALL, 1), response, &registry, &NativeSource);
+        calls.deliver(
+            NOW,
+            FIRST,
+            (CALL, 1),
+            response,
+            &mut ctx(&registry, &NativeSource, &mut handler()),
+        );
     }
     let (events, _sent) = effects(&mut calls);
     assert!(matches!(events.as_slice(), [Ok(CallEvent::Chunk(_)), Ok(CallEvent::Done { .. })]));
@@ -134,12 +163,18 @@ fn responses_from_other_nodes_are_ignored() {
 #[test]
 fn timeout_on_busy_agents_counts_against_version() {
     let (mut calls, registry) = calls();
-    calls.start(NOW, CALL, spec(true), &registry, &NativeSource);
+    calls.start(NOW, CALL, spec(true), &mut ctx(&registry, &NativeSource, &mut handler()));
     for (attempt, node) in [(1, FIRST), (2, NodeId(2))] {
-        calls.deliver(NOW, node, (CALL, attempt), Delivery::Busy, &registry, &NativeSource);
+        calls.deliver(
+            NOW,
+            node,
+            (CALL, attempt),
+            Delivery::Busy,
+            &mut ctx(&registry, &NativeSource, &mut handler()),
+        );
     }
     let passed = Duration::from_millis(spec(true).deadline_ms);
-    calls.tick(NOW + passed, &registry, &NativeSource);
+    calls.tick(NOW + passed, &mut ctx(&registry, &NativeSource, &mut handler()));
     let (events, sent) = effects(&mut calls);
     assert!(matches!(events.as_slice(), [Err(RequestError::Timeout(_))]));
     assert_eq!(sent, [1, 2]);
@@ -199,14 +234,19 @@ fn calls_without_eligible_agent_open_no_policy() {
     let (mut calls, mut registry) = calls();
     let source = Counted::default();
     for number in 0..1_000 {
-        calls.start(NOW, CallId(number), wanting(format!("x{number}")), &registry, &source);
+        calls.start(
+            NOW,
+            CallId(number),
+            wanting(format!("x{number}")),
+            &mut ctx(&registry, &source, &mut handler()),
+        );
     }
     assert_eq!(source.0.load(Ordering::Relaxed), 0);
 
     let mut entry = registry.get(AgentId(1)).expect("registered").clone();
     entry.capabilities = CapabilitySet::from(vec!["x7".to_owned()]);
     registry.set([(AgentId(1), entry)].into());
-    calls.tick(NOW + BUSY_WAIT, &registry, &source);
+    calls.tick(NOW + BUSY_WAIT, &mut ctx(&registry, &source, &mut handler()));
     assert_eq!(effects(&mut calls).1, [1], "the waiting call is routed");
     assert_eq!(source.0.load(Ordering::Relaxed), 1);
 }
@@ -220,16 +260,32 @@ fn policy_instances_are_bounded() {
     entry.capabilities = CapabilitySet::from(able.clone());
     registry.set([(AgentId(1), entry)].into());
     for (number, capability) in (0..).zip(able) {
-        calls.start(NOW, CallId(number), wanting(capability), &registry, &source);
+        calls.start(
+            NOW,
+            CallId(number),
+            wanting(capability),
+            &mut ctx(&registry, &source, &mut handler()),
+        );
     }
     assert_eq!(effects(&mut calls).1.len(), 200, "every call is routed");
     assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX);
 
     for number in 0..200 {
-        calls.deliver(NOW, FIRST, (CallId(number), 1), Delivery::Done(0), &registry, &source);
+        calls.deliver(
+            NOW,
+            FIRST,
+            (CallId(number), 1),
+            Delivery::Done(0),
+            &mut ctx(&registry, &source, &mut handler()),
+        );
     }
     assert_eq!(effects(&mut calls).0.len(), 200, "calls of evicted pools also end");
-    calls.start(NOW, CallId(900), wanting("x199".to_owned()), &registry, &source);
+    calls.start(
+        NOW,
+        CallId(900),
+        wanting("x199".to_owned()),
+        &mut ctx(&registry, &source, &mut handler()),
+    );
     assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX, "the latest pool is still open");
 }
 
@@ -260,9 +316,15 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
     let mut agent_of = |calls: &mut Calls, key: Option<String>, trace: u128, refused: bool| {
         number += 1;
         let (id, spec) = (CallId(number), CallSpec { trace: TraceId(trace), key, ..spec(true) });
-        calls.start(NOW, id, spec, &registry, &NativeSource);
+        calls.start(NOW, id, spec, &mut ctx(&registry, &NativeSource, &mut handler()));
         if refused {
-            calls.deliver(NOW, FIRST, (id, 1), Delivery::Busy, &registry, &NativeSource);
+            calls.deliver(
+                NOW,
+                FIRST,
+                (id, 1),
+                Delivery::Busy,
+                &mut ctx(&registry, &NativeSource, &mut handler()),
+            );
         }
         let sent = std::iter::from_fn(|| calls.poll_effect()).filter_map(|effect| match effect {
             CallEffect::Dispatch { agent, .. } => Some(agent),
@@ -270,7 +332,13 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
         });
         let agent = sent.last().expect("routed");
         let attempt = if refused { 2 } else { 1 };
-        calls.deliver(NOW, FIRST, (id, attempt), Delivery::Done(0), &registry, &NativeSource);
+        calls.deliver(
+            NOW,
+            FIRST,
+            (id, attempt),
+            Delivery::Done(0),
+            &mut ctx(&registry, &NativeSource, &mut handler()),
+        );
         agent
     };
     let owl = || Some("owl".to_owned());
@@ -291,13 +359,19 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
 /// Routes and completes `count` calls, and returns the chosen agents.
 fn next_agents(calls: &mut Calls, registry: &Registry, now: Time, count: u64) -> Vec<u64> {
     let route = |_| {
-        calls.start(now, CALL, spec(true), registry, &NativeSource);
+        calls.start(now, CALL, spec(true), &mut ctx(registry, &NativeSource, &mut handler()));
         let sent = std::iter::from_fn(|| calls.poll_effect()).filter_map(|effect| match effect {
             CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
             CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
         });
         let (agent, node) = sent.last().expect("routed");
-        calls.deliver(now, node, (CALL, 1), Delivery::Done(0), registry, &NativeSource);
+        calls.deliver(
+            now,
+            node,
+            (CALL, 1),
+            Delivery::Done(0),
+            &mut ctx(registry, &NativeSource, &mut handler()),
+        );
         agent.0
     };
     (0..count).map(route).collect()

@@ -107,7 +107,7 @@ pub struct Manifest {
     pub name: String,
     /// The plugin's version.
     pub version: Version,
-    /// The WIT world: `balancer` or `agent`.
+    /// The WIT world: `balancer`, `failure` or `agent`.
     pub world: String,
     /// The names of the `quorate:host` interfaces that the plugin requests.
     pub grants: BTreeSet<String>,

@@ -1,5 +1,6 @@
 //! Recorded routing decisions: the endpoints that a policy saw, its choice, and the outcome.
-//! Operators inspect them or replay them against another policy.
+//! Operators inspect them or replay them against another policy. The failure policy's decisions are
+//! recorded too, for inspection only.
 
 use serde::{Deserialize, Serialize};
 
@@ -82,6 +83,45 @@ pub enum AttemptOutcome {
     Refused,
     /// The attempt was no longer needed.
     Unused,
+}
+
+/// A recorded decision of the failure policy on a failed attempt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureDecision {
+    /// The decision's age, milliseconds.
+    pub ago_ms: u64,
+    /// The kind of work that failed.
+    pub work: WorkKind,
+    /// The id of the call or task.
+    pub id: String,
+    /// The agent that was tried.
+    pub agent: AgentId,
+    /// The cause: `error`, `timeout`, `refused`, `crashed` or `lost`.
+    pub cause: String,
+    /// The attempt number, from 1.
+    pub attempt: u32,
+    /// The version that decided, and the actions that took effect.
+    #[serde(flatten)]
+    pub decided: FailureAnswer,
+    /// The guard rail that changed the policy's plan, if one did.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overruled: Option<String>,
+    /// During a rollout, the other version's answer, which had no effect.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shadow: Option<FailureAnswer>,
+}
+
+/// The answer of one version of the failure policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FailureAnswer {
+    /// The version's name.
+    pub policy: String,
+    /// The version's epoch.
+    pub epoch: PolicyEpoch,
+    /// Whether the native fallback answered in place of the component.
+    pub fallback: bool,
+    /// The actions, in words.
+    pub actions: String,
 }
 
 renamed! { Ended => FinishedAttempt, Recorded => RecordedDecision, Seen => EndpointSnapshot }

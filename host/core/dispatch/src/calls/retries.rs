@@ -1,0 +1,168 @@
+//! Asks the failure policy after each failed attempt of a call, and retries or ends the call.
+
+use std::time::Duration;
+
+use quorate_policy::Outcome;
+use quorate_policy::failure::Cause;
+use quorate_policy::failure::guard::{CALL_ATTEMPTS_MAX, Next};
+use quorate_types::{CallId, NodeId, RequestError, Time};
+
+use super::{BUSY_WAIT, Call, CallCtx, Calls, Target};
+use crate::failure::{FailedAttempt, Member, Planned, Subject};
+
+impl Call {
+    /// Whether an attempt that may have run can be repeated.
+    const fn is_repeatable(&self) -> bool {
+        self.spec.idempotent && self.forwarded_bytes == 0
+    }
+
+    /// Describes an attempt that may have run, and says so unless a repetition is harmless.
+    pub(super) fn in_doubt(&self, reason: String) -> String {
+        if self.spec.idempotent { reason } else { RequestError::with_doubt(&reason) }
+    }
+
+    fn is_at(&self, node: NodeId) -> bool {
+        self.current.as_ref().is_some_and(|attempt| attempt.target.node == node)
+    }
+
+    pub(super) fn plan(
+        &mut self,
+        (now, id): (Time, CallId),
+        Target { agent, node, probe }: Target,
+        cause: Cause,
+        cx: &mut CallCtx<'_>,
+    ) -> Planned {
+        let attempt = self.failures + 1;
+        self.failures += u32::from(cause != Cause::Refused);
+        let eligible = cx.registry.eligible(&self.wanted);
+        let pool: Vec<Member> = eligible.map(|one| (one.agent, one.node)).collect();
+        let failed = FailedAttempt {
+            subject: Subject::Call(id),
+            agent,
+            node,
+            cause,
+            attempt,
+            attempts_max: CALL_ATTEMPTS_MAX,
+            left: Some(self.deadline.since(now)),
+            repeatable: self.is_repeatable(),
+            probe,
+            pool: &pool,
+        };
+        cx.failures.plan(now, &failed)
+    }
+}
+
+impl Calls {
+    /// Ends all attempts on a lost node. They may or may not have run.
+    pub fn lost_node(&mut self, now: Time, node: NodeId, cx: &mut CallCtx<'_>) {
+        for id in self.select(|call| call.is_at(node)) {
+            self.lost(now, id, format!("node {node} was lost during the call"), cx);
+        }
+    }
+
+    /// Asks the policy about the attempts on a node that is silent but still connected. Only calls
+    /// that can move to another node are affected: for the others, waiting is the only chance.
+    pub fn suspect_node(&mut self, now: Time, node: NodeId, cx: &mut CallCtx<'_>) {
+        let can_move = |call: &Call| {
+            call.is_at(node)
+                && call.is_repeatable()
+                && call.after_wait.is_none()
+                && cx.registry.eligible(&call.wanted).any(|other| other.node != node)
+        };
+        for id in self.select(can_move) {
+            let Some(call) = self.calls.get_mut(&id) else { continue };
+            let Some(attempt) = &mut call.current else { continue };
+            let target = attempt.target;
+            attempt.target.probe = false;
+            let Planned { next, wait_ms, .. } = call.plan((now, id), target, Cause::Lost, cx);
+            call.after_wait = Some(match next {
+                Next::Retry { after_ms, elsewhere } => {
+                    Next::Retry { after_ms: after_ms.saturating_sub(wait_ms), elsewhere }
+                }
+                Next::GiveUp => Next::GiveUp,
+            });
+            self.waiting.set(id, now + Duration::from_millis(wait_ms.into()));
+        }
+    }
+
+    fn select(&self, matches: impl Fn(&Call) -> bool) -> Vec<CallId> {
+        self.calls.iter().filter(|(_id, call)| matches(call)).map(|(id, _call)| *id).collect()
+    }
+
+    /// Continues a call whose delay is over.
+    pub(super) fn resume(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
+        let Some(call) = self.calls.get_mut(&id) else { return };
+        call.refused_by.clear();
+        if let Some(next) = call.after_wait.take()
+            && let Some(target) = self.abandon(now, id, Outcome::Timeout)
+        {
+            let reason = format!("node {} stopped responding during the call", target.node);
+            self.follow(now, id, (target, next), RequestError::Unavailable(reason), cx);
+        } else {
+            self.route(now, id, cx);
+        }
+    }
+
+    /// Ends an attempt whose reply will not arrive.
+    pub(super) fn lost(&mut self, now: Time, id: CallId, reason: String, cx: &mut CallCtx<'_>) {
+        let Some(call) = self.calls.get(&id) else { return };
+        let error = RequestError::Unavailable(call.in_doubt(reason));
+        self.failed(now, id, (Cause::Lost, error), cx);
+    }
+
+    /// Ends the current attempt. The caller gets `error` unless the policy retries.
+    pub(super) fn failed(
+        &mut self,
+        now: Time,
+        id: CallId,
+        (cause, error): (Cause, RequestError),
+        cx: &mut CallCtx<'_>,
+    ) {
+        let Some((target, _epoch)) = self.close(now, id, Outcome::Error) else { return };
+        let Some(call) = self.calls.get_mut(&id) else { return };
+        let next = call.plan((now, id), target, cause, cx).next;
+        self.follow(now, id, (target, next), error, cx);
+    }
+
+    /// Tries the other agents after a refusal. The policy is asked once all of them have refused.
+    pub(super) fn refused(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
+        let Some((target, _epoch)) = self.close(now, id, Outcome::Refused) else { return };
+        cx.failures.unused(now, target.agent, target.probe);
+        self.calls.entry(id).and_modify(|call| _ = call.refused_by.insert(target.agent));
+        if self.route(now, id, cx) {
+            return;
+        }
+        let Some(call) = self.calls.get_mut(&id) else { return };
+        match call.plan((now, id), Target { probe: false, ..target }, Cause::Refused, cx).next {
+            Next::Retry { after_ms, .. } => {
+                self.waiting.set(id, now + BUSY_WAIT.max(Duration::from_millis(after_ms.into())));
+            }
+            // Less time is left than a retry needs, so the call is about to time out.
+            Next::GiveUp if call.deadline <= now + BUSY_WAIT => {}
+            Next::GiveUp => {
+                let what = format!("the queue of every agent with {}", call.wanted);
+                self.finish(now, id, Err(RequestError::Busy { what, retry_after_ms: 50 }), cx);
+            }
+        }
+    }
+
+    fn follow(
+        &mut self,
+        now: Time,
+        id: CallId,
+        (target, next): (Target, Next),
+        error: RequestError,
+        cx: &mut CallCtx<'_>,
+    ) {
+        let Next::Retry { after_ms, elsewhere } = next else {
+            return self.finish(now, id, Err(error), cx);
+        };
+        self.retried += 1;
+        self.calls.entry(id).and_modify(|call| call.avoid = elsewhere.then_some(target.agent));
+        if after_ms == 0 {
+            self.route(now, id, cx);
+        } else {
+            self.waiting.set(id, now + Duration::from_millis(after_ms.into()));
+        }
+    }
+}
