@@ -1,20 +1,24 @@
-//! Cluster management: liveness, membership, the feature level, status and leader balancing.
+//! Cluster management: liveness, health, membership, the feature level, status and leader
+//! balancing.
 
 mod feature_level;
+mod health;
 mod leader_balance;
 mod liveness;
 mod membership;
 mod status;
 mod voter_reservation;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_membership::Membership;
 use quorate_types::member::NewVoters;
-use quorate_types::{GroupId, NodeId, Reply, Time};
+use quorate_types::{AgentId, GroupId, NodeId, Reply, Time};
 
 use self::feature_level::Bootstrap;
+use self::health::Health;
 use self::leader_balance::LeaderBalance;
+use self::liveness::Sweep;
 use self::membership::Members;
 use self::status::StatusQuery;
 use crate::context::Ctx;
@@ -24,6 +28,12 @@ use crate::request::Requests;
 
 pub(crate) struct Cluster {
     gossip: Membership,
+    /// The members that were reported suspect or down, and not up since.
+    reported_failed: BTreeSet<NodeId>,
+    /// The ejections that this node has published.
+    ejected: BTreeSet<AgentId>,
+    sweep: Sweep,
+    health: Health,
     members: Members,
     /// Voter changes in flight at this leader, by request.
     voter_changes: BTreeMap<PendingId, NewVoters>,
@@ -36,6 +46,10 @@ impl Cluster {
     pub(crate) fn new(config: &KernelConfig, now: Now, seed: u64) -> Self {
         Self {
             gossip: liveness::new_gossip(config, now, seed),
+            reported_failed: BTreeSet::new(),
+            ejected: BTreeSet::new(),
+            sweep: Sweep::default(),
+            health: Health::new(now.mono),
             members: Members::default(),
             voter_changes: BTreeMap::new(),
             bootstrap: Bootstrap::default(),
@@ -46,7 +60,8 @@ impl Cluster {
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let (gossip, members) = (self.gossip.poll_timeout(), self.members.poll_timeout());
-        [gossip, members, self.balance.poll_timeout()].into_iter().flatten().min()
+        let (health, balance) = (self.health.poll_timeout(), self.balance.poll_timeout());
+        [gossip, members, health, balance].into_iter().flatten().min()
     }
 
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, requests: &Requests, message: ToCluster) {
@@ -78,6 +93,7 @@ impl Cluster {
         learners: Vec<NodeId>,
     ) {
         self.balance.on_change(now.mono);
+        self.health.invalidate(now.mono);
         self.members.set_group(group, voters, learners);
     }
 

@@ -21,8 +21,8 @@ pub struct Config {
     pub members: BTreeSet<NodeId>,
     /// This process's gossip incarnation, below 2^52 and unrelated to the one that the ledger
     /// assigns. It should exceed every earlier one, as the start time in microseconds since 1970
-    /// does until 2112. A smaller value costs one exchange, after which the node jumps above the
-    /// value that its peers know.
+    /// does. A smaller value costs one exchange, after which the node jumps above the value that
+    /// its peers know.
     pub incarnation: Incarnation,
     /// Failure detector settings.
     pub detection: Detection,
@@ -71,12 +71,13 @@ impl Default for Detection {
 }
 
 impl Config {
-    /// Returns the default settings for `node`.
+    /// Returns the default settings for `node`. The incarnation wraps at 2^52, which a clock in
+    /// microseconds reaches in 2112.
     pub fn new(node: NodeId, members: BTreeSet<NodeId>, incarnation: Incarnation) -> Self {
         Self {
             node,
             members,
-            incarnation,
+            incarnation: Incarnation(incarnation.0 % INCARNATION_AHEAD_MAX),
             detection: Detection::default(),
             flush_every: Duration::from_millis(10),
             sync_every: Duration::from_secs(1),

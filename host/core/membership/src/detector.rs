@@ -4,6 +4,9 @@
 //! too, the peer is suspect, and down when the suspicion times out. A refused connection marks it
 //! down at once. Any frame from a connected peer counts as an ack, so busy clusters send no pings.
 //!
+//! The failure policy must agree to both steps. It is asked only about peers whose probes failed,
+//! and a peer is not down before Lifeguard's timeout, so no policy adds false positives.
+//!
 //! Timeouts change a status only in `tick`. A late tick probes again first, because half of all
 //! false positives come from the observer's own stall.
 
@@ -17,13 +20,16 @@ use crate::config::{Config, Detection};
 use crate::frame::{Message, Nonce, PingReq, PingReqReply};
 use crate::health::Health;
 use crate::indirect_probe::{RelayedProbe, RelayedProbes};
-use crate::io::{Reason, Status};
+use crate::io::{Link, Reason, Silence, Status};
 use crate::probe::{Peer, Probe, Suspicion};
 use crate::record::Version;
 use crate::suspicion::{self, Accusations};
 
 /// Maximum pings per `probe_every`: one per member of a full mesh.
 const PINGS_MAX: usize = 64;
+
+/// The interval at which the policy is asked again about a silent peer.
+const ASSESS_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 #[must_use]
@@ -37,6 +43,7 @@ pub(crate) enum Action {
         at: Version,
         reason: Reason,
     },
+    LinkChanged(NodeId, Link),
 }
 
 /// The local view of every other member's status.
@@ -83,7 +90,8 @@ impl Detector {
         for node in members.iter().filter(|node| **node != self.me) {
             if !self.peers.contains_key(node) {
                 let probe_at = now + Duration::from_micros(self.rng.below(micros));
-                let peer = Peer::initial(now, now + self.timing.suspicion_max, probe_at);
+                let down_at = now + self.timing.suspicion_max;
+                let peer = Peer::initial(now, down_at, probe_at, self.period);
                 self.peers.insert(*node, peer);
             }
         }
@@ -95,6 +103,10 @@ impl Detector {
             return Some(Status::Alive);
         }
         self.peers.get(&node).map(|peer| peer.status)
+    }
+
+    pub(crate) fn link(&self, node: NodeId) -> Option<Link> {
+        self.peers.get(&node).map(|peer| peer.link)
     }
 
     /// The local health score, from 0 (healthy) to 8.
@@ -115,6 +127,7 @@ impl Detector {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.connected = true;
         peer.probe = Probe::Idle(Some(now));
+        self.set_link(node, Link::Direct);
     }
 
     pub(crate) fn peer_gone(&mut self, now: Time, node: NodeId, gone: DisconnectReason) {
@@ -124,14 +137,18 @@ impl Detector {
             DisconnectReason::Refused => {
                 peer.probe = Probe::Idle(None);
                 if peer.status != Status::Down {
-                    self.set_status(now, node, Status::Down, Reason::Refused);
+                    self.set_status(node, Status::Down, Reason::Refused);
                 }
+                self.set_link(node, Link::Absent);
             }
             // Treated as a failed ping: the next tick starts indirect probes.
             DisconnectReason::Timeout | DisconnectReason::Closed if peer.status != Status::Down => {
                 peer.probe = Probe::Idle(Some(now));
             }
-            DisconnectReason::Timeout | DisconnectReason::Closed => peer.probe = Probe::Idle(None),
+            DisconnectReason::Timeout | DisconnectReason::Closed => {
+                peer.probe = Probe::Idle(None);
+                self.degrade_link(node, Link::Cut);
+            }
         }
     }
 
@@ -144,9 +161,8 @@ impl Detector {
         if peer.probe.in_flight() {
             peer.probe = Probe::Idle(Some(now + silence));
         }
-        if peer.status != Status::Alive {
-            self.set_status(now, node, Status::Alive, Reason::FrameReceived);
-        }
+        self.set_link(node, Link::Direct);
+        self.on_alive(now, node, Reason::FrameReceived);
     }
 
     pub(crate) fn ping(&mut self, from: NodeId, nonce: u64) {
@@ -198,9 +214,8 @@ impl Detector {
         }
         peer.probe = Probe::Idle(Some(now + self.period));
         peer.stall_excused = false;
-        if peer.status != Status::Alive {
-            self.set_status(now, node, Status::Alive, Reason::IndirectAck);
-        }
+        self.degrade_link(node, Link::Relayed);
+        self.on_alive(now, node, Reason::IndirectAck);
     }
 
     /// Handles a newer presence record of this peer, received directly or relayed.
@@ -211,13 +226,11 @@ impl Detector {
         }
         peer.version = version;
         let accused = peer.suspicion.and_then(|suspicion| suspicion.accused);
-        match peer.status {
-            Status::Alive => {}
-            Status::Suspect if accused.is_some_and(|accused| version > accused) => {
-                self.set_status(now, node, Status::Alive, Reason::Refuted);
-            }
+        if accused.is_some_and(|accused| version > accused) {
+            self.on_alive(now, node, Reason::Refuted);
+        } else if peer.status != Status::Alive {
             // A record sent before a crash can arrive after it, so probe the peer.
-            Status::Suspect | Status::Down => peer.probe_soon(now),
+            peer.probe_soon(now);
         }
     }
 
@@ -228,16 +241,15 @@ impl Detector {
         if at.is_none_or(|at| at < peer.version) {
             return;
         }
-        match peer.status {
-            Status::Alive => peer.probe_soon(now),
-            Status::Suspect => {
-                let wait = self.suspicion_timeout(node);
-                let peer = self.peers.get_mut(&node);
-                if let Some(suspicion) = peer.and_then(|peer| peer.suspicion.as_mut()) {
-                    suspicion.down_at = suspicion.down_at.min(suspicion.started + wait);
-                }
-            }
-            Status::Down => {}
+        if peer.status == Status::Alive {
+            peer.probe_soon(now);
+        }
+        let wait = self.suspicion_timeout(node);
+        let peer = self.peers.get_mut(&node);
+        if let Some(suspicion) = peer.and_then(|peer| peer.suspicion.as_mut()) {
+            suspicion.down_at = suspicion.down_at.min(suspicion.started + wait);
+            // A timeout that moves into the past must not look like a late tick.
+            suspicion.assess_at = suspicion.assess_at.max(now);
         }
     }
 
@@ -247,7 +259,7 @@ impl Detector {
     }
 
     /// Fires expired timers. Call after all pending inputs.
-    pub(crate) fn tick(&mut self, now: Time) {
+    pub(crate) fn tick(&mut self, now: Time, policy: impl FnOnce(&[Silence]) -> Vec<Status>) {
         // The node ticks on every input, and most inputs do not concern membership.
         if self.deadline().is_none_or(|at| at > now) {
             return self.health.settle(now);
@@ -259,14 +271,42 @@ impl Detector {
         for node in probes {
             self.probe(now, node);
         }
-        let is_dead = |peer: &Peer| due(peer.suspicion.map(|suspicion| suspicion.down_at));
-        let dead = self.peers.iter().filter(|(_, peer)| is_dead(peer));
-        let dead: Vec<NodeId> = dead.map(|(node, _)| *node).collect();
-        for node in dead {
-            self.set_status(now, node, Status::Down, Reason::SuspicionExpired);
+        let silent = self.peers.iter().filter(|(_, peer)| due(peer.assess_at()));
+        let (nodes, silences): (Vec<NodeId>, Vec<Silence>) =
+            silent.map(|(node, peer)| (*node, peer.heartbeats.silence(now))).unzip();
+        if !nodes.is_empty() {
+            let verdicts = policy(&silences).into_iter().chain(std::iter::repeat(Status::Down));
+            for (node, verdict) in nodes.into_iter().zip(verdicts) {
+                self.on_verdict(now, node, verdict);
+            }
         }
         for relayed in self.relayed_probes.expire(now) {
             self.report(&relayed, false);
+        }
+    }
+
+    fn on_verdict(&mut self, now: Time, node: NodeId, verdict: Status) {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        let Some(suspicion) = &mut peer.suspicion else { return };
+        suspicion.assess_at = now + ASSESS_INTERVAL;
+        let has_expired = suspicion.down_at <= now;
+        if peer.status == Status::Alive && verdict != Status::Alive {
+            self.set_status(node, Status::Suspect, Reason::ProbesFailed);
+        }
+        if has_expired && verdict == Status::Down {
+            self.set_status(node, Status::Down, Reason::SuspicionExpired);
+        }
+    }
+
+    /// Records a sign of life, which ends any suspicion.
+    fn on_alive(&mut self, now: Time, node: NodeId, reason: Reason) {
+        let Some(peer) = self.peers.get_mut(&node) else { return };
+        if peer.suspicion.take().is_none() && peer.status == Status::Alive {
+            return peer.heartbeats.record(now, self.period);
+        }
+        peer.heartbeats.resume(now);
+        if peer.status != Status::Alive {
+            self.set_status(node, Status::Alive, reason);
         }
     }
 
@@ -286,6 +326,7 @@ impl Detector {
             peer.probe = Probe::Idle(Some(now));
             if let Some(suspicion) = &mut peer.suspicion {
                 suspicion.down_at = suspicion.down_at.max(grace);
+                suspicion.assess_at = grace;
             }
         }
     }
@@ -340,28 +381,39 @@ impl Detector {
     }
 
     fn failed(&mut self, now: Time, node: NodeId) {
-        let Some(peer) = self.peers.get(&node) else { return };
+        let down_at = now + self.suspicion_timeout(node);
+        let Some(peer) = self.peers.get_mut(&node) else { return };
         let abandoned = peer.status == Status::Down && !peer.connected;
-        let next = (!abandoned).then(|| now + self.period);
-        let suspect = peer.status == Status::Alive;
-        self.set_probe(node, Probe::Idle(next));
-        if suspect {
-            self.set_status(now, node, Status::Suspect, Reason::ProbesFailed);
+        peer.probe = Probe::Idle((!abandoned).then(|| now + self.period));
+        if peer.status == Status::Alive && peer.suspicion.is_none() {
+            let accused = Some(peer.version);
+            peer.suspicion = Some(Suspicion { accused, started: now, down_at, assess_at: now });
+        }
+        self.degrade_link(node, Link::Cut);
+    }
+
+    fn set_link(&mut self, node: NodeId, link: Link) {
+        if let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.link != link) {
+            peer.link = link;
+            self.actions.push_back(Action::LinkChanged(node, link));
         }
     }
 
-    fn set_status(&mut self, now: Time, node: NodeId, to: Status, reason: Reason) {
-        let wait = self.suspicion_timeout(node);
+    /// Records a failed direct probe. An absent peer stays absent until it connects.
+    fn degrade_link(&mut self, node: NodeId, link: Link) {
+        if self.link(node) != Some(Link::Absent) {
+            self.set_link(node, link);
+        }
+    }
+
+    fn set_status(&mut self, node: NodeId, to: Status, reason: Reason) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let from = std::mem::replace(&mut peer.status, to);
         assert_ne!(from, to, "the status must change");
         let at = peer.suspicion.and_then(|suspicion| suspicion.accused).unwrap_or(peer.version);
-        peer.suspicion = match to {
-            Status::Alive | Status::Down => None,
-            Status::Suspect => {
-                Some(Suspicion { accused: Some(at), started: now, down_at: now + wait })
-            }
-        };
+        if to != Status::Suspect {
+            peer.suspicion = None;
+        }
         if to == Status::Down && !peer.connected {
             peer.probe = Probe::Idle(None);
         }

@@ -1,5 +1,7 @@
 //! Inputs and effects of the membership state machine.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use quorate_types::{AgentId, DisconnectReason, Incarnation, NodeId};
 
@@ -41,6 +43,8 @@ pub enum Effect {
         /// The cause.
         reason: Reason,
     },
+    /// The [`Link`] to a member may have changed.
+    LinkChanged(NodeId),
     /// A remote agent's weight was added, changed or removed.
     WeightChanged(AgentId),
     /// A load sample was added, changed or removed.
@@ -50,6 +54,30 @@ pub enum Effect {
         /// The reporting node.
         node: NodeId,
     },
+}
+
+/// A peer whose direct and indirect probes have failed, for the failure policy to assess.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Silence {
+    /// The time since the peer's last sign of life, direct or relayed.
+    pub elapsed: Duration,
+    /// The mean interval between the peer's heartbeats.
+    pub mean: Duration,
+    /// The mean deviation of that interval.
+    pub deviation: Duration,
+}
+
+/// The path to a member. Unlike [`Status`], it depends only on probes, and on no policy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Link {
+    /// Frames flow in both directions.
+    Direct,
+    /// The member answers only through other members.
+    Relayed,
+    /// Frames are lost in at least one direction, or the member is frozen.
+    Cut,
+    /// The member refuses connections or has never connected, so it is presumably not running.
+    Absent,
 }
 
 /// The local view of a member's liveness.

@@ -6,6 +6,7 @@
 //!   losses and relays records. The state converges despite loss, reordering and duplication.
 //! * *Failure detection*: SWIM (Das et al. 2002) with Lifeguard's local health (Dadgar et al.
 //!   2018). A refused connection marks a peer down at once; silence makes it suspect first.
+//!   The caller's failure policy assesses a peer whose probes failed, and can delay either step.
 //!
 //! Unlike in SWIM, another node's accusation only triggers a local probe, so one slow or partly
 //! connected node cannot cause a storm. An accusation is a record of the accuser, and its
@@ -19,7 +20,8 @@
 //! * `table`: one owner's records, and delta merging.
 //! * `frame`: the wire format.
 //! * `gossip`: flushes, digests and watermarks.
-//! * `detector`, with `probe`, `indirect_probe`, `health` and `suspicion`: failure detection.
+//! * `detector`, with `probe`, `indirect_probe`, `health`, `heartbeats` and `suspicion`: failure
+//!   detection.
 //! * `load`: the latest load samples, by agent.
 //! * `membership`: the public state machine.
 
@@ -32,6 +34,7 @@ mod detector;
 mod frame;
 mod gossip;
 mod health;
+mod heartbeats;
 mod indirect_probe;
 mod io;
 mod load;
@@ -43,7 +46,7 @@ mod table;
 
 pub use config::{Config, Detection, MEMBERS_MAX};
 pub use frame::{FRAME_VERSION, FrameError, FrameFault, GOSSIP_FRAME_BYTES_MAX};
-pub use io::{Effect, Input, Reason, Status};
+pub use io::{Effect, Input, Link, Reason, Silence, Status};
 pub use load::ReadingView;
 pub use membership::{Member, Membership};
 pub use record::{KEYS_MAX, NodeState, Presence, PublishError, VALUE_BYTES_MAX};

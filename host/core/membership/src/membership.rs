@@ -9,9 +9,10 @@ use crate::config::Config;
 use crate::detector::{Action, Detector};
 use crate::frame::{self, FrameError, FrameFault, Message};
 use crate::gossip::{Changes, Gossip};
-use crate::io::{Effect, Input, Status};
+use crate::io::{Effect, Input, Link, Silence, Status};
 use crate::load::{LoadSamples, ReadingView};
 use crate::record::{self, Key, Presence, PublishError, Subject, Version};
+use crate::table::Table;
 
 /// A member as this node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,27 @@ impl Membership {
         let initial = if node == self.config.node { Status::Alive } else { Status::Suspect };
         let status = self.detector.as_ref().and_then(|detector| detector.status(node));
         self.config.members.contains(&node).then(|| status.unwrap_or(initial))
+    }
+
+    /// The path to another member, or `None` for this node and for a non-member.
+    pub fn link(&self, node: NodeId) -> Option<Link> {
+        // After a one-way cut, only the peer knows that this node's frames are lost.
+        let is_unheard = || self.has_flag(node, Key::unheard(self.config.node));
+        Some(match self.detector.as_ref()?.link(node)? {
+            Link::Direct if is_unheard() => Link::Cut,
+            link @ (Link::Direct | Link::Relayed | Link::Cut | Link::Absent) => link,
+        })
+    }
+
+    /// Whether a member that is alive has published its ejection of this agent.
+    pub fn is_ejected(&self, agent: AgentId) -> bool {
+        let mut ejectors =
+            self.config.members.iter().filter(|node| self.has_flag(**node, Key::ejected(agent)));
+        ejectors.any(|node| self.status(*node) == Some(Status::Alive))
+    }
+
+    fn has_flag(&self, owner: NodeId, key: Key) -> bool {
+        self.gossip.table(owner).is_some_and(|table| table.value(key).is_some())
     }
 
     /// Every member, this node included, by id.
@@ -190,10 +212,16 @@ impl Membership {
         self.drain();
     }
 
-    /// Fires expired timers. Call after all pending inputs.
+    /// Like `tick_with`, without a failure policy: SWIM's timeouts alone decide.
     pub fn tick(&mut self, now: Time) {
+        self.tick_with(now, |_silent| Vec::new());
+    }
+
+    /// Fires expired timers. Call after all pending inputs. If peers are silent, `policy` returns
+    /// the worst status that each may get. A missing answer sets no limit.
+    pub fn tick_with(&mut self, now: Time, policy: impl FnOnce(&[Silence]) -> Vec<Status>) {
         self.now = now;
-        self.detector(now).tick(now);
+        self.detector(now).tick(now, policy);
         self.drain();
         self.gossip.tick(now);
         self.drain();
@@ -216,6 +244,20 @@ impl Membership {
     /// Publishes a local agent's weight.
     pub fn publish_weight(&mut self, agent: AgentId, weight: u32) {
         self.write(Key::weight(agent), Some(&record::encode_weight(weight)));
+    }
+
+    /// Publishes whether this node's circuit breaker keeps work from an agent of any node.
+    pub fn publish_ejection(&mut self, agent: AgentId, is_ejected: bool) {
+        self.write(Key::ejected(agent), is_ejected.then_some(record::FLAG));
+    }
+
+    /// The agents whose load sample or weight this node publishes. An agent may appear twice.
+    pub fn published_agents(&self) -> impl Iterator<Item = AgentId> + '_ {
+        let keys = self.gossip.table(self.config.node).into_iter().flat_map(Table::keys);
+        keys.filter_map(|key| match key.subject() {
+            Subject::Reading(agent) | Subject::Weight(agent) => Some(agent),
+            Subject::Presence | Subject::Verdict(_) | Subject::Unheard(_) | Subject::Opaque => None,
+        })
     }
 
     /// Deletes a local agent's load sample and weight.
@@ -296,7 +338,10 @@ impl Membership {
                 }
             }
             Subject::Weight(agent) => self.effects.push_back(Effect::WeightChanged(agent)),
-            Subject::Opaque => {}
+            Subject::Unheard(node) if node == self.config.node => {
+                self.effects.push_back(Effect::LinkChanged(owner));
+            }
+            Subject::Unheard(_) | Subject::Opaque => {}
         }
     }
 
@@ -340,6 +385,11 @@ impl Membership {
             match action {
                 Action::Send(to, message) => {
                     self.effects.push_back(Effect::Send { to, frame: message.encode() });
+                }
+                Action::LinkChanged(node, link) => {
+                    let is_unheard = matches!(link, Link::Relayed | Link::Cut);
+                    self.write(Key::unheard(node), is_unheard.then_some(record::FLAG));
+                    self.effects.push_back(Effect::LinkChanged(node));
                 }
                 Action::StatusChanged { node, from, to, at, reason } => {
                     let verdict = match to {

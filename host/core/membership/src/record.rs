@@ -24,6 +24,9 @@ const _: () = assert!(OWNER_BYTES_MAX / KEYS_MAX >= 4 * 32);
 
 const VERSION: u16 = 1;
 
+/// The body of a record whose existence is its meaning: the array `[VERSION]`.
+pub(crate) const FLAG: &[u8] = &[0x81, 0x01];
+
 /// Key kinds. Numbers are never reused.
 mod kind {
     pub(super) const PRESENCE: u16 = 1;
@@ -31,6 +34,8 @@ mod kind {
     pub(super) const VERDICT: u16 = 3;
     pub(super) const EXTENSION: u16 = 4;
     pub(super) const WEIGHT: u16 = 5;
+    pub(super) const UNHEARD: u16 = 6;
+    pub(super) const EJECTED: u16 = 7;
 }
 
 /// An owner's version. A newer incarnation exceeds every counter of an older one.
@@ -53,7 +58,8 @@ pub(crate) enum Subject {
     Reading(AgentId),
     Verdict(NodeId),
     Weight(AgentId),
-    /// Extensions, and kinds from newer binaries.
+    Unheard(NodeId),
+    /// Ejections, extensions, and kinds from newer binaries.
     Opaque,
 }
 
@@ -77,12 +83,23 @@ impl Key {
         Self { kind: kind::WEIGHT, id: agent.0 }
     }
 
+    /// The owner receives no frames from this node.
+    pub(crate) const fn unheard(node: NodeId) -> Self {
+        Self { kind: kind::UNHEARD, id: node.0 }
+    }
+
+    /// The owner's circuit breaker for this agent is not closed.
+    pub(crate) const fn ejected(agent: AgentId) -> Self {
+        Self { kind: kind::EJECTED, id: agent.0 }
+    }
+
     pub(crate) fn subject(self) -> Subject {
         match self.kind {
             kind::PRESENCE => Subject::Presence,
             kind::READING => Subject::Reading(AgentId(self.id)),
             kind::VERDICT => Subject::Verdict(NodeId(self.id)),
             kind::WEIGHT => Subject::Weight(AgentId(self.id)),
+            kind::UNHEARD => Subject::Unheard(NodeId(self.id)),
             _newer => Subject::Opaque,
         }
     }

@@ -145,6 +145,11 @@ impl Table {
         self.records.get(&key)?.value.as_deref()
     }
 
+    /// The keys that are not deleted.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = Key> + '_ {
+        self.records.iter().filter(|(_, stored)| stored.value.is_some()).map(|(key, _)| *key)
+    }
+
     pub(crate) fn version(&self, key: Key) -> Option<Version> {
         let counter = self.records.get(&key)?.counter;
         Some(Version { incarnation: self.incarnation, counter })

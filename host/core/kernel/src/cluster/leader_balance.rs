@@ -85,6 +85,7 @@ impl LeaderBalance {
 impl Cluster {
     pub(crate) fn on_leader_changed(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
         self.balance.on_change(cx.now.mono);
+        self.health.invalidate(cx.now.mono);
         if cx.state.leader(group).is_some_and(|leader| leader != cx.config.node) {
             self.balance.pinned.remove(&group);
         }

@@ -1,9 +1,15 @@
 //! Drives the gossip protocol, and answers which nodes are reachable and how loaded agents are.
 
-use quorate_dispatch::Candidate;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_dispatch::{Candidate, FailureEvent};
 use quorate_ledger::Agent;
-use quorate_membership::{self as gossip, Membership, Status};
-use quorate_types::{AgentId, DisconnectReason, Incarnation, Lane, LoadSample, NodeId};
+use quorate_membership::{self as gossip, Membership, Reason, Silence, Status};
+use quorate_policy::failure::guard::Verdict;
+use quorate_policy::failure::{HeartbeatStats, Peer};
+use quorate_types::health::ClusterEventKind;
+use quorate_types::{AgentId, DisconnectReason, Incarnation, Lane, LoadSample, NodeId, Time};
 
 use super::Cluster;
 use crate::context::Ctx;
@@ -14,6 +20,15 @@ use crate::message::Message;
 const IDLE: LoadSample =
     LoadSample { in_flight: 0, load: 0, latency_us: 0, success_ppm: 1_000_000 };
 
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The search for gossip records of removed agents. It runs at the first tick after `due`.
+#[derive(Debug, Default)]
+pub(super) struct Sweep {
+    due: Time,
+    missing: BTreeSet<AgentId>,
+}
+
 /// Gossip's incarnation is the wall clock at startup, so peers see a restart before the log does.
 pub(super) fn new_gossip(config: &KernelConfig, now: Now, seed: u64) -> Membership {
     let members = config.members.keys().copied().collect();
@@ -21,16 +36,36 @@ pub(super) fn new_gossip(config: &KernelConfig, now: Now, seed: u64) -> Membersh
     Membership::new(if config.spans_sites { local.across_sites() } else { local }, seed)
 }
 
+/// Asks the failure policy about silent nodes.
+fn assess(cx: &mut Ctx<'_>, silent: &[Silence]) -> Vec<Status> {
+    let millis = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+    let stats = silent.iter().map(|silence| HeartbeatStats {
+        peer: Peer::Node,
+        silent_ms: millis(silence.elapsed),
+        mean_ms: millis(silence.mean),
+        deviation_ms: millis(silence.deviation),
+    });
+    let verdicts = cx.failures.assess(cx.now.mono, &stats.collect::<Vec<_>>());
+    let status = |verdict| match verdict {
+        Verdict::Up => Status::Alive,
+        Verdict::Suspect => Status::Suspect,
+        Verdict::Down => Status::Down,
+    };
+    verdicts.into_iter().map(status).collect()
+}
+
 impl Cluster {
     pub(crate) fn on_peer_up(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
         self.balance.on_change(cx.now.mono);
         cx.post(Message::ReachabilityChanged);
+        self.health.invalidate(cx.now.mono);
         self.gossip.peer_up(cx.now.mono, peer);
     }
 
     pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId, how: DisconnectReason) {
         self.balance.on_change(cx.now.mono);
         cx.post(Message::ReachabilityChanged);
+        self.health.invalidate(cx.now.mono);
         self.gossip.peer_gone(cx.now.mono, peer, how);
         self.drain_gossip(cx);
     }
@@ -43,8 +78,22 @@ impl Cluster {
     }
 
     pub(crate) fn tick_gossip(&mut self, cx: &mut Ctx<'_>) {
-        self.gossip.tick(cx.now.mono);
+        self.gossip.tick_with(cx.now.mono, |silent| assess(cx, silent));
         self.drain_gossip(cx);
+        self.tick_health(cx);
+        self.sweep_records(cx);
+    }
+
+    /// Deletes this node's gossip records of agents that the ledger no longer has. An agent must be
+    /// missing twice, because this node may not have applied its registration yet.
+    fn sweep_records(&mut self, cx: &Ctx<'_>) {
+        if cx.now.mono < self.sweep.due {
+            return;
+        }
+        let published = self.gossip.published_agents();
+        let missing: BTreeSet<_> = published.filter(|id| cx.view.agent(*id).is_none()).collect();
+        missing.intersection(&self.sweep.missing).for_each(|agent| self.gossip.retract(*agent));
+        self.sweep = Sweep { due: cx.now.mono + SWEEP_INTERVAL, missing };
     }
 
     fn drain_gossip(&mut self, cx: &mut Ctx<'_>) {
@@ -56,13 +105,62 @@ impl Cluster {
                 gossip::Effect::StatusChanged { node, from, to, reason, .. } => {
                     tracing::info!(at = %cx.config.node, %node, ?from, ?to, %reason, "member status");
                     cx.post(Message::ReachabilityChanged);
+                    self.report_status(cx, node, to, reason);
                 }
+                gossip::Effect::LinkChanged(_node) => self.health.invalidate(cx.now.mono),
                 gossip::Effect::ReadingChanged { agent, .. } => {
                     cx.post(Message::LoadChanged(agent))
                 }
                 gossip::Effect::WeightChanged(_agent) => cx.post(Message::ReachabilityChanged),
             }
         }
+    }
+
+    fn report_status(&mut self, cx: &mut Ctx<'_>, node: NodeId, status: Status, reason: Reason) {
+        let reason = reason.to_string();
+        let event = match status {
+            // The first contact with a member is no recovery.
+            Status::Alive if !self.reported_failed.remove(&node) => return,
+            Status::Alive => ClusterEventKind::NodeUp { node, reason },
+            Status::Suspect => ClusterEventKind::NodeSuspect { node, reason },
+            Status::Down => ClusterEventKind::NodeDown { node, reason },
+        };
+        cx.emit(Effect::ClusterEvent(event));
+        if status != Status::Alive {
+            self.reported_failed.insert(node);
+            if cx.state.connected.contains(&node) {
+                cx.post(Message::NodeSuspected(node));
+            }
+        }
+    }
+
+    /// Reports what the failure policy did, and tells the peers which agents this node has ejected.
+    pub(crate) fn on_failure_event(&mut self, cx: &mut Ctx<'_>, event: &FailureEvent) {
+        let ejected: BTreeSet<AgentId> = cx.failures.ejected().collect();
+        for agent in ejected.symmetric_difference(&self.ejected) {
+            self.gossip.publish_ejection(*agent, ejected.contains(agent));
+        }
+        self.ejected = ejected;
+        cx.emit(Effect::ClusterEvent(match event.clone() {
+            FailureEvent::BreakerOpened { agent, duration_ms, policy, .. } => {
+                ClusterEventKind::BreakerOpened { agent, duration_ms: duration_ms.into(), policy }
+            }
+            FailureEvent::BreakerHalfOpen { agent } => ClusterEventKind::BreakerHalfOpen { agent },
+            FailureEvent::BreakerClosed { agent } => ClusterEventKind::BreakerClosed { agent },
+            FailureEvent::NodeIsolated { node, duration_ms, policy, .. } => {
+                ClusterEventKind::NodeIsolated { node, duration_ms: duration_ms.into(), policy }
+            }
+            FailureEvent::PolicyFault { policy, reason, .. } => {
+                ClusterEventKind::PolicyFault { policy, reason }
+            }
+            // A promotion is reported when it is committed.
+            FailureEvent::NodeRestored { .. } | FailureEvent::Promote { .. } => return,
+        }));
+    }
+
+    /// Whether this node or a live peer keeps work from an agent that is attached to `node`.
+    pub(crate) fn is_ejected(&self, cx: &Ctx<'_>, agent: AgentId, node: NodeId) -> bool {
+        cx.failures.is_ejected(cx.now.mono, agent, node) || self.gossip.is_ejected(agent)
     }
 
     pub(super) fn publish_weight(&mut self, cx: &mut Ctx<'_>, agent: AgentId, weight: u32) {
@@ -82,7 +180,7 @@ impl Cluster {
             || cx.state.connected.contains(&node) && self.gossip.status(node) == Some(Status::Alive)
     }
 
-    pub(super) fn load(&self, agent: AgentId) -> Option<LoadSample> {
+    pub(crate) fn load(&self, agent: AgentId) -> Option<LoadSample> {
         self.gossip.reading(agent).map(|(load, _received)| load)
     }
 

@@ -216,6 +216,8 @@ impl Cluster {
         }
         self.members.adopted = Arc::clone(list);
         self.gossip.set_members(cx.now.mono, members.keys().copied().collect());
+        self.reported_failed.retain(|node| members.contains_key(node));
+        self.health.invalidate(cx.now.mono);
         let added = members.keys().filter(|node| !known.contains_key(node));
         for node in added.filter(|node| cx.state.connected.contains(node)) {
             self.gossip.peer_up(cx.now.mono, *node);

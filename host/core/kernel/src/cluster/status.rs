@@ -30,7 +30,7 @@ impl Cluster {
             let leadership = cx.state.leadership.get(&group).copied().unwrap_or_default();
             GroupView {
                 group,
-                leader: leadership.leader,
+                leader: self.live_leader(cx, group),
                 term: leadership.term,
                 voters: self.members.voters(group),
                 learners: self.members.learners(group),
@@ -101,6 +101,11 @@ impl Cluster {
         if self.status_queries.get(&id).is_some_and(|query| query.waiting == 0)
             && let Some(StatusQuery { mut nodes, .. }) = self.status_queries.remove(&id)
         {
+            // This node may have lost a leader while it waited for that leader's answer.
+            let own = nodes.iter_mut().filter(|view| view.node == cx.config.node);
+            for group in own.flat_map(|view| &mut view.groups) {
+                group.leader = self.live_leader(cx, group.group).and(group.leader);
+            }
             nodes.sort_by_key(|view| view.node);
             if let Some(MemberRequest::Level(level)) = requests.member_request(id) {
                 return self.finish_raise(cx, requests, id, level.to, &nodes);

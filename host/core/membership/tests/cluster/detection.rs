@@ -5,6 +5,9 @@ use quorate_types::{AgentId, DisconnectReason, Incarnation};
 
 use crate::harness::{Cluster, StatusChange, ms, n, named};
 
+/// A start time beyond the range of incarnations, in microseconds since 1970.
+const YEAR_2200: u64 = 7_258_118_400_000_000;
+
 fn statuses(cluster: &Cluster, of: u64) -> Vec<(Status, Reason)> {
     cluster.status_changes_of(n(of)).map(|change| (change.to, change.reason)).collect()
 }
@@ -173,7 +176,7 @@ fn local_health_recovers_without_pings() {
 
 #[test]
 fn restarted_node_is_alive_without_old_records() {
-    for (incarnation, seed) in [(2_000_000, 26), (500_000, 27), (1_000_000, 28)] {
+    for (incarnation, seed) in [(2_000_000, 26), (500_000, 27), (1_000_000, 28), (YEAR_2200, 29)] {
         let mut cluster = Cluster::settled(3, seed);
         cluster.command(n(2), |core| core.set_presence(named("first")).unwrap());
         for agent in 0..5 {

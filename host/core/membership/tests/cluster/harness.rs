@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_membership::{
-    Config, Effect, GOSSIP_FRAME_BYTES_MAX, Input, Membership, Presence, Reason, Status,
+    Config, Effect, GOSSIP_FRAME_BYTES_MAX, Input, Membership, Presence, Reason, Silence, Status,
 };
 use quorate_types::rng::Rng;
 use quorate_types::{AgentId, DisconnectReason, Incarnation, LoadSample, NodeId, Time};
@@ -71,6 +71,10 @@ pub(crate) struct Cluster {
     pub(crate) loss_ppm: u32,
     /// Extra latency of every frame.
     pub(crate) distance: Duration,
+    /// Every node's failure policy.
+    pub(crate) policy: fn(&Silence) -> Status,
+    /// Every silence that a policy was asked about.
+    pub(crate) assessed: Vec<Silence>,
     nodes: BTreeMap<NodeId, Node>,
     members: BTreeSet<NodeId>,
     tune: fn(&mut Config),
@@ -97,6 +101,8 @@ impl Cluster {
             trace: 0xcbf2_9ce4_8422_2325,
             loss_ppm: 0,
             distance: Duration::ZERO,
+            policy: |_silence| Status::Down,
+            assessed: Vec::new(),
             nodes: BTreeMap::new(),
             members: (1..=count).map(NodeId).collect(),
             tune,
@@ -174,6 +180,10 @@ impl Cluster {
     /// Silently drops all frames between the two nodes.
     pub(crate) fn cut(&mut self, one: NodeId, other: NodeId) {
         self.cuts.extend([(one, other), (other, one)]);
+    }
+
+    pub(crate) fn cut_one_way(&mut self, from: NodeId, to: NodeId) {
+        self.cuts.insert((from, to));
     }
 
     pub(crate) fn heal(&mut self) {
@@ -299,7 +309,10 @@ impl Cluster {
         if state.stalled || !state.running {
             return;
         }
-        state.core.tick(now);
+        state.core.tick_with(now, |silent| {
+            self.assessed.extend(silent);
+            silent.iter().map(self.policy).collect()
+        });
         let mut effects = Vec::new();
         while let Some(effect) = state.core.poll_effect() {
             effects.push(effect);
@@ -349,6 +362,7 @@ impl Cluster {
                 let at = self.now;
                 self.status_changes.push(StatusChange { at, by, of, to, incarnation, reason });
             }
+            Effect::LinkChanged(node) => self.hash(&node.0.to_le_bytes()),
             Effect::WeightChanged(agent) => self.hash(&agent.0.to_le_bytes()),
             Effect::ReadingChanged { agent, node } => {
                 self.hash(&agent.0.to_le_bytes());

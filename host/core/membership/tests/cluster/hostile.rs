@@ -276,6 +276,7 @@ fn relayed_newer_presence_refutes_suspicion() {
             }
             Effect::StatusChanged { .. }
             | Effect::Send { .. }
+            | Effect::LinkChanged(_)
             | Effect::WeightChanged(_)
             | Effect::ReadingChanged { .. } => None,
         })
@@ -299,9 +300,10 @@ fn digest_replies_are_rate_limited() {
     }
     let bytes = |effect: Effect| match effect {
         Effect::Send { frame, .. } => frame.len(),
-        Effect::StatusChanged { .. } | Effect::WeightChanged(_) | Effect::ReadingChanged { .. } => {
-            0
-        }
+        Effect::StatusChanged { .. }
+        | Effect::LinkChanged(_)
+        | Effect::WeightChanged(_)
+        | Effect::ReadingChanged { .. } => 0,
     };
     let sent: usize = effects(&mut core).into_iter().map(bytes).sum();
     assert!(sent > 60_000 && sent < 21 * 64 * 1024, "{sent} bytes in a second");

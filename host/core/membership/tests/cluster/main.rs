@@ -6,4 +6,6 @@ mod convergence;
 mod detection;
 mod harness;
 mod hostile;
+mod links;
 mod members;
+mod policy;
