@@ -86,12 +86,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         // healthy while answering nothing, so a panic must stop it.
         let _guard = PanicGuard(self.parts.mailbox.clone());
         let mut pause = Duration::ZERO;
-        loop {
-            let first = match self.next_input(pause).await {
-                Next::Input(input) => Some(input),
-                Next::Timer => None,
-                Next::Closed => break,
-            };
+        while let Ok(first) = self.next_input(pause).await {
             // A timer that stays due is waiting for another task to make progress.
             pause = if first.is_none() { TIMER_PAUSE } else { Duration::ZERO };
             let now = self.now();
@@ -112,30 +107,37 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 yield_now().await;
             }
         }
+        if self.parts.mailbox.failure().is_none() {
+            self.kernel.stop(self.now());
+            while let Some(effect) = self.kernel.poll_effect() {
+                self.execute(effect);
+            }
+        }
         self.end();
     }
 
-    async fn next_input(&mut self, pause: Duration) -> Next {
+    /// Waits for an input, or returns `None` when the kernel's timer is due.
+    async fn next_input(&mut self, pause: Duration) -> Result<Option<Input>, Closed> {
         let inputs = self.parts.mailbox.inputs.clone();
         if inputs.is_closed() {
-            return Next::Closed;
+            return Err(Closed);
         }
         // The network does not signal free capacity, so a backlog is polled.
         let retry_at = (!self.backlog.is_empty()).then(|| self.now().mono + TIMER_PAUSE);
         let Some(due) = self.kernel.poll_timeout().into_iter().chain(retry_at).min() else {
-            return inputs.pop().await.map_or(Next::Closed, Next::Input);
+            return inputs.pop().await.map(Some).ok_or(Closed);
         };
         let now = self.now().mono;
         let due = due.max(now + pause);
         if due <= now {
-            return inputs.try_pop().map_or(Next::Timer, Next::Input);
+            return Ok(inputs.try_pop());
         }
         self.timer.take_if(|(set, _sleep)| *set != due);
         let at = self.origin + due.since(Time::ZERO);
         let (_due, sleep) = self.timer.get_or_insert_with(|| (due, Box::pin(RT::sleep_until(at))));
         match RT::select2(inputs.pop(), sleep).await {
-            Select2::First(input) => input.map_or(Next::Closed, Next::Input),
-            Select2::Second(()) => Next::Timer,
+            Select2::First(input) => input.map(Some).ok_or(Closed),
+            Select2::Second(()) => Ok(None),
         }
     }
 
@@ -190,6 +192,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 }
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
+            Effect::ClusterEvent(kind) => {
+                let observer = self.kernel.node();
+                self.parts.mailbox.cluster_events.append((self.parts.wall)(), observer, kind);
+            }
             Effect::Stop(reason) => self.parts.mailbox.fail(reason),
             Effect::SavePolicyState(state) => {
                 drop(RT::spawn(self.parts.plugins.save_policy_state(state)));
@@ -304,11 +310,8 @@ impl Drop for PanicGuard {
     }
 }
 
-enum Next {
-    Input(Input),
-    Timer,
-    Closed,
-}
+/// The mailbox is closed, so the loop must end.
+struct Closed;
 
 /// Converts output for its consumer: large task results become blobs, and call replies are inline.
 async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(

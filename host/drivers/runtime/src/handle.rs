@@ -16,6 +16,7 @@ use quorate_kernel::io::Input;
 use quorate_kernel::{ApiRequestId, KernelMetric, KernelMetrics};
 use quorate_ledger::Views;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
+use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::metrics::Page;
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
@@ -352,6 +353,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>> {
         Box::new(self.parts.mailbox.events.watch(after))
+    }
+
+    fn cluster_events(
+        &self,
+        after: Option<u64>,
+    ) -> Box<dyn Source<Result<ClusterEvent, RequestError>>> {
+        Box::new(self.parts.mailbox.cluster_events.watch(after))
     }
 
     fn layout(&self) -> ShardLayout {

@@ -1,6 +1,7 @@
 //! Routes network events to Raft, the blob exchange or the kernel, and Raft's notifications to the
 //! kernel and the watchers.
 
+pub(crate) mod cluster_events;
 pub mod events;
 pub(crate) mod notify;
 mod protocol_version;
@@ -20,6 +21,7 @@ use quorate_types::{
 use crate::blobs::BlobExchange;
 use crate::groups::Groups;
 use crate::queue::Queue;
+use cluster_events::ClusterEventLog;
 use events::EventLog;
 use notify::Notifier;
 use protocol_version::VersionFilter;
@@ -33,6 +35,7 @@ const INPUTS_MAX: usize = 65_536;
 pub struct Mailbox {
     pub(crate) inputs: Queue<Input>,
     pub(crate) events: EventLog,
+    pub(crate) cluster_events: ClusterEventLog,
     pub(crate) changed: Notifier,
     failed: Arc<OnceLock<String>>,
 }
@@ -42,6 +45,7 @@ impl Default for Mailbox {
         Self {
             inputs: Queue::new(INPUTS_MAX),
             events: EventLog::default(),
+            cluster_events: ClusterEventLog::default(),
             changed: Notifier::default(),
             failed: Arc::new(OnceLock::new()),
         }

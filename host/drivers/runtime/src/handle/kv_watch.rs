@@ -22,13 +22,15 @@ pub(crate) struct KvWatchStream<F> {
     view: F,
     subscription: Subscription,
     reported: Option<Revision>,
+    /// Whether the start revision was found to be retained.
+    has_started: bool,
     ended: bool,
 }
 
 impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
     pub(crate) fn new(watch: KvWatch, notifier: Notifier, view: F) -> Self {
         let (reported, subscription) = (watch.after, notifier.subscribe());
-        Self { watch, view, subscription, reported, ended: false }
+        Self { watch, view, subscription, reported, has_started: false, ended: false }
     }
 
     async fn changes(&mut self) -> Option<Result<Changes, RequestError>> {
@@ -40,9 +42,10 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
                 Ok(changes) => changes,
                 Err(error) => {
                     self.ended = true;
-                    return Some(Err(error));
+                    return Some(Err(self.explain(error)));
                 }
             };
+            self.has_started = true;
             // A watch without a start revision first receives the current one.
             let is_progress_due = self.reported.is_none_or(|reported| {
                 changes.seen.index.0 > reported.index.0.saturating_add(PROGRESS_INTERVAL)
@@ -56,6 +59,17 @@ impl<F: Fn() -> Arc<Ledger> + Send> KvWatchStream<F> {
             self.ended = !self.subscription.changed().await;
         }
         None
+    }
+
+    /// Names the cause when compaction overtakes a running watch. The error keeps its kind, on
+    /// which clients list again.
+    fn explain(&self, error: RequestError) -> RequestError {
+        if !self.has_started || !matches!(error, RequestError::Compacted(_)) {
+            return error;
+        }
+        let what = "the watch fell behind, because its reader was too slow or its node installed a \
+                    snapshot, and its next change";
+        RequestError::Compacted(what.to_owned())
     }
 }
 
@@ -174,6 +188,27 @@ mod tests {
             assert!(!matches!(again, Poll::Ready(Some(Err(_)))), "cannot resume at {index}");
         }
         assert!((15..=50).contains(&reported), "not at every change: {reported}");
+    }
+
+    #[test]
+    fn slow_reader_is_told_that_it_fell_behind() {
+        let node = Node::new();
+        {
+            let mut held = node.ledger.lock();
+            *held = Arc::new(Ledger::clone(&held).with_change_log_limit(16));
+        }
+        node.put(1, "app/a");
+        let mut slow = node.watch(Some(Revision::default()));
+        assert_eq!(count(poll(&mut slow)), 1);
+        (2..100).for_each(|index| node.put(index, "app/a"));
+        let blames_reader = |polled| {
+            let Poll::Ready(Some(Err(RequestError::Compacted(what)))) = polled else {
+                panic!("{polled:?}")
+            };
+            what.contains("too slow")
+        };
+        assert!(blames_reader(poll(&mut slow)));
+        assert!(!blames_reader(poll(&mut node.watch(Some(Revision::default())))));
     }
 
     #[test]

@@ -1,53 +1,60 @@
 //! Retains recent log events for watchers.
 //!
 //! Every node orders one group's events identically, and a revision holds a position per group, so
-//! a watcher can resume on any node.
+//! a watcher can resume on any node. Watchers read from the shared history at their own pace, so a
+//! slow one costs no memory.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use quorate_types::revision::EventPosition;
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{Event, EventKind, EventRevision, GroupId, Index, RequestError};
 
-use crate::queue::Queue;
+use super::notify::{Notifier, Subscription};
 
-/// Events retained: 64 MiB at 1 KiB each, or a few seconds at peak load.
+/// Events retained: 64 MiB at 1 KiB each, or a few seconds at peak load. A watcher that lags by
+/// more must list again.
 const RETAINED_MAX: usize = 65_536;
-/// Events that a watcher may lag behind before it must list again.
-const WATCHER_LAG: usize = 16_384;
 
 type Item = Result<Event, RequestError>;
 
 struct RetainedEvent {
+    /// The event's number in this node's order, from 1.
+    sequence: u64,
     group: GroupId,
     position: EventPosition,
     kind: EventKind,
 }
 
-/// A subscriber. It receives only events after `seen`, since a lagging node applies older ones.
-struct Watcher {
-    seen: EventRevision,
-    queue: Queue<Item>,
-}
-
 #[derive(Default)]
-struct EventLogState {
+struct History {
     retained: VecDeque<RetainedEvent>,
     newest: EventRevision,
     /// Events up to and including this revision are no longer retained.
     compacted: EventRevision,
-    watchers: Vec<Watcher>,
+    last_sequence: u64,
+    /// The sequence number of the newest event that was dropped for lack of space.
+    dropped: u64,
+}
+
+impl History {
+    fn has_all_after(&self, seen: &EventRevision) -> bool {
+        self.compacted.positions().all(|(group, position)| seen.at(group) >= Some(position))
+    }
 }
 
 /// The recent events of all groups. Clones share state.
 #[derive(Clone, Default)]
-pub struct EventLog(Arc<Mutex<EventLogState>>);
+pub struct EventLog {
+    history: Arc<Mutex<History>>,
+    changed: Notifier,
+}
 
 impl std::fmt::Debug for EventLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let retained = self.lock().retained.len();
+        let retained = self.history.lock().retained.len();
         f.debug_struct("EventLog").field("retained", &retained).finish_non_exhaustive()
     }
 }
@@ -58,100 +65,123 @@ impl EventLog {
         if kinds.is_empty() {
             return;
         }
-        let mut state = self.lock();
+        let mut history = self.history.lock();
         for (ordinal, kind) in (0_u32..).zip(kinds) {
-            let retained = RetainedEvent { group, position: (index, ordinal), kind: kind.clone() };
-            state.watchers.retain_mut(|watcher| watcher.offer(&retained));
-            state.newest.advance(group, retained.position);
-            state.retained.push_back(retained);
+            history.last_sequence += 1;
+            let (sequence, position) = (history.last_sequence, (index, ordinal));
+            history.newest.advance(group, position);
+            history.retained.push_back(RetainedEvent {
+                sequence,
+                group,
+                position,
+                kind: kind.clone(),
+            });
         }
-        while state.retained.len() > RETAINED_MAX {
-            if let Some(RetainedEvent { group, position, .. }) = state.retained.pop_front() {
-                state.compacted.advance(group, position);
+        while history.retained.len() > RETAINED_MAX {
+            if let Some(oldest) = history.retained.pop_front() {
+                history.compacted.advance(oldest.group, oldest.position);
+                history.dropped = oldest.sequence;
             }
         }
+        drop(history);
+        self.changed.wake();
     }
 
     /// Records that a snapshot replaced a group's entries up to `index`, whose events are unknown.
     pub fn skip_to(&self, group: GroupId, index: Index) {
         let position = (index, u32::MAX);
-        let mut state = self.lock();
-        state.retained.retain(|retained| retained.group != group);
-        state.newest.advance(group, position);
-        state.compacted.advance(group, position);
-        state.watchers.retain(|watcher| {
-            let missed = watcher.seen.at(group) < Some(position);
-            if missed {
-                end(&watcher.queue, "the event history before a snapshot");
-            }
-            !missed
-        });
+        let mut history = self.history.lock();
+        history.retained.retain(|retained| retained.group != group);
+        history.newest.advance(group, position);
+        history.compacted.advance(group, position);
+        drop(history);
+        self.changed.wake();
     }
 
     /// Watches the events after a revision, or from now on if it is `None`.
     pub fn watch(&self, after: Option<EventRevision>) -> Watch {
-        let queue = Queue::new(RETAINED_MAX + WATCHER_LAG);
-        let mut state = self.lock();
-        let seen = after.unwrap_or_else(|| state.newest.clone());
-        if state.compacted.positions().any(|(group, position)| seen.at(group) < Some(position)) {
-            end(&queue, "the event history after that revision");
-            return Watch(queue);
-        }
-        let mut watcher = Watcher { seen, queue: queue.clone() };
-        // The queue is large enough for all retained events.
-        if state.retained.iter().all(|retained| watcher.offer(retained)) {
-            state.watchers.push(watcher);
-        }
-        Watch(queue)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, EventLogState> {
-        self.0.lock()
+        let history = self.history.lock();
+        let (seen, sequence) = match after {
+            Some(after) => (after, history.dropped),
+            None => (history.newest.clone(), history.last_sequence),
+        };
+        let was_compacted = !history.has_all_after(&seen);
+        let (history, subscription) = (Arc::clone(&self.history), self.changed.subscribe());
+        Watch { history, subscription, seen, sequence, was_compacted, ended: false }
     }
 }
 
-impl Watcher {
-    /// Queues an event unless it was seen. Returns false if the watcher is gone or too slow.
-    fn offer(&mut self, RetainedEvent { group, position, kind }: &RetainedEvent) -> bool {
-        if self.queue.is_closed() {
-            return false;
-        }
-        if self.seen.at(*group) >= Some(*position) {
-            return true;
-        }
-        self.seen.advance(*group, *position);
-        let event = Event { revision: self.seen.clone(), kind: kind.clone() };
-        if self.queue.push(Ok(event)).is_err() {
-            end(&self.queue, "the watcher is too slow: an event");
-            return false;
-        }
-        true
+/// The error that ends a watch whose next event was dropped before it was read.
+pub(super) fn too_slow() -> RequestError {
+    RequestError::Full {
+        what: "the watch's buffer".to_owned(),
+        next: "the reader was too slow and missed events, so list again and start a new watch"
+            .to_owned(),
     }
-}
-
-fn end(watcher: &Queue<Item>, what: &str) {
-    watcher.push_always(Err(RequestError::Compacted(what.to_owned())));
-    watcher.close();
 }
 
 /// A stream of events. Dropping it ends the watch.
-#[derive(Debug)]
-pub struct Watch(Queue<Item>);
+pub struct Watch {
+    history: Arc<Mutex<History>>,
+    subscription: Subscription,
+    /// Only later events are delivered, since a lagging node applies older ones.
+    seen: EventRevision,
+    /// The last event that was delivered or skipped.
+    sequence: u64,
+    was_compacted: bool,
+    ended: bool,
+}
 
-impl Source<Item> for Watch {
-    fn next(&mut self) -> BorrowedFuture<'_, Option<Item>> {
-        Box::pin(self.0.pop())
+impl std::fmt::Debug for Watch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Watch").field("seen", &self.seen).finish_non_exhaustive()
     }
 }
 
-impl Drop for Watch {
-    fn drop(&mut self) {
-        self.0.close();
+impl Watch {
+    fn try_next(&mut self) -> Option<Item> {
+        let history = self.history.lock();
+        if !history.has_all_after(&self.seen) {
+            self.ended = true;
+            let compacted = |what: &str| RequestError::Compacted(what.to_owned());
+            return Some(Err(if self.was_compacted {
+                compacted("the event history after that revision")
+            } else if self.sequence < history.dropped {
+                too_slow()
+            } else {
+                compacted("the event history before a snapshot")
+            }));
+        }
+        let unread = history.retained.partition_point(|event| event.sequence <= self.sequence);
+        for RetainedEvent { sequence, group, position, kind } in history.retained.range(unread..) {
+            self.sequence = *sequence;
+            if self.seen.at(*group) < Some(*position) {
+                self.seen.advance(*group, *position);
+                return Some(Ok(Event { revision: self.seen.clone(), kind: kind.clone() }));
+            }
+        }
+        None
+    }
+}
+
+impl Source<Item> for Watch {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<Item>> {
+        Box::pin(async {
+            while !self.ended {
+                self.subscription.mark_seen();
+                if let Some(item) = self.try_next() {
+                    return Some(item);
+                }
+                self.ended = !self.subscription.changed().await;
+            }
+            None
+        })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use quorate_types::{AgentId, Incarnation};
 
     use super::*;
@@ -168,8 +198,8 @@ mod tests {
         Some(text.parse().expect("a revision"))
     }
 
-    fn received(watch: &Watch) -> Vec<String> {
-        std::iter::from_fn(|| watch.0.try_pop())
+    fn received(watch: &mut Watch) -> Vec<String> {
+        std::iter::from_fn(|| watch.try_next())
             .map(|item| item.expect("stored").revision.to_string())
             .collect()
     }
@@ -178,34 +208,34 @@ mod tests {
     fn watch_resumes_after_revision() {
         let log = EventLog::default();
         log.append(G0, Index(1), &[down(1), down(2)]);
-        let watch = log.watch(revision("0-1.0"));
+        let mut watch = log.watch(revision("0-1.0"));
         log.append(G0, Index(2), &[down(3)]);
-        assert_eq!(received(&watch), ["0-1.1", "0-2.0"]);
+        assert_eq!(received(&mut watch), ["0-1.1", "0-2.0"]);
     }
 
     #[test]
     fn lagging_node_delivers_no_duplicates() {
         let log = EventLog::default();
-        let watch = log.watch(revision("0-7.0"));
+        let mut watch = log.watch(revision("0-7.0"));
         log.append(G0, Index(6), &[down(1)]);
         log.append(G0, Index(7), &[down(2), down(3)]);
-        assert_eq!(received(&watch), ["0-7.1"]);
+        assert_eq!(received(&mut watch), ["0-7.1"]);
     }
 
     #[test]
     fn watch_resumes_across_group_interleavings() {
         let (here, there) = (EventLog::default(), EventLog::default());
-        let watch = here.watch(None);
+        let mut watch = here.watch(None);
         here.append(G0, Index(1), &[down(1)]);
         here.append(G1, Index(5), &[down(2)]);
         here.append(G0, Index(2), &[down(3)]);
-        let seen = received(&watch);
+        let seen = received(&mut watch);
         assert_eq!(seen, ["0-1.0", "0-1.0_1-5.0", "0-2.0_1-5.0"]);
         there.append(G1, Index(5), &[down(2)]);
         there.append(G1, Index(6), &[down(4)]);
         there.append(G0, Index(1), &[down(1)]);
         there.append(G0, Index(2), &[down(3)]);
-        let left = received(&there.watch(revision(&seen[1])));
+        let left = received(&mut there.watch(revision(&seen[1])));
         assert_eq!(left, ["0-1.0_1-6.0", "0-2.0_1-6.0"], "each event arrives exactly once");
     }
 
@@ -213,25 +243,46 @@ mod tests {
     fn watch_from_now_includes_idle_groups() {
         let log = EventLog::default();
         log.append(G0, Index(3), &[down(1)]);
-        let watch = log.watch(None);
+        let mut watch = log.watch(None);
         log.append(G1, Index(1), &[down(2)]);
-        assert_eq!(received(&watch), ["0-3.0_1-1.0"]);
+        assert_eq!(received(&mut watch), ["0-3.0_1-1.0"]);
     }
 
     #[test]
     fn compacted_revision_is_rejected() {
         let log = EventLog::default();
         log.skip_to(G0, Index(5));
-        let watch = log.watch(revision("0-3.0"));
-        assert!(matches!(watch.0.try_pop(), Some(Err(RequestError::Compacted(_)))));
-        assert!(watch.0.is_closed());
-        let other = log.watch(revision("1-9.0"));
+        let mut watch = log.watch(revision("0-3.0"));
+        assert!(matches!(watch.try_next(), Some(Err(RequestError::Compacted(_)))));
+        assert!(watch.ended);
+        let mut other = log.watch(revision("1-9.0"));
         assert!(
-            matches!(other.0.try_pop(), Some(Err(RequestError::Compacted(_)))),
+            matches!(other.try_next(), Some(Err(RequestError::Compacted(_)))),
             "nothing seen of g0"
         );
-        let ahead = log.watch(revision("0-6.0"));
+        let mut ahead = log.watch(revision("0-6.0"));
         log.skip_to(G0, Index(6));
-        assert!(ahead.0.is_closed(), "an event of entry 6 may have been missed");
+        assert!(
+            matches!(ahead.try_next(), Some(Err(RequestError::Compacted(_)))),
+            "an event of entry 6 may have been missed"
+        );
+    }
+
+    #[test]
+    fn slow_reader_is_told_the_cause_and_delays_no_other_watch() {
+        let log = EventLog::default();
+        let mut watches: Vec<Watch> = (0..10_000).map(|_| log.watch(None)).collect();
+        assert!(watches.iter_mut().all(|watch| watch.next().now_or_never().is_none()));
+        log.append(G0, Index(1), &[down(1)]);
+        assert!(watches.iter_mut().all(|watch| received(watch) == ["0-1.0"]));
+        let [fast, slow, ..] = &mut watches[..] else { unreachable!() };
+        for index in [2, 3] {
+            log.append(G0, Index(index), &vec![down(1); RETAINED_MAX]);
+            assert_eq!(received(fast).len(), RETAINED_MAX);
+        }
+        let error = slow.try_next().expect("an item").expect_err("events were dropped");
+        assert!(error.to_string().contains("the reader was too slow"), "{error}");
+        assert!(!matches!(error, RequestError::Compacted(_)));
+        assert_eq!(slow.next().now_or_never(), Some(None));
     }
 }

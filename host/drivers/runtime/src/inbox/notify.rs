@@ -1,4 +1,4 @@
-//! Wakes key watchers on any runtime. A notification carries no data; watchers re-read the state.
+//! Wakes watchers on any runtime. A notification carries no data; watchers re-read the state.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -37,6 +37,11 @@ impl Notifier {
         if state.newest.insert(group, newest) != Some(newest) {
             wake(state);
         }
+    }
+
+    /// Wakes the watchers unconditionally.
+    pub(crate) fn wake(&self) {
+        wake(self.lock());
     }
 
     /// Ends all current and future waits.
