@@ -1,34 +1,31 @@
-//! `/v1/agents`: registration, heartbeats and task polling for external workers.
+//! `/v1/agents`: status, standby promotion, and the protocol of external workers.
 
 use axum::Json;
-use axum::body::Body;
-use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use quorate_types::http::{Agents, DEADLINE_MS_MAX, Heartbeat, Leases, Register, Registered, Take};
+use quorate_types::agent::{self, Promote};
+use quorate_types::http::{
+    AgentDetails, AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration,
+    Take, agreed_namespace,
+};
 use quorate_types::service::{AgentFilter, Consistency};
-use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Reply, Request};
+use quorate_types::{AgentSpec, Incarnation, NodeId, Reply, Request};
 
 use super::tasks::done;
-use crate::server::{
-    ApiError, ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Segment, Shared, fetch, json_body,
-};
+use crate::server::{ApiError, ApiResult, Input, reply};
 
-pub(crate) async fn register(
-    State(api): State<Shared>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let Register { namespace, name, capabilities, slots } = json_body(&api, &headers, body).await?;
+pub(crate) async fn register(input: &Input) -> ApiResult {
+    let Registration { namespace, name, capabilities, slots, standby_for } = input.json().await?;
     if name.is_empty() || capabilities.is_empty() || slots == 0 {
         return Err(ApiError::invalid(
             "an agent needs a name, at least one capability and at least one slot",
             "set `name`, `capabilities` and `slots`",
         ));
     }
+    input.warn_of_capabilities(&capabilities);
+    let namespace = agreed_namespace(input.named_namespace(), namespace)?;
     let spec = AgentSpec {
-        namespace,
+        namespace: namespace.clone(),
         name,
         capabilities: capabilities.into(),
         slots,
@@ -37,60 +34,56 @@ pub(crate) async fn register(
         node: NodeId::default(),
         node_incarnation: Incarnation::default(),
     };
-    let Reply::Registered(id, incarnation) =
-        api.request(Request::Register(spec), ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?
-    else {
+    let request = match standby_for {
+        None => Request::Register(spec),
+        Some(_) => Request::RegisterAgent(agent::Registration { spec, standby_for, plugin: None }),
+    };
+    let identity = input.identity(&namespace, &request);
+    let reply = input.write_as(identity, request, input.deadline()).await?;
+    let Reply::Registered(id, incarnation) = reply else {
         return Err(ApiError::unexpected("Registered"));
     };
-    Ok((StatusCode::CREATED, Json(Registered { id, incarnation })).into_response())
+    let location = [("location", format!("/v1/agents/{id}"))];
+    let body = input.with_warnings(Registered { id, incarnation });
+    Ok((StatusCode::CREATED, location, body).into_response())
 }
 
-pub(crate) async fn list(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
-    let params = params.only(&["namespace", "capability", "consistency"])?;
-    let filter =
-        AgentFilter { namespace: params.one("namespace")?, capabilities: params.all("capability") };
-    let consistency = params.consistency()?;
-    let agents = fetch!(Agents, api, ctx, Request::Agents(filter, consistency));
+pub(crate) async fn list(input: &Input) -> ApiResult {
+    let namespace = input.named_namespace().map(str::to_owned);
+    let filter = AgentFilter { namespace, capabilities: input.params.all("capability") };
+    input.warn_of_capabilities(&filter.capabilities);
+    let consistency = input.params.consistency()?;
+    let agents = reply!(AgentDetails, input.request(Request::AgentDetails(filter, consistency)));
     let stale = consistency == Consistency::Stale;
-    Ok(Json(Agents { agents, stale }).into_response())
+    Ok(input.with_warnings(AgentDetails { agents, stale }).into_response())
 }
 
-pub(crate) async fn deregister(
-    State(api): State<Shared>,
-    Segment(id): Segment<AgentId>,
-    ctx: Context,
-    params: Params,
-) -> ApiResult {
-    let incarnation = params.only(&["incarnation"])?.one("incarnation")?.ok_or_else(|| {
-        ApiError::invalid(
-            "missing query parameter `incarnation`",
-            "pass ?incarnation= from the registration response or from GET /v1/agents",
-        )
-    })?;
-    let request = Request::Deregister(id, incarnation);
-    done(api.request(request, ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+pub(crate) async fn one(input: &Input) -> ApiResult {
+    let consistency = input.params.consistency()?;
+    let agent = *reply!(Agent, input.request(Request::Agent(input.id()?, consistency)));
+    let stale = consistency == Consistency::Stale;
+    Ok(Json(AgentResponse { agent, stale }).into_response())
 }
 
-pub(crate) async fn heartbeat(
-    State(api): State<Shared>,
-    Segment(id): Segment<AgentId>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let Heartbeat { incarnation, reading } = json_body(&api, &headers, body).await?;
-    let request = Request::Heartbeat(id, incarnation, reading);
-    done(api.request(request, ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+pub(crate) async fn deregister(input: &Input) -> ApiResult {
+    let next = "pass ?incarnation= from the registration response or from GET /v1/agents";
+    let request = Request::Deregister(input.id()?, input.params.required("incarnation", next)?);
+    done(input.write(request, input.deadline()).await?)
 }
 
-pub(crate) async fn take(
-    State(api): State<Shared>,
-    Segment(agent): Segment<AgentId>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let Take { incarnation, max, wait_ms, holding } = json_body(&api, &headers, body).await?;
+pub(crate) async fn promote(input: &Input) -> ApiResult {
+    let reason = "promoted by an operator".to_owned();
+    let request = Request::Promote(Promote::Standby(input.id()?), reason);
+    Ok(Json(reply!(Promoted, input.write(request, input.deadline()))).into_response())
+}
+
+pub(crate) async fn heartbeat(input: &Input) -> ApiResult {
+    let (id, Heartbeat { incarnation, reading }) = (input.id()?, input.json().await?);
+    done(input.request(Request::Heartbeat(id, incarnation, reading)).await?)
+}
+
+pub(crate) async fn take(input: &Input) -> ApiResult {
+    let (agent, Take { incarnation, max, wait_ms, holding }) = (input.id()?, input.json().await?);
     if max == 0 || wait_ms > DEADLINE_MS_MAX {
         return Err(ApiError::invalid(
             format!("cannot take {max} leases within {wait_ms} ms"),
@@ -99,10 +92,10 @@ pub(crate) async fn take(
     }
     let request = Request::Take { agent, incarnation, max, wait_ms, holding };
     // The request deadline starts after the long poll's wait.
-    let deadline_ms = wait_ms + ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let mut closing = api.closing();
+    let deadline_ms = wait_ms + input.deadline();
+    let mut closing = input.api.closing();
     let reply = tokio::select! {
-        reply = api.request(request, deadline_ms) => reply?,
+        reply = input.api.request(request, deadline_ms) => reply?,
         // End the long poll at shutdown, so that the worker moves to another node.
         () = closing.wait() => Reply::Leases(Vec::new()),
     };

@@ -3,7 +3,6 @@
 use std::io;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::IntoResponse;
 use bytes::Bytes;
@@ -12,11 +11,10 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use quorate_types::RequestError;
 
-use crate::server::{ApiError, ApiResult, Closing, Params, Shared};
+use crate::server::{ApiError, ApiResult, Closing, Input};
 
-pub(crate) async fn backup(State(api): State<Shared>, params: Params) -> ApiResult {
-    let params = params.only(&["blobs"])?;
-    let blobs = params.one::<bool>("blobs")?.unwrap_or(true);
+pub(crate) async fn backup(input: &Input) -> ApiResult {
+    let (api, blobs) = (&input.api, input.params.flag("blobs")?.unwrap_or(true));
     let permit = api.backup_permit()?;
     let mut source = api.node.backup(blobs);
     // Wait for the first chunk before sending headers, so that an error keeps its status code.

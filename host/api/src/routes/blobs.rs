@@ -1,48 +1,55 @@
 //! `/v1/blobs`: content-addressed storage, keyed by SHA-256.
 
-use axum::Json;
-use axum::body::Body;
-use axum::extract::State;
-use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG};
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::IntoResponse;
-use bytes::Bytes;
-use quorate_types::http::Stored;
-use quorate_types::limits::BLOB_BYTES_MAX;
-use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::{Digest, Payload, RequestError};
 use std::time::Duration;
 
-use crate::server::{Api, ApiError, ApiResult, Context, Segment, Shared, body, state::timed_out};
+use axum::Json;
+use axum::http::StatusCode;
+use axum::http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use quorate_types::error::check_size;
+use quorate_types::http::Stored;
+use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX};
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::{Digest, Payload, RequestError};
+use tokio::sync::OwnedSemaphorePermit;
+
+use crate::server::preconditions::{etag, failed};
+use crate::server::state::timed_out;
+use crate::server::{ApiError, ApiResult, Input, body};
 
 /// A blob is fsynced on two nodes; the largest takes seconds.
 const DEADLINE_MS_DEFAULT: u64 = 60_000;
 
-pub(crate) async fn store(
-    api: &Api,
-    ctx: Context,
-    headers: &HeaderMap,
-    mut body: Body,
+/// Reads the body within the budget for blobs in flight. The permit must outlive the content.
+pub(crate) async fn receive(
+    input: &Input,
     what: &str,
     limit: u64,
-) -> Result<Stored, ApiError> {
+) -> Result<(Bytes, OwnedSemaphorePermit), ApiError> {
+    let (api, headers, mut body) = (&input.api, &input.parts.headers, input.take_body());
     let declared_length = body::declared_length(headers, &mut body, what, limit).await?;
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let _permit = api.blob_permit(declared_length, deadline_ms).await?;
-    let content = body::read(headers, body, what, limit).await?;
-    let size = u64::try_from(content.len()).unwrap_or(u64::MAX);
-    let sha256 = with_deadline(deadline_ms, api.node.put_blob(content)).await?;
-    Ok(Stored { sha256, size })
+    let permit = api.blob_permit(declared_length, input.deadline_or(DEADLINE_MS_DEFAULT)).await?;
+    Ok((body::read(api, headers, body, what, limit).await?, permit))
 }
 
-/// Checks that a blob exists here or on a peer, so no acknowledged record waits for a missing one.
-pub(crate) async fn check_exists(
-    api: &Api,
+pub(crate) async fn store(input: &Input, content: Bytes) -> Result<Stored, ApiError> {
+    let size = u64::try_from(content.len()).unwrap_or(u64::MAX);
+    Ok(Stored { sha256: with_deadline(input, input.api.node.put_blob(content)).await?, size })
+}
+
+/// Checks that a payload fits the log, or that its blob exists here or on a peer, so that no
+/// acknowledged record waits for a missing one.
+pub(crate) async fn check_payload(
+    input: &Input,
     what: &str,
     payload: &Payload,
-    deadline_ms: u64,
 ) -> Result<(), ApiError> {
-    let Payload::Blob { digest, size } = payload else { return Ok(()) };
+    let (digest, size) = match payload {
+        Payload::Inline(bytes) => return Ok(check_size(what, bytes.len(), INLINE_BYTES_MAX)?),
+        Payload::Blob { digest, size } => (digest, size),
+    };
+    let (api, deadline_ms) = (&input.api, input.deadline());
     let _permit = api.blob_permit(*size, deadline_ms).await?;
     let found =
         tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.get_blob(*digest));
@@ -69,38 +76,52 @@ pub(crate) async fn check_exists(
 }
 
 async fn with_deadline<T>(
-    deadline_ms: u64,
+    input: &Input,
     answer: impl Future<Output = Result<T, RequestError>>,
 ) -> Result<T, ApiError> {
-    let answer = tokio::time::timeout(Duration::from_millis(deadline_ms), answer).await;
+    let timeout = Duration::from_millis(input.deadline_or(DEADLINE_MS_DEFAULT));
+    let answer = tokio::time::timeout(timeout, answer).await;
     Ok(answer.map_err(|_elapsed| timed_out())??)
 }
 
-/// `PUT /v1/blobs`, `POST /v1/blobs`
-pub(crate) async fn put(
-    State(api): State<Shared>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let stored = store(&api, ctx, &headers, body, "the blob", BLOB_BYTES_MAX).await?;
+/// `PUT` and `POST`. Preconditions refer to the blob that the body would become.
+pub(crate) async fn put(input: &Input) -> ApiResult {
+    let (content, _permit) = receive(input, "the blob", BLOB_BYTES_MAX).await?;
+    let stored = if input.key.is_none() && input.preconditions.is_empty() {
+        store(input, content).await?
+    } else {
+        let digest = Digest::of_yielding(&content).await;
+        let upload = async {
+            check_preconditions(input, digest).await?;
+            store(input, content).await
+        };
+        input.once(input.identity(&input.namespace(), &digest), upload).await?
+    };
     let location = [("location", format!("/v1/blobs/{}", stored.sha256))];
-    Ok((StatusCode::CREATED, location, Json(stored)).into_response())
+    Ok((StatusCode::CREATED, location, [etag(stored.sha256)], Json(stored)).into_response())
 }
 
-/// `GET /v1/blobs/{sha256}`, and `HEAD`
-pub(crate) async fn get(
-    State(api): State<Shared>,
-    Segment(digest): Segment<Digest>,
-    ctx: Context,
-) -> ApiResult {
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let content: Bytes = with_deadline(deadline_ms, api.node.get_blob(digest)).await?;
-    let headers = [
-        (CONTENT_TYPE, "application/octet-stream".to_owned()),
-        (ETAG, format!("\"{digest}\"")),
-        // Blobs are content-addressed, so they never change.
-        (CACHE_CONTROL, "private, max-age=31536000, immutable".to_owned()),
-    ];
-    Ok((headers, content).into_response())
+async fn check_preconditions(input: &Input, digest: Digest) -> Result<(), ApiError> {
+    if input.preconditions.is_empty() {
+        return Ok(());
+    }
+    let current = match with_deadline(input, input.api.node.blob_bytes(digest)).await {
+        Ok(_size) => Some(digest.to_string()),
+        Err(error) if error.problem().kind == ProblemKind::NotFound => None,
+        Err(error) => return Err(error),
+    };
+    let allowed = input.preconditions.allow_write(current.as_deref());
+    if allowed { Ok(()) } else { Err(failed(&format!("blob {digest}"))) }
+}
+
+/// `GET` and `HEAD`.
+pub(crate) async fn get(input: &Input) -> ApiResult {
+    let digest: Digest = input.id()?;
+    let content: Bytes = with_deadline(input, input.api.node.get_blob(digest)).await?;
+    let tag = digest.to_string();
+    let not_modified = input.preconditions.check_read(&format!("blob {tag}"), &tag)?;
+    let headers = [(CONTENT_TYPE, "application/octet-stream"), (ACCEPT_RANGES, "none")];
+    let response = not_modified.unwrap_or_else(|| (headers, [etag(tag)], content).into_response());
+    // Blobs are content-addressed, so they never change.
+    Ok(([(CACHE_CONTROL, "private, max-age=31536000, immutable")], response).into_response())
 }

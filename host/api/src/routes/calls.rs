@@ -8,7 +8,6 @@ use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::State;
 use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TRAILER};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -16,67 +15,71 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use quorate_types::http::{HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH};
+use quorate_types::http::{HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH, capability_warning};
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::problem::Problem;
 use quorate_types::service::Source;
-use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, PolicyEpoch, RequestError};
 use tokio::time::Instant;
 
-use crate::server::{
-    ApiError, ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Segment, Shared, body, state::GRACE,
-    state::checked_deadline, state::timed_out,
-};
+use crate::server::input::deadline;
+use crate::server::state::{GRACE, timed_out};
+use crate::server::{ApiError, ApiResult, Input};
 
 type Routing = (AgentId, PolicyEpoch, u32);
 
-pub(crate) async fn call(
-    State(api): State<Shared>,
-    Segment(capability): Segment<String>,
-    ctx: Context,
-    params: Params,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let known = ["capability", "namespace", "deadline_ms", "idempotent", "stream", "key"];
-    let params = params.only(&known)?;
-    let deadline_ms = match params.one::<u64>("deadline_ms")? {
-        Some(given) => checked_deadline(Some(given))?,
-        None => ctx.deadline_or(DEADLINE_MS_DEFAULT),
-    };
-    let streamed = params.one::<bool>("stream")?.unwrap_or(false);
+pub(crate) async fn call(input: &Input) -> ApiResult {
+    let params = &input.params;
+    let deadline_ms = params.text("deadline_ms").map_or(Ok(input.deadline()), deadline)?;
+    let streamed = params.flag("stream")?.unwrap_or(false);
     let limit = u64::try_from(CALL_BYTES_MAX).unwrap_or(u64::MAX);
-    let content_type = headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let spec = CallSpec {
-        namespace: params.one("namespace")?.unwrap_or_else(|| NAMESPACE_DEFAULT.to_owned()),
-        capabilities: std::iter::once(capability).chain(params.all("capability")).collect(),
+        namespace: input.namespace(),
+        capabilities: [vec![input.segment.clone()], params.all("capability")].concat(),
         content_type: content_type.unwrap_or("application/octet-stream").to_owned(),
-        body: body::read(&headers, body, "the body of a call", limit).await?,
+        body: input.bytes("the body of a call", limit).await?,
         deadline_ms,
-        idempotent: params.one::<bool>("idempotent")?.unwrap_or(false),
-        trace: ctx.trace,
+        idempotent: params.flag("idempotent")?.unwrap_or(false),
+        trace: input.trace,
         key: params.one("key")?,
     };
+    input.warn_of_capabilities(&spec.capabilities);
+    let warning = spec.capabilities.iter().find_map(|name| capability_warning(name));
     let mut source = Events {
         until: Instant::now() + Duration::from_millis(deadline_ms) + GRACE,
-        source: api.node.call(spec),
+        idempotent: spec.idempotent,
+        source: input.api.node.call(spec),
     };
     // Wait for the first event before sending headers, so that an error keeps its status code.
-    let first = source.next().await?;
+    let first = source.next().await.map_err(|error| match (warning, error.problem()) {
+        (Some(warning), problem) => {
+            Problem { next: format!("{warning}; {}", problem.next), ..problem.clone() }.into()
+        }
+        (None, _problem) => error,
+    })?;
     if streamed { Ok(stream_of(source, first)) } else { buffered(source, first).await }
 }
 
 struct Events {
     source: Box<dyn Source<Result<CallEvent, RequestError>>>,
     until: Instant,
+    idempotent: bool,
 }
 
 impl Events {
     async fn next(&mut self) -> Result<CallEvent, ApiError> {
         let event = tokio::time::timeout_at(self.until, self.source.next()).await;
         let cut = || RequestError::Agent("the reply ended unexpectedly".to_owned());
-        Ok(event.map_err(|_elapsed| timed_out())?.ok_or_else(cut)??)
+        let late = |_elapsed| match self.idempotent {
+            true => timed_out(),
+            false => {
+                RequestError::Timeout(RequestError::with_doubt("no reply before the deadline"))
+                    .into()
+            }
+        };
+        Ok(event.map_err(late)?.ok_or_else(cut)??)
     }
 }
 

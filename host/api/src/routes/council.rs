@@ -1,9 +1,8 @@
 //! `/v1/decisions` and `/v1/council`: proposals, decisions and status of the BFT council.
 
+use std::sync::Arc;
+
 use axum::Json;
-use axum::body::Body;
-use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
 use axum::response::sse::Event as SseEvent;
@@ -13,15 +12,13 @@ use quorate_types::council::{
     ReconfigureRequest,
 };
 use quorate_types::kv::Value;
-use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::limits::{DEADLINE_MS_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Request, RequestError, cbor};
 use serde::Deserialize;
 
-use crate::server::sse::{last_event_id, problem_event, sse};
-use crate::server::{
-    Api, ApiError, ApiResult, Closing, Context, DEADLINE_MS_DEFAULT, Params, Segment, Shared,
-    fetch, json_body,
-};
+use crate::server::idempotency::agreed_key;
+use crate::server::sse::{problem_event, sse};
+use crate::server::{ApiError, ApiResult, Closing, DEADLINE_MS_DEFAULT, Input, Shared, reply};
 
 const LIMIT_DEFAULT: u32 = 100;
 /// Long-poll interval of a watch, short enough that a waiting request does not look stuck.
@@ -32,16 +29,9 @@ const WATCH_MS: u64 = 5_000;
 #[serde(deny_unknown_fields)]
 struct ProposalBody {
     topic: String,
-    value: ValueBody,
+    value: Value,
     #[serde(default)]
     key: Option<String>,
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum ValueBody {
-    Text(String),
-    Value(Value),
 }
 
 macro_rules! decided {
@@ -53,88 +43,61 @@ macro_rules! decided {
     };
 }
 
-pub(crate) async fn decide(
-    State(api): State<Shared>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let ProposalBody { topic, value, key } = json_body(&api, &headers, body).await?;
-    let value = match value {
-        ValueBody::Text(text) => Value(text.into()),
-        ValueBody::Value(value) => value,
-    };
-    let header = headers.get("idempotency-key").and_then(|value| value.to_str().ok());
-    // Without an idempotency key, the trace id makes the proposal unique.
-    let key = key.or(header.map(str::to_owned)).unwrap_or_else(|| ctx.trace.to_string());
-    let motion = Proposal { topic, value, key };
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let decided = decided!(Decided, api, CouncilRequest::Decide(motion), deadline_ms);
+pub(crate) async fn decide(input: &Input) -> ApiResult {
+    let ProposalBody { topic, value, key } = input.json().await?;
+    // The Rust client's field is not optional, so an empty one means that there is no key.
+    let key = agreed_key(input.key.as_deref(), "key", key.filter(|key| !key.is_empty()))?;
+    let proposal = Proposal { topic, value, key: key.unwrap_or_else(|| input.api.ids.key()) };
+    let decided = decided!(Decided, input.api, CouncilRequest::Decide(proposal), input.deadline());
     Ok(Json(decided).into_response())
 }
 
-pub(crate) async fn list(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
-    let params = params.only(&["after", "topic", "limit", "wait_ms"])?;
+pub(crate) async fn list(input: &Input) -> ApiResult {
+    let params = &input.params;
+    let wait_ms: u64 = params.one("wait_ms")?.unwrap_or(0);
     let request = CouncilRequest::Decisions {
         after: params.one("after")?.unwrap_or(0),
         topic: params.one("topic")?,
         limit: params.one("limit")?.unwrap_or(LIMIT_DEFAULT),
-        wait_ms: params.one("wait_ms")?.unwrap_or(0),
+        wait_ms,
     };
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    Ok(Json(decided!(Decisions, api, request, deadline_ms)).into_response())
+    let deadline_ms = input.deadline_or(wait_ms.min(DEADLINE_MS_MAX) + DEADLINE_MS_DEFAULT);
+    Ok(Json(decided!(Decisions, input.api, request, deadline_ms)).into_response())
 }
 
-pub(crate) async fn proof(
-    State(api): State<Shared>,
-    Segment(height): Segment<u64>,
-    ctx: Context,
-) -> ApiResult {
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let proof = decided!(Proof, api, CouncilRequest::Proof(height), deadline_ms);
+pub(crate) async fn proof(input: &Input) -> ApiResult {
+    let proof = decided!(Proof, input.api, CouncilRequest::Proof(input.id()?), input.deadline());
     Ok(([(CONTENT_TYPE, "application/cbor")], proof).into_response())
 }
 
-pub(crate) async fn status(State(api): State<Shared>, ctx: Context) -> ApiResult {
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let standing = decided!(Status, api, CouncilRequest::Status, deadline_ms);
-    Ok(Json(standing).into_response())
+pub(crate) async fn status(input: &Input) -> ApiResult {
+    Ok(Json(decided!(Status, input.api, CouncilRequest::Status, input.deadline())).into_response())
 }
 
-pub(crate) async fn reconfigure(
-    State(api): State<Shared>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let amend: ReconfigureRequest = json_body(&api, &headers, body).await?;
-    let change = cbor::decode::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
+pub(crate) async fn reconfigure(input: &Input) -> ApiResult {
+    let amend: ReconfigureRequest = input.json().await?;
+    let change = cbor::decode_input::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
     let is_new = change.is_ok_and(|decoded| matches!(decoded.change, Change::Pin(_)));
-    if is_new && fetch!(Node, api, ctx, Request::NodeStatus).feature_level < FEATURE_LEVEL {
+    if is_new && reply!(Node, input.request(Request::NodeStatus)).feature_level < FEATURE_LEVEL {
         let why = "feature level too low: older members could not follow this decision; upgrade all \
          nodes, then run: quorate cluster feature-level raise";
         return Err(RequestError::Conflict(why.to_owned()).into());
     }
+    let identity = input.identity(&input.namespace(), &amend);
     let request = CouncilRequest::Reconfigure(amend);
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    Ok(Json(decided!(Status, api, request, deadline_ms)).into_response())
+    let decide = async { Ok(decided!(Status, input.api, request, input.deadline())) };
+    Ok(Json(input.once(identity, decide).await?).into_response())
 }
 
-pub(crate) async fn chain(State(api): State<Shared>, ctx: Context) -> ApiResult {
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let chain = decided!(Chain, api, CouncilRequest::Chain, deadline_ms);
+pub(crate) async fn chain(input: &Input) -> ApiResult {
+    let chain = decided!(Chain, input.api, CouncilRequest::Chain, input.deadline());
     Ok(([(CONTENT_TYPE, "application/cbor-seq")], chain.concat()).into_response())
 }
 
 /// Rejects a decision of a foreign council, since a cluster follows the first council it is shown.
-pub(crate) async fn check_own(
-    api: &Api,
-    ctx: Context,
-    decision: &ApplyDecision,
-) -> Result<(), ApiError> {
-    let deadline_ms = ctx.deadline_or(DEADLINE_MS_DEFAULT);
-    let own = decided!(Status, api, CouncilRequest::Status, deadline_ms).council;
-    let shown = cbor::decode::<Genesis>(&decision.genesis.0, FRAME_BYTES_MAX);
+pub(crate) async fn check_own(input: &Input, decision: &ApplyDecision) -> Result<(), ApiError> {
+    let own = decided!(Status, input.api, CouncilRequest::Status, input.deadline()).council;
+    let shown = cbor::decode_input::<Genesis>(&decision.genesis.0, FRAME_BYTES_MAX);
     match shown.map(|genesis| genesis.id()) {
         Ok(shown) if shown != own => Err(RequestError::Denied(format!(
             "council mismatch: this node belongs to council {}, not {}",
@@ -155,22 +118,14 @@ struct Watcher {
     _permit: tokio::sync::OwnedSemaphorePermit,
 }
 
-pub(crate) async fn watch(
-    State(api): State<Shared>,
-    headers: HeaderMap,
-    params: Params,
-) -> ApiResult {
-    let params = params.only(&["after", "topic"])?;
-    let last = last_event_id(&headers).and_then(|id| id.parse().ok());
-    let after = match last.or(params.one("after")?) {
+pub(crate) async fn watch(input: &Input) -> ApiResult {
+    let api = Arc::clone(&input.api);
+    let after = match input.after()? {
         Some(after) => after,
-        None => {
-            let request = CouncilRequest::Status;
-            decided!(Status, api, request, DEADLINE_MS_DEFAULT).height
-        }
+        None => decided!(Status, api, CouncilRequest::Status, input.deadline()).height,
     };
     let watcher = Watcher {
-        topic: params.one("topic")?,
+        topic: input.params.one("topic")?,
         after,
         found: Vec::new().into_iter(),
         closing: api.closing(),

@@ -1,48 +1,57 @@
-//! `/v1/events`: cluster events in log order, as server-sent events.
+//! `/v1/events` and `/v1/cluster/events`, as server-sent events.
 //!
-//! Each event's id is an opaque revision. A client that reconnects to any node with the last id
-//! misses nothing. A compacted revision yields 410 if detected at once, else a `problem` event.
+//! The first stream follows the log. Each event's id is an opaque revision, and a client that
+//! reconnects to any node with the last id misses nothing. The second reports this node's own
+//! observations, and needs no quorum. On both, a position that is no longer stored yields 410 if
+//! that is detected at once, and a `problem` event otherwise.
 
-use axum::extract::State;
-use axum::http::HeaderMap;
+use std::collections::BTreeMap;
+use std::num::ParseIntError;
+use std::str::FromStr;
+use std::sync::Arc;
+
 use axum::response::sse::Event as SseEvent;
-use quorate_types::id::ParseIdError;
-use quorate_types::{Event, EventKind, EventRevision};
+use quorate_types::health::ClusterEvent;
+use quorate_types::service::{AgentFilter, Consistency};
+use quorate_types::{AgentId, Event, EventKind, EventRevision, Request};
 
-use crate::server::sse::{SseSource, last_event_id, problem_event, sse};
-use crate::server::{ApiError, ApiResult, Params, Shared};
+use crate::server::sse::{SseSource, problem_event, sse};
+use crate::server::{ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared, reply};
 
-fn revision(text: &str) -> Result<EventRevision, ApiError> {
-    text.parse().map_err(|_not_one: ParseIdError| {
-        let next = "pass an event id unchanged, or omit it to watch from now";
-        ApiError::invalid(format!("invalid revision `{text}`"), next)
-    })
+type Step<S> = Option<(Result<SseEvent, axum::Error>, Option<S>)>;
+
+pub(crate) async fn logged(input: &Input) -> ApiResult {
+    let after = input.after::<EventRevision>()?;
+    let mut filter = input.named_namespace().map(|namespace| Filter {
+        api: Arc::clone(&input.api),
+        namespace: namespace.to_owned(),
+        agents: BTreeMap::new(),
+    });
+    let feed = SseSource::open(&input.api, after.is_some(), |node| node.events(after)).await?;
+    if let Some(filter) = &mut filter {
+        filter.list_agents().await?;
+    }
+    Ok(sse(futures::stream::unfold(Some((feed, filter)), next_logged)))
 }
 
-pub(crate) async fn events(
-    State(api): State<Shared>,
-    headers: HeaderMap,
-    params: Params,
-) -> ApiResult {
-    let params = params.only(&["after"])?;
-    let after = match last_event_id(&headers).map(str::to_owned).or(params.one("after")?) {
-        Some(text) => Some(revision(&text)?),
-        None => None,
-    };
-    let feed = SseSource::open(&api, after.is_some(), |node| node.events(after)).await?;
-    Ok(sse(futures::stream::unfold(Some(feed), step)))
-}
+type Reader = (SseSource<Event>, Option<Filter>);
 
-type Step = Option<(Result<SseEvent, axum::Error>, Option<SseSource<Event>>)>;
-
-async fn step(feed: Option<SseSource<Event>>) -> Step {
-    let mut feed = feed?;
-    match feed.next().await? {
-        Ok(Event { revision, kind }) => {
-            let sent = SseEvent::default().id(revision.to_string()).event(name(&kind));
-            Some((sent.json_data(&kind), Some(feed)))
+async fn next_logged(reader: Option<Reader>) -> Step<Reader> {
+    let (mut feed, mut filter) = reader?;
+    loop {
+        let Event { revision, kind } = match feed.next().await? {
+            Ok(event) => event,
+            Err(error) => return Some((problem_event(&error.into()), None)),
+        };
+        if let Some(filter) = &mut filter {
+            match filter.passes(&kind).await {
+                Ok(true) => {}
+                Ok(false) => continue,
+                Err(error) => return Some((problem_event(error.problem()), None)),
+            }
         }
-        Err(error) => Some((problem_event(&error.into()), None)),
+        let sent = SseEvent::default().id(revision.to_string()).event(name(&kind));
+        return Some((sent.json_data(&kind), Some((feed, filter))));
     }
 }
 
@@ -52,5 +61,66 @@ const fn name(kind: &EventKind) -> &'static str {
         EventKind::AgentUp { .. } => "agent-up",
         EventKind::AgentDown { .. } => "agent-down",
         EventKind::Policy { .. } => "policy",
+    }
+}
+
+/// Drops the events of other namespaces.
+struct Filter {
+    api: Shared,
+    namespace: String,
+    /// Whether each registered agent is in the namespace. Agent events do not say.
+    agents: BTreeMap<AgentId, bool>,
+}
+
+impl Filter {
+    async fn passes(&mut self, event: &EventKind) -> Result<bool, ApiError> {
+        // An agent that is gone before it is listed has no known namespace, and its events pass.
+        Ok(match event {
+            EventKind::Task { namespace, .. } => *namespace == self.namespace,
+            EventKind::AgentUp { agent, .. } => {
+                if !self.agents.contains_key(agent) {
+                    self.list_agents().await?;
+                }
+                self.agents.get(agent) != Some(&false)
+            }
+            EventKind::AgentDown { agent, .. } => self.agents.remove(agent) != Some(false),
+            EventKind::Policy { .. } => true,
+        })
+    }
+
+    async fn list_agents(&mut self) -> Result<(), ApiError> {
+        let request = Request::Agents(AgentFilter::default(), Consistency::Stale);
+        let agents = reply!(Agents, self.api.request(request, DEADLINE_MS_DEFAULT));
+        let entries = agents.iter().map(|agent| (agent.id, agent.spec.namespace == self.namespace));
+        self.agents.extend(entries);
+        Ok(())
+    }
+}
+
+/// The id of a cluster event, or `now`.
+struct Position(u64);
+
+impl FromStr for Position {
+    type Err = ParseIntError;
+    fn from_str(text: &str) -> Result<Self, ParseIntError> {
+        if text.eq_ignore_ascii_case("now") { Ok(Self(u64::MAX)) } else { text.parse().map(Self) }
+    }
+}
+
+pub(crate) async fn cluster(input: &Input) -> ApiResult {
+    let after = input.after()?.map(|Position(id)| id);
+    let feed =
+        SseSource::open(&input.api, after.is_some(), |node| node.cluster_events(after)).await?;
+    Ok(sse(futures::stream::unfold(Some(feed), next_observed)))
+}
+
+async fn next_observed(feed: Option<SseSource<ClusterEvent>>) -> Step<SseSource<ClusterEvent>> {
+    let mut feed = feed?;
+    match feed.next().await? {
+        Ok(event) => {
+            let sent = SseEvent::default().id(event.id.to_string()).event(event.kind.name());
+            Some((sent.json_data(&event), Some(feed)))
+        }
+        Err(error) => Some((problem_event(&error.into()), None)),
     }
 }

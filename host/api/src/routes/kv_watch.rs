@@ -4,22 +4,25 @@
 
 use std::collections::VecDeque;
 
-use axum::http::HeaderMap;
 use axum::response::sse::Event as SseEvent;
-use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, Revision};
+use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, Revision, WatchTarget};
 
-use crate::server::sse::{SseSource, last_event_id, problem_event, sse};
-use crate::server::{Api, ApiError, ApiResult, Params, params::parsed};
+use crate::server::sse::{SseSource, problem_event, sse};
+use crate::server::{ApiError, ApiResult, Input};
 
-pub(crate) fn after(headers: &HeaderMap, params: &Params) -> Result<Option<Revision>, ApiError> {
-    match last_event_id(headers) {
-        Some(text) => parsed("the Last-Event-ID", text).map(Some),
-        None => params.one("after"),
+pub(crate) async fn watch(input: &Input) -> ApiResult {
+    match (input.params.one("key")?, input.params.one("prefix")?) {
+        (Some(key), None) => stream(input, WatchTarget::Key(key)).await,
+        (None, Some(prefix)) => stream(input, WatchTarget::Prefix(prefix)).await,
+        (Some(_), Some(_)) | (None, None) => {
+            Err(ApiError::invalid("ambiguous watch target", "pass either ?key= or ?prefix="))
+        }
     }
 }
 
-pub(crate) async fn stream(api: &Api, watch: KvWatch) -> ApiResult {
-    let feed = SseSource::open(api, true, |node| node.kv_watch(watch)).await?;
+pub(crate) async fn stream(input: &Input, subject: WatchTarget) -> ApiResult {
+    let watch = KvWatch { namespace: input.namespace(), subject, after: input.after()? };
+    let feed = SseSource::open(&input.api, true, |node| node.kv_watch(watch)).await?;
     let reader = WatchReader { feed, ready: VecDeque::new() };
     Ok(sse(futures::stream::unfold(Some(reader), step)))
 }

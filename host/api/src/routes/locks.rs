@@ -3,98 +3,69 @@
 //! disconnects is withdrawn from the queue.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::body::Body;
-use axum::extract::State;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
 use axum::response::IntoResponse;
 use quorate_types::RequestError;
-use quorate_types::http::{Acquire, DEADLINE_MS_MAX, LockResponse, Proclaim};
+use quorate_types::http::{Acquire, DEADLINE_MS_MAX, LockResponse, Proclaim, key_warning};
 use quorate_types::kv::{
     KvEvent, KvOperation, KvRead, KvReadResult, KvWatch, LeaseId, LockInfo, LockKind, LockOp,
     LockStatus, OperationResult, Revision, Value, WatchTarget,
 };
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::kv::{execute, key_of, limit, namespace, read};
+use super::kv::{execute, write};
 use super::kv_watch;
-use crate::server::{Api, ApiError, ApiResult, Context, Params, Segment, Shared, json_body};
+use crate::server::{ApiError, ApiResult, Input, Shared};
 
 /// Interval at which a waiter repeats its acquire, because another request with the same lease may
 /// have withdrawn it. Each repeat costs a log entry.
 const REACQUIRE_INTERVAL: Duration = Duration::from_secs(10);
 
-pub(crate) trait Kind {
-    const KIND: LockKind;
-}
-
-pub(crate) enum Lock {}
-
-impl Kind for Lock {
-    const KIND: LockKind = LockKind::Lock;
-}
-
-pub(crate) enum Election {}
-
-impl Kind for Election {
-    const KIND: LockKind = LockKind::Election;
-}
-
 /// `GET`: lists the locks or elections of a namespace.
-pub(crate) async fn list<K: Kind>(
-    State(api): State<Shared>,
-    ctx: Context,
-    params: Params,
-) -> ApiResult {
-    let params = params.only(&["namespace", "limit", "cursor"])?;
-    let query = KvRead::Locks {
-        namespace: namespace(&params)?,
-        kind: K::KIND,
-        cursor: params.one("cursor")?,
-        limit: limit(&params)?,
-    };
-    let (found, _stale) = read(&api, ctx, query, Consistency::Linearizable).await?;
-    let KvReadResult::Locks(page) = found else { return Err(ApiError::unexpected("Seats")) };
+pub(crate) async fn list(input: &Input, kind: LockKind) -> ApiResult {
+    let (cursor, limit) = (input.params.one("cursor")?, input.params.page_size()?);
+    let query = KvRead::Locks { namespace: input.namespace(), kind, cursor, limit };
+    let (found, _stale) = input.read_kv(query, Consistency::Linearizable).await?;
+    let KvReadResult::Locks(page) = found else { return Err(ApiError::unexpected("Locks")) };
     Ok(Json(page).into_response())
 }
 
-async fn read_lock(
-    api: &Api,
-    ctx: Context,
-    namespace: String,
-    kind: LockKind,
-    name: String,
-) -> Result<(LockInfo, Revision), ApiError> {
-    let query = KvRead::Lock { namespace, kind, name };
-    let (found, _stale) = read(api, ctx, query, Consistency::Linearizable).await?;
-    let KvReadResult::Lock(info, as_of) = found else { return Err(ApiError::unexpected("Seat")) };
+async fn read_lock(input: &Input, kind: LockKind) -> Result<(LockInfo, Revision), ApiError> {
+    let query = KvRead::Lock { namespace: input.namespace(), kind, name: input.segment.clone() };
+    let (found, _stale) = input.read_kv(query, Consistency::Linearizable).await?;
+    let KvReadResult::Lock(info, as_of) = found else { return Err(ApiError::unexpected("Lock")) };
     Ok((info, as_of))
 }
 
 /// `GET`: shows or watches one lock or election.
-pub(crate) async fn show<K: Kind>(
-    State(api): State<Shared>,
-    Segment(name): Segment<String>,
-    ctx: Context,
-    params: Params,
-    headers: HeaderMap,
-) -> ApiResult {
-    let params = params.only(&["namespace", "watch", "after"])?;
-    let namespace = namespace(&params)?;
-    if params.one::<bool>("watch")?.unwrap_or(false) {
-        let after = kv_watch::after(&headers, &params)?;
-        let subject = WatchTarget::Seat(K::KIND, name);
-        return kv_watch::stream(&api, KvWatch { namespace, subject, after }).await;
+pub(crate) async fn show(input: &Input, kind: LockKind) -> ApiResult {
+    if input.params.flag("watch")?.unwrap_or(false) {
+        return kv_watch::stream(input, WatchTarget::Seat(kind, input.segment.clone())).await;
     }
-    let (info, as_of) = read_lock(&api, ctx, namespace, K::KIND, name).await?;
-    Ok(Json(LockResponse { lock: info, as_of }).into_response())
+    if input.params.text("after").is_some() {
+        let detail = "the query parameter `after` applies only to a watch";
+        return Err(ApiError::invalid(detail, "pass watch=true, or remove it"));
+    }
+    let (lock, as_of) = read_lock(input, kind).await?;
+    Ok(Json(LockResponse { lock, as_of }).into_response())
 }
 
+fn status_of(result: OperationResult) -> Result<LockStatus, ApiError> {
+    let OperationResult::Seat(status) = result else { return Err(ApiError::unexpected("Lock")) };
+    Ok(status)
+}
+
+/// A lease's attempt to get a lock. It can outlive its request.
 struct Claim {
+    api: Shared,
+    deadline_ms: u64,
     namespace: String,
     kind: LockKind,
     name: String,
@@ -102,39 +73,32 @@ struct Claim {
 }
 
 impl Claim {
-    async fn apply(
-        &self,
-        api: &Api,
-        ctx: Context,
-        key: Option<&str>,
-        act: LockOp,
-    ) -> Result<LockStatus, ApiError> {
-        let (kind, name, lease) = (self.kind, self.name.clone(), self.lease);
-        let op = KvOperation::Seat { kind, name, lease, act };
-        let OperationResult::Seat(status) =
-            execute(api, ctx, self.namespace.clone(), key, op).await?
-        else {
-            return Err(ApiError::unexpected("Seat"));
-        };
-        Ok(status)
+    fn operation(&self, act: LockOp) -> KvOperation {
+        KvOperation::Seat { kind: self.kind, name: self.name.clone(), lease: self.lease, act }
+    }
+
+    /// Applies operations in one log entry, and returns the status after the last.
+    async fn apply<const N: usize>(&self, acts: [LockOp; N]) -> Result<LockStatus, ApiError> {
+        let operations = acts.map(|act| self.operation(act)).into();
+        let namespace = self.namespace.clone();
+        let results = execute(&self.api, namespace, None, operations, self.deadline_ms).await?;
+        results.into_iter().try_fold(LockStatus::Gone, |_before, result| status_of(result?))
     }
 
     /// Queues for the lock until the lease holds it, the wait ends, or the client disconnects.
     async fn wait(
         &self,
-        api: &Api,
-        ctx: Context,
         (value, after, wait): (Value, Revision, Duration),
         reply: &mut ReplySender,
     ) -> Result<LockStatus, ApiError> {
-        let mut held = pin!(self.held(api, after));
-        let mut closing = api.closing();
+        let mut held = pin!(self.held(after));
+        let mut closing = self.api.closing();
         let until = Instant::now() + wait;
         loop {
             // No idempotency key: a cached reply could describe a queue entry that was withdrawn,
             // and the lease would wait in vain.
             let acquire = LockOp::Acquire { value: value.clone() };
-            let status = self.apply(api, ctx, None, acquire).await?;
+            let status = self.apply([acquire]).await?;
             let again = until.min(Instant::now() + REACQUIRE_INTERVAL);
             if !matches!(status, LockStatus::Waits { .. }) {
                 return Ok(status);
@@ -152,10 +116,10 @@ impl Claim {
         }
     }
 
-    async fn held(&self, api: &Api, after: Revision) -> Result<LockStatus, ApiError> {
+    async fn held(&self, after: Revision) -> Result<LockStatus, ApiError> {
         let subject = WatchTarget::Seat(self.kind, self.name.clone());
         let (namespace, after) = (self.namespace.clone(), Some(after));
-        let mut source = api.node.kv_watch(KvWatch { namespace, subject, after });
+        let mut source = self.api.node.kv_watch(KvWatch { namespace, subject, after });
         while let Some(changes) = source.next().await {
             for change in changes?.changes {
                 if let KvEvent::Seat { holder: Some(holder), .. } = change.what
@@ -171,15 +135,9 @@ impl Claim {
 
     /// Waits for the lock and replies. Withdraws on failure, or the lease could later acquire the
     /// lock without anyone knowing.
-    async fn serve(
-        self,
-        api: Shared,
-        ctx: Context,
-        how: (Value, Revision, Duration),
-        mut reply: ReplySender,
-    ) {
-        let withdraw = || self.apply(&api, ctx, None, LockOp::Withdraw);
-        let mut outcome = self.wait(&api, ctx, how, &mut reply).await;
+    async fn serve(self, how: (Value, Revision, Duration), mut reply: ReplySender) {
+        let withdraw = || self.apply([LockOp::Withdraw]);
+        let mut outcome = self.wait(how, &mut reply).await;
         if let Ok(waits @ LockStatus::Waits { .. }) = outcome {
             // Withdraw keeps a lock acquired meanwhile: another request may have been told of it.
             outcome = withdraw().await.map(|now| if now == LockStatus::Gone { waits } else { now });
@@ -200,64 +158,70 @@ fn stopping() -> ApiError {
     RequestError::Unavailable("this node is stopping".to_owned()).into()
 }
 
-/// `POST`: acquires a lock, or campaigns in an election.
-pub(crate) async fn acquire<K: Kind>(
-    State(api): State<Shared>,
-    Segment(name): Segment<String>,
-    ctx: Context,
-    params: Params,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let params = params.only(&["namespace"])?;
-    let Acquire { lease, wait_ms, value } = json_body(&api, &headers, body).await?;
-    let kind = K::KIND;
-    let claim = Claim { namespace: namespace(&params)?, kind, name, lease };
-    let (namespace, name) = (claim.namespace.clone(), claim.name.clone());
-    let (_info, as_of) = read_lock(&api, ctx, namespace, kind, name).await?;
-    let wait = Duration::from_millis(wait_ms.min(DEADLINE_MS_MAX));
+/// `POST`: acquires a lock, or campaigns in an election. Only success is recorded under the key, so
+/// a repeat after a timeout tries again, and may wait for another time.
+pub(crate) async fn acquire(input: &Input, kind: LockKind) -> ApiResult {
+    let Acquire { lease, wait_ms, value } = input.json().await?;
+    let (api, deadline_ms) = (Arc::clone(&input.api), input.deadline());
+    let (namespace, name) = (input.namespace(), input.segment.clone());
+    let claim = Claim { api, deadline_ms, namespace, kind, name, lease };
+    let operation = claim.operation(LockOp::Acquire { value: value.clone() });
+    operation.check()?;
+    key_warning(&claim.name).into_iter().for_each(|warning| input.warn(warning));
+    if wait_ms > DEADLINE_MS_MAX {
+        input.warn(format!("wait_ms is limited to {DEADLINE_MS_MAX}"));
+    }
+    let identity = input.identity(&claim.namespace, &operation);
+    let status = match wait_ms {
+        0 => input.once(identity, try_once(claim, value)).await?,
+        _ => input.once(identity, queue(input, claim, value, wait_ms.min(DEADLINE_MS_MAX))).await?,
+    };
+    Ok(Json(status).into_response())
+}
+
+async fn try_once(claim: Claim, value: Value) -> Result<LockStatus, ApiError> {
+    match claim.apply([LockOp::Acquire { value }, LockOp::Withdraw]).await? {
+        held @ LockStatus::Holds { .. } => Ok(held),
+        LockStatus::Waits { .. } | LockStatus::Gone => {
+            let detail = format!("{} `{}` is held by another lease", claim.kind, claim.name);
+            let next = "retry later, or set wait_ms to wait in the queue";
+            Err(Problem::new(ProblemKind::Conflict, detail, next).into())
+        }
+    }
+}
+
+async fn queue(
+    input: &Input,
+    claim: Claim,
+    value: Value,
+    wait_ms: u64,
+) -> Result<LockStatus, ApiError> {
+    let (_info, as_of) = read_lock(input, claim.kind).await?;
+    let what = format!("{} `{}` is held", claim.kind, claim.name);
     let (reply, answer) = oneshot::channel();
-    let what = format!("{kind} `{}` is held", claim.name);
     // Spawned, because a disconnect cancels this future and would leave the queue entry behind.
-    tokio::spawn(claim.serve(api, ctx, (value, as_of, wait), reply));
+    tokio::spawn(claim.serve((value, as_of, Duration::from_millis(wait_ms)), reply));
     match answer.await.map_err(|_lost| stopping())?? {
         LockStatus::Waits { before } => {
-            let what = format!("{what}; {before} were ahead in the queue");
-            Err(RequestError::Timeout(what).into())
+            let detail = format!("{what} after {wait_ms} ms; {before} were ahead in the queue");
+            let next = "retry, with a longer wait_ms if the wait was short";
+            Err(Problem::new(ProblemKind::Timeout, detail, next).into())
         }
-        status @ (LockStatus::Holds { .. } | LockStatus::Gone) => Ok(Json(status).into_response()),
+        status @ (LockStatus::Holds { .. } | LockStatus::Gone) => Ok(status),
     }
 }
 
 /// `DELETE`: releases the lock, or leaves its queue.
-pub(crate) async fn release<K: Kind>(
-    State(api): State<Shared>,
-    Segment(name): Segment<String>,
-    ctx: Context,
-    params: Params,
-) -> ApiResult {
-    let params = params.only(&["namespace", "lease"])?;
-    let lease = params.one("lease")?.ok_or_else(|| {
-        let next = "pass ?lease= with the id from POST /v1/leases";
-        ApiError::invalid("missing parameter `lease`", next)
-    })?;
-    let claim = Claim { namespace: namespace(&params)?, kind: K::KIND, name, lease };
-    claim.apply(&api, ctx, None, LockOp::Release).await?;
+pub(crate) async fn release(input: &Input, kind: LockKind) -> ApiResult {
+    let lease = input.params.required("lease", "pass ?lease= with the id from POST /v1/leases")?;
+    let name = input.segment.clone();
+    status_of(write(input, KvOperation::Seat { kind, name, lease, act: LockOp::Release }).await?)?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
-pub(crate) async fn proclaim(
-    State(api): State<Shared>,
-    Segment(name): Segment<String>,
-    ctx: Context,
-    params: Params,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let params = params.only(&["namespace"])?;
-    let Proclaim { lease, value } = json_body(&api, &headers, body).await?;
-    let claim = Claim { namespace: namespace(&params)?, kind: LockKind::Election, name, lease };
-    let key = key_of(&headers)?;
-    let status = claim.apply(&api, ctx, key, LockOp::Proclaim { value }).await?;
+pub(crate) async fn proclaim(input: &Input) -> ApiResult {
+    let Proclaim { lease, value } = input.json().await?;
+    let (kind, name, act) = (LockKind::Election, input.segment.clone(), LockOp::Proclaim { value });
+    let status = status_of(write(input, KvOperation::Seat { kind, name, lease, act }).await?)?;
     Ok(Json(status).into_response())
 }

@@ -1,9 +1,6 @@
 //! `/v1/plugins`: trusted publishers and the plugin registry. `/v1/audit`: changes and denials.
 
 use axum::Json;
-use axum::body::Body;
-use axum::extract::State;
-use axum::http::HeaderMap;
 use axum::response::IntoResponse as _;
 use quorate_types::http::Audit;
 use quorate_types::plugin::{Manifest, RegistryChange, Release};
@@ -11,30 +8,24 @@ use quorate_types::{Request, RequestError};
 
 use super::council;
 use super::tasks::done;
-use crate::server::{ApiResult, Context, DEADLINE_MS_DEFAULT, Params, Shared, fetch, json_body};
+use crate::server::{ApiResult, Input, reply};
 
 const AUDIT_DEFAULT: u32 = 100;
 
-pub(crate) async fn registry(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
-    let consistency = params.only(&["consistency"])?.consistency()?;
-    let registry = fetch!(Registry, api, ctx, Request::Registry(consistency));
-    Ok(Json(registry).into_response())
+pub(crate) async fn registry(input: &Input) -> ApiResult {
+    let request = Request::Registry(input.params.consistency()?);
+    Ok(Json(reply!(Registry, input.request(request))).into_response())
 }
 
-pub(crate) async fn change(
-    State(api): State<Shared>,
-    ctx: Context,
-    headers: HeaderMap,
-    body: Body,
-) -> ApiResult {
-    let change: RegistryChange = json_body(&api, &headers, body).await?;
+pub(crate) async fn change(input: &Input) -> ApiResult {
+    let change: RegistryChange = input.json().await?;
     if let RegistryChange::Add(release) = &change {
-        check(release, &api.node.get_blob(release.digest).await?)?;
+        check(release, &input.api.node.get_blob(release.digest).await?)?;
     }
     if let RegistryChange::Heed(decision) = &change {
-        council::check_own(&api, ctx, decision).await?;
+        council::check_own(input, decision).await?;
     }
-    done(api.request(Request::ChangeRegistry(change), ctx.deadline_or(DEADLINE_MS_DEFAULT)).await?)
+    done(input.write(Request::ChangeRegistry(change), input.deadline()).await?)
 }
 
 /// Checks that the release metadata matches the manifest that the publisher signed.
@@ -57,10 +48,8 @@ fn check(release: &Release, component: &[u8]) -> Result<(), RequestError> {
     )))
 }
 
-pub(crate) async fn audit(State(api): State<Shared>, ctx: Context, params: Params) -> ApiResult {
-    let params = params.only(&["limit", "consistency"])?;
-    let limit = params.one("limit")?.unwrap_or(AUDIT_DEFAULT);
-    let consistency = params.consistency()?;
-    let entries = fetch!(Audit, api, ctx, Request::Audit(limit, consistency));
+pub(crate) async fn audit(input: &Input) -> ApiResult {
+    let limit = input.params.one("limit")?.unwrap_or(AUDIT_DEFAULT);
+    let entries = reply!(Audit, input.request(Request::Audit(limit, input.params.consistency()?)));
     Ok(Json(Audit { entries }).into_response())
 }

@@ -10,12 +10,11 @@ use std::io;
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Request as HttpRequest, State};
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::BytesMut;
-use hyper::upgrade::Upgraded;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_types::http::DEADLINE_MS_MAX;
@@ -26,14 +25,15 @@ use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, put_frame,
     read_frame, take_frame,
 };
-use quorate_types::{GroupId, Reply, Request, RequestError, Submission, TaskSpec, TraceId};
+use quorate_types::{GroupId, Reply, Request, RequestError, Retry, Submission, TaskSpec, TraceId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
+use crate::server::connection::Slot;
 use crate::server::outbox::Outbox;
-use crate::server::{ApiError, ApiResult, Context, Shared};
+use crate::server::{ApiError, ApiResult, Input, Shared};
 
 /// Frames in flight per stream: four full log entries. A large request or reply counts as several
 /// frames, for 64 MiB in total.
@@ -52,25 +52,23 @@ const REVOKE_TIMEOUT_MS: u64 = 10_000;
 /// Leases revoked per request. Each may have a thousand keys, and other clients need a turn.
 const REVOKE_BATCH: usize = 16;
 
-pub(crate) async fn stream(
-    State(api): State<Shared>,
-    ctx: Context,
-    request: HttpRequest,
-) -> ApiResult {
-    if !wants_stream(request.headers()) {
+pub(crate) async fn stream(input: &Input) -> ApiResult {
+    let upgrade = input.parts.extensions.get::<OnUpgrade>().cloned();
+    let Some(upgrade) = upgrade.filter(|_upgrade| wants_stream(&input.parts.headers)) else {
         return Err(ApiError::invalid(
             "this route requires a protocol upgrade",
             format!("send `Connection: upgrade` and `Upgrade: {PROTOCOL}`"),
         ));
-    }
+    };
+    let (api, trace) = (Arc::clone(&input.api), input.trace);
     let permit = api.session_permit()?;
-    let upgrade = hyper::upgrade::on(request);
+    let slot = input.parts.extensions.get::<Arc<Slot>>().cloned();
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => run(api, ctx.trace, upgraded).await,
+            Ok(upgraded) => run(api, trace, upgraded).await,
             Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
-        drop(permit);
+        drop((permit, slot));
     });
     Ok(switching())
 }
@@ -360,7 +358,9 @@ impl Session {
             if spec.trace == TraceId::default() {
                 spec.trace = self.trace;
             }
-            Submission { spec, nonce: self.api.ids.nonce() }
+            // A frame always carries every field, so only a changed policy shows a choice.
+            let counts_lost = spec.retry != Retry::default();
+            Submission { spec, nonce: self.api.ids.nonce(), counts_lost }
         };
         let submissions = specs.into_iter().map(submission).collect();
         let request = Request::Submit(submissions);

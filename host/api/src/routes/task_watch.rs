@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
 use axum::response::sse::Event as SseEvent;
 use quorate_types::http::TaskResponse;
 use quorate_types::problem::ProblemKind;
@@ -17,7 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::tasks::read;
 use crate::server::sse::{problem_event, sse};
-use crate::server::{ApiError, ApiResult, Closing, Context, DEADLINE_MS_DEFAULT, Segment, Shared};
+use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 
 /// Delay before retrying a read without a leader, or resubscribing after lost events.
 const PAUSE: Duration = Duration::from_millis(250);
@@ -46,23 +45,24 @@ struct Watcher {
     _permit: OwnedSemaphorePermit,
 }
 
-pub(crate) async fn watch(
-    State(api): State<Shared>,
-    Segment(id): Segment<TaskId>,
-    ctx: Context,
-) -> ApiResult {
+pub(crate) async fn watch(input: &Input) -> ApiResult {
+    let (api, id) = (&input.api, input.id()?);
+    if let Some(last) = input.after::<String>()? {
+        let detail = format!("the Last-Event-ID `{last}` is invalid: this stream has no event ids");
+        return Err(ApiError::invalid(detail, "omit it; the stream starts with the current state"));
+    }
     let mut watcher = Watcher {
         id,
-        deadline_ms: ctx.deadline_or(DEADLINE_MS_DEFAULT),
+        deadline_ms: input.deadline(),
         source: None,
         shown: None,
         closing: api.closing(),
         _permit: api.stream_permit()?,
-        api: Arc::clone(&api),
+        api: Arc::clone(api),
     };
     // The first read determines the status code, so it precedes the headers.
     watcher.source = Some(api.node.events(None));
-    let first = read(&api, id, Consistency::Linearizable, watcher.deadline_ms).await?;
+    let first = read(api, id, Consistency::Linearizable, watcher.deadline_ms).await?;
     Ok(sse(futures::stream::unfold((Some(watcher), Some(first)), step)))
 }
 

@@ -1,13 +1,17 @@
 //! Reads request bodies within size and time limits, and explains JSON errors.
 
+use std::borrow::Cow;
+use std::fmt::Display;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::HeaderMap;
 use axum::http::header::{CONTENT_LENGTH, EXPECT};
 use bytes::{Bytes, BytesMut};
+use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use quorate_types::RequestError;
+use quorate_types::parse::{self, NESTING_MAX};
 use quorate_types::problem::{Problem, ProblemKind};
 use serde::de::DeserializeOwned;
 
@@ -15,8 +19,7 @@ use crate::server::error::ApiError;
 use crate::server::params::unknown;
 use crate::server::state::Api;
 
-/// Base timeout for a body. Large bodies get more time, at the minimum rate below.
-const BODY_BASE: Duration = Duration::from_secs(20);
+/// A large body gets more time than the configured timeout, at this rate.
 const BODY_BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 
 /// Time spent draining a rejected body. Closing a connection with unread bytes resets it, and the
@@ -35,29 +38,37 @@ pub(crate) async fn declared_length(
     if got <= limit {
         return Ok(got);
     }
-    // A client that sent `Expect` has not sent the body yet.
-    if !headers.contains_key(EXPECT) {
+    if is_sent_unasked(headers) {
         drain(body).await;
     }
     Err(too_large(what, got, limit))
 }
 
-async fn drain(body: &mut Body) {
+/// Whether the client sends its body without waiting for `100 Continue`.
+pub(crate) fn is_sent_unasked(headers: &HeaderMap) -> bool {
+    !headers.contains_key(EXPECT)
+}
+
+pub(crate) async fn drain(body: &mut Body) {
     let rest = async { while let Some(Ok(_discarded)) = body.frame().await {} };
     tokio::time::timeout(LINGER, rest).await.ok();
 }
 
 pub(crate) async fn read(
+    api: &Api,
     headers: &HeaderMap,
     mut body: Body,
     what: &str,
     limit: u64,
 ) -> Result<Bytes, ApiError> {
     let declared_length = declared_length(headers, &mut body, what, limit).await?;
-    let timeout = BODY_BASE + Duration::from_secs(declared_length / BODY_BYTES_PER_SECOND_MIN);
+    let transfer = Duration::from_secs(declared_length / BODY_BYTES_PER_SECOND_MIN);
+    let timeout = api.options.body_timeout + transfer;
     let late = |_elapsed| {
         let detail = format!("{what} did not arrive within {} s", timeout.as_secs());
-        ApiError::from(Problem::new(ProblemKind::Timeout, detail, "retry over a faster connection"))
+        let next = "check the Content-Length, or retry over a faster connection";
+        let problem = Problem::new(ProblemKind::Timeout, detail, next);
+        ApiError::from(problem.with_status(408, "Request body too slow"))
     };
     tokio::time::timeout(timeout, collect(body, what, limit)).await.map_err(late)?
 }
@@ -84,25 +95,71 @@ fn too_large(what: &str, got: u64, limit: u64) -> ApiError {
     ApiError::from(RequestError::TooLarge { what: what.to_owned(), got, limit })
 }
 
-pub(crate) async fn json_body<T: DeserializeOwned>(
+/// Rejects a body on a route that reads none. Many clients send `{}` or `null` for "nothing".
+pub(crate) async fn check_absent(
     api: &Api,
     headers: &HeaderMap,
     body: Body,
-) -> Result<T, ApiError> {
-    json(&read(headers, body, "the JSON body", api.options.json_bytes_max).await?)
+) -> Result<(), ApiError> {
+    if body.is_end_stream() {
+        return Ok(());
+    }
+    let bytes = read(api, headers, body, "the body", api.options.json_bytes_max).await?;
+    let content = parse::strip_bom_bytes(&bytes).iter().filter(|byte| !byte.is_ascii_whitespace());
+    let content: Vec<u8> = content.copied().take(8).collect();
+    if matches!(content.as_slice(), b"" | b"{}" | b"null") {
+        return Ok(());
+    }
+    let next = "remove the body; GET /v1 lists the query parameters of each route";
+    Err(ApiError::invalid("this route takes no request body", next))
 }
 
-pub(crate) fn json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ApiError> {
-    let mut reader = serde_json::Deserializer::from_slice(bytes);
-    let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| {
+/// Parses JSON. `what` names the document in errors.
+pub(crate) fn json<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ApiError> {
+    let text = json_text(what, bytes)?;
+    let mut reader = serde_json::Deserializer::from_str(&text);
+    let value = serde_path_to_error::deserialize(parse::strict(&mut reader)).map_err(|error| {
         let path = error.path().to_string();
-        explain(&path, &error.into_inner())
+        explain(what, &path, &error.into_inner())
     })?;
-    reader.end().map_err(|error| explain(".", &error))?;
+    reader.end().map_err(|error| explain(what, ".", &error))?;
     Ok(value)
 }
 
-fn explain(path: &str, error: &serde_json::Error) -> ApiError {
+fn json_text<'a>(what: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, ApiError> {
+    let invalid =
+        |cause: &dyn Display, next| ApiError::invalid(format!("invalid {what}: {cause}"), next);
+    let text = parse::text(bytes).map_err(|error| invalid(&error, "encode it as UTF-8"))?;
+    if text.trim().is_empty() {
+        return Err(invalid(&"it is empty", "send a JSON object; GET /v1 lists the routes"));
+    }
+    if nesting(&text) > NESTING_MAX {
+        let cause = format!("nesting exceeds the limit of {NESTING_MAX} levels");
+        return Err(invalid(&cause, "send nested data as a string"));
+    }
+    Ok(text)
+}
+
+/// The greatest depth of arrays and objects. The parser counts no depth in values that it skips.
+fn nesting(text: &str) -> usize {
+    let (mut depth, mut deepest, mut in_string) = (0_usize, 0, false);
+    let mut bytes = text.bytes();
+    while let Some(byte) = bytes.next() {
+        match (byte, in_string) {
+            (b'"', _) => in_string = !in_string,
+            (b'\\', true) => _ = bytes.next(),
+            (b'[' | b'{', false) => {
+                depth += 1;
+                deepest = deepest.max(depth);
+            }
+            (b']' | b'}', false) => depth = depth.saturating_sub(1),
+            _other => {}
+        }
+    }
+    deepest
+}
+
+fn explain(what: &str, path: &str, error: &serde_json::Error) -> ApiError {
     let text = error.to_string();
     if let Some((name, known)) = unknown_field(&text) {
         // The path ends with the unknown field itself, so report its parent.
@@ -111,7 +168,8 @@ fn explain(path: &str, error: &serde_json::Error) -> ApiError {
         return ApiError::invalid(format!("unknown field `{name}`{inside}"), unknown(name, &known));
     }
     let location = if path == "." { String::new() } else { format!(" at `{path}`") };
-    ApiError::invalid(format!("invalid JSON body{location}: {text}"), "GET /v1 lists the routes")
+    let detail = format!("invalid {what}{location}: {}", parse::plain_message(&text));
+    ApiError::invalid(detail, "correct it and retry; GET /v1 lists the routes")
 }
 
 /// Extracts the unknown field and the known ones from serde's message, or `None` for other errors.
@@ -130,7 +188,8 @@ mod tests {
     use super::*;
 
     fn json_error<T: DeserializeOwned + std::fmt::Debug>(text: &str) -> (String, String) {
-        let problem = json::<T>(text.as_bytes()).expect_err("refused").problem().clone();
+        let problem =
+            json::<T>("JSON body", text.as_bytes()).expect_err("refused").problem().clone();
         (problem.detail, problem.next)
     }
 
@@ -151,5 +210,10 @@ mod tests {
         assert!(detail.starts_with("invalid JSON body at `priority`: invalid type"), "{detail}");
         let (detail, _) = json_error::<TaskSpec>("{} {}");
         assert!(detail.contains("trailing characters"), "{detail}");
+    }
+
+    #[test]
+    fn nesting_ignores_brackets_in_strings() {
+        assert_eq!(nesting(r#"{"a": "[[\"[[\\", "b": [[], [{}]]}"#), 4);
     }
 }

@@ -2,7 +2,9 @@
 //! middleware, which knows the trace id, renders the body.
 
 use axum::http::StatusCode;
-use axum::http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE};
+use axum::http::header::{
+    ACCEPT_ENCODING, CONNECTION, CONTENT_TYPE, HeaderValue, RETRY_AFTER, WWW_AUTHENTICATE,
+};
 use axum::response::{IntoResponse, Response};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{RequestError, TraceId};
@@ -68,6 +70,12 @@ pub(crate) fn render(error: ApiError, trace: TraceId) -> Response {
     if let Some(after_ms) = problem.retry_after_ms {
         // The header has whole seconds only; the body has milliseconds.
         headers.insert(RETRY_AFTER, HeaderValue::from(after_ms.div_ceil(1000)));
+    }
+    if status == StatusCode::UNSUPPORTED_MEDIA_TYPE {
+        headers.insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    }
+    if status == StatusCode::REQUEST_TIMEOUT {
+        headers.insert(CONNECTION, HeaderValue::from_static("close"));
     }
     if problem.kind == ProblemKind::Unauthorized {
         headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer realm=\"quorate\""));

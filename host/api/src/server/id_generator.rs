@@ -28,6 +28,11 @@ impl IdGenerator {
         TraceId(self.origin.wrapping_add(step).max(1))
     }
 
+    /// An idempotency key for a request that has none.
+    pub(crate) fn key(&self) -> String {
+        self.trace().to_string()
+    }
+
     /// A client id that the ledger has not seen.
     pub(crate) fn client(&self) -> ClientId {
         ClientId(self.trace().0)

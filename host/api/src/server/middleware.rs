@@ -1,18 +1,20 @@
 //! Middleware for all routes. Assigns a trace id and checks the host name and token; then renders
 //! errors, adds trace headers and records the latency.
 
+use std::net::IpAddr;
 use std::time::Instant;
 
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::header::{AUTHORIZATION, HOST, HeaderName, HeaderValue, ORIGIN};
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
-use quorate_types::TraceId;
-use quorate_types::http::{HEADER_TRACE, trace_of, traceparent};
+use quorate_types::http::{HEADER_TRACE, TraceParent};
+use quorate_types::parse;
 use quorate_types::problem::{Problem, ProblemKind};
 use tracing::Instrument as _;
 
+use crate::server::connection::run_within_budget;
 use crate::server::error::{ApiError, render};
 use crate::server::state::{Api, Shared};
 
@@ -29,8 +31,8 @@ pub(crate) async fn middleware(
     next: Next,
 ) -> Response {
     let started = Instant::now();
-    let given = request.headers().get(TRACEPARENT).and_then(|header| header.to_str().ok());
-    let trace = given.and_then(trace_of).unwrap_or_else(|| api.ids.trace());
+    let parent = trace_parent(&api, request.headers());
+    let trace = parent.trace;
     request.extensions_mut().insert(trace);
     let route = request
         .extensions()
@@ -40,10 +42,10 @@ pub(crate) async fn middleware(
     async move {
         let method = request.method().clone();
         let response = match admit(&api, &request) {
-            Ok(()) => next.run(request).await,
+            Ok(()) => run_within_budget(request, next).await,
             Err(error) => render(error, trace),
         };
-        let response = finish_response(response, trace);
+        let response = finish_response(response, parent);
         let (status, took) = (response.status().as_u16(), started.elapsed());
         api.metrics.record(method.as_str(), &route, status, took);
         tracing::debug!(status, took_us = took.as_micros(), "answered");
@@ -51,6 +53,16 @@ pub(crate) async fn middleware(
     }
     .instrument(span)
     .await
+}
+
+/// This server's span: in the caller's trace if exactly one valid header names it, else in a new one.
+fn trace_parent(api: &Api, headers: &HeaderMap) -> TraceParent {
+    let mut given = headers.get_all(TRACEPARENT).iter();
+    let given = given.next().filter(|_first| given.next().is_none());
+    let given = given.and_then(|header| TraceParent::parse(header.to_str().ok()?));
+    let fresh = api.ids.trace();
+    let span = u64::try_from(fresh.0 & u128::from(u64::MAX)).unwrap_or(1).max(1);
+    given.map_or(TraceParent::sampled(fresh, span), |given| TraceParent { span, ..given })
 }
 
 fn admit(api: &Api, request: &Request) -> Result<(), ApiError> {
@@ -74,7 +86,8 @@ fn admit(api: &Api, request: &Request) -> Result<(), ApiError> {
 fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     let (scheme, token) =
         headers.get(AUTHORIZATION)?.as_bytes().split_at_checked(b"Bearer ".len())?;
-    scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
+    let token = str::from_utf8(token).ok().and_then(|text| parse::token(text).ok())?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token.as_bytes())
 }
 
 /// Whether the request has a valid token, even on a path that needs none.
@@ -85,8 +98,9 @@ pub(crate) fn is_trusted(api: &Api, headers: &HeaderMap) -> bool {
 /// Blocks DNS rebinding. A foreign page can make a browser send requests here through a name that
 /// resolves to this address, but `Host` or `Origin` then names the foreign site.
 fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError> {
-    let allowed =
-        |host: &str| api.options.allowed_hosts.iter().any(|a| a.eq_ignore_ascii_case(host));
+    let allowed = |host: &str| {
+        is_loopback(host) || api.options.allowed_hosts.iter().any(|a| a.eq_ignore_ascii_case(host))
+    };
     let text = |header: &HeaderValue| header.to_str().unwrap_or("?").to_owned();
     let named = uri.authority().map(ToString::to_string);
     let host = named.or_else(|| headers.get(HOST).map(text)).unwrap_or_default();
@@ -101,8 +115,14 @@ fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError>
     Err(ApiError::from(Problem::new(
         ProblemKind::Forbidden,
         format!("{foreign} is not allowed"),
-        format!("use one of: {}", api.options.allowed_hosts.join(", ")),
+        format!("use a loopback address, or one of: {}", api.options.allowed_hosts.join(", ")),
     )))
+}
+
+/// Whether `host` is a literal loopback address, which no foreign name can be rebound to.
+fn is_loopback(host: &str) -> bool {
+    let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    address.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
 }
 
 fn of_origin(origin: &str) -> &str {
@@ -117,17 +137,14 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-fn finish_response(mut response: Response, trace: TraceId) -> Response {
+fn finish_response(mut response: Response, parent: TraceParent) -> Response {
     if let Some(error) = response.extensions_mut().remove::<ApiError>() {
-        let allow = response.headers_mut().remove(axum::http::header::ALLOW);
-        response = render(error, trace);
-        if let Some(allow) = allow {
-            response.headers_mut().insert(axum::http::header::ALLOW, allow);
-        }
+        let mut headers = std::mem::take(response.headers_mut());
+        headers.remove(CONTENT_LENGTH);
+        response = render(error, parent.trace);
+        response.headers_mut().extend(headers);
     }
-    // The server reports a single span, whose id is the low half of the trace id.
-    let span = u64::try_from(trace.0 & u128::from(u64::MAX)).unwrap_or(1).max(1);
-    for (name, value) in [(TRACEPARENT, traceparent(trace, span)), (TRACE, trace.to_string())] {
+    for (name, value) in [(TRACEPARENT, parent.to_string()), (TRACE, parent.trace.to_string())] {
         if let Ok(value) = HeaderValue::try_from(value) {
             response.headers_mut().insert(name, value);
         }

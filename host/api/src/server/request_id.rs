@@ -3,8 +3,7 @@
 //! `Idempotency-Key` is a separate client with a single request.
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_types::Digest;
-use quorate_types::kv::{self, ClientId, RequestId};
+use quorate_types::kv::{self, RequestId};
 
 use crate::server::id_generator::IdGenerator;
 
@@ -44,12 +43,6 @@ impl Drop for RequestIdGuard<'_> {
     }
 }
 
-pub(crate) fn of_key(namespace: &str, key: &str) -> RequestId {
-    let Digest(bytes) = Digest::of(format!("{}:{namespace}{key}", namespace.len()).as_bytes());
-    let (half, _rest) = bytes.split_first_chunk::<16>().unwrap_or((&[0; 16], &[]));
-    RequestId::from_key(ClientId(u128::from_be_bytes(*half)))
-}
-
 #[cfg(test)]
 mod tests {
     use quorate_types::limits::KV_UNACKED_MAX;
@@ -83,11 +76,5 @@ mod tests {
             clients.insert(nonce.client);
         }
         assert!(clients.len() == 2 && clients.contains(&slow.nonce().client));
-    }
-
-    #[test]
-    fn idempotency_key_is_scoped_to_namespace() {
-        assert_eq!(of_key("a", "b"), of_key("a", "b"));
-        assert_ne!(of_key("a", "bc"), of_key("ab", "c"));
     }
 }

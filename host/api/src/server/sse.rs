@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use axum::http::HeaderMap;
 use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
 use futures::Stream;
@@ -31,11 +30,6 @@ where
 
 pub(crate) fn problem_event(problem: &Problem) -> Result<SseEvent, axum::Error> {
     SseEvent::default().event("problem").json_data(problem)
-}
-
-/// A reconnecting client's position. Overrides the query, which a browser repeats unchanged.
-pub(crate) fn last_event_id(headers: &HeaderMap) -> Option<&str> {
-    headers.get("last-event-id").and_then(|value| value.to_str().ok())
 }
 
 type Item<T> = Result<T, RequestError>;

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::FromRequestParts;
-use axum::http::request::Parts;
-use quorate_types::http::{DEADLINE_MS_MAX, HEADER_DEADLINE_MS};
-use quorate_types::{NodeService, Reply, Request, RequestError, TraceId};
+use quorate_types::{NodeService, Reply, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::error::ApiError;
@@ -38,41 +35,6 @@ pub(crate) struct Api {
 }
 
 pub(crate) type Shared = Arc<Api>;
-
-/// Per-request metadata from the middleware and the headers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Context {
-    pub(crate) trace: TraceId,
-    pub(crate) deadline_ms: Option<u64>,
-}
-
-impl Context {
-    pub(crate) fn deadline_or(self, default_ms: u64) -> u64 {
-        self.deadline_ms.unwrap_or(default_ms)
-    }
-}
-
-impl<S: Sync> FromRequestParts<S> for Context {
-    type Rejection = ApiError;
-
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, ApiError> {
-        let trace = parts.extensions.get::<TraceId>().copied().unwrap_or_default();
-        let Some(header) = parts.headers.get(HEADER_DEADLINE_MS) else {
-            return Ok(Self { trace, deadline_ms: None });
-        };
-        let deadline = header.to_str().ok().and_then(|text| text.parse().ok());
-        checked_deadline(deadline).map(|ms| Self { trace, deadline_ms: Some(ms) })
-    }
-}
-
-pub(crate) fn checked_deadline(deadline_ms: Option<u64>) -> Result<u64, ApiError> {
-    deadline_ms.filter(|ms| (1..=DEADLINE_MS_MAX).contains(ms)).ok_or_else(|| {
-        ApiError::invalid(
-            "invalid deadline",
-            format!("set {HEADER_DEADLINE_MS} (or deadline_ms) to 1 to {DEADLINE_MS_MAX}"),
-        )
-    })
-}
 
 impl Api {
     pub(crate) fn new(
@@ -157,18 +119,6 @@ impl Api {
         Closing::new(self.closing.clone())
     }
 }
-
-/// Sends a request within the client's deadline and unwraps the reply variant `$kind`.
-macro_rules! fetch {
-    ($kind:ident, $api:expr, $ctx:expr, $request:expr) => {{
-        let deadline_ms = $ctx.deadline_or($crate::server::state::DEADLINE_MS_DEFAULT);
-        let quorate_types::Reply::$kind(answer) = $api.request($request, deadline_ms).await? else {
-            return Err($crate::server::error::ApiError::unexpected(stringify!($kind)));
-        };
-        answer
-    }};
-}
-pub(crate) use fetch;
 
 pub(crate) fn timed_out() -> ApiError {
     ApiError::from(deadline_error())

@@ -78,7 +78,7 @@ async fn reused_idempotency_key_conflicts() {
 }
 
 #[tokio::test]
-async fn range_is_paginated_within_partition_key() {
+async fn listing_is_paginated_and_deletion_needs_a_partition_key() {
     let server = Server::open().await;
     for key in ["app/a", "app/b", "app/c", "other/a"] {
         put(&server, &format!("/v1/kv/{key}"), key).await;
@@ -92,8 +92,10 @@ async fn range_is_paginated_within_partition_key() {
     let cursor = page["cursor"].as_str().expect("more");
     let rest = server.get(&format!("/v1/kv?prefix=app/&limit=2&cursor={cursor}")).await;
     assert_eq!((keys(&rest), &rest["cursor"]), (vec!["app/c".to_owned()], &Value::Null));
+    assert_eq!(keys(&server.get("/v1/kv?prefix=ot").await), ["other/a"]);
+    assert_eq!(keys(&server.get("/v1/kv?cursor=app/b").await), ["app/c", "other/a"]);
     for across in ["/v1/kv?prefix=app", "/v1/kv"] {
-        let refused = server.auth(Method::GET, across).send().await.expect("response");
+        let refused = server.auth(Method::DELETE, across).send().await.expect("response");
         problem(refused, ProblemKind::Across).await;
     }
     let gone = server.auth(Method::DELETE, "/v1/kv?prefix=app/").send().await.expect("response");

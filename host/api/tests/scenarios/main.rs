@@ -5,13 +5,17 @@
 mod backups;
 mod calls;
 mod client;
+mod conditions;
 mod errors;
+mod input;
 mod keys;
 mod middleware;
 mod native;
 mod outages;
 mod policies;
+mod recovery;
 mod server;
 mod streams;
 mod tasks;
 mod toy;
+mod walks;

@@ -143,16 +143,28 @@ async fn readiness_and_metrics_are_reported() {
 }
 
 #[tokio::test]
-async fn connections_over_limit_wait() {
-    let options = ApiOptions { connections_max: 1, ..ApiOptions::new(TOKEN) };
+async fn surplus_connections_get_503_and_health_checks_answer() {
+    let options = ApiOptions { connections_max: 1, surplus_max: 2, ..ApiOptions::new(TOKEN) };
     let server = Server::with(FakeNode::default(), options).await;
     let address = server.url.strip_prefix("http://").expect("plain HTTP").to_owned();
     let first = TcpStream::connect(&address).await.expect("connected");
-    let mut second = TcpStream::connect(&address).await.expect("queued by the kernel");
-    let head = "GET /healthz HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n";
-    second.write_all(head.as_bytes()).await.expect("sent");
-    drop(first);
+    let mut silent = Vec::new();
+    for _ in 0..6 {
+        silent.push(TcpStream::connect(&address).await.expect("connected"));
+    }
     let mut answer = String::new();
-    second.read_to_string(&mut answer).await.expect("served when the first had gone");
-    assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+    silent[0].read_to_string(&mut answer).await.expect("closed to make room");
+    assert!(answer.starts_with("HTTP/1.1 503"), "{answer}");
+    drop(silent);
+    let status =
+        async |request: reqwest::RequestBuilder| request.send().await.expect("a response").status();
+    assert_eq!(status(server.anon(Method::GET, "/healthz")).await, 200);
+    let upload = server.auth(Method::PUT, "/v1/blobs").body(vec![0; 1 << 20]);
+    let refused = upload.send().await.expect("a response");
+    assert_eq!(refused.status(), 503);
+    assert_eq!(refused.headers()["retry-after"], "1");
+    problem(refused, ProblemKind::Busy).await;
+    drop(first);
+    let freed = async { while status(server.auth(Method::GET, "/v1")).await != 200 {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), freed).await.expect("given back");
 }

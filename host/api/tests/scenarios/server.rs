@@ -58,6 +58,14 @@ impl Server {
         self.auth(Method::POST, path).json(body).send().await.expect("response")
     }
 
+    /// Sends `METHOD PATH` with these headers and this body.
+    pub(crate) async fn send(&self, line: &str, headers: &[(&str, &str)], body: &str) -> Response {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let request = self.auth(method.parse().expect("a method"), path).body(body.to_owned());
+        let request = headers.iter().fold(request, |all, (name, value)| all.header(*name, *value));
+        request.send().await.expect("response")
+    }
+
     pub(crate) async fn close(mut self) {
         drop(self.stop.take());
         let closed = tokio::time::timeout(Duration::from_secs(60), self.serving).await;

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
+use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::progress::Progress;
-use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
+use quorate_types::service::{AgentFilter, Consistency, TaskFilter};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
     PolicyView, RoutingHistory, Submitted, TaskPage, TaskView,
@@ -13,7 +15,7 @@ use quorate_types::view::{
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
     Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
-    Submission, TaskId, TaskSpec, TaskState, Term, Time, Token,
+    Submission, TaskId, TaskSpec, TaskState, Term, Time, Token, cbor,
 };
 
 /// The reported lease term. Leases never expire here.
@@ -31,6 +33,8 @@ pub(crate) struct FakeState {
     pub(crate) calls: Vec<CallSpec>,
     pub(crate) calls_dropped: usize,
     pub(crate) asked: Vec<(Request, u64)>,
+    /// The watches and council requests so far, as text.
+    pub(crate) others: Vec<String>,
     pub(crate) errors: VecDeque<RequestError>,
     pub(crate) not_ready: Option<String>,
     /// Whether keys under `slow/` block, like those of a group without a leader.
@@ -52,6 +56,7 @@ impl Default for FakeState {
             calls: Vec::new(),
             calls_dropped: 0,
             asked: Vec::new(),
+            others: Vec::new(),
             errors: VecDeque::new(),
             not_ready: None,
             slow: true,
@@ -64,6 +69,7 @@ impl Default for FakeState {
     }
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "the tests need only some requests")]
 impl FakeState {
     pub(crate) fn answer(&mut self, request: Request) -> Result<Reply, RequestError> {
         match request {
@@ -77,7 +83,11 @@ impl FakeState {
             Request::Tasks(filter, consistency) => {
                 Ok(Reply::Tasks(self.list(&filter, consistency)))
             }
-            Request::RoutingHistory(id, _) => self.why(id).map(Reply::RoutingHistory),
+            Request::Explain(id, _) => {
+                let (history, recoveries) = (self.why(id)?, Vec::new());
+                let why = TaskExplanation { history, recoveries, suspected: false };
+                Ok(Reply::Explanation(Box::new(why)))
+            }
             Request::Progress(id) => {
                 self.task(id)?;
                 let note = "half-way".to_owned();
@@ -94,21 +104,10 @@ impl FakeState {
                 self.agents.remove(&agent);
                 Ok(Reply::Done)
             }
-            Request::Agents(filter, _) => {
-                let wanted: CapabilitySet = filter.capabilities.into();
-                let has = |agent: &&AgentView| {
-                    let namespace = &agent.spec.namespace;
-                    filter.namespace.as_ref().is_none_or(|named| named == namespace)
-                        && agent.spec.capabilities.covers(&wanted)
-                };
-                Ok(Reply::Agents(self.agents.values().filter(has).cloned().collect()))
-            }
+            Request::Agents(filter, _) => Ok(Reply::Agents(self.agents_of(filter))),
             Request::Renew(id, token) => {
                 self.held(id, token)?;
                 Ok(Reply::Renewed(TERM_MS))
-            }
-            Request::Attest(..) => {
-                Err(RequestError::Invalid("attestation is not supported here".to_owned()))
             }
             Request::Complete(id, token, result) => {
                 self.end(id, Some(token), TaskState::Completed, Some(result))
@@ -128,32 +127,68 @@ impl FakeState {
                 .kv_lease_ttl(lease)
                 .map(Reply::Renewed)
                 .ok_or_else(|| RequestError::NotFound(format!("lease {lease}"))),
-            Request::Membership(_)
-            | Request::Retire { .. }
-            | Request::ReleaseTask(..)
-            | Request::AuditDenial { .. }
-            | Request::SetCapabilities { .. }
-            | Request::ReadBarrier(_)
-            | Request::Take { .. }
-            | Request::NodeStatus
-            | Request::ControlRollout { .. }
-            | Request::CanaryStats
-            | Request::ChangeRegistry(_)
-            | Request::Registry(_)
-            | Request::Audit(..)
-            | Request::Decisions(_)
-            | Request::PolicyStats
-            | Request::PreparePolicy { .. } => {
-                Err(RequestError::Invalid("this request is not supported here".to_owned()))
+            Request::AgentDetails(filter, _) => {
+                Ok(Reply::AgentDetails(self.agents_of(filter).into_iter().map(detail).collect()))
             }
+            Request::Agent(id, _) => {
+                let agent = self.agents.get(&id).cloned().map(|agent| Box::new(detail(agent)));
+                agent.map(Reply::Agent).ok_or_else(|| RequestError::NotFound(format!("agent {id}")))
+            }
+            Request::ClaimKey(key) => self.key(Command::ClaimKey(key)).map(Reply::Recorded),
+            Request::RecordKey(key, answer) => {
+                self.key(Command::RecordKey(key, answer)).map(Reply::Recorded)
+            }
+            Request::Keyed(key, request) => {
+                if let Some(recorded) = self.key(Command::ClaimKey(key))? {
+                    return Ok(cbor::decode(&recorded, recorded.len()).expect("a reply"));
+                }
+                let reply = self.answer(*request)?;
+                self.key(Command::RecordKey(key, cbor::encode(&reply).into()))?;
+                Ok(reply)
+            }
+            // Each page has one task, so that a filter takes several requests.
+            Request::RemoveTasks(TaskSelector::Matching { namespace, state, from, .. }) => {
+                let matches = |task: &&TaskView| {
+                    task.spec.namespace == namespace && state.is_none_or(|of| of == task.state)
+                };
+                let later = self.tasks.range(from.unwrap_or_default()..).map(|(_id, task)| task);
+                let mut ids = later.filter(matches).map(|task| task.id);
+                let (first, next) = (ids.next(), ids.next());
+                self.tasks.retain(|id, _task| Some(*id) != first);
+                let tasks = first.into_iter().collect();
+                Ok(Reply::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+            }
+            Request::FailureDecisions { .. } => Ok(Reply::FailureDecisions(Vec::new())),
+            _ => Err(RequestError::Conflict("this request is not supported here".to_owned())),
+        }
+    }
+
+    fn agents_of(&self, filter: AgentFilter) -> Vec<AgentView> {
+        let wanted: CapabilitySet = filter.capabilities.into();
+        let has = |agent: &&AgentView| {
+            let namespace = &agent.spec.namespace;
+            filter.namespace.as_ref().is_none_or(|named| named == namespace)
+                && agent.spec.capabilities.covers(&wanted)
+        };
+        self.agents.values().filter(has).cloned().collect()
+    }
+
+    fn commit(&mut self, command: Command) -> Outcome {
+        let index = Index(self.ledger.index().0 + 1);
+        self.ledger.apply(index, &command.encode(Time(1))).expect("an entry of our own").outcome
+    }
+
+    fn key(&mut self, command: Command) -> Result<Option<Bytes>, RequestError> {
+        match self.commit(command) {
+            Outcome::Recorded(answer) => Ok(answer),
+            Outcome::Rejected(error) => Err(error),
+            other => panic!("{other:?}"),
         }
     }
 
     pub(crate) fn kv(&mut self, command: ShardCommand) -> Reply {
-        let entry = Command::from(command).encode(Time(1));
-        let index = Index(self.ledger.index().0 + 1);
-        let applied = self.ledger.apply(index, &entry).expect("an entry of our own");
-        if let Outcome::Kv(answers) = applied.outcome { Reply::Kv(answers) } else { Reply::Done }
+        let outcome = self.commit(command.into());
+        if let Outcome::Kv(answers) = outcome { Reply::Kv(answers) } else { Reply::Done }
     }
 
     fn emit(&mut self, kind: EventKind) {
@@ -185,7 +220,7 @@ impl FakeState {
 
     fn submit(
         &mut self,
-        Submission { spec, nonce }: Submission,
+        Submission { spec, nonce, .. }: Submission,
     ) -> Result<Submitted, RequestError> {
         assert_ne!(nonce, (0, 0, 0), "the server assigns each submission a nonce");
         if let Some(key) = &spec.idempotency_key {
@@ -398,6 +433,19 @@ impl FakeState {
             knows_level: 1,
             policies: BTreeMap::from([("balancer".to_owned(), FETCHING.to_owned())]),
         }
+    }
+}
+
+fn detail(agent: AgentView) -> AgentDetail {
+    let (status, last_seen) = (AgentStatus::Up, Some(Time::from_millis(1)));
+    AgentDetail {
+        agent,
+        status,
+        last_seen,
+        standby_for: None,
+        role: None,
+        keys: None,
+        reason: None,
     }
 }
 

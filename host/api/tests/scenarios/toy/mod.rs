@@ -10,12 +10,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
+use quorate_types::health::{ClusterEvent, ClusterEventKind};
 use quorate_types::kv::{Changes, KvOperation, KvWatch};
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    AgentId, Digest, Event, EventRevision, GroupId, Index, NodeService, Payload, PolicyEpoch,
-    Reply, Request, RequestError, ShardLayout, TaskSpec,
+    AgentId, Digest, Event, EventRevision, GroupId, Index, NodeId, NodeService, Payload,
+    PolicyEpoch, Reply, Request, RequestError, ShardLayout, TaskSpec, Time,
 };
 use tokio::sync::watch;
 
@@ -188,11 +190,35 @@ impl NodeService for FakeNode {
         Box::new(SseSource { toy: self.clone(), after, lost })
     }
 
+    fn council(
+        &self,
+        request: CouncilRequest,
+        _deadline_ms: u64,
+    ) -> ReplyFuture<Result<CouncilReply, RequestError>> {
+        self.inside().others.push(format!("{request:?}"));
+        Box::pin(future::ready(Err(no_council())))
+    }
+
+    /// Reports that nodes 2 and 3 are down, and ends.
+    fn cluster_events(
+        &self,
+        after: Option<u64>,
+    ) -> Box<dyn Source<Result<ClusterEvent, RequestError>>> {
+        let event = |node| {
+            let kind =
+                ClusterEventKind::NodeDown { node: NodeId(node), reason: "silent".to_owned() };
+            ClusterEvent::after(node - 1, Time::ZERO, NodeId(1), kind)
+        };
+        let later = [2, 3].map(event).into_iter().filter(|event| Some(event.id) > after);
+        Box::new(Chunks(later.map(Ok).collect()))
+    }
+
     fn layout(&self) -> ShardLayout {
         ShardLayout::ONE
     }
 
     fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, RequestError>>> {
+        self.inside().others.push(format!("{watch:?}"));
         Box::new(KvFeed { toy: self.clone(), watch })
     }
 
@@ -211,10 +237,10 @@ struct Script {
     stays: bool,
 }
 
-struct Chunks(VecDeque<Result<Bytes, RequestError>>);
+struct Chunks<T>(VecDeque<T>);
 
-impl Source<Result<Bytes, RequestError>> for Chunks {
-    fn next(&mut self) -> BorrowedFuture<'_, Option<Result<Bytes, RequestError>>> {
+impl<T: Send> Source<T> for Chunks<T> {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<T>> {
         Box::pin(future::ready(self.0.pop_front()))
     }
 }

@@ -1,10 +1,22 @@
 //! Request and response bodies of the HTTP API `/v1`, shared by `api` and `client`. The records in
 //! `view` and `task` are sent unchanged, and this module defines the wrappers around them.
 
+mod names;
+mod recovery;
+mod task_input;
+mod trace;
+
 use serde::{Deserialize, Serialize};
 
+pub use self::names::{capability_warning, key_warning, name_of_segment, path_segment};
+pub use self::recovery::{
+    AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,
+};
+pub use self::task_input::{TaskInput, agreed_namespace};
+pub use self::trace::{TraceParent, trace_of, traceparent};
+
 use crate::agent::LoadSample;
-use crate::id::{AgentId, Digest, Incarnation, PolicyEpoch, Token, TraceId};
+use crate::id::{AgentId, Digest, Incarnation, PolicyEpoch, Token};
 use crate::kv::{KvRecord, LeaseId, LeaseInfo, LockInfo, Op, OpResult, RangePage, Revision, Value};
 pub use crate::limits::DEADLINE_MS_MAX;
 use crate::plugin::AuditEntry;
@@ -27,6 +39,10 @@ pub const HEADER_POLICY_EPOCH: &str = "quorate-policy-epoch";
 pub const HEADER_ATTEMPTS: &str = "quorate-attempts";
 /// The trace that a request belongs to.
 pub const HEADER_TRACE: &str = "quorate-trace";
+/// The key under which a write takes effect at most once, bare or quoted.
+pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// A likely mistake in a request that was accepted nevertheless. The header may repeat.
+pub const HEADER_WARNING: &str = "quorate-warning";
 
 /// A batch of tasks: `POST /v1/tasks`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -312,63 +328,9 @@ impl VersionStatsView {
     }
 }
 
-/// The `traceparent` header of this trace (W3C trace-context, version 00, sampled).
-pub fn traceparent(trace: TraceId, span: u64) -> String {
-    format!("00-{trace}-{span:016x}-01")
-}
-
-/// Parses the trace id from a `traceparent` header. Returns `None` if the header is malformed or an
-/// id is zero, which the recommendation forbids.
-pub fn trace_of(traceparent: &str) -> Option<TraceId> {
-    let mut parts = traceparent.trim().split('-');
-    let (version, trace, span) = (parts.next()?, parts.next()?, parts.next()?);
-    let plausible = version.len() == 2
-        && version != "ff"
-        && span.len() == 16
-        && u64::from_str_radix(span, 16).is_ok_and(|span| span != 0)
-        && parts.next().is_some_and(|flags| flags.len() == 2);
-    trace.parse().ok().filter(|trace: &TraceId| plausible && trace.0 != 0)
-}
-
 renamed! {
     ArmView => VersionStatsView, TaskAnswer => TaskResponse, Trial => CanaryReport,
     WhyAnswer => WhyResponse,
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn traceparent_round_trips_and_rejects_malformed_headers() {
-        let trace = TraceId(0xabcd);
-        assert_eq!(trace_of(&traceparent(trace, 7)), Some(trace));
-        let header = traceparent(trace, 7);
-        let (future, wide) = (header.replacen("00", "ff", 1), header.replacen("00", "000", 1));
-        let (short, long) = (header.replace("07-", "7-"), header.replace("-01", "-001"));
-        let (no_flags, letters) = (header.replace("-01", ""), header.replace("07-", "0x-"));
-        let zeros = [traceparent(TraceId(0), 7), traceparent(trace, 0)];
-        for malformed in ["", "00-abcd-1-01", &future, &wide, &short, &long, &no_flags, &letters]
-            .into_iter()
-            .chain(zeros.iter().map(String::as_str))
-        {
-            assert_eq!(trace_of(malformed), None, "{malformed}");
-        }
-    }
-
-    #[test]
-    fn registration_without_namespace_uses_the_default() {
-        #[derive(Serialize)]
-        struct Body {
-            name: String,
-            capabilities: Vec<String>,
-            slots: u32,
-        }
-        let body = Body { name: "w".to_owned(), capabilities: Vec::new(), slots: 1 };
-        let register: Register = crate::cbor::decode(&crate::cbor::encode(&body), 256)
-            .expect("other fields have defaults");
-        assert_eq!((&*register.namespace, &*register.name), (NAMESPACE_DEFAULT, "w"));
-    }
 }
 
 /// The response to `GET /v1/kv/{key}`.
@@ -488,4 +450,23 @@ pub struct LockResponse {
     pub lock: LockInfo,
     /// The revision of the read. A watch that starts here misses no change.
     pub as_of: Revision,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn registration_without_namespace_uses_the_default() {
+        #[derive(Serialize)]
+        struct Body {
+            name: String,
+            capabilities: Vec<String>,
+            slots: u32,
+        }
+        let body = Body { name: "w".to_owned(), capabilities: Vec::new(), slots: 1 };
+        let register: Register = crate::cbor::decode(&crate::cbor::encode(&body), 256)
+            .expect("other fields have defaults");
+        assert_eq!((&*register.namespace, &*register.name), (NAMESPACE_DEFAULT, "w"));
+    }
 }

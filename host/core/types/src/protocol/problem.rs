@@ -61,7 +61,7 @@ pub enum ProblemKind {
 }
 
 impl ProblemKind {
-    /// The HTTP status and a title, the same for every problem of the kind.
+    /// The usual HTTP status and title of the kind.
     pub const fn status_and_title(self) -> (u16, &'static str) {
         match self {
             Self::Invalid => (400, "Invalid request"),
@@ -125,12 +125,20 @@ impl Problem {
             limit_bytes: None,
         }
     }
+
+    /// Sets a status that is more specific than the kind's. Clients reject unknown kinds, so a new
+    /// case of a problem keeps an existing kind.
+    #[must_use]
+    pub fn with_status(self, status: u16, title: &str) -> Self {
+        Self { status, title: title.to_owned(), ..self }
+    }
 }
 
 impl From<RequestError> for Problem {
     fn from(error: RequestError) -> Self {
         let detail = error.to_string();
-        match error {
+        let is_in_doubt = error.is_in_doubt();
+        let problem = match error {
             RequestError::Invalid(_) => Self::new(
                 ProblemKind::Invalid,
                 detail,
@@ -188,7 +196,13 @@ impl From<RequestError> for Problem {
                 let next = "list again, then watch from the list's revision";
                 Self::new(ProblemKind::Compacted, detail, next)
             }
+        };
+        if !is_in_doubt {
+            return problem;
         }
+        let next = "check whether the call took effect; send idempotent=true if running it twice \
+                    is harmless";
+        Self { retry_after_ms: None, next: next.to_owned(), ..problem }
     }
 }
 

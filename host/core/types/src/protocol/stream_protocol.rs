@@ -163,9 +163,9 @@ pub fn take_frame(buffer: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
     Ok(Some(buffer.split_to(got).freeze()))
 }
 
-/// Decodes a frame's body.
+/// Decodes a frame's body, within the nesting limit for input.
 pub fn read_frame<T: DeserializeOwned>(frame: &[u8]) -> Result<T, FrameError> {
-    Ok(cbor::decode(frame, FRAME_BYTES_MAX)?)
+    Ok(cbor::decode_input(frame, FRAME_BYTES_MAX)?)
 }
 
 #[cfg(test)]

@@ -1,0 +1,89 @@
+//! Retries and removes tasks, by id or by filter.
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use quorate_types::Request;
+use quorate_types::http::TaskCounts;
+use quorate_types::idempotency::Idempotency;
+use quorate_types::problem::Problem;
+use quorate_types::recovery::{TaskSelector, TasksChanged};
+
+use super::tasks;
+use crate::server::{ApiError, ApiResult, Input, idempotency, reply};
+
+type Change = fn(TaskSelector) -> Request;
+
+pub(crate) async fn retry(input: &Input) -> ApiResult {
+    by_id(input, Request::RetryTasks).await
+}
+
+pub(crate) async fn remove(input: &Input) -> ApiResult {
+    by_id(input, Request::RemoveTasks).await
+}
+
+pub(crate) async fn retry_matching(input: &Input) -> ApiResult {
+    by_filter(input, Request::RetryTasks).await
+}
+
+pub(crate) async fn remove_matching(input: &Input) -> ApiResult {
+    let is_filtered = ["state", "queue"].iter().any(|name| input.params.text(name).is_some());
+    if input.params.flag("all")? != Some(true) && !is_filtered {
+        let next = "pass state or queue, or all=true to remove every finished task";
+        return Err(ApiError::invalid("the request selects no tasks", next));
+    }
+    by_filter(input, Request::RemoveTasks).await
+}
+
+/// Neither change is idempotent, and a node proposes it again after a failover. So a request
+/// without a key gets a random one.
+fn identity(input: &Input, request: &Request) -> Idempotency {
+    let key = input.key.clone().unwrap_or_else(|| input.api.ids.key());
+    idempotency::identity(&input.namespace(), &key, request)
+}
+
+async fn send(
+    input: &Input,
+    identity: Idempotency,
+    request: Request,
+) -> Result<TasksChanged, ApiError> {
+    Ok(reply!(TasksChanged, input.write_as(Some(identity), request, input.deadline())))
+}
+
+async fn by_id(input: &Input, change: Change) -> ApiResult {
+    let request = change(TaskSelector::Id(input.id()?));
+    send(input, identity(input, &request), request).await?;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+/// Walks the shards, one bounded log entry at a time.
+async fn by_filter(input: &Input, change: Change) -> ApiResult {
+    let (state, queue) = (tasks::state(input)?, input.params.one::<String>("queue")?);
+    let request = |from| {
+        let (namespace, queue) = (input.namespace(), queue.clone());
+        change(TaskSelector::Matching { namespace, state, queue, from })
+    };
+    let first = identity(input, &request(None));
+    let (mut counts, mut from) = (TaskCounts::default(), None);
+    for step in 0.. {
+        let identity = if step == 0 { first } else { first.step(step) };
+        let sent = send(input, identity, request(from)).await;
+        let changed = sent.map_err(|error| interrupted(error, counts.count))?;
+        counts.count += u64::try_from(changed.tasks.len()).unwrap_or(u64::MAX);
+        counts.skipped += changed.skipped;
+        from = changed.next;
+        if from.is_none() {
+            break;
+        }
+    }
+    Ok(Json(counts).into_response())
+}
+
+fn interrupted(error: ApiError, count: u64) -> ApiError {
+    if count == 0 {
+        return error;
+    }
+    let problem = error.problem().clone();
+    let detail = format!("{} (after {count} tasks were changed)", problem.detail);
+    Problem { detail, ..problem }.into()
+}

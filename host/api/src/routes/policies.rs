@@ -1,0 +1,162 @@
+//! `/v1/policies`: the slots, their rollouts, and the decisions of their policies.
+
+use axum::Json;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use quorate_types::http::{
+    ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, Policies, PolicyDecisions, VersionStatsView,
+};
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::service::{Consistency, RolloutAction};
+use quorate_types::view::{NodeView, PolicyView};
+use quorate_types::{Digest, Request};
+
+use super::blobs;
+use super::tasks::done;
+use crate::server::params::unknown;
+use crate::server::{ApiError, ApiResult, Input, body, reply};
+
+/// The maximum deadline, because every member compiles a component before it is applied.
+const APPLY_MS_DEFAULT: u64 = DEADLINE_MS_MAX;
+
+const DECISIONS_DEFAULT: u32 = 100;
+
+pub(crate) async fn list(input: &Input) -> ApiResult {
+    let consistency = input.params.consistency()?;
+    let mut policies = reply!(Policies, input.request(Request::Policies(consistency)));
+    let stale = consistency == Consistency::Stale;
+    if !stale {
+        let nodes = reply!(Cluster, input.request(Request::Cluster));
+        policies.iter_mut().for_each(|policy| refresh_statuses(policy, &nodes));
+    }
+    Ok(Json(Policies { policies, stale }).into_response())
+}
+
+/// Replaces each node's recorded policy status with the status that the node reports now.
+fn refresh_statuses(policy: &mut PolicyView, nodes: &[NodeView]) {
+    // The status recorded when the policy was applied may be stale.
+    for (node, status) in &mut policy.nodes {
+        if nodes.iter().all(|view| view.node != *node) {
+            "it does not answer".clone_into(status);
+        }
+    }
+    let status =
+        nodes.iter().filter_map(|view| Some((view.node, view.policies.get(&policy.slot)?)));
+    policy.nodes.extend(status.map(|(node, status)| (node, status.clone())));
+}
+
+pub(crate) async fn apply(input: &Input) -> ApiResult {
+    let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    let is_json = |value: &str| value.to_ascii_lowercase().starts_with("application/json");
+    let chosen = match (content_type.is_some_and(is_json), input.params.names().next()) {
+        (true, Some(name)) => {
+            let detail = format!("the query parameter `{name}` does not apply to a JSON body");
+            return Err(ApiError::invalid(detail, "set it as a field of the body"));
+        }
+        (true, None) => resolve(input, input.json().await?).await?,
+        (false, _) => upload(input).await?,
+    };
+    let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
+    let slot = input.segment.clone();
+    let request = Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config };
+    let policy = reply!(Applied, input.write(request, input.deadline_or(APPLY_MS_DEFAULT)));
+    Ok(Json(policy).into_response())
+}
+
+pub(crate) async fn control(input: &Input, action: RolloutAction) -> ApiResult {
+    let next = "pass ?epoch= with the version's epoch from GET /v1/policies";
+    let (slot, epoch) = (input.segment.clone(), input.params.required("epoch", next)?);
+    let request = Request::ControlRollout { slot, epoch, action };
+    done(input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await?)
+}
+
+/// The slots whose plugins make decisions.
+enum Slot {
+    Balancer,
+    Failure,
+}
+
+fn slot(input: &Input) -> Result<Slot, ApiError> {
+    let next = || unknown(&input.segment, &["balancer", "failure"]);
+    match input.segment.as_str() {
+        "balancer" => Ok(Slot::Balancer),
+        "failure" => Ok(Slot::Failure),
+        slot if slot.starts_with("agent/") => {
+            Err(ApiError::invalid(format!("slot `{slot}` holds an agent, not a policy"), next()))
+        }
+        slot => {
+            Err(Problem::new(ProblemKind::NotFound, format!("unknown slot `{slot}`"), next())
+                .into())
+        }
+    }
+}
+
+pub(crate) async fn decisions(input: &Input) -> ApiResult {
+    let limit = input.params.one("limit")?.unwrap_or(DECISIONS_DEFAULT);
+    Ok(match slot(input)? {
+        Slot::Balancer => {
+            let decisions = reply!(Decisions, input.request(Request::Decisions(limit)));
+            Json(PolicyDecisions { decisions }).into_response()
+        }
+        Slot::Failure => {
+            let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+            let request = Request::FailureDecisions { limit };
+            let decisions = reply!(FailureDecisions, input.request(request));
+            Json(serde_json::json!({ "decisions": decisions })).into_response()
+        }
+    })
+}
+
+pub(crate) async fn canary(input: &Input) -> ApiResult {
+    let request = match slot(input)? {
+        Slot::Balancer => Request::CanaryStats,
+        Slot::Failure => Request::FailureTrial,
+    };
+    let arms = reply!(PolicyStats, input.request(request));
+    let arms = arms.into_iter().map(|(epoch, arm)| VersionStatsView::new(epoch, &arm)).collect();
+    Ok(Json(CanaryReport { arms }).into_response())
+}
+
+/// A policy's name and component digest, and the options to apply it with.
+type Resolved = ((String, Digest), ApplyPolicy);
+
+/// Resolves a component given by reference: a stored blob or a built-in policy.
+async fn resolve(input: &Input, body: ApplyPolicy) -> Result<Resolved, ApiError> {
+    let api = &input.api;
+    match (body.builtin.clone(), body.digest, body.name.clone()) {
+        (Some(builtin), None, name) => {
+            let Some(component) = api.options.builtins.get(&builtin) else {
+                let known: Vec<&str> = api.options.builtins.keys().map(String::as_str).collect();
+                return Err(ApiError::from(Problem::new(
+                    ProblemKind::NotFound,
+                    format!("unknown built-in policy `{builtin}`"),
+                    unknown(&builtin, &known),
+                )));
+            };
+            let stored = blobs::store(input, component.clone()).await?;
+            Ok(((name.unwrap_or(builtin), stored.sha256), body))
+        }
+        (None, Some(digest), Some(name)) => Ok(((name, digest), body)),
+        (Some(_), Some(_), _) | (None, Some(_), None) | (None, None, _) => Err(ApiError::invalid(
+            "the request must identify exactly one policy",
+            "send {\"builtin\": NAME}, or {\"digest\": SHA256, \"name\": NAME}, \
+             or the component as the body (not as application/json) with ?name=",
+        )),
+    }
+}
+
+async fn upload(input: &Input) -> Result<Resolved, ApiError> {
+    let params = &input.params;
+    let name = params.required("name", "pass ?name=, or send JSON as application/json")?;
+    let plan = params.text("plan").map(|text| body::json("rollout plan", text.as_bytes()));
+    let options = ApplyPolicy {
+        force: params.flag("force")?.unwrap_or(false),
+        allow_slow: params.flag("allow_slow")?.unwrap_or(false),
+        plan: plan.transpose()?.unwrap_or_default(),
+        config: params.one("config")?.unwrap_or_default(),
+        ..ApplyPolicy::default()
+    };
+    let limit = input.api.options.component_bytes_max;
+    let (component, _permit) = blobs::receive(input, "the component", limit).await?;
+    Ok(((name, blobs::store(input, component).await?.sha256), options))
+}

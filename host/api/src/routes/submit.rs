@@ -1,0 +1,111 @@
+//! `POST /v1/tasks`: submits one task or a batch.
+
+use axum::http::StatusCode;
+use axum::response::IntoResponse as _;
+use quorate_types::http::{SubmitOutcome, SubmittedMany, TaskInput};
+use quorate_types::limits::SUBMIT_BATCH_MAX;
+use quorate_types::{Digest, Request, Submission, TraceId};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::blobs::check_payload;
+use crate::server::idempotency::agreed_key;
+use crate::server::{ApiError, ApiResult, Input, body, only, reply};
+
+/// The longest key of a task, bytes.
+const TASK_KEY_BYTES_MAX: usize = 256;
+
+/// Detects whether a body is a batch. The body is parsed fully afterwards.
+#[derive(Deserialize)]
+struct BatchProbe {
+    tasks: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Batch {
+    tasks: Vec<TaskInput>,
+}
+
+pub(crate) async fn submit(input: &Input) -> ApiResult {
+    let bytes = input.json_bytes().await?;
+    if body::json::<BatchProbe>("JSON body", &bytes)?.tasks.is_some() {
+        return submit_many(input, body::json::<Batch>("JSON body", &bytes)?.tasks).await;
+    }
+    let submission = submission(input, body::json("JSON body", &bytes)?)?;
+    let submission = checked(input, submission, input.key.as_deref()).await?;
+    let submitted = only(reply!(Submitted, input.request(Request::Submit(vec![submission]))))??;
+    let status = if submitted.existed { StatusCode::OK } else { StatusCode::CREATED };
+    let location = [("location", format!("/v1/tasks/{}", submitted.id))];
+    Ok((status, location, input.with_warnings(submitted)).into_response())
+}
+
+async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult {
+    if tasks.len() > SUBMIT_BATCH_MAX {
+        return Err(ApiError::invalid(
+            format!("{} tasks in one request; the limit is {SUBMIT_BATCH_MAX}", tasks.len()),
+            "send them in several requests",
+        ));
+    }
+    let all = tasks.into_iter().map(|task| submission(input, task));
+    let all = all.collect::<Result<Vec<_>, _>>()?;
+    let specs: Vec<_> = all.iter().map(|one| &one.spec).collect();
+    if let Some(identity) = input.identity(&input.namespace(), &specs) {
+        input.claim(identity).await?;
+    }
+    let (mut valid, mut problems) = (Vec::new(), Vec::new());
+    for (index, one) in all.into_iter().enumerate() {
+        let shared = input.key.as_deref().filter(|_key| one.spec.idempotency_key.is_none());
+        let key = shared.map(|key| key_in_batch(key, index));
+        problems.push(checked(input, one, key.as_deref()).await.map(|one| valid.push(one)).err());
+    }
+    let expected = valid.len();
+    let replies = match expected {
+        0 => Vec::new(),
+        _ => reply!(Submitted, input.request(Request::Submit(valid))),
+    };
+    if replies.len() != expected {
+        return Err(ApiError::unexpected("Submitted"));
+    }
+    let mut replies = replies.into_iter();
+    let outcomes = problems.into_iter().filter_map(|problem| match problem {
+        Some(error) => Some(SubmitOutcome::Problem(error.problem().clone())),
+        None => replies.next().map(|answer| match answer {
+            Ok(submitted) => SubmitOutcome::Submitted(submitted),
+            Err(error) => SubmitOutcome::Problem(error.into()),
+        }),
+    });
+    Ok(input.with_warnings(SubmittedMany { tasks: outcomes.collect() }).into_response())
+}
+
+/// A shared key would merge all tasks into one, so each key gets the task's index as a suffix.
+fn key_in_batch(key: &str, index: usize) -> String {
+    let own = format!("{key}/{index}");
+    if own.len() <= TASK_KEY_BYTES_MAX {
+        return own;
+    }
+    format!("{}/{index}", Digest::of(key.as_bytes()))
+}
+
+fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
+    let counts_lost = task.sets_attempts_max();
+    let spec = task.into_spec(input.named_namespace())?;
+    input.warn_of_capabilities(&spec.capabilities);
+    Ok(Submission { spec, nonce: input.api.ids.nonce(), counts_lost })
+}
+
+/// Applies the header's key and the request's trace id, and checks the task's input. The key is
+/// stored in the task, so it lasts as long as the task's record.
+async fn checked(
+    input: &Input,
+    mut submission: Submission,
+    key: Option<&str>,
+) -> Result<Submission, ApiError> {
+    let spec = &mut submission.spec;
+    spec.idempotency_key = agreed_key(key, "idempotency_key", spec.idempotency_key.take())?;
+    if spec.trace == TraceId::default() {
+        spec.trace = input.trace;
+    }
+    check_payload(input, "the input", &spec.input).await?;
+    Ok(submission)
+}

@@ -1,0 +1,201 @@
+//! The route table. The router, `GET /v1` and the tests that walk all routes derive from it.
+
+use quorate_types::kv::LockKind::{Election, Lock};
+use quorate_types::service::RolloutAction;
+
+use super::{
+    agents, backup, blobs, calls, council, dead_letters, events, kv, kv_watch, leases, locks,
+    membership, node, plugins, policies, stream, submit, task_watch, tasks,
+};
+use crate::server::middleware::{HEALTH_PATH, READY_PATH};
+use crate::server::route::{Effect, Method, Route, Scope};
+
+/// Starts a row: `route!(METHOD PATH, SCOPE, HANDLER(MORE_ARGUMENTS), DESCRIPTION)`.
+macro_rules! route {
+    ($method:ident $path:expr, $scope:ident, $module:ident::$handler:ident($($more:expr),*), $what:expr) => {
+        Route::new(
+            Method::$method,
+            $path,
+            Scope::$scope,
+            |input| Box::pin($module::$handler(input, $($more),*)),
+            $what,
+        )
+    };
+}
+
+const CONSISTENCY: &[&str] = &["consistency"];
+const PAGE: &[&str] = &["limit", "cursor"];
+
+/// All routes, in the order in which a new user needs them.
+#[rustfmt::skip]
+pub(crate) static ROUTES: &[Route] = &[
+    route!(Get "/v1", Cluster, node::document(), "this document"),
+
+    route!(Post "/v1/tasks", Namespace, submit::submit(), "submit a task, or {\"tasks\": […]}")
+        .json(),
+    route!(Get "/v1/tasks", Namespace, tasks::list(), "list tasks")
+        .params(&["state", "queue", "limit", "cursor", "consistency"]),
+    route!(Get "/v1/tasks/{id}", Task, tasks::one(), "get a task").params(CONSISTENCY),
+    route!(Get "/v1/tasks/{id}/why", Task, tasks::why(),
+        "get the decisions of the balancer and the failure policy").params(CONSISTENCY),
+    route!(Get "/v1/tasks/{id}/progress", Task, tasks::progress(),
+        "get the progress that the agent reported"),
+    route!(Get "/v1/tasks/{id}/watch", Task, task_watch::watch(),
+        "SSE: the current state and each change until the end"),
+    route!(Post "/v1/tasks/{id}/cancel", Task, tasks::cancel(), "cancel a task"),
+    route!(Post "/v1/tasks/{id}/renew", Task, tasks::renew(), "renew a task's lease: {token}")
+        .json().effect(Effect::Liveness),
+    route!(Post "/v1/tasks/{id}/complete", Task, tasks::complete(),
+        "complete a task: {token, result}").json(),
+    route!(Post "/v1/tasks/{id}/fail", Task, tasks::fail(),
+        "report a failed attempt: {token, reason, retry}").json(),
+    route!(Post "/v1/tasks/{id}/retry", Task, dead_letters::retry(),
+        "queue a dead-lettered, cancelled or retrying task again"),
+    route!(Delete "/v1/tasks/{id}", Task, dead_letters::remove(), "remove a finished task"),
+    route!(Post "/v1/tasks:retry", Namespace, dead_letters::retry_matching(),
+        "retry the matching tasks, by default all dead letters").params(&["state", "queue"]),
+    route!(Post "/v1/tasks:remove", Namespace, dead_letters::remove_matching(),
+        "remove the matching finished tasks").params(&["state", "queue", "all"]),
+
+    route!(Post "/v1/agents", Namespace, agents::register(),
+        "register an external worker: {name, capabilities, slots, standby_for}").json(),
+    route!(Get "/v1/agents", Namespace, agents::list(),
+        "list agents and their status, by default in all namespaces")
+        .params(&["capability", "consistency"]).repeatable(&["capability"]),
+    route!(Get "/v1/agents/{id}", Agent, agents::one(), "get an agent and its status")
+        .params(CONSISTENCY),
+    route!(Delete "/v1/agents/{id}", Agent, agents::deregister(), "deregister an agent")
+        .params(&["incarnation"]),
+    route!(Post "/v1/agents/{id}/heartbeat", Agent, agents::heartbeat(),
+        "send a heartbeat, which renews all the agent's leases: {incarnation, reading}")
+        .json().effect(Effect::Liveness),
+    route!(Post "/v1/agents/{id}/leases", Agent, agents::take(),
+        "long-poll for tasks: {incarnation, max, wait_ms, holding}")
+        .json().effect(Effect::Liveness),
+    route!(Post "/v1/agents/{id}/promote", Agent, agents::promote(),
+        "make a standby the primary, and fence the previous one"),
+
+    route!(Post "/v1/call/{capability}", Namespace, calls::call(), "call an agent with the body")
+        .params(&["capability", "deadline_ms", "idempotent", "stream", "key"])
+        .repeatable(&["capability"]).bytes().effect(Effect::Call),
+
+    route!(Put "/v1/blobs", Cluster, blobs::put(), "store the body and return its sha256")
+        .bytes().preconditions(),
+    route!(Post "/v1/blobs", Cluster, blobs::put(), "the same as PUT").bytes().preconditions(),
+    route!(Get "/v1/blobs/{sha256}", Cluster, blobs::get(),
+        "get a blob (HEAD: its existence and length)").preconditions(),
+
+    route!(Get "/v1/members", Cluster, membership::members(), "list nodes, as seen by this node"),
+    route!(Get "/v1/cluster", Cluster, membership::cluster(),
+        "groups of every reachable node: leader, applied_index, state_digest"),
+    route!(Get "/v1/cluster/events", Cluster, events::cluster(),
+        "SSE: failures, partitions, breakers and promotions, as seen by this node")
+        .params(&["after"]),
+    route!(Get "/v1/cluster/backup", Cluster, backup::backup(),
+        "download a backup for `quorate cluster restore`; blobs=false omits blobs")
+        .params(&["blobs"]),
+    route!(Post "/v1/cluster/members", Cluster, membership::add(),
+        "add a node, or update its address: {id, name, peer, address}").json(),
+    route!(Delete "/v1/cluster/members/{id}", Cluster, membership::remove(),
+        "remove a node that votes in no group"),
+    route!(Put "/v1/cluster/voters", Cluster, membership::voters(),
+        "set a group's voters by joint consensus: {group, voters}").json(),
+    route!(Post "/v1/cluster/leader", Cluster, membership::leader(),
+        "transfer a group's leadership: {group, to}").json(),
+    route!(Post "/v1/cluster/feature-level", Cluster, membership::level(),
+        "raise the feature level to {to}, or to the highest that all members support").json(),
+
+    route!(Get "/v1/policies", Cluster, policies::list(), "list slots and their policies")
+        .params(CONSISTENCY),
+    route!(Post "/v1/policies/{slot}", Cluster, policies::apply(),
+        "apply {builtin} or {digest, name}, by {plan}; or the body as a component, by the query")
+        .params(&["name", "force", "allow_slow", "plan", "config"]).bytes(),
+    route!(Post "/v1/policies/{slot}/promote", Cluster, policies::control(RolloutAction::Promote),
+        "promote the canary version now").params(&["epoch"]),
+    route!(Post "/v1/policies/{slot}/keep", Cluster, policies::control(RolloutAction::Keep),
+        "end the soak period and keep the version").params(&["epoch"]),
+    route!(Post "/v1/policies/{slot}/rollback", Cluster, policies::control(RolloutAction::RollBack),
+        "abort the canary, or restore the previous policy").params(&["epoch"]),
+    route!(Get "/v1/policies/{slot}/trial", Cluster, policies::canary(),
+        "cluster-wide statistics per policy version"),
+    route!(Get "/v1/policies/{slot}/decisions", Cluster, policies::decisions(),
+        "this node's recent decisions and their inputs").params(&["limit"]),
+
+    route!(Get "/v1/plugins", Cluster, plugins::registry(),
+        "list trusted publishers and registered plugins").params(CONSISTENCY),
+    route!(Post "/v1/plugins", Cluster, plugins::change(),
+        "{trust: {key, name, grants}}, {distrust: KEY}, \
+         {add: {name, version, publisher, digest, size}} or {remove: [NAME, VERSION]}").json(),
+    route!(Get "/v1/audit", Cluster, plugins::audit(), "list changes and denials, newest first")
+        .params(&["limit", "consistency"]),
+
+    route!(Post "/v1/decisions", Cluster, council::decide(),
+        "propose to the council: {topic, value, key}").json(),
+    route!(Get "/v1/decisions", Cluster, council::list(), "list council decisions after a height")
+        .params(&["after", "topic", "limit", "wait_ms"]),
+    route!(Get "/v1/decisions/{height}", Cluster, council::proof(),
+        "get a decision and its certificate, as CBOR for `quorate bft verify`"),
+    route!(Get "/v1/decisions:watch", Cluster, council::watch(),
+        "SSE: council decisions after a height").params(&["after", "topic"]),
+    route!(Get "/v1/council", Cluster, council::status(),
+        "council status: members, height and detected Byzantine members"),
+    route!(Get "/v1/council/chain", Cluster, council::chain(),
+        "the decisions that reconfigured the council, as CBOR"),
+    route!(Post "/v1/council/members", Cluster, council::reconfigure(),
+        "reconfigure the council: {amendment}, as signed by `quorate bft member`").json(),
+
+    route!(Get "/v1/events", Namespace, events::logged(),
+        "SSE: changes to tasks, agents and policies, by default in all namespaces")
+        .params(&["after"]),
+
+    route!(Get "/v1/kv/{*key}", Namespace, kv::one(), "get a key")
+        .params(CONSISTENCY).preconditions(),
+    route!(Put "/v1/kv/{*key}", Namespace, kv::put(), "store the body, optionally on a condition")
+        .params(&["lease", "absent", "present", "version", "modified"]).bytes().preconditions(),
+    route!(Delete "/v1/kv/{*key}", Namespace, kv::delete(), "delete a key, optionally on a condition")
+        .params(&["absent", "present", "version", "modified"]).preconditions(),
+    route!(Get "/v1/kv", Namespace, kv::range(),
+        "list keys; a page is one snapshot if the prefix has a whole first segment, as in `app/`")
+        .params(&["prefix", "limit", "cursor", "consistency"]),
+    route!(Delete "/v1/kv", Namespace, kv::delete_range(),
+        "delete the keys under a prefix that has a whole first segment").params(&["prefix"]),
+    route!(Post "/v1/kv:txn", Namespace, kv::txn(),
+        "{compare, then, else}: atomic, within one first segment").json(),
+    route!(Post "/v1/kv:batch", Namespace, kv::batch(),
+        "{ops}: independent operations, each with its own result").json(),
+    route!(Get "/v1/kv:watch", Namespace, kv_watch::watch(), "SSE: changes to a key or prefix")
+        .params(&["key", "prefix", "after"]),
+
+    route!(Post "/v1/leases", Namespace, leases::grant(), "grant a lease: {segment, ttl_ms}").json(),
+    route!(Get "/v1/leases", Namespace, leases::list(), "list leases").params(PAGE),
+    route!(Get "/v1/leases/{id}", Lease, leases::one(), "get a lease"),
+    route!(Post "/v1/leases/{id}/keep", Lease, leases::keep_alive(),
+        "send a keepalive; returns the renewed term").effect(Effect::Liveness),
+    route!(Delete "/v1/leases/{id}", Lease, leases::revoke(),
+        "revoke a lease, with its keys and locks"),
+
+    route!(Get "/v1/locks", Namespace, locks::list(Lock), "list locks").params(PAGE),
+    route!(Post "/v1/locks/{*name}", Namespace, locks::acquire(Lock),
+        "acquire: {lease, wait_ms}; returns a fencing token").json(),
+    route!(Get "/v1/locks/{*name}", Namespace, locks::show(Lock),
+        "get the holder and waiters; SSE with watch=true").params(&["watch", "after"]),
+    route!(Delete "/v1/locks/{*name}", Namespace, locks::release(Lock),
+        "release the lock or leave its queue").params(&["lease"]),
+
+    route!(Get "/v1/elections", Namespace, locks::list(Election), "list elections").params(PAGE),
+    route!(Post "/v1/elections/{*name}", Namespace, locks::acquire(Election),
+        "campaign: {lease, wait_ms, value}").json(),
+    route!(Put "/v1/elections/{*name}", Namespace, locks::proclaim(),
+        "update the leader's value: {lease, value}").json(),
+    route!(Get "/v1/elections/{*name}", Namespace, locks::show(Election),
+        "get the leader and waiters; SSE with watch=true").params(&["watch", "after"]),
+    route!(Delete "/v1/elections/{*name}", Namespace, locks::release(Election), "resign")
+        .params(&["lease"]),
+
+    route!(Get "/v1/stream", Cluster, stream::stream(),
+        "Upgrade: quorate/1, the native stream of CBOR frames; each frame names its namespace"),
+    route!(Get HEALTH_PATH, Cluster, node::healthz(), "liveness check (needs no token)"),
+    route!(Get READY_PATH, Cluster, node::readyz(),
+        "readiness check: a leader is reachable and the node has caught up (a token adds the reason)"),
+    route!(Get "/metrics", Cluster, node::metrics(), "Prometheus text format 0.0.4"),
+];

@@ -1,0 +1,173 @@
+//! `Idempotency-Key`: its syntax, and the one way in which handlers write.
+//!
+//! The ledger records a key with the digest of its request. The digest covers the parsed request,
+//! so the spelling of the JSON, the trace id and the deadline make no difference.
+
+use axum::http::HeaderMap;
+use bytes::Bytes;
+use quorate_types::error::check_size;
+use quorate_types::idempotency::Idempotency;
+use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
+use quorate_types::{Digest, Reply, Request, cbor};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::server::route::{Effect, Route};
+use crate::server::{ApiError, Input, headers, reply};
+
+pub(crate) fn key_of(route: &Route, headers: &HeaderMap) -> Result<Option<String>, ApiError> {
+    if route.effect == Effect::Read {
+        return Ok(None);
+    }
+    headers::one(headers, "Idempotency-Key", |text| {
+        let key = unquote(text).ok_or_else(|| {
+            let next = "send one key, bare or as a string in double quotes";
+            ApiError::invalid(format!("the Idempotency-Key `{text}` is not quoted correctly"), next)
+        })?;
+        check_size("the Idempotency-Key", key.len(), KEY_BYTES_MAX)?;
+        non_empty("the Idempotency-Key", key)
+    })
+}
+
+/// Decodes a string of RFC 9651, section 3.3.3. Text that starts with no quote is taken as it is.
+fn unquote(text: &str) -> Option<String> {
+    let Some(quoted) = text.strip_prefix('"') else { return Some(text.to_owned()) };
+    let (mut key, mut rest) = (String::new(), quoted.chars());
+    loop {
+        match rest.next()? {
+            '"' => return rest.as_str().is_empty().then_some(key),
+            '\\' => key.push(rest.next().filter(|escaped| matches!(escaped, '"' | '\\'))?),
+            other => key.push(other),
+        }
+    }
+}
+
+fn non_empty(what: &str, key: String) -> Result<String, ApiError> {
+    if key.is_empty() {
+        return Err(ApiError::invalid(format!("{what} is empty"), "send a unique key, or none"));
+    }
+    Ok(key)
+}
+
+/// The key that the header or the body's field `name` gives. Fails if they differ.
+pub(crate) fn agreed_key(
+    header: Option<&str>,
+    name: &str,
+    field: Option<String>,
+) -> Result<Option<String>, ApiError> {
+    match (header, field) {
+        (Some(header), Some(field)) if header != field => Err(ApiError::invalid(
+            format!("the Idempotency-Key header and the field `{name}` differ"),
+            "send only one of them",
+        )),
+        (_, Some(field)) => non_empty(&format!("the field `{name}`"), field).map(Some),
+        (header, None) => Ok(header.map(str::to_owned)),
+    }
+}
+
+/// Answers a key on a route that records nothing.
+pub(crate) fn check_applies(route: &Route, input: &Input) -> Result<(), ApiError> {
+    match route.effect {
+        _ if input.key.is_none() => {}
+        Effect::Read | Effect::Write => {}
+        Effect::Call if input.params.flag("idempotent")? != Some(true) => {
+            return Err(ApiError::invalid(
+                "a call is not recorded, so an Idempotency-Key cannot stop it from running twice",
+                "submit a task instead, or pass idempotent=true if the call may run twice",
+            ));
+        }
+        Effect::Call | Effect::Liveness => input.warn(
+            "the Idempotency-Key has no effect on this route: every repeat runs again".to_owned(),
+        ),
+    }
+    Ok(())
+}
+
+impl Input {
+    /// Binds the request's key, if any, to a description of the request, within a namespace.
+    pub(crate) fn identity(
+        &self,
+        namespace: &str,
+        request: &impl Serialize,
+    ) -> Option<Idempotency> {
+        Some(identity(namespace, self.key.as_ref()?, request))
+    }
+
+    /// Sends a request that writes, at most once per key.
+    pub(crate) async fn write(
+        &self,
+        request: Request,
+        deadline_ms: u64,
+    ) -> Result<Reply, ApiError> {
+        let identity = self.identity(&self.namespace(), &request);
+        self.write_as(identity, request, deadline_ms).await
+    }
+
+    pub(crate) async fn write_as(
+        &self,
+        identity: Option<Idempotency>,
+        request: Request,
+        deadline_ms: u64,
+    ) -> Result<Reply, ApiError> {
+        let request = match identity {
+            Some(identity) => Request::Keyed(identity, Box::new(request)),
+            None => request,
+        };
+        self.api.request(request, deadline_ms).await
+    }
+
+    /// Reserves a key for its request, and returns the recorded answer, if any. Fails with
+    /// `Conflict` if the key belongs to another request.
+    pub(crate) async fn claim(&self, identity: Idempotency) -> Result<Option<Bytes>, ApiError> {
+        Ok(reply!(Recorded, self.request(Request::ClaimKey(identity))))
+    }
+
+    /// Runs a write that is not a single request, unless its key has an answer. Only success is
+    /// recorded, and `run` must be safe to repeat until then.
+    pub(crate) async fn once<T: Serialize + DeserializeOwned>(
+        &self,
+        identity: Option<Idempotency>,
+        run: impl Future<Output = Result<T, ApiError>>,
+    ) -> Result<T, ApiError> {
+        let Some(identity) = identity else { return run.await };
+        let recorded = match self.claim(identity).await? {
+            Some(recorded) => recorded,
+            None => {
+                let answer = run.await?;
+                let record = Request::RecordKey(identity, cbor::encode(&answer).into());
+                match reply!(Recorded, self.request(record)) {
+                    Some(first) => first,
+                    None => return Ok(answer),
+                }
+            }
+        };
+        cbor::decode(&recorded, FRAME_BYTES_MAX).map_err(|_other| ApiError::unexpected("Recorded"))
+    }
+}
+
+pub(crate) fn identity(namespace: &str, key: &str, request: &impl Serialize) -> Idempotency {
+    Idempotency::new(namespace, key, Digest::of(&cbor::encode(request)))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::rng::Rng;
+
+    use super::unquote;
+
+    #[test]
+    fn quoted_key_equals_bare_key() {
+        let mut rng = Rng::new(2);
+        for _ in 0..500 {
+            let mut letter =
+                |_| ['a', ' ', '"', '\\', ',', 'é'][usize::try_from(rng.below(6)).expect("small")];
+            let key: String = (0..6).map(&mut letter).collect();
+            let quoted = format!("\"{}\"", key.replace('\\', "\\\\").replace('"', "\\\""));
+            assert_eq!(unquote(&quoted).as_ref(), Some(&key), "{quoted}");
+            assert!(key.starts_with('"') || unquote(&key).as_ref() == Some(&key), "{key}");
+        }
+        for malformed in ["\"", "\"a", "\"a\", \"b\"", "\"a\\n\"", "\"a\\\""] {
+            assert_eq!(unquote(malformed), None, "{malformed}");
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! The request extractor. [`dispatch`] checks a request against its row of the route table, and is
+//! the only caller of handlers, so no route can ignore a parameter, precondition or body.
+
+use axum::body::Body;
+use axum::extract::{FromRequestParts as _, RawPathParams, Request as HttpRequest};
+use axum::http::HeaderValue;
+use axum::http::request::Parts;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use http_body::Body as _;
+use parking_lot::Mutex;
+use quorate_types::http::{
+    DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_WARNING, capability_warning, name_of_segment,
+};
+use quorate_types::kv::key::check_namespace;
+use quorate_types::kv::{KvRead, KvReadResult};
+use quorate_types::service::Consistency;
+use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::text::clipped;
+use quorate_types::{Reply, Request, TraceId};
+use serde::de::DeserializeOwned;
+
+use crate::server::params::{Params, Parse, parsed};
+use crate::server::preconditions::Preconditions;
+use crate::server::route::{BodyKind, Route};
+use crate::server::{
+    ApiError, ApiResult, DEADLINE_MS_DEFAULT, Shared, body, headers, idempotency, ownership,
+};
+
+/// Warnings per response, and bytes per warning. Proxies reject responses with long headers.
+const WARNINGS_MAX: usize = 8;
+const WARNING_BYTES_MAX: usize = 384;
+
+/// A request whose parts are all known to its route.
+pub(crate) struct Input {
+    pub(crate) api: Shared,
+    pub(crate) parts: Parts,
+    pub(crate) trace: TraceId,
+    pub(crate) params: Params,
+    pub(crate) preconditions: Preconditions,
+    /// The `Idempotency-Key`, without quotes. Handlers use it through [`idempotency`].
+    pub(crate) key: Option<String>,
+    /// The path's variable, or empty if it has none.
+    pub(crate) segment: String,
+    deadline_ms: Option<u64>,
+    body: Mutex<Body>,
+    warnings: Mutex<Vec<String>>,
+}
+
+pub(crate) async fn dispatch(route: &Route, api: Shared, request: HttpRequest) -> Response {
+    let (parts, mut body) = request.into_parts();
+    let will_send_body = body::is_sent_unasked(&parts.headers);
+    let response = match Input::of(route, api, parts).await {
+        Ok(mut input) => {
+            input.body = Mutex::new(body);
+            let mut response = input.run(route).await.into_response();
+            for warning in input.warnings.get_mut().iter() {
+                response.headers_mut().append(HEADER_WARNING, ascii(warning));
+            }
+            body = input.take_body();
+            response
+        }
+        Err(error) => error.into_response(),
+    };
+    if will_send_body && !body.is_end_stream() {
+        body::drain(&mut body).await;
+    }
+    response
+}
+
+fn ascii(text: &str) -> HeaderValue {
+    let escape = |c: char| match c {
+        ' '..='~' => c.to_string(),
+        _other => c.escape_default().to_string(),
+    };
+    HeaderValue::try_from(text.chars().map(escape).collect::<String>())
+        .unwrap_or_else(|_impossible| HeaderValue::from_static(""))
+}
+
+impl Input {
+    async fn of(route: &Route, api: Shared, mut parts: Parts) -> Result<Self, ApiError> {
+        let path = RawPathParams::from_request_parts(&mut parts, &()).await.map_err(|_binary| {
+            ApiError::invalid("the path is not UTF-8", "percent-encode UTF-8 text")
+        })?;
+        let segment = path.iter().next().map_or("", |(_name, text)| name_of_segment(text));
+        let params = Params::of(route, parts.uri.query().unwrap_or_default())?;
+        params.text("namespace").map(check_namespace).transpose()?;
+        let headers = &parts.headers;
+        headers::check_plain_body(headers)?;
+        Ok(Self {
+            api,
+            trace: parts.extensions.get::<TraceId>().copied().unwrap_or_default(),
+            preconditions: Preconditions::of(route, headers)?,
+            key: idempotency::key_of(route, headers)?,
+            segment: segment.to_owned(),
+            deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,
+            params,
+            parts,
+            body: Mutex::default(),
+            warnings: Mutex::default(),
+        })
+    }
+
+    async fn run(&self, route: &Route) -> ApiResult {
+        idempotency::check_applies(route, self)?;
+        if route.body == BodyKind::None {
+            body::check_absent(&self.api, &self.parts.headers, self.take_body()).await?;
+        }
+        ownership::check(route.scope, self).await?;
+        (route.handler)(self).await
+    }
+
+    /// The path's variable, parsed.
+    pub(crate) fn id<T: Parse>(&self) -> Result<T, ApiError> {
+        parsed("the path", &self.segment)
+    }
+
+    /// The namespace that the query names, if any.
+    pub(crate) fn named_namespace(&self) -> Option<&str> {
+        self.params.text("namespace")
+    }
+
+    pub(crate) fn namespace(&self) -> String {
+        self.named_namespace().unwrap_or(NAMESPACE_DEFAULT).to_owned()
+    }
+
+    pub(crate) fn deadline_or(&self, default_ms: u64) -> u64 {
+        self.deadline_ms.unwrap_or(default_ms)
+    }
+
+    pub(crate) fn deadline(&self) -> u64 {
+        self.deadline_or(DEADLINE_MS_DEFAULT)
+    }
+
+    /// The position after which a stream starts. `Last-Event-ID` overrides `?after=`, which a
+    /// browser repeats unchanged when it reconnects.
+    pub(crate) fn after<T: Parse>(&self) -> Result<Option<T>, ApiError> {
+        let after = self.params.one("after")?;
+        let last = headers::one(&self.parts.headers, "Last-Event-ID", |id| Ok(id.to_owned()))?;
+        let last = last.filter(|id| !id.is_empty());
+        Ok(last.map(|id| parsed("the Last-Event-ID", &id)).transpose()?.or(after))
+    }
+
+    /// Sends a request that reads, or only renews, within the client's deadline.
+    pub(crate) async fn request(&self, request: Request) -> Result<Reply, ApiError> {
+        self.api.request(request, self.deadline()).await
+    }
+
+    /// Performs one key-value read. Also returns whether the result may be stale.
+    pub(crate) async fn read_kv(
+        &self,
+        read: KvRead,
+        consistency: Consistency,
+    ) -> Result<(KvReadResult, bool), ApiError> {
+        let reply = self.request(Request::KvRead(vec![read], consistency)).await?;
+        let Reply::KvRead(found, stale) = reply else { return Err(ApiError::unexpected("KvRead")) };
+        Ok((only(found)??, stale))
+    }
+
+    pub(crate) fn take_body(&self) -> Body {
+        std::mem::take(&mut *self.body.lock())
+    }
+
+    /// Reads the body. `what` names it in errors.
+    pub(crate) async fn bytes(&self, what: &str, limit: u64) -> Result<Bytes, ApiError> {
+        body::read(&self.api, &self.parts.headers, self.take_body(), what, limit).await
+    }
+
+    pub(crate) async fn json_bytes(&self) -> Result<Bytes, ApiError> {
+        self.bytes("the JSON body", self.api.options.json_bytes_max).await
+    }
+
+    pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
+        body::json("JSON body", &self.json_bytes().await?)
+    }
+
+    /// Reports a likely mistake in a response header.
+    pub(crate) fn warn(&self, warning: String) {
+        let (mut warnings, warning) = (self.warnings.lock(), clipped(warning, WARNING_BYTES_MAX));
+        if warnings.len() < WARNINGS_MAX && !warnings.contains(&warning) {
+            warnings.push(warning);
+        }
+    }
+
+    pub(crate) fn warn_of_capabilities(&self, capabilities: &[String]) {
+        let warnings = capabilities.iter().filter_map(|name| capability_warning(name));
+        warnings.for_each(|warning| self.warn(warning));
+    }
+
+    /// A JSON body that also lists the warnings so far, if there are any.
+    pub(crate) fn with_warnings<T: serde::Serialize>(&self, body: T) -> axum::Json<Warned<T>> {
+        axum::Json(Warned { body, warnings: self.warnings.lock().clone() })
+    }
+}
+
+#[derive(serde::Serialize)]
+pub(crate) struct Warned<T> {
+    #[serde(flatten)]
+    body: T,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    warnings: Vec<String>,
+}
+
+/// Parses a deadline in milliseconds.
+pub(crate) fn deadline(text: &str) -> Result<u64, ApiError> {
+    text.parse().ok().filter(|ms| (1..=DEADLINE_MS_MAX).contains(ms)).ok_or_else(|| {
+        ApiError::invalid(
+            format!("invalid deadline `{text}`"),
+            format!("set {HEADER_DEADLINE_MS} (or deadline_ms) to 1 to {DEADLINE_MS_MAX} ms"),
+        )
+    })
+}
+
+/// The single result of a request with a single item.
+pub(crate) fn only<T>(results: Vec<T>) -> Result<T, ApiError> {
+    let [one] =
+        <[T; 1]>::try_from(results).map_err(|_others| ApiError::unexpected("one result"))?;
+    Ok(one)
+}
+
+/// Awaits a reply and unwraps its variant `$kind`.
+macro_rules! reply {
+    ($kind:ident, $reply:expr) => {{
+        let quorate_types::Reply::$kind(answer) = $reply.await? else {
+            return Err($crate::server::ApiError::unexpected(stringify!($kind)));
+        };
+        answer
+    }};
+}
+pub(crate) use reply;

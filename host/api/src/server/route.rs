@@ -1,0 +1,144 @@
+//! A row of the route table: a handler, and everything that its requests may carry.
+
+use axum::routing::MethodFilter;
+use quorate_types::service::BorrowedFuture;
+use serde::{Serialize, Serializer};
+
+use crate::server::{ApiResult, Input};
+
+/// A handler sees a request only as an [`Input`], which has been checked against the handler's row.
+pub(crate) type Handler = for<'a> fn(&'a Input) -> BorrowedFuture<'a, ApiResult>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "UPPERCASE")]
+pub(crate) enum Method {
+    /// Also serves `HEAD`.
+    Get,
+    Post,
+    Put,
+    Delete,
+}
+
+impl Method {
+    pub(crate) const fn filter(self) -> MethodFilter {
+        match self {
+            Self::Get => MethodFilter::GET,
+            Self::Post => MethodFilter::POST,
+            Self::Put => MethodFilter::PUT,
+            Self::Delete => MethodFilter::DELETE,
+        }
+    }
+}
+
+/// The meaning of `?namespace=` on a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Scope {
+    /// The route belongs to no namespace, and rejects the parameter.
+    Cluster,
+    /// The parameter selects the namespace.
+    Namespace,
+    /// The task in the path must belong to the namespace.
+    Task,
+    /// The agent in the path must belong to the namespace.
+    Agent,
+    /// The lease in the path must belong to the namespace.
+    Lease,
+}
+
+/// What a route changes, which determines the meaning of `Idempotency-Key`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum Effect {
+    /// Nothing, so a key is trivially honoured.
+    Read,
+    /// Replicated state, at most once per key.
+    Write,
+    /// A lease timer or a worker's offer. Each repeat must run, so a key only earns a warning.
+    Liveness,
+    /// Whatever an agent does. Nothing is recorded, so a key is rejected unless repeats are safe.
+    Call,
+}
+
+/// The request body that a route reads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum BodyKind {
+    None,
+    Json,
+    Bytes,
+}
+
+/// A route. `GET /v1` serves the rows in this form.
+#[derive(Clone, Copy, Serialize)]
+pub(crate) struct Route {
+    pub(crate) method: Method,
+    /// The path, with at most one variable. `{*name}` may contain slashes.
+    #[serde(serialize_with = "documented_path")]
+    pub(crate) path: &'static str,
+    pub(crate) what: &'static str,
+    /// The query parameters, except `namespace`.
+    pub(crate) params: &'static [&'static str],
+    /// The query parameters that may be repeated.
+    pub(crate) repeatable: &'static [&'static str],
+    pub(crate) scope: Scope,
+    pub(crate) effect: Effect,
+    pub(crate) body: BodyKind,
+    /// Whether the handler evaluates `If-Match` and `If-None-Match`.
+    pub(crate) preconditions: bool,
+    #[serde(skip)]
+    pub(crate) handler: Handler,
+}
+
+fn documented_path<S: Serializer>(path: &str, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&path.replace("{*", "{"))
+}
+
+impl Route {
+    /// A route without parameters, body or preconditions. It writes unless its method is `GET`.
+    pub(crate) const fn new(
+        method: Method,
+        path: &'static str,
+        scope: Scope,
+        handler: Handler,
+        what: &'static str,
+    ) -> Self {
+        let effect = if matches!(method, Method::Get) { Effect::Read } else { Effect::Write };
+        Self {
+            method,
+            path,
+            what,
+            params: &[],
+            repeatable: &[],
+            scope,
+            effect,
+            body: BodyKind::None,
+            preconditions: false,
+            handler,
+        }
+    }
+
+    pub(crate) const fn params(self, params: &'static [&'static str]) -> Self {
+        Self { params, ..self }
+    }
+
+    pub(crate) const fn repeatable(self, repeatable: &'static [&'static str]) -> Self {
+        Self { repeatable, ..self }
+    }
+
+    pub(crate) const fn effect(self, effect: Effect) -> Self {
+        Self { effect, ..self }
+    }
+
+    pub(crate) const fn json(self) -> Self {
+        Self { body: BodyKind::Json, ..self }
+    }
+
+    pub(crate) const fn bytes(self) -> Self {
+        Self { body: BodyKind::Bytes, ..self }
+    }
+
+    pub(crate) const fn preconditions(self) -> Self {
+        Self { preconditions: true, ..self }
+    }
+}

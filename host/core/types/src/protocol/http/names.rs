@@ -1,0 +1,83 @@
+//! Names that are valid but probably not what their author meant, and names in URL paths.
+
+use std::borrow::Cow;
+
+/// Explains why a capability will probably match nothing. Capabilities are compared exactly.
+pub fn capability_warning(capability: &str) -> Option<String> {
+    let is_invisible = |c: char| {
+        c.is_control() || matches!(c, '\u{a0}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}')
+    };
+    let cause = if capability.contains([',', ';']) {
+        let separator = if capability.contains(',') { "comma" } else { "semicolon" };
+        format!("contains a {separator}, so it is one name and not a list; give each separately")
+    } else if capability.trim() != capability {
+        "has leading or trailing whitespace, which is part of the name; remove the spaces"
+            .to_owned()
+    } else if capability.contains(is_invisible) {
+        "contains an invisible character, which is part of the name".to_owned()
+    } else if capability.starts_with(['"', '\'', '[']) {
+        "starts with a quote or bracket, which is part of the name".to_owned()
+    } else if capability.contains(char::is_whitespace) {
+        "contains a space, so it is one name and not a list; give each separately".to_owned()
+    } else {
+        return None;
+    };
+    Some(format!("capability {capability:?} {cause}"))
+}
+
+/// Warns of a key or lock name with a `.` or `..` segment, which URL libraries remove from a path.
+pub fn key_warning(key: &str) -> Option<String> {
+    let segment = key.split('/').find(|segment| is_dots(segment))?;
+    let escaped = path_segment(key).replace('%', "%25").replace('/', "%2F");
+    Some(format!(
+        "{key:?} has a `{segment}` segment, which HTTP clients remove from a URL; in a URL, \
+         write it as {escaped:?}"
+    ))
+}
+
+/// A name as one segment of a URL path, before percent-encoding. With its slashes encoded as `%2F`,
+/// a name has no dot segment unless it is one, and then it gets a leading slash.
+pub fn path_segment(name: &str) -> Cow<'_, str> {
+    if is_dots(name) { format!("/{name}").into() } else { name.into() }
+}
+
+/// The inverse of [`path_segment`], for a decoded segment.
+pub fn name_of_segment(segment: &str) -> &str {
+    segment.strip_prefix('/').filter(|name| is_dots(name)).unwrap_or(segment)
+}
+
+fn is_dots(segment: &str) -> bool {
+    matches!(segment, "." | "..")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_names_the_cause_and_shows_the_exact_capability() {
+        for (capability, cause) in [
+            ("x,y", "\"x,y\" contains a comma"),
+            (" a ", "\" a \" has leading or trailing whitespace"),
+            ("a\r", "\"a\\r\" has leading or trailing whitespace"),
+            ("\u{feff}a", "\"\\u{feff}a\" contains an invisible character"),
+            ("'a'", "starts with a quote"),
+            ("x y", "contains a space"),
+        ] {
+            let warning = capability_warning(capability).expect("a warning");
+            assert!(warning.contains(cause), "{warning}");
+        }
+        for usual in ["echo", "gpu:a100", "lang=rust", "größe", "a.b/c-d_e"] {
+            assert_eq!(capability_warning(usual), None);
+        }
+    }
+
+    #[test]
+    fn dot_segments_have_an_escaped_form() {
+        for (key, escaped) in [("a/../b", "a%2F..%2Fb"), ("..", "%2F.."), ("a/.", "a%2F.")] {
+            assert!(key_warning(key).is_some_and(|warning| warning.contains(escaped)), "{key}");
+            assert_eq!(name_of_segment(&path_segment(key)), key);
+        }
+        assert_eq!((key_warning("a/.b/..."), name_of_segment("/a")), (None, "/a"));
+    }
+}

@@ -1,0 +1,70 @@
+//! The bodies of the routes for agent liveness, standbys and dead letters.
+
+use serde::{Deserialize, Serialize};
+
+use super::Register;
+use crate::agent::AgentDetail;
+use crate::recovery::TaskExplanation;
+
+/// The body of `POST /v1/agents` with all its fields. [`Register`] has the usual ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Registration {
+    /// The worker's namespace, unless the query names it or it is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+    /// A name unique in the namespace. Reusing a name fences the previous incarnation.
+    pub name: String,
+    /// The worker's capabilities.
+    pub capabilities: Vec<String>,
+    /// Maximum concurrent leases.
+    pub slots: u32,
+    /// The name of the agent that this one replaces on promotion. Until then it gets no work.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_for: Option<String>,
+}
+
+impl From<Register> for Registration {
+    fn from(Register { namespace, name, capabilities, slots }: Register) -> Self {
+        Self { namespace: Some(namespace), name, capabilities, slots, standby_for: None }
+    }
+}
+
+/// The response to `GET /v1/agents` with all its fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentDetails {
+    /// The agents.
+    pub agents: Vec<AgentDetail>,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+/// The response to `GET /v1/agents/{id}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentResponse {
+    /// The agent.
+    #[serde(flatten)]
+    pub agent: AgentDetail,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+/// The response to `GET /v1/tasks/{id}/why` with all its fields.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExplanationResponse {
+    /// The decisions of the balancer and the failure policy.
+    #[serde(flatten)]
+    pub why: TaskExplanation,
+    /// Whether the read skipped the leader and may be stale.
+    #[serde(default)]
+    pub stale: bool,
+}
+
+/// The response to `POST /v1/tasks:retry` and `POST /v1/tasks:remove`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskCounts {
+    /// Tasks that were retried or removed.
+    pub count: u64,
+    /// Matching tasks that could not be retried, because their deadline has passed.
+    pub skipped: u64,
+}

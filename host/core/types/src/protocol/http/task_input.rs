@@ -1,0 +1,111 @@
+//! A task as people write it, in a request body or a spec file. [`TaskSpec`] is the stored form,
+//! whose encoding is fixed.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::error::RequestError;
+use crate::id::TraceId;
+use crate::parse;
+use crate::task::{Payload, Retry, TaskSpec, Timeouts};
+use crate::time::Time;
+
+/// The fields of a [`TaskSpec`], each optional. Times are RFC 3339, or Unix times in any unit.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TaskInput {
+    namespace: Option<String>,
+    queue: Option<String>,
+    capabilities: Vec<String>,
+    content_type: Option<String>,
+    input: Payload,
+    priority: Option<u8>,
+    #[serde(deserialize_with = "parse::de::time")]
+    not_before: Option<Time>,
+    #[serde(deserialize_with = "parse::de::time")]
+    deadline: Option<Time>,
+    timeouts: Timeouts,
+    retry: RetryInput,
+    idempotency_key: Option<String>,
+    labels: BTreeMap<String, String>,
+    trace: TraceId,
+    retention_ms: Option<u64>,
+    deterministic: bool,
+    liars_max: u8,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct RetryInput {
+    attempts_max: Option<u32>,
+    backoff_ms: Option<u64>,
+    backoff_max_ms: Option<u64>,
+    jitter_ppm: Option<u32>,
+}
+
+impl TaskInput {
+    /// The namespace that the input names.
+    pub fn namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
+    /// Whether the author chose `retry.attempts_max`. A serialised default [`Retry`], which client
+    /// libraries send with every task, is not a choice.
+    pub fn sets_attempts_max(&self) -> bool {
+        let Retry { attempts_max, backoff_ms, backoff_max_ms, jitter_ppm } = Retry::default();
+        let serialised_default = RetryInput {
+            attempts_max: Some(attempts_max),
+            backoff_ms: Some(backoff_ms),
+            backoff_max_ms: Some(backoff_max_ms),
+            jitter_ppm: Some(jitter_ppm),
+        };
+        self.retry.attempts_max.is_some() && self.retry != serialised_default
+    }
+
+    /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
+    /// with `Invalid` if the input names another.
+    pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
+        let (default, retry) = (TaskSpec::default(), self.retry);
+        Ok(TaskSpec {
+            namespace: agreed_namespace(namespace, self.namespace)?,
+            queue: self.queue.unwrap_or(default.queue),
+            capabilities: self.capabilities,
+            content_type: self.content_type.unwrap_or(default.content_type),
+            input: self.input,
+            priority: self.priority.unwrap_or(default.priority),
+            not_before: self.not_before,
+            deadline: self.deadline,
+            timeouts: self.timeouts,
+            retry: Retry {
+                attempts_max: retry.attempts_max.unwrap_or(default.retry.attempts_max),
+                backoff_ms: retry.backoff_ms.unwrap_or(default.retry.backoff_ms),
+                backoff_max_ms: retry.backoff_max_ms.unwrap_or(default.retry.backoff_max_ms),
+                jitter_ppm: retry.jitter_ppm.unwrap_or(default.retry.jitter_ppm),
+            },
+            idempotency_key: self.idempotency_key,
+            labels: self.labels,
+            trace: self.trace,
+            retention_ms: self.retention_ms.unwrap_or(default.retention_ms),
+            deterministic: self.deterministic,
+            liars_max: self.liars_max,
+        })
+    }
+}
+
+/// The namespace that the request or its `namespace` field names, or else the default one. Fails
+/// with `Invalid` if they name different ones.
+pub fn agreed_namespace(
+    requested: Option<&str>,
+    field: Option<String>,
+) -> Result<String, RequestError> {
+    match (requested, field) {
+        (Some(requested), Some(field)) if requested != field => {
+            Err(RequestError::Invalid(format!(
+                "the request is for namespace `{requested}`, but the field `namespace` is `{field}`"
+            )))
+        }
+        (_, Some(field)) => Ok(field),
+        (requested, None) => Ok(requested.unwrap_or(crate::task::NAMESPACE_DEFAULT).to_owned()),
+    }
+}
