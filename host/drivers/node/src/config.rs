@@ -3,18 +3,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_raft::Profile;
+use quorate_types::http::capability_warning;
 use quorate_types::quorum::{VotersError, check_voters};
 use quorate_types::sharding::SHARDS_MAX;
 use quorate_types::{CapabilitySet, NodeId, ShardLayout};
 use quorate_wasm::{AgentLimits, Grant, Grants};
 use serde::Deserialize;
 
-mod keys;
+use crate::toml_file::{self, TomlError};
+
+mod paths;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use paths::expand_path;
 
 /// The largest agent weight that policies accept.
 const WEIGHT_MAX: u32 = 1_000_000;
@@ -25,33 +34,9 @@ const AGENT_MIB_MAX: usize = AgentLimits::interpreted().shape.memory_bytes_max >
 /// An unusable config file.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
-    #[error("cannot read config file `{}`", file.display())]
-    Read {
-        /// The file.
-        file: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The file is not valid TOML, or a value has the wrong type.
-    #[error("cannot parse config file `{}`: {reason}", file.display())]
-    Syntax {
-        /// The file.
-        file: PathBuf,
-        /// The parser's message, with the location.
-        reason: String,
-    },
-    /// The file has an unknown key.
-    #[error("config file `{}` has an unknown key `{key}`; {hint}", file.display())]
-    UnknownKey {
-        /// The file.
-        file: PathBuf,
-        /// The key.
-        key: String,
-        /// The closest known key, or a list of all keys.
-        hint: String,
-    },
+    /// The file is unreadable or malformed, or has an unknown key or a value of the wrong type.
+    #[error("cannot use the config file {0}")]
+    File(TomlError),
     /// The listed members cannot bootstrap a cluster.
     #[error(
         "cannot bootstrap a cluster from the [[member]] entries in `{}`, which all become voters \
@@ -127,6 +112,7 @@ pub struct NodeSection {
     /// The node's ed25519 seed: 64 hexadecimal digits in a file of mode 0600.
     pub key_file: PathBuf,
     /// The listen address for peers.
+    #[serde(deserialize_with = "values::address")]
     pub listen: SocketAddr,
     /// Whether the node joins an existing cluster, before or after being added to it. The listed
     /// members are then only peers to contact, not the voters of a new cluster.
@@ -144,6 +130,7 @@ pub struct MemberSection {
     /// The member's libp2p peer id.
     pub peer: String,
     /// The member's peer address.
+    #[serde(deserialize_with = "values::address")]
     pub address: SocketAddr,
 }
 
@@ -151,9 +138,16 @@ pub struct MemberSection {
 #[derive(Clone, Debug, Deserialize)]
 pub struct ApiSection {
     /// The listen address of the HTTP API, which must be loopback.
+    #[serde(deserialize_with = "values::address")]
     pub listen: SocketAddr,
     /// The bearer token, in a file of mode 0600.
     pub token_file: PathBuf,
+    /// The limit on client connections of all kinds. The limit on open files may lower it.
+    pub connections_max: Option<NonZeroUsize>,
+    /// The limit on HTTP watches and event streams.
+    pub watches_max: Option<NonZeroUsize>,
+    /// The limit on native streams.
+    pub sessions_max: Option<NonZeroUsize>,
 }
 
 /// `[plugins]`
@@ -166,19 +160,14 @@ pub struct PluginsSection {
     pub record: bool,
     /// The number of agent threads; 0 means one per processor.
     pub threads: usize,
-    /// The memory limit of all agents together, in MiB.
-    pub memory_mib: usize,
+    /// The memory limit of all agents together.
+    #[serde(rename = "memory_mib", deserialize_with = "values::mib_as_bytes")]
+    pub memory_bytes: usize,
 }
 
 impl Default for PluginsSection {
     fn default() -> Self {
-        Self { unsigned: false, record: true, threads: 0, memory_mib: 4096 }
-    }
-}
-
-impl PluginsSection {
-    pub(crate) fn memory_bytes(self) -> usize {
-        self.memory_mib.saturating_mul(1 << 20)
+        Self { unsigned: false, record: true, threads: 0, memory_bytes: 4 << 30 }
     }
 }
 
@@ -249,12 +238,26 @@ pub struct AgentSection {
     /// Whether every call and task gets a new instance, so that no memory carries over.
     #[serde(default)]
     pub fresh: bool,
+    /// The name of the agent, on any node, whose place this agent takes when that one is down.
+    #[serde(default)]
+    pub standby_for: Option<String>,
 }
 
 impl AgentSection {
     pub(crate) fn grants(&self) -> Result<Grants, String> {
         let Some(names) = &self.grants else { return Ok(Grants::ALL) };
-        names.iter().map(|name| name.parse::<Grant>().map_err(|error| error.to_string())).collect()
+        let grants = names.iter().map(|name| name.trim().to_lowercase().parse::<Grant>());
+        grants.map(|grant| grant.map_err(|error| error.to_string())).collect()
+    }
+
+    /// Warns of values that are valid, but will never match what their author meant.
+    fn warn(&self) {
+        let capabilities = self.capabilities.iter().flat_map(CapabilitySet::names);
+        let capabilities = capabilities.filter_map(|name| capability_warning(name));
+        let hosts = self.http.iter().filter_map(|rule| quorate_http_egress::rule_warning(rule));
+        for warning in capabilities.chain(hosts) {
+            tracing::warn!(agent = self.name, "{warning}");
+        }
     }
 }
 
@@ -269,9 +272,10 @@ pub struct SupervisorSection {
     /// The number of consecutive crashes that triggers a restart.
     #[serde(default = "crashes")]
     pub crashes: u32,
-    /// The window in which those crashes must occur, in seconds.
-    #[serde(default = "within_s")]
-    pub within_s: u64,
+    /// The window in which those crashes must occur, in milliseconds.
+    #[serde(rename = "within_s", default = "within_ms")]
+    #[serde(deserialize_with = "values::seconds_as_millis")]
+    pub within_ms: u64,
 }
 
 /// The agents that a supervisor restarts after a crash.
@@ -301,8 +305,8 @@ const fn crashes() -> u32 {
     CRASHES_MAX
 }
 
-const fn within_s() -> u64 {
-    CRASH_WINDOW.as_secs()
+const fn within_ms() -> u64 {
+    CRASH_WINDOW.as_secs() * 1000
 }
 
 fn one_shard() -> u16 {
@@ -320,17 +324,12 @@ fn default_namespace() -> String {
 impl NodeConfig {
     /// Reads and validates a config file. Paths in it are relative to its directory.
     pub fn read(file: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(file)
-            .map_err(|source| ConfigError::Read { file: file.to_owned(), source })?;
-        let mut config = Self::parse(file, &text)?;
+        let mut config =
+            Self::parse(file, &toml_file::read_text(file).map_err(ConfigError::File)?)?;
         let folder = file.parent().unwrap_or(Path::new("."));
-        let (node, api) = (&mut config.node, &mut config.api);
-        for path in [&mut node.data_dir, &mut node.key_file, &mut api.token_file] {
-            *path = folder.join(&*path);
-        }
-        if let Some(council) = &mut config.council {
-            council.dir = folder.join(&council.dir);
-        }
+        paths::resolve(&mut config, folder, &paths::process_environment)
+            .map_err(|reason| ConfigError::Invalid { file: file.to_owned(), reason })?;
+        config.agents.iter().for_each(AgentSection::warn);
         Ok(config)
     }
 
@@ -346,11 +345,7 @@ impl NodeConfig {
     }
 
     fn parse(file: &Path, text: &str) -> Result<Self, ConfigError> {
-        let syntax = |reason: String| ConfigError::Syntax { file: file.to_owned(), reason };
-        let table: toml::Table =
-            text.parse().map_err(|error: toml::de::Error| syntax(error.to_string()))?;
-        keys::check(file, &table)?;
-        let config: Self = toml::from_str(text).map_err(|error| syntax(error.to_string()))?;
+        let config: Self = toml_file::parse(file, text).map_err(ConfigError::File)?;
         config.check(file)?;
         Ok(config)
     }
@@ -387,10 +382,10 @@ impl NodeConfig {
                 self.api.listen
             ));
         }
-        if self.plugins.memory_mib < AGENT_MIB_MAX {
+        if self.plugins.memory_bytes >> 20 < AGENT_MIB_MAX {
             return invalid(format!(
                 "plugins.memory_mib is {}; it must be at least {AGENT_MIB_MAX}",
-                self.plugins.memory_mib
+                self.plugins.memory_bytes >> 20
             ));
         }
         if let Some(agent) = self.agents.iter().find(|agent| agent.slots == 0) {
@@ -402,7 +397,22 @@ impl NodeConfig {
                 "agent `{name}` has weight {weight}; it must be from 0 to {WEIGHT_MAX}"
             ));
         }
-        self.check_supervisors().or_else(invalid)?;
+        self.check_supervisors().and_then(|()| self.check_standbys()).or_else(invalid)
+    }
+
+    /// Refuses cycles among this file's agents. The cluster refuses those that span nodes.
+    fn check_standbys(&self) -> Result<(), String> {
+        let primary = |standby: &&AgentSection| {
+            self.agents.iter().find(|agent| standby.standby_for.as_ref() == Some(&agent.name))
+        };
+        for agent in &self.agents {
+            let chain = std::iter::successors(Some(agent), primary).take(self.agents.len() + 1);
+            let names: Vec<&str> = chain.map(|agent| agent.name.as_str()).collect();
+            if let Some(end) = (1..names.len()).find(|at| names[*at] == agent.name) {
+                let cycle = names[..=end].join("` -> `");
+                return Err(format!("`standby_for` forms a cycle: `{cycle}`"));
+            }
+        }
         Ok(())
     }
 
@@ -427,7 +437,7 @@ impl NodeConfig {
             agents: section.agents.iter().filter_map(index_of).collect(),
             rule: section.restart.into(),
             crashes_max: section.crashes.max(1),
-            window: Duration::from_secs(section.within_s),
+            window: Duration::from_millis(section.within_ms),
         };
         self.supervisors.iter().map(one).collect()
     }
@@ -440,95 +450,5 @@ impl NodeConfig {
     /// Returns this node's id.
     pub fn id(&self) -> NodeId {
         NodeId(self.node.id)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const GOOD: &str = r#"
-        [cluster]
-        id = "c"
-        [node]
-        id = 1
-        data_dir = "data"
-        key_file = "key"
-        listen = "127.0.0.1:1"
-        [[member]]
-        id = 1
-        name = "one"
-        peer = "p"
-        address = "127.0.0.1:1"
-        [api]
-        listen = "127.0.0.1:2"
-        token_file = "token"
-    "#;
-
-    fn refused(text: &str) -> String {
-        NodeConfig::parse(Path::new("node.toml"), text).expect_err("must be refused").to_string()
-    }
-
-    #[test]
-    fn unknown_key_suggests_closest_match() {
-        let text = GOOD.replace("data_dir", "data_dri");
-        let message = refused(&text);
-        assert!(message.contains("`node.data_dri`; did you mean `node.data_dir`?"), "{message}");
-        let message = refused(&GOOD.replace("[api]", "[apis]"));
-        assert!(message.contains("`apis`; did you mean `api`?"), "{message}");
-    }
-
-    #[test]
-    fn invalid_values_are_reported() {
-        let message =
-            refused(&GOOD.replace("id = 1\n        data_dir", "id = 7\n        data_dir"));
-        assert!(message.contains("node 7 is not among the members"), "{message}");
-        let message = refused(&GOOD.replace("id = \"c\"", "id = \"c\"\nshards = 65"));
-        assert!(message.contains("cluster.shards is 65; it must be from 1 to 64"), "{message}");
-        let agent = "\n[[agent]]\nname = \"a\"\nplugin = \"echo\"\nweight = 1000001\n";
-        let message = refused(&format!("{GOOD}{agent}"));
-        assert!(message.contains("weight 1000001; it must be from 0 to 1000000"), "{message}");
-        let message = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
-        assert!(message.contains("memory_mib is 100; it must be at least 256"), "{message}");
-        let message = refused(&GOOD.replace("127.0.0.1:2", "0.0.0.0:2"));
-        assert!(message.contains("not loopback"), "{message}");
-        let message = refused(&GOOD.replace("id = 1", "id = 0"));
-        assert!(message.contains("`one` has id 0"), "{message}");
-        let same =
-            "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:1\"\n";
-        let message = refused(&format!("{GOOD}{same}"));
-        assert!(message.contains("two members have the address 127.0.0.1:1"), "{message}");
-    }
-
-    #[test]
-    fn voter_count_is_checked_only_at_bootstrap() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let file = dir.path().join("node.toml");
-        let another =
-            "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:3\"\n";
-        std::fs::write(&file, format!("{GOOD}{another}")).expect("writable");
-        // Reading must succeed without a data directory, because recovery reads the file too.
-        let config = NodeConfig::read(&file).expect("valid");
-        let message = config.check_initial_voters(&file).expect_err("two voters").to_string();
-        for fragment in ["cluster member add", "cluster recover", "cluster member replace"] {
-            assert!(message.contains(fragment), "no `{fragment}` in: {message}");
-        }
-        std::fs::create_dir(dir.path().join("data")).expect("writable");
-        std::fs::write(dir.path().join("data/identity"), "").expect("writable");
-        config.check_initial_voters(&file).expect("the cluster already exists");
-    }
-
-    #[test]
-    fn join_and_its_alias_are_read() {
-        for key in ["join", "joins"] {
-            let message = refused(&GOOD.replace("[node]", &format!("[node]\n{key} = true")));
-            assert!(message.contains("needs at least one other [[member]]"), "{message}");
-        }
-    }
-
-    #[test]
-    fn valid_file_is_accepted() {
-        let config = NodeConfig::parse(Path::new("node.toml"), GOOD).expect("valid");
-        assert_eq!((config.id(), config.members.len()), (NodeId(1), 1));
     }
 }

@@ -26,8 +26,7 @@ pub const KEY: &str = "key";
 /// # Errors
 /// The file is unreadable or does not describe a valid council.
 pub fn read_genesis(file: &Path) -> Result<(Genesis, Members), String> {
-    let text = std::fs::read_to_string(file).map_err(|error| error.to_string())?;
-    let genesis: Genesis = toml::from_str(&text).map_err(|error| error.to_string())?;
+    let genesis: Genesis = crate::toml_file::read(file).map_err(|error| error.to_string())?;
     let members = genesis.initial_members().map_err(|error| error.to_string())?;
     Ok((genesis, members))
 }

@@ -12,6 +12,9 @@
 //! report the next sync as successful. All later writes, syncs and renames fail,
 //! [`FileDisk::failure`] gives the reason, and the process is expected to exit. Symbolic links are
 //! followed, since anyone who can write to the data directory can replace its contents anyway.
+//!
+//! A failed `open` loses nothing, so it is not a failed sync. When the process has no free file
+//! descriptor, the call waits for one, as it would wait for a slow disk.
 
 #[cfg(test)]
 mod tests;
@@ -26,6 +29,8 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use quorate_types::{Disk, DiskFile, OpenMode};
+use rustix::io::Errno;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use threads::Threads;
 
@@ -33,6 +38,10 @@ const LOCK: &str = "lock";
 /// Threads for everything but the log: enough for a few concurrent blob and snapshot writers. More
 /// would only queue in the OS.
 const THREADS: usize = 4;
+/// Limit on open blob files, so that clients' transfers cannot use up the descriptors that are
+/// reserved for the log and for peers. Further transfers wait. Eight per thread keep the disk busy.
+const BLOB_FILES_MAX: usize = 8 * THREADS;
+const DESCRIPTOR_RETRY: Duration = Duration::from_millis(20);
 const ZEROES_BYTES: usize = 1 << 20;
 /// Owner-only access, because the log holds tenants' data.
 const FILE_MODE: u32 = 0o600;
@@ -69,6 +78,7 @@ struct Shared {
     threads: Threads,
     log: Threads,
     guard: Arc<WriteGuard>,
+    blob_files: Arc<Semaphore>,
     /// Held by the I/O threads while any of them can still write.
     lock: Weak<File>,
 }
@@ -158,7 +168,8 @@ impl FileDisk {
         let (threads, log) = (start("disk", THREADS)?, start("disk-log", 1)?);
         let guard = Arc::new(WriteGuard { sync: OnceLock::new(), read_only });
         let (root, lock) = (root.to_owned(), Arc::downgrade(&lock));
-        Ok(Self(Arc::new(Shared { root, threads, log, guard, lock })))
+        let blob_files = Arc::new(Semaphore::new(BLOB_FILES_MAX));
+        Ok(Self(Arc::new(Shared { root, threads, log, guard, blob_files, lock })))
     }
 
     /// Returns the sync failure that has blocked all writes, if any.
@@ -186,6 +197,27 @@ impl FileDisk {
     ) -> io::Result<T> {
         self.0.threads.run(work).await
     }
+
+    /// Runs `work`, which begins by opening a file, again until a descriptor is free. The wait is
+    /// not on the disk's threads, because the jobs queued there are what closes other files.
+    async fn run_with_descriptor<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Clone + Send + 'static,
+    ) -> io::Result<T> {
+        let mut has_warned = false;
+        loop {
+            match self.run(work.clone()).await {
+                // A read-only disk serves an offline command, which has nothing to wait for.
+                Err(error) if lacks_descriptor(&error) && !self.0.guard.read_only => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "waiting for a file descriptor; raise `ulimit -n`");
+                    }
+                    tokio::time::sleep(DESCRIPTOR_RETRY).await;
+                }
+                result => return result,
+            }
+        }
+    }
 }
 
 impl Disk for FileDisk {
@@ -194,8 +226,12 @@ impl Disk for FileDisk {
     async fn open(&self, path: &str, how: OpenMode) -> io::Result<FileOnDisk> {
         let location = self.locate(path)?;
         let read_only = self.0.guard.read_only;
-        let file = self.run(move || open_file(&location, how, read_only)).await?;
-        Ok(FileOnDisk { file: Arc::new(file), disk: self.clone() })
+        let mut permit = None;
+        if Path::new(path).starts_with(quorate_storage::BLOBS_DIR) {
+            permit = Arc::clone(&self.0.blob_files).acquire_owned().await.ok();
+        }
+        let file = self.run_with_descriptor(move || open_file(&location, how, read_only)).await?;
+        Ok(FileOnDisk { file: Arc::new(file), disk: self.clone(), _permit: permit })
     }
 
     async fn space(&self) -> io::Result<Option<[u64; 2]>> {
@@ -209,7 +245,7 @@ impl Disk for FileDisk {
 
     async fn list(&self, dir: &str) -> io::Result<Vec<String>> {
         let location = self.locate(dir)?;
-        self.run(move || list_files(&location)).await
+        self.run_with_descriptor(move || list_files(&location)).await
     }
 
     async fn create_dir(&self, dir: &str) -> io::Result<()> {
@@ -239,8 +275,16 @@ impl Disk for FileDisk {
         // A directory opened read-only can be synced. std has no O_DIRECTORY, and none is needed: a
         // file at this path would be the caller's bug.
         let guard = Arc::clone(&self.0.guard);
-        self.run(move || guard.sync(|| File::open(location)?.sync_all())).await
+        self.run_with_descriptor(move || {
+            let dir = File::open(location)?;
+            guard.sync(|| dir.sync_all())
+        })
+        .await
     }
+}
+
+fn lacks_descriptor(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
 }
 
 fn failed(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> FileDiskError {
@@ -315,6 +359,7 @@ fn list_files(location: &Path) -> io::Result<Vec<String>> {
 pub struct FileOnDisk {
     file: Arc<File>,
     disk: FileDisk,
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl std::fmt::Debug for FileOnDisk {

@@ -1,6 +1,7 @@
 //! The production node: connects the runtime crate to tokio, files, libp2p and wasmtime.
 //!
 //! * [`node`]: start and stop. [`config`]: the config file. `secrets`: keys and tokens.
+//! * [`toml_file`]: the reader of every TOML file.
 //! * `disk`, `network`, `runtime_thread`: the I/O and the thread that the runtime uses.
 //! * `plugins`: WebAssembly agents and policies.
 //! * [`council`]: the node's BFT replica.
@@ -26,15 +27,17 @@ mod runtime_thread;
 mod secrets;
 mod state_file;
 pub mod storage;
+pub mod toml_file;
 
-pub use config::{ConfigError, NodeConfig};
+pub use config::{ConfigError, NodeConfig, expand_path};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
-pub use node::{Node, builtin_balancers};
+pub use node::{Node, builtin_balancers, builtin_policies};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompilerCommand, ComponentInfo, Grant, PolicyHost, PolicyLimits, builtin::World,
+    Class, CompilerCommand, ComponentInfo, Grant, PolicyHost, PolicyLimits,
+    builtin::{self, World, testing},
     componentize, conformance, run_compile_subprocess,
 };
 pub use secrets::{new_key, peer_id_of, read_token};

@@ -72,6 +72,12 @@ pub fn builtin_balancers() -> impl Iterator<Item = (&'static str, &'static [u8])
     balancers.map(|found| (found.name, found.bytes))
 }
 
+/// Returns the name and component of each built-in balancer and failure policy.
+pub fn builtin_policies() -> impl Iterator<Item = (&'static str, &'static [u8])> {
+    let policies = builtin::all().iter().filter(|found| found.world != builtin::World::Agent);
+    policies.map(|found| (found.name, found.bytes))
+}
+
 impl Node {
     /// Starts a node; call it on a tokio runtime. With `compiler`, components are compiled in
     /// subprocesses, which is required for untrusted components.
@@ -289,11 +295,12 @@ fn engines(
     config: &NodeConfig,
     compiler: Option<&CompilerCommand>,
 ) -> Result<(Policies, AgentHosts), StartError> {
-    let cache = CompileCache::open(&config.node.data_dir.join("compiled"))
-        .map_err(|error| engine(&error))?;
-    let cache = Arc::new(cache);
-    let policies = PolicyHosts::new(Some(&cache), compiler).map_err(|error| engine(&error))?;
-    let agents = AgentHosts::new(config.plugins.memory_bytes(), Some(&cache), compiler)
+    let cache = CompileCache::open(&config.node.data_dir.join("compiled")).inspect_err(|error| {
+        tracing::warn!(error = error_chain(error), "running without the compile cache");
+    });
+    let cache = cache.ok().map(Arc::new);
+    let policies = PolicyHosts::new(cache.as_ref(), compiler).map_err(|error| engine(&error))?;
+    let agents = AgentHosts::new(config.plugins.memory_bytes, cache.as_ref(), compiler)
         .map_err(|error| engine(&error))?;
     Ok((Policies::new(policies), agents))
 }
@@ -355,6 +362,7 @@ fn kernel_config(
         plugin: hosted.plugin().to_owned(),
         signature: hosted.signature.clone(),
         fixed_capabilities: section.capabilities.is_some(),
+        standby_for: section.standby_for.clone(),
     });
     KernelConfig {
         node: config.id(),

@@ -2,10 +2,13 @@
 
 use std::path::Path;
 
-use quorate_types::Digest;
+use quorate_types::{Digest, parse};
 use zeroize::Zeroizing;
 
 use crate::error::StartError;
+
+/// A longer token would not fit the 64 KiB of a request's head.
+const TOKEN_BYTES_MAX: usize = 60 << 10;
 
 /// Generates a node key: a random ed25519 seed in hexadecimal.
 pub fn new_key() -> String {
@@ -14,7 +17,7 @@ pub fn new_key() -> String {
 
 /// Returns the peer id of a key in the format of [`new_key`].
 pub fn peer_id_of(key: &str) -> Option<String> {
-    key.trim().parse::<Digest>().ok().map(|seed| quorate_transport::peer_id_of(&seed.0))
+    parse::trim(key).parse::<Digest>().ok().map(|seed| quorate_transport::peer_id_of(&seed.0))
 }
 
 pub(crate) fn entropy<const N: usize>() -> [u8; N] {
@@ -26,13 +29,17 @@ pub(crate) fn entropy<const N: usize>() -> [u8; N] {
 }
 
 pub(crate) fn read_key(file: &Path) -> Result<Zeroizing<[u8; 32]>, StartError> {
+    read_secret(file, |text| match parse::trim(text).parse::<Digest>() {
+        Ok(seed) => Ok(Zeroizing::new(seed.0)),
+        Err(_shows_the_key) => Err("a node key must be 64 hexadecimal digits".to_owned()),
+    })
+}
+
+fn read_secret<T>(file: &Path, read: fn(&str) -> Result<T, String>) -> Result<T, StartError> {
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
     refuse_open_file(file)?;
-    let text = std::fs::read_to_string(file).map_err(|error| bad(error.to_string()))?;
-    let text = Zeroizing::new(text);
-    let not_hex = |_error| bad("a node key must be 64 hexadecimal digits".to_owned());
-    let seed: Digest = text.trim().parse().map_err(not_hex)?;
-    Ok(Zeroizing::new(seed.0))
+    let bytes = Zeroizing::new(std::fs::read(file).map_err(|error| bad(error.to_string()))?);
+    read(&parse::text(&bytes).map_err(|error| bad(error.to_string()))?).map_err(bad)
 }
 
 /// Rejects a secret file that other users can access.
@@ -53,12 +60,35 @@ fn refuse_open_file(file: &Path) -> Result<(), StartError> {
 
 /// Reads a bearer token from a file that only its owner can read.
 pub fn read_token(file: &Path) -> Result<String, StartError> {
-    let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
-    refuse_open_file(file)?;
-    let token = std::fs::read_to_string(file).map_err(|error| bad(error.to_string()))?;
-    let token = token.trim().to_owned();
-    if token.len() < 16 {
-        return Err(bad("a token must have at least 16 characters".to_owned()));
+    read_secret(file, |text| match parse::token(text).map_err(|error| error.to_string())? {
+        short if short.len() < 16 => Err("a token must have at least 16 characters".to_owned()),
+        long if long.len() > TOKEN_BYTES_MAX => {
+            Err(format!("a token must have at most {TOKEN_BYTES_MAX} bytes"))
+        }
+        token => Ok(token.to_owned()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secrets_are_read_as_editors_save_them_and_never_echoed() {
+        let file = tempfile::NamedTempFile::new().expect("a private file");
+        let secret = new_key();
+        let windows = format!("\u{feff}{secret}\r\n");
+        let utf16: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [windows.as_bytes(), &utf16, format!(" {secret} \n\n").as_bytes()] {
+            std::fs::write(&file, bytes).expect("writable");
+            assert_eq!(read_token(file.path()).expect("a token"), secret);
+            assert_eq!(Digest(*read_key(file.path()).expect("a key")).to_string(), secret);
+        }
+        assert_eq!(peer_id_of(&windows), Some(peer_id_of(&secret).expect("a key")));
+        std::fs::write(&file, format!("{secret}\n{secret}")).expect("writable");
+        let token = read_token(file.path()).expect_err("two lines").to_string();
+        let key = read_key(file.path()).expect_err("two lines").to_string();
+        assert!(token.contains("more than one line"), "{token}");
+        assert!(!token.contains(&secret) && !key.contains(&secret));
     }
-    Ok(token)
 }

@@ -5,6 +5,7 @@
 //! Its key is generated locally and stored beside the files, all with mode 0600 in a 0700
 //! directory: anyone who can write the key can already run as this user. A copied, renamed,
 //! truncated or corrupt file is deleted. Cache errors are only logged, and cause a recompile.
+//! A key that is missing, corrupt or readable by others is replaced, which voids every file.
 
 use std::fs::{File, OpenOptions};
 use std::hash::{Hash, Hasher};
@@ -81,7 +82,8 @@ impl Hasher for Sha256Hasher {
 }
 
 impl CompileCache {
-    /// Opens the cache, creating the directory and key if necessary.
+    /// Opens the cache, creating the directory and key if necessary. After an error, the caller
+    /// should run without a cache.
     pub fn open(directory: &Path) -> Result<Self, CacheError> {
         let failed = |source| CacheError::Directory { path: directory.to_owned(), source };
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
@@ -141,12 +143,7 @@ impl CompileCache {
         let turn = self.temporaries.fetch_add(1, Ordering::Relaxed);
         let temporary = self.directory.join(format!("{}.{turn}.{UNFINISHED}", std::process::id()));
         let tag = self.mac(key, wasm, code).finalize().into_bytes();
-        let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(&temporary)?;
-        [LABEL, &tag, code].into_iter().try_for_each(|part| file.write_all(part))?;
-        // No fsync: after a power loss the tag fails to verify and the component is recompiled.
-        std::fs::rename(&temporary, self.path(key, wasm))
+        replace(&self.path(key, wasm), &temporary, &[LABEL, &tag, code])
     }
 
     fn verify<'a>(&self, key: &EngineKey, wasm: Digest, contents: &'a [u8]) -> Option<&'a [u8]> {
@@ -199,23 +196,33 @@ pub(crate) fn trusted(engine: &Engine, code: &[u8]) -> wasmtime::Result<Componen
     unsafe { Component::deserialize(engine, code) }
 }
 
+/// Writes a private file under a temporary name and renames it. There is no fsync: after a power
+/// loss, a tag fails to verify and the component is recompiled.
+fn replace(path: &Path, temporary: &Path, parts: &[&[u8]]) -> io::Result<()> {
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(temporary)?;
+    let written = parts.iter().try_for_each(|part| file.write_all(part));
+    written.and_then(|()| std::fs::rename(temporary, path)).inspect_err(|_| discard(temporary))
+}
+
 fn read_or_make_key(path: &Path) -> Result<[u8; KEY_BYTES], CacheError> {
-    let failed = |source| CacheError::Key { path: path.to_owned(), source };
+    match read_key(path) {
+        Ok(key) => return Ok(key),
+        Err(CacheError::Key { source, .. }) if source.kind() == ErrorKind::NotFound => {}
+        Err(error) => tracing::warn!(%error, "replacing the key of the compile cache"),
+    }
     let mut fresh = [0; KEY_BYTES];
     getrandom::fill(&mut fresh).map_err(|error| CacheError::Entropy(error.to_string()))?;
-    match OpenOptions::new().write(true).create_new(true).mode(0o600).open(path) {
-        Ok(mut file) => {
-            file.write_all(&fresh).and_then(|()| file.sync_all()).map_err(failed)?;
-            Ok(fresh)
-        }
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => {
-            check_mode(path, 0o600).map_err(failed)??;
-            let bytes = read_bounded(path).map_err(failed)?;
-            let got = bytes.len();
-            bytes.try_into().map_err(|_key| CacheError::BadKeyLength { path: path.to_owned(), got })
-        }
-        Err(error) => Err(failed(error)),
-    }
+    replace(path, &path.with_extension(UNFINISHED), &[&fresh])
+        .map_err(|source| CacheError::Key { path: path.to_owned(), source })?;
+    Ok(fresh)
+}
+
+fn read_key(path: &Path) -> Result<[u8; KEY_BYTES], CacheError> {
+    let failed = |source| CacheError::Key { path: path.to_owned(), source };
+    check_mode(path, 0o600).map_err(failed)??;
+    let bytes = read_bounded(path).map_err(failed)?;
+    let got = bytes.len();
+    bytes.try_into().map_err(|_key| CacheError::BadKeyLength { path: path.to_owned(), got })
 }
 
 /// Rejects modes that give any access to the group or to others.
@@ -229,6 +236,10 @@ fn check_mode(path: &Path, wanted: u32) -> io::Result<Result<(), CacheError>> {
 }
 
 fn read_bounded(path: &Path) -> io::Result<Vec<u8>> {
+    // Opening a named pipe would block.
+    if !std::fs::metadata(path)?.is_file() {
+        return Err(io::Error::other("not a regular file"));
+    }
     let mut bytes = Vec::new();
     File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     if u64::try_from(bytes.len()).is_ok_and(|length| length <= FILE_BYTES_MAX) {

@@ -99,8 +99,9 @@ async fn failed_sync_blocks_all_writes() {
     let (_dir, disk) = fresh();
     let file = disk.open("a", OpenMode::New).await.expect("new");
     file.write_and_sync(0, Bytes::from_static(b"kept")).await.expect("durable");
-    // Syncing a missing directory fails like a sync on a broken disk.
-    let failed = disk.sync_dir("nowhere").await.expect_err("no such folder");
+    let unopened = disk.sync_dir("nowhere").await.expect_err("no such folder");
+    assert_eq!((unopened.kind(), disk.failure()), (io::ErrorKind::NotFound, None));
+    let failed = disk.0.guard.sync(|| Err(Errno::NOSPC.into())).expect_err("a failed sync");
     assert_eq!(failed.kind(), io::ErrorKind::Other, "a failed sync is never a full disk");
     for refused in [
         file.write_at(0, Bytes::from_static(b"lost")).await,
@@ -215,4 +216,30 @@ async fn blobs_and_snapshots_survive_reopen() {
     snapshots.write(GroupId(1), meta.clone(), content.clone()).await.expect("written");
     let snapshots = Snapshots::open(disk).await.expect("opens");
     assert_eq!(snapshots.latest(GroupId(1)).await.expect("valid"), Some((meta, content)));
+}
+
+#[tokio::test]
+async fn open_waits_for_a_descriptor() {
+    let (_dir, disk) = fresh();
+    let errors = Arc::new(parking_lot::Mutex::new(vec![Errno::MFILE, Errno::NFILE]));
+    let left = Arc::clone(&errors);
+    let open = move || left.lock().pop().map_or(Ok(()), |errno| Err(errno.into()));
+    disk.run_with_descriptor(open).await.expect("the third attempt succeeds");
+    assert!(errors.lock().is_empty() && disk.failure().is_none());
+}
+
+#[tokio::test]
+async fn open_blob_files_are_bounded_and_leave_the_log_alone() {
+    let (_dir, disk) = fresh();
+    disk.create_dir("blobs").await.expect("made");
+    let mut files = Vec::new();
+    for _ in 0..BLOB_FILES_MAX {
+        files.push(disk.open("blobs/a", OpenMode::Any).await.expect("within the limit"));
+    }
+    let mut surplus = std::pin::pin!(disk.open("blobs/a", OpenMode::Any));
+    let early = tokio::time::timeout(DESCRIPTOR_RETRY, &mut surplus).await;
+    assert!(early.is_err(), "the surplus file waits");
+    disk.open("log", OpenMode::Any).await.expect("other files do not wait");
+    files.pop();
+    surplus.await.expect("a file was closed");
 }

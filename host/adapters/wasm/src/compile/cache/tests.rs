@@ -92,12 +92,9 @@ fn files_are_private_and_insecure_modes_are_rejected() {
     assert_eq!(mode(&env.path("a")), 0o700);
 
     std::fs::set_permissions(env.path("a").join(KEY_NAME), Permissions::from_mode(0o644)).unwrap();
-    let refused = CompileCache::open(&env.path("a")).unwrap_err();
-    assert!(
-        matches!(refused, CacheError::InsecureMode { mode: 0o644, wanted: 0o600, .. }),
-        "{refused}"
-    );
-    assert!(refused.to_string().contains("644"), "{refused}");
+    let reopened = CompileCache::open(&env.path("a")).unwrap();
+    assert!(!env.loads(&reopened), "others may have read the old key");
+    assert_eq!(mode(&env.path("a").join(KEY_NAME)), 0o600);
 
     std::fs::set_permissions(env.path("a"), Permissions::from_mode(0o777)).unwrap();
     let refused = CompileCache::open(&env.path("a")).unwrap_err();
@@ -105,12 +102,26 @@ fn files_are_private_and_insecure_modes_are_rejected() {
 }
 
 #[test]
-fn short_key_is_rejected() {
+fn corrupt_key_is_replaced() {
     let env = Fixture::new();
+    for key in [&[][..], &[7; 5], &[7; KEY_BYTES + 1]] {
+        env.filled("a");
+        std::fs::write(env.path("a").join(KEY_NAME), key).unwrap();
+        assert!(!env.loads(&CompileCache::open(&env.path("a")).unwrap()), "the entry is void");
+        env.filled("a");
+        assert!(env.loads(&CompileCache::open(&env.path("a")).unwrap()), "the new key is kept");
+    }
+}
+
+#[test]
+fn failed_store_leaves_no_temporary_file() {
+    let env = Fixture::new();
+    let (cache, file) = env.filled("a");
+    std::fs::remove_file(&file).unwrap();
+    std::fs::create_dir(&file).unwrap();
     env.filled("a");
-    std::fs::write(env.path("a").join(KEY_NAME), b"short").unwrap();
-    let refused = CompileCache::open(&env.path("a")).unwrap_err();
-    assert!(matches!(refused, CacheError::BadKeyLength { got: 5, .. }), "{refused}");
+    assert!(!env.loads(&cache));
+    assert_eq!(files(&env.path("a"), UNFINISHED).unwrap(), []);
 }
 
 #[test]

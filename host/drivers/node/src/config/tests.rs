@@ -1,0 +1,271 @@
+use super::*;
+
+const GOOD: &str = r#"
+    [cluster]
+    id = "c"
+    [node]
+    id = 1
+    data_dir = "data"
+    key_file = "key"
+    listen = "127.0.0.1:1"
+    [[member]]
+    id = 1
+    name = "one"
+    peer = "p"
+    address = "127.0.0.1:1"
+    [api]
+    listen = "127.0.0.1:2"
+    token_file = "token"
+"#;
+
+fn refused(text: &str) -> String {
+    NodeConfig::parse(Path::new("node.toml"), text).expect_err("must be refused").to_string()
+}
+
+#[test]
+fn unknown_key_suggests_closest_match() {
+    let text = GOOD.replace("data_dir", "data_dri");
+    let message = refused(&text);
+    assert!(message.contains("`node.data_dri`; did you mean `node.data_dir`?"), "{message}");
+    let message = refused(&GOOD.replace("[api]", "[apis]"));
+    assert!(message.contains("`apis`; did you mean `api`?"), "{message}");
+}
+
+#[test]
+fn invalid_values_are_reported() {
+    let message = refused(&GOOD.replace("id = 1\n    data_dir", "id = 7\n    data_dir"));
+    assert!(message.contains("node 7 is not among the members"), "{message}");
+    let message = refused(&GOOD.replace("id = \"c\"", "id = \"c\"\nshards = 65"));
+    assert!(message.contains("cluster.shards is 65; it must be from 1 to 64"), "{message}");
+    let agent = "\n[[agent]]\nname = \"a\"\nplugin = \"echo\"\nweight = 1000001\n";
+    let message = refused(&format!("{GOOD}{agent}"));
+    assert!(message.contains("weight 1000001; it must be from 0 to 1000000"), "{message}");
+    let message = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
+    assert!(message.contains("memory_mib is 100; it must be at least 256"), "{message}");
+    let message = refused(&GOOD.replace("127.0.0.1:2", "0.0.0.0:2"));
+    assert!(message.contains("not loopback"), "{message}");
+    let message = refused(&GOOD.replace("id = 1", "id = 0"));
+    assert!(message.contains("`one` has id 0"), "{message}");
+    let same = "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:1\"\n";
+    let message = refused(&format!("{GOOD}{same}"));
+    assert!(message.contains("two members have the address 127.0.0.1:1"), "{message}");
+}
+
+#[test]
+fn voter_count_is_checked_only_at_bootstrap() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let file = dir.path().join("node.toml");
+    let another = "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:3\"\n";
+    std::fs::write(&file, format!("{GOOD}{another}")).expect("writable");
+    // Reading must succeed without a data directory, because recovery reads the file too.
+    let config = NodeConfig::read(&file).expect("valid");
+    let message = config.check_initial_voters(&file).expect_err("two voters").to_string();
+    for fragment in ["cluster member add", "cluster recover", "cluster member replace"] {
+        assert!(message.contains(fragment), "no `{fragment}` in: {message}");
+    }
+    std::fs::create_dir(dir.path().join("data")).expect("writable");
+    std::fs::write(dir.path().join("data/identity"), "").expect("writable");
+    config.check_initial_voters(&file).expect("the cluster already exists");
+}
+
+#[test]
+fn join_and_its_alias_are_read() {
+    for key in ["join", "joins"] {
+        let message = refused(&GOOD.replace("[node]", &format!("[node]\n{key} = true")));
+        assert!(message.contains("needs at least one other [[member]]"), "{message}");
+    }
+}
+
+#[test]
+fn valid_file_is_accepted() {
+    let config = NodeConfig::parse(Path::new("node.toml"), GOOD).expect("valid");
+    assert_eq!((config.id(), config.members.len()), (NodeId(1), 1));
+}
+
+/// A file that sets every table.
+fn complete() -> String {
+    let agent = "[[agent]]\nname = \"a\"\nplugin = \"a.wasm\"\n[[supervisor]]\nagents = [\"a\"]";
+    format!("{GOOD}\n[raft]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n")
+}
+
+fn parsed(text: &str) -> NodeConfig {
+    NodeConfig::parse(Path::new("node.toml"), text).expect(text)
+}
+
+/// The complete file with `key` set in `table`, in place of any earlier value.
+fn with(table: &str, key: &str, value: &str) -> String {
+    let mut file: toml::Table = complete().parse().expect("TOML");
+    let mut section = file.get_mut(table).unwrap_or_else(|| panic!("add [{table}] to the sample"));
+    if section.is_array() {
+        section = &mut section[0];
+    }
+    let value: toml::Value = value.parse().expect("a value");
+    section.as_table_mut().expect("a table").insert(key.to_owned(), value);
+    file.to_string()
+}
+
+/// The keys that the error for an unknown one lists.
+fn valid_keys(text: &str) -> Vec<String> {
+    let message = refused(text);
+    let (_, keys) = message.split_once("valid keys are: ").expect(&message);
+    keys.split(", ").map(str::to_owned).collect()
+}
+
+#[test]
+fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
+    const COUNTS: [&str; 9] = [
+        "id",
+        "shards",
+        "threads",
+        "slots",
+        "weight",
+        "crashes",
+        "connections_max",
+        "watches_max",
+        "sessions_max",
+    ];
+    let spellings = [
+        ("_ms", ["90000", "'90000'", "'1m30s'", "'90 s'", "'1.5m'"]),
+        ("_s", ["90", "'90'", "'1m30s'", "'90000ms'", "'1.5m'"]),
+        ("_mib", ["1536", "'1536'", "'1536MiB'", "'1.5 GiB'", "'1610612736B'"]),
+        ("_bytes", ["1536", "'1536'", "'1536B'", "'1.5 KiB'", "'1.536kB'"]),
+    ];
+    let mut checked = 0;
+    for table in valid_keys(&format!("qqqqqqqq = 1\n{GOOD}")) {
+        for key in valid_keys(&with(&table, "qqqqqqqq", "1")) {
+            let Some((_, forms)) = spellings.iter().find(|(unit, _)| key.ends_with(unit)) else {
+                let number = NodeConfig::parse(Path::new("node.toml"), &with(&table, &key, "1"));
+                let message = number.err().map(|error| error.to_string()).unwrap_or_default();
+                let is_numeric = !message.contains("invalid type");
+                assert!(!is_numeric || COUNTS.contains(&key.as_str()), "{table}.{key} has no unit");
+                continue;
+            };
+            let read = forms.map(|form| format!("{:?}", parsed(&with(&table, &key, form))));
+            assert!(read.iter().all(|config| *config == read[0]), "{table}.{key}: {read:#?}");
+            assert_ne!(read[0], format!("{:?}", parsed(&complete())), "{table}.{key} is ignored");
+            let message = refused(&with(&table, &key, "'5 pages'"));
+            assert!(message.contains(&format!("`{table}.{key}`: invalid ")), "{message}");
+            checked += 1;
+        }
+    }
+    assert!(checked >= 2, "{checked} keys were checked");
+}
+
+#[test]
+fn bare_numbers_keep_their_unit() {
+    assert_eq!(parsed(&with("plugins", "memory_mib", "512")).plugins.memory_bytes, 512 << 20);
+    assert_eq!(parsed(&with("plugins", "memory_mib", "'1GB'")).plugins.memory_bytes, 1_000_000_000);
+    let window = |value| parsed(&with("supervisor", "within_s", value)).supervisors()[0].window;
+    assert_eq!([window("7"), window("'500ms'")], [7_000, 500].map(Duration::from_millis));
+}
+
+#[test]
+fn names_and_addresses_accept_ordinary_spellings() {
+    for (table, key, clean, typed) in [
+        ("raft", "profile", "'lan'", "'LAN'"),
+        ("supervisor", "restart", "'rest'", "' Rest'"),
+        ("api", "listen", "'127.0.0.1:9'", "'HTTP://localhost:9/ '"),
+    ] {
+        let [clean, typed] = [clean, typed].map(|value| parsed(&with(table, key, value)));
+        assert_eq!(format!("{typed:?}"), format!("{clean:?}"));
+    }
+    let grants = |value| parsed(&with("agent", "grants", value)).agents[0].grants();
+    assert_eq!(grants("['Log', ' HTTP']"), grants("['log', 'http']"));
+    assert!(grants("['log']").is_ok());
+    let message = refused(&with("raft", "profile", "'lam'"));
+    assert!(message.contains("did you mean `lan`?"), "{message}");
+    let message = refused(&with("node", "listen", "'db1:7000'"));
+    assert!(message.contains("host names are not resolved"), "{message}");
+    let message = refused(&format!("raft = ['lan']\n{GOOD}"));
+    assert!(message.contains("node.toml:1: `raft`: invalid type: array"), "{message}");
+    parsed(&format!("\u{feff}{}", complete().replace('\n', "\r\n")));
+}
+
+#[test]
+fn standby_cycles_are_refused_by_name() {
+    let agent = |name: &str, primary: &str| {
+        format!("\n[[agent]]\nname = '{name}'\nplugin = 'dev-echo'\nstandby_for = '{primary}'\n")
+    };
+    let message = refused(&format!("{GOOD}{}", agent("a", "a")));
+    assert!(message.contains("cycle: `a` -> `a`"), "{message}");
+    let message =
+        refused(&format!("{GOOD}{}", agent("c", "a") + &agent("a", "b") + &agent("b", "a")));
+    assert!(message.contains("cycle: `a` -> `b` -> `a`"), "{message}");
+    let config = parsed(&format!("{GOOD}{}", agent("a", "elsewhere")));
+    assert_eq!(config.agents[0].standby_for.as_deref(), Some("elsewhere"));
+}
+
+/// Resolves the complete file in `dir`, with `dir/home` as the home directory.
+fn resolved(dir: &Path, table: &str, key: &str, path: &str) -> Result<NodeConfig, String> {
+    let environment = |name: &str| match name {
+        "HOME" => Some(dir.join("home").display().to_string()),
+        "EMPTY" => Some(String::new()),
+        _ => None,
+    };
+    let mut config = parsed(&with(table, key, &format!("'{path}'")));
+    paths::resolve(&mut config, dir, &environment).map(|()| config)
+}
+
+#[test]
+fn every_path_is_expanded_or_its_shell_syntax_is_named() {
+    type Read = fn(NodeConfig) -> PathBuf;
+    let keys: [(&str, &str, Read); 5] = [
+        ("node", "data_dir", |config| config.node.data_dir),
+        ("node", "key_file", |config| config.node.key_file),
+        ("api", "token_file", |config| config.api.token_file),
+        ("council", "dir", |config| config.council.expect("set").dir),
+        ("agent", "plugin", |config| config.agents[0].plugin.clone().into()),
+    ];
+    let dir = tempfile::tempdir().expect("a directory");
+    for (table, key, read) in keys {
+        let resolve = |path| resolved(dir.path(), table, key, path).map(read);
+        for path in ["~/x", "$HOME/x", "${HOME}/x", "${UNSET:-~}/x", "home/x"] {
+            assert_eq!(resolve(path), Ok(dir.path().join("home/x")), "{table}.{key} = {path}");
+        }
+        assert_eq!(resolve("a b/~/50%/$$"), Ok(dir.path().join("a b/~/50%/$")));
+        for (path, cause) in [
+            ("$UNSET/x", "variable UNSET"),
+            ("$EMPTY/x", "variable EMPTY"),
+            ("~bob/x", "`~USER`"),
+            ("$(pwd)/x", "command substitution"),
+            ("`pwd`/x", "command substitution"),
+            ("%APPDATA%/x", "`%NAME%`"),
+            ("${HOME/x", "without `}`"),
+            ("x/*", "wildcard"),
+            ("x/{a,b}", "braces"),
+            ("a\\ b", "quoting"),
+            ("x ", "blank"),
+        ] {
+            let message = resolve(path).expect_err(path);
+            assert!(message.starts_with(&format!("{table}.{key}: ")), "{message}");
+            assert!(message.contains(cause), "{message}");
+        }
+    }
+}
+
+#[test]
+fn data_under_a_literal_tilde_is_never_left_behind() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let data_dir = |path| resolved(dir.path(), "node", "data_dir", path).map(|it| it.node.data_dir);
+    let fill = |path: &str| {
+        std::fs::create_dir_all(dir.path().join(path)).expect("writable");
+        std::fs::write(dir.path().join(path).join("identity"), "").expect("writable");
+    };
+    for path in ["~/data", "$UNSET/data"] {
+        fill(path);
+        assert_eq!(data_dir(path), Ok(dir.path().join(path)));
+    }
+    fill("home/data");
+    assert!(data_dir("~/data").is_err_and(|message| message.contains("ambiguous")));
+    std::fs::remove_file(dir.path().join("~/data/identity")).expect("removable");
+    assert_eq!(data_dir("~/data"), Ok(dir.path().join("home/data")));
+}
+
+#[test]
+fn plugin_is_found_in_the_working_directory_or_beside_the_file() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plugin = |path| resolved(dir.path(), "agent", "plugin", path).expect(path).agents.remove(0);
+    assert_eq!(plugin("dev-echo").plugin, "dev-echo");
+    assert_eq!(plugin("Cargo.toml").plugin, "Cargo.toml", "the test's working directory has one");
+    assert_eq!(Path::new(&plugin("a.wasm").plugin), dir.path().join("a.wasm"));
+}
