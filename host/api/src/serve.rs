@@ -1,20 +1,29 @@
-//! The accept loop: connection limit, header timeout and graceful shutdown.
+//! The accept loop: connection budget, header timeout and graceful shutdown.
 
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use axum::Router;
+use axum::http::header::{CONNECTION, HeaderValue};
+use axum::response::Response;
+use hyper::Request;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate_types::NodeService;
 use quorate_types::service::ReplyFuture;
+use tokio::io::AsyncWriteExt as _;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use crate::routes::router;
+use crate::server::connection::{ConnectionBudget, Slot, over_budget};
 use crate::server::id_generator::IdGenerator;
 use crate::server::options::ApiOptions;
 use crate::server::state::{Api, Closing};
@@ -31,6 +40,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Backoff after `accept` fails for lack of descriptors or memory, which only others can free.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Time that a surplus connection may last.
+const SURPLUS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The same while other clients wait, so that silent connections cannot hold up a health check.
+const SURPLUS_TIMEOUT_CROWDED: Duration = Duration::from_millis(100);
+
+/// Minimum time between two warnings about the connection limit.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A failure to start the server.
 #[derive(Debug, thiserror::Error)]
@@ -61,22 +79,27 @@ async fn accept_loop(
 ) -> Result<(), ServeError> {
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (close, closing) = watch::channel(false);
-    let permits = Arc::new(Semaphore::new(options.connections_max));
+    let (budget, limit) = (ConnectionBudget::new(&options), options.connections_max);
     let router = router(Arc::new(Api::new(node, options, ids, closing.clone())));
     let mut connections = JoinSet::new();
+    let mut warned: Option<Instant> = None;
     loop {
         let accepted = tokio::select! {
             () = &mut shutdown => break,
-            accepted = accept(&listener, &permits) => accepted,
-            Some(_ended) = connections.join_next() => continue,
+            accepted = accept(&listener, &budget) => accepted,
         };
+        while connections.try_join_next().is_some() {}
         match accepted {
-            Ok((stream, permit)) => {
-                let (router, closing) = (router.clone(), Closing::new(closing.clone()));
-                connections.spawn(async move {
-                    serve_connection(stream, router, closing).await;
-                    drop(permit);
-                });
+            Ok((stream, slot)) if slot.is_surplus() => {
+                if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+                    tracing::warn!(limit, "API connection limit reached; new clients get 503");
+                    warned = Some(Instant::now());
+                }
+                connections.spawn(serve_surplus(stream, router.clone(), slot, budget.crowded()));
+            }
+            Ok((stream, slot)) => {
+                let closing = Closing::new(closing.clone());
+                connections.spawn(serve_connection(stream, router.clone(), slot, closing));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -94,31 +117,50 @@ async fn accept_loop(
     Ok(())
 }
 
-type Accepted = io::Result<(TcpStream, tokio::sync::OwnedSemaphorePermit)>;
-
-async fn accept(listener: &TcpListener, permits: &Arc<Semaphore>) -> Accepted {
-    let permit = match Arc::clone(permits).try_acquire_owned() {
-        Ok(permit) => permit,
-        Err(_full) => {
-            tracing::warn!("API connection limit reached; new connections wait");
-            Arc::clone(permits).acquire_owned().await.map_err(io::Error::other)?
-        }
-    };
+async fn accept(
+    listener: &TcpListener,
+    budget: &ConnectionBudget,
+) -> io::Result<(TcpStream, Arc<Slot>)> {
     let (stream, _peer) = listener.accept().await?;
-    stream.set_nodelay(true)?;
-    Ok((stream, permit))
+    // This fails only if the client has left, which the first read reports too.
+    stream.set_nodelay(true).ok();
+    Ok((stream, budget.slot().await))
 }
 
-async fn serve_connection(stream: TcpStream, router: Router, mut closing: Closing) {
-    let service = TowerToHyperService::new(router);
-    let mut connection = pin!(
-        hyper::server::conn::http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(HEADER_BYTES_MAX)
-            .serve_connection(TokioIo::new(stream), service)
-            .with_upgrades()
-    );
+fn http() -> http1::Builder {
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+    builder.max_buf_size(HEADER_BYTES_MAX);
+    builder
+}
+
+fn respond(
+    router: &TowerToHyperService<Router>,
+    slot: &Arc<Slot>,
+    mut request: Request<Incoming>,
+) -> impl Future<Output = Result<Response, std::convert::Infallible>> + use<> {
+    let slot = Arc::clone(slot);
+    request.extensions_mut().insert(Arc::clone(&slot));
+    let response = router.call(request);
+    async move {
+        let mut response = response.await?;
+        if slot.is_surplus() {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        Ok(response)
+    }
+}
+
+async fn serve_connection(
+    stream: TcpStream,
+    router: Router,
+    slot: Arc<Slot>,
+    mut closing: Closing,
+) {
+    let router = TowerToHyperService::new(router);
+    let service = service_fn(move |request| respond(&router, &slot, request));
+    let mut connection =
+        pin!(http().serve_connection(TokioIo::new(stream), service).with_upgrades());
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,
         () = closing.wait() => {
@@ -128,5 +170,44 @@ async fn serve_connection(stream: TcpStream, router: Router, mut closing: Closin
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "connection failed");
+    }
+}
+
+/// Answers one request on a connection beyond the budget. A silent client gets 503 unasked.
+async fn serve_surplus(
+    mut stream: TcpStream,
+    router: Router,
+    slot: Arc<Slot>,
+    mut crowded: watch::Receiver<bool>,
+) {
+    let (router, has_request) = (TowerToHyperService::new(router), AtomicBool::new(false));
+    let served = async {
+        let service = service_fn(|request| {
+            has_request.store(true, Ordering::Relaxed);
+            respond(&router, &slot, request)
+        });
+        http().serve_connection(TokioIo::new(&mut stream), service).await.ok();
+        // Closing with an unread body would reset the connection and discard the response.
+        stream.shutdown().await.ok();
+        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok();
+    };
+    let evicted = async {
+        tokio::time::sleep(SURPLUS_TIMEOUT_CROWDED).await;
+        let waiting = async { crowded.wait_for(|crowded| *crowded).await.is_ok() };
+        tokio::time::timeout(SURPLUS_TIMEOUT, waiting).await.ok();
+    };
+    tokio::select! {
+        biased;
+        () = served => {}
+        () = evicted => {}
+    }
+    if !has_request.load(Ordering::Relaxed) {
+        let body = serde_json::to_string(over_budget().problem()).unwrap_or_default();
+        let response = format!(
+            "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\n\
+             retry-after: 1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.try_write(response.as_bytes()).ok();
     }
 }

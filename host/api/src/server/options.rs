@@ -2,25 +2,27 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroUsize;
+use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::Digest;
+use quorate_types::{Digest, parse};
+use subtle::ConstantTimeEq as _;
+use tokio::sync::Semaphore;
 
 /// The bearer token, stored as its SHA-256.
 #[derive(Clone)]
 pub struct Secret(Digest);
 
 impl Secret {
-    /// Hashes `token`.
+    /// Hashes `token`, without the blanks and byte order mark around it.
     pub fn new(token: &str) -> Self {
-        Self(Digest::of(token.as_bytes()))
+        Self(Digest::of(parse::trim(token).as_bytes()))
     }
 
     /// Compares whole digests, so that timing reveals neither the length nor a common prefix.
     pub(crate) fn is(&self, token: &[u8]) -> bool {
-        let given = Digest::of(token);
-        let differing = self.0.0.iter().zip(given.0).fold(0, |all, (a, b)| all | (a ^ b));
-        std::hint::black_box(differing) == 0
+        self.0.0.ct_eq(&Digest::of(token).0).into()
     }
 }
 
@@ -30,8 +32,12 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// Eight times the observed peak. Unfinished request headers could then take 512 MiB.
-const CONNECTIONS_MAX: usize = 8192;
+const STREAMS_MAX: usize = 10_000;
+const SESSIONS_MAX: usize = 1024;
+/// Connections for requests: eight times the observed peak.
+const REQUESTS_MAX: usize = 8192;
+/// Connections beyond the budget. Each lasts for one request, so a few answer many clients.
+const SURPLUS_MAX: usize = 64;
 
 /// Options of [`serve`](crate::serve). There is no way to serve without a token.
 #[derive(Clone, Debug)]
@@ -49,9 +55,13 @@ pub struct ApiOptions {
     pub component_bytes_max: u64,
     /// Total blob and component bytes in flight; further requests wait. Fits four maximal blobs.
     pub blob_bytes_in_flight_max: u64,
-    /// Maximum open connections. More wait in the listen backlog; idle ones close after 30 s. A
-    /// long poll holds one, so this also bounds external workers. Each costs a file and some kB.
+    /// Time for a request body to arrive, plus a second per 256 KiB.
+    pub body_timeout: Duration,
+    /// Maximum open connections, including event streams and native streams. Idle ones close after
+    /// 30 s. A long poll holds one, so this also bounds external workers.
     pub connections_max: usize,
+    /// Further connections, which are accepted only for a health check or a 503.
+    pub surplus_max: usize,
     /// Maximum open event streams and watches; more are rejected.
     pub streams_max: usize,
     /// Maximum open native streams; more are rejected. Each holds up to 64 MiB plus its outbox.
@@ -68,16 +78,64 @@ impl ApiOptions {
             json_bytes_max: 4 << 20,
             component_bytes_max: 32 << 20,
             blob_bytes_in_flight_max: 256 << 20,
-            connections_max: CONNECTIONS_MAX,
-            streams_max: 256,
-            sessions_max: 1024,
+            body_timeout: Duration::from_secs(20),
+            connections_max: STREAMS_MAX + SESSIONS_MAX + REQUESTS_MAX,
+            surplus_max: SURPLUS_MAX,
+            streams_max: STREAMS_MAX,
+            sessions_max: SESSIONS_MAX,
         }
+    }
+
+    /// Applies the configured limits, and fits them into the process's limit on open files.
+    /// `None` selects a default.
+    #[must_use]
+    pub fn with_limits(
+        self,
+        files: usize,
+        connections_max: Option<NonZeroUsize>,
+        streams_max: Option<NonZeroUsize>,
+        sessions_max: Option<NonZeroUsize>,
+    ) -> Self {
+        let or = |configured: Option<NonZeroUsize>, default| {
+            configured.map_or(default, NonZeroUsize::get).min(Semaphore::MAX_PERMITS / 4)
+        };
+        let streams_max = or(streams_max, self.streams_max);
+        let sessions_max = or(sessions_max, self.sessions_max);
+        let wanted = or(connections_max, streams_max + sessions_max + REQUESTS_MAX);
+        // The rest is for the log, snapshots, blobs, peers, compilers and agents' HTTP requests.
+        let reserved = (files / 4).clamp(128, 512).min(files / 2);
+        let available = files - reserved;
+        let surplus_max = (available / 8).clamp(1, SURPLUS_MAX);
+        let connections_max = wanted.min(available.saturating_sub(surplus_max));
+        if connections_max < wanted {
+            tracing::info!(
+                files,
+                connections_max,
+                "the open-file limit lowers the connection limit"
+            );
+        }
+        Self { connections_max, surplus_max, streams_max, sessions_max, ..self }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Secret;
+    use super::*;
+
+    #[test]
+    fn budget_leaves_files_for_storage_and_follows_the_config() {
+        let fitted = |files, all, streams| {
+            let [all, streams] = [all, streams].map(NonZeroUsize::new);
+            let options = ApiOptions::new("token").with_limits(files, all, streams, None);
+            (options.connections_max, options.surplus_max, options.streams_max)
+        };
+        assert_eq!(fitted(usize::MAX, 0, 0), (19_216, 64, 10_000));
+        assert_eq!(fitted(1024, 0, 0), (704, 64, 10_000));
+        assert_eq!(fitted(1024, usize::MAX, 0), (704, 64, 10_000));
+        assert_eq!(fitted(128, 0, 0), (56, 8, 10_000));
+        assert_eq!(fitted(1024, 100, 5), (100, 64, 5));
+        assert_eq!(fitted(1 << 20, 0, 50_000), (59_216, 64, 50_000));
+    }
 
     #[test]
     fn only_exact_token_matches() {

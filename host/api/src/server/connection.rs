@@ -1,0 +1,121 @@
+//! The connection budget. Every accepted socket holds a [`Slot`] until it closes, whether it
+//! carries requests, an event stream or an upgraded native stream.
+//!
+//! Streams may take most of the slots but not all, so that requests are still served. Beyond the
+//! budget, a few surplus connections are accepted for one request each: a health check is
+//! answered, and anything else gets 503.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use axum::extract::Request;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+
+use crate::server::error::ApiError;
+use crate::server::options::ApiOptions;
+
+/// An eighth of the slots, up to this many, is kept for ordinary requests.
+const REQUEST_SLOTS_MAX: usize = 256;
+
+/// The paths that an operator needs when the budget is used up.
+const ALWAYS_SERVED: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+
+/// The error for a client beyond the budget.
+pub(crate) fn over_budget() -> ApiError {
+    ApiError::overloaded("the node's connection budget (api.connections_max, or `ulimit -n`)")
+}
+
+pub(crate) struct ConnectionBudget {
+    connections: Arc<Semaphore>,
+    streams: Arc<Semaphore>,
+    surplus: Arc<Semaphore>,
+    /// Whether a new connection is waiting for a surplus one to close.
+    crowded: watch::Sender<bool>,
+}
+
+impl ConnectionBudget {
+    pub(crate) fn new(options: &ApiOptions) -> Self {
+        let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
+        let all = options.connections_max;
+        Self {
+            connections: permits(all),
+            streams: permits(all - (all / 8).min(REQUEST_SLOTS_MAX)),
+            surplus: permits(options.surplus_max),
+            crowded: watch::Sender::new(false),
+        }
+    }
+
+    /// Returns a slot for a new connection, waiting only if the surplus slots are taken too.
+    pub(crate) async fn slot(&self) -> Arc<Slot> {
+        let is_full = self.connections.available_permits() + self.surplus.available_permits() == 0;
+        if is_full {
+            self.crowded.send_replace(true);
+        }
+        let (permit, is_surplus) = tokio::select! {
+            biased;
+            permit = Arc::clone(&self.connections).acquire_owned() => (permit.ok(), false),
+            permit = Arc::clone(&self.surplus).acquire_owned() => (permit.ok(), true),
+        };
+        if is_full {
+            self.crowded.send_replace(false);
+        }
+        Arc::new(Slot {
+            _connection: permit,
+            streams: Arc::clone(&self.streams),
+            stream: Mutex::new(None),
+            is_surplus: AtomicBool::new(is_surplus),
+        })
+    }
+
+    pub(crate) fn crowded(&self) -> watch::Receiver<bool> {
+        self.crowded.subscribe()
+    }
+}
+
+/// One connection's share of the budget. Each request carries it as an extension, and a route that
+/// takes over the socket must keep it.
+pub(crate) struct Slot {
+    _connection: Option<OwnedSemaphorePermit>,
+    streams: Arc<Semaphore>,
+    /// Held from a streaming response until the next request.
+    stream: Mutex<Option<OwnedSemaphorePermit>>,
+    is_surplus: AtomicBool,
+}
+
+impl Slot {
+    pub(crate) fn of(request: &Request) -> Option<Arc<Self>> {
+        request.extensions().get().cloned()
+    }
+
+    /// Whether the connection is beyond the budget, and must close after its response.
+    pub(crate) fn is_surplus(&self) -> bool {
+        self.is_surplus.load(Ordering::Relaxed)
+    }
+
+    fn start_stream(&self) -> bool {
+        let permit = Arc::clone(&self.streams).try_acquire_owned().ok();
+        let has_permit = permit.is_some();
+        *self.stream.lock() = permit;
+        self.is_surplus.store(!has_permit, Ordering::Relaxed);
+        has_permit
+    }
+}
+
+/// Runs a request if the budget allows it. A stream is recognised by its response, so that no
+/// route can escape the budget.
+pub(crate) async fn run_within_budget(request: Request, next: Next) -> Response {
+    let Some(slot) = Slot::of(&request) else { return next.run(request).await };
+    if slot.is_surplus() && !ALWAYS_SERVED.contains(&request.uri().path()) {
+        return over_budget().into_response();
+    }
+    *slot.stream.lock() = None;
+    let response = next.run(request).await;
+    let is_stream = response.status() == StatusCode::SWITCHING_PROTOCOLS
+        || response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
+    if is_stream && !slot.start_stream() { over_budget().into_response() } else { response }
+}
