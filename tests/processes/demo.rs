@@ -116,6 +116,11 @@ fn requeued_and_lost_nothing(options: &[&str]) -> u64 {
     assert!(number(&summary, "calls_at_kill") >= 32, "{summary}");
     assert!(number(&summary, "calls_at_swap") >= 32, "{summary}");
     assert!(number(&summary, "queries_compared") >= 1000, "{summary}");
+    let [before, after] = ["before", "after"].map(|phase| &summary["failure_policy_swap"][phase]);
+    assert_eq!([&before["policy"], &after["policy"]], ["fixed-retry", "standard"]);
+    assert_eq!([number(before, "calls"), number(after, "calls")], [1_000, 1_000]);
+    assert!(number(before, "failed") >= 100, "one of seven agents fails: {summary}");
+    assert!(number(after, "failed") <= 50, "the breaker opens: {summary}");
     assert!(output.status.success(), "{summary}");
     number(&summary, "requeued")
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use quorate_cli::Launch;
 use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec};
 use quorate_client::{CallRequest, Client, ClientOptions, PolicyOptions, PolicySource};
+use quorate_node::builtin::testing::FAILING_AGENT;
 use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
@@ -108,19 +109,66 @@ fn failing(folder: &Path, lang: &str, world: &str) -> Vec<String> {
 /// Long enough to compile three 18 MB components on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
-/// Builds and checks a balancer and an agent in this language, and runs both on a live node.
+/// Builds and checks a plugin of each world in this language, and runs them on a live node.
 fn serves(lang: &str) {
     let folder = tempfile::tempdir().expect("a folder");
-    let failed = ["balancer", "agent"].map(|world| failing(folder.path(), lang, world));
-    assert_eq!(failed, [[""; 0]; 2]);
+    let failed = ["balancer", "agent", "failure"].map(|world| failing(folder.path(), lang, world));
+    assert_eq!(failed, [[""; 0]; 3]);
     let component = |world: &str| folder.path().join(world).join(format!("{world}.wasm"));
     if lang == "rust" {
         timed(&component("balancer"), &component("agent"));
     }
-    let plugin = component("agent").display().to_string();
-    let balancer = fs::read(component("balancer")).expect("the build output exists");
+    let read = |world| fs::read(component(world)).expect("the build output exists");
+    let retrying = read("failure");
+    edit_to_give_up(&folder.path().join("failure"), lang);
+    let always_fails = folder.path().join("always-fails.wasm");
+    fs::write(&always_fails, FAILING_AGENT).expect("written");
+    let agents = [
+        ("crier", component("agent").display().to_string()),
+        ("healthy", "dev-echo".to_owned()),
+        ("broken", always_fails.display().to_string()),
+    ];
+    let agents = agents.map(|(name, plugin)| LocalAgent {
+        name: name.to_owned(),
+        plugin,
+        slots: 2,
+        http: Vec::new(),
+    });
     let runtime = tokio::runtime::Runtime::new().expect("threads");
-    runtime.block_on(works(lang, plugin, balancer));
+    runtime.block_on(works(lang, agents.into(), read("balancer"), [retrying, read("failure")]));
+}
+
+/// Makes the one-line edit that the failure template's README describes, and rebuilds the plugin.
+fn edit_to_give_up(dir: &Path, lang: &str) {
+    let (file, from, to) = match lang {
+        "rust" => ("src/lib.rs", "ONCE: bool = false", "ONCE: bool = true"),
+        "c" => ("handling.c", "ONCE = false", "ONCE = true"),
+        "js" => ("handling.js", "ONCE = false", "ONCE = true"),
+        _python => ("handling.py", "ONCE = False", "ONCE = True"),
+    };
+    let source = fs::read_to_string(dir.join(file)).expect("a source");
+    assert_eq!(source.matches(from).count(), 1, "{source}");
+    fs::write(dir.join(file), source.replace(from, to)).expect("written");
+    done(dir, &["plugin", "build"]);
+}
+
+/// Applies a failure policy, and counts the failures of 20 idempotent calls that alternate between
+/// a healthy agent and a failing one.
+async fn failed_calls(client: &Client, policy: Vec<u8>, name: &str) -> usize {
+    let source = PolicySource::Component(policy.into(), name.to_owned());
+    let plan = Plan { soak_ms: 0, ..Plan::default() };
+    let options = PolicyOptions { allow_slow: true, plan, ..PolicyOptions::default() };
+    client.apply_policy("failure", source, options).await.expect("applied");
+    let mut failed = 0;
+    for _call in 0..20 {
+        let mut call = CallRequest::new("echo", "hello");
+        (call.deadline, call.idempotent) = (Duration::from_secs(30), true);
+        if let Err(error) = client.call(&call).await {
+            assert!(error.to_string().contains("this agent always fails"), "{error}");
+            failed += 1;
+        }
+    }
+    failed
 }
 
 /// `quorate plugin bench` compares a balancer with the built-in ones and their native references,
@@ -149,9 +197,13 @@ fn timed(balancer: &Path, agent: &Path) {
     assert!(first > Some(0.0) && p50 > Some(0.0) && p99 >= p50, "{pace}");
 }
 
-async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
-    let agents =
-        vec![vec![LocalAgent { name: "crier".to_owned(), plugin, slots: 2, http: Vec::new() }]];
+async fn works(
+    lang: &str,
+    agents: Vec<LocalAgent>,
+    balancer: Vec<u8>,
+    [retrying, giving_up]: [Vec<u8>; 2],
+) {
+    let agents = vec![agents];
     let layout = LocalClusterSpec {
         nodes: 1,
         shards: 1,
@@ -188,6 +240,15 @@ async fn works(lang: &str, plugin: String, balancer: Vec<u8>) {
     let fallbacks = metrics.lines().filter(|line| line.starts_with("quorate_policy_fallbacks"));
     let fallbacks: Vec<&str> = fallbacks.filter(own).collect();
     assert!(matches!(fallbacks[..], [line] if line.ends_with(" 0")), "{fallbacks:?}");
+
+    let round_robin = PolicySource::Builtin("round-robin".to_owned());
+    client
+        .apply_policy("balancer", round_robin, Plan { soak_ms: 0, ..Plan::default() })
+        .await
+        .expect("applied");
+    assert_eq!(failed_calls(&client, retrying, "retrying").await, 0);
+    let failed = failed_calls(&client, giving_up, "giving-up").await;
+    assert!((5..=15).contains(&failed), "about half of the calls fail without retries: {failed}");
 }
 
 /// A child process, killed on drop.

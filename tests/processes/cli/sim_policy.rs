@@ -45,9 +45,42 @@ fn plugin_matches_its_native_reference() {
 }
 
 #[test]
+fn failure_policies_are_compared_in_every_scenario() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let standard = quorate_node::builtin::find("standard").expect("built in");
+    std::fs::write(folder.path().join("mine.wasm"), standard.bytes).expect("written");
+    let size = "--endpoints 10 --load 0.5 --seeds 1";
+    let (code, out, err) = quorate(folder.path(), &format!("sim policy mine.wasm {size} -o json"));
+    assert_eq!((code, err.as_str()), (0, ""));
+    let documents = serde_json::Deserializer::from_str(&out).into_iter::<Value>();
+    let documents: Vec<Value> = documents.map(|document| document.expect("JSON")).collect();
+    let scenarios: Vec<&Value> = documents.iter().map(|compared| &compared["scenario"]).collect();
+    assert_eq!(scenarios, ["fail-fast", "hang", "flap", "overload"]);
+    for compared in &documents {
+        let policies = compared["policies"].as_array().expect("a list");
+        assert_eq!(policies.len(), 4);
+        let figures = |name: &str| {
+            let found = policies.iter().find(|result| result["policy"] == name).expect("listed");
+            ["success_ppm", "p99_us", "retry_amplification_ppm"]
+                .map(|figure| found[figure]["median"].as_u64().expect("a number"))
+        };
+        assert_eq!(figures("mine.wasm"), figures("standard"), "{compared}");
+        assert_ne!(figures("mine.wasm"), figures("fixed-retry"), "{compared}");
+    }
+    let (code, out, err) = quorate(folder.path(), &format!("sim policy --scenario HANG {size}"));
+    assert_eq!(code, 0, "{err}");
+    for fragment in ["SUCCESS", "P99", "RETRY AMPLIFICATION", "adaptive-retry"] {
+        assert!(out.contains(fragment), "{out}");
+    }
+}
+
+#[test]
 fn invalid_input_is_rejected_with_next_step() {
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("text.wasm"), "no component").expect("written");
+    std::fs::create_dir(folder.path().join("broken")).expect("created");
+    let manifest = "name = \"broken\"\nworld = 7\nlang = \"c\"\n";
+    std::fs::write(folder.path().join("broken/plugin.toml"), manifest).expect("written");
     for (arguments, code, fragments) in [
         (
             "--scenario slow",
@@ -56,6 +89,11 @@ fn invalid_input_is_rejected_with_next_step() {
         ),
         ("none.wasm", 3, ["cannot read none.wasm", "os error 2", "next: quorate plugin build"]),
         ("text.wasm", 1, ["text.wasm is not a valid balancing policy", ": ", "docs/plugins.md"]),
+        ("standard -s bursty", 2, ["for the failure slot", "fail-fast, hang", "--slot failure"]),
+        ("--slot failure --chart x.svg", 2, ["--chart", "only balancers", "next:"]),
+        ("round-robin --slot failure", 1, ["not a valid failure policy", "handling", "next:"]),
+        (r#"standard --config {"window":0}"#, 7, ["standard (yours)", "out of range", "window"]),
+        ("broken", 1, ["plugin.toml:2", "world", "next:"]),
         ("--load 70%", 2, ["70%", "0.01 to 2", "--help"]),
         ("--seeds 1 --endpoints 10 --chart no/x.svg", 1, ["no/x.svg", "cannot write", "next:"]),
     ] {

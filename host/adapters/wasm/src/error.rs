@@ -266,8 +266,7 @@ pub enum CacheError {
     },
     /// Other users have access to the directory or key.
     #[error(
-        "{path} has mode {mode:03o}, so that others could plant compiled code; remove the \
-         directory, or set mode {wanted:03o} if you trust its content"
+        "{path} has mode {mode:03o} instead of {wanted:03o}, so others could plant compiled code"
     )]
     InsecureMode {
         /// The affected path.
@@ -278,7 +277,7 @@ pub enum CacheError {
         wanted: u32,
     },
     /// The key file has the wrong length.
-    #[error("the key {path} has {got} bytes instead of 64; remove the directory it is in")]
+    #[error("the key {path} has {got} bytes instead of 64")]
     BadKeyLength {
         /// Path of the key file.
         path: PathBuf,

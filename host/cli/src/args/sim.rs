@@ -1,6 +1,10 @@
 //! Arguments of `quorate sim`.
 
-use clap::{Args, Subcommand};
+use std::time::Duration;
+
+use clap::{Args, Subcommand, ValueEnum};
+
+use super::value::{self, HOUR, MINUTE, SECOND};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SimCommand {
@@ -17,24 +21,43 @@ Examples:
   quorate sim injected-bugs --seeds 1000
   quorate sim injected-bugs early-vote")]
     InjectedBugs(SimBugsArgs),
-    /// Compare a balancing policy with the built-in ones on a simulated pool under load.
+    /// Compare a balancing or failure policy with the built-in ones on a simulated pool under load.
     #[command(after_help = "\
 Examples:
   quorate sim policy ./mine.wasm
   quorate sim policy ./mine.wasm --scenario all --endpoints 100 --chart mine.svg
-  quorate sim policy --scenario failing-node --load 0.9 -o json")]
+  quorate sim policy --scenario failing-node --load 0.9 -o json
+  quorate sim policy --slot failure
+  quorate sim policy standard --config '{\"open-ms\": 5000}' --scenario flap")]
     Policy(SimPolicyArgs),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum SimSlot {
+    /// Balancing policies, by latency and errors.
+    Balancer,
+    /// Failure policies, by success rate, latency and retry amplification.
+    Failure,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SimPolicyArgs {
-    /// Component file. If omitted, only the built-in policies run.
+    /// Component file, plugin directory or built-in policy. If omitted, only the built-in policies
+    /// run.
     #[arg(value_name = "COMPONENT.wasm")]
     pub(crate) component: Option<std::path::PathBuf>,
-    /// Scenario: homogeneous, heterogeneous, slow-node, failing-node, bursty, heavy-tail,
-    /// stale-readings, or `all` to run each in turn.
-    #[arg(short, long, default_value = "slow-node")]
-    pub(crate) scenario: String,
+    /// Configuration of that policy, as JSON.
+    #[arg(long, value_name = "JSON", requires = "component")]
+    pub(crate) config: Option<String>,
+    /// Kind of policies to compare. By default, the component or the scenario decides, and
+    /// otherwise balancers are compared.
+    #[arg(long)]
+    pub(crate) slot: Option<SimSlot>,
+    /// Scenario, or `all` to run each in turn. For balancers: homogeneous, heterogeneous, slow-node
+    /// (the default), failing-node, bursty, heavy-tail, stale-readings. For failure policies:
+    /// fail-fast, hang, flap, overload (by default, all).
+    #[arg(short, long)]
+    pub(crate) scenario: Option<String>,
     /// Number of endpoints in the pool, from 10 to 1000.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(10..=1_000))]
     pub(crate) endpoints: u32,
@@ -44,7 +67,7 @@ pub(crate) struct SimPolicyArgs {
     /// Number of seeds to run per policy. The table shows the median.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub(crate) seeds: u64,
-    /// Also write an SVG latency chart to this file.
+    /// Also write an SVG latency chart of the balancers to this file.
     #[arg(long, value_name = "FILE")]
     pub(crate) chart: Option<std::path::PathBuf>,
 }
@@ -75,9 +98,10 @@ pub(crate) struct SimPlanArgs {
     /// Requests per second. By default, each seed picks a rate.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=1_000))]
     pub(crate) rate: Option<u64>,
-    /// Simulated seconds of fault injection, not counting the time to settle afterwards.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=86_400))]
-    pub(crate) seconds: Option<u64>,
+    /// Simulated time of fault injection, not counting the time to settle afterwards. A bare number
+    /// counts seconds.
+    #[arg(long, value_parser = value::duration(SECOND, SECOND..=24 * HOUR), value_name = "DURATION")]
+    pub(crate) seconds: Option<Duration>,
     /// Initial and maximum number of voters. By default, each seed starts with 3, 5 or 7, and some
     /// add more.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=quorate_sim::NODES_MAX))]
@@ -105,9 +129,9 @@ pub(crate) struct SimRunArgs {
     /// Range of seeds, from A inclusive to B exclusive.
     #[arg(long, value_parser = seeds, value_name = "A..B")]
     pub(crate) seeds: Seeds,
-    /// Stop after this many minutes and report the seeds run so far.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) minutes: Option<u64>,
+    /// Stop after this long and report the seeds run so far. A bare number counts minutes.
+    #[arg(long, value_parser = value::duration(MINUTE, SECOND..), value_name = "DURATION")]
+    pub(crate) minutes: Option<Duration>,
     #[command(flatten)]
     pub(crate) plan: SimPlanArgs,
 }
@@ -117,7 +141,7 @@ pub(crate) struct SimRunArgs {
 pub(crate) struct Seeds(pub(crate) std::ops::Range<u64>);
 
 fn profile(text: &str) -> Result<quorate_sim::Profile, String> {
-    let named = quorate_sim::PROFILES.into_iter().find(|(name, _)| *name == text);
+    let named = quorate_sim::PROFILES.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(text));
     let known = || quorate_sim::PROFILES.map(|(name, _)| name).join(", ");
     named.map(|(_, profile)| profile).ok_or_else(|| format!("valid profiles: {}", known()))
 }
@@ -134,10 +158,10 @@ fn seeds(text: &str) -> Result<Seeds, String> {
 pub(crate) struct FaultNumbers(pub(crate) std::collections::BTreeSet<usize>);
 
 fn fault_numbers(text: &str) -> Result<FaultNumbers, String> {
-    if text == "none" {
+    if text.eq_ignore_ascii_case("none") {
         return Ok(FaultNumbers(std::collections::BTreeSet::new()));
     }
-    let numbers: Result<_, _> = text.split(',').map(str::parse).collect();
+    let numbers: Result<_, _> = text.split(',').map(|number| number.trim().parse()).collect();
     numbers
         .map(FaultNumbers)
         .map_err(|_malformed| "expected a list like 3,7,12, or none".to_owned())

@@ -17,6 +17,7 @@ impl World {
         match self {
             Self::Balancer => "policy",
             Self::Agent => "agent",
+            Self::Failure => "failure-policy",
         }
     }
 
@@ -25,12 +26,13 @@ impl World {
         match self {
             Self::Balancer => "balancing",
             Self::Agent => "working",
+            Self::Failure => "handling",
         }
     }
 }
 
 /// Short interface names, so that C code calls `log_write` instead of `quorate_host_log_write`.
-const C_NAMES: [(World, &str); 12] = [
+const C_NAMES: [(World, &str); 14] = [
     (World::Balancer, "quorate:common/types@0.1.0=types"),
     (World::Balancer, "quorate:balancer/balancing@0.1.0=balancing"),
     (World::Agent, "quorate:common/types@0.1.0=types"),
@@ -43,6 +45,8 @@ const C_NAMES: [(World, &str); 12] = [
     (World::Agent, "quorate:host/output@0.1.0=output"),
     (World::Agent, "quorate:host/http@0.1.0=http"),
     (World::Agent, "quorate:agent/working@0.1.0=working"),
+    (World::Failure, "quorate:common/types@0.1.0=types"),
+    (World::Failure, "quorate:failure/handling@0.1.0=handling"),
 ];
 
 /// Builds the plugin in `dir` and returns the path of its component.
@@ -75,6 +79,7 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
         Lang::C => {
             let (generator, zig) = (C_BINDINGS.install_dir()?, ZIG.install_dir()?);
             let world = project.world.wit();
+            let stem = world.replace('-', "_");
             let names = C_NAMES.iter().filter(|(world, _name)| *world == project.world);
             run(program(generator.join("bin/wit-bindgen"))
                 .args(["c", "wit", "--world", world, "--out-dir", "target"])
@@ -85,7 +90,7 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
                 // Zig's default stack is larger than a policy's memory limit.
                 .arg("-Wl,-z,stack-size=65536")
                 .args(["-Itarget", "-o", "target/module.wasm"])
-                .args([format!("target/{world}.c"), format!("target/{world}_component_type.o")])
+                .args([format!("target/{stem}.c"), format!("target/{stem}_component_type.o")])
                 .args(sources(dir, |stem| !stem.starts_with("test_"))?)
                 .env("ZIG_GLOBAL_CACHE_DIR", zig.join("cache"))
                 .env("ZIG_LOCAL_CACHE_DIR", zig.join("cache"))

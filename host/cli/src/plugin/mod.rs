@@ -10,6 +10,8 @@ use std::path::Path;
 use project::Project;
 use quorate_types::plugin::Version;
 
+use crate::output::quote;
+
 #[derive(Clone, Debug)]
 pub(crate) struct PluginRef {
     pub(crate) name: String,
@@ -35,7 +37,15 @@ impl std::fmt::Display for PluginRef {
 
 /// Reads a component file. If that fails, the error suggests the command that builds it.
 pub(crate) fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
+    if file.is_dir() {
+        let component = file.join(Project::read(file)?.component());
+        let next = format!("quorate plugin build {}", quote(file.display()));
+        return crate::exit::read(&component, &next);
+    }
     let dir = file.parent().filter(|dir| Project::read(dir).is_ok());
-    let dir = dir.map_or_else(|| "DIR".to_owned(), |dir| dir.display().to_string());
+    let dir = dir.map_or_else(
+        || "DIR".to_owned(),
+        |dir| quote(dir.join(".").components().as_path().display()),
+    );
     crate::exit::read(file, &format!("quorate plugin build {dir}"))
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
+use quorate_node::toml_file;
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::templates::{self, NAME};
 use crate::exit::{Exit, fatal};
@@ -18,9 +19,9 @@ const NAME_BYTES_MAX: usize = 64;
 
 /// The contents of `plugin.toml`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct Project {
     /// The component is built as `<name>.wasm`.
+    #[serde(deserialize_with = "valid_name")]
     pub(crate) name: String,
     pub(crate) world: World,
     pub(crate) lang: Lang,
@@ -33,6 +34,8 @@ pub(crate) enum World {
     Balancer,
     /// An agent, which handles calls and tasks.
     Agent,
+    /// A failure policy, which detects failures and decides what follows a failed attempt.
+    Failure,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
@@ -62,12 +65,17 @@ pub(crate) fn name(text: &str) -> Result<String, String> {
     ))
 }
 
+/// The name becomes part of a path, so a manifest's name is validated too.
+fn valid_name<'de, D: Deserializer<'de>>(input: D) -> Result<String, D::Error> {
+    name(&String::deserialize(input)?).map_err(serde::de::Error::custom)
+}
+
 /// Resolves a plugin directory to its component file. Other paths are returned unchanged.
-pub(crate) fn component_of(path: PathBuf) -> PathBuf {
-    match Project::read(&path) {
-        Ok(project) => path.join(project.component()),
-        Err(_other) => path,
+pub(crate) fn try_component_of(path: PathBuf) -> anyhow::Result<PathBuf> {
+    if !path.join(FILE).exists() {
+        return Ok(path);
     }
+    Ok(path.join(Project::read(&path)?.component()))
 }
 
 pub(crate) fn is_component(path: &Path) -> bool {
@@ -81,17 +89,15 @@ impl Project {
 
     pub(crate) fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
-        let text = fs::read_to_string(&path).map_err(|error| {
-            let message = format!("{} is not a plugin directory: {FILE}: {error}", dir.display());
-            fatal(Exit::NotFound, message, "quorate plugin new NAME")
-        })?;
-        let invalid = || format!("invalid manifest {}", path.display());
-        let project: Self = toml::from_str(&text).with_context(invalid)?;
-        // The name becomes part of a path, so validate it.
-        name(&project.name)
-            .map_err(|reason| anyhow::anyhow!("invalid name: {reason}"))
-            .with_context(invalid)?;
-        Ok(project)
+        toml_file::read(&path).map_err(|error| {
+            if error.is_not_found() || !dir.is_dir() {
+                let message =
+                    format!("{} is not a plugin directory: it has no {FILE}", dir.display());
+                return fatal(Exit::NotFound, message, "quorate plugin new NAME");
+            }
+            let next = "correct the file: it needs `name`, `world` and `lang`";
+            fatal(Exit::Failed, format!("invalid manifest {error}"), next)
+        })
     }
 
     /// Creates `dir` with a small working plugin, and returns the files written.
@@ -149,9 +155,31 @@ mod tests {
         let dir = parent.path().join("mine");
         let project = Project { name: "mine".to_owned(), world: World::Agent, lang: Lang::C };
         project.create(&dir).expect("created");
-        assert_eq!(component_of(dir.clone()), dir.join("mine.wasm"));
+        assert_eq!(try_component_of(dir.clone()).expect("valid"), dir.join("mine.wasm"));
         for other in [parent.path().to_owned(), dir.join("working.c"), "no/such/file".into()] {
-            assert_eq!(component_of(other.clone()), other);
+            assert_eq!(try_component_of(other.clone()).expect("no project"), other);
+        }
+    }
+
+    #[test]
+    fn broken_manifest_names_file_line_and_cause() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let resolve = |text: &str| {
+            fs::write(dir.path().join(FILE), text).expect("written");
+            try_component_of(dir.path().to_owned()).map_err(|error| error.to_string())
+        };
+        let valid = "name = \"mine\"\nworld = \"failure\"\nlang = \"rust\"\n";
+        let windows = format!("\u{feff}{}", valid.replace('\n', "\r\n"));
+        assert_eq!(resolve(&windows), Ok(dir.path().join("mine.wasm")));
+        for (text, place, cause) in [
+            (valid.replace("\"rust\"", "\"rust"), "plugin.toml:3", "string"),
+            (valid.replace("failure", "falure"), "plugin.toml:2", "falure"),
+            (valid.replace("mine", "../mine"), "plugin.toml:1", "lowercase letter"),
+            (valid.replace("lang", "lnag"), "plugin.toml:3", "lnag"),
+            (format!("{valid}#{}", "x".repeat(1 << 20)), "plugin.toml", "1 MiB"),
+        ] {
+            let error = resolve(&text).expect_err("invalid");
+            assert!(error.contains(place) && error.contains(cause), "{error}");
         }
     }
 

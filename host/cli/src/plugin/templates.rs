@@ -51,6 +51,18 @@ pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
         (Lang::C, World::Agent) => template!(
             "c/agent": "README.md", "working.c", "shout.h", "shout.c", "test_shout.c"
         ),
+        (Lang::Rust, World::Failure) => {
+            template!("rust/failure": "README.md", "Cargo.toml", "src/lib.rs", "src/retries.rs")
+        }
+        (Lang::Js, World::Failure) => template!(
+            "js/failure": "README.md", "package.json", "handling.js", "retries.js", "retries.test.js"
+        ),
+        (Lang::Python, World::Failure) => {
+            template!("python/failure": "README.md", "handling.py", "retries.py", "test_retries.py")
+        }
+        (Lang::C, World::Failure) => template!(
+            "c/failure": "README.md", "handling.c", "retries.h", "retries.c", "test_retries.c"
+        ),
     }
 }
 
@@ -59,6 +71,10 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
     match world {
         World::Balancer => contract!(
             "balancing.wit" from "balancer/balancing.wit",
+            "deps/common/types.wit" from "common/types.wit"
+        ),
+        World::Failure => contract!(
+            "handling.wit" from "failure/handling.wit",
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Agent => contract!(

@@ -8,18 +8,25 @@ use crate::engine::{RunError, run};
 use crate::scenario::{Scenario, Setup};
 use crate::stats::{RunStats, Spread};
 
-type Open = dyn Fn(u64) -> Result<Box<dyn Balancer>, String> + Sync;
+type Open<P> = dyn Fn(u64) -> Result<Box<P>, String> + Sync;
 
 /// A policy in a comparison.
-pub struct ComparedPolicy {
-    name: String,
-    candidate: bool,
-    open: Box<Open>,
+pub struct ComparedPolicy<P: ?Sized = dyn Balancer> {
+    pub(crate) name: String,
+    pub(crate) candidate: bool,
+    pub(crate) open: Box<Open<P>>,
 }
 
-impl std::fmt::Debug for ComparedPolicy {
+impl<P: ?Sized> ComparedPolicy<P> {
+    /// The policy's name.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+}
+
+impl<P: ?Sized> std::fmt::Debug for ComparedPolicy<P> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Entrant").field("name", &self.name).finish_non_exhaustive()
+        f.debug_struct("ComparedPolicy").field("name", &self.name).finish_non_exhaustive()
     }
 }
 
@@ -47,11 +54,6 @@ impl ComparedPolicy {
 
     pub(crate) fn open(&self, seed: u64) -> Result<Box<dyn Balancer>, String> {
         (self.open)(seed)
-    }
-
-    /// The policy's name.
-    pub fn name(&self) -> &str {
-        &self.name
     }
 
     /// Runs the policy once for each seed from 1 to `seeds`.
@@ -105,16 +107,20 @@ impl Comparison {
 
     /// Describes the parameters for display.
     pub fn describe_setup(&self) -> String {
-        let load = f64::from(self.load_ppm) / 1e6;
-        let runs = match self.seeds {
-            1 => "one seed".to_owned(),
-            seeds => format!("medians of {seeds} seeds"),
-        };
-        format!("{} endpoints, load {load}, {runs}", self.endpoints)
+        describe_setup(self.endpoints, self.load_ppm, self.seeds)
     }
 }
 
 fn rank_key(result: &PolicyResult) -> (u64, u64, &str) {
     let RunStats { errors_ppm, p99_us, .. } = &result.figures;
     (errors_ppm.median / 10_000, p99_us.median, &result.policy)
+}
+
+pub(crate) fn describe_setup(endpoints: u32, load_ppm: u32, seeds: u64) -> String {
+    let load = f64::from(load_ppm) / 1e6;
+    let runs = match seeds {
+        1 => "one seed".to_owned(),
+        seeds => format!("medians of {seeds} seeds"),
+    };
+    format!("{endpoints} endpoints, load {load}, {runs}")
 }

@@ -8,9 +8,10 @@
 //! * `engine`: the event loop of one run.
 //! * [`stats`]: statistics of one or several runs.
 //! * [`comparison`], [`chart`]: the ranking of policies, and its SVG rendering.
+//! * [`failure`]: a separate model with retries, which compares failure policies.
 //! * [`replay`]: runs a policy on decisions that were recorded in a live cluster.
 //!
-//! There is no network latency and no retry, so results differ only by the policies' choices.
+//! Balancers run without network latency or retries, so results differ only by their choices.
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +22,7 @@ pub mod comparison;
 mod distributions;
 mod endpoint;
 mod engine;
+pub mod failure;
 pub mod replay;
 pub mod scenario;
 pub mod stats;

@@ -48,11 +48,6 @@ impl Scenario {
             Self::StaleReadings => "stale-readings",
         }
     }
-
-    /// Looks up a scenario by name.
-    pub fn from_name(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|scenario| scenario.name() == name)
-    }
 }
 
 /// A scenario and its size.

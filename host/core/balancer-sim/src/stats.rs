@@ -50,7 +50,7 @@ pub struct Spread {
 
 impl Spread {
     /// Returns zeroes if `values` is empty.
-    fn of(values: impl Iterator<Item = u64>) -> Self {
+    pub(crate) fn of(values: impl Iterator<Item = u64>) -> Self {
         let mut values: Vec<u64> = values.collect();
         values.sort_unstable();
         let at = |index: usize| values.get(index).copied().unwrap_or(0);
@@ -156,7 +156,7 @@ impl Record {
     }
 }
 
-fn ppm(part: u64, whole: u64) -> u64 {
+pub(crate) fn ppm(part: u64, whole: u64) -> u64 {
     part * 1_000_000 / whole.max(1)
 }
 

@@ -2,13 +2,15 @@
 //!
 //! Node processes on loopback index files as durable tasks. Meanwhile calls run continuously, the
 //! leader is killed and restarted, and the policy is swapped. Finally 1,000 queries are compared
-//! with an independent scan, and the index with a reference built in this process.
+//! with an independent scan, and the index with a reference built in this process. Then the failure
+//! policy is swapped while an agent is failing.
 
 mod callers;
 mod chaos;
 mod context;
 mod corpus;
 mod council;
+mod failure_swap;
 mod feed;
 mod latency;
 mod oracle;
@@ -34,6 +36,7 @@ use self::chaos::ChaosReport;
 use self::context::{Demo, STALL_TIMEOUT};
 use self::corpus::Corpus;
 use self::council::{BftReport, Council, ResultCounts};
+use self::failure_swap::FailureSwap;
 use self::summary::Summary;
 use crate::args::run::{Chaos, DemoArgs};
 use crate::exit::{Exit, fatal};
@@ -80,12 +83,16 @@ async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
             format!("--chaos byzantine needs a council of 4, 7 or 10 nodes, but would run {nodes}");
         return Err(fatal(Exit::Usage, message, "quorate demo --chaos byzantine --nodes 3"));
     }
+    let failing = failure_swap::failing_agent()?;
+    let mut agents: Vec<_> = (1..=nodes).map(|node| agents(node, node > args.nodes)).collect();
+    agents[0].push(agent("always-fails".to_owned(), &failing.path().to_string_lossy()));
+    let expected = agents.iter().map(Vec::len).sum();
     let spec = LocalClusterSpec {
         nodes,
         shards: args.shards,
         dir: None,
         first_api_port: None,
-        agents: (1..=nodes).map(|node| agents(node, node > args.nodes)).collect(),
+        agents,
         signed: false,
     };
     let mut cluster = LocalCluster::create(&spec, launch.clone())?;
@@ -97,8 +104,7 @@ async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
     let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
     options.timeout = REQUEST_TIMEOUT;
     let demo = Demo::new(Client::new(options)?, byzantine.into());
-    let kinds = 2 * usize::from(args.nodes) + usize::from(byzantine);
-    wait_for_agents(&demo, kinds * usize::try_from(AGENTS)?).await?;
+    wait_for_agents(&demo, expected).await?;
     output.info(&format!("{nodes} nodes are up, data in {}", cluster.dir().display()))?;
 
     let cluster = Arc::new(Mutex::new(cluster));
@@ -110,14 +116,13 @@ async fn run_demo(args: &DemoArgs, launch: &Launch, output: Output) -> anyhow::R
 /// A Byzantine node hosts only indexers: task results are cross-checked, but call replies are not.
 fn agents(node: u8, byzantine: bool) -> Vec<LocalAgent> {
     let kinds: &[&str] =
-        if byzantine { &["code-indexer"] } else { &["code-indexer", "code-searcher"] };
-    let agent = |(kind, number): (&str, u32)| LocalAgent {
-        name: format!("{kind}-{node}-{number}"),
-        plugin: kind.to_owned(),
-        slots: SLOTS,
-        http: Vec::new(),
-    };
-    kinds.iter().flat_map(|kind| (1..=AGENTS).map(move |nth| (*kind, nth))).map(agent).collect()
+        if byzantine { &["code-indexer"] } else { &["code-indexer", "code-searcher", "dev-echo"] };
+    let of_kind = |kind| (1..=AGENTS).map(move |nth| agent(format!("{kind}-{node}-{nth}"), kind));
+    kinds.iter().copied().flat_map(of_kind).collect()
+}
+
+fn agent(name: String, plugin: &str) -> LocalAgent {
+    LocalAgent { name, plugin: plugin.to_owned(), slots: SLOTS, http: Vec::new() }
 }
 
 async fn wait_for_agents(demo: &Demo, expected: usize) -> anyhow::Result<()> {
@@ -187,9 +192,10 @@ async fn run_workload(
 
     demo.set_status("comparing");
     let outcome = compare(args, demo, corpus).await?;
+    let times = [indexing_time, started.elapsed()];
+    let failure_swap = failure_swap::run(demo).await?;
     display.abort();
-    let summary =
-        summarise(args, demo, corpus, faults, &outcome, [indexing_time, started.elapsed()]);
+    let summary = summarise(args, demo, corpus, (faults, failure_swap), &outcome, times);
     // A task that needs more matching results is requeued too. Do not count those requeues.
     let verifications =
         report.map_or(0, |report| report.findings.signed.saturating_sub(summary.completed));
@@ -263,7 +269,7 @@ fn summarise(
     args: &DemoArgs,
     demo: &Demo,
     corpus: &Corpus,
-    faults: ChaosReport,
+    (faults, failure_policy_swap): (ChaosReport, FailureSwap),
     outcome: &Outcome,
     [indexing_time, wall]: [Duration; 2],
 ) -> Summary {
@@ -292,6 +298,7 @@ fn summarise(
         calls_at_kill: faults.calls_at_kill,
         policy_swaps: faults.policy_swaps,
         calls_at_swap: faults.calls_at_swap,
+        failure_policy_swap,
         files: count(corpus.files.len()),
         bytes: count(corpus.bytes()),
         nodes: u64::from(args.nodes),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use super::council::BftReport;
+use super::failure_swap::FailureSwap;
 use super::latency::Shares;
 use crate::output::Table;
 
@@ -38,6 +39,8 @@ pub(crate) struct Summary {
     pub(crate) calls_at_kill: u64,
     pub(crate) policy_swaps: u64,
     pub(crate) calls_at_swap: u64,
+    /// Calls to a pool with a failing agent. They are not part of `calls` and `failed_calls`.
+    pub(crate) failure_policy_swap: FailureSwap,
     pub(crate) files: u64,
     pub(crate) bytes: u64,
     pub(crate) nodes: u64,
@@ -51,6 +54,7 @@ impl Summary {
     pub(crate) fn is_clean(&self) -> bool {
         let council_ok = self.council.is_none_or(|report| report.is_clean());
         council_ok
+            && self.failure_policy_swap.had_effect()
             && self.lost == 0
             && self.applied_twice == 0
             && self.failed_calls == 0
@@ -76,6 +80,10 @@ impl Summary {
         table.field("failover time", failover);
         table.field("tasks per second", format!("{:.0}", self.tasks_per_second));
         table.field("wall time", format!("{:.1} s", self.wall_time));
+        for phase in [self.failure_policy_swap.before, self.failure_policy_swap.after] {
+            let failed = format!("{} of {} calls failed", phase.failed, phase.calls);
+            table.field(&format!("failing agent under {}", phase.policy), failed);
+        }
         if let Some(report) = &self.council {
             table.field("council decisions", report.decided);
             table.field("forks", report.forks);

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::chaos;
 use super::context::Demo;
+use crate::output::escape;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 const BAR: usize = 40;
@@ -61,7 +62,7 @@ fn draw(text: &[String], lines: &mut usize) {
         frame += &format!("\x1b[{lines}A");
     }
     for line in text {
-        frame += &format!("\r\x1b[2K{line}\n");
+        frame += &format!("\r\x1b[2K{}\n", escape(line));
     }
     *lines = text.len();
     // A closed terminal must not abort the demo.

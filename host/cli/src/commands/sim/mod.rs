@@ -2,6 +2,7 @@
 //!
 //! Injected bugs affect only simulated nodes. The `quorate` binary cannot give one to a real node.
 
+mod failure;
 pub(crate) mod policy;
 
 use std::time::Duration;
@@ -11,12 +12,13 @@ use quorate_sim::{
     run_batch, run_seed, shrink,
 };
 use quorate_types::Faults;
+use quorate_types::parse::{self, Unit};
 use serde::Serialize;
 
 use crate::args::sim::{SimBugsArgs, SimCommand, SimPlanArgs, SimReplayArgs, SimRunArgs};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::output::{Output, notice};
+use crate::output::{Output, notice_lines};
 
 const THREADS: usize = 2;
 const SHRINK_TIMEOUT: Duration = Duration::from_secs(60);
@@ -109,13 +111,17 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
     let defaults = Plan::default();
     let mut faults = faults.clone();
     for name in &args.faults {
-        inject_bug(&mut faults, name)
+        inject_bug(&mut faults, &name.to_ascii_lowercase())
             .map_err(|error| fatal(Exit::Usage, error.to_string(), "quorate sim run --help"))?;
     }
+    let seconds = args.seconds.map(|time| parse::whole(time, Unit::Seconds)).transpose();
+    let seconds = seconds.map_err(|error| {
+        fatal(Exit::Usage, format!("--seconds: {error}"), "quorate sim run --help")
+    })?;
     Ok(Plan {
         faults,
         rate: args.rate,
-        seconds: args.seconds.unwrap_or(defaults.seconds),
+        seconds: seconds.unwrap_or(defaults.seconds),
         nodes: args.nodes,
         shards: args.shards,
         profile: args.profile,
@@ -125,11 +131,10 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
 }
 
 fn run_seeds(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
-    let wall = args.minutes.map(|minutes| Duration::from_secs(60 * minutes));
-    let budget = Budget { wall, threads: THREADS };
+    let budget = Budget { wall: args.minutes, threads: THREADS };
     let summary = run_batch(args.seeds.0.clone(), plan, budget, |_| false);
-    summary.failed.iter().for_each(|failure| notice(&failure.to_string()));
-    output.emit(&run_report(&summary), |_| summary.to_string())?;
+    summary.failed.iter().for_each(|failure| notice_lines(failure.to_string().lines()));
+    output.emit_lines(&run_report(&summary), |_| lines(&summary))?;
     if summary.seeds == 0 {
         let next = "pass a larger range: quorate sim run --seeds 1..1000";
         return Err(fatal(Exit::Usage, "no seeds were run", next));
@@ -169,14 +174,15 @@ struct BugReport {
 }
 
 fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
-    let is_known = |name: &&String| BUGS.iter().any(|bug| bug.name == name.as_str());
+    let is_known = |name: &&String| BUGS.iter().any(|bug| bug.name.eq_ignore_ascii_case(name));
     if let Some(unknown) = args.names.iter().find(|name| !is_known(name)) {
         let known: Vec<_> = BUGS.iter().map(|bug| bug.name).collect();
         let message = format!("unknown bug `{unknown}`; valid names: {}", known.join(", "));
         return Err(fatal(Exit::Usage, message, "quorate sim injected-bugs --help"));
     }
-    let is_selected =
-        |bug: &&Bug| args.names.is_empty() || args.names.iter().any(|name| name == bug.name);
+    let is_selected = |bug: &&Bug| {
+        args.names.is_empty() || args.names.iter().any(|name| name.eq_ignore_ascii_case(bug.name))
+    };
     let (mut missed, mut recorded) = (Vec::new(), String::new());
     for bug in &BUGS {
         if !is_selected(&bug) {
@@ -238,17 +244,20 @@ fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Res
         trace,
         shrunk,
     };
-    output.emit(&report, |report| {
-        let shrunk =
-            report.shrunk.as_ref().map_or(String::new(), |schedule| format!("\n{schedule}"));
-        format!(
-            "{}\nseed {seed}: {lasted:.3} simulated seconds, {faults} faults, {events} events, \
-             {stats}, trace {hash:016x}{shrunk}",
-            report.trace.join("\n")
-        )
+    output.emit_lines(&report, |report| {
+        let summary = format!(
+            "seed {seed}: {lasted:.3} simulated seconds, {faults} faults, {events} events, \
+             {stats}, trace {hash:016x}"
+        );
+        let trace = report.trace.iter().flat_map(lines);
+        trace.chain(lines(&summary)).chain(report.shrunk.iter().flat_map(lines)).collect()
     })?;
     if failure.is_empty() {
         return Ok(());
     }
     Err(fatal(Exit::CheckFailed, failure, plan.command(seed)))
+}
+
+fn lines(text: &impl ToString) -> Vec<String> {
+    text.to_string().lines().map(str::to_owned).collect()
 }

@@ -1,33 +1,86 @@
-//! `quorate sim policy`: compares a balancing policy with the built-in ones in simulation.
+//! `quorate sim policy`: loads the candidate, and compares balancers in simulation.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_balancer_sim::failure::FailureScenario;
 use quorate_balancer_sim::stats::{latency, share};
 use quorate_balancer_sim::{
-    Chart, ComparedPolicy, Comparison, PolicyResult, RunStats, Scenario, Setup,
+    Chart, ComparedPolicy, Comparison, PolicyResult, RunError, RunStats, Scenario, Setup,
 };
-use quorate_node::{Class, PolicyHost, PolicyLimits};
+use quorate_node::conformance::world_of;
+use quorate_node::{Class, PolicyHost, PolicyLimits, World, builtin};
+use quorate_types::text::error_chain;
 
-use crate::args::sim::SimPolicyArgs;
+use crate::args::sim::{SimPolicyArgs, SimSlot};
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table};
+use crate::plugin::project::try_component_of;
 
 const THREADS: usize = 2;
 const ALL: &str = "all";
 
+/// Long enough for the largest components on a busy machine.
+const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The component under test.
+pub(super) struct Candidate {
+    pub(super) name: String,
+    pub(super) bytes: Vec<u8>,
+    pub(super) config: Vec<u8>,
+}
+
+impl Candidate {
+    /// Loads a component. Its name has a suffix, to distinguish it from the built-in policies.
+    fn load(path: &Path, config: &str) -> anyhow::Result<Self> {
+        let config = config.into();
+        if let Some(built_in) = path.to_str().and_then(builtin::find).filter(|_| !path.exists()) {
+            let name = format!("{} (yours)", built_in.name);
+            return Ok(Self { name, bytes: built_in.bytes.to_vec(), config });
+        }
+        let path = try_component_of(path.to_owned())?;
+        let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned();
+        Ok(Self { name, bytes: crate::plugin::read(&path)?, config })
+    }
+
+    fn into_balancer(self) -> anyhow::Result<ComparedPolicy> {
+        let Self { name, bytes, config } = self;
+        let component = admit(&bytes, &name, "balancing", |host| host.admit(&bytes))?;
+        Ok(ComparedPolicy::candidate(name, move |seed| match component.open(&config, seed) {
+            Ok(policy) => Ok(Box::new(policy)),
+            Err(error) => Err(error_chain(&error)),
+        }))
+    }
+}
+
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
-    let scenarios = scenarios(&args.scenario)?;
-    let mut candidates: Vec<ComparedPolicy> = ComparedPolicy::built_in().collect();
-    if let Some(path) = &args.component {
-        candidates.insert(0, candidate(path)?);
+    let config = args.config.as_deref().unwrap_or_default();
+    let candidate =
+        args.component.as_ref().map(|path| Candidate::load(path, config)).transpose()?;
+    let is_failure = match (args.slot, &candidate, &args.scenario) {
+        (Some(slot), _, _) => slot == SimSlot::Failure,
+        (None, Some(candidate), _) => matches!(world_of(&candidate.bytes), Ok(World::Failure)),
+        (None, None, Some(name)) => {
+            FailureScenario::ALL.iter().any(|known| known.name().eq_ignore_ascii_case(name))
+        }
+        (None, None, None) => false,
+    };
+    if is_failure {
+        return super::failure::run(args, candidate, output);
+    }
+    let name = args.scenario.as_deref().unwrap_or(Scenario::SlowNode.name());
+    let scenarios = scenarios(name, &Scenario::ALL, Scenario::name, "balancer")?;
+    let mut policies: Vec<ComparedPolicy> = ComparedPolicy::built_in().collect();
+    if let Some(candidate) = candidate {
+        policies.insert(0, candidate.into_balancer()?);
     }
     let mut compared = Vec::new();
     for scenario in scenarios {
         let setup = Setup { scenario, endpoints: args.endpoints, load_ppm: args.load.0 };
-        let comparison = compare(&candidates, &setup, args.seeds)?;
+        let results = run_all(&policies, scenario.name(), |policy| policy.run(&setup, args.seeds))?;
+        let comparison = Comparison::new(&setup, args.seeds, results);
         output.item(&comparison, table)?;
         compared.push(comparison);
     }
@@ -37,55 +90,68 @@ pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
     }
 }
 
-fn scenarios(name: &str) -> anyhow::Result<Vec<Scenario>> {
-    if name == ALL {
-        return Ok(Scenario::ALL.to_vec());
+/// Selects the scenarios of `slot` that `wanted` names.
+pub(super) fn scenarios<S: Copy>(
+    wanted: &str,
+    all: &[S],
+    name: fn(S) -> &'static str,
+    slot: &str,
+) -> anyhow::Result<Vec<S>> {
+    let is_wanted =
+        |scenario: &S| [ALL, name(*scenario)].iter().any(|one| one.eq_ignore_ascii_case(wanted));
+    let selected: Vec<S> = all.iter().copied().filter(is_wanted).collect();
+    if !selected.is_empty() {
+        return Ok(selected);
     }
-    let unknown = || {
-        let known = Scenario::ALL.map(Scenario::name).join(", ");
-        let message = format!("unknown scenario `{name}`; valid names: {known}, {ALL}");
-        fatal(Exit::Usage, message, "quorate sim policy --scenario all")
-    };
-    Ok(vec![Scenario::from_name(name).ok_or_else(unknown)?])
+    let message = format!(
+        "unknown scenario `{wanted}` for the {slot} slot; valid names for balancers: {}, {ALL}; for failure policies: {}, {ALL}",
+        Scenario::ALL.map(Scenario::name).join(", "),
+        FailureScenario::ALL.map(FailureScenario::name).join(", "),
+    );
+    Err(fatal(Exit::Usage, message, format!("quorate sim policy --scenario all --slot {slot}")))
 }
 
-/// Long enough for the largest components on a busy machine.
-const COMPILE_TIMEOUT: Duration = Duration::from_secs(300);
-
-/// Loads a component file. Its name keeps the extension, to distinguish it from a built-in policy.
+/// Loads a balancer from a component file.
 pub(crate) fn candidate(path: &Path) -> anyhow::Result<ComparedPolicy> {
-    let bytes = crate::plugin::read(path)?;
-    let name = path.file_name().unwrap_or(path.as_os_str()).to_string_lossy().into_owned();
-    entrant(&bytes, name)
+    Candidate::load(path, "")?.into_balancer()
 }
 
-/// Validates and compiles a component as a node would.
+/// Validates and compiles a balancer as a node would.
 pub(crate) fn entrant(bytes: &[u8], name: String) -> anyhow::Result<ComparedPolicy> {
+    Candidate { name, bytes: bytes.to_vec(), config: Vec::new() }.into_balancer()
+}
+
+/// Calls `admit` on a host with the limits of the component's class.
+pub(super) fn admit<C, E: ToString>(
+    bytes: &[u8],
+    name: &str,
+    kind: &str,
+    admit: impl FnOnce(PolicyHost) -> Result<C, E>,
+) -> anyhow::Result<C> {
     let invalid = |reason: String| {
-        let message = format!("{name} is not a valid balancing policy: {reason}");
+        let message = format!("{name} is not a valid {kind} policy: {reason}");
         fatal(Exit::Failed, message, "see docs/plugins.md for how to write one")
     };
     let class = Class::of_policy(bytes).map_err(|error| invalid(error.to_string()))?;
     let mut limits = PolicyLimits { net: None, ..PolicyLimits::of(class) };
     // A slow compilation delays only the user here, not a cluster.
     limits.shape.compile_time_max = COMPILE_TIMEOUT;
-    let host = PolicyHost::new(limits, None);
-    let host = host.map_err(|error| invalid(error.to_string()))?;
-    let component = host.admit(bytes).map_err(|error| invalid(error.to_string()))?;
-    Ok(ComparedPolicy::candidate(name, move |seed| match component.open(&[], seed) {
-        Ok(policy) => Ok(Box::new(policy)),
-        Err(error) => Err(error.to_string()),
-    }))
+    let host = PolicyHost::new(limits, None).map_err(|error| invalid(error.to_string()))?;
+    admit(host).map_err(|error| invalid(error.to_string()))
 }
 
 /// Runs every policy on a pool of threads that each take the next one when idle.
-fn compare(candidates: &[ComparedPolicy], setup: &Setup, seeds: u64) -> anyhow::Result<Comparison> {
+pub(super) fn run_all<P: ?Sized, R: Send>(
+    policies: &[ComparedPolicy<P>],
+    scenario: &str,
+    run: impl Fn(&ComparedPolicy<P>) -> Result<R, RunError> + Sync,
+) -> anyhow::Result<Vec<R>> {
     let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
     let work = || {
-        while let Some(entrant) = candidates.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let result = entrant.run(setup, seeds).map_err(|error| {
-                let message = format!("{} in {}: {error}", entrant.name(), setup.scenario.name());
-                fatal(Exit::CheckFailed, message, "see docs/plugins.md for the balancer contract")
+        while let Some(policy) = policies.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let result = run(policy).map_err(|error| {
+                let message = format!("{} in {scenario}: {error}", policy.name());
+                fatal(Exit::CheckFailed, message, "see docs/plugins.md for the policy's contract")
             });
             results.lock().push(result);
         }
@@ -95,9 +161,7 @@ fn compare(candidates: &[ComparedPolicy], setup: &Setup, seeds: u64) -> anyhow::
             scope.spawn(work);
         }
     });
-    let results = results.into_inner();
-    let results = results.into_iter().collect::<anyhow::Result<_>>()?;
-    Ok(Comparison::new(setup, seeds, results))
+    results.into_inner().into_iter().collect()
 }
 
 fn table(comparison: &Comparison) -> Table {
@@ -127,9 +191,9 @@ fn table(comparison: &Comparison) -> Table {
             figures.to_faulty_ppm.map_or_else(String::new, |ppm| share(ppm.median)),
         ]);
     }
+    table.note(format!("{}; latency counts successful replies only", comparison.describe_setup()));
     // The blank line separates this scenario from the next.
-    table
-        .note(format!("{}; latency counts successful replies only\n", comparison.describe_setup()));
+    table.note(String::new());
     table
 }
 
