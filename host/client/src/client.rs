@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_types::TraceId;
+use quorate_types::{TraceId, parse};
 use reqwest::Url;
 
 use crate::error::ClientError;
@@ -19,9 +19,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The settings of a [`Client`].
 #[derive(Clone)]
 pub struct ClientOptions {
-    /// The nodes' API URLs, `http://HOST:PORT`; at least one.
+    /// The nodes' API URLs, `http://HOST:PORT` or `HOST:PORT`; at least one.
     pub urls: Vec<String>,
-    /// The bearer token.
+    /// The bearer token. Surrounding whitespace and a byte order mark are ignored.
     pub token: Option<String>,
     /// The total timeout of a request, across all nodes and retries.
     pub timeout: Duration,
@@ -74,6 +74,9 @@ impl Client {
         if nodes.is_empty() {
             return Err(ClientError::Address(String::new()));
         }
+        let token = options.token.as_deref().filter(|token| !token.trim().is_empty());
+        let token = token.map(parse::token).transpose();
+        let token = token.map_err(|error| ClientError::Setup(Box::new(error)))?.map(str::to_owned);
         let http = reqwest::Client::builder()
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
@@ -87,7 +90,7 @@ impl Client {
         Ok(Self(Arc::new(Shared {
             http,
             nodes,
-            token: options.token,
+            token,
             timeout: options.timeout,
             preferred: AtomicUsize::new(0),
             origin: u128::from_ne_bytes(origin),
@@ -122,7 +125,7 @@ impl Client {
 
 fn parse_node_url(text: &str) -> Result<Url, ClientError> {
     let bad = || ClientError::Address(text.to_owned());
-    let url = Url::parse(text.trim_end_matches('/')).map_err(|_source| bad())?;
+    let url = parse::url(text).map_err(|_source| bad())?;
     let plain = url.scheme() == "http" && url.has_host() && url.path() == "/";
     if plain { Ok(url) } else { Err(bad()) }
 }
@@ -134,10 +137,21 @@ mod tests {
     #[test]
     fn node_url_must_be_plain_http_without_a_path() {
         let client = |url: &str| Client::new(ClientOptions::new([url.to_owned()], None));
-        assert!(client("http://127.0.0.1:7400/").is_ok());
-        for other in ["127.0.0.1:7400", "https://node:1", "http://node/v1", "node"] {
+        for same in ["http://127.0.0.1:7400/", "127.0.0.1:7400", " HTTP://127.0.0.1:7400\n"] {
+            assert_eq!(client(same).expect("valid").nodes()[0].as_str(), "http://127.0.0.1:7400/");
+        }
+        for other in ["https://node:1", "http://node/v1", "node:port", ""] {
             let error = client(other).expect_err("invalid URL");
             assert!(matches!(&error, ClientError::Address(text) if text == other), "{error}");
         }
+    }
+
+    #[test]
+    fn token_is_trimmed_or_refused() {
+        let client = |token: &str| {
+            Client::new(ClientOptions::new(["127.0.0.1:1".to_owned()], Some(token.to_owned())))
+        };
+        assert_eq!(client("\u{feff}secret\r\n").expect("valid").0.token.as_deref(), Some("secret"));
+        assert!(matches!(client("two\nlines"), Err(ClientError::Setup(_))));
     }
 }

@@ -6,12 +6,13 @@ use bytes::Bytes;
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
-use quorate_types::replay::RecordedDecision;
+use quorate_types::replay::{FailureDecision, RecordedDecision};
 use quorate_types::rollout::Plan;
 use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;
+use serde::Deserialize;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -161,10 +162,8 @@ impl Client {
             RolloutAction::Keep => "keep",
             RolloutAction::RollBack => "rollback",
         };
-        self.send_discarding(
-            HttpRequest::post(&["v1", "policies", slot, verb]).query("epoch", epoch),
-        )
-        .await
+        let request = HttpRequest::post(&["v1", "policies", slot, verb]).query("epoch", epoch);
+        self.send_discarding(self.once(request)).await
     }
 
     /// Returns the call statistics of each version of a slot's policy, over all nodes.
@@ -181,6 +180,16 @@ impl Client {
         let request =
             HttpRequest::get(&["v1", "policies", slot, "decisions"]).query("limit", limit);
         Ok(self.send::<PolicyDecisions>(request).await?.decisions)
+    }
+
+    /// Lists up to `limit` of the responding node's latest failure policy decisions, oldest first.
+    pub async fn failure_decisions(&self, limit: u32) -> Result<Vec<FailureDecision>, ClientError> {
+        #[derive(Deserialize)]
+        struct Listed {
+            decisions: Vec<FailureDecision>,
+        }
+        let request = HttpRequest::get(&["v1", "policies", "failure", "decisions"]);
+        Ok(self.send::<Listed>(request.query("limit", limit)).await?.decisions)
     }
 
     /// Succeeds if any node is ready. Otherwise, the error gives the reason.

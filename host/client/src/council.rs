@@ -8,9 +8,14 @@ use crate::error::ClientError;
 use crate::retry::HttpRequest;
 
 impl Client {
-    /// Submits a proposal and waits for its decision. A repeated proposal is decided once.
+    /// Submits a proposal and waits for its decision. A proposal with a key is decided once, and
+    /// the same key with another topic or value is a `Conflict`. An empty key gets a random one.
     pub async fn decide(&self, proposal: &Proposal) -> Result<Decided, ClientError> {
-        self.send(HttpRequest::post(&["v1", "decisions"]).json(proposal)?).await
+        let mut proposal = proposal.clone();
+        if proposal.key.is_empty() {
+            proposal.key = self.new_idempotency_key();
+        }
+        self.send(HttpRequest::post(&["v1", "decisions"]).json(&proposal)?).await
     }
 
     /// Lists decisions above a height, optionally of one topic. Waits up to `wait_ms` for one.

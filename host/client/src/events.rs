@@ -17,10 +17,12 @@ pub struct StreamEvent {
 }
 
 /// An ordered stream of events that reconnects and resumes after the last delivered event. If it
-/// cannot resume, it reports [`ClientError::Gap`] or a problem of kind `Compacted`.
+/// cannot resume, it reports [`ClientError::Gap`] or a problem of kind `Compacted`. A reader that
+/// falls too far behind gets a problem of kind `Full`.
 #[derive(Debug)]
 pub struct EventStream {
     reader: ReconnectingReader,
+    namespace: Option<String>,
     after: Option<String>,
     ended: bool,
 }
@@ -38,12 +40,26 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn events(&self, after: Option<String>) -> Result<EventStream, ClientError> {
-        let request = match &after {
-            Some(after) => events_after(after),
-            None => events(),
-        };
+        self.open_events(None, after).await
+    }
+
+    /// Like [`Self::events`], without the events of other namespaces.
+    pub async fn events_in(
+        &self,
+        namespace: &str,
+        after: Option<String>,
+    ) -> Result<EventStream, ClientError> {
+        self.open_events(Some(namespace.to_owned()), after).await
+    }
+
+    async fn open_events(
+        &self,
+        namespace: Option<String>,
+        after: Option<String>,
+    ) -> Result<EventStream, ClientError> {
+        let request = request(namespace.as_deref(), after.as_deref());
         let reader = ReconnectingReader::open(self, request).await?;
-        Ok(EventStream { reader, after, ended: false })
+        Ok(EventStream { reader, namespace, after, ended: false })
     }
 }
 
@@ -64,18 +80,15 @@ impl EventStream {
     }
 
     async fn advance(&mut self) -> Result<StreamEvent, ClientError> {
-        let after = self.after.as_deref();
-        let frame = self.reader.next(|| after.map(events_after)).await?;
+        let (namespace, after) = (self.namespace.as_deref(), self.after.as_deref());
+        let frame = self.reader.next(|| after.is_some().then(|| request(namespace, after))).await?;
         let kind = self.reader.json(&frame)?;
         self.after = Some(frame.id.clone());
         Ok(StreamEvent { revision: frame.id, kind })
     }
 }
 
-fn events() -> HttpRequest {
-    HttpRequest::get(&["v1", "events"]).streaming()
-}
-
-fn events_after(revision: &str) -> HttpRequest {
-    events().header("last-event-id", revision)
+fn request(namespace: Option<&str>, after: Option<&str>) -> HttpRequest {
+    let request = HttpRequest::get(&["v1", "events"]).streaming().query_if("namespace", namespace);
+    after.into_iter().fold(request, |request, revision| request.header("last-event-id", revision))
 }

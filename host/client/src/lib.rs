@@ -1,17 +1,19 @@
 //! A typed client of the Quorate HTTP API `/v1`. Start with [`Client::new`]. If a node is
 //! unreachable, silent or leaderless, the client fails over to another until the deadline.
 //!
-//! Retries are always safe. Idempotent requests are retried freely. A submission carries an
-//! idempotency key, generated if the caller gave none. A call is retried only if it is marked
-//! idempotent or was definitely not accepted. An event stream resumes at its last revision on any
-//! node, and reports an error if it cannot.
+//! Retries are always safe. Idempotent requests are retried freely. Other writes carry a random
+//! idempotency key, unless the caller gave one. A call is retried only if it is marked idempotent
+//! or was definitely not accepted. An event stream resumes at its last revision on any node, and
+//! reports an error if it cannot.
 
 #![forbid(unsafe_code)]
 
+mod agents;
 mod backup;
 mod calls;
 mod client;
 mod cluster;
+mod cluster_events;
 mod council;
 mod deprecated;
 mod error;
@@ -30,6 +32,7 @@ pub use backup::BackupStream;
 pub use calls::{CallReply, CallRequest, CallStream};
 pub use client::{Client, ClientOptions};
 pub use cluster::{PolicyOptions, PolicySource};
+pub use cluster_events::ClusterEventStream;
 pub use deprecated::*;
 pub use error::ClientError;
 pub use events::{EventStream, StreamEvent};

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use quorate_types::member::{NewLeader, NewLevel, NewMember, NewVoters};
-use quorate_types::problem::Problem;
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, NodeId, RequestError};
 use reqwest::Method;
@@ -47,6 +47,8 @@ impl Client {
     /// Transfers a group's leadership to this voter, or to the most up-to-date one.
     pub async fn move_leader(&self, group: GroupId, to: Option<NodeId>) -> Result<(), ClientError> {
         let request = HttpRequest::post(&["v1", "cluster", "leader"]);
+        // Without a target, a repeated request would move the leadership again.
+        let request = if to.is_none() { self.once(request) } else { request };
         self.send_discarding(request.json(&NewLeader { group, to })?).await
     }
 
@@ -95,9 +97,15 @@ impl Client {
         self.remove_member(old).await
     }
 
-    /// Waits until a member reports that it replicates every group. Also returns `Ok` on timeout.
+    /// Waits until a member reports that it replicates every group. Fails with a `Timeout`
+    /// problem after 40 s, or after the client's timeout if that is longer.
     pub async fn follows(&self, node: NodeId) -> Result<(), ClientError> {
-        let deadline = Instant::now() + self.0.timeout.max(VOTER_CHANGE_TIMEOUT);
+        self.follows_within(node, self.0.timeout.max(VOTER_CHANGE_TIMEOUT)).await
+    }
+
+    /// Like [`Self::follows`], with this timeout.
+    pub async fn follows_within(&self, node: NodeId, timeout: Duration) -> Result<(), ClientError> {
+        let started = Instant::now();
         loop {
             let nodes = self.cluster().await?;
             let status = nodes.iter().find(|view| view.node == node);
@@ -106,9 +114,15 @@ impl Client {
                     .iter()
                     .all(|group| group.learners.contains(&node) || group.voters.contains(&node))
             });
-            if follows || Instant::now() > deadline {
-                // After a timeout, the voter change that follows reports the cause.
+            if follows {
                 return Ok(());
+            }
+            if started.elapsed() > timeout {
+                let detail = format!(
+                    "{node} does not replicate every group after {timeout:?}; start it, check its \
+                     address and peer id with `quorate member ls`, and retry"
+                );
+                return Err(Problem::new(ProblemKind::Timeout, detail, "GET /v1/members").into());
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

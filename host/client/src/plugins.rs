@@ -26,7 +26,7 @@ impl Client {
 
     /// Changes the plugin registry. Idempotent.
     pub async fn change_registry(&self, change: &RegistryChange) -> Result<(), ClientError> {
-        self.send_discarding(HttpRequest::post(&["v1", "plugins"]).json(change)?).await
+        self.send_discarding(self.once(HttpRequest::post(&["v1", "plugins"]).json(change)?)).await
     }
 
     /// Lists up to `limit` of the latest audit entries, newest first.

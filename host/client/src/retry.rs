@@ -3,9 +3,10 @@
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_types::TraceId;
-use quorate_types::http::{HEADER_DEADLINE_MS, traceparent};
+use quorate_types::http::{HEADER_DEADLINE_MS, HEADER_IDEMPOTENCY_KEY, path_segment, traceparent};
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::text::error_chain;
+use quorate_types::{RequestError, TraceId};
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
 use reqwest::{Method, Response, Url};
 use serde::Serialize;
@@ -79,6 +80,11 @@ impl HttpRequest {
         self
     }
 
+    pub(crate) fn query_if(mut self, name: &'static str, value: Option<impl ToString>) -> Self {
+        self.query.extend(value.map(|value| (name, value.to_string())));
+        self
+    }
+
     pub(crate) fn header(mut self, name: &'static str, value: impl ToString) -> Self {
         self.headers.push((name, value.to_string()));
         self
@@ -146,6 +152,11 @@ enum Attempt {
 }
 
 impl Client {
+    /// Adds a new idempotency key, which every retry repeats, so that the write takes effect once.
+    pub(crate) fn once(&self, request: HttpRequest) -> HttpRequest {
+        request.header(HEADER_IDEMPOTENCY_KEY, self.new_idempotency_key())
+    }
+
     pub(crate) async fn send<T: DeserializeOwned>(
         &self,
         request: HttpRequest,
@@ -266,11 +277,9 @@ impl Client {
         }
     }
 
-    fn url(&self, node: usize, request: &HttpRequest) -> Url {
+    pub(crate) fn url(&self, node: usize, request: &HttpRequest) -> Url {
         let mut url = self.0.nodes[node].clone();
-        if let Ok(mut segments) = url.path_segments_mut() {
-            segments.clear().extend(&request.path);
-        }
+        url.set_path(&request.path.iter().map(|name| encode_segment(name)).collect::<String>());
         if !request.query.is_empty() {
             url.query_pairs_mut().extend_pairs(&request.query);
         }
@@ -302,6 +311,10 @@ impl Client {
         match answered {
             Ok(response) if response.status().is_success() => Attempt::Succeeded(response),
             Ok(response) => classify_error(request, url, response).await,
+            Err(source) if source.is_builder() => {
+                let what = format!("invalid header value: {}", error_chain(&source));
+                Attempt::Fatal(Problem::from(RequestError::Invalid(what)).into())
+            }
             Err(source) => {
                 // A connection that was never established carried no request.
                 let not_sent = source.is_connect();
@@ -311,7 +324,7 @@ impl Client {
         }
     }
 
-    fn build_request(
+    pub(crate) fn build_request(
         &self,
         request: &HttpRequest,
         url: &Url,
@@ -341,18 +354,31 @@ impl Client {
     }
 }
 
+/// Encodes a name as `/SEGMENT`. The URL parser would drop tabs, line breaks and dot segments.
+fn encode_segment(name: &str) -> String {
+    let mut encoded = "/".to_owned();
+    for byte in path_segment(name).bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~:@".contains(&byte) {
+            encoded.push(byte.into());
+        } else {
+            encoded += &format!("%{byte:02X}");
+        }
+    }
+    encoded
+}
+
 fn retry_if(retryable: bool, error: ClientError, after: Option<Duration>) -> Attempt {
     if retryable { Attempt::Retryable { error, after } } else { Attempt::Fatal(error) }
 }
 
+pub(crate) async fn read_problem(response: Response) -> Option<Problem> {
+    let body = tokio::time::timeout(GRACE, response.bytes()).await.ok()?.ok()?;
+    serde_json::from_slice(&body).ok()
+}
+
 async fn classify_error(request: &HttpRequest, url: &Url, response: Response) -> Attempt {
     let status = response.status();
-    let body = tokio::time::timeout(GRACE, response.bytes()).await;
-    let problem = match &body {
-        Ok(Ok(bytes)) => serde_json::from_slice::<Problem>(bytes).ok(),
-        Ok(Err(_)) | Err(_) => None,
-    };
-    let Some(problem) = problem else {
+    let Some(problem) = read_problem(response).await else {
         return Attempt::Fatal(ClientError::Garbled {
             url: url.to_string(),
             what: format!("HTTP status {status} without a problem body"),
@@ -379,4 +405,25 @@ async fn classify_error(request: &HttpRequest, url: &Url, response: Response) ->
     };
     let after = problem.retry_after_ms.map(Duration::from_millis);
     retry_if(retryable, problem.into(), after)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientOptions;
+
+    #[test]
+    fn path_addresses_each_name_exactly() {
+        let client =
+            Client::new(ClientOptions::new(["127.0.0.1:1".to_owned()], None)).expect("valid");
+        for (name, encoded) in [
+            ("a/../b", "a%2F..%2Fb"),
+            ("..", "%2F.."),
+            ("a\tb\n", "a%09b%0A"),
+            ("%2e?é", "%252e%3F%C3%A9"),
+        ] {
+            let url = client.url(0, &HttpRequest::post(&["v1", "call", name]));
+            assert_eq!(url.path(), format!("/v1/call/{encoded}"));
+        }
+    }
 }

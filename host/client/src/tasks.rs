@@ -1,19 +1,26 @@
-//! Client methods to submit, read and cancel tasks.
+//! Client methods to submit, read, cancel, retry and remove tasks.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quorate_types::http::{
-    ProgressResponse, SubmitMany, SubmitOutcome, SubmittedMany, TaskResponse, WhyResponse,
+    ExplanationResponse, ProgressResponse, SubmitMany, SubmitOutcome, SubmittedMany, TaskCounts,
+    TaskResponse, WhyResponse,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
 use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::task::Retry;
 use quorate_types::view::{Submitted, TaskPage};
-use quorate_types::{TaskId, TaskSpec, TraceId};
+use quorate_types::{TaskId, TaskSpec, TaskState, TraceId};
+use reqwest::Method;
+use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::HttpRequest;
+
+/// Minimum timeout of a change by filter, which takes one log entry per thousand tasks.
+const BULK_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(crate) const fn consistency_name(consistency: Consistency) -> &'static str {
     match consistency {
@@ -37,6 +44,25 @@ impl Client {
     pub async fn submit(&self, spec: TaskSpec) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
         self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&spec)?).await
+    }
+
+    /// Like [`Self::submit`], and chooses whether attempts lost with a worker count against
+    /// `retry.attempts_max`. With [`Self::submit`], they count if `retry` is not the default.
+    /// A limit other than the default always counts them.
+    pub async fn submit_counting_lost(
+        &self,
+        spec: TaskSpec,
+        counts_lost: bool,
+    ) -> Result<Submitted, ClientError> {
+        let spec = self.with_ids(spec);
+        let (mut body, defaults) = (json!(spec), json!(Retry::default()));
+        // The node counts lost attempts if the request names the limit.
+        if let Some(retry) = body["retry"].as_object_mut() {
+            retry.retain(|name, value| {
+                *value != defaults[name] || counts_lost && name == "attempts_max"
+            });
+        }
+        self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&body)?).await
     }
 
     /// Submits up to `SUBMIT_BATCH_MAX` independent tasks, each once, and returns their results in
@@ -70,7 +96,7 @@ impl Client {
                     }
                 });
             }
-            let pause = std::time::Duration::from_millis(pause_ms);
+            let pause = Duration::from_millis(pause_ms);
             if started.elapsed() + pause >= self.0.timeout {
                 break;
             }
@@ -107,19 +133,13 @@ impl Client {
         filter: &TaskFilter,
         consistency: Consistency,
     ) -> Result<TaskPage, ClientError> {
-        let mut request = HttpRequest::get(&["v1", "tasks"])
+        let request = HttpRequest::get(&["v1", "tasks"])
             .query("namespace", &filter.namespace)
             .query("limit", filter.limit)
-            .query("consistency", consistency_name(consistency));
-        if let Some(state) = filter.state {
-            request = request.query("state", state);
-        }
-        if let Some(queue) = &filter.queue {
-            request = request.query("queue", queue);
-        }
-        if let Some(cursor) = &filter.cursor {
-            request = request.query("cursor", cursor);
-        }
+            .query("consistency", consistency_name(consistency))
+            .query_if("state", filter.state)
+            .query_if("queue", filter.queue.as_ref())
+            .query_if("cursor", filter.cursor.as_ref());
         self.send(request).await
     }
 
@@ -133,6 +153,16 @@ impl Client {
         self.send(request.query("consistency", consistency_name(consistency))).await
     }
 
+    /// Like [`Self::why`], with the failure policy's decision after each failed attempt.
+    pub async fn explain(
+        &self,
+        id: TaskId,
+        consistency: Consistency,
+    ) -> Result<ExplanationResponse, ClientError> {
+        let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "why"]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
     /// Reads the progress that a task's agent last reported, if any.
     pub async fn progress(&self, id: TaskId) -> Result<Option<Progress>, ClientError> {
         let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "progress"]);
@@ -142,6 +172,58 @@ impl Client {
     /// Cancels a task.
     pub async fn cancel(&self, id: TaskId) -> Result<(), ClientError> {
         self.send_discarding(HttpRequest::post(&["v1", "tasks", &id.to_string(), "cancel"])).await
+    }
+
+    /// Queues a dead-lettered, cancelled or retrying task again, with its attempt counts reset.
+    pub async fn retry_task(&self, id: TaskId) -> Result<(), ClientError> {
+        let request = HttpRequest::post(&["v1", "tasks", &id.to_string(), "retry"]);
+        self.send_discarding(self.once(request)).await
+    }
+
+    /// Deletes a finished task and its result.
+    pub async fn remove_task(&self, id: TaskId) -> Result<(), ClientError> {
+        let request = HttpRequest::new(Method::DELETE, &["v1", "tasks", &id.to_string()]);
+        self.send_discarding(self.once(request)).await
+    }
+
+    /// Retries a namespace's tasks in this state, or its dead letters, optionally of one queue.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// println!("{} retried", client.retry_tasks("default", None, Some("mail")).await?.count);
+    /// # Ok(()) }
+    /// ```
+    pub async fn retry_tasks(
+        &self,
+        namespace: &str,
+        state: Option<TaskState>,
+        queue: Option<&str>,
+    ) -> Result<TaskCounts, ClientError> {
+        self.change_tasks("tasks:retry", namespace, state, queue).await
+    }
+
+    /// Deletes a namespace's tasks in this state, or all finished ones, optionally of one queue.
+    pub async fn remove_tasks(
+        &self,
+        namespace: &str,
+        state: Option<TaskState>,
+        queue: Option<&str>,
+    ) -> Result<TaskCounts, ClientError> {
+        self.change_tasks("tasks:remove", namespace, state, queue).await
+    }
+
+    async fn change_tasks(
+        &self,
+        route: &str,
+        namespace: &str,
+        state: Option<TaskState>,
+        queue: Option<&str>,
+    ) -> Result<TaskCounts, ClientError> {
+        let request = HttpRequest::post(&["v1", route]).query("namespace", namespace);
+        let request = request.query_if("state", state).query_if("queue", queue);
+        let is_all = route == "tasks:remove" && state.is_none() && queue.is_none();
+        let request = request.query_if("all", is_all.then_some(true));
+        self.send(self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))).await
     }
 }
 

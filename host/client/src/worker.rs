@@ -13,11 +13,10 @@ use reqwest::Method;
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::HttpRequest;
-use crate::tasks::consistency_name;
 
 impl Client {
     /// Registers an agent, or a new incarnation of it. Use the latest response, because each
-    /// registration fences the earlier ones, including any whose response was lost.
+    /// registration fences the earlier ones.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -32,7 +31,7 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn register(&self, agent: &Register) -> Result<Registered, ClientError> {
-        self.send(HttpRequest::post(&["v1", "agents"]).json(agent)?).await
+        self.send(self.once(HttpRequest::post(&["v1", "agents"]).json(agent)?)).await
     }
 
     /// Sends a heartbeat, which renews every lease that the agent holds.
@@ -53,7 +52,7 @@ impl Client {
         incarnation: Incarnation,
     ) -> Result<(), ClientError> {
         let request = HttpRequest::new(Method::DELETE, &["v1", "agents", &agent.to_string()]);
-        self.send_discarding(request.query("incarnation", incarnation.0)).await
+        self.send_discarding(self.once(request.query("incarnation", incarnation.0))).await
     }
 
     /// Lists the agents that have all these capabilities.
@@ -62,10 +61,7 @@ impl Client {
         capabilities: &[String],
         consistency: Consistency,
     ) -> Result<Vec<AgentView>, ClientError> {
-        let request =
-            HttpRequest::get(&["v1", "agents"]).query("consistency", consistency_name(consistency));
-        let request =
-            capabilities.iter().fold(request, |request, name| request.query("capability", name));
+        let request = crate::agents::list_request(capabilities, consistency);
         Ok(self.send::<Agents>(request).await?.agents)
     }
 

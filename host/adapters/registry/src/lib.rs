@@ -17,6 +17,7 @@ use std::io::{self, Read};
 use std::path::PathBuf;
 
 use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::parse;
 use serde::Deserialize;
 use wasm_pkg_common::config::{Config, RegistryConfig, RegistryMapping};
 use wasm_pkg_common::metadata::{LOCAL_PROTOCOL, OCI_PROTOCOL, RegistryMetadata};
@@ -25,6 +26,9 @@ pub use wasm_pkg_common::registry::Registry;
 
 use crate::oci::Repository;
 use crate::settings::OciSettings;
+
+/// Bounds the `wkg` config file, which takes a few kilobytes. A larger one is an error.
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 /// Why a component could not be downloaded.
 #[derive(Debug, thiserror::Error)]
@@ -72,7 +76,9 @@ pub fn pull(
     let mut config = Config::default();
     if let Some(path) = Config::global_config_path().filter(|path| path.exists()) {
         let in_file = |cause| PullError::Config(format!("{}: {cause}", path.display()));
-        let text = std::fs::read_to_string(&path).map_err(|error| in_file(error.to_string()))?;
+        let bytes = read_bounded(File::open(&path)?, "config file", CONFIG_BYTES_MAX);
+        let bytes = bytes.map_err(|error| in_file(error.to_string()))?;
+        let text = parse::text(&bytes).map_err(|error| in_file(error.to_string()))?;
         config.merge(Config::from_toml(&text).map_err(|error| in_file(error.to_string()))?);
     }
     pull_with(&config, package, version, registry)
@@ -145,6 +151,10 @@ fn read_local(
     }
     let local: Option<Local> = backends.backend_config(LOCAL_PROTOCOL)?;
     let root = local.ok_or_else(|| PullError::config("the local backend needs a `root`"))?.root;
+    let root = match (root.strip_prefix("~"), std::env::home_dir()) {
+        (Ok(rest), Some(home)) => home.join(rest),
+        (Ok(_), None) | (Err(_), _) => root,
+    };
     let path = root.join(format!("{}/{}/{version}.wasm", package.namespace(), package.name()));
     match File::open(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Err(PullError::NotFound),

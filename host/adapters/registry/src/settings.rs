@@ -89,7 +89,8 @@ impl OciSettings {
     pub(crate) fn credentials(&self, host: &str) -> Result<Option<String>, PullError> {
         let name = host.replace(|c: char| !c.is_ascii_alphanumeric(), "_").to_ascii_uppercase();
         let token = std::env::var(format!("WKG_REGISTRY_{name}_AUTH_BEARER")).unwrap_or_default();
-        if !token.is_empty() {
+        if !token.trim().is_empty() {
+            let token = quorate_types::parse::token(&token).map_err(PullError::config)?;
             return Ok(Some(format!("Bearer {token}")));
         }
         let login = match &self.auth {
@@ -110,19 +111,21 @@ impl OciSettings {
 
 /// Returns `USERNAME:PASSWORD` as stored by `docker login`, which keys it by host or by URL.
 fn docker_login(host: &str) -> Option<String> {
-    [host.to_owned(), format!("https://{host}")].iter().find_map(|server| {
-        match docker_credential::get_credential(server) {
-            Ok(DockerCredential::UsernamePassword(name, password)) => {
-                return Some(format!("{name}:{password}"));
+    [host.to_owned(), format!("https://{host}"), format!("http://{host}")].iter().find_map(
+        |server| {
+            match docker_credential::get_credential(server) {
+                Ok(DockerCredential::UsernamePassword(name, password)) => {
+                    return Some(format!("{name}:{password}"));
+                }
+                Ok(DockerCredential::IdentityToken(_)) => {
+                    tracing::warn!(
+                        server,
+                        "Docker identity tokens are unsupported; pulling anonymously"
+                    );
+                }
+                Err(error) => tracing::debug!(server, %error, "no Docker credentials"),
             }
-            Ok(DockerCredential::IdentityToken(_)) => {
-                tracing::warn!(
-                    server,
-                    "Docker identity tokens are unsupported; pulling anonymously"
-                );
-            }
-            Err(error) => tracing::debug!(server, %error, "no Docker credentials"),
-        }
-        None
-    })
+            None
+        },
+    )
 }

@@ -89,6 +89,20 @@ fn answers_a_basic_challenge() {
     assert!(error.contains("401") && error.contains("docker login"), "{error}");
 }
 
+#[test]
+fn loopback_registry_flag_keeps_the_configured_credentials() {
+    let address = serve(|_, head| {
+        if head.contains(LOGIN) {
+            return repository("acme/echo", head);
+        }
+        response("401 Unauthorized\r\nwww-authenticate: Basic realm=\"registry\"", "")
+    });
+    let config = format!("[registry.'{address}'.oci]\nauth = 'dXNlcjpzZWNyZXQ='");
+    let (config, package) = (Config::from_toml(&config).unwrap(), "acme:echo".parse().unwrap());
+    let pulled = pull_with(&config, &package, "1.0.0", Some(&address.parse().unwrap()));
+    assert_eq!(pulled.unwrap(), COMPONENT.as_bytes());
+}
+
 /// Requires a token, and redirects blobs to a second server that rejects credentials.
 fn token_registry(is_public: bool) -> String {
     let storage = serve(|_, head| {

@@ -1,33 +1,30 @@
 //! Connecting to a node and upgrading the connection to the native stream protocol.
 
+use std::error::Error;
+use std::io;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use quorate_types::problem::Problem;
 use quorate_types::stream_protocol::{PATH, PROTOCOL};
-use reqwest::Url;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use reqwest::header::{CONNECTION, UPGRADE};
+use reqwest::{StatusCode, Upgraded};
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::retry::{HttpRequest, read_problem};
 
-/// Maximum size of the upgrade response, including an error body, bytes.
-const HEAD_BYTES_MAX: usize = 64 << 10;
 /// Connecting takes milliseconds on a LAN.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
-/// An upgraded connection, with any bytes that arrived after the response headers.
+/// An upgraded connection.
 pub(super) struct Socket {
-    pub(super) stream: TcpStream,
-    pub(super) early: BytesMut,
+    pub(super) stream: Upgraded,
     /// The node's index in the client's list.
     pub(super) node: usize,
 }
 
 enum DialOutcome {
-    Connected(TcpStream, BytesMut),
+    Connected(Upgraded),
     Retryable(ClientError),
     Rejected(ClientError),
 }
@@ -44,9 +41,9 @@ impl Client {
         for tried in 1.. {
             let node = self.preferred() % nodes;
             let url = &self.0.nodes[node];
-            let error = match self.dial(url).await {
-                DialOutcome::Connected(stream, early) => {
-                    return Ok((Socket { stream, early, node }, url.to_string()));
+            let error = match self.dial(node).await {
+                DialOutcome::Connected(stream) => {
+                    return Ok((Socket { stream, node }, url.to_string()));
                 }
                 // Another node may still accept, e.g. during a token rotation.
                 DialOutcome::Rejected(error) => {
@@ -71,91 +68,46 @@ impl Client {
         unreachable!("the loop ends only by returning")
     }
 
-    async fn dial(&self, url: &Url) -> DialOutcome {
-        let malformed =
-            |what: &str| ClientError::Garbled { url: url.to_string(), what: what.to_owned() };
-        let timed_out = || ClientError::Timeout { url: url.to_string(), after: DIAL_TIMEOUT };
-        let upgraded = tokio::time::timeout(DIAL_TIMEOUT, self.upgrade(url)).await;
-        let (stream, mut read) = match upgraded {
-            Ok(Ok(upgraded)) => upgraded,
+    async fn dial(&self, node: usize) -> DialOutcome {
+        let url = || self.0.nodes[node].to_string();
+        match tokio::time::timeout(DIAL_TIMEOUT, self.upgrade(node)).await {
+            Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => {
-                let url = url.to_string();
-                return DialOutcome::Retryable(ClientError::Broken { url, source: error });
+                DialOutcome::Retryable(ClientError::Broken { url: url(), source: io_cause(error) })
             }
-            Err(_elapsed) => return DialOutcome::Retryable(timed_out()),
+            Err(_elapsed) => {
+                DialOutcome::Retryable(ClientError::Timeout { url: url(), after: DIAL_TIMEOUT })
+            }
+        }
+    }
+
+    async fn upgrade(&self, node: usize) -> reqwest::Result<DialOutcome> {
+        let path: Vec<&str> = PATH.split('/').skip(1).collect();
+        let request = HttpRequest::get(&path).streaming();
+        let url = self.url(node, &request);
+        let request = self.build_request(&request, &url, DIAL_TIMEOUT, self.new_trace_id());
+        let response =
+            request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL).send().await?;
+        let status = response.status();
+        if status == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(DialOutcome::Connected(response.upgrade().await?));
+        }
+        let unsupported = || ClientError::Garbled {
+            url: self.0.nodes[node].to_string(),
+            what: format!("HTTP status {status} instead of an upgrade to the native stream"),
         };
-        let Some(end) = head_end(&read) else {
-            return DialOutcome::Retryable(malformed("incomplete HTTP headers"));
-        };
-        let head = read.split_to(end);
-        let status = std::str::from_utf8(&head).ok().and_then(|text| text.split(' ').nth(1));
-        match status {
-            Some("101") => DialOutcome::Connected(stream, read),
-            Some("503" | "429") => {
-                DialOutcome::Retryable(parse_problem(&read).unwrap_or_else(|| malformed("503")))
-            }
-            Some(_status) => DialOutcome::Rejected(
-                parse_problem(&read)
-                    .unwrap_or_else(|| malformed("the native stream is not supported")),
-            ),
-            None => DialOutcome::Rejected(malformed("no status line")),
+        let error = read_problem(response).await.map_or_else(unsupported, ClientError::from);
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+            return Ok(DialOutcome::Retryable(error));
         }
-    }
-
-    /// Sends the upgrade request and reads the response, with any bytes that follow it.
-    async fn upgrade(&self, url: &Url) -> std::io::Result<(TcpStream, BytesMut)> {
-        let host = url.host_str().unwrap_or_default();
-        let port = url.port_or_known_default().unwrap_or(80);
-        let bare = host.trim_start_matches('[').trim_end_matches(']');
-        let mut stream = TcpStream::connect((bare, port)).await?;
-        stream.set_nodelay(true)?;
-        let token = self.0.token.as_deref();
-        let token = token.map_or(String::new(), |it| format!("Authorization: Bearer {it}\r\n"));
-        let head = format!(
-            "GET {PATH} HTTP/1.1\r\nHost: {host}:{port}\r\nConnection: upgrade\r\n\
-             Upgrade: {PROTOCOL}\r\n{token}\r\n"
-        );
-        stream.write_all(head.as_bytes()).await?;
-        let mut read = BytesMut::with_capacity(4096);
-        while !is_complete(&read) && read.len() < HEAD_BYTES_MAX {
-            if stream.read_buf(&mut read).await? == 0 {
-                break;
-            }
-        }
-        Ok((stream, read))
+        Ok(DialOutcome::Rejected(error))
     }
 }
 
-fn head_end(read: &[u8]) -> Option<usize> {
-    read.windows(4).position(|four| four == b"\r\n\r\n").map(|at| at + 4)
-}
-
-/// Whether the headers and the announced body have both arrived.
-fn is_complete(read: &[u8]) -> bool {
-    let Some(end) = head_end(read) else { return false };
-    let Ok(head) = std::str::from_utf8(&read[..end]) else { return true };
-    let length = head.lines().find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("content-length").then(|| value.trim().parse::<usize>().ok())?
-    });
-    read.len() >= end + length.unwrap_or(0)
-}
-
-fn parse_problem(body: &[u8]) -> Option<ClientError> {
-    serde_json::from_slice::<Problem>(body).ok().map(ClientError::from)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::is_complete;
-
-    #[test]
-    fn response_is_complete_only_with_its_body() {
-        let text = b"HTTP/1.1 401 Unauthorized\r\nContent-Length: 2\r\n\r\n{}";
-        for end in 0..text.len() {
-            assert!(!is_complete(&text[..end]), "cut at {end}");
-        }
-        assert!(is_complete(text));
-        assert!(is_complete(b"HTTP/1.1 101 Switching Protocols\r\n\r\n"));
-    }
+/// The I/O error behind a failed request, so that callers can match on its kind.
+fn io_cause(error: reqwest::Error) -> io::Error {
+    let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    let found = causes.filter_map(|cause| cause.downcast_ref::<io::Error>()).last();
+    let found = found.map(|cause| io::Error::new(cause.kind(), cause.to_string()));
+    found.unwrap_or_else(|| io::Error::other(error))
 }

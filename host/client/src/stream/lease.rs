@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use quorate_types::kv::{
-    Holder, KvEvent, KvWatch, LeaseId, LockInfo, LockKind, LockOp, LockStatus, Revision, Value,
-    WatchTarget,
+    Holder, KvEvent, KvOperation, KvWatch, LeaseId, LockInfo, LockKind, LockOp, LockStatus,
+    OperationResult, Revision, Value, WatchTarget,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{RequestError, Token};
@@ -33,7 +33,7 @@ impl LeaseOptions {
         Self { ttl, bound: false, wait: None }
     }
 
-    /// Limits the time spent waiting for a lock or for leadership.
+    /// Limits the time spent waiting for a lock or for leadership. With zero, the call tries once.
     #[must_use]
     pub const fn wait_timeout(self, wait: Duration) -> Self {
         Self { wait: Some(wait), ..self }
@@ -163,39 +163,60 @@ impl StreamSession {
         options: LeaseOptions,
         value: Value,
     ) -> Result<LockGuard, ClientError> {
-        let until = options.wait.map(|wait| Instant::now() + wait);
+        let until = options.wait.and_then(|wait| Instant::now().checked_add(wait));
         loop {
             let lease = self.lease(namespace, name, options).await?;
+            let waiting =
+                self.wait_for_lock(namespace, (kind, name), lease.lease, value.clone(), until);
             let token = tokio::select! {
                 biased;
                 // Losing the lease also lost the queue position.
                 () = lease.lost() => continue,
-                () = sleep_until_or_forever(until) => {
-                    // Otherwise the lock could go to a caller that has stopped waiting.
-                    lease.revoke().await?;
-                    let (info, _as_of) = self.lock_info(namespace, kind, name).await?;
-                    let holder = info.holder.map_or("another lease".to_owned(), |it| it.lease.to_string());
-                    let what = format!("timed out waiting for {kind} `{name}`; {holder} holds it");
-                    return Err(Problem::from(RequestError::Conflict(what)).into());
+                token = waiting => token,
+            };
+            match token {
+                Ok(Some(token)) => {
+                    return Ok(LockGuard { lease, kind, name: name.to_owned(), token });
                 }
-                token = self.wait_for_lock(namespace, (kind, name), lease.lease, value.clone()) => token,
-            };
-            let token = match token {
+                // Otherwise the lock could go to a caller that has stopped waiting.
+                Ok(None) => break lease.revoke().await?,
                 // The node may report the lost lease first.
-                Err(error) if error.kind() == Some(ProblemKind::NotFound) => continue,
-                token => token?,
-            };
-            return Ok(LockGuard { lease, kind, name: name.to_owned(), token });
+                Err(error) if error.kind() == Some(ProblemKind::NotFound) => {}
+                Err(error) => return Err(error),
+            }
         }
+        let (info, _as_of) = self.lock_info(namespace, kind, name).await?;
+        let holder = info.holder.map_or("another lease".to_owned(), |it| it.lease.to_string());
+        let held = match kind {
+            LockKind::Lock => format!("lock `{name}` is held by {holder}"),
+            LockKind::Election => format!("the leadership of `{name}` is held by {holder}"),
+        };
+        let has_waited = options.wait != Some(Duration::ZERO);
+        let what = if has_waited { format!("timed out waiting: {held}") } else { held };
+        Err(Problem::from(RequestError::Conflict(what)).into())
     }
 
+    /// Returns the fencing token, or `None` if another lease still holds the lock at `until`.
     async fn wait_for_lock(
         &self,
         namespace: &str,
         (kind, name): (LockKind, &str),
         lease: LeaseId,
         value: Value,
-    ) -> Result<Token, ClientError> {
+        until: Option<Instant>,
+    ) -> Result<Option<Token>, ClientError> {
+        if until.is_some_and(|until| until <= Instant::now()) {
+            let operations = KvOperation::try_acquire(kind, name.to_owned(), lease, value);
+            let mut token = None;
+            for result in self.kv(namespace, operations.into()).await? {
+                if let OperationResult::Seat(LockStatus::Holds { token: held, .. }) =
+                    result.map_err(Problem::from)?
+                {
+                    token = Some(held);
+                }
+            }
+            return Ok(token);
+        }
         let subject = WatchTarget::Seat(kind, name.to_owned());
         // Start the watch before queueing, so that no hand-over is missed.
         let (_info, as_of) = self.lock_info(namespace, kind, name).await?;
@@ -205,16 +226,19 @@ impl StreamSession {
         if let LockStatus::Holds { token, .. } =
             self.lock_op(namespace, kind, name, lease, op).await?
         {
-            return Ok(token);
+            return Ok(Some(token));
         }
-        while let Some(change) = changes.next().await {
-            if let KvEvent::Seat { holder: Some(holder), .. } = change?.what
+        loop {
+            let change = tokio::select! {
+                change = changes.next() => change.ok_or_else(|| self.timeout_error())??,
+                () = sleep_until_or_forever(until) => return Ok(None),
+            };
+            if let KvEvent::Seat { holder: Some(holder), .. } = change.what
                 && holder.lease == lease
             {
-                return Ok(holder.token);
+                return Ok(Some(holder.token));
             }
         }
-        Err(self.timeout_error())
     }
 
     /// Streams the current holder of a lock or an election, and then each change of holder.

@@ -120,7 +120,8 @@ impl StreamSession {
         }
     }
 
-    /// Reads a page of the keys under a prefix.
+    /// Reads a page of the keys under a prefix. A prefix without `/` spans all shards, which are read
+    /// at different times, so its page is not one snapshot.
     pub async fn range(
         &self,
         namespace: &str,

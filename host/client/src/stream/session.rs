@@ -8,13 +8,16 @@ use std::collections::BTreeMap;
 use std::io;
 use std::time::Duration;
 
-use bytes::{Buf as _, BytesMut};
+use bytes::BytesMut;
+use futures::FutureExt as _;
 use quorate_types::RequestError;
 use quorate_types::kv::{Changes, ClientId, KvWatch, RequestId, RequestIdAllocator};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT_INTERVAL, ServerFrame, put_frame, read_frame, take_frame,
 };
+use reqwest::Upgraded;
+use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
@@ -115,14 +118,13 @@ impl SessionTask {
     pub(super) async fn run(mut self, first: Socket) {
         let mut socket = first;
         loop {
-            self.read = std::mem::take(&mut socket.early);
+            self.read.clear();
             (self.node, self.last_served, self.search) = (socket.node, Instant::now(), None);
-            match self.serve(&socket).await {
+            match self.serve(socket.stream).await {
                 Exit::Done => return,
                 Exit::Broken(_error) => self.client.prefer(self.client.preferred() + 1),
                 Exit::Switch(node) => self.client.prefer(node),
             }
-            drop(socket);
             self.disconnects.send_replace(());
             let Some(next) = self.reconnect().await else { return };
             socket = next;
@@ -172,17 +174,21 @@ impl SessionTask {
         }
     }
 
-    async fn serve(&mut self, socket: &Socket) -> Exit {
-        let stream = &socket.stream;
+    async fn serve(&mut self, stream: Upgraded) -> Exit {
+        let (mut reader, mut writer) = tokio::io::split(stream);
         let mut batch = Vec::with_capacity(COMMAND_BATCH_MAX);
         let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
         heartbeats.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut missed = 0;
+        let (mut missed, mut is_sending) = (0, false);
         loop {
             if let Err(error) = self.receive() {
                 return Exit::Broken(error);
             }
-            let (unsent, has_capacity) = (!self.out.is_empty(), self.out.len() < UNSENT_MAX);
+            is_sending |= !self.out.is_empty();
+            let has_capacity = self.out.len() < UNSENT_MAX;
+            if self.read.capacity() - self.read.len() < READ_BYTES / 4 {
+                self.read.reserve(READ_BYTES);
+            }
             tokio::select! {
                 count = self.commands.recv_many(&mut batch, COMMAND_BATCH_MAX), if has_capacity => {
                     if count == 0 {
@@ -191,22 +197,17 @@ impl SessionTask {
                     for command in batch.drain(..) {
                         self.handle(command);
                     }
-                    // Write immediately, without waiting for the next readiness event.
-                    match stream.try_write(&self.out) {
-                        Ok(sent) => self.out.advance(sent),
-                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                        Err(error) => return Exit::Broken(error),
+                    // Write immediately, ahead of any other branch that is ready.
+                    match send(&mut writer, &mut self.out).now_or_never() {
+                        Some(Err(error)) => return Exit::Broken(error),
+                        sent => is_sending = sent.is_none(),
                     }
                 }
-                ready = stream.readable() => {
-                    self.read.reserve(READ_BYTES);
-                    match ready.and_then(|()| stream.try_read_buf(&mut self.read)) {
-                        Ok(0) => return Exit::Broken(io::ErrorKind::UnexpectedEof.into()),
-                        Ok(_more) => missed = 0,
-                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                        Err(error) => return Exit::Broken(error),
-                    }
-                }
+                read = reader.read_buf(&mut self.read) => match read {
+                    Ok(0) => return Exit::Broken(io::ErrorKind::UnexpectedEof.into()),
+                    Ok(_more) => missed = 0,
+                    Err(error) => return Exit::Broken(error),
+                },
                 found = found(&mut self.search) => {
                     self.search = None;
                     if let Some(node) = found {
@@ -219,13 +220,10 @@ impl SessionTask {
                         return Exit::Broken(io::ErrorKind::TimedOut.into());
                     }
                 }
-                ready = stream.writable(), if unsent => {
-                    match ready.and_then(|()| stream.try_write(&self.out)) {
-                        Ok(sent) => self.out.advance(sent),
-                        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                        Err(error) => return Exit::Broken(error),
-                    }
-                }
+                sent = send(&mut writer, &mut self.out), if is_sending => match sent {
+                    Ok(()) => is_sending = false,
+                    Err(error) => return Exit::Broken(error),
+                },
             }
         }
     }
@@ -359,6 +357,12 @@ impl SessionTask {
         let changes = active.changes;
         tokio::spawn(async move { changes.send(Err(RequestError::Compacted(message))).await.ok() });
     }
+}
+
+/// Writes and flushes `out`. Cancellation safe, because written bytes leave the buffer.
+async fn send(writer: &mut (impl AsyncWrite + Unpin), out: &mut BytesMut) -> io::Result<()> {
+    writer.write_all_buf(out).await?;
+    writer.flush().await
 }
 
 /// Waits for the search's result. Never resolves if no search is running.

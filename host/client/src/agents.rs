@@ -1,0 +1,95 @@
+//! Client methods for the status of agents, and for standbys.
+
+use quorate_types::AgentId;
+use quorate_types::agent::{AgentDetail, AgentStatus, Promoted};
+use quorate_types::http::{AgentResponse, Register, Registered};
+use quorate_types::service::Consistency;
+use quorate_types::view::AgentView;
+use serde::Deserialize;
+use serde_json::json;
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::retry::HttpRequest;
+use crate::tasks::consistency_name;
+
+/// An entry of the agent list. Older nodes report no status, and list an agent as if it were up.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Listed {
+    Detail(AgentDetail),
+    Plain(AgentView),
+}
+
+#[derive(Deserialize)]
+struct Listing {
+    agents: Vec<Listed>,
+}
+
+impl Client {
+    /// Like [`Self::agents`], with each agent's status and the time at which it was last seen.
+    pub async fn agent_details(
+        &self,
+        capabilities: &[String],
+        consistency: Consistency,
+    ) -> Result<Vec<AgentDetail>, ClientError> {
+        let listing: Listing = self.send(list_request(capabilities, consistency)).await?;
+        let detail = |listed| match listed {
+            Listed::Detail(detail) => detail,
+            Listed::Plain(agent) => AgentDetail {
+                agent,
+                status: AgentStatus::Up,
+                last_seen: None,
+                standby_for: None,
+                role: None,
+                keys: None,
+                reason: None,
+            },
+        };
+        Ok(listing.agents.into_iter().map(detail).collect())
+    }
+
+    /// Reads one agent and its status.
+    pub async fn agent(
+        &self,
+        id: AgentId,
+        consistency: Consistency,
+    ) -> Result<AgentResponse, ClientError> {
+        let request = HttpRequest::get(&["v1", "agents", &id.to_string()]);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Registers a standby for the agent named `primary` in the same namespace. A standby polls like
+    /// any worker, but gets no work until it is promoted.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::http::Register;
+    /// let (namespace, capabilities) = ("default".to_owned(), vec!["echo".to_owned()]);
+    /// let worker = Register { namespace, name: "echo-2".to_owned(), capabilities, slots: 1 };
+    /// let standby = client.register_standby(&worker, "echo-1").await?;
+    /// client.promote(standby.id).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn register_standby(
+        &self,
+        agent: &Register,
+        primary: &str,
+    ) -> Result<Registered, ClientError> {
+        let mut body = json!(agent);
+        body["standby_for"] = primary.into();
+        self.send(self.once(HttpRequest::post(&["v1", "agents"]).json(&body)?)).await
+    }
+
+    /// Makes a standby the primary. The previous primary is fenced, and returns as the standby.
+    pub async fn promote(&self, standby: AgentId) -> Result<Promoted, ClientError> {
+        let request = HttpRequest::post(&["v1", "agents", &standby.to_string(), "promote"]);
+        self.send(self.once(request)).await
+    }
+}
+
+pub(crate) fn list_request(capabilities: &[String], consistency: Consistency) -> HttpRequest {
+    let request =
+        HttpRequest::get(&["v1", "agents"]).query("consistency", consistency_name(consistency));
+    capabilities.iter().fold(request, |request, name| request.query("capability", name))
+}
