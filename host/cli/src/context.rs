@@ -6,8 +6,11 @@ use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
+use etcetera::BaseStrategy as _;
+use quorate_types::parse;
 use serde::{Deserialize, Serialize};
 
+use crate::args::value::expand_home;
 use crate::exit::{Exit, fatal};
 
 const PATH_VARIABLE: &str = "QUORATE_CONTEXT";
@@ -25,12 +28,14 @@ pub(crate) struct Context {
 /// `$QUORATE_CONTEXT`, or `quorate/context.json` in the user's state directory.
 pub(crate) fn path() -> anyhow::Result<PathBuf> {
     if let Some(path) = std::env::var_os(PATH_VARIABLE).filter(|path| !path.is_empty()) {
-        return Ok(path.into());
+        let invalid = |cause| fatal(Exit::Usage, format!("{PATH_VARIABLE}: {cause}"), "");
+        return expand_home(path.into()).map_err(invalid);
     }
-    let env_path =
-        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    env_path("XDG_STATE_HOME")
-        .or_else(|| env_path("HOME").map(|home| home.join(".local/state")))
+    // etcetera needs a home directory even if the variable makes it unnecessary.
+    let state = std::env::var_os("XDG_STATE_HOME").and_then(|path| expand_home(path.into()).ok());
+    state
+        .filter(|path| path.is_absolute())
+        .or_else(|| etcetera::base_strategy::Xdg::new().ok()?.state_dir())
         .map(|state| state.join("quorate/context.json"))
         .with_context(|| format!("no context path: set {PATH_VARIABLE}, XDG_STATE_HOME or HOME"))
 }
@@ -50,37 +55,70 @@ impl Context {
 
     pub(crate) fn read(path: &Path) -> anyhow::Result<Option<Self>> {
         match fs::read(path) {
-            Ok(bytes) => serde_json::from_slice(&bytes).map(Some).with_context(|| {
-                format!("invalid context file {}; fix or delete it", path.display())
-            }),
+            Ok(bytes) => {
+                crate::input::parse_json(&bytes).map(Some).map_err(anyhow::Error::msg).with_context(
+                    || format!("invalid context file {}; fix or delete it", path.display()),
+                )
+            }
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error).with_context(|| format!("cannot read {}", path.display())),
         }
     }
 
+    /// Finds the cluster. The context file is read only for what the flags and variables leave open.
+    pub(crate) fn find(urls: &[String], token: Option<&str>) -> anyhow::Result<Self> {
+        let has_urls = urls.iter().any(|url| !is_blank(url));
+        let file = match path() {
+            Ok(path) if !has_urls => Self::read(&path)?,
+            // With URLs given, the file can only supply a token, so it need not be readable.
+            Ok(path) if token.is_none_or(is_blank) => Self::read(&path).unwrap_or_else(|error| {
+                crate::output::warn(format!("{error:#}"));
+                None
+            }),
+            Err(error) if !has_urls && error.is::<crate::exit::ExitError>() => return Err(error),
+            Ok(_) | Err(_) => None,
+        };
+        Self::resolve(urls, token, file)
+    }
+
     /// Combines flags and variables with the context file. The file's token is used only for the
     /// file's own URLs, so that it cannot leak to another server.
-    pub(crate) fn resolve(
-        urls: &[String],
-        token: Option<&str>,
-        file: Option<Self>,
-    ) -> anyhow::Result<Self> {
-        let token = token.map(str::to_owned);
+    fn resolve(urls: &[String], token: Option<&str>, file: Option<Self>) -> anyhow::Result<Self> {
+        let file = file.unwrap_or_default();
+        let mut urls = base_urls(urls)?;
         if urls.is_empty() {
-            let file = file.ok_or_else(|| {
-                fatal(
-                    Exit::Usage,
-                    "no cluster configured: --url, QUORATE_URL and the context file are all \
-                     missing",
-                    "pass --url and --token, or start a local cluster with `quorate dev`",
-                )
-            })?;
-            return Ok(Self { token: token.or(file.token), urls: file.urls, before: None });
+            urls = base_urls(&file.urls).context("invalid context file")?;
         }
-        let is_same_cluster = |file: &Self| urls.iter().all(|url| file.urls.contains(url));
-        let token = token.or_else(|| file.filter(is_same_cluster).and_then(|file| file.token));
-        Ok(Self { urls: urls.to_vec(), token, before: None })
+        if urls.is_empty() {
+            return Err(fatal(
+                Exit::Usage,
+                "no cluster configured: --url, QUORATE_URL and the context file are all missing",
+                "pass --url and --token, or start a local cluster with `quorate dev`",
+            ));
+        }
+        let own = base_urls(&file.urls).unwrap_or_default();
+        let stored = file.token.as_deref().filter(|_| urls.iter().all(|url| own.contains(url)));
+        let token = [token, stored].into_iter().flatten().find(|token| !is_blank(token));
+        let token = token.map(parse::token).transpose().map_err(|error| {
+            fatal(
+                Exit::Usage,
+                error.to_string(),
+                "check --token, QUORATE_TOKEN or the context file",
+            )
+        })?;
+        Ok(Self { urls, token: token.map(str::to_owned), before: None })
     }
+}
+
+/// A variable that is set to nothing counts as unset.
+fn is_blank(text: &str) -> bool {
+    text.trim().is_empty()
+}
+
+fn base_urls(urls: &[String]) -> anyhow::Result<Vec<String>> {
+    let urls = urls.iter().filter(|url| !is_blank(url)).map(|url| parse::base_url(url));
+    let next = "give each node's API address as HOST:PORT or http://HOST:PORT";
+    urls.collect::<Result<_, _>>().map_err(|error| fatal(Exit::Usage, error.to_string(), next))
 }
 
 #[cfg(test)]

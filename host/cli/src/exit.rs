@@ -6,6 +6,8 @@ use std::process::ExitCode;
 use quorate_client::ClientError;
 use quorate_types::problem::{Problem, ProblemKind};
 
+use crate::output::{notice, notice_lines};
+
 /// Non-zero exit codes. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
@@ -29,12 +31,14 @@ impl From<Exit> for ExitCode {
 
 /// An error for which the command has chosen the exit code and the next step.
 #[derive(Debug, thiserror::Error)]
-#[error("{message}")]
+#[error("{message}{}", details.iter().map(|line| format!("\n  {line}")).collect::<String>())]
 pub(crate) struct ExitError {
     pub(crate) exit: Exit,
     pub(crate) message: String,
     /// Printed after `next:`. May be empty.
     pub(crate) next: String,
+    /// Lines printed below the message, such as the end of a log.
+    details: Vec<String>,
 }
 
 pub(crate) fn fatal(
@@ -42,7 +46,58 @@ pub(crate) fn fatal(
     message: impl Into<String>,
     next: impl Into<String>,
 ) -> anyhow::Error {
-    ExitError { exit, message: message.into(), next: next.into() }.into()
+    ExitError { exit, message: message.into(), next: next.into(), details: Vec::new() }.into()
+}
+
+/// Adds lines to print below an error, whose own message always stays on one line.
+pub(crate) fn with_details(
+    error: anyhow::Error,
+    lines: impl IntoIterator<Item = impl Into<String>>,
+) -> anyhow::Error {
+    let ((exit, next), (message, mut details)) = (classify(&error), describe(&error));
+    details.extend(lines.into_iter().map(Into::into));
+    ExitError { exit, message, next, details }.into()
+}
+
+/// An error and its causes on one line, and the details to print below.
+pub(crate) fn describe(error: &anyhow::Error) -> (String, Vec<String>) {
+    let mut details = Vec::new();
+    let causes = error.chain().map(|cause| match cause.downcast_ref::<ExitError>() {
+        Some(own) => {
+            details.extend(own.details.iter().map(|line| format!("  {line}")));
+            own.message.clone()
+        }
+        None => cause.to_string(),
+    });
+    (causes.collect::<Vec<_>>().join(": "), details)
+}
+
+/// Held while an error is reported, so that the watchdog and the command do not both report one.
+static REPORTING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
+
+/// Prints an error with its causes and next step, and returns its exit code.
+pub(crate) fn report(error: &anyhow::Error, (exit, next): (Exit, String)) -> ExitCode {
+    let _only = REPORTING.lock();
+    print(error, &next);
+    exit.into()
+}
+
+/// Runs `cleanup`, prints the error and ends the process, from any thread.
+pub(crate) fn abort(error: &anyhow::Error, cleanup: impl FnOnce()) -> ! {
+    let _only = REPORTING.lock();
+    cleanup();
+    let (exit, next) = classify(error);
+    print(error, &next);
+    std::process::exit(exit as i32)
+}
+
+fn print(error: &anyhow::Error, next: &str) {
+    let (message, details) = describe(error);
+    notice(&format!("error: {message}"));
+    notice_lines(details);
+    if !next.is_empty() {
+        notice(&format!("next: {next}"));
+    }
 }
 
 /// Reads a file named on the command line, and suggests `next` on failure.

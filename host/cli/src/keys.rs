@@ -7,7 +7,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_signing::council::{Signer, VoteKey};
-use quorate_types::Digest;
+use quorate_types::{Digest, parse};
 
 /// Reads a secret from a file, first generating it with mode 0600 if the file is missing.
 pub(crate) fn read_or_create_key(file: &Path) -> anyhow::Result<String> {
@@ -17,7 +17,7 @@ pub(crate) fn read_or_create_key(file: &Path) -> anyhow::Result<String> {
         let mut open = options.write(true).create_new(true).mode(0o600).open(file)?;
         open.write_all(quorate_node::new_key().as_bytes())?;
     }
-    Ok(fs::read_to_string(file)?)
+    Ok(parse::text(&fs::read(file)?)?.trim().to_owned())
 }
 
 pub(crate) fn create_parent_dir(file: &Path) -> anyhow::Result<()> {
@@ -34,9 +34,10 @@ pub(crate) fn vote_key(file: &Path) -> anyhow::Result<VoteKey> {
 pub(crate) fn seed(file: &Path) -> anyhow::Result<[u8; 32]> {
     let text = read_or_create_key(file)
         .with_context(|| format!("cannot read or create the key file {}", file.display()))?;
+    // The parser's error would quote the secret.
     let seed: Digest = text
-        .trim()
         .parse()
+        .ok()
         .with_context(|| format!("invalid key file {}: expected 64 hex digits", file.display()))?;
     Ok(seed.0)
 }

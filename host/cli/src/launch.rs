@@ -1,6 +1,6 @@
 //! Records how this process started, so that its child nodes run the same binary and faults.
 
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::io;
 use std::path::PathBuf;
 use std::process::Command;
@@ -79,14 +79,19 @@ impl Launch {
 
     /// The subprocess in which a node compiles components: this binary's `node compile`.
     pub fn compiler(&self) -> io::Result<CompilerCommand> {
+        let (path, mut arguments) = self.same_binary()?;
+        arguments.extend(["node", "compile"].map(OsString::from));
+        Ok(CompilerCommand { path, arguments })
+    }
+
+    /// The path and first arguments of a subprocess that must run this process's version.
+    pub(crate) fn same_binary(&self) -> io::Result<(PathBuf, Vec<OsString>)> {
         let command = self.command()?;
-        let arguments = command.get_args().map(OsStr::to_owned);
-        let arguments = arguments.chain(["node", "compile"].map(OsString::from)).collect();
         // An upgrade replaces the file of a running node. Linux can still start the old binary.
         let is_linux_self = cfg!(target_os = "linux") && self.binary.is_none();
         let path =
             if is_linux_self { "/proc/self/exe".into() } else { command.get_program().into() };
-        Ok(CompilerCommand { path, arguments })
+        Ok((path, self.flags.clone()))
     }
 
     /// A command that runs the binary with the same faults. The caller adds the subcommand.

@@ -10,14 +10,18 @@
 mod args;
 mod commands;
 mod context;
+mod deadline;
 mod entry;
 mod exit;
+mod input;
 mod keys;
 mod launch;
 pub mod local;
+mod logging;
 mod output;
 mod plugin;
 pub mod ports;
+mod process;
 mod signals;
 
 pub use entry::{main, report_error};

@@ -1,9 +1,23 @@
 //! Command output: tables or JSON on standard output, notices and errors on standard error.
+//!
+//! Every string that passes through this module is escaped and stays on one line, so users' text
+//! can neither forge a line nor control the terminal. Only [`raw`] writes bytes unchanged.
 
-use std::io::{self, Write as _};
+mod table;
+mod text;
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::ValueEnum;
 use serde::Serialize;
+
+pub(crate) use self::table::Table;
+use self::text::escape_json;
+pub(crate) use self::text::{escape, quote};
+
+/// Whether the reader of standard output has gone, as `head` does after its last line.
+static CLOSED: AtomicBool = AtomicBool::new(false);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Format {
@@ -21,51 +35,6 @@ pub(crate) struct Output {
     format: Format,
 }
 
-/// A text table: either rows under headers, or the fields of one item.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Table {
-    rows: Vec<Vec<String>>,
-    notes: Vec<String>,
-}
-
-impl Table {
-    pub(crate) fn new(headers: &[&str]) -> Self {
-        Self { rows: vec![headers.iter().map(ToString::to_string).collect()], notes: Vec::new() }
-    }
-
-    /// A table without headers, for name and value pairs.
-    pub(crate) fn fields() -> Self {
-        Self::default()
-    }
-
-    pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        self.rows.push(cells.into_iter().collect());
-    }
-
-    pub(crate) fn field(&mut self, name: &str, value: impl ToString) {
-        self.row([name.to_owned(), value.to_string()]);
-    }
-
-    pub(crate) fn note(&mut self, text: String) {
-        self.notes.push(text);
-    }
-
-    /// Renders the aligned rows, without trailing padding, and then the notes.
-    fn lines(&self) -> Vec<String> {
-        let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
-        let width = |column| {
-            let cells = self.rows.iter().filter_map(|row| row.get(column));
-            cells.map(|cell: &String| cell.chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..columns).map(width).collect();
-        let line = |row: &Vec<String>| {
-            let padded = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}"));
-            padded.collect::<Vec<_>>().join("  ").trim_end().to_owned()
-        };
-        self.rows.iter().map(line).chain(self.notes.iter().cloned()).collect()
-    }
-}
-
 impl Output {
     pub(crate) const fn new(format: Format) -> Self {
         Self { format }
@@ -81,9 +50,9 @@ impl Output {
         table: impl FnOnce(&T) -> Table,
     ) -> anyhow::Result<()> {
         match self.format {
-            Format::Table => self.table(&table(value)),
-            Format::Json => line(&serde_json::to_string_pretty(value)?),
-            Format::Jsonl => line(&serde_json::to_string(value)?),
+            Format::Table => table(value).lines().iter().try_for_each(|text| write_line(text)),
+            Format::Json => json(&serde_json::to_string_pretty(value)?),
+            Format::Jsonl => json(&serde_json::to_string(value)?),
         }
     }
 
@@ -95,22 +64,44 @@ impl Output {
         table: impl FnOnce(&[T]) -> Table,
     ) -> anyhow::Result<()> {
         match self.format {
-            Format::Table => self.table(&table(items)),
-            Format::Json => line(&serde_json::to_string_pretty(document)?),
-            Format::Jsonl => items.iter().try_for_each(|item| line(&serde_json::to_string(item)?)),
+            Format::Table | Format::Json => self.item(document, |_document| table(items)),
+            Format::Jsonl => items.iter().try_for_each(|item| json(&serde_json::to_string(item)?)),
         }
     }
 
-    /// Prints one line of a stream. Both JSON formats use one document per line.
+    /// Prints one line. Both JSON formats use one document per line.
     pub(crate) fn emit<T: Serialize>(
         self,
         item: &T,
         render: impl FnOnce(&T) -> String,
     ) -> anyhow::Result<()> {
+        self.emit_lines(item, |item| vec![render(item)])
+    }
+
+    /// Like [`Self::emit`], for an item whose text takes several lines.
+    pub(crate) fn emit_lines<T: Serialize>(
+        self,
+        item: &T,
+        render: impl FnOnce(&T) -> Vec<String>,
+    ) -> anyhow::Result<()> {
         match self.format {
-            Format::Table => line(&render(item)),
-            Format::Json | Format::Jsonl => line(&serde_json::to_string(item)?),
+            Format::Table => self.info_lines(render(item)),
+            Format::Json | Format::Jsonl => json(&serde_json::to_string(item)?),
         }
+    }
+
+    /// Prints one line of a stream that has no end and no outcome, such as a watch. Exits quietly
+    /// once the reader has gone.
+    pub(crate) fn follow<T: Serialize>(
+        self,
+        item: &T,
+        render: impl FnOnce(&T) -> String,
+    ) -> anyhow::Result<()> {
+        self.emit(item, render)?;
+        if is_closed() {
+            std::process::exit(0);
+        }
+        Ok(())
     }
 
     /// Prints a status line. With JSON output it goes to standard error.
@@ -119,28 +110,56 @@ impl Output {
             notice(text);
             return Ok(());
         }
-        line(text)
+        write_line(&escape(text))
     }
 
-    fn table(self, table: &Table) -> anyhow::Result<()> {
-        table.lines().iter().try_for_each(|text| line(text))
+    pub(crate) fn info_lines(
+        self,
+        lines: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> anyhow::Result<()> {
+        lines.into_iter().try_for_each(|text| self.info(text.as_ref()))
+    }
+
+    /// Tells the user how to get the next page, unless the JSON document holds the cursor.
+    pub(crate) fn more(self, cursor: Option<&str>) {
+        if let Some(cursor) = cursor.filter(|_cursor| self.format != Format::Json) {
+            notice(&format!("more: --cursor {}", quote(cursor)));
+        }
     }
 }
 
-fn line(text: &str) -> anyhow::Result<()> {
-    raw(format!("{text}\n").as_bytes())
+fn json(document: &str) -> anyhow::Result<()> {
+    write_line(&escape_json(document))
 }
 
-/// Writes bytes to standard output unchanged. Exits quietly if the reader has closed the pipe.
+fn write_line(escaped: &str) -> anyhow::Result<()> {
+    raw(format!("{escaped}\n").as_bytes())
+}
+
+/// Writes a value that the user asked for, byte for byte.
+///
+/// Output is discarded once the reader has closed the pipe. The command then still runs to its
+/// end, so its exit code reports its real outcome.
 pub(crate) fn raw(bytes: &[u8]) -> anyhow::Result<()> {
+    if is_closed() {
+        return Ok(());
+    }
     let mut out = io::stdout().lock();
     match out.write_all(bytes).and_then(|()| out.flush()) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
-            // `head` and `grep -q` close the pipe early, which is not a failure of this command.
-            std::process::exit(0)
+            CLOSED.store(true, Ordering::Relaxed);
+            Ok(())
         }
         result => Ok(result?),
     }
+}
+
+pub(crate) fn is_closed() -> bool {
+    CLOSED.load(Ordering::Relaxed)
+}
+
+pub(crate) fn is_terminal() -> bool {
+    io::stdout().is_terminal()
 }
 
 /// Joins items for one cell: `1,3,5`.
@@ -148,23 +167,52 @@ pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> Stri
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")
 }
 
+/// Prints one line on standard error.
 pub(crate) fn notice(text: &str) {
     // A closed standard error is not worth failing for.
-    writeln!(std::io::stderr(), "{text}").ok();
+    io::stderr().write_all(format!("{}\n", escape(text)).as_bytes()).ok();
+}
+
+pub(crate) fn notice_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) {
+    lines.into_iter().for_each(|text| notice(text.as_ref()));
+}
+
+/// Reports input that is accepted but probably does not do what the user meant.
+pub(crate) fn warn(text: impl AsRef<str>) {
+    notice(&format!("warning: {}", text.as_ref()));
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Table;
+    use std::path::{Path, PathBuf};
+
+    fn sources(dir: &Path) -> Vec<PathBuf> {
+        let paths = dir.read_dir().expect("a folder").map(|entry| entry.expect("an entry").path());
+        paths.flat_map(|path| if path.is_dir() { sources(&path) } else { vec![path] }).collect()
+    }
 
     #[test]
-    fn columns_fit_widest_cell() {
-        let mut table = Table::new(&["ID", "STATE", "QUEUE"]);
-        table.row(["t1".to_owned(), "completed".to_owned(), "default".to_owned()]);
-        table.row(["größer".to_owned(), "queued".to_owned(), String::new()]);
-        assert_eq!(
-            table.lines(),
-            ["ID      STATE      QUEUE", "t1      completed  default", "größer  queued"]
-        );
+    fn no_command_bypasses_the_output_layer() {
+        let rules: [(&[&str], &[&str]); 3] = [
+            (&["print!(", "println!("], &[]),
+            (
+                &["io::stdout", "io::stderr", "stdout()", "stderr()"],
+                &["logging.rs", "plugin/tools.rs", "plugin/check.rs", "demo/view.rs"],
+            ),
+            (&[" raw(", "::raw("], &["kv/mod.rs", "call.rs"]),
+        ];
+        let mut bypasses = Vec::new();
+        let files = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));
+        for file in files.iter().filter(|file| !file.ends_with("src/output.rs")) {
+            let text = std::fs::read_to_string(file).expect("a source file");
+            for (calls, allowed) in rules {
+                if !allowed.iter().any(|name| file.ends_with(name)) {
+                    let found = calls.iter().filter(|call| text.contains(**call));
+                    bypasses.extend(found.map(|call| format!("{}: {call}", file.display())));
+                }
+            }
+        }
+        assert!(files.len() > 50, "{files:?}");
+        assert_eq!(bypasses, Vec::<String>::new());
     }
 }

@@ -1,6 +1,10 @@
 //! The command line as a user runs it: output, exit codes and plugin toolchains.
 
 mod commands;
+mod input;
+mod locks;
 mod plugins;
+mod recovery;
+mod shared;
 mod sim;
 mod sim_policy;

@@ -16,7 +16,7 @@ pub(crate) struct DecideArgs {
     pub(crate) topic: String,
     /// Value to propose.
     pub(crate) value: String,
-    /// Idempotency key. The same topic, value and key are decided only once.
+    /// Idempotency key. A repeat is decided only once; another topic or value exits 4.
     #[arg(short, long)]
     pub(crate) key: Option<String>,
     /// Verify the decision's certificate locally against this genesis file.
@@ -172,15 +172,21 @@ pub(crate) struct AuthArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct PinArgs {
-    /// Policy slot, such as `balancer`.
+    /// Policy slot, such as `balancer` or `failure`.
     pub(crate) slot: String,
     /// Allow only this policy: a component file, a built-in policy, or a plugin stored in the
     /// cluster.
     #[arg(long, alias = "takes", required_unless_present = "unpin")]
-    #[arg(value_name = "FILE|NAME|NAME@VERSION")]
+    #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = super::value::path_or_name)]
     pub(crate) pin: Option<String>,
     /// Configuration that the pinned policy must be applied with.
-    #[arg(long, value_name = "JSON", default_value = "", requires = "pin")]
+    #[arg(
+        long,
+        value_name = "JSON",
+        default_value = "",
+        requires = "pin",
+        conflicts_with = "unpin"
+    )]
     pub(crate) config: String,
     /// Remove the pin, so that any policy can be applied.
     #[arg(long, alias = "free", conflicts_with = "pin")]

@@ -5,15 +5,28 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use quorate_types::parse::{self, ParseError};
 use quorate_types::{Generation, GroupId, NodeId};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
     /// Show each node's Raft groups, leaders and state digests.
     ///
-    /// Exits 6 if a group has no leader, or 7 if two replicas differ at the same log index.
+    /// Exits 6 with a diagnosis if a group has no leader, or 7 if two replicas differ at the same log index.
     #[command(after_help = "Example:\n  quorate cluster status -o json")]
     Status,
+    /// Stream the node failures, partitions, breaker changes and promotions that one node observes.
+    ///
+    /// The node's recent history comes first. This works without a quorum.
+    #[command(after_help = "\
+Examples:
+  quorate cluster events
+  quorate cluster events --after now -o jsonl")]
+    Events {
+        /// Start after this event id or RFC 3339 time, or at `now`.
+        #[arg(long, value_name = "ID|TIME|now", value_parser = parse_event_position)]
+        after: Option<u64>,
+    },
     /// Back up the cluster to a file.
     ///
     /// The backup holds a point-in-time snapshot of each group and the blobs that it refers to.
@@ -53,6 +66,14 @@ Examples, on the stopped survivors:
     /// Raise the level after upgrading every node. Older binaries can then no longer join.
     #[command(subcommand)]
     FeatureLevel(FeatureLevelCommand),
+}
+
+/// An event's id is its time in microseconds, so a time is also a position.
+fn parse_event_position(text: &str) -> Result<u64, ParseError> {
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(u64::MAX);
+    }
+    parse::time(text).map(|time| time.0)
 }
 
 #[derive(Debug, Subcommand)]

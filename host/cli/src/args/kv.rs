@@ -1,11 +1,18 @@
 //! Arguments of `quorate kv`, `quorate lock` and `quorate elect`.
 
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_client::LeaseOptions;
 use quorate_types::kv::{Expect, LeaseId, Revision};
+use quorate_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN};
+
+use super::value::{self, SECOND};
+
+const TTLS: RangeInclusive<Duration> =
+    Duration::from_millis(LEASE_MS_MIN)..=Duration::from_millis(LEASE_MS_MAX);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KvCommand {
@@ -57,14 +64,19 @@ Examples:
         #[command(flatten)]
         precondition: Precondition,
     },
-    /// List the keys with a prefix.
+    /// List keys in order.
+    ///
+    /// A prefix with a whole partition key, such as `app/`, is read from one shard. Any other
+    /// listing reads each shard at its own time, so it is not one snapshot.
     #[command(visible_alias = "list")]
     #[command(after_help = "\
 Examples:
+  quorate kv ls
   quorate kv ls app/
   quorate kv ls app/con --limit 500 -o jsonl")]
     Ls {
-        /// Key prefix. It must include the whole partition key, as in `app/`.
+        /// Key prefix. By default, all keys are listed.
+        #[arg(default_value = "", hide_default_value = true)]
         prefix: String,
         /// Maximum number of keys to list.
         #[arg(short, long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -120,14 +132,14 @@ pub(crate) enum LeaseCommand {
     /// Grant a lease for one partition key, and print its id.
     #[command(after_help = "\
 Examples:
-  quorate kv lease grant app --ttl 60
+  quorate kv lease grant app --ttl 1m
   quorate kv put app/host-1 up --lease \"$(quorate kv lease grant app)\"")]
     Grant {
         /// Partition key: the first segment of the lease's keys, such as `app` for `app/host-1`.
         partition_key: String,
-        /// Lease TTL. The lease expires this long after the last keepalive.
-        #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=3600), value_name = "SECONDS")]
-        ttl: u64,
+        /// Lease TTL. The lease expires this long after the last keepalive. A bare number is seconds.
+        #[arg(long, default_value = "60s", value_parser = value::duration(SECOND, TTLS), value_name = "DURATION")]
+        ttl: Duration,
     },
     /// Send keepalives for a lease until interrupted.
     #[command(alias = "keep")]
@@ -181,14 +193,17 @@ impl Precondition {
 #[command(after_help = "\
 Examples:
   quorate lock app/deploy -- ./deploy.sh
-  quorate lock app/deploy --ttl 30 -- sh -c 'echo $QUORATE_FENCING_TOKEN'
-  quorate lock app/deploy --wait 5 -- ./deploy.sh
+  quorate lock app/deploy --ttl 30s -- sh -c 'echo $QUORATE_FENCING_TOKEN'
+  quorate lock app/deploy --wait 0 -- ./deploy.sh
   quorate lock observe app/deploy
   quorate lock ls
 
-The command runs while the lock is held, and is killed if the lock is lost. `quorate lock` exits
-with the command's exit code. QUORATE_FENCING_TOKEN increases with each holder, so a resource that
-the command writes to should reject a token lower than the highest it has seen.")]
+The command runs while the lock is held. If the lock is lost, all of the command's processes are
+killed and `quorate lock` exits 4. Otherwise it exits as a shell would: with the command's code, 126
+or 127 if the command cannot run, or 128 + N after signal N.
+
+QUORATE_FENCING_TOKEN increases with each holder, so a resource that the command writes to should
+reject a token lower than the highest it has seen.")]
 pub(crate) struct LockArgs {
     #[command(subcommand)]
     pub(crate) subcommand: Option<LockCommand>,
@@ -219,24 +234,25 @@ pub(crate) enum LockCommand {
 #[derive(Debug, Args)]
 pub(crate) struct HoldArgs {
     /// Lease TTL. The lock or leadership is released this long after the last keepalive, or at once
-    /// if this process exits.
-    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600), value_name = "SECONDS")]
-    pub(crate) ttl: u64,
+    /// if this process exits. A bare number is seconds.
+    #[arg(long, default_value = "10s", value_parser = value::duration(SECOND, TTLS), value_name = "DURATION")]
+    pub(crate) ttl: Duration,
     /// Keep the lease when the connection closes, for example during a node restart. A killed
     /// holder then blocks others until --ttl expires.
     #[arg(long)]
     pub(crate) outlive_connection: bool,
-    /// Give up after this many seconds. By default, wait indefinitely.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..), value_name = "SECONDS")]
-    pub(crate) wait: Option<u64>,
+    /// Give up after this long and exit 4; 0 tries once. By default, wait indefinitely. A bare
+    /// number is seconds.
+    #[arg(long, value_parser = value::duration(SECOND, ..), value_name = "DURATION")]
+    pub(crate) wait: Option<Duration>,
 }
 
 impl HoldArgs {
-    pub(crate) fn hold(&self) -> LeaseOptions {
-        let ttl = Duration::from_secs(self.ttl);
+    pub(crate) fn hold(&self, wait: Option<Duration>) -> LeaseOptions {
+        let ttl = self.ttl;
         let hold =
             if self.outlive_connection { LeaseOptions::beyond_connection(ttl) } else { ttl.into() };
-        self.wait.map_or(hold, |wait| hold.wait_timeout(Duration::from_secs(wait)))
+        wait.map_or(hold, |wait| hold.wait_timeout(wait))
     }
 }
 
@@ -248,7 +264,8 @@ Examples:
   quorate elect app/leader --value host-1 -- ./serve.sh
   quorate elect observe app/leader -o jsonl
 
-Without a command, the winner remains leader until it is interrupted.")]
+A command runs as under `quorate lock`. Without one, the winner remains leader until it is
+interrupted.")]
 pub(crate) struct ElectArgs {
     #[command(subcommand)]
     pub(crate) subcommand: Option<ElectCommand>,

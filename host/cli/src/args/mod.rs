@@ -7,13 +7,20 @@ pub(crate) mod kv;
 pub(crate) mod plugin;
 pub(crate) mod policy;
 pub(crate) mod run;
+mod scope;
 pub(crate) mod sim;
+pub(crate) mod task;
+pub(crate) mod value;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::sync::LazyLock;
+use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
-use quorate_types::{AgentId, TaskId, TaskState};
+use clap::parser::ValueSource;
+use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use quorate_types::http::DEADLINE_MS_MAX;
+use quorate_types::task::NAMESPACE_DEFAULT;
 
 use self::bft::{BftCommand, DecideArgs};
 use self::cluster::{ClusterCommand, MemberCommand};
@@ -21,7 +28,10 @@ use self::kv::{ElectArgs, KvCommand, LockArgs};
 use self::plugin::PluginCommand;
 use self::policy::PolicyCommand;
 use self::run::{DemoArgs, DevArgs, NodeCommand, StorageCommand};
+pub(crate) use self::scope::Scope;
 use self::sim::SimCommand;
+use self::task::TaskCommand;
+use self::value::{MILLISECOND, SECOND};
 use crate::output::Format;
 
 static VERSION: LazyLock<String> =
@@ -42,6 +52,8 @@ Examples:
   quorate plugin new crier --world agent    Create an agent; `quorate dev --plugin crier` runs it
   quorate call shout --input hello          Call that agent's `shout` capability
 
+Durations are written as 500ms, 90s, 5m or 1h30m.
+
 Exit codes: 0 ok, 1 failed, 2 usage, 3 not found, 4 conflict, 5 denied, 6 no quorum or timeout,
 7 check failed."
 )]
@@ -50,6 +62,23 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+}
+
+impl Cli {
+    /// The command tree, with the spellings that every argument accepts.
+    fn definition() -> clap::Command {
+        value::normalize(Self::command())
+    }
+
+    /// Parses a command line, which starts with the binary's name.
+    pub(crate) fn read(arguments: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
+        let matches = Self::definition().try_get_matches_from(arguments)?;
+        let mut cli = Self::from_arg_matches(&matches)?;
+        let is_flag = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
+        cli.global.flags =
+            ["url", "token", "namespace", "timeout"].into_iter().filter(is_flag).collect();
+        Ok(cli)
+    }
 }
 
 /// Flags that every command accepts.
@@ -62,23 +91,42 @@ pub(crate) struct Global {
     /// API token of the cluster.
     #[arg(long, global = true, env = "QUORATE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
-    /// Namespace of tasks, agents, keys and locks.
-    #[arg(short, long, global = true, env = "QUORATE_NAMESPACE", default_value = "default")]
-    pub(crate) namespace: String,
+    /// Namespace of tasks, agents, keys and locks. Defaults to `default`.
+    #[arg(short, long, global = true, env = "QUORATE_NAMESPACE")]
+    namespace: Option<String>,
     /// Output format.
     #[arg(short, long, global = true, env = "QUORATE_OUTPUT", value_enum, default_value = "table")]
     pub(crate) output: Format,
-    /// Request timeout, in seconds.
+    /// Time limit for the whole command, which then exits 6. Without it, each request has 10s. A
+    /// bare number is seconds.
     #[arg(
-        long, global = true, env = "QUORATE_TIMEOUT", default_value_t = 10,
-        value_parser = clap::value_parser!(u64).range(1..=300), value_name = "SECONDS"
+        long, global = true, env = "QUORATE_TIMEOUT", value_name = "DURATION",
+        value_parser = value::duration(SECOND, MILLISECOND..)
     )]
-    pub(crate) timeout: u64,
+    pub(crate) timeout: Option<Duration>,
+    /// The options that were given as flags, and not by variables.
+    #[arg(skip)]
+    flags: Vec<&'static str>,
+}
+
+impl Global {
+    pub(crate) fn is_flag(&self, option: &str) -> bool {
+        self.flags.contains(&option)
+    }
+
+    /// The namespace that the flag or the variable names.
+    pub(crate) fn given_namespace(&self) -> Option<&str> {
+        self.namespace.as_deref()
+    }
+
+    pub(crate) fn namespace(&self) -> &str {
+        self.given_namespace().unwrap_or(NAMESPACE_DEFAULT)
+    }
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Submit, inspect and cancel durable tasks.
+    /// Submit, inspect, cancel, retry and remove durable tasks.
     #[command(subcommand)]
     Task(TaskCommand),
     /// Call an agent and print its reply.
@@ -90,10 +138,10 @@ pub(crate) enum Command {
     Lock(LockArgs),
     /// Campaign in a leader election, or observe one.
     Elect(ElectArgs),
-    /// List, upgrade, roll back and remove agents.
+    /// List, inspect, promote, upgrade and remove agents.
     #[command(subcommand)]
     Agent(AgentCommand),
-    /// Apply, compare and roll back load-balancing policies.
+    /// Apply, compare and roll back load-balancing and failure policies.
     #[command(subcommand)]
     Policy(PolicyCommand),
     /// Create, build, test, sign and publish plugins.
@@ -105,7 +153,7 @@ pub(crate) enum Command {
     /// List, add, remove and replace cluster members.
     #[command(subcommand)]
     Member(MemberCommand),
-    /// Stream cluster events in log order until interrupted.
+    /// Stream task, agent and policy events in log order until interrupted.
     Events(EventsArgs),
     /// Read the audit log of changes and denied requests.
     #[command(subcommand)]
@@ -120,8 +168,8 @@ pub(crate) enum Command {
     Node(NodeCommand),
     /// Run a local cluster until interrupted.
     Dev(DevArgs),
-    /// Run a sample job on a local cluster, kill the leader, swap the policy and verify the
-    /// results.
+    /// Run a sample job on a local cluster, kill the leader, swap the balancing and failure
+    /// policies, and verify the results.
     Demo(DemoArgs),
     /// Run deterministic simulations of a cluster or a policy.
     #[command(subcommand)]
@@ -136,7 +184,7 @@ impl Command {
     pub(crate) const fn list_hint(&self) -> &'static str {
         match self {
             Self::Task(_) => "`quorate task ls`",
-            Self::Kv(_) => "`quorate kv ls PREFIX/`, `quorate kv lease ls`",
+            Self::Kv(_) => "`quorate kv ls`, `quorate kv lease ls`",
             Self::Lock(_) => "`quorate lock ls`",
             Self::Elect(_) => "`quorate elect ls`",
             Self::Agent(_) | Self::Call(_) => "`quorate agent ls`",
@@ -156,169 +204,11 @@ impl Command {
     }
 }
 
-#[derive(Debug, Subcommand)]
-pub(crate) enum TaskCommand {
-    /// Submit a task. Returns once a quorum has stored it on disk.
-    #[command(after_help = "\
-Examples:
-  quorate task submit --capability echo --input hello
-  quorate task submit --capability index --file main.rs --key main.rs --wait
-  quorate task submit --spec task.json
-  producer | quorate task submit --capability echo --file -")]
-    Submit(SubmitArgs),
-    /// List tasks, ordered by id.
-    #[command(visible_alias = "list")]
-    #[command(after_help = "\
-Examples:
-  quorate task ls --state queued
-  quorate task ls --queue default --limit 500 -o jsonl")]
-    Ls(TaskLsArgs),
-    /// Show a task and its result.
-    #[command(after_help = "Example:\n  quorate task get t0000000000000001 -o json")]
-    Get {
-        /// Task id.
-        id: TaskId,
-        /// Read the node's local state without contacting the leader. May be out of date.
-        #[arg(long)]
-        stale: bool,
-    },
-    /// Show the progress that a task's agent has reported.
-    #[command(after_help = "Example:\n  quorate task progress t0000000000000001")]
-    Progress {
-        /// Task id.
-        id: TaskId,
-    },
-    /// Explain a task's routing: the policy, the candidates and the agent chosen for each attempt.
-    #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
-    Why {
-        /// Task id.
-        id: TaskId,
-        /// Read the node's local state without contacting the leader. May be out of date.
-        #[arg(long)]
-        stale: bool,
-    },
-    /// Follow a task until it ends. Exits 1 unless it completes.
-    #[command(after_help = "Example:\n  quorate task watch t0000000000000001")]
-    Watch {
-        /// Task id.
-        id: TaskId,
-    },
-    /// Cancel a task. A result that arrives later is rejected.
-    #[command(after_help = "Example:\n  quorate task cancel t0000000000000001")]
-    Cancel {
-        /// Task id.
-        id: TaskId,
-    },
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct SubmitArgs {
-    /// Capability that the agent must have. Repeat to require several.
-    #[arg(short, long = "capability", required_unless_present = "spec")]
-    pub(crate) capabilities: Vec<String>,
-    /// Task input, as text.
-    #[arg(short, long, group = "content")]
-    pub(crate) input: Option<String>,
-    /// Read the input from a file (`-` for stdin). Input over 64 KiB is stored as a blob.
-    #[arg(short, long, group = "content", value_name = "FILE")]
-    pub(crate) file: Option<PathBuf>,
-    /// Read the whole task from a JSON file (`-` for stdin), in the format of POST /v1/tasks.
-    #[arg(
-        long, value_name = "FILE",
-        conflicts_with_all = [
-            "capabilities", "content", "queue", "priority", "key", "labels", "content_type", "deterministic"
-        ]
-    )]
-    pub(crate) spec: Option<PathBuf>,
-    /// Queue name.
-    #[arg(short, long, default_value = "default")]
-    pub(crate) queue: String,
-    /// Priority from 0 to 9. Higher runs first.
-    #[arg(short, long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(0..=9))]
-    pub(crate) priority: u8,
-    /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
-    #[arg(short, long)]
-    pub(crate) key: Option<String>,
-    /// Label to attach. Repeatable.
-    #[arg(short, long = "label", value_parser = parse_label, value_name = "NAME=VALUE")]
-    pub(crate) labels: Vec<(String, String)>,
-    /// Media type of the input.
-    #[arg(long, default_value = "application/octet-stream")]
-    pub(crate) content_type: String,
-    /// Declare that every honest agent returns a byte-identical result.
-    #[arg(long)]
-    pub(crate) deterministic: bool,
-    /// Tolerate N Byzantine nodes by requiring N+1 matching results.
-    #[arg(
-        long, alias = "liars", value_name = "N", default_value_t = 0, requires = "deterministic",
-        value_parser = clap::value_parser!(u8).range(0..=5)
-    )]
-    pub(crate) byzantine: u8,
-    /// Follow the task until it ends. Exits 1 unless it completes.
-    #[arg(short, long)]
-    pub(crate) wait: bool,
-}
-
-fn parse_label(text: &str) -> Result<(String, String), String> {
-    text.split_once('=')
-        .filter(|(name, _)| !name.is_empty())
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .ok_or_else(|| "expected NAME=VALUE".to_owned())
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct TaskLsArgs {
-    /// List only tasks in this state.
-    #[arg(short, long, value_enum)]
-    pub(crate) state: Option<TaskStateArg>,
-    /// List only tasks in this queue.
-    #[arg(short, long)]
-    pub(crate) queue: Option<String>,
-    /// Maximum number of tasks to list.
-    #[arg(short, long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
-    pub(crate) limit: u32,
-    /// Continue from the cursor printed after the previous page.
-    #[arg(long)]
-    pub(crate) cursor: Option<String>,
-    /// Read the node's local state without contacting the leader. May be out of date.
-    #[arg(long)]
-    pub(crate) stale: bool,
-}
-
-#[derive(Clone, Copy, Debug, ValueEnum)]
-pub(crate) enum TaskStateArg {
-    /// Waiting for an agent.
-    Queued,
-    /// Assigned to an agent.
-    Leased,
-    /// Failed, and waiting for the next attempt.
-    Retrying,
-    /// Finished successfully.
-    Completed,
-    /// Out of attempts, or past its deadline.
-    DeadLetter,
-    /// Cancelled by a client.
-    Cancelled,
-}
-
-impl From<TaskStateArg> for TaskState {
-    fn from(state: TaskStateArg) -> Self {
-        match state {
-            TaskStateArg::Queued => Self::Queued,
-            TaskStateArg::Leased => Self::Leased,
-            TaskStateArg::Retrying => Self::Retrying,
-            TaskStateArg::Completed => Self::Completed,
-            TaskStateArg::DeadLetter => Self::DeadLetter,
-            TaskStateArg::Cancelled => Self::Cancelled,
-        }
-    }
-}
-
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:
   quorate call shout --input hello
-  quorate call search --file query.json --deadline-ms 2000
+  quorate call search --file query.json --deadline 2s
   quorate call tail --stream")]
 pub(crate) struct CallArgs {
     /// Capabilities that the agent must have.
@@ -333,9 +223,12 @@ pub(crate) struct CallArgs {
     /// Media type of the body.
     #[arg(long, default_value = "application/octet-stream")]
     pub(crate) content_type: String,
-    /// Deadline for the reply, in milliseconds. Defaults to --timeout.
-    #[arg(long, value_parser = clap::value_parser!(u64).range(1..=300_000))]
-    pub(crate) deadline_ms: Option<u64>,
+    /// Deadline for the reply. Defaults to --timeout. A bare number is milliseconds.
+    #[arg(
+        long, visible_alias = "deadline", value_name = "DURATION",
+        value_parser = value::duration(MILLISECOND, MILLISECOND..=Duration::from_millis(DEADLINE_MS_MAX))
+    )]
+    pub(crate) deadline_ms: Option<Duration>,
     /// Declare the call safe to run twice, so that it is retried if its node fails mid-call.
     #[arg(long)]
     pub(crate) idempotent: bool,
@@ -349,7 +242,7 @@ pub(crate) struct CallArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AgentCommand {
-    /// List agents and their load.
+    /// List agents, their status and their load. With --namespace, list only that namespace.
     #[command(visible_alias = "list")]
     #[command(after_help = "\
 Examples:
@@ -363,6 +256,27 @@ Examples:
         #[arg(long)]
         stale: bool,
     },
+    /// Show an agent: its status, when it was last seen, and its standby role.
+    #[command(
+        after_help = "Examples:\n  quorate agent get a3\n  quorate agent get indexer -o json"
+    )]
+    Get {
+        /// Agent id, or the name of an agent in the namespace.
+        #[arg(value_name = "ID|NAME")]
+        agent: String,
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Make a standby the primary. The previous primary is fenced, and returns as the standby.
+    #[command(
+        after_help = "Examples:\n  quorate agent promote a4\n  quorate agent promote indexer-2"
+    )]
+    Promote {
+        /// The standby's id, or its name in the namespace.
+        #[arg(value_name = "ID|NAME")]
+        agent: String,
+    },
     /// Upgrade a plugin's agents on all nodes. Work in flight finishes on the old version.
     #[command(after_help = "\
 Examples:
@@ -370,7 +284,7 @@ Examples:
   quorate agent apply crier@1.2.0 --plugin crier")]
     Apply {
         /// Component file, or a plugin stored in the cluster.
-        #[arg(value_name = "FILE|NAME@VERSION")]
+        #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
         component: String,
         /// Plugin name. Defaults to the name that the component declares.
         #[arg(long)]
@@ -388,8 +302,9 @@ Examples:
     /// Deregister an agent and requeue its leased tasks.
     #[command(visible_alias = "delete", after_help = "Example:\n  quorate agent rm a3")]
     Rm {
-        /// Agent id.
-        id: AgentId,
+        /// Agent id, or the name of an agent in the namespace.
+        #[arg(value_name = "ID|NAME")]
+        agent: String,
     },
 }
 
@@ -419,37 +334,4 @@ pub(crate) struct EventsArgs {
 }
 
 #[cfg(test)]
-mod tests {
-    use clap::CommandFactory as _;
-
-    use super::*;
-
-    #[test]
-    fn definitions_are_valid() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn every_leaf_command_has_examples() {
-        fn collect_missing(command: &clap::Command, missing: &mut Vec<String>) {
-            let children: Vec<_> = command.get_subcommands().collect();
-            let has_examples =
-                command.get_after_help().is_some_and(|help| help.to_string().contains("Example"));
-            if children.is_empty() && !has_examples {
-                missing.push(command.get_name().to_owned());
-            }
-            children.into_iter().for_each(|child| collect_missing(child, missing));
-        }
-        let mut missing = Vec::new();
-        collect_missing(&Cli::command(), &mut missing);
-        assert_eq!(missing, Vec::<String>::new());
-    }
-
-    #[test]
-    fn submit_requires_capability_or_spec() {
-        let parse = |line: &str| Cli::try_parse_from(line.split(' '));
-        assert!(parse("quorate task submit --capability echo --input hi -o json").is_ok());
-        assert!(parse("quorate task submit --input hi").is_err(), "needs a capability");
-        assert!(parse("quorate task submit --spec t.json --input hi").is_err(), "two inputs");
-    }
-}
+mod tests;

@@ -2,14 +2,22 @@
 
 use std::path::PathBuf;
 
-use clap::builder::{PathBufValueParser, TypedValueParser as _};
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueHint};
 use quorate_node::Grant;
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
+use super::value;
 use crate::plugin::PluginRef;
-use crate::plugin::project::{self, Lang, World, component_of};
+use crate::plugin::project::{self, Lang, World};
+
+pub(crate) const INPUT_DEFAULT: &str = "hello";
+pub(crate) const ENDPOINTS_DEFAULT: u16 = 100;
+
+/// Parses a grant's name in any case.
+fn grant(text: &str) -> Result<Grant, <Grant as std::str::FromStr>::Err> {
+    text.to_ascii_lowercase().parse()
+}
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PluginCommand {
@@ -17,6 +25,7 @@ pub(crate) enum PluginCommand {
     #[command(after_help = "\
 Examples:
   quorate plugin new my-plugin
+  quorate plugin new my-retries --world failure
   quorate plugin new my-agent --world agent --lang python")]
     New(NewArgs),
     /// Build a plugin's component. The first build downloads the language's tools.
@@ -83,7 +92,7 @@ Example:
         #[arg(long)]
         name: String,
         /// `quorate:host` interface that the publisher's plugins may use. Repeatable.
-        #[arg(long = "grant", value_name = "NAME")]
+        #[arg(long = "grant", value_name = "NAME", value_parser = grant)]
         grants: Vec<Grant>,
     },
     /// Stop trusting a publisher. Active plugins and their rollback targets are not affected.
@@ -100,7 +109,7 @@ Example:
 #[derive(Debug, Args)]
 pub(crate) struct SignArgs {
     /// Component file or plugin directory. The signature is written into the component.
-    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    #[arg(value_name = "FILE", value_parser = value::component(), value_hint = ValueHint::FilePath)]
     pub(crate) file: PathBuf,
     /// Publisher key file. Defaults to `publisher.key` next to the context file.
     #[arg(short, long, value_name = "FILE")]
@@ -112,14 +121,14 @@ pub(crate) struct SignArgs {
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// `quorate:host` interface to request. Repeatable. Defaults to all that the component imports.
-    #[arg(long = "grant", value_name = "NAME")]
+    #[arg(long = "grant", value_name = "NAME", value_parser = grant)]
     pub(crate) grants: Vec<Grant>,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct InspectArgs {
     /// Component file or plugin directory.
-    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    #[arg(value_name = "FILE", value_parser = value::component(), value_hint = ValueHint::FilePath)]
     pub(crate) file: PathBuf,
 }
 
@@ -159,25 +168,25 @@ pub(crate) struct DirArgs {
 #[derive(Debug, Args)]
 pub(crate) struct CheckArgs {
     /// Component file or plugin directory.
-    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    #[arg(value_name = "FILE", value_parser = value::component(), value_hint = ValueHint::FilePath)]
     pub(crate) file: PathBuf,
-    /// Configuration to pass to a balancer.
+    /// Configuration to pass to a policy.
     #[arg(long, value_name = "JSON", default_value = "")]
     pub(crate) config: String,
     /// Text input to pass to an agent.
-    #[arg(short, long, default_value = "hello")]
+    #[arg(short, long, default_value = INPUT_DEFAULT)]
     pub(crate) input: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct BenchArgs {
     /// Component file or plugin directory.
-    #[arg(value_name = "FILE", value_parser = PathBufValueParser::new().map(component_of))]
+    #[arg(value_name = "FILE", value_parser = value::component(), value_hint = ValueHint::FilePath)]
     pub(crate) file: PathBuf,
     /// Number of endpoints that a balancer chooses from.
-    #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=10_000))]
+    #[arg(long, default_value_t = ENDPOINTS_DEFAULT, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     pub(crate) endpoints: u16,
     /// Text input to pass to an agent.
-    #[arg(short, long, default_value = "hello")]
+    #[arg(short, long, default_value = INPUT_DEFAULT)]
     pub(crate) input: String,
 }

@@ -1,15 +1,18 @@
-//! `quorate agent`: lists, upgrades, rolls back and removes agents.
+//! `quorate agent`: lists, inspects, promotes, upgrades, rolls back and removes agents.
 
-use quorate_types::AgentId;
-use quorate_types::http::Agents;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quorate_types::agent::{AgentDetail, Promoted};
+use quorate_types::http::AgentDetails;
 use quorate_types::service::Consistency;
 use quorate_types::view::AgentView;
+use quorate_types::{AgentId, Time};
 use serde::Serialize;
 
-use super::{Session, consistency, or_dash};
+use super::{Session, consistency, or_dash, time_text, warn_of_capabilities};
 use crate::args::AgentCommand;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice};
+use crate::output::{Table, notice, quote};
 use quorate_client::{PolicyOptions, PolicySource};
 use quorate_node::conformance::{agent_name, world_of};
 use quorate_types::plugin::agent_slot;
@@ -24,15 +27,33 @@ impl Session<'_> {
     pub(super) async fn agent(&self, cmd: &AgentCommand) -> anyhow::Result<()> {
         match cmd {
             AgentCommand::Ls { capabilities, stale } => {
-                let agents = self.client.agents(capabilities, consistency(*stale)).await?;
-                let response = Agents { agents, stale: *stale };
+                warn_of_capabilities(capabilities);
+                let mut agents =
+                    self.client.agent_details(capabilities, consistency(*stale)).await?;
+                if let Some(namespace) = self.global.given_namespace() {
+                    agents.retain(|detail| detail.agent.spec.namespace == namespace);
+                }
+                let response = AgentDetails { agents, stale: *stale };
                 self.output.list(&response, &response.agents, rows)
+            }
+            AgentCommand::Get { agent, stale } => {
+                let id = match agent.parse() {
+                    Ok(id) => id,
+                    Err(_name) => self.find_agent(agent, consistency(*stale)).await?.id,
+                };
+                let response = self.client.agent(id, consistency(*stale)).await?;
+                self.check_namespace(id, &response.agent.agent.spec.namespace)?;
+                self.output.item(&response, |response| fields(&response.agent))
+            }
+            AgentCommand::Promote { agent } => {
+                let standby = self.find_agent(agent, Consistency::Linearizable).await?;
+                self.output.emit(&self.client.promote(standby.id).await?, promoted_line)
             }
             AgentCommand::Apply { component, plugin, force } => {
                 self.apply_agent(component, plugin.as_deref(), *force).await
             }
             AgentCommand::Rollback { plugin } => self.roll_back(&agent_slot(plugin)).await,
-            AgentCommand::Rm { id } => self.remove_agent(*id).await,
+            AgentCommand::Rm { agent } => self.remove_agent(agent).await,
         }
     }
 
@@ -47,13 +68,21 @@ impl Session<'_> {
             && world_of(bytes).is_ok_and(|world| world.name() != "agent")
         {
             let message = format!("{component} is a policy, not an agent");
-            return Err(fatal(Exit::Usage, message, format!("quorate policy apply {component}")));
+            return Err(fatal(
+                Exit::Usage,
+                message,
+                format!("quorate policy apply {}", quote(component)),
+            ));
         }
         let plugin = match (plugin, &source) {
             (Some(plugin), _) => plugin.to_owned(),
             (None, PolicySource::Component(bytes, _name)) => {
                 agent_name(bytes).map_err(|reason| {
-                    fatal(Exit::CheckFailed, reason, format!("quorate plugin check {component}"))
+                    fatal(
+                        Exit::CheckFailed,
+                        reason,
+                        format!("quorate plugin check {}", quote(component)),
+                    )
                 })?
             }
             (None, PolicySource::Blob(_, name)) => name.clone(),
@@ -78,22 +107,54 @@ impl Session<'_> {
         self.print_policy(&applied).await
     }
 
-    async fn remove_agent(&self, id: AgentId) -> anyhow::Result<()> {
-        let agents = self.client.agents(&[], Consistency::Linearizable).await?;
-        let Some(agent) = agents.into_iter().find(|agent| agent.id == id) else {
-            let message = format!("{id} does not exist");
+    async fn remove_agent(&self, agent: &str) -> anyhow::Result<()> {
+        let AgentView { id, incarnation, .. } =
+            self.find_agent(agent, Consistency::Linearizable).await?;
+        self.client.deregister(id, incarnation).await?;
+        self.output.emit(&AgentRemoved { id, retired: true }, |_| format!("{id} removed"))
+    }
+
+    /// Finds an agent by its id, or else by its name in the namespace.
+    async fn find_agent(
+        &self,
+        wanted: &str,
+        consistency: Consistency,
+    ) -> anyhow::Result<AgentView> {
+        let (id, namespace) = (wanted.parse::<AgentId>().ok(), self.global.namespace());
+        let is_wanted = |agent: &AgentView| match id {
+            Some(id) => agent.id == id,
+            None => agent.spec.name == wanted && agent.spec.namespace == namespace,
+        };
+        let agents = self.client.agents(&[], consistency).await?;
+        let Some(agent) = agents.into_iter().find(is_wanted) else {
+            let unnamed = || format!("no agent in namespace `{namespace}` is named `{wanted}`");
+            let message = id.map_or_else(unnamed, |id| format!("{id} does not exist"));
             return Err(fatal(Exit::NotFound, message, "quorate agent ls"));
         };
-        self.client.deregister(id, agent.incarnation).await?;
-        self.output.emit(&AgentRemoved { id, retired: true }, |_| format!("{id} removed"))
+        self.check_namespace(agent.id, &agent.spec.namespace)?;
+        Ok(agent)
     }
 }
 
-fn rows(agents: &[AgentView]) -> Table {
-    let headers =
-        ["ID", "NAME", "NODE", "CAPABILITIES", "LEASES", "SLOTS", "IN FLIGHT", "LATENCY US"];
-    let mut table = Table::new(&headers);
-    for agent in agents {
+fn promoted_line(Promoted { agent, name, previous, .. }: &Promoted) -> String {
+    let replaced = previous.map_or(String::new(), |previous| format!(" in place of {previous}"));
+    format!("{agent} `{name}` is the primary{replaced}")
+}
+
+fn rows(agents: &[AgentDetail]) -> Table {
+    let mut table = Table::new(&[
+        "ID",
+        "NAME",
+        "NODE",
+        "CAPABILITIES",
+        "LEASES",
+        "SLOTS",
+        "IN FLIGHT",
+        "LATENCY US",
+        "STATUS",
+        "LAST SEEN",
+    ]);
+    for AgentDetail { agent, status, last_seen, .. } in agents {
         table.row([
             agent.id.to_string(),
             agent.spec.name.clone(),
@@ -103,7 +164,46 @@ fn rows(agents: &[AgentView]) -> Table {
             agent.spec.slots.to_string(),
             or_dash(agent.reading.map(|load| load.in_flight)),
             or_dash(agent.reading.map(|load| load.latency_us)),
+            status.to_string(),
+            or_dash(last_seen.map(ago)),
         ]);
     }
     table
+}
+
+fn fields(detail: &AgentDetail) -> Table {
+    let AgentDetail { agent, status, last_seen, .. } = detail;
+    let mut table = Table::fields();
+    table.field("id", agent.id);
+    table.field("name", &agent.spec.name);
+    table.field("status", status);
+    let seen = last_seen.map(|time| format!("{} ({})", time_text(time), ago(time)));
+    table.field("last seen", or_dash(seen));
+    table.field("namespace", &agent.spec.namespace);
+    table.field("kind", if agent.spec.hosted { "hosted" } else { "external" });
+    table.field("node", agent.spec.node);
+    table.field("incarnation", agent.incarnation);
+    table.field("capabilities", agent.spec.capabilities.names().join(", "));
+    table.field("leases", agent.leases);
+    table.field("slots", agent.spec.slots);
+    let optional = [
+        ("standby for", &detail.standby_for),
+        ("role", &detail.role),
+        ("keys", &detail.keys),
+        ("reason", &detail.reason),
+    ];
+    for (name, value) in optional {
+        value.iter().for_each(|value| table.field(name, value));
+    }
+    table
+}
+
+/// The age of a time on this machine's clock, such as `12s ago`.
+fn ago(time: Time) -> String {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    match now.saturating_sub(Duration::from_micros(time.0)).as_secs() {
+        seconds @ ..120 => format!("{seconds}s ago"),
+        seconds @ ..7_200 => format!("{}m ago", seconds / 60),
+        seconds => format!("{}h ago", seconds / 3_600),
+    }
 }

@@ -1,8 +1,5 @@
 //! `quorate call`: sends a call and prints the reply, whole or as a stream.
 
-use std::io::IsTerminal as _;
-use std::time::Duration;
-
 use bytes::Bytes;
 use quorate_client::CallRequest;
 use quorate_types::task::Payload;
@@ -10,9 +7,12 @@ use quorate_types::{AgentId, PolicyEpoch, TraceId};
 use serde::Serialize;
 
 use super::wait_hint::with_hint;
-use super::{Session, content};
+use super::{Session, content, timeout, warn_of_capabilities};
 use crate::args::CallArgs;
-use crate::output::{Table, notice, raw};
+use crate::output::{self, Table, notice, raw};
+
+/// A shell's exit code for a process that wrote to a closed pipe.
+const EXIT_CLOSED_PIPE: i32 = 141;
 
 #[derive(Serialize)]
 struct Reply {
@@ -30,11 +30,10 @@ struct ReplyChunk {
 
 impl Session<'_> {
     pub(super) async fn call(&self, args: &CallArgs) -> anyhow::Result<()> {
-        let deadline = args
-            .deadline_ms
-            .map_or(Duration::from_secs(self.global.timeout), Duration::from_millis);
+        warn_of_capabilities(&args.capabilities);
+        let deadline = args.deadline_ms.unwrap_or(timeout(self.global));
         let request = CallRequest {
-            namespace: self.global.namespace.clone(),
+            namespace: self.global.namespace().to_owned(),
             capabilities: args.capabilities.clone(),
             content_type: args.content_type.clone(),
             body: content(args.input.as_deref(), args.file.as_deref())?,
@@ -55,7 +54,7 @@ impl Session<'_> {
         let reply = self.client.call(request).await?;
         if !self.output.is_json() {
             raw(&reply.body)?;
-            if std::io::stdout().is_terminal() && !reply.body.ends_with(b"\n") {
+            if output::is_terminal() && !reply.body.ends_with(b"\n") {
                 raw(b"\n")?;
             }
             let attempts = if reply.attempts == 1 { "attempt" } else { "attempts" };
@@ -81,6 +80,10 @@ impl Session<'_> {
                     .emit(&ReplyChunk { chunk: Payload::Inline(part) }, |_| String::new())?;
             } else {
                 raw(&part)?;
+            }
+            // The reply may never end, and nobody knows yet whether it succeeds.
+            if output::is_closed() {
+                std::process::exit(EXIT_CLOSED_PIPE);
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! `quorate events`: streams cluster events, one per line.
+//! `quorate events`: streams task, agent and policy events, one per line.
 
 use quorate_client::StreamEvent;
 use quorate_types::EventKind;
@@ -16,10 +16,13 @@ struct EventLine {
 
 impl Session<'_> {
     pub(super) async fn events(&self, args: &EventsArgs) -> anyhow::Result<()> {
-        let mut events = self.client.events(args.after.clone()).await?;
+        let mut events = match self.global.given_namespace() {
+            Some(namespace) => self.client.events_in(namespace, args.after.clone()).await?,
+            None => self.client.events(args.after.clone()).await?,
+        };
         while let Some(seen) = events.next().await {
             let StreamEvent { revision, kind } = seen?;
-            self.output.emit(&EventLine { revision, kind }, line)?;
+            self.output.follow(&EventLine { revision, kind }, line)?;
         }
         Ok(())
     }

@@ -17,33 +17,44 @@ pub(crate) mod storage;
 mod task;
 mod wait_hint;
 
-use std::io::Read as _;
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use bytes::Bytes;
 use quorate_client::{Client, ClientOptions};
+use quorate_types::Time;
+use quorate_types::http::{DEADLINE_MS_MAX, capability_warning};
 use quorate_types::service::Consistency;
 
 use crate::args::{AuditCommand, Cli, Command, Global};
-use crate::context::{self, Context};
-use crate::output::Output;
+use crate::context::Context;
+use crate::exit::{Exit, fatal};
+use crate::launch::Launch;
+use crate::output::{Output, quote, warn};
+use crate::{deadline, input};
+
+/// The timeout of each request if `--timeout` is not given.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct Session<'a> {
     client: Client,
     output: Output,
     global: &'a Global,
+    launch: &'a Launch,
 }
 
 /// Runs a command that needs a cluster.
-pub(crate) fn run(cli: &Cli, output: Output) -> anyhow::Result<()> {
+pub(crate) fn run(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
-    let session = Session { client: client(&cli.global)?, output, global: &cli.global };
-    runtime.block_on(session.run(&cli.command))
+    let session = Session { client: client(&cli.global)?, output, global: &cli.global, launch };
+    let result = runtime.block_on(deadline::bound(session.run(&cli.command)));
+    // Do not wait for a name lookup that has outlived its request.
+    runtime.shutdown_background();
+    result
 }
 
 /// Creates a client from the flags, the environment and the context file.
@@ -54,12 +65,12 @@ pub(crate) fn client(global: &Global) -> anyhow::Result<Client> {
 }
 
 fn resolve_context(global: &Global) -> anyhow::Result<Context> {
-    let file = Context::read(&context::path()?)?;
-    Context::resolve(&global.url, global.token.as_deref(), file)
+    Context::find(&global.url, global.token.as_deref())
 }
 
-const fn timeout(global: &Global) -> Duration {
-    Duration::from_secs(global.timeout)
+/// The timeout of one request.
+fn timeout(global: &Global) -> Duration {
+    global.timeout.unwrap_or(REQUEST_TIMEOUT).min(Duration::from_millis(DEADLINE_MS_MAX))
 }
 
 impl Session<'_> {
@@ -88,6 +99,33 @@ impl Session<'_> {
             }
         }
     }
+
+    /// The flag that makes a suggested command use the same namespace.
+    fn namespace_flag(&self) -> String {
+        self.global.given_namespace().map_or(String::new(), |name| format!(" -n {}", quote(name)))
+    }
+
+    /// Fails if `--namespace` contradicts the namespace of something that was named by its id.
+    /// QUORATE_NAMESPACE is only a default, so the id overrides it.
+    fn check_namespace(&self, id: impl std::fmt::Display, actual: &str) -> anyhow::Result<()> {
+        let given = self.global.namespace();
+        if !self.global.is_flag("namespace") || given == actual {
+            return Ok(());
+        }
+        let message = format!("{id} is in namespace `{actual}`, not `{given}`");
+        Err(fatal(Exit::NotFound, message, format!("omit -n, or pass -n {}", quote(actual))))
+    }
+}
+
+fn warn_of_capabilities(capabilities: &[String]) {
+    capabilities.iter().filter_map(|name| capability_warning(name)).for_each(warn);
+}
+
+/// Formats a wall-clock time in RFC 3339, with milliseconds.
+fn time_text(time: Time) -> String {
+    let micros = i64::try_from(time.0).ok();
+    let timestamp = micros.and_then(|micros| jiff::Timestamp::from_microsecond(micros).ok());
+    timestamp.map_or_else(|| time.to_string(), |timestamp| format!("{timestamp:.3}"))
 }
 
 const fn consistency(stale: bool) -> Consistency {
@@ -98,19 +136,9 @@ const fn consistency(stale: bool) -> Consistency {
 fn content(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
     match (text, file) {
         (Some(text), _) => Ok(Bytes::copy_from_slice(text.as_bytes())),
-        (None, Some(path)) => read(path),
+        (None, Some(path)) => input::bytes(path).map(Bytes::from),
         (None, None) => Ok(Bytes::new()),
     }
-}
-
-/// Reads a file, or standard input for `-`.
-fn read(path: &Path) -> anyhow::Result<Bytes> {
-    if path == Path::new("-") {
-        let mut bytes = Vec::new();
-        std::io::stdin().lock().read_to_end(&mut bytes).context("cannot read standard input")?;
-        return Ok(bytes.into());
-    }
-    crate::exit::read(path, "").map(Bytes::from)
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {

@@ -70,6 +70,7 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         faults.inject().byzantine.get_or_insert(ByzantineBehaviour::Equivocator);
     }
     faults.inject().forges_results |= args.byzantine;
+    let files = raise_open_files();
     let node = tokio::select! {
         started = Node::start(&config, &faults, compiler) => started?,
         reason = shutdown.next() => {
@@ -78,7 +79,15 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         }
     };
     tracing::info!(node = %config.id(), api = %listen, "node started");
-    let server = ApiServer::open(listener, &node, &token);
+    let api = &config.api;
+    let mut options = ApiOptions::new(&token).with_limits(
+        files,
+        api.connections_max,
+        api.watches_max,
+        api.sessions_max,
+    );
+    options.builtins = builtin_policies();
+    let server = ApiServer::open(listener, &node, options);
     let serving = Serving { node: config.id(), api: format!("http://{}", listen) };
     output.emit(&serving, |serving| format!("{} is serving on {}", serving.node, serving.api))?;
 
@@ -112,11 +121,7 @@ struct ApiServer {
 }
 
 impl ApiServer {
-    fn open(listener: TcpListener, node: &Node, token: &str) -> Self {
-        let mut options = ApiOptions::new(token);
-        options.builtins = builtin_policies();
-        // The other half is reserved for the log, blobs and peers.
-        options.connections_max = options.connections_max.min(raise_open_files() / 2);
+    fn open(listener: TcpListener, node: &Node, options: ApiOptions) -> Self {
         let (close, closing) = oneshot::channel();
         let stopped = Box::pin(async {
             // Dropping the sender is the shutdown signal.
@@ -191,7 +196,7 @@ impl ParentWatch {
 }
 
 fn builtin_policies() -> BTreeMap<String, Bytes> {
-    quorate_node::builtin_balancers()
+    quorate_node::builtin_policies()
         .map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes)))
         .collect()
 }

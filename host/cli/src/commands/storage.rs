@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::or_dash;
 use crate::args::run::{DataDirArgs, StorageCommand, VerifyArgs};
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table};
+use crate::output::{Output, Table, quote};
 
 #[derive(Serialize)]
 struct VerifyReport<'a> {
@@ -31,7 +31,12 @@ pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
         StorageCommand::Verify(VerifyArgs { path: dir }) => {
             let checks =
                 runtime.block_on(verify(dir)).map_err(|error| inspect_error(error, dir))?;
-            print_checks(output, &checks, dir, format!("quorate storage inspect {}", dir.display()))
+            print_checks(
+                output,
+                &checks,
+                dir,
+                format!("quorate storage inspect {}", quote(dir.display())),
+            )
         }
         StorageCommand::Inspect(DataDirArgs { dir }) => {
             let found =

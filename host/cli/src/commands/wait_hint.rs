@@ -69,7 +69,7 @@ impl Session<'_> {
     }
 
     async fn suggest_callable(&self, required: &[String]) -> Option<String> {
-        self.suggest_capability(&self.global.namespace, required, |agent| agent.spec.hosted).await
+        self.suggest_capability(self.global.namespace(), required, |agent| agent.spec.hosted).await
     }
 
     /// Suggests alternatives to a capability that no matching agent has, or `None` if all exist.

@@ -234,7 +234,8 @@ impl LocalCluster {
                 && let Some(status) = child.try_wait()?
             {
                 let log_tail = last_lines(&self.nodes[index].log);
-                anyhow::bail!("node {} exited with {status}:\n{log_tail}", index + 1);
+                let error = anyhow::anyhow!("node {} exited with {status}", index + 1);
+                return Err(crate::exit::with_details(error, log_tail));
             }
             ensure!(
                 Instant::now() < deadline,
@@ -290,10 +291,10 @@ fn kill(child: &mut Child) {
     child.wait().ok();
 }
 
-fn last_lines(log: &Path) -> String {
+fn last_lines(log: &Path) -> Vec<String> {
     let text = fs::read_to_string(log).unwrap_or_default();
-    let lines: Vec<&str> = text.lines().collect();
-    lines[lines.len().saturating_sub(5)..].join("\n")
+    let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
+    lines.split_off(lines.len().saturating_sub(5))
 }
 
 struct MemberPlan {
@@ -354,6 +355,13 @@ fn members(spec: &LocalClusterSpec, dir: &Path) -> anyhow::Result<Vec<MemberPlan
                 !(spec.signed && config.plugins.unsigned),
                 "{} allows unsigned plugins; set `unsigned = false` there, or pass another \
                  --data",
+                file.display()
+            );
+            let port = config.api.listen.port();
+            let wanted = spec.first_api_port.map(|first| first.saturating_add(u16::from(index)));
+            ensure!(
+                wanted.is_none_or(|wanted| wanted == port),
+                "{} serves on port {port}; omit --port, or change `api.listen` there",
                 file.display()
             );
             (config.node.listen, config.api.listen)

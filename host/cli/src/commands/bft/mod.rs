@@ -13,10 +13,14 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::{Digest, cbor};
 use serde::Serialize;
 
-use super::{Session, or_dash};
+use super::{Session, or_dash, timeout};
 use crate::args::bft::{BftCommand, DecideArgs};
+use crate::args::value::millis;
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table, notice};
+use crate::output::{Output, Table, notice, quote};
+
+/// Longest poll of `bft watch`, milliseconds.
+const WATCH_POLL_MS: u64 = 5_000;
 
 impl BftCommand {
     /// Runs the subcommand if it needs no cluster, and otherwise returns `None`.
@@ -87,6 +91,16 @@ struct VerifiedDecision {
     decisions: Vec<Decided>,
 }
 
+#[derive(Serialize)]
+struct Downloaded<'a> {
+    height: u64,
+    epoch: u64,
+    out: &'a Path,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    chain: Option<&'a Path>,
+    decisions: Vec<Decided>,
+}
+
 fn verify(
     certificate: &Path,
     genesis: &Path,
@@ -99,10 +113,10 @@ fn verify(
         fatal(Exit::CheckFailed, message, next)
     };
     let (genesis, members) = read_genesis(genesis)?;
-    let decision: Decision = cbor::decode(&crate::exit::read(certificate, "")?, FRAME_BYTES_MAX)
-        .map_err(|error| {
-            failed(format!("{} is not a certificate: {error}", certificate.display()))
-        })?;
+    let decision: Decision =
+        cbor::decode_input(&crate::exit::read(certificate, "")?, FRAME_BYTES_MAX).map_err(
+            |error| failed(format!("{} is not a certificate: {error}", certificate.display())),
+        )?;
     let changes = chain.map(|chain| crate::exit::read(chain, "")).transpose()?.unwrap_or_default();
     let verified = verify_chain(genesis.id(), members, &decision, &changes);
     let verified = verified.map_err(|reason| {
@@ -137,8 +151,7 @@ fn verify_chain(
 }
 
 fn read_genesis(file: &Path) -> anyhow::Result<(Genesis, Members)> {
-    quorate_node::council::read_genesis(file)
-        .map_err(|reason| fatal(Exit::Usage, format!("{}: {reason}", file.display()), ""))
+    quorate_node::council::read_genesis(file).map_err(|reason| fatal(Exit::Usage, reason, ""))
 }
 
 /// The members in `epoch`, or in the last earlier epoch that the chain reaches.
@@ -184,7 +197,8 @@ impl Session<'_> {
                 return Err(fatal(Exit::Usage, message, next));
             }
         }
-        let key = args.key.clone().unwrap_or_else(quorate_node::new_key);
+        let key =
+            args.key.clone().filter(|key| !key.is_empty()).unwrap_or_else(quorate_node::new_key);
         let value = Value::from(args.value.as_str());
         let motion = Proposal { topic: args.topic.clone(), value, key };
         let decided = self.client.decide(&motion).await?;
@@ -216,7 +230,7 @@ impl Session<'_> {
                 .ok_or_else(|| "it certifies another value".to_owned())
         });
         signers.map_err(|reason| {
-            let (height, topic, key) = (decided.height, &motion.topic, &motion.key);
+            let (height, topic, key) = (decided.height, quote(&motion.topic), quote(&motion.key));
             let message = format!(
                 "a node reported a decision at height {height}, but its certificate is \
                  invalid: {reason}"
@@ -239,24 +253,7 @@ impl Session<'_> {
                 self.watch_decisions(*after, topic.as_deref()).await
             }
             BftCommand::Get { height, out, chain } => {
-                let proof = self.client.decision_proof(*height).await?;
-                std::fs::write(out, &proof)?;
-                let (decision, out): (Decision, _) =
-                    (cbor::decode(&proof, FRAME_BYTES_MAX)?, out.display());
-                let verify = format!("next: quorate bft verify {out} --genesis FILE");
-                notice(&match chain {
-                    Some(chain) => {
-                        std::fs::write(chain, self.client.council_chain().await?)?;
-                        format!("{verify} --chain {}", chain.display())
-                    }
-                    None if decision.certificate.epoch == 0 => verify,
-                    None => format!(
-                        "note: the council was reconfigured before this height, so \
-                         verification needs the chain\nnext: quorate bft get {height} --out \
-                         {out} --chain FILE"
-                    ),
-                });
-                Ok(())
+                self.download(*height, out, chain.as_deref()).await
             }
             BftCommand::Member(cmd) => self.change_members(cmd).await,
             BftCommand::Slot(args) => self.change_slot(args).await,
@@ -266,15 +263,46 @@ impl Session<'_> {
         }
     }
 
+    async fn download(&self, height: u64, out: &Path, chain: Option<&Path>) -> anyhow::Result<()> {
+        let write = |file: &Path, bytes: &[u8]| {
+            std::fs::write(file, bytes).with_context(|| format!("cannot write {}", file.display()))
+        };
+        let proof = self.client.decision_proof(height).await?;
+        let decision: Decision = cbor::decode(&proof, FRAME_BYTES_MAX)?;
+        write(out, &proof)?;
+        if let Some(chain) = chain {
+            write(chain, &self.client.council_chain().await?)?;
+        }
+        let epoch = decision.certificate.epoch;
+        if self.output.is_json() {
+            let decisions = Decided::all(height, &decision.commands());
+            let saved = Downloaded { height, epoch, out, chain, decisions };
+            self.output.item(&saved, |_| Table::fields())?;
+        }
+        let out = quote(out.display());
+        let verify = format!("next: quorate bft verify {out} --genesis FILE");
+        match chain {
+            Some(chain) => notice(&format!("{verify} --chain {}", quote(chain.display()))),
+            None if epoch == 0 => notice(&verify),
+            None => {
+                notice(
+                    "note: the council was reconfigured before this height, so verification needs the chain",
+                );
+                notice(&format!("next: quorate bft get {height} --out {out} --chain FILE"));
+            }
+        }
+        Ok(())
+    }
+
     async fn watch_decisions(&self, after: Option<u64>, topic: Option<&str>) -> anyhow::Result<()> {
         let mut after = match after {
             Some(after) => after,
             None => self.client.council().await?.height,
         };
-        let wait_ms = 1_000 * self.global.timeout / 2;
+        let wait_ms = millis(timeout(self.global) / 2).min(WATCH_POLL_MS);
         loop {
             let page = self.client.council_decisions(after, topic, 1_000, wait_ms).await?;
-            page.decisions.iter().try_for_each(|decided| self.output.emit(decided, line))?;
+            page.decisions.iter().try_for_each(|decided| self.output.follow(decided, line))?;
             after = page.after;
         }
     }

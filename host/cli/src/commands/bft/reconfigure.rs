@@ -19,10 +19,9 @@ use quorate_types::{Digest, cbor};
 
 use super::{members_of, read_genesis};
 use crate::args::bft::{AuthArgs, BftMemberCommand, PinArgs};
-use crate::commands::Session;
-use crate::commands::policy::decisions::SLOT;
+use crate::commands::{Session, timeout};
 use crate::exit::{Exit, fatal};
-use crate::output::notice;
+use crate::output::{notice, quote};
 
 /// Interval between polls of a node that has not seen a decision yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -55,24 +54,29 @@ impl Session<'_> {
     pub(crate) async fn change_slot(&self, args: &PinArgs) -> anyhow::Result<()> {
         let PinArgs { slot, pin, config, unpin: _, auth } = args;
         let is_agent = slot.starts_with(AGENT_SLOT_PREFIX);
-        if slot != SLOT && !is_agent || is_agent && !config.is_empty() {
+        let slot = &if is_agent { slot.clone() } else { slot.to_ascii_lowercase() };
+        if !matches!(slot.as_str(), "balancer" | "failure") && !is_agent
+            || is_agent && !config.is_empty()
+        {
             let message = format!(
-                "invalid slot or --config: the slots are {SLOT} and {AGENT_SLOT_PREFIX}NAME, and \
+                "invalid slot or --config: the slots are balancer, failure and {AGENT_SLOT_PREFIX}NAME, and \
                  agent slots take no configuration"
             );
             return Err(fatal(Exit::Usage, message, "quorate policy ls"));
         }
-        let flag = if config.is_empty() { String::new() } else { format!(" --config '{config}'") };
+        let flag =
+            if config.is_empty() { String::new() } else { format!(" --config {}", quote(config)) };
         let (component, argv) = match pin {
             Some(policy) => {
                 let component = self.digest_of(policy).await?;
-                (Some(component), format!("slot {slot} --pin {policy}{flag}"))
+                (Some(component), format!("slot {} --pin {}{flag}", quote(slot), quote(policy)))
             }
-            None => (None, format!("slot {slot} --unpin")),
+            None => (None, format!("slot {} --unpin", quote(slot))),
         };
         let mandate = PolicyPin { slot: slot.clone(), component, config: config.clone() };
         self.reconfigure(ChangeRequest { change: Change::Pin(mandate), auth, argv }).await?;
         let state = pin.as_ref().map_or("unpinned".to_owned(), |policy| {
+            let (policy, slot) = (quote(policy), quote(slot));
             format!("pinned; to activate it: quorate policy apply {policy} --slot {slot}{flag}")
         });
         notice(&format!("note: slot {slot} is {state}"));
@@ -84,11 +88,11 @@ impl Session<'_> {
             PolicySource::Component(component, _name) => Digest::of(&component),
             PolicySource::Blob(digest, _name) => digest,
             PolicySource::Builtin(name) => {
-                let builtin = quorate_node::builtin_balancers().find(|(known, _)| *known == name);
+                let builtin = quorate_node::builtin_policies().find(|(known, _)| *known == name);
                 let (_name, component) = builtin.ok_or_else(|| {
                     let message = format!("unknown built-in policy `{name}`");
                     let known: Vec<&str> =
-                        quorate_node::builtin_balancers().map(|(known, _)| known).collect();
+                        quorate_node::builtin_policies().map(|(known, _)| known).collect();
                     fatal(Exit::NotFound, message, quorate_api::unknown(&name, &known))
                 })?;
                 Digest::of(component)
@@ -125,7 +129,7 @@ impl Session<'_> {
 
     /// Forwards the council's reconfigurations to the cluster in order, the genesis with the first.
     async fn sync_cluster(&self, status: &CouncilStatus, genesis: &[u8]) -> anyhow::Result<()> {
-        let deadline = Instant::now() + Duration::from_secs(self.global.timeout);
+        let deadline = Instant::now() + timeout(self.global);
         while Instant::now() < deadline {
             let followed = self.client.registry().await?.council;
             if let Some(other) = followed.as_ref().filter(|ours| ours.council != status.council) {

@@ -4,13 +4,14 @@ mod backup;
 pub(crate) mod membership;
 pub(crate) mod restore;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_types::health::{ClusterEvent, QuorumLoss};
 use quorate_types::http::{Cluster, Members};
 use quorate_types::view::{MemberView, NodeView};
 use quorate_types::{Digest, GroupId, Index, NodeId};
 
-use super::{Session, or_dash};
+use super::{Session, or_dash, time_text};
 use crate::args::cluster::{ClusterCommand, MemberCommand};
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list};
@@ -25,6 +26,13 @@ impl Session<'_> {
                 self.output
                     .list(&response, &response.nodes, |nodes| groups(nodes, &unresponsive))?;
                 check_health(&response.nodes)
+            }
+            ClusterCommand::Events { after } => {
+                let mut events = self.client.cluster_events(*after).await?;
+                while let Some(event) = events.next().await {
+                    self.output.follow(&event?, event_line)?;
+                }
+                Ok(())
             }
             ClusterCommand::Restore(_) | ClusterCommand::Recover(_) => {
                 unreachable!("restore and recover run offline")
@@ -50,6 +58,10 @@ impl Session<'_> {
     }
 }
 
+fn event_line(ClusterEvent { at, observer, kind, .. }: &ClusterEvent) -> String {
+    format!("{} {observer} {} {kind}", time_text(*at), kind.name())
+}
+
 /// Checks that replicas at the same index have the same state, and that every group has a leader.
 fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
     let mut seen: BTreeMap<(GroupId, Index), (NodeId, Digest)> = BTreeMap::new();
@@ -71,18 +83,25 @@ fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
             }
         }
     }
-    let mut groups: BTreeMap<GroupId, bool> = BTreeMap::new();
-    for group in nodes.iter().flat_map(|node| &node.groups) {
-        *groups.entry(group.group).or_default() |= group.leader.is_some();
-    }
-    match groups.iter().find(|(_, has_leader)| !**has_leader) {
-        None => Ok(()),
-        Some((group, _)) => {
-            let next = "find stopped nodes with `quorate member ls` and start them; if a \
-             majority of voters is permanently lost, see `quorate cluster recover --help`";
-            Err(fatal(Exit::NoQuorum, format!("{group} has no leader"), next))
+    let answered = |id: NodeId| nodes.iter().any(|node| node.node == id);
+    let views = || nodes.iter().flat_map(|node| &node.groups);
+    for group in views().map(|view| view.group).collect::<BTreeSet<_>>() {
+        let own = || views().filter(|view| view.group == group);
+        let voters =
+            own().max_by_key(|view| view.applied_index).map_or(&[][..], |view| &view.voters);
+        let loss = QuorumLoss::of(group, voters, answered);
+        // A node may not have noticed yet that its leader is gone with the other silent voters.
+        if own().any(|view| view.leader.is_some_and(|leader| answered(leader) || loss.is_none())) {
+            continue;
         }
+        if let Some(loss) = loss {
+            return Err(fatal(Exit::NoQuorum, loss.to_string(), loss.repair()));
+        }
+        let next = "an election takes a few seconds, so retry; then find stopped nodes with \
+                    `quorate member ls`, and partitions with `quorate cluster events`";
+        return Err(fatal(Exit::NoQuorum, format!("{group} has no leader"), next));
     }
+    Ok(())
 }
 
 fn unresponsive(nodes: &[NodeView], members: &[MemberView]) -> Vec<(NodeId, String)> {
@@ -178,5 +197,13 @@ mod tests {
     fn leaderless_group_exits_with_no_quorum() {
         let error = check_health(&[node(1, None, 7, b"a")]).expect_err("no leader");
         assert_eq!(classify(&error).0, Exit::NoQuorum);
+    }
+
+    #[test]
+    fn silent_leader_without_a_quorum_is_diagnosed() {
+        let error = check_health(&[node(1, Some(2), 7, b"a")]).expect_err("one of two voters");
+        let (exit, next) = classify(&error);
+        assert!(exit == Exit::NoQuorum && next.contains("quorate cluster recover"), "{next}");
+        assert!(error.to_string().contains("unreachable: n2"), "{error}");
     }
 }

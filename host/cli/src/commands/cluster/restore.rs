@@ -14,7 +14,7 @@ use tokio::runtime::Runtime;
 use crate::args::cluster::{RecoverArgs, RestoreArgs};
 use crate::commands::storage::backup_advice;
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table, comma_list, notice};
+use crate::output::{Output, Table, comma_list, notice, quote};
 
 fn runtime() -> anyhow::Result<Runtime> {
     let mut builder = tokio::runtime::Builder::new_multi_thread();
@@ -35,11 +35,11 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
         let others = reset.voters.iter().filter(|voter| **voter != reset.node);
         let others: Vec<String> = others.map(ToString::to_string).collect();
         if !others.is_empty() {
-            let (others, backup) = (others.join(", "), args.backup.display());
+            let (others, backup) = (others.join(", "), quote(args.backup.display()));
             let command = format!("quorate cluster restore {backup} -f FILE");
             table.note(format!("on {others}: {command} --generation {}", reset.generation));
         }
-        table.note(format!("then: quorate node run -f {}", args.file.display()));
+        table.note(format!("then: quorate node run -f {}", quote(args.file.display())));
         table
     })
 }
@@ -55,7 +55,8 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
          that only other nodes have. For each group, compare TERM and then LAST on every \
          survivor, and choose the most advanced. If different survivors are ahead in \
          different groups, either choice loses data";
-        let next = format!("quorate cluster recover -f {} --accept-loss", args.file.display());
+        let next =
+            format!("quorate cluster recover -f {} --accept-loss", quote(args.file.display()));
         return Err(fatal(Exit::Conflict, message, next));
     }
     let reset = runtime.block_on(recover_dir(&config));
@@ -68,7 +69,7 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     ));
     output.item(&reset, |reset| {
         let mut table = reset_table(reset);
-        table.note(format!("then: quorate node run -f {}", args.file.display()));
+        table.note(format!("then: quorate node run -f {}", quote(args.file.display())));
         table.note("add nodes: quorate cluster member add ID@IP:PORT --peer PEER_ID".to_owned());
         table.note("make them voters: quorate cluster voters set ID,ID,…".to_owned());
         table
@@ -136,14 +137,14 @@ fn layout_advice(error: &CreateDirError, config: &NodeConfig) -> (Exit, String) 
 }
 
 fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -> anyhow::Error {
-    let dir = config.node.data_dir.display();
+    let dir = quote(config.node.data_dir.display());
     let (exit, next) = match &error {
         RestoreError::Backup(error) => {
             let (exit, next) = backup_advice(error);
             (exit, next.to_owned())
         }
         RestoreError::Corrupt { .. } => {
-            (Exit::CheckFailed, format!("quorate storage verify {}", args.backup.display()))
+            (Exit::CheckFailed, format!("quorate storage verify {}", quote(args.backup.display())))
         }
         RestoreError::Shards { backup, .. } => {
             (Exit::Conflict, format!("set `shards = {backup}` in {}", args.file.display()))
@@ -152,13 +153,13 @@ fn restore_error(error: RestoreError, args: &RestoreArgs, config: &NodeConfig) -
             (Exit::Conflict, "upgrade; see `quorate --version`".to_owned())
         }
         RestoreError::Joins => {
-            (Exit::Conflict, format!("quorate node run -f {}", args.file.display()))
+            (Exit::Conflict, format!("quorate node run -f {}", quote(args.file.display())))
         }
         RestoreError::Generation { .. } => {
             (Exit::Usage, "omit --generation on the first node".to_owned())
         }
         RestoreError::OtherBackup { .. } => {
-            (Exit::Conflict, format!("quorate storage verify {}", args.backup.display()))
+            (Exit::Conflict, format!("quorate storage verify {}", quote(args.backup.display())))
         }
         RestoreError::NotEmpty { .. } => {
             (Exit::Conflict, format!("stop the cluster, then: mv {dir} {dir}.before"))
@@ -183,10 +184,10 @@ fn recover_error(error: RecoverError, file: &Path, config: &NodeConfig) -> anyho
         }
         RecoverError::Corrupt { .. } => (
             Exit::CheckFailed,
-            format!("quorate storage verify {}", config.node.data_dir.display()),
+            format!("quorate storage verify {}", quote(config.node.data_dir.display())),
         ),
         RecoverError::Alone { .. } => {
-            (Exit::Conflict, format!("quorate node run -f {}", file.display()))
+            (Exit::Conflict, format!("quorate node run -f {}", quote(file.display())))
         }
         RecoverError::CreateDir(error) => layout_advice(error, config),
     };

@@ -20,7 +20,7 @@ use crate::commands::policy::decisions;
 use crate::context::Context;
 use crate::exit::{Exit, fatal};
 use crate::local::LocalAgent;
-use crate::output::{Output, notice};
+use crate::output::{Output, notice, notice_lines, quote};
 use crate::plugin::project::{Project, World};
 use crate::plugin::{self, build};
 
@@ -59,10 +59,11 @@ impl LivePlugin {
         let component = Bytes::from(plugin::read(&file)?);
         let failed = |reason| {
             let message = format!("{} is not a valid plugin: {reason}", file.display());
-            fatal(Exit::Failed, message, format!("quorate plugin test {}", dir.display()))
+            fatal(Exit::Failed, message, format!("quorate plugin test {}", quote(dir.display())))
         };
         let (slot, fuel) = match project.world {
             World::Agent => (agent_slot(&agent_name(&component).map_err(failed)?), None),
+            World::Failure => ("failure".to_owned(), None),
             World::Balancer => {
                 ("balancer".to_owned(), Some(pick_fuel(&component).map_err(failed)?))
             }
@@ -115,10 +116,13 @@ impl LivePlugin {
         if !matches!(exit, Exit::Conflict | Exit::NoQuorum) {
             self.applied = Some(self.digest);
         }
-        let next = if next.is_empty() { next } else { format!("\nnext: {next}") };
-        let text = format!("{}: {error:#}{next}", self.project.name);
+        let (message, details) = crate::exit::describe(&error);
+        let text = format!("{}: {message}", self.project.name);
         if text != self.last_error {
             notice(&text);
+            notice_lines(
+                details.into_iter().chain((!next.is_empty()).then(|| format!("next: {next}"))),
+            );
             self.last_error = text;
         }
     }
@@ -195,7 +199,7 @@ fn is_source(path: &Path) -> bool {
     path.extension() != Some(OsStr::new("wasm")) && !path.iter().any(is_ignored)
 }
 
-/// Applies the balancers, then rebuilds and applies each plugin when it changes. Returns only with
+/// Applies the policies, then rebuilds and applies each plugin when it changes. Returns only with
 /// an error that editing a source cannot fix.
 pub(crate) async fn watch(
     mut plugins: Vec<LivePlugin>,
@@ -208,7 +212,7 @@ pub(crate) async fn watch(
     let slots = client.policies(Consistency::Linearizable).await?.policies;
     for plugin in &mut plugins {
         let is_occupied = slots.iter().any(|policy| policy.slot == plugin.slot);
-        if plugin.project.world == World::Balancer || is_occupied {
+        if plugin.project.world != World::Agent || is_occupied {
             let applied = plugin.apply(client, cluster, output).await;
             plugin.report(applied);
         } else {

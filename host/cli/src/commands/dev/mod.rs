@@ -17,7 +17,7 @@ use crate::context::{self, Context};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
 use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec};
-use crate::output::{Output, notice};
+use crate::output::{Output, notice, quote, warn};
 use crate::signals::Signals;
 
 /// A new cluster is ready within a second. A restarted one may have to recompile its plugins.
@@ -35,7 +35,8 @@ struct ClusterInfo {
     urls: Vec<String>,
     token: String,
     data: PathBuf,
-    context: PathBuf,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    context: Option<PathBuf>,
 }
 
 pub(crate) fn run(args: &DevArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
@@ -52,6 +53,9 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     args.data.as_deref().map_or(Ok(()), check_data)?;
     let plugins = args.plugins.iter().map(|dir| LivePlugin::build(dir));
     let plugins: Vec<LivePlugin> = plugins.collect::<anyhow::Result<_>>()?;
+    if !args.http.is_empty() && plugins.iter().all(|plugin| plugin.agent(1, &[]).is_none()) {
+        warn("--http has no effect: no --plugin is an agent");
+    }
     let hosted = |node| {
         let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, &args.http));
         agents(node).into_iter().chain(own).collect()
@@ -71,11 +75,15 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
         _signal = signals.next() => None,
     };
     if ready.is_some() {
-        let guard = ContextGuard::write(&cluster)?;
-        print_info(&cluster, &guard, output)?;
+        let (urls, token) = (cluster.urls(), Some(cluster.token().to_owned()));
+        let own = Context { urls, token, before: None };
+        // The cluster is usable without a context file, for example by a user without a home.
+        let guard =
+            ContextGuard::write(own.clone()).inspect_err(|error| warn(format!("{error:#}"))).ok();
+        print_info(&cluster, guard.as_ref(), output)?;
         tokio::select! {
             _signal = signals.next() => {}
-            end = reload(plugins, &guard.current, output), if !args.plugins.is_empty() => end?,
+            end = reload(plugins, &own, output), if !args.plugins.is_empty() => end?,
             () = monitor(&mut cluster) => {}
         }
     }
@@ -98,7 +106,7 @@ async fn monitor(cluster: &mut LocalCluster) {
                     "note: node {} exited ({status}); to restart it, run this in another \
                      terminal: quorate node run -f {}",
                     index + 1,
-                    file.display()
+                    quote(file.display())
                 ));
             }
         }
@@ -150,12 +158,11 @@ struct ContextGuard {
 }
 
 impl ContextGuard {
-    fn write(cluster: &LocalCluster) -> anyhow::Result<Self> {
+    fn write(cluster: Context) -> anyhow::Result<Self> {
         let path = context::path()?;
         let before =
             newest_running(Context::read(&path).ok().flatten().map(Box::new)).map(Box::new);
-        let (urls, token) = (cluster.urls(), Some(cluster.token().to_owned()));
-        let current = Context { urls, token, before };
+        let current = Context { before, ..cluster };
         current.write(&path)?;
         Ok(Self { path, current })
     }
@@ -176,31 +183,34 @@ impl Drop for ContextGuard {
     }
 }
 
-fn print_info(cluster: &LocalCluster, guard: &ContextGuard, output: Output) -> anyhow::Result<()> {
+fn print_info(
+    cluster: &LocalCluster,
+    guard: Option<&ContextGuard>,
+    output: Output,
+) -> anyhow::Result<()> {
     let info = ClusterInfo {
         urls: cluster.urls(),
         token: cluster.token().to_owned(),
         data: cluster.dir().to_owned(),
-        context: guard.path.clone(),
+        context: guard.map(|guard| guard.path.clone()),
     };
-    if let Some(before) = &guard.current.before {
+    if let Some(before) = guard.and_then(|guard| guard.current.before.as_ref()) {
         let before = before.urls.join(",");
         notice(&format!("note: commands now use this cluster instead of {before}, until it stops"));
     }
-    output.emit(&info, |info| {
-        format!(
-            "{} nodes running locally, data in {}\n\
-             url    {}\n\
-             token  {}\n\
-             Both are saved in {}. In another terminal, try:\n\
-             \x20 quorate cluster status\n\
-             Press Ctrl-C to stop.",
-            info.urls.len(),
-            info.data.display(),
-            info.urls.join(","),
-            info.token,
-            info.context.display(),
-        )
+    output.emit_lines(&info, |info| {
+        let saved = match &info.context {
+            Some(file) => format!("Both are saved in {}.", file.display()),
+            None => "Pass them with --url and --token.".to_owned(),
+        };
+        vec![
+            format!("{} nodes running locally, data in {}", info.urls.len(), info.data.display()),
+            format!("url    {}", info.urls.join(",")),
+            format!("token  {}", info.token),
+            format!("{saved} In another terminal, try:"),
+            "  quorate cluster status".to_owned(),
+            "Press Ctrl-C to stop.".to_owned(),
+        ]
     })
 }
 

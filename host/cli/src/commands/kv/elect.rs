@@ -4,13 +4,11 @@ use quorate_types::Token;
 use quorate_types::kv::{Holder, LeaseId, LockKind, Revision, Value};
 use serde::Serialize;
 
-use super::lock::{release_and_exit, run_with_lease};
+use super::hold::{Held, release_and_exit};
 use super::value_text;
 use crate::args::kv::{ElectArgs, ElectCommand};
 use crate::commands::Session;
-use crate::commands::wait_hint::with_hint;
-use crate::exit::{Exit, fatal};
-use crate::output::notice;
+use crate::deadline;
 
 #[derive(Serialize)]
 struct Elected {
@@ -37,11 +35,12 @@ impl Session<'_> {
         };
         let link = self.client.connect_stream().await?;
         let value = Value::from(args.value.as_str());
-        let campaign = link.campaign(&self.global.namespace, name, args.lease.hold(), value);
-        let hint = format!("note: waiting to lead {name}; see `quorate elect ls`");
-        let lead = with_hint(campaign, async { notice(&hint) }).await?;
+        let (kind, namespace) = (LockKind::Election, self.global.namespace());
+        let campaign = async |options| link.campaign(namespace, name, options, value).await;
+        let lead = self.acquire((kind, name), &args.lease, campaign).await?;
+        let held = Held { link: &link, kind, name, token: lead.token(), lease: lead.lease() };
         if !args.command.is_empty() {
-            let result = run_with_lease(&args.command, lead.token(), lead.lease()).await;
+            let result = self.run_while_held(&held, &args.lease, &args.command).await;
             return release_and_exit(result, lead.resign()).await;
         }
         let mut signals = crate::signals::Signals::listen()?;
@@ -53,25 +52,24 @@ impl Session<'_> {
                 elected.election, elected.token
             )
         })?;
-        let lost = tokio::select! {
-            _signal = signals.next() => false,
-            () = lead.lease().lost() => true,
+        let error = tokio::select! {
+            _signal = signals.next() => None,
+            () = self.lost(&held) => Some(self.lost_error(&held, "")),
+            () = deadline::reached() => Some(deadline::error()),
         };
-        let resigned = lead.resign().await;
-        if lost {
-            let next = format!("find the new leader with `quorate elect observe {name}`");
-            return Err(fatal(Exit::Conflict, "leadership lost", next));
+        match error {
+            None => Ok(lead.resign().await?),
+            Some(error) => release_and_exit(Err(error), lead.resign()).await,
         }
-        Ok(resigned?)
     }
 
     pub(crate) async fn observe(&self, kind: LockKind, name: &str) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let mut changes = link.observe(&self.global.namespace, kind, name).await?;
+        let mut changes = link.observe(self.global.namespace(), kind, name).await?;
         let role = if kind == LockKind::Election { "leader" } else { "holder" };
         while let Some(next) = changes.next().await {
             let (revision, holder) = next?;
-            self.output.emit(&Observed { revision, holder }, |change| match &change.holder {
+            self.output.follow(&Observed { revision, holder }, |change| match &change.holder {
                 None => format!("{} no {role}", change.revision),
                 Some(holder) => format!(
                     "{} {} is the {role} with fencing token {}: {}",

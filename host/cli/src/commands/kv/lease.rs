@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_client::StreamSession;
 use quorate_types::http::{KvLeases, Renewed};
 use quorate_types::kv::{LeaseId, LeaseInfo};
 use quorate_types::problem::ProblemKind;
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::args::kv::LeaseCommand;
 use crate::commands::Session;
+use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
 use crate::signals::Signals;
 
@@ -17,11 +19,11 @@ const KEEPALIVES_PER_TTL: u32 = 3;
 
 impl Session<'_> {
     pub(crate) async fn lease(&self, cmd: &LeaseCommand) -> anyhow::Result<()> {
-        let namespace = &self.global.namespace;
+        let namespace = self.global.namespace();
         match cmd {
             LeaseCommand::Grant { partition_key, ttl } => {
                 let link = self.client.connect_stream().await?;
-                let info = link.grant(namespace, partition_key, Duration::from_secs(*ttl)).await?;
+                let info = link.grant(namespace, partition_key, *ttl).await?;
                 // Print only the id, for use in shell substitutions.
                 self.output.item(&info, |info| {
                     let mut table = Table::fields();
@@ -32,6 +34,7 @@ impl Session<'_> {
             LeaseCommand::KeepAlive { lease, once } => self.keep_alive(*lease, *once).await,
             LeaseCommand::Revoke { lease } => {
                 let link = self.client.connect_stream().await?;
+                self.check_lease_namespace(&link, *lease).await?;
                 link.revoke(namespace, *lease).await?;
                 let done = serde_json::json!({ "lease": lease, "revoked": true });
                 self.output.item(&done, |_| {
@@ -44,9 +47,27 @@ impl Session<'_> {
         }
     }
 
+    /// Fails if `--namespace` names a namespace that does not have the lease.
+    async fn check_lease_namespace(
+        &self,
+        link: &StreamSession,
+        lease: LeaseId,
+    ) -> anyhow::Result<()> {
+        if !self.global.is_flag("namespace") {
+            return Ok(());
+        }
+        let (namespace, before) = (self.global.namespace(), lease.0.checked_sub(1).map(LeaseId));
+        if link.leases(namespace, before, 1).await?.iter().any(|info| info.lease == lease) {
+            return Ok(());
+        }
+        let message = format!("namespace `{namespace}` has no lease {lease}");
+        Err(fatal(Exit::NotFound, message, format!("quorate kv lease ls{}", self.namespace_flag())))
+    }
+
     /// Renews the lease, retrying a failed keepalive until the TTL would have expired.
     async fn keep_alive(&self, lease: LeaseId, once: bool) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
+        self.check_lease_namespace(&link, lease).await?;
         let mut signals = Signals::listen()?;
         let mut expiry = Instant::now();
         loop {
@@ -82,7 +103,7 @@ impl Session<'_> {
         let mut leases: Vec<LeaseInfo> = Vec::new();
         loop {
             let after = leases.last().map(|info| info.lease);
-            let page = link.leases(&self.global.namespace, after, PAGE).await?;
+            let page = link.leases(self.global.namespace(), after, PAGE).await?;
             let more = KvLeases::page(page, PAGE);
             leases.extend(more.leases);
             if more.cursor.is_none() {

@@ -1,15 +1,15 @@
 //! `quorate kv`: reads, writes, lists and watches keys, and runs transactions and batches.
 
 mod elect;
+mod hold;
 mod lease;
 mod lock;
 
 use std::path::Path;
 
-use anyhow::Context as _;
 use quorate_client::ClientError;
 use quorate_types::RequestError;
-use quorate_types::http::{KvBatch, KvOutcome, KvOutcomes, TxnResponse};
+use quorate_types::http::{KvBatch, KvOutcome, KvOutcomes, TxnResponse, key_warning};
 use quorate_types::kv::{
     Change, KvEvent, KvOperation, KvRecord, KvWatch, Op, OpResult, OperationResult, Txn, Value,
     WatchTarget,
@@ -17,9 +17,10 @@ use quorate_types::kv::{
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
 use quorate_types::problem::Problem;
 
-use super::{Session, consistency, content, or_dash, read};
+use super::{Session, consistency, content, or_dash};
 use crate::args::kv::KvCommand;
-use crate::output::{Table, notice, raw};
+use crate::input;
+use crate::output::{Table, notice_lines, quote, raw, warn};
 
 impl Session<'_> {
     pub(super) async fn kv(&self, cmd: &KvCommand) -> anyhow::Result<()> {
@@ -28,6 +29,7 @@ impl Session<'_> {
             KvCommand::Put { key, value, file, lease, precondition } => {
                 let value = content(value.as_deref(), file.as_deref())?;
                 check_value(value.len())?;
+                warn_of_dots(key);
                 let (key, value, lease) = (key.clone(), Value(value), *lease);
                 self.kv_op(Op::Put { key, value, lease, expect: precondition.expect() }).await
             }
@@ -46,7 +48,7 @@ impl Session<'_> {
                 } else {
                     WatchTarget::Key(key.clone())
                 };
-                let namespace = self.global.namespace.clone();
+                let namespace = self.global.namespace().to_owned();
                 self.kv_watch(KvWatch { namespace, subject, after: *after }).await
             }
             KvCommand::Txn { file } => self.kv_txn(file).await,
@@ -57,7 +59,7 @@ impl Session<'_> {
 
     async fn kv_get(&self, key: &str, stale: bool) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let namespace = &self.global.namespace;
+        let namespace = self.global.namespace();
         let (found, _as_of) = link.get(namespace, key, consistency(stale)).await?;
         let missing = || Problem::from(RequestError::NotFound(format!("key `{key}`")));
         let record = found.ok_or_else(|| ClientError::from(missing()))?;
@@ -65,13 +67,16 @@ impl Session<'_> {
             return self.output.item(&record, |_| Table::fields());
         }
         raw(&record.value.0)?;
-        notice(&format!("\nversion {}, revision {}", record.version, record.modified));
+        notice_lines([
+            String::new(),
+            format!("version {}, revision {}", record.version, record.modified),
+        ]);
         Ok(())
     }
 
     async fn kv_op(&self, op: Op) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let done = link.op(&self.global.namespace, op).await?;
+        let done = link.op(self.global.namespace(), op).await?;
         self.output.item(&done, |done| {
             let mut table = Table::fields();
             op_fields(&mut table, done);
@@ -87,34 +92,37 @@ impl Session<'_> {
         stale: bool,
     ) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
-        let namespace = &self.global.namespace;
+        let namespace = self.global.namespace();
         let page = link.range(namespace, prefix, cursor, limit, consistency(stale)).await?;
         self.output.list(&page, &page.keys, |keys| {
             let mut table = Table::new(&["KEY", "VERSION", "MODIFIED", "LEASE", "VALUE"]);
             keys.iter().for_each(|record| table.row(cells(record)));
             if let Some(cursor) = &page.cursor {
-                table.note(format!("more: --cursor {cursor}"));
+                table.note(format!("more: --cursor {}", quote(cursor)));
             }
             table
-        })
+        })?;
+        if self.output.is_json() {
+            self.output.more(page.cursor.as_deref());
+        }
+        Ok(())
     }
 
     async fn kv_watch(&self, watch: KvWatch) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
         let mut changes = link.watch(watch).await?;
         while let Some(change) = changes.next().await {
-            self.output.emit(&change?, line)?;
+            self.output.follow(&change?, line)?;
         }
         Ok(())
     }
 
     async fn kv_txn(&self, file: &Path) -> anyhow::Result<()> {
-        let bytes = read(file)?;
-        let txn: Txn = serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is not a valid transaction", file.display()))?;
+        let txn: Txn = input::json(file, "transaction")?.map_err(anyhow::Error::msg)?;
+        txn.then.iter().chain(&txn.otherwise).for_each(warn_of_new_key);
         let link = self.client.connect_stream().await?;
         let OperationResult::Txn { held, results } =
-            link.execute(&self.global.namespace, KvOperation::Txn(txn)).await?
+            link.execute(self.global.namespace(), KvOperation::Txn(txn)).await?
         else {
             anyhow::bail!("unexpected response type from the node");
         };
@@ -129,12 +137,11 @@ impl Session<'_> {
 
 impl Session<'_> {
     async fn kv_batch(&self, file: &Path) -> anyhow::Result<()> {
-        let bytes = read(file)?;
-        let KvBatch { ops } = serde_json::from_slice(&bytes)
-            .with_context(|| format!("{} is not a valid batch", file.display()))?;
+        let KvBatch { ops } = input::json(file, "batch")?.map_err(anyhow::Error::msg)?;
+        ops.iter().for_each(warn_of_new_key);
         let link = self.client.connect_stream().await?;
         let operations = ops.into_iter().map(KvOperation::Op).collect();
-        let response = link.kv(&self.global.namespace, operations).await?;
+        let response = link.kv(self.global.namespace(), operations).await?;
         let results = response.into_iter().map(outcome).collect::<anyhow::Result<_>>()?;
         let done = KvOutcomes { results };
         self.output.list(&done, &done.results, |results| {
@@ -157,6 +164,16 @@ impl Session<'_> {
         let Some(first) = failed.into_iter().next() else { return Ok(()) };
         let message = format!("{count} of {total} operations failed");
         Err(anyhow::Error::from(ClientError::from(first)).context(message))
+    }
+}
+
+fn warn_of_dots(key: &str) {
+    key_warning(key).into_iter().for_each(warn);
+}
+
+fn warn_of_new_key(op: &Op) {
+    if let Op::Put { key, .. } = op {
+        warn_of_dots(key);
     }
 }
 

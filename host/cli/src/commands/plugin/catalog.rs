@@ -14,7 +14,7 @@ use quorate_types::plugin::{
 use super::sign::default_plugin_name;
 use crate::args::plugin::PullArgs;
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table};
+use crate::output::{Output, Table, quote};
 use crate::plugin::{PluginRef, read};
 
 pub(crate) async fn find(client: &Client, plugin: &PluginRef) -> anyhow::Result<Release> {
@@ -35,7 +35,7 @@ pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow
     let sign = |name: &str| {
         let old = releases.iter().filter(|old| old.name == name).map(|old| old.version).max();
         let next = old.map_or(Version([1, 0, 0]), Version::next);
-        format!("quorate plugin sign {path} --version {next}")
+        format!("quorate plugin sign {} --version {next}", quote(&path))
     };
     let name = || default_plugin_name(&component, file).unwrap_or_default();
     let manifest = quorate_signing::verify_plugin(&component)
@@ -79,7 +79,11 @@ pub(super) fn save(component: &[u8], to: Option<&Path>, name: &str) -> anyhow::R
     let path = file.display();
     if matches!(&opened, Err(error) if error.kind() == ErrorKind::AlreadyExists) {
         let message = format!("{path} already exists; nothing was written");
-        return Err(fatal(Exit::Conflict, message, format!("pass --to {path} to overwrite it")));
+        return Err(fatal(
+            Exit::Conflict,
+            message,
+            format!("pass --to {} to overwrite it", quote(&path)),
+        ));
     }
     let result = opened.and_then(|mut file| file.write_all(component));
     result.with_context(|| format!("cannot write {path}"))?;

@@ -17,10 +17,12 @@ use quorate_types::plugin::{Publisher, RegistryChange};
 use serde::Serialize;
 
 use crate::args::Global;
-use crate::args::plugin::{BenchArgs, DirArgs, NewArgs, PluginCommand, PullArgs};
+use crate::args::plugin::{
+    BenchArgs, DirArgs, ENDPOINTS_DEFAULT, INPUT_DEFAULT, NewArgs, PluginCommand, PullArgs,
+};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::output::{Output, Table, notice};
+use crate::output::{Output, Table, notice, quote, warn};
 use crate::plugin::project::Project;
 use crate::plugin::{PluginRef, build, read};
 pub(crate) use check::answer;
@@ -52,12 +54,25 @@ pub(crate) fn run(
                 table.field("digest", built.digest);
                 table
             })?;
-            notice(&format!("next: quorate plugin check {}", built.file.display()));
+            notice(&format!("next: quorate plugin check {}", quote(built.file.display())));
             Ok(())
         }
-        PluginCommand::Test(DirArgs { dir }) => build::test(dir, &Project::read(dir)?),
-        PluginCommand::Check(args) => check::run(args, launch, output),
-        PluginCommand::Bench(args) => bench(args, output),
+        PluginCommand::Test(DirArgs { dir }) => {
+            build::test(dir, &Project::read(dir)?)?;
+            if !output.is_json() {
+                return Ok(());
+            }
+            output.item(&serde_json::json!({ "passed": true }), |_| Table::fields())
+        }
+        PluginCommand::Check(args) => {
+            warn_of_unused(&args.file, (!args.config.is_empty(), "--config"), &args.input);
+            check::run(args, launch, output)
+        }
+        PluginCommand::Bench(args) => {
+            let has_endpoints = args.endpoints != ENDPOINTS_DEFAULT;
+            warn_of_unused(&args.file, (has_endpoints, "--endpoints"), &args.input);
+            bench(args, output)
+        }
         PluginCommand::Sign(args) => sign::sign(args, output),
         PluginCommand::Inspect(args) => sign::inspect(args, output),
         PluginCommand::Push(_)
@@ -76,10 +91,11 @@ pub(crate) fn run(
             }
             if let PluginCommand::Pull(PullArgs { plugin, registry: Some(registry), .. }) = cmd {
                 let message = format!("`{plugin}` needs a namespace to be pulled from {registry}");
-                let next = format!("quorate plugin pull NAMESPACE:{plugin}");
+                let next = format!("quorate plugin pull {}", quote(format!("NAMESPACE:{plugin}")));
                 return Err(fatal(Exit::Usage, message, next));
             }
-            runtime.block_on(run_online(cmd, &crate::commands::client(global)?, output))
+            let client = crate::commands::client(global)?;
+            runtime.block_on(crate::deadline::bound(run_online(cmd, &client, output)))
         }
     }
 }
@@ -112,6 +128,16 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
     catalog::change(client, &change, output).await
 }
 
+/// Warns of a flag that is for the other kind of component.
+fn warn_of_unused(file: &Path, (is_given, policy_flag): (bool, &str), input: &str) {
+    let world = read(file).ok().and_then(|component| world_of(&component).ok());
+    match world.map(|world| world == quorate_node::World::Agent) {
+        Some(true) if is_given => warn(format!("{policy_flag} has no effect on an agent")),
+        Some(false) if input != INPUT_DEFAULT => warn("--input has no effect on a policy"),
+        Some(_) | None => {}
+    }
+}
+
 fn create(args: &NewArgs, output: Output) -> anyhow::Result<()> {
     let NewArgs { name, world, lang } = args;
     let project = Project { name: name.clone(), world: *world, lang: *lang };
@@ -130,10 +156,15 @@ fn bench(args: &BenchArgs, output: Output) -> anyhow::Result<()> {
     let component = read(&args.file)?;
     let failed = |reason: String| {
         let path = args.file.display();
-        let next = format!("quorate plugin check {path}");
+        let next = format!("quorate plugin check {}", quote(&path));
         fatal(Exit::CheckFailed, format!("cannot benchmark {path}: {reason}"), next)
     };
     let world = world_of(&component).map_err(|error| failed(error.to_string()))?;
+    if world == quorate_node::World::Failure {
+        let message = "a failure policy runs only after failures, so it has no benchmark";
+        let next = format!("quorate sim policy {}", quote(args.file.display()));
+        return Err(fatal(Exit::CheckFailed, message, next));
+    }
     if cfg!(debug_assertions) {
         notice("note: this is a debug build, so the timings are not representative");
     }

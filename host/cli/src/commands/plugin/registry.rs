@@ -12,7 +12,7 @@ use serde::Serialize;
 use super::catalog::save;
 use crate::args::plugin::PullArgs;
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table, notice};
+use crate::output::{Output, Table, notice, quote};
 use crate::plugin::PluginRef;
 
 #[derive(Serialize)]
@@ -57,7 +57,7 @@ pub(super) fn pull(package: &PackageRef, args: &PullArgs, output: Output) -> any
         table
     })?;
     let next = if pulled.publisher.is_some() { "push" } else { "sign" };
-    notice(&format!("next: quorate plugin {next} {}", pulled.file.display()));
+    notice(&format!("next: quorate plugin {next} {}", quote(pulled.file.display())));
     Ok(())
 }
 

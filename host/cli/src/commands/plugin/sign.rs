@@ -14,7 +14,7 @@ use serde::Serialize;
 use crate::args::plugin::{InspectArgs, SignArgs};
 use crate::context;
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table, notice};
+use crate::output::{Output, Table, notice, quote};
 use crate::plugin::read;
 
 /// Output of `plugin inspect`.
@@ -31,7 +31,7 @@ struct InspectReport {
 fn world_name(component: &[u8], file: &Path) -> anyhow::Result<&'static str> {
     let world = world_of(component).map_err(|error| {
         let path = file.display();
-        let next = format!("quorate plugin check {path}");
+        let next = format!("quorate plugin check {}", quote(&path));
         fatal(Exit::CheckFailed, format!("{path}: {error}"), next)
     })?;
     Ok(world.name())
@@ -97,10 +97,10 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
         table
     })?;
     let publisher = manifest.publisher;
-    let grants = manifest.grants.iter().map(|grant| format!(" --grant {grant}"));
+    let grants = manifest.grants.iter().map(|grant| format!(" --grant {}", quote(grant)));
     let grants: String = grants.collect();
     notice(&format!("next (once): quorate plugin trust {publisher} --name NAME{grants}"));
-    notice(&format!("then: quorate plugin push {}", file.display()));
+    notice(&format!("then: quorate plugin push {}", quote(file.display())));
     Ok(())
 }
 

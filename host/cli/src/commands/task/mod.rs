@@ -1,20 +1,29 @@
-//! `quorate task`: submits, lists, inspects, watches and cancels tasks.
+//! `quorate task`: submits, lists, inspects, watches, cancels, retries and removes tasks.
+
+mod change;
+mod why;
+
+use std::collections::BTreeMap;
+use std::path::Path;
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use quorate_types::http::TaskInput;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::progress::Progress;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Payload;
-use quorate_types::view::{Decision, RoutingHistory, Submitted, TaskView};
+use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{TaskId, TaskSpec, TaskState};
 use serde::Serialize;
 
+use self::change::Change;
 use super::wait_hint::with_hint;
-use super::{Session, consistency, content, or_dash, read};
-use crate::args::{SubmitArgs, TaskCommand, TaskLsArgs};
+use super::{Session, consistency, content, or_dash, time_text, warn_of_capabilities};
+use crate::args::task::{SubmitArgs, TaskCommand, TaskLsArgs};
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice};
+use crate::input;
+use crate::output::{Table, notice, warn};
 
 #[derive(Serialize)]
 struct Cancelled {
@@ -29,18 +38,21 @@ impl Session<'_> {
             TaskCommand::Ls(args) => self.list(args).await,
             TaskCommand::Get { id, stale } => {
                 let response = self.client.task(*id, consistency(*stale)).await?;
+                self.check_namespace(id, &response.task.spec.namespace)?;
                 if response.stale {
                     notice("note: stale read; the leader may have newer state");
                 }
                 self.output.item(&response, |response| fields(&response.task))
             }
             TaskCommand::Why { id, stale } => {
-                let response = self.client.why(*id, consistency(*stale)).await?;
-                self.output.item(&response, |response| decisions(&response.why))
+                self.check_task_namespace(*id, *stale).await?;
+                let response = self.client.explain(*id, consistency(*stale)).await?;
+                self.output.item(&response, |response| why::table(&response.why))
             }
             TaskCommand::Progress { id } => {
                 // A task that is not leased has no progress, so its state is shown instead.
                 let task = self.client.task(*id, Consistency::Stale).await?.task;
+                self.check_namespace(id, &task.spec.namespace)?;
                 let progress = self.client.progress(*id).await?;
                 self.output.emit(&progress, |progress| match progress {
                     Some(Progress { done_ppm, note }) => format!("{} % {note}", done_ppm / 10_000),
@@ -48,8 +60,14 @@ impl Session<'_> {
                     None => format!("{:?}", task.state).to_lowercase(),
                 })
             }
-            TaskCommand::Watch { id } => self.watch(*id).await,
+            TaskCommand::Watch { id } => {
+                self.check_task_namespace(*id, false).await?;
+                self.watch(*id).await
+            }
+            TaskCommand::Retry(selection) => self.change_tasks(Change::Retry, selection).await,
+            TaskCommand::Rm(selection) => self.change_tasks(Change::Remove, selection).await,
             TaskCommand::Cancel { id } => {
+                self.check_task_namespace(*id, false).await?;
                 self.client.cancel(*id).await?;
                 let cancelled = Cancelled { id: *id, cancelled: true };
                 self.output.emit(&cancelled, |_| format!("{id} cancelled"))
@@ -58,14 +76,12 @@ impl Session<'_> {
     }
 
     async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
-        let spec = match &args.spec {
-            Some(path) => serde_json::from_slice(&read(path)?).map_err(|error| {
-                let message = format!("{} is not a valid task spec: {error}", path.display());
-                fatal(Exit::Usage, message, "quorate task submit --help")
-            })?,
-            None => self.spec_from_flags(args).await?,
+        let (spec, counts_lost) = match &args.spec {
+            Some(path) => self.spec_from_file(path)?,
+            None => (self.spec_from_flags(args).await?, false),
         };
-        let submitted: Submitted = self.client.submit(spec).await?;
+        warn_of_capabilities(&spec.capabilities);
+        let submitted: Submitted = self.client.submit_counting_lost(spec, counts_lost).await?;
         if !args.wait {
             return self.output.emit(&submitted, |submitted| submitted.id.to_string());
         }
@@ -73,17 +89,51 @@ impl Session<'_> {
         self.watch(submitted.id).await
     }
 
+    /// Also returns whether the file sets `retry.attempts_max`.
+    fn spec_from_file(&self, path: &Path) -> anyhow::Result<(TaskSpec, bool)> {
+        let invalid = |message| fatal(Exit::Usage, message, "quorate task submit --help");
+        let written: TaskInput = input::json(path, "task spec")?.map_err(invalid)?;
+        let mut namespace = self.global.given_namespace();
+        if let Some((given, own)) = namespace.zip(written.namespace()).filter(|(a, b)| a != b) {
+            let file = format!("{} names namespace `{own}`", path.display());
+            if self.global.is_flag("namespace") {
+                let message = format!("{file}, but --namespace is `{given}`");
+                return Err(fatal(Exit::Usage, message, "remove one of them"));
+            }
+            warn(format!("{file}, which overrides QUORATE_NAMESPACE=`{given}`"));
+            namespace = None;
+        }
+        let sets_attempts_max = written.sets_attempts_max();
+        let spec = written.into_spec(namespace).map_err(|error| invalid(error.to_string()))?;
+        Ok((spec, sets_attempts_max))
+    }
+
+    async fn check_task_namespace(&self, id: TaskId, stale: bool) -> anyhow::Result<()> {
+        if !self.global.is_flag("namespace") {
+            return Ok(());
+        }
+        let task = self.client.task(id, consistency(stale)).await?.task;
+        self.check_namespace(id, &task.spec.namespace)
+    }
+
     async fn spec_from_flags(&self, args: &SubmitArgs) -> anyhow::Result<TaskSpec> {
+        let mut labels = BTreeMap::new();
+        for (name, value) in &args.labels {
+            if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
+                let message = format!("label `{name}` is given twice, with different values");
+                return Err(fatal(Exit::Usage, message, ""));
+            }
+        }
         let input = content(args.input.as_deref(), args.file.as_deref())?;
         Ok(TaskSpec {
-            namespace: self.global.namespace.clone(),
+            namespace: self.global.namespace().to_owned(),
             queue: args.queue.clone(),
             capabilities: args.capabilities.clone(),
             content_type: args.content_type.clone(),
             input: self.payload(input).await?,
             priority: args.priority,
             idempotency_key: args.key.clone(),
-            labels: args.labels.iter().cloned().collect(),
+            labels,
             deterministic: args.deterministic,
             liars_max: args.byzantine,
             ..TaskSpec::default()
@@ -101,7 +151,7 @@ impl Session<'_> {
 
     async fn list(&self, args: &TaskLsArgs) -> anyhow::Result<()> {
         let filter = TaskFilter {
-            namespace: self.global.namespace.clone(),
+            namespace: self.global.namespace().to_owned(),
             state: args.state.map(TaskState::from),
             queue: args.queue.clone(),
             cursor: args.cursor.clone(),
@@ -113,9 +163,7 @@ impl Session<'_> {
             let counts = page.counts.iter().map(|(state, count)| format!("{count} {state}"));
             notice(&format!("in this namespace: {}", counts.collect::<Vec<_>>().join(", ")));
         }
-        if let Some(cursor) = page.cursor.filter(|_| !self.output.is_json()) {
-            notice(&format!("more: --cursor {cursor}"));
-        }
+        self.output.more(page.cursor.as_deref());
         Ok(())
     }
 
@@ -176,6 +224,11 @@ fn fields(task: &TaskView) -> Table {
     table.field("capabilities", task.spec.capabilities.join(", "));
     table.field("input", payload_text(&task.spec.input));
     table.field("priority", task.spec.priority);
+    for (name, time) in [("not before", task.spec.not_before), ("deadline", task.spec.deadline)] {
+        if let Some(time) = time {
+            table.field(name, time_text(time));
+        }
+    }
     table.field("attempts", task.attempts);
     table.field("failures", task.failures);
     if let Some(lease) = &task.lease {
@@ -211,41 +264,4 @@ fn payload_text(payload: &Payload) -> String {
             Ok(_) | Err(_) => format!("{} B (use -o json to see the content)", bytes.len()),
         },
     }
-}
-
-fn decisions(why: &RoutingHistory) -> Table {
-    let mut table = Table::new(&[
-        "ATTEMPT",
-        "AGENT",
-        "POLICY",
-        "EPOCH",
-        "CANDIDATES",
-        "IN FLIGHT",
-        "LATENCY US",
-        "SUCCESS",
-        "OUTCOME",
-    ]);
-    for (attempt, decision) in (1_u32..).zip(&why.decisions) {
-        table.row(cells(attempt, decision));
-    }
-    if let Some(waits) = &why.waits {
-        table.note(format!("waiting: {waits}"));
-    }
-    table
-}
-
-fn cells(attempt: u32, decision: &Decision) -> [String; 9] {
-    let by = if decision.fallback { " (fallback)" } else { "" };
-    let load = &decision.reading;
-    [
-        attempt.to_string(),
-        decision.agent.to_string(),
-        format!("{}{by}", decision.policy),
-        decision.policy_epoch.to_string(),
-        decision.candidates.to_string(),
-        load.in_flight.to_string(),
-        load.latency_us.to_string(),
-        format!("{} %", load.success_ppm / 10_000),
-        or_dash(decision.ended.as_ref()),
-    ]
 }

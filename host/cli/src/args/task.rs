@@ -1,0 +1,202 @@
+//! Arguments of `quorate task`.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use quorate_types::{TaskId, TaskState};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum TaskCommand {
+    /// Submit a task. Returns once a quorum has stored it on disk.
+    #[command(after_help = "\
+Examples:
+  quorate task submit --capability echo --input hello
+  quorate task submit --capability index --file main.rs --key main.rs --wait
+  quorate task submit --spec task.json
+  producer | quorate task submit --capability echo --file -")]
+    Submit(SubmitArgs),
+    /// List tasks, ordered by id.
+    #[command(visible_alias = "list")]
+    #[command(after_help = "\
+Examples:
+  quorate task ls --state queued
+  quorate task ls --queue default --limit 500 -o jsonl")]
+    Ls(TaskLsArgs),
+    /// Show a task and its result.
+    #[command(after_help = "Example:\n  quorate task get t0000000000000001 -o json")]
+    Get {
+        /// Task id.
+        id: TaskId,
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Show the progress that a task's agent has reported.
+    #[command(after_help = "Example:\n  quorate task progress t0000000000000001")]
+    Progress {
+        /// Task id.
+        id: TaskId,
+    },
+    /// Explain each attempt: the agent that the balancer chose, and what the failure policy decided.
+    #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
+    Why {
+        /// Task id.
+        id: TaskId,
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Follow a task until it ends. Exits 1 unless it completes.
+    #[command(after_help = "Example:\n  quorate task watch t0000000000000001")]
+    Watch {
+        /// Task id.
+        id: TaskId,
+    },
+    /// Cancel a task. A result that arrives later is rejected.
+    #[command(after_help = "Example:\n  quorate task cancel t0000000000000001")]
+    Cancel {
+        /// Task id.
+        id: TaskId,
+    },
+    /// Queue dead-lettered, cancelled or retrying tasks again, with their attempt counts reset.
+    ///
+    /// A filter without --state, or --all, selects dead letters.
+    #[command(after_help = "\
+Examples:
+  quorate task retry t0000000000000001
+  quorate task retry --state dead-letter --queue mail")]
+    Retry(TaskSelection),
+    /// Delete finished tasks and their results. A filter without --state selects all that are finished.
+    #[command(
+        visible_alias = "delete",
+        after_help = "\
+Examples:
+  quorate task rm t0000000000000001
+  quorate task rm --state dead-letter --queue mail"
+    )]
+    Rm(TaskSelection),
+}
+
+/// Tasks named by their ids, or by a filter on the namespace.
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("selection").required(true).multiple(true)))]
+pub(crate) struct TaskSelection {
+    /// Task ids.
+    #[arg(group = "selection", value_name = "ID", conflicts_with_all = ["state", "queue"])]
+    pub(crate) ids: Vec<TaskId>,
+    /// Select every task in this state.
+    #[arg(short, long, value_enum, group = "selection")]
+    pub(crate) state: Option<TaskStateArg>,
+    /// Select only tasks in this queue.
+    #[arg(short, long, group = "selection")]
+    pub(crate) queue: Option<String>,
+    /// Select from the whole namespace, without a filter.
+    #[arg(long, group = "selection", conflicts_with_all = ["ids", "state", "queue"])]
+    all: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct SubmitArgs {
+    /// Capability that the agent must have. Repeat to require several.
+    #[arg(short, long = "capability", required_unless_present = "spec")]
+    pub(crate) capabilities: Vec<String>,
+    /// Task input, as text.
+    #[arg(short, long, group = "content")]
+    pub(crate) input: Option<String>,
+    /// Read the input from a file (`-` for stdin). Input over 64 KiB is stored as a blob.
+    #[arg(short, long, group = "content", value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    /// Read the whole task from a JSON file (`-` for stdin), in the format of POST /v1/tasks.
+    #[arg(
+        long, value_name = "FILE",
+        conflicts_with_all = [
+            "capabilities", "content", "queue", "priority", "key", "labels", "content_type",
+            "deterministic", "byzantine"
+        ]
+    )]
+    pub(crate) spec: Option<PathBuf>,
+    /// Queue name.
+    #[arg(short, long, default_value = "default")]
+    pub(crate) queue: String,
+    /// Priority from 0 to 9. Higher runs first.
+    #[arg(short, long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(0..=9))]
+    pub(crate) priority: u8,
+    /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
+    #[arg(short, long)]
+    pub(crate) key: Option<String>,
+    /// Label to attach. Repeatable.
+    #[arg(short, long = "label", value_parser = parse_label, value_name = "NAME=VALUE")]
+    pub(crate) labels: Vec<(String, String)>,
+    /// Media type of the input.
+    #[arg(long, default_value = "application/octet-stream")]
+    pub(crate) content_type: String,
+    /// Declare that every honest agent returns a byte-identical result.
+    #[arg(long)]
+    pub(crate) deterministic: bool,
+    /// Tolerate N Byzantine nodes by requiring N+1 matching results.
+    #[arg(
+        long, alias = "liars", value_name = "N", default_value_t = 0, requires = "deterministic",
+        value_parser = clap::value_parser!(u8).range(0..=5)
+    )]
+    pub(crate) byzantine: u8,
+    /// Follow the task until it ends. Exits 1 unless it completes.
+    #[arg(short, long)]
+    pub(crate) wait: bool,
+}
+
+fn parse_label(text: &str) -> Result<(String, String), String> {
+    text.split_once('=')
+        .filter(|(name, _)| !name.is_empty())
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .ok_or_else(|| "expected NAME=VALUE".to_owned())
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct TaskLsArgs {
+    /// List only tasks in this state.
+    #[arg(short, long, value_enum)]
+    pub(crate) state: Option<TaskStateArg>,
+    /// List only tasks in this queue.
+    #[arg(short, long)]
+    pub(crate) queue: Option<String>,
+    /// Maximum number of tasks to list.
+    #[arg(short, long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    pub(crate) limit: u32,
+    /// Continue from the cursor printed after the previous page.
+    #[arg(long)]
+    pub(crate) cursor: Option<String>,
+    /// Read the node's local state without contacting the leader. May be out of date.
+    #[arg(long)]
+    pub(crate) stale: bool,
+}
+
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum TaskStateArg {
+    /// Waiting for an agent.
+    Queued,
+    /// Assigned to an agent.
+    Leased,
+    /// Failed, and waiting for the next attempt.
+    Retrying,
+    /// Finished successfully.
+    Completed,
+    /// Out of attempts, or past its deadline.
+    #[value(alias = "dead_letter")]
+    DeadLetter,
+    /// Cancelled by a client.
+    #[value(alias = "canceled")]
+    Cancelled,
+}
+
+impl From<TaskStateArg> for TaskState {
+    fn from(state: TaskStateArg) -> Self {
+        match state {
+            TaskStateArg::Queued => Self::Queued,
+            TaskStateArg::Leased => Self::Leased,
+            TaskStateArg::Retrying => Self::Retrying,
+            TaskStateArg::Completed => Self::Completed,
+            TaskStateArg::DeadLetter => Self::DeadLetter,
+            TaskStateArg::Cancelled => Self::Cancelled,
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! What `quorate lock` and `quorate elect` share: waiting for a lock or for leadership, noticing its
+//! loss, and running a command in between.
+
+use std::time::Duration;
+
+use quorate_client::{ClientError, LeaseOptions, SessionLease, StreamSession};
+use quorate_types::Token;
+use quorate_types::kv::LockKind;
+use quorate_types::problem::ProblemKind;
+
+use super::warn_of_dots;
+use crate::args::kv::HoldArgs;
+use crate::commands::Session;
+use crate::commands::wait_hint::with_hint;
+use crate::deadline;
+use crate::exit::{Exit, fatal};
+use crate::output::{notice, quote, warn};
+use crate::process::Supervised;
+
+/// Time limit for releasing a lock that was already lost.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Pause before watching the holder again after an error.
+const REWATCH_PAUSE: Duration = Duration::from_millis(200);
+/// Passes the fencing token, which increases with each holder, to the command.
+const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
+
+/// A lock or a leadership that this process holds.
+pub(super) struct Held<'a> {
+    pub(super) link: &'a StreamSession,
+    pub(super) kind: LockKind,
+    pub(super) name: &'a str,
+    pub(super) token: Token,
+    pub(super) lease: &'a SessionLease,
+}
+
+impl Session<'_> {
+    /// Runs `acquire` with the shorter of `--wait` and `--timeout`.
+    pub(super) async fn acquire<T>(
+        &self,
+        (kind, name): (LockKind, &str),
+        args: &HoldArgs,
+        acquire: impl AsyncFnOnce(LeaseOptions) -> Result<T, ClientError>,
+    ) -> anyhow::Result<T> {
+        warn_of_dots(name);
+        // QUORATE_TIMEOUT does not override an explicit --wait.
+        let is_flag = self.global.is_flag("timeout");
+        let is_shorter =
+            |timeout: &Duration| args.wait.is_none_or(|wait| is_flag && *timeout < wait);
+        let timeout = self.global.timeout.filter(is_shorter);
+        let hint = match kind {
+            LockKind::Lock => {
+                format!("note: waiting for lock {name}; `quorate lock ls` shows the holder")
+            }
+            LockKind::Election => format!("note: waiting to lead {name}; see `quorate elect ls`"),
+        };
+        let acquiring = acquire(args.hold(timeout.or(args.wait)));
+        match with_hint(acquiring, async { notice(&hint) }).await {
+            Err(error) if timeout.is_some() && error.kind() == Some(ProblemKind::Conflict) => {
+                Err(fatal(Exit::NoQuorum, error.to_string(), "pass a longer --timeout"))
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// Waits until the lock is lost or may be. Keepalives alone would notice a revocation only after
+    /// a third of the TTL, so this also watches the holder.
+    pub(super) async fn lost(&self, held: &Held<'_>) {
+        let replaced = async {
+            loop {
+                let namespace = self.global.namespace();
+                if let Ok(mut holders) = held.link.observe(namespace, held.kind, held.name).await {
+                    while let Some(Ok((_revision, holder))) = holders.next().await {
+                        if holder.is_none_or(|holder| holder.token != held.token) {
+                            return;
+                        }
+                    }
+                }
+                tokio::time::sleep(REWATCH_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            () = held.lease.lost() => {}
+            () = replaced => {}
+        }
+    }
+
+    pub(super) fn lost_error(&self, held: &Held<'_>, effect: &str) -> anyhow::Error {
+        let (what, next) = match held.kind {
+            LockKind::Lock => ("lock", "holder with: quorate lock"),
+            LockKind::Election => ("leadership", "leader with: quorate elect"),
+        };
+        let (name, namespace) = (quote(held.name), self.namespace_flag());
+        let next = format!("find the new {next} observe {name}{namespace}");
+        fatal(Exit::Conflict, format!("{what} lost{effect}"), next)
+    }
+
+    /// Runs a command with the fencing token, and returns its exit code. If the lock is lost first,
+    /// the command is killed, because another process may now hold the lock.
+    pub(super) async fn run_while_held(
+        &self,
+        held: &Held<'_>,
+        args: &HoldArgs,
+        command: &[String],
+    ) -> anyhow::Result<i32> {
+        // A keepalive is due after a third of the TTL, so a stopped holder may have two thirds left.
+        let stopped_max = args.ttl / 2;
+        let token = (TOKEN_VARIABLE, held.token.to_string());
+        let mut running = Supervised::spawn(self.launch, command, token, stopped_max)?;
+        let lost = || self.lost_error(held, "; the command was killed");
+        let error = tokio::select! {
+            biased;
+            () = self.lost(held) => lost(),
+            code = running.wait() => match code? {
+                Some(code) => return Ok(code),
+                None => lost(),
+            },
+            () = deadline::reached() => deadline::error().context("the command was killed"),
+        };
+        running.kill().await;
+        Err(error)
+    }
+}
+
+/// Releases the lock, and exits with the command's exit code.
+pub(super) async fn release_and_exit(
+    result: anyhow::Result<i32>,
+    release: impl Future<Output = Result<(), ClientError>>,
+) -> anyhow::Result<()> {
+    match result {
+        Ok(code) => {
+            if let Err(error) = release.await {
+                warn(format!(
+                    "cannot revoke the lease, so it may last until its TTL ends: {error}"
+                ));
+            }
+            std::process::exit(code)
+        }
+        // Release a lost lock too, because a partitioned node cannot expire it. Wait only briefly.
+        Err(error) => {
+            tokio::time::timeout(RELEASE_TIMEOUT, release).await.ok();
+            Err(error)
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! `quorate task retry` and `quorate task rm`, by id or by filter.
+
+use quorate_types::{TaskId, TaskState};
+use serde_json::json;
+
+use crate::args::task::TaskSelection;
+use crate::commands::Session;
+use crate::exit::{Exit, fatal};
+use crate::output::notice;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Change {
+    Retry,
+    Remove,
+}
+
+impl Change {
+    const fn done(self) -> &'static str {
+        match self {
+            Self::Retry => "retried",
+            Self::Remove => "removed",
+        }
+    }
+}
+
+impl Session<'_> {
+    pub(super) async fn change_tasks(
+        &self,
+        change: Change,
+        selection: &TaskSelection,
+    ) -> anyhow::Result<()> {
+        if !selection.ids.is_empty() {
+            return self.change_each(change, &selection.ids).await;
+        }
+        let (namespace, queue) = (self.global.namespace(), selection.queue.as_deref());
+        let state = selection.state.map(TaskState::from);
+        let counts = match change {
+            Change::Retry => self.client.retry_tasks(namespace, state, queue).await?,
+            Change::Remove => self.client.remove_tasks(namespace, state, queue).await?,
+        };
+        let tasks = if counts.count == 1 { "task" } else { "tasks" };
+        self.output
+            .emit(&counts, |counts| format!("{} {tasks} {}", counts.count, change.done()))?;
+        if counts.skipped > 0 {
+            let message = format!("{} more cannot be retried after their deadline", counts.skipped);
+            notice(&format!("note: {message}; submit them again"));
+        }
+        Ok(())
+    }
+
+    /// Changes the tasks in order. A task that is missing or in the wrong state does not stop the
+    /// others, and the first such error sets the exit code.
+    async fn change_each(&self, change: Change, ids: &[TaskId]) -> anyhow::Result<()> {
+        let mut exits = Vec::new();
+        for &id in ids {
+            let Err(error) = self.change_one(change, id).await else { continue };
+            let (exit, _next) = crate::exit::classify(&error);
+            if ids.len() == 1 || !matches!(exit, Exit::NotFound | Exit::Conflict) {
+                return Err(error);
+            }
+            notice(&format!("error: {error:#}"));
+            exits.push(exit);
+        }
+        let Some(exit) = exits.first() else { return Ok(()) };
+        let message = format!("{} of {} tasks were not {}", exits.len(), ids.len(), change.done());
+        Err(fatal(*exit, message, format!("quorate task ls{}", self.namespace_flag())))
+    }
+
+    async fn change_one(&self, change: Change, id: TaskId) -> anyhow::Result<()> {
+        self.check_task_namespace(id, false).await?;
+        match change {
+            Change::Retry => self.client.retry_task(id).await?,
+            Change::Remove => self.client.remove_task(id).await?,
+        }
+        let done = change.done();
+        self.output.emit(&json!({ "id": id, done: true }), |_| format!("{id} {done}"))
+    }
+}

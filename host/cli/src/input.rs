@@ -1,0 +1,54 @@
+//! Files that a command reads, where `-` means standard input.
+
+use std::fs::File;
+use std::io::Read;
+use std::path::Path;
+
+use anyhow::Context as _;
+use quorate_types::limits::BLOB_BYTES_MAX;
+use quorate_types::parse;
+use serde::de::DeserializeOwned;
+
+use crate::exit::{Exit, fatal};
+
+/// Reads a file unchanged. No request can carry more than a blob, so a larger file is an error.
+pub(crate) fn bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let read = |source: &mut dyn Read| {
+        let mut bytes = Vec::new();
+        source.take(BLOB_BYTES_MAX + 1).read_to_end(&mut bytes).map(|_count| bytes)
+    };
+    let bytes = if path == Path::new("-") {
+        read(&mut std::io::stdin()).context("cannot read standard input")?
+    } else {
+        File::open(path).and_then(|mut file| read(&mut file)).map_err(|error| {
+            fatal(Exit::NotFound, format!("cannot read {}: {error}", path.display()), "")
+        })?
+    };
+    if bytes.len() as u64 > BLOB_BYTES_MAX {
+        let message = format!("{} is larger than the limit of {BLOB_BYTES_MAX} bytes", name(path));
+        return Err(fatal(Exit::Usage, message, ""));
+    }
+    Ok(bytes)
+}
+
+/// Reads a JSON file. The inner error says why the content is not a valid `what`.
+pub(crate) fn json<T: DeserializeOwned>(
+    path: &Path,
+    what: &str,
+) -> anyhow::Result<Result<T, String>> {
+    let parsed = parse_json(&bytes(path)?);
+    Ok(parsed.map_err(|cause| format!("{} is not a valid {what}: {cause}", name(path))))
+}
+
+/// Parses JSON as the API does: with or without a byte order mark, and with errors in plain words.
+pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    let text = parse::text(bytes).map_err(|error| error.to_string())?;
+    let mut json = serde_json::Deserializer::from_str(&text);
+    let value = T::deserialize(parse::strict(&mut json));
+    let value = value.and_then(|value| json.end().map(|()| value));
+    value.map_err(|error| parse::plain_message(&error.to_string()))
+}
+
+fn name(path: &Path) -> String {
+    if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
+}

@@ -1,0 +1,80 @@
+//! Log output: text for a terminal, JSON for a log collector.
+
+use std::fmt;
+use std::io::IsTerminal as _;
+
+use tracing::field::Field;
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::field::MakeExt as _;
+use tracing_subscriber::fmt::FormatFields;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
+
+use crate::exit::{Exit, fatal};
+use crate::output::escape;
+
+/// A node's default log filter; libraries log only problems. Otherwise an openraft leader would
+/// report an unreachable member at every heartbeat, 26 lines a second.
+const NODE_LOG: &str = "info,openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
+    openraft::engine::handler::replication_handler=error,libp2p=warn,libp2p_swarm=warn";
+/// Holds a `tracing` filter. The defaults for libraries still apply unless the filter names them,
+/// so that `info` does not enable every library's output.
+const LOG_VARIABLE: &str = "QUORATE_LOG";
+/// Filters that use the released name of a renamed crate keep working.
+const RENAMED_LOG_TARGETS: [(&str, &str); 2] =
+    [("quorate_crank", "quorate_runtime"), ("quorate_council", "quorate_bft_runtime")];
+
+/// Sends logs to standard error. Nodes log at `info`, other commands at `warn`.
+pub(crate) fn init(is_node: bool) -> anyhow::Result<()> {
+    let mut directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
+    for (released, renamed) in RENAMED_LOG_TARGETS {
+        directives = directives.replace(released, renamed);
+    }
+    // The per-library defaults would override a global `off` or `error`.
+    let silences = |text: &str| ["off", "error"].iter().any(|it| text.eq_ignore_ascii_case(it));
+    let is_quiet = directives.split(',').any(silences);
+    let default = if is_node && !is_quiet { NODE_LOG } else { "warn" };
+    let filter = EnvFilter::try_new(format!("{default},{directives}")).map_err(|error| {
+        let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
+        let next =
+            format!("unset it, or use a filter such as {LOG_VARIABLE}=quorate_raft=debug,info");
+        fatal(Exit::Usage, message, next)
+    })?;
+    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
+    // The subscriber would report a failed write on standard error too, and panic. A full log disk
+    // must not crash the thread that logs.
+    let subscriber = subscriber.log_internal_errors(false);
+    if std::io::stderr().is_terminal() {
+        subscriber.fmt_fields(escaped_fields()).init();
+    } else {
+        subscriber.json().init();
+    }
+    Ok(())
+}
+
+/// Formats the fields of events and spans as the default does, but escapes their values.
+fn escaped_fields() -> impl for<'writer> FormatFields<'writer> + Send + Sync + 'static {
+    let format = |writer: &mut Writer<'_>, field: &Field, value: &dyn fmt::Debug| {
+        let value = format!("{value:?}");
+        match field.name() {
+            "message" => write!(writer, "{}", escape(&value)),
+            name => write!(writer, "{name}={}", escape(&value)),
+        }
+    };
+    debug_fn(format).delimited(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn terminal_log_escapes_messages_and_fields() {
+        let log = tempfile::NamedTempFile::new().expect("temp file");
+        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().expect("reopened"));
+        let subscriber = subscriber.with_ansi(false).fmt_fields(super::escaped_fields()).finish();
+        let name = "a\nINFO forged\x1b[2J\u{202e}";
+        tracing::subscriber::with_default(subscriber, || {
+            tracing::info_span!("agent", %name).in_scope(|| tracing::info!(%name, "lost {name}"));
+        });
+        let text = std::fs::read_to_string(log.path()).expect("written");
+        assert_eq!(text.matches(r"a\nINFO forged\u{1b}[2J\u{202e}").count(), 3, "{text:?}");
+    }
+}
