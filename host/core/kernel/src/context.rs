@@ -1,4 +1,5 @@
-//! The context that every subsystem borrows: the time, read-only node state, and an outbox.
+//! The context that every subsystem borrows: the time, read-only node state, the failure handler
+//! and an outbox.
 //!
 //! The outbox preserves program order. A message is delivered after the method that posted it
 //! returns, and everything that the delivery causes comes before the sender's next message or
@@ -8,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_dispatch::PolicySource;
+use quorate_dispatch::{FailureHandler, PolicySource};
 use quorate_ledger::{Command, FEATURE_LEVEL_REGISTRY, Views};
 use quorate_types::plugin::Trust;
 use quorate_types::{
@@ -17,7 +18,7 @@ use quorate_types::{
 
 use crate::frame::{self, CallFrame, ControlFrame, OpResult, Operation};
 use crate::io::{Effect, GroupChange, KernelConfig, Now, Ticket};
-use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
+use crate::message::{Message, PendingId, Purpose, Target, ToLeader, ToRequests};
 
 /// Timeout of the requests that a node sends to the log on its own behalf.
 pub(crate) const INTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -113,12 +114,19 @@ pub(crate) struct Ctx<'a> {
     pub(crate) state: &'a NodeState,
     pub(crate) config: &'a KernelConfig,
     pub(crate) view: &'a Views,
+    /// Lent to all, because routing, task placement and the detectors consult one policy.
+    pub(crate) failures: &'a mut FailureHandler,
     outbox: &'a mut Outbox,
 }
 
 impl<'a> Ctx<'a> {
-    pub(crate) fn new(now: Now, state: &'a NodeState, outbox: &'a mut Outbox) -> Self {
-        Self { now, state, config: &state.config, view: &state.view, outbox }
+    pub(crate) fn new(
+        now: Now,
+        state: &'a NodeState,
+        failures: &'a mut FailureHandler,
+        outbox: &'a mut Outbox,
+    ) -> Self {
+        Self { now, state, config: &state.config, view: &state.view, failures, outbox }
     }
 
     pub(crate) fn supports(&self, level: u32) -> bool {
@@ -169,6 +177,9 @@ impl<'a> Ctx<'a> {
     }
 
     pub(crate) fn change_group(&mut self, group: GroupId, change: GroupChange) -> Ticket {
+        if matches!(change, GroupChange::Rebalance(_) | GroupChange::TransferLeadership(_)) {
+            self.post(ToLeader::Transferring(group));
+        }
         self.emit_ticketed(|ticket| Effect::ChangeGroup(ticket, group, change))
     }
 

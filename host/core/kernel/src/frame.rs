@@ -12,6 +12,9 @@ use quorate_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::agents::Sighting;
+use crate::leader::LeaseTimes;
+
 /// The protocol version at the start of every kernel frame.
 pub const FRAME_VERSION: u16 = 1;
 /// Margin between the largest response and the largest frame.
@@ -105,6 +108,10 @@ pub(crate) enum ControlFrame {
     /// To a group's new leader: an operator requested the transfer, so do not rebalance the group.
     #[serde(rename = "Put")]
     Pin(GroupId),
+    /// From a leader that hands a group over: the time left on its leases. Needs feature level 10.
+    LeaseTimes(LeaseTimes),
+    /// To all nodes: the external workers that recently contacted the sender. Needs feature level 11.
+    Seen(Vec<Sighting>),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -139,6 +146,11 @@ pub(crate) enum CallUpdate {
     Busy,
     Unknown,
     Failed(String),
+    /// A failure that another attempt may not repeat. Sent as `Failed` below feature level 11.
+    Faulted {
+        message: String,
+        crashed: bool,
+    },
 }
 
 impl From<CallUpdate> for Delivery {
@@ -149,6 +161,7 @@ impl From<CallUpdate> for Delivery {
             CallUpdate::Busy => Self::Busy,
             CallUpdate::Unknown => Self::Unknown,
             CallUpdate::Failed(reason) => Self::Failed(reason),
+            CallUpdate::Faulted { message, crashed } => Self::Faulted { message, crashed },
         }
     }
 }

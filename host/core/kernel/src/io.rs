@@ -8,11 +8,12 @@ use bytes::Bytes;
 use quorate_ledger::{Ledger, Outcome};
 use quorate_policy::Snapshot;
 use quorate_signing::council::Signer;
+use quorate_types::health::ClusterEventKind;
 use quorate_types::plugin::{PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::AgentUpdate;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    CallId, CapabilitySet, Digest, EventKind, Faults, GroupId, Incarnation, Index, Lane,
+    AgentId, CallId, CapabilitySet, Digest, EventKind, Faults, GroupId, Incarnation, Index, Lane,
     NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Term, Time,
     TraceId,
 };
@@ -71,6 +72,8 @@ pub struct LocalAgent {
     pub signature: SignatureStatus,
     /// Whether `capabilities` also applies to later versions, whatever they declare.
     pub fixed_capabilities: bool,
+    /// The name of the agent that this one is a standby for.
+    pub standby_for: Option<String>,
 }
 
 /// The agents that restart when one agent of a supervision group keeps crashing.
@@ -166,6 +169,8 @@ pub struct WorkOrder {
     pub input: Payload,
     /// The trace id.
     pub trace: TraceId,
+    /// Set if the agent has a primary or a standby: its id, and the owner of the role's keys.
+    pub role: Option<(AgentId, String)>,
 }
 
 /// The failure of a task or call on a hosted agent.
@@ -259,7 +264,7 @@ impl Preparation {
     }
 }
 
-/// The inputs for testing a balancer component before it is activated.
+/// The inputs for testing a policy component before it is activated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DryRun {
     /// The configuration to open the component with.
@@ -400,4 +405,6 @@ pub enum Effect {
     DropBlobs(Vec<Digest>),
     /// Replace the saved `KernelConfig::policy_state`. Losing it only makes policies start cold.
     SavePolicyState(Bytes),
+    /// Add an event to this node's stream of cluster events.
+    ClusterEvent(ClusterEventKind),
 }

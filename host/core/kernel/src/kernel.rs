@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_dispatch::{CallEffect, PolicySource};
-use quorate_ledger::{Ledger, Views};
+use quorate_dispatch::{CallEffect, FailureEvent, FailureHandler, PolicySource};
+use quorate_ledger::{Agent, Ledger, Views};
 use quorate_types::rng::Rng;
 use quorate_types::view::NodeView;
 use quorate_types::{
@@ -24,7 +24,7 @@ use crate::context::{Ctx, Leadership, LedgerClock, NodeState, Outbox};
 use crate::frame::{self, CallFrame, ControlFrame};
 use crate::io::{Effect, Input, KernelConfig, Now};
 use crate::leader::Leader;
-use crate::message::Message;
+use crate::message::{Message, PolicySlot, ToAgents};
 use crate::metrics::KernelMetrics;
 use crate::plugins::Plugins;
 use crate::request::Requests;
@@ -33,6 +33,7 @@ use crate::routing::Routing;
 /// The state machine of one node.
 pub struct Kernel {
     state: NodeState,
+    failures: FailureHandler,
     outbox: Outbox,
     subsystems: Subsystems,
 }
@@ -62,11 +63,14 @@ impl Kernel {
         let mut rng = Rng::new(config.seed);
         let policy_state = std::mem::take(&mut config.policy_state);
         let plugins = Plugins::new();
+        let failure_policy = plugins.versions(PolicySlot::Failure).active.clone();
+        let failures = FailureHandler::new(failure_policy, config.seed, &*source);
+        let balancer = plugins.versions(PolicySlot::Balancer);
         let subsystems = Subsystems {
             requests: Requests::new(config.boot),
             cluster: Cluster::new(&config, now, rng.next_u64()),
-            routing: Routing::new(&config, plugins.versions(), rng.next_u64(), &policy_state),
-            leader: Leader::new(&config, plugins.versions()),
+            routing: Routing::new(&config, balancer, rng.next_u64(), &policy_state),
+            leader: Leader::new(&config, balancer),
             agents: Agents::new(&config, rng),
             plugins,
         };
@@ -79,7 +83,7 @@ impl Kernel {
             ledger_clocks: BTreeMap::new(),
             connected: BTreeSet::new(),
         };
-        let mut kernel = Self { state, outbox: Outbox::default(), subsystems };
+        let mut kernel = Self { state, failures, outbox: Outbox::default(), subsystems };
         kernel.run(now, |s, cx| s.agents.register_node(cx));
         kernel
     }
@@ -142,6 +146,8 @@ impl Kernel {
 
     /// Runs due timers and flushes batches. Call it after the inputs of each step.
     pub fn tick(&mut self, now: Now) {
+        self.failures.tick(now.mono);
+        self.drain_failure_events(now);
         self.run(now, |s, cx| {
             s.routing.refresh(cx, &s.cluster);
             // Opening a policy instance delays the log, so each step opens at most one.
@@ -166,6 +172,18 @@ impl Kernel {
         }
         self.run(now, |s, cx| s.agents.tick_calls(cx));
         self.run(now, |s, cx| s.routing.save_policy_state(cx));
+        self.drain_failure_events(now);
+    }
+
+    fn drain_failure_events(&mut self, now: Now) {
+        while let Some(event) = self.failures.poll_event() {
+            self.run(now, |s, cx| on_failure_event(s, cx, &event));
+        }
+    }
+
+    /// Hands the lease timers over before a graceful shutdown. Only `poll_effect` may follow.
+    pub fn stop(&mut self, now: Now) {
+        self.run(now, |s, cx| s.leader.hand_over_all(cx));
     }
 
     /// Returns the next effect to execute.
@@ -183,8 +201,14 @@ impl Kernel {
             s.cluster.poll_timeout(),
             s.plugins.poll_timeout(),
             s.routing.poll_timeout(),
+            self.failures.poll_timeout(),
         ];
         timeouts.into_iter().flatten().min()
+    }
+
+    /// This node's id.
+    pub fn node(&self) -> NodeId {
+        self.state.config.node
     }
 
     /// The replicated state that this node has applied.
@@ -195,19 +219,18 @@ impl Kernel {
     /// Takes a snapshot of the kernel's metrics.
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
-        let epoch = s.plugins.versions().active.epoch;
-        KernelMetrics::collect(&self.state, &s.routing, &s.leader, epoch)
+        let epoch = s.plugins.versions(PolicySlot::Balancer).active.epoch;
+        KernelMetrics::collect(&self.state, &s.routing, &s.leader, &self.failures, epoch)
     }
 
     /// Checks that this node can serve requests: every group has a known leader, the node is
     /// registered, and it routes with the same policy as its peers. The error gives the reason.
     pub fn ready(&self) -> Result<(), String> {
         let (state, s) = (&self.state, &self.subsystems);
-        let leaderless = state.config.layout.groups().find(|group| state.leader(*group).is_none());
         Err(if state.is_removed() {
             "this node was removed from the cluster".to_owned()
-        } else if let Some(group) = leaderless {
-            format!("no leader of group {group} is known")
+        } else if let Err(reason) = s.cluster.check_leaders() {
+            reason
         } else if s.agents.node_incarnation().is_none() {
             "this node's registration is not committed yet".to_owned()
         } else if !s.plugins.is_caught_up() {
@@ -221,10 +244,10 @@ impl Kernel {
 
     /// Calls into the subsystems, then delivers every message that results.
     fn run<T>(&mut self, now: Now, step: impl FnOnce(&mut Subsystems, &mut Ctx<'_>) -> T) -> T {
-        let Self { state, outbox, subsystems } = self;
-        let result = step(subsystems, &mut Ctx::new(now, state, outbox));
+        let Self { state, failures, outbox, subsystems } = self;
+        let result = step(subsystems, &mut Ctx::new(now, state, failures, outbox));
         while let Some(message) = outbox.next_message() {
-            deliver(subsystems, &mut Ctx::new(now, state, outbox), message);
+            deliver(subsystems, &mut Ctx::new(now, state, failures, outbox), message);
         }
         result
     }
@@ -248,6 +271,7 @@ impl Kernel {
             || events.is_empty() && !same_agents;
         if agents_changed {
             self.subsystems.routing.invalidate();
+            self.run(now, |_s, cx| forget_departed_agents(cx));
         }
         if group == GroupId::SYSTEM {
             if let Some(members) = self.run(now, |s, cx| s.cluster.sync_members(cx)) {
@@ -327,7 +351,7 @@ fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
     let own = cx.config.node;
     match message {
         Message::Requests(message) => s.requests.receive(cx, message),
-        Message::Agents(message) => s.agents.receive(cx, message),
+        Message::Agents(message) => s.agents.receive(cx, &s.cluster, message),
         Message::Leader(message) => s.leader.receive(cx, message),
         Message::Cluster(message) => s.cluster.receive(cx, &s.requests, message),
         Message::Plugins(message) => s.plugins.receive(cx, &s.agents, &mut s.routing, message),
@@ -335,7 +359,7 @@ fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         Message::Control(frame) => on_control_frame(s, cx, own, frame),
         Message::Call(frame) => on_call_frame(s, cx, own, frame),
         Message::RequestClosed(id) => {
-            s.agents.on_request_closed(id);
+            s.agents.on_request_closed(cx, id);
             s.plugins.on_request_closed(id);
         }
         Message::ReachabilityChanged => {
@@ -343,11 +367,19 @@ fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             s.leader.invalidate_placement();
         }
         Message::LoadChanged(agent) => s.routing.on_load_changed(agent),
-        Message::PolicyChanged => {
-            s.routing.set_versions(cx, s.plugins.versions());
-            s.leader.set_versions(cx, s.plugins.versions());
+        Message::NodeSuspected(node) => {
+            s.routing.refresh(cx, &s.cluster);
+            s.routing.on_node_suspected(cx, node);
         }
-        Message::PolicyLoaded => {
+        Message::PolicyChanged(slot @ PolicySlot::Balancer) => {
+            s.routing.set_versions(cx, s.plugins.versions(slot));
+            s.leader.set_versions(cx, s.plugins.versions(slot));
+        }
+        Message::PolicyChanged(PolicySlot::Failure) => s.plugins.switch_failure_policy(cx),
+        Message::PolicyLoaded(PolicySlot::Failure) => {
+            cx.failures.reopen(cx.now.mono, &*cx.state.source);
+        }
+        Message::PolicyLoaded(PolicySlot::Balancer) => {
             s.routing.reopen_pools();
             s.leader.reopen_pools();
         }
@@ -360,7 +392,26 @@ fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             let decisions = s.routing.decisions(cx, s.leader.recorder(), limit);
             cx.reply(id, Reply::Decisions(decisions));
         }
+        Message::ListFailureDecisions(id, limit) => {
+            cx.reply(id, Reply::FailureDecisions(cx.failures.decisions(cx.now.mono, limit)));
+        }
     }
+}
+
+fn on_failure_event(s: &mut Subsystems, cx: &mut Ctx<'_>, event: &FailureEvent) {
+    s.leader.invalidate_placement();
+    s.cluster.on_failure_event(cx, event);
+    if matches!(event, FailureEvent::BreakerHalfOpen { .. }) {
+        forget_departed_agents(cx);
+    } else if let FailureEvent::Promote { agent, policy, epoch } = event {
+        let reason = format!("decided by failure policy {policy} (epoch {epoch})");
+        cx.post(ToAgents::PromoteStandby(*agent, reason));
+    }
+}
+
+fn forget_departed_agents(cx: &mut Ctx<'_>) {
+    let is_present = |agent| cx.view.agent(agent).is_some_and(Agent::is_active);
+    cx.failures.retain_agents(cx.now.mono, is_present);
 }
 
 fn node_status(s: &Subsystems, cx: &Ctx<'_>) -> NodeView {
@@ -396,6 +447,8 @@ fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: C
             s.leader.on_offer(cx, agent, (incarnation, open), &as_of);
         }
         ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
+        ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
+        ControlFrame::Seen(workers) => s.agents.on_seen(cx, &workers),
     }
 }
 

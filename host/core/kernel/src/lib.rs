@@ -16,7 +16,8 @@
 //! | `plugins` | Activation, download and staged rollout of components |
 //! | `routing` | Calls made at this node, and the index of agents that can serve them |
 //!
-//! Subsystems borrow a `context` and request work with a `message`. Only `kernel` knows them all.
+//! Subsystems borrow a `context`, which also lends them the failure policy, and request work with a
+//! `message`. Only `kernel` knows them all.
 
 #![forbid(unsafe_code)]
 

@@ -5,21 +5,26 @@
 
 use std::time::Duration;
 
-use quorate_types::kv::LeaseId;
 use quorate_types::member::MemberRequest;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::Plan;
 use quorate_types::service::{AgentFilter, RolloutAction};
-use quorate_types::{
-    AgentId, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId, PolicyEpoch,
-    RequestError, TaskId, Token,
-};
+use quorate_types::{AgentId, Digest, GroupId, LoadSample, NodeId, PolicyEpoch, RequestError};
 
+pub(crate) use crate::agents::ToAgents;
 use crate::frame::{CallFrame, ControlFrame, OpResult, Operation};
-use crate::io::{Effect, PreparationError, Ticket, WorkId};
+use crate::io::{Effect, Ticket, WorkId};
+pub(crate) use crate::leader::ToLeader;
 
 /// The key of a request in this node's table of pending requests.
 pub(crate) type PendingId = u64;
+
+/// A slot that holds a policy, rather than an agent's version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PolicySlot {
+    Balancer,
+    Failure,
+}
 
 /// The node that must execute a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +55,7 @@ pub(crate) enum Purpose {
     TrimReservation(PendingId),
     RaiseInitialLevel,
     Prepare(PendingId, NodeId),
-    CanaryStats(NodeId),
+    CanaryStats(PolicySlot, NodeId),
 }
 
 impl Purpose {
@@ -67,7 +72,7 @@ impl Purpose {
             Self::TrimReservation(id) => ToCluster::ReservationTrimmed(id, result).into(),
             Self::RaiseInitialLevel => ToCluster::InitialLevelRaised(result).into(),
             Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
-            Self::CanaryStats(node) => ToPlugins::StatsReceived(node, result).into(),
+            Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
         }
     }
 }
@@ -88,14 +93,18 @@ pub(crate) enum Message {
     /// The set of nodes that can take work changed, or an agent's weight did.
     ReachabilityChanged,
     LoadChanged(AgentId),
-    /// The active or the candidate version of the balancer changed.
-    PolicyChanged,
-    /// The active balancer's component is now available, and replaces the native fallback.
-    PolicyLoaded,
+    /// A node that is still connected has stopped responding.
+    NodeSuspected(NodeId),
+    /// The active or the candidate version of a policy changed.
+    PolicyChanged(PolicySlot),
+    /// The active policy's component is now available, and replaces the native fallback.
+    PolicyLoaded(PolicySlot),
     NodeStatus(PendingId),
     ClusterStatus(PendingId),
     /// Reply with at most this many recent decisions of the balancer.
     ListDecisions(PendingId, usize),
+    /// Reply with at most this many recent decisions of the failure policy.
+    ListFailureDecisions(PendingId, usize),
 }
 
 #[derive(Debug)]
@@ -112,26 +121,6 @@ pub(crate) enum ToRequests {
     RejectAtDeadline(PendingId, RequestError),
     /// Report this error instead of success once the request's audit entry commits.
     RejectOnCommit(PendingId, RequestError),
-}
-
-#[derive(Debug)]
-pub(crate) enum ToAgents {
-    Poll(Poll),
-    Progress(PendingId, TaskId),
-    /// A component was compiled for this slot and has these capabilities.
-    ComponentReady(String, Digest, CapabilitySet),
-    VersionPrepared(Digest, Result<(), PreparationError>),
-    NodeRegistered(OpResult),
-    Registered(usize, Operation, OpResult),
-    Reported(Operation, OpResult),
-    ResultRecorded(WorkId, OpResult),
-}
-
-#[derive(Debug)]
-pub(crate) enum ToLeader {
-    RenewTask(PendingId, GroupId, TaskId, Token),
-    /// Renew a KV lease, and answer the request if one is given.
-    RenewKvLease(Option<PendingId>, LeaseId),
 }
 
 #[derive(Debug)]
@@ -170,10 +159,10 @@ pub(crate) enum ToPlugins {
         reason: String,
     },
     ListPolicies(PendingId),
-    LocalStats(PendingId),
-    ClusterStats(PendingId),
+    LocalStats(PendingId, PolicySlot),
+    ClusterStats(PendingId, PolicySlot),
     PeerPrepared(PendingId, NodeId, OpResult),
-    StatsReceived(NodeId, OpResult),
+    StatsReceived(PolicySlot, NodeId, OpResult),
 }
 
 macro_rules! into_message {
@@ -188,18 +177,6 @@ macro_rules! into_message {
 
 into_message!(Requests(ToRequests), Agents(ToAgents), Leader(ToLeader));
 into_message!(Cluster(ToCluster), Plugins(ToPlugins));
-
-/// An external worker's long poll for at most `max` leases.
-#[derive(Debug)]
-pub(crate) struct Poll {
-    pub(crate) id: PendingId,
-    pub(crate) agent: AgentId,
-    pub(crate) incarnation: Incarnation,
-    pub(crate) wait: Duration,
-    pub(crate) max: u32,
-    /// The leases that the worker knows it holds, if it lists them.
-    pub(crate) holding: Option<Vec<Token>>,
-}
 
 #[derive(Debug)]
 pub(crate) struct ApplySpec {

@@ -6,14 +6,14 @@ mod activation;
 mod canary_stats;
 mod fetch;
 mod rollout;
+mod slot;
 mod trust;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_dispatch::{PolicyRef, Versions};
-use quorate_ledger::SLOT_BALANCER;
+use quorate_dispatch::Versions;
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
-use quorate_types::{Digest, PolicyEpoch, Reply, RequestError, Time};
+use quorate_types::{Digest, Reply, RequestError, Time};
 
 use self::activation::Activations;
 use self::fetch::Fetch;
@@ -21,11 +21,9 @@ use self::rollout::Evaluation;
 use crate::agents::Agents;
 use crate::context::Ctx;
 use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
-use crate::message::{PendingId, ToAgents, ToPlugins};
+use crate::message::{PendingId, PolicySlot, ToAgents, ToPlugins};
 use crate::routing::Routing;
 
-/// The native balancer that routes until a component is activated.
-const POLICY_DEFAULT: &str = "peak-ewma";
 /// The status of a slot whose component runs on this node.
 const READY: &str = "ready";
 /// The status of a slot whose component does not run here yet.
@@ -37,42 +35,72 @@ enum Cause {
     Activation(PendingId),
     /// A request from the leader of an activation.
     Requested(PendingId),
-    /// The log has the component as the active balancer.
-    Active,
-    /// The log has the component as the balancer's candidate version.
-    Candidate,
+    /// The log has the component as a slot's active policy.
+    Active(PolicySlot),
+    /// The log has the component as a slot's candidate version.
+    Candidate(PolicySlot),
     /// The log has the component in a hosted agent's slot.
     Agent,
 }
 
+/// This node's state of one policy slot.
 #[derive(Debug)]
-pub(crate) struct Plugins {
+struct SlotState {
     versions: Versions,
-    /// Preparations in flight, with their slots.
-    preparing: BTreeMap<Ticket, (Cause, String)>,
-    activations: Activations,
     fetch: Fetch,
     evaluation: Evaluation,
 }
 
+#[derive(Debug)]
+pub(crate) struct Plugins {
+    balancer: SlotState,
+    failure: SlotState,
+    /// Preparations in flight, with their slots.
+    preparing: BTreeMap<Ticket, (Cause, String)>,
+    activations: Activations,
+}
+
 impl Plugins {
     pub(crate) fn new() -> Self {
-        let (name, digest) = (POLICY_DEFAULT.to_owned(), Digest::default());
-        Self {
-            versions: PolicyRef { name, digest, epoch: PolicyEpoch(0), config: Vec::new() }.into(),
-            preparing: BTreeMap::new(),
-            activations: Activations::default(),
+        let [balancer, failure] = PolicySlot::ALL.map(|slot| SlotState {
+            versions: slot.default_policy().into(),
             fetch: Fetch::default(),
             evaluation: Evaluation::default(),
+        });
+        Self { balancer, failure, preparing: BTreeMap::new(), activations: Activations::default() }
+    }
+
+    const fn slot(&self, slot: PolicySlot) -> &SlotState {
+        match slot {
+            PolicySlot::Balancer => &self.balancer,
+            PolicySlot::Failure => &self.failure,
         }
     }
 
-    pub(crate) fn versions(&self) -> &Versions {
-        &self.versions
+    const fn slot_mut(&mut self, slot: PolicySlot) -> &mut SlotState {
+        match slot {
+            PolicySlot::Balancer => &mut self.balancer,
+            PolicySlot::Failure => &mut self.failure,
+        }
+    }
+
+    pub(crate) const fn versions(&self, slot: PolicySlot) -> &Versions {
+        &self.slot(slot).versions
+    }
+
+    /// Hands the failure slot's versions to the handler. A rollback also ends the ejections and
+    /// isolations that the withdrawn version decided.
+    pub(crate) fn switch_failure_policy(&self, cx: &mut Ctx<'_>) {
+        cx.failures.set_versions(cx.now.mono, &self.failure.versions, &*cx.state.source);
+        if let Some(history) = PolicySlot::Failure.history(cx) {
+            cx.failures.revoke(|epoch| rollout::was_rolled_back(history, epoch));
+        }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        self.fetch.poll_timeout().into_iter().chain(self.evaluation.poll_timeout()).min()
+        let slots = [&self.balancer, &self.failure];
+        let due = slots.map(|slot| [slot.fetch.poll_timeout(), slot.evaluation.poll_timeout()]);
+        due.into_iter().flatten().flatten().min()
     }
 
     pub(crate) fn receive(
@@ -86,10 +114,10 @@ impl Plugins {
             ToPlugins::Apply(id, spec) => self.start_activation(cx, agents, routing, id, *spec),
             ToPlugins::Committed(id, epoch) => self.activations.on_committed(cx, id, epoch),
             ToPlugins::Prepare { id, slot, digest, allow_slow, config } => {
-                if slot != SLOT_BALANCER && !slot.starts_with(AGENT_SLOT_PREFIX) {
+                if PolicySlot::named(&slot).is_none() && !slot.starts_with(AGENT_SLOT_PREFIX) {
                     return cx.reject(id, RequestError::Invalid(format!("unknown slot `{slot}`")));
                 }
-                let test = (allow_slow, dry_run(routing, &slot, config));
+                let test = (allow_slow, dry_run(cx, routing, &slot, config));
                 self.prepare(cx, agents, Cause::Requested(id), (slot, digest), Some(test));
             }
             ToPlugins::FetchAgent(slot, digest) => {
@@ -105,27 +133,35 @@ impl Plugins {
             ToPlugins::ListPolicies(id) => {
                 cx.reply(id, Reply::Policies(self.activations.policy_views(cx)))
             }
-            ToPlugins::LocalStats(id) => {
-                cx.reply(id, Reply::PolicyStats(rollout::local_stats(cx, routing)))
+            ToPlugins::LocalStats(id, slot) => {
+                cx.reply(id, Reply::PolicyStats(rollout::local_stats(cx, routing, slot)))
             }
-            ToPlugins::ClusterStats(id) => {
-                cx.reply(id, Reply::PolicyStats(self.cluster_stats(cx, routing)))
+            ToPlugins::ClusterStats(id, slot) => {
+                cx.reply(id, Reply::PolicyStats(self.cluster_stats(cx, routing, slot)))
             }
             ToPlugins::PeerPrepared(id, node, result) => {
                 self.on_peer_prepared(cx, agents, id, node, result);
             }
-            ToPlugins::StatsReceived(node, result) => self.on_stats(cx, routing, node, result),
+            ToPlugins::StatsReceived(slot, node, result) => {
+                self.on_stats(cx, routing, slot, node, result)
+            }
         }
     }
 
     /// The status of each slot on this node: `ready`, or why the log's version does not run.
     pub(crate) fn slot_status(&self, cx: &Ctx<'_>, agents: &Agents) -> BTreeMap<String, String> {
-        let is_loaded = is_loaded(cx, &self.versions.active.digest);
-        let balancer = if is_loaded { READY } else { self.fetch.last_error().unwrap_or(LOADING) };
+        let is_listed =
+            |slot: &PolicySlot| *slot == PolicySlot::Balancer || slot.history(cx).is_some();
+        let policies = PolicySlot::ALL.into_iter().filter(is_listed).map(|slot| {
+            let SlotState { versions, fetch, .. } = self.slot(slot);
+            let is_loaded = is_loaded(cx, &versions.active.digest);
+            let status = if is_loaded { READY } else { fetch.last_error().unwrap_or(LOADING) };
+            (slot.name().to_owned(), status.to_owned())
+        });
         let slots = agents.versions().slot_status(cx).into_iter();
         let slots =
             slots.map(|(slot, ready)| (slot, if ready { READY } else { LOADING }.to_owned()));
-        slots.chain([(SLOT_BALANCER.to_owned(), balancer.to_owned())]).collect()
+        slots.chain(policies).collect()
     }
 
     /// Prepares a component. `test` has the speed allowance and the dry run for a new component. It
@@ -161,7 +197,8 @@ impl Plugins {
         let rollout = history.and_then(|history| history.rollout.as_ref());
         let logged = cx.view.policy(slot).into_iter().chain(previous);
         let logged = logged.chain(rollout.map(|rollout| &rollout.policy));
-        let running = agents.versions().in_use(slot).chain([self.versions.active.digest]);
+        let active = PolicySlot::ALL.map(|slot| self.versions(slot).active.digest);
+        let running = agents.versions().in_use(slot).chain(active);
         logged.map(|policy| policy.digest).chain(running).collect()
     }
 
@@ -199,18 +236,18 @@ impl Plugins {
                     cx.reject(id, RequestError::Invalid(reason));
                 }
             },
-            Cause::Active if digest == self.versions.active.digest => {
-                self.on_active_fetched(cx, result)
+            Cause::Active(slot) if digest == self.versions(slot).active.digest => {
+                self.on_active_fetched(cx, slot, result)
             }
-            Cause::Active => {}
-            Cause::Candidate => self.on_candidate_fetched(cx, agents, result),
+            Cause::Active(_replaced) => {}
+            Cause::Candidate(slot) => self.on_candidate_fetched(cx, agents, slot, result),
         }
     }
 }
 
-fn dry_run(routing: &mut Routing, slot: &str, config: String) -> DryRun {
-    let state = if slot == SLOT_BALANCER { routing.latest_policy_state() } else { None };
-    DryRun { config: config.into(), policy_state: state }
+fn dry_run(cx: &mut Ctx<'_>, routing: &mut Routing, slot: &str, config: String) -> DryRun {
+    let policy_state = PolicySlot::named(slot).and_then(|slot| slot.state(cx, routing));
+    DryRun { config: config.into(), policy_state }
 }
 
 /// Whether the component itself, rather than its native fallback, would run on this node.

@@ -6,7 +6,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_dispatch::{CallEffect, Calls, Choice, Delivery, Entry, Recorder, Registry, Versions};
+use quorate_dispatch::{
+    CallCtx, CallEffect, Calls, Choice, Delivery, Entry, Recorder, Registry, Versions,
+};
 use quorate_policy::Snapshot;
 use quorate_types::replay::RecordedDecision;
 use quorate_types::view::CallSpec;
@@ -57,25 +59,32 @@ impl Routing {
         self.calls.poll_effect()
     }
 
-    pub(crate) fn start(&mut self, cx: &Ctx<'_>, id: CallId, spec: CallSpec) {
-        self.calls.start(cx.now.mono, id, spec, &self.registry, &*cx.state.source);
+    pub(crate) fn start(&mut self, cx: &mut Ctx<'_>, id: CallId, spec: CallSpec) {
+        self.calls.start(cx.now.mono, id, spec, &mut call_ctx(cx, &self.registry));
     }
 
-    pub(crate) fn cancel(&mut self, cx: &Ctx<'_>, id: CallId) {
-        self.calls.cancel(cx.now.mono, id);
+    pub(crate) fn cancel(&mut self, cx: &mut Ctx<'_>, id: CallId) {
+        self.calls.cancel(cx.now.mono, id, cx.failures);
     }
 
-    pub(crate) fn deliver(&mut self, cx: &Ctx<'_>, from: NodeId, id: Attempt, item: Delivery) {
-        self.calls.deliver(cx.now.mono, from, id, item, &self.registry, &*cx.state.source);
+    pub(crate) fn deliver(&mut self, cx: &mut Ctx<'_>, from: NodeId, id: Attempt, item: Delivery) {
+        self.calls.deliver(cx.now.mono, from, id, item, &mut call_ctx(cx, &self.registry));
     }
 
-    pub(crate) fn on_peer_gone(&mut self, cx: &Ctx<'_>, peer: NodeId) {
-        self.calls.lost_node(cx.now.mono, peer, &self.registry, &*cx.state.source);
+    pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        self.calls.lost_node(cx.now.mono, peer, &mut call_ctx(cx, &self.registry));
+    }
+
+    /// A node that has disconnected is not only suspected: `on_peer_gone` ends its attempts.
+    pub(crate) fn on_node_suspected(&mut self, cx: &mut Ctx<'_>, node: NodeId) {
+        if cx.state.connected.contains(&node) {
+            self.calls.suspect_node(cx.now.mono, node, &mut call_ctx(cx, &self.registry));
+        }
     }
 
     /// Runs due timers, and returns whether that opened a policy instance.
-    pub(crate) fn tick(&mut self, cx: &Ctx<'_>) -> bool {
-        self.calls.tick(cx.now.mono, &self.registry, &*cx.state.source)
+    pub(crate) fn tick(&mut self, cx: &mut Ctx<'_>) -> bool {
+        self.calls.tick(cx.now.mono, &mut call_ctx(cx, &self.registry))
     }
 
     pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
@@ -128,8 +137,9 @@ impl Routing {
         if std::mem::take(&mut self.stale) {
             self.load_changed.clear();
             let agents = cx.view.agents();
-            let usable = agents
-                .filter(|agent| agent.spec.hosted && cluster.is_reachable(cx, agent.spec.node));
+            let usable = agents.filter(|agent| {
+                agent.spec.hosted && agent.is_active() && cluster.is_reachable(cx, agent.spec.node)
+            });
             let entries = usable.map(|agent| {
                 let entry = Entry {
                     namespace: agent.spec.namespace.clone(),
@@ -145,4 +155,8 @@ impl Routing {
             self.registry.set_readings(changed.map(|agent| (agent, cluster.load_or_idle(agent))));
         }
     }
+}
+
+fn call_ctx<'a>(cx: &'a mut Ctx<'_>, registry: &'a Registry) -> CallCtx<'a> {
+    CallCtx { registry, source: &*cx.state.source, failures: cx.failures }
 }

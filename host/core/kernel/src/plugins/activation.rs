@@ -8,7 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::{
-    Activate, FEATURE_LEVEL_ROLLOUTS, Offer, SLOT_BALANCER, SystemCommand, check_plan,
+    Activate, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_ROLLOUTS, Offer, SLOT_BALANCER,
+    SLOT_FAILURE, SystemCommand, check_plan,
 };
 use quorate_types::limits::PREPARE_TIMEOUT;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
@@ -20,12 +21,11 @@ use crate::agents::Agents;
 use crate::context::{Ctx, needs_upgrade};
 use crate::frame::{OpResult, OperationError, Response};
 use crate::io::{PREPARED_CACHE_SIZE, PreparationError};
-use crate::message::{ApplySpec, PendingId, Purpose, Target, ToRequests};
+use crate::message::{ApplySpec, PendingId, PolicySlot, Purpose, Target, ToRequests};
 use crate::routing::Routing;
 
 /// Beyond this many components, members' reports are retained only for those in use.
 const REPORTS_MAX: usize = 64;
-const WORLD_BALANCER: &str = "quorate:balancer/policy@0.1.0";
 const WORLD_AGENT: &str = "quorate:agent/agent@0.1.0";
 
 /// An activation, a member, and the status that the member reported.
@@ -122,7 +122,7 @@ impl Plugins {
             return cx.reject(id, RequestError::Busy { what, retry_after_ms: 500 });
         }
         let ApplySpec { slot, digest, allow_slow, config, .. } = &spec;
-        let test = (*allow_slow, dry_run(routing, slot, config.clone()));
+        let test = (*allow_slow, dry_run(cx, routing, slot, config.clone()));
         self.prepare(cx, agents, Cause::Activation(id), (slot.clone(), *digest), Some(test));
         let (slot, config) = (slot.clone(), config.clone());
         let request =
@@ -240,7 +240,7 @@ impl Plugins {
             slot: slot.clone(),
             name: name.clone(),
             digest: *digest,
-            world: if slot == SLOT_BALANCER { WORLD_BALANCER } else { WORLD_AGENT }.to_owned(),
+            world: PolicySlot::named(slot).map_or(WORLD_AGENT, PolicySlot::world).to_owned(),
             config: config.clone().into(),
         };
         let command = if cx.supports(FEATURE_LEVEL_ROLLOUTS) {
@@ -273,10 +273,14 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
             "an agent has no configuration; pass settings as input, or store them as keys",
         );
     }
-    if slot != SLOT_BALANCER && !is_agent {
+    if PolicySlot::named(slot).is_none() && !is_agent {
         return invalid(&format!(
-            "there is no slot `{slot}`; use {SLOT_BALANCER}, or {AGENT_SLOT_PREFIX}NAME for a plugin's agents"
+            "there is no slot `{slot}`; use {SLOT_BALANCER}, {SLOT_FAILURE}, or \
+             {AGENT_SLOT_PREFIX}NAME for a plugin's agents"
         ));
+    }
+    if slot == SLOT_FAILURE && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+        return Err(needs_upgrade("applying a failure policy"));
     }
     if is_agent && !plan.stages.is_empty() {
         return invalid("agents do not support staged rollouts; apply the version without stages");
@@ -290,10 +294,11 @@ fn validate(cx: &Ctx<'_>, spec: &ApplySpec) -> Result<(), RequestError> {
             "canary shares must not decrease from stage to stage; for example: --canary 5%,25%",
         );
     }
-    if rollout::is_quarantined(cx, digest) && !force {
+    if rollout::is_quarantined(cx, slot, digest) && !force {
         return Err(RequestError::Conflict(format!(
-            "`{name}` was rolled back automatically too often; see `quorate policy history`, or \
-             apply it anyway with `--force`"
+            "`{name}` was rolled back automatically too often; see `{}`, or apply it anyway with \
+             `--force`",
+            rollout::command("history", slot)
         )));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! Staged rollouts of the balancer.
+//! Staged rollouts of a policy.
 //!
 //! The system group's leader polls all nodes for the call statistics of both versions, and proposes
 //! to advance or roll back the new one. All rollout state is in the log, so the next leader can
@@ -12,13 +12,13 @@ use quorate_ledger::{
 };
 use quorate_types::rollout::RolloutEvent;
 use quorate_types::service::RolloutAction;
-use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Reply, Request, RequestError, Time};
+use quorate_types::{Digest, GroupId, NodeId, PolicyEpoch, Reply, RequestError, Time};
 
 use super::canary_stats::{CanaryStats, StatsByVersion};
 use super::{Cause, Plugins, is_loaded};
 use crate::context::{Ctx, needs_upgrade};
 use crate::frame::{OpResult, Response};
-use crate::message::{PendingId, Purpose, Target};
+use crate::message::{PendingId, PolicySlot, Purpose, Target};
 use crate::routing::Routing;
 
 /// Short enough that a version that traps is rolled back within a second.
@@ -42,33 +42,37 @@ impl Evaluation {
     }
 }
 
-pub(super) fn history<'a>(cx: &Ctx<'a>) -> Option<&'a SlotHistory> {
-    cx.view.system().slot_history(SLOT_BALANCER)
+pub(super) fn current_rollout<'a>(cx: &Ctx<'a>, slot: PolicySlot) -> Option<&'a Rollout> {
+    slot.history(cx)?.rollout.as_ref()
 }
 
-pub(super) fn current_rollout<'a>(cx: &Ctx<'a>) -> Option<&'a Rollout> {
-    history(cx)?.rollout.as_ref()
+/// A `quorate policy` command for a message. The balancer is the commands' default slot.
+pub(super) fn command(verb: &str, slot: &str) -> String {
+    let flag = if slot == SLOT_BALANCER { String::new() } else { format!(" --slot {slot}") };
+    format!("quorate policy {verb}{flag}")
 }
 
-pub(super) fn is_quarantined(cx: &Ctx<'_>, digest: &Digest) -> bool {
-    let steps = history(cx).into_iter().flat_map(|history| &history.steps);
+pub(super) fn is_quarantined(cx: &Ctx<'_>, slot: &str, digest: &Digest) -> bool {
+    let history = cx.view.system().slot_history(slot);
+    let steps = history.into_iter().flat_map(|history| &history.steps);
     let rollbacks =
         steps.filter(|step| step.turn == RolloutEvent::RolledBack && step.digest == *digest);
     rollbacks.count() >= ROLLBACKS_MAX
 }
 
 /// This node's call statistics by version, with `nodes` set to 1 for versions that run here.
-pub(super) fn local_stats(cx: &Ctx<'_>, routing: &Routing) -> StatsByVersion {
-    let rollout = current_rollout(cx);
+pub(super) fn local_stats(cx: &Ctx<'_>, routing: &Routing, slot: PolicySlot) -> StatsByVersion {
+    let rollout = current_rollout(cx, slot);
     let new = rollout.map(|rollout| &rollout.policy);
     // Calls on a node that lacks the new version would bias the comparison.
     let compares = new.is_none_or(|new| is_loaded(cx, &new.digest));
     let mut stats =
-        if compares { routing.calls().version_stats.all().clone() } else { StatsByVersion::new() };
+        if compares { slot.stats(cx, routing).all().clone() } else { StatsByVersion::new() };
     // While the new version soaks, it may still be compared with the previous one.
     let is_soaking = rollout.is_some_and(|rollout| rollout.current_stage().is_none());
-    let previous = history(cx).filter(|_| is_soaking).and_then(|history| history.before.as_ref());
-    for policy in cx.view.policy(SLOT_BALANCER).into_iter().chain(new).chain(previous) {
+    let previous =
+        slot.history(cx).filter(|_| is_soaking).and_then(|history| history.before.as_ref());
+    for policy in cx.view.policy(slot.name()).into_iter().chain(new).chain(previous) {
         if is_loaded(cx, &policy.digest) {
             stats.entry(policy.epoch).or_default().nodes = 1;
         }
@@ -112,8 +116,9 @@ pub(super) fn control_rollout(
             .map_or(Ok(advance(stages)), Err),
         RolloutAction::Keep if rollout.is_some() && !is_canary => Ok(advance(stages + 1)),
         RolloutAction::RollBack if is_active && other_canary.is_some() => Err(format!(
-            "`{}` is a canary in slot `{slot}`; roll that back first: quorate policy rollback",
-            other_canary.unwrap_or_default()
+            "`{}` is a canary in slot `{slot}`; roll that back first: {}",
+            other_canary.unwrap_or_default(),
+            command("rollback", slot)
         )),
         RolloutAction::RollBack if is_canary || is_active => {
             let (slot, reason) = (slot.to_owned(), "by command".to_owned());
@@ -128,7 +133,8 @@ pub(super) fn control_rollout(
             return cx.reply(id, Reply::Done);
         }
         RolloutAction::Promote | RolloutAction::Keep | RolloutAction::RollBack => Err(format!(
-            "epoch {epoch} is neither active nor a canary in slot `{slot}`; see `quorate policy history`"
+            "epoch {epoch} is neither active nor a canary in slot `{slot}`; see `{}`",
+            command("history", slot)
         )),
     };
     match command {
@@ -137,39 +143,52 @@ pub(super) fn control_rollout(
     }
 }
 
-fn was_rolled_back(history: &SlotHistory, epoch: PolicyEpoch) -> bool {
+pub(super) fn was_rolled_back(history: &SlotHistory, epoch: PolicyEpoch) -> bool {
     let is_rollback = |event| matches!(event, RolloutEvent::RolledBack | RolloutEvent::Withdrawn);
     history.steps.iter().any(|step| step.epoch == epoch && is_rollback(step.turn))
 }
 
 impl Plugins {
     /// The statistics of all nodes during a rollout, and otherwise those of this node.
-    pub(super) fn cluster_stats(&self, cx: &Ctx<'_>, routing: &Routing) -> StatsByVersion {
-        match current_rollout(cx) {
-            Some(_) => self.evaluation.totals.clone(),
-            None => local_stats(cx, routing),
+    pub(super) fn cluster_stats(
+        &self,
+        cx: &Ctx<'_>,
+        routing: &Routing,
+        slot: PolicySlot,
+    ) -> StatsByVersion {
+        match current_rollout(cx, slot) {
+            Some(_) => self.slot(slot).evaluation.totals.clone(),
+            None => local_stats(cx, routing, slot),
         }
     }
 
     pub(crate) fn tick_rollout(&mut self, cx: &mut Ctx<'_>, routing: &Routing) {
-        if !cx.state.leads(GroupId::SYSTEM) || current_rollout(cx).is_none() {
-            if self.evaluation.next_round_at.is_some() {
-                self.evaluation = Evaluation::default();
+        for slot in PolicySlot::ALL {
+            self.start_round_if_due(cx, routing, slot);
+        }
+    }
+
+    fn start_round_if_due(&mut self, cx: &mut Ctx<'_>, routing: &Routing, slot: PolicySlot) {
+        let evaluation = &mut self.slot_mut(slot).evaluation;
+        if !cx.state.leads(GroupId::SYSTEM) || current_rollout(cx, slot).is_none() {
+            if evaluation.next_round_at.is_some() {
+                *evaluation = Evaluation::default();
             }
             return;
         }
-        if self.evaluation.next_round_at.is_some_and(|at| at > cx.now.mono) {
+        if evaluation.next_round_at.is_some_and(|at| at > cx.now.mono) {
             return;
         }
-        self.evaluation.next_round_at = Some(cx.now.mono + ROUND_INTERVAL);
+        evaluation.next_round_at = Some(cx.now.mono + ROUND_INTERVAL);
         // The previous round does not wait any longer for distant members.
-        self.evaluate(cx, routing);
-        for peer in self.evaluation.members.start_round(cx.now.mono, &cx.state.connected) {
-            let purpose = Purpose::CanaryStats(peer);
-            cx.request(purpose, Target::Node(peer), Request::PolicyStats, STATS_TIMEOUT);
+        self.evaluate(cx, routing, slot);
+        let members = &mut self.slot_mut(slot).evaluation.members;
+        for peer in members.start_round(cx.now.mono, &cx.state.connected) {
+            let purpose = Purpose::CanaryStats(slot, peer);
+            cx.request(purpose, Target::Node(peer), slot.stats_request(), STATS_TIMEOUT);
         }
-        if self.evaluation.members.is_complete() {
-            self.evaluate(cx, routing);
+        if members.is_complete() {
+            self.evaluate(cx, routing, slot);
         }
     }
 
@@ -177,6 +196,7 @@ impl Plugins {
         &mut self,
         cx: &mut Ctx<'_>,
         routing: &Routing,
+        slot: PolicySlot,
         peer: NodeId,
         result: OpResult,
     ) {
@@ -184,34 +204,37 @@ impl Plugins {
             let Response::Api(reply) = response else { return None };
             if let Reply::PolicyStats(stats) = *reply { Some(stats) } else { None }
         });
-        self.evaluation.members.record(cx.now.mono, peer, stats);
-        if self.evaluation.members.is_complete() {
-            self.evaluate(cx, routing);
+        let members = &mut self.slot_mut(slot).evaluation.members;
+        members.record(cx.now.mono, peer, stats);
+        if members.is_complete() {
+            self.evaluate(cx, routing, slot);
         }
     }
 
-    fn evaluate(&mut self, cx: &mut Ctx<'_>, routing: &Routing) {
-        if !self.evaluation.members.close_round() {
+    fn evaluate(&mut self, cx: &mut Ctx<'_>, routing: &Routing, slot: PolicySlot) {
+        let evaluation = &mut self.slot_mut(slot).evaluation;
+        if !evaluation.members.close_round() {
             return;
         }
-        self.evaluation.totals = self.evaluation.members.sum(local_stats(cx, routing));
+        evaluation.totals = evaluation.members.sum(local_stats(cx, routing, slot));
         // The command is idempotent, and the next round repeats it if it is lost.
-        if let Some(command) = self.next_step(cx) {
+        if let Some(command) = self.next_step(cx, slot) {
             cx.propose(GroupId::SYSTEM, command);
         }
     }
 
     /// The command that advances or rolls back the rollout, if either is due.
-    fn next_step(&self, cx: &Ctx<'_>) -> Option<SystemCommand> {
-        let SlotHistory { slot, before: previous, rollout, .. } = history(cx)?;
+    fn next_step(&self, cx: &Ctx<'_>, kind: PolicySlot) -> Option<SystemCommand> {
+        let Evaluation { totals, members, .. } = &self.slot(kind).evaluation;
+        let SlotHistory { slot, before: previous, rollout, .. } = kind.history(cx)?;
         let rollout = rollout.as_ref()?;
         let (slot, epoch) = (slot.clone(), rollout.policy.epoch);
         // The old version is active during the canary stages, and is the candidate afterwards.
         let old_epoch = match rollout.current_stage() {
-            Some(_stage) => cx.view.policy(SLOT_BALANCER).map(|policy| policy.epoch),
+            Some(_stage) => cx.view.policy(&slot).map(|policy| policy.epoch),
             None => previous.as_ref().map(|previous| previous.epoch),
         };
-        let stats = |epoch| self.evaluation.totals.get(&epoch).cloned().unwrap_or_default();
+        let stats = |epoch| totals.get(&epoch).cloned().unwrap_or_default();
         let (limits, old, new) =
             (&rollout.plan.limits, stats(old_epoch.unwrap_or_default()), stats(epoch));
         let age = cx.ledger_time(GroupId::SYSTEM).since(rollout.since);
@@ -219,15 +242,17 @@ impl Plugins {
         // Only traps count against a shadow, or against a soaking version with no baseline left.
         let compares = rollout.current_stage().map_or(old.nodes > 0, |stage| stage.share_ppm > 0);
         // A version that has made no choice has not even shown that it does not trap.
-        let is_over =
-            elapsed && new.choices > 0 && (!compares || has_enough_calls(limits, &old, &new));
+        let is_tried =
+            new.choices > 0 || rollout.current_stage().is_some() && !kind.stages_need_a_choice();
+        let is_over = elapsed && is_tried && (!compares || has_enough_calls(limits, &old, &new));
         let distrust = distrust_reason(cx, rollout);
         let automatic = distrust.is_none();
         let reason = distrust.or_else(|| rollback_reason(limits, &old, &new, is_over));
         // The version may fail, or run, only on a distant member that has not reported yet.
-        let is_partial = self.evaluation.members.is_partial(cx.now.mono);
+        let is_partial = members.is_partial(cx.now.mono);
         // A forced version may run nowhere. But one that is still being fetched may run soon.
-        let is_fetching = self.is_preparing(Cause::Active) || self.is_preparing(Cause::Candidate);
+        let is_fetching =
+            self.is_preparing(Cause::Active(kind)) || self.is_preparing(Cause::Candidate(kind));
         let runs_nowhere = elapsed && new.nodes == 0 && !is_partial && !is_fetching;
         match reason.or_else(|| runs_nowhere.then(|| "no node can run it".to_owned())) {
             Some(reason) => {

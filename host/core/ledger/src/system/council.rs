@@ -12,7 +12,6 @@ use quorate_types::{PolicyEpoch, RequestError, cbor};
 
 use super::plugin_registry::{Item, ItemKey};
 use super::{Policy, System};
-use crate::command::SLOT_BALANCER;
 use crate::entry::ApplyAt;
 use crate::outcome::{Events, Outcome, StepResult};
 
@@ -30,7 +29,7 @@ impl System {
         events: &mut Events,
     ) -> StepResult {
         let decision = decode_decision(proof).ok_or_else(|| denied("it is no decision"))?;
-        let known = self.members().cloned();
+        let known = self.council_members().cloned();
         let known = known
             .or_else(|| genesis_members(proof))
             .ok_or_else(|| denied("there is none like that"))?;
@@ -50,11 +49,11 @@ impl System {
     /// Checks that the council has not pinned the slot to another policy.
     pub(crate) fn check_pinned(&self, policy: &Policy) -> Result<(), RequestError> {
         let Policy { slot, name, digest, config, epoch, .. } = policy;
-        if *epoch == PolicyEpoch(0) && slot == SLOT_BALANCER {
+        if *epoch == PolicyEpoch(0) && self.has_default(slot) {
             // The native default is part of every binary, so it is always allowed.
             return Ok(());
         }
-        let pin = self.members().and_then(|members| members.pins().get(slot));
+        let pin = self.council_members().and_then(|members| members.pins().get(slot));
         let Some(pin) = pin.filter(|pin| !pin.allows(*digest, config)) else {
             return Ok(());
         };
@@ -66,13 +65,13 @@ impl System {
         )))
     }
 
-    fn members(&self) -> Option<&Members> {
+    fn council_members(&self) -> Option<&Members> {
         let item = self.registry.get(&ItemKey::Members)?.as_ref();
         if let Item::Members(members) = item { Some(members) } else { None }
     }
 
     pub(crate) fn followed(&self) -> Option<FollowedCouncil> {
-        let members = self.members()?;
+        let members = self.council_members()?;
         let (council, mandates) = (members.council(), members.pins().values().cloned());
         let mandates = mandates.collect();
         Some(FollowedCouncil { council: council.id, epoch: council.epoch, mandates })

@@ -6,6 +6,7 @@
 //! index and a new leader can continue. Epochs are never reused: a restored policy gets a new one.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -15,9 +16,11 @@ use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage, Step, share_text
 use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, RequestError, Time};
 
 use super::{Policy, System};
-use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER};
+use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER, SLOT_FAILURE};
 use crate::entry::ApplyAt;
-use crate::feature_level::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_STAGE_AUDIT};
+use crate::feature_level::{
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_STAGE_AUDIT,
+};
 use crate::limits::{check_plan, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, canonical};
@@ -110,7 +113,7 @@ impl Policy {
     pub(crate) fn native(slot: &str) -> Self {
         Self {
             slot: slot.to_owned(),
-            name: "default".to_owned(),
+            name: if slot == SLOT_FAILURE { "standard" } else { "default" }.to_owned(),
             digest: Digest::default(),
             world: String::new(),
             config: Bytes::new(),
@@ -191,12 +194,23 @@ impl System {
         if let Some(same) = self.already_active(&policy) {
             return Ok(same);
         }
+        // A failure policy soaks until its first decision, which a healthy cluster may never need.
+        let is_idle = |rollout: &mut Rollout| {
+            at.now.since(rollout.since) >= Duration::from_millis(rollout.plan.soak_ms)
+        };
+        let kept = self
+            .is_failure_slot(&history.slot)
+            .then(|| history.rollout.take_if(is_idle))
+            .flatten()
+            .map(|idle| history.record(at, RolloutEvent::Kept, &idle.policy, String::new()));
         if let Some(rollout) = &history.rollout
             && !plan.stages.is_empty()
         {
             return Err(RequestError::Conflict(format!(
-                "`{}` is still soaking in slot `{}`; wait, or run: quorate policy promote",
-                rollout.policy.name, history.slot
+                "`{}` is still soaking in slot `{}`; wait, or run: quorate policy promote{}",
+                rollout.policy.name,
+                history.slot,
+                if self.is_failure_slot(&history.slot) { " --slot failure" } else { "" }
             )));
         }
         let mut origin = origin.map(|origin| *origin);
@@ -208,6 +222,7 @@ impl System {
         if let Some(origin) = origin.take_if(|_origin| !on_trial) {
             self.remember_newest(origin)?;
         }
+        events.extend(kept);
         let epoch = policy.epoch;
         history.last_epoch = epoch;
         // A version that is still soaking is unproven, so the rollback target stays the same.
@@ -215,7 +230,7 @@ impl System {
         history.rollout = Some(Rollout { policy, plan, stage: 0, since: at.now, origin });
         match history.start_stage(at) {
             Some(event) => events.push(event),
-            None => self.promote(at, &mut history, events),
+            None => self.activate_rollout(at, &mut history, events),
         }
         history.before = proven.or(history.before);
         let outcome = match &history.rollout {
@@ -251,7 +266,7 @@ impl System {
             }
             match history.start_stage(at) {
                 Some(event) => events.push(event),
-                None => self.promote(at, &mut history, events),
+                None => self.activate_rollout(at, &mut history, events),
             }
         }
         let subject = history.steps.last().map(|Step { name, turn, note, .. }| {
@@ -297,7 +312,7 @@ impl System {
         let before = match self.check_pinned(&before) {
             Ok(()) => before,
             // Removing a failing policy needs no decision, but its replacement must be allowed.
-            Err(_disallowed) if automatic && slot == SLOT_BALANCER => Policy::native(&slot),
+            Err(_disallowed) if automatic && self.has_default(&slot) => Policy::native(&slot),
             Err(disallowed) => return Err(disallowed),
         };
         events.push(history.record(at, turn, &current, clip(reason)));
@@ -327,7 +342,7 @@ impl System {
         }
     }
 
-    fn promote(&mut self, at: ApplyAt, history: &mut SlotHistory, events: &mut Events) {
+    fn activate_rollout(&mut self, at: ApplyAt, history: &mut SlotHistory, events: &mut Events) {
         let Some(mut rollout) = history.rollout.take() else { return };
         rollout.policy.index = at.index;
         let trials = rollout.plan.stages.len();
@@ -336,11 +351,20 @@ impl System {
         let before = self.policies.get(&history.slot).map(|before| Policy::clone(before));
         // The previous policy may still serve some calls or be restored, so it must be allowed too.
         let before = before
-            .filter(|before| history.slot != SLOT_BALANCER || self.check_pinned(before).is_ok());
+            .filter(|before| !self.has_default(&history.slot) || self.check_pinned(before).is_ok());
         history.before = Some(before.unwrap_or_else(|| Policy::native(&history.slot)));
         history.rollout = (rollout.plan.soak_ms > 0).then_some(rollout);
         events.push(history.record(at, RolloutEvent::Activated, &policy, String::new()));
         self.store_policy(policy);
+    }
+
+    fn is_failure_slot(&self, slot: &str) -> bool {
+        slot == SLOT_FAILURE && self.counters.feature_level >= FEATURE_LEVEL_FAILURE_HANDLING
+    }
+
+    /// Whether every binary has a native default for the slot. An agent's slot has none.
+    pub(super) fn has_default(&self, slot: &str) -> bool {
+        slot == SLOT_BALANCER || self.is_failure_slot(slot)
     }
 
     pub(crate) fn last_epoch(&self, slot: &str) -> PolicyEpoch {

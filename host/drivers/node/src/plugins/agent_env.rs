@@ -1,7 +1,7 @@
 //! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
 
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
@@ -9,17 +9,28 @@ use quorate_http_egress::HttpEgress;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
 use quorate_types::kv::{
     AGENT_KEY_PREFIX, ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, Op, OpResult,
-    OperationResult, RequestId, RequestIdAllocator, Revision, Value,
+    OperationResult, RequestId, RequestIdAllocator, Revision, Value, is_unmet_expectation,
 };
 use quorate_types::service::{Consistency, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{Digest, NodeService, Reply, Request, RequestError};
+use quorate_types::{AgentId, Digest, Incarnation, NodeService, Reply, Request, RequestError};
 use quorate_wasm::{AgentCall, AgentEnv};
 
 use crate::secrets::entropy;
 
 /// Timeout of key operations, which outlasts an election. The agent's work blocks meanwhile.
 const KV_TIMEOUT_MS: u64 = 10_000;
+/// The pause before a newly promoted agent repeats a write, while its shard adopts the promotion.
+const ADOPTION_PAUSE: Duration = Duration::from_millis(20);
+
+/// An agent that has a primary or a standby, with which it shares one set of keys.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Role {
+    /// The writer's identity, by which the log fences a replaced primary.
+    pub(crate) writer: (AgentId, Incarnation),
+    /// The plugin name under which the role's keys are stored.
+    pub(crate) key_owner: String,
+}
 
 pub(crate) struct SharedEnv {
     /// Set once the node runs. The reference is weak because the node owns the agents.
@@ -59,7 +70,12 @@ impl SharedEnv {
         found.pop().unwrap_or_else(|| Err(unexpected_reply()))
     }
 
-    async fn change(&self, namespace: String, op: Op) -> Result<OpResult, RequestError> {
+    async fn change(
+        &self,
+        namespace: String,
+        op: Op,
+        writer: Option<(AgentId, Incarnation)>,
+    ) -> Result<OpResult, RequestError> {
         let service = self.service()?;
         if let Op::Put { key, value, .. } = &op {
             service.check_agents_key(&namespace, key, value.0.len())?;
@@ -70,12 +86,33 @@ impl SharedEnv {
             request_id: Some(guard.request_id),
             operations: vec![KvOperation::Op(op)],
         };
-        let reply = service.request(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?;
+        let reply = match writer {
+            Some(writer) => write_fenced(&*service, writer, request).await?,
+            None => service.request(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?,
+        };
         let Reply::Kv(mut answers) = reply else { return Err(unexpected_reply()) };
         match answers.pop().and_then(|mut each| each.pop()) {
             Some(Ok(OperationResult::Op(done))) => Ok(done),
             Some(Err(error)) => Err(error),
             Some(Ok(_)) | None => Err(unexpected_reply()),
+        }
+    }
+}
+
+/// Writes as the primary of a role. The log rejects the write if the agent has been replaced.
+async fn write_fenced(
+    service: &dyn NodeService,
+    (agent, incarnation): (AgentId, Incarnation),
+    request: KvRequest,
+) -> Result<Reply, RequestError> {
+    let deadline = tokio::time::Instant::now() + Duration::from_millis(KV_TIMEOUT_MS);
+    loop {
+        let write = Request::AgentKv(agent, incarnation, request.clone());
+        match service.request(write, KV_TIMEOUT_MS).await {
+            Err(RequestError::Busy { .. }) if tokio::time::Instant::now() < deadline => {
+                tokio::time::sleep(ADOPTION_PAUSE).await;
+            }
+            result => return result,
         }
     }
 }
@@ -111,12 +148,14 @@ pub(crate) struct AgentEnvironment {
     pub(crate) plugin: String,
     /// The hosts allowed for outbound HTTP.
     pub(crate) hosts: Arc<[String]>,
+    pub(crate) role: Option<Role>,
 }
 
 impl AgentEnvironment {
     /// The prefix of the agent's keys. Plugin names contain no `/`.
     fn root(&self) -> String {
-        format!("{AGENT_KEY_PREFIX}{}/", self.plugin)
+        let owner = self.role.as_ref().map_or(&self.plugin, |role| &role.key_owner);
+        format!("{AGENT_KEY_PREFIX}{owner}/")
     }
 }
 
@@ -159,17 +198,17 @@ impl AgentEnv for AgentEnvironment {
     ) -> ReplyFuture<Result<Option<Revision>, RequestError>> {
         let (shared_env, namespace) = (Arc::clone(&self.shared_env), self.namespace.clone());
         let key = self.root() + &key;
-        let is_guarded = expect.is_some();
+        let writer = self.role.as_ref().map(|role| role.writer);
         let op = match value {
             Some(value) => Op::Put { key, value: Value(value), lease: None, expect },
             None => Op::Delete { key, expect },
         };
         Box::pin(async move {
-            match shared_env.change(namespace, op).await {
+            match shared_env.change(namespace, op, writer).await {
                 Ok(OpResult::Put { revision, .. }) => Ok(Some(revision)),
                 Ok(OpResult::Deleted { revision, .. }) => Ok(Some(revision.unwrap_or_default())),
                 Ok(OpResult::Got(_)) => Err(unexpected_reply()),
-                Err(RequestError::Conflict(_not_as_expected)) if is_guarded => Ok(None),
+                Err(error) if is_unmet_expectation(&error) => Ok(None),
                 Err(error) => Err(error),
             }
         })

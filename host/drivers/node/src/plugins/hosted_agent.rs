@@ -21,7 +21,7 @@ use quorate_wasm::{
 use tokio::sync::Semaphore;
 
 use crate::config::AgentSection;
-use crate::plugins::agent_env::{AgentEnvironment, SharedEnv};
+use crate::plugins::agent_env::{AgentEnvironment, Role, SharedEnv};
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::TrustPolicy;
 use crate::secrets::entropy;
@@ -49,23 +49,26 @@ pub(crate) struct HostedAgent {
     idle: Mutex<Idle>,
 }
 
-/// Idle instances. They are dropped when the version or the incarnation changes.
+/// The version, incarnation and role that an instance was started with.
+type Identity = (Digest, Incarnation, Option<Role>);
+
+/// Idle instances. They are dropped when their identity changes.
 #[derive(Default)]
 struct Idle {
-    of: (Digest, Incarnation),
+    of: Identity,
     instances: Vec<AgentInstance>,
 }
 
 impl Idle {
-    fn take(&mut self, of: (Digest, Incarnation)) -> Option<AgentInstance> {
-        if self.of != of {
-            *self = Self { of, instances: Vec::new() };
+    fn take(&mut self, of: &Identity) -> Option<AgentInstance> {
+        if self.of != *of {
+            *self = Self { of: of.clone(), instances: Vec::new() };
         }
         self.instances.pop()
     }
 
-    fn give_back(&mut self, of: (Digest, Incarnation), instance: AgentInstance) {
-        if self.of == of {
+    fn give_back(&mut self, of: &Identity, instance: AgentInstance) {
+        if self.of == *of {
             self.instances.push(instance);
         }
     }
@@ -127,6 +130,7 @@ impl HostedAgent {
             namespace: section.namespace.clone(),
             plugin: own.descriptor().name.clone(),
             hosts: section.http.clone().into(),
+            role: None,
         };
         let permits = usize::try_from(section.slots).unwrap_or(Semaphore::MAX_PERMITS);
         Ok(Self {
@@ -211,9 +215,12 @@ impl HostedAgent {
         let Ok(_permit) = self.free.acquire().await else {
             return Err(AgentFault::Unavailable(0));
         };
-        let of = (order.version, order.incarnation);
-        let waiting = self.idle().take(of);
-        let mut instance = waiting.unwrap_or_else(|| self.instantiate(&component));
+        let role = order.role.clone();
+        let role =
+            role.map(|(agent, key_owner)| Role { writer: (agent, order.incarnation), key_owner });
+        let of = (order.version, order.incarnation, role.clone());
+        let waiting = self.idle().take(&of);
+        let mut instance = waiting.unwrap_or_else(|| self.instantiate(&component, role));
         while let Err(fault) = instance.ready(READY_TIMEOUT_MS).await {
             if fault != AgentFault::Full || !evict_idle(all, &component) {
                 return Err(fault);
@@ -223,14 +230,15 @@ impl HostedAgent {
         listener(AgentUpdate::Started).ok();
         let result = instance.handle_with_listener(work_of(order), Some(listener)).await;
         if !self.fresh && instance.component().may_keep_idle() {
-            self.idle().give_back(of, instance);
+            self.idle().give_back(&of, instance);
         }
         result
     }
 
-    fn instantiate(&self, component: &Arc<AgentComponent>) -> AgentInstance {
+    fn instantiate(&self, component: &Arc<AgentComponent>, role: Option<Role>) -> AgentInstance {
         let seed = u64::from_le_bytes(entropy());
-        component.start(Arc::new(self.env.clone()), seed).with_log_limit(self.log.clone())
+        let env = AgentEnvironment { role, ..self.env.clone() };
+        component.start(Arc::new(env), seed).with_log_limit(self.log.clone())
     }
 
     fn idle(&self) -> MutexGuard<'_, Idle> {

@@ -6,21 +6,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_dispatch::{GuardedPolicy, NativeSource, PolicyRef, PolicySource};
+use quorate_dispatch::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
 use quorate_kernel::{DryRun, Preparation, PreparationError};
+use quorate_policy::failure::FailurePolicy;
 use quorate_policy::{Balancer, Snapshot};
 use quorate_types::Digest;
 use quorate_types::plugin::PluginOrigin;
-use quorate_wasm::conformance::{SmokeTestError, smoke_test};
+use quorate_wasm::builtin::World;
+use quorate_wasm::conformance::{SmokeTestError, smoke_test, smoke_test_failure};
 use quorate_wasm::{
-    CompileCounts, GuardCounters, GuardCounts, GuardedBalancer, OpenError, PolicyComponent,
-    PolicyHosts,
+    CompileCounts, FailureComponent, GuardCounters, GuardCounts, Guarded, GuardedBalancer,
+    GuardedFailurePolicy, OpenError, PolicyComponent, PolicyHosts, PolicyWorld,
 };
 
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::TrustPolicy;
-
-const BALANCER: &str = "balancer";
 
 /// Policy names with counters. At this limit, the counters of unused policies are dropped.
 const COUNTED_MAX: usize = 64;
@@ -29,7 +29,8 @@ const COUNTED_MAX: usize = 64;
 #[derive(Clone)]
 pub(crate) struct Policies {
     hosts: Arc<PolicyHosts>,
-    compiled: Arc<ComponentCache<PolicyComponent>>,
+    balancers: Arc<ComponentCache<PolicyComponent>>,
+    failure_policies: Arc<ComponentCache<FailureComponent>>,
     /// Shared by all instances of a policy name, so that counts outlive their pools.
     counters: Arc<Mutex<BTreeMap<String, Arc<GuardCounters>>>>,
     fallback_pools: Arc<AtomicU64>,
@@ -39,7 +40,8 @@ impl Policies {
     pub(crate) fn new(hosts: PolicyHosts) -> Self {
         Self {
             hosts: Arc::new(hosts),
-            compiled: Arc::default(),
+            balancers: Arc::default(),
+            failure_policies: Arc::default(),
             counters: Arc::default(),
             fallback_pools: Arc::default(),
         }
@@ -52,20 +54,30 @@ impl Policies {
         preparation: &Preparation,
         component: &Bytes,
     ) -> Result<Option<PluginOrigin>, PreparationError> {
-        let provenance = trust_policy.verify(BALANCER, preparation, component)?;
-        let Preparation { digest, allow_slow, in_use, dry_run, .. } = preparation;
-        let admitted = self.admit(*digest, component, *allow_slow, in_use);
-        let admitted = admitted.map_err(PreparationError::NotReady)?;
-        if let Some(DryRun { config, policy_state }) = dry_run {
-            smoke_test(&admitted, config, policy_state.as_ref()).map_err(|error| match error {
-                SmokeTestError::Configuration(reason) => PreparationError::Misconfigured(reason),
-                SmokeTestError::ContractViolation(reason) => PreparationError::NotReady(reason),
-            })?;
-        }
+        let Preparation { slot, digest, allow_slow, in_use, dry_run, .. } = preparation;
+        // A policy slot is named after the world of its components.
+        let provenance = trust_policy.verify(slot, preparation, component)?;
+        let dry_run =
+            dry_run.as_ref().map(|DryRun { config, policy_state }| (config, policy_state.as_ref()));
+        let tested = if slot == World::Failure.name() {
+            let admitted = self.hosts.admit_failure(component, *allow_slow);
+            let admitted =
+                admitted.map_err(|error| PreparationError::NotReady(error.to_string()))?;
+            self.failure_policies.put(*digest, Arc::clone(&admitted), in_use);
+            dry_run.map(|(config, state)| smoke_test_failure(&admitted, config, state))
+        } else {
+            let admitted = self.admit(*digest, component, *allow_slow, in_use);
+            let admitted = admitted.map_err(PreparationError::NotReady)?;
+            dry_run.map(|(config, state)| smoke_test(&admitted, config, state))
+        };
+        tested.transpose().map_err(|error| match error {
+            SmokeTestError::Configuration(reason) => PreparationError::Misconfigured(reason),
+            SmokeTestError::ContractViolation(reason) => PreparationError::NotReady(reason),
+        })?;
         Ok(provenance.origin)
     }
 
-    /// Compiles a component and caches it under the digest that the log uses. A slow component is
+    /// Compiles a balancer and caches it under the digest that the log uses. A slow component is
     /// accepted only if `slow` is set. Blocks.
     pub(crate) fn admit(
         &self,
@@ -75,7 +87,7 @@ impl Policies {
         in_use: &BTreeSet<Digest>,
     ) -> Result<Arc<PolicyComponent>, String> {
         let component = self.hosts.admit(bytes, slow).map_err(|error| error.to_string())?;
-        self.compiled.put(digest, Arc::clone(&component), in_use);
+        self.balancers.put(digest, Arc::clone(&component), in_use);
         Ok(component)
     }
 
@@ -101,15 +113,34 @@ impl Policies {
         Arc::clone(counters.entry(policy.to_owned()).or_default())
     }
 
-    fn fallback(
+    /// Instantiates a compiled policy, and returns whether it restored the state. The error says
+    /// whether the policy is to blame.
+    fn guard<W: PolicyWorld>(
         &self,
+        cache: &ComponentCache<PolicyComponent<W>>,
         policy: &PolicyRef,
         seed: u64,
         policy_state: Option<&Snapshot>,
-        failed: bool,
-    ) -> Box<dyn GuardedPolicy> {
+    ) -> Result<(Guarded<W>, bool), bool> {
+        let component = cache.get(&policy.digest);
+        let failed = match component
+            .map(|component| instantiate(component, policy, seed, policy_state))
+        {
+            Some(Ok((guarded, restored))) => {
+                return Ok((guarded.counting(self.counters_of(&policy.name)), restored));
+            }
+            Some(Err(error)) => {
+                tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
+                // Only a failure in the policy's own `open` counts against the policy.
+                matches!(error, OpenError::Open(_))
+            }
+            None => {
+                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; using the native fallback");
+                false
+            }
+        };
         self.fallback_pools.fetch_add(1, Ordering::Relaxed);
-        Box::new(NativeFallback(NativeSource.open(policy, seed, policy_state), failed))
+        Err(failed)
     }
 }
 
@@ -120,53 +151,62 @@ impl PolicySource for Policies {
         seed: u64,
         policy_state: Option<&Snapshot>,
     ) -> Box<dyn GuardedPolicy> {
-        let component = self.compiled.get(&policy.digest);
-        match component.map(|component| instantiate(component, policy, seed, policy_state)) {
-            Some(Ok((guarded, restored))) => {
-                let guarded = guarded.counting(self.counters_of(&policy.name));
-                Box::new(Component(guarded, restored))
-            }
-            Some(Err(error)) => {
-                tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
-                // Only a failure in the policy's own `open` counts against the policy.
-                self.fallback(policy, seed, policy_state, matches!(error, OpenError::Open(_)))
-            }
-            None => {
-                tracing::warn!(policy = policy.name, digest = %policy.digest.short(), "policy not compiled yet; using the native fallback");
-                self.fallback(policy, seed, policy_state, false)
+        match self.guard(&self.balancers, policy, seed, policy_state) {
+            Ok((guarded, restored)) => Box::new(Component(guarded, restored)),
+            Err(failed) => {
+                Box::new(NativeFallback(NativeSource.open(policy, seed, policy_state), failed))
             }
         }
     }
 
+    fn open_failure(
+        &self,
+        policy: &PolicyRef,
+        seed: u64,
+        policy_state: Option<&Snapshot>,
+    ) -> Box<dyn GuardedFailure> {
+        let native = || NativeSource.open_failure(policy, seed, policy_state);
+        // The default of an empty slot has no component.
+        if policy.digest == Digest::default() {
+            return native();
+        }
+        match self.guard(&self.failure_policies, policy, seed, policy_state) {
+            Ok((guarded, _restored)) => Box::new(FailurePlugin(guarded)),
+            Err(failed) => Box::new(NativeFallback(native(), failed)),
+        }
+    }
+
     fn ready(&self, digest: &Digest) -> bool {
-        self.compiled.get(digest).is_some()
+        self.balancers.get(digest).is_some() || self.failure_policies.get(digest).is_some()
     }
 }
 
 /// Instantiates a policy, from the saved state if it can read that. Also returns whether it did.
-fn instantiate(
-    component: Arc<PolicyComponent>,
+fn instantiate<W: PolicyWorld>(
+    component: Arc<PolicyComponent<W>>,
     policy: &PolicyRef,
     seed: u64,
     policy_state: Option<&Snapshot>,
-) -> Result<(GuardedBalancer, bool), OpenError> {
+) -> Result<(Guarded<W>, bool), OpenError> {
     let reads = &component.descriptor().reads_schemas;
     if let Some(state) = policy_state.filter(|state| reads.contains(&state.schema)) {
-        match GuardedBalancer::restore(Arc::clone(&component), &policy.config, seed, state) {
+        match Guarded::restore(Arc::clone(&component), &policy.config, seed, state) {
             Ok(guarded) => return Ok((guarded, true)),
             Err(error) => {
                 tracing::warn!(policy = policy.name, %error, "cannot restore policy state");
             }
         }
     }
-    Ok((GuardedBalancer::open(component, &policy.config, seed)?, false))
+    Ok((Guarded::open(component, &policy.config, seed)?, false))
 }
 
 /// A component with its native fallback, and whether its state was restored.
 struct Component(GuardedBalancer, bool);
 
+struct FailurePlugin(GuardedFailurePolicy);
+
 /// The native fallback in place of a component, and whether that component failed.
-struct NativeFallback(Box<dyn GuardedPolicy>, bool);
+struct NativeFallback<P: ?Sized>(Box<P>, bool);
 
 impl GuardedPolicy for Component {
     fn balancer(&mut self) -> &mut dyn Balancer {
@@ -183,7 +223,7 @@ impl GuardedPolicy for Component {
     }
 }
 
-impl GuardedPolicy for NativeFallback {
+impl GuardedPolicy for NativeFallback<dyn GuardedPolicy> {
     fn balancer(&mut self) -> &mut dyn Balancer {
         self.0.balancer()
     }
@@ -195,5 +235,29 @@ impl GuardedPolicy for NativeFallback {
     }
     fn restored_state(&self) -> bool {
         self.0.restored_state()
+    }
+}
+
+impl GuardedFailure for FailurePlugin {
+    fn policy(&mut self) -> &mut dyn FailurePolicy {
+        &mut self.0
+    }
+    fn fell_back(&self) -> bool {
+        self.0.last_was_fallback()
+    }
+    fn failed(&self) -> bool {
+        self.0.last_had_failed()
+    }
+}
+
+impl GuardedFailure for NativeFallback<dyn GuardedFailure> {
+    fn policy(&mut self) -> &mut dyn FailurePolicy {
+        self.0.policy()
+    }
+    fn fell_back(&self) -> bool {
+        true
+    }
+    fn failed(&self) -> bool {
+        self.1
     }
 }

@@ -68,8 +68,11 @@ impl TrustPolicy {
         {
             let next = match found {
                 World::Agent => "use `quorate agent apply`",
+                World::Balancer if world == World::Failure.name() => {
+                    "use `quorate policy apply --slot balancer`"
+                }
                 World::Balancer => "use `quorate policy apply`",
-                World::Failure => "no slot holds failure policies yet",
+                World::Failure => "use `quorate policy apply --slot failure`",
             };
             return denied(format!(
                 "this is a component for `{}`, not for `{world}`; {next}",

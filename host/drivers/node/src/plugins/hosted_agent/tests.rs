@@ -33,6 +33,7 @@ impl Fixture {
 
 fn order() -> WorkOrder {
     WorkOrder {
+        role: None,
         agent: 0,
         version: Digest::default(),
         incarnation: Incarnation(1),
@@ -98,7 +99,7 @@ async fn full_pool_evicts_idle_instances_without_crash() {
     let [first, second] = &all;
     let mut every = Vec::new();
     let full = loop {
-        let mut instance = first.instantiate(&first.own);
+        let mut instance = first.instantiate(&first.own, None);
         match instance.ready(READY_TIMEOUT_MS).await {
             Ok(()) => every.push(instance),
             Err(fault) => break fault,

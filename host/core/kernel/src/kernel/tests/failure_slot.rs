@@ -1,0 +1,147 @@
+//! Rollouts in the failure slot, and the policy's effect on calls.
+
+use quorate_dispatch::{GuardedFailure, GuardedPolicy, PolicyRef, PolicySource};
+use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
+use quorate_policy::Snapshot;
+use quorate_policy::failure::FailurePolicy;
+use quorate_types::rollout::{RolloutEvent, Stage};
+use quorate_types::view::PolicyView;
+
+use super::*;
+use crate::io::WorkFailure;
+
+/// Native policies, of which `bad` always falls back, and `quitter` never retries.
+struct Source;
+
+struct Trapping(Box<dyn GuardedFailure>);
+
+impl GuardedFailure for Trapping {
+    fn policy(&mut self) -> &mut dyn FailurePolicy {
+        self.0.policy()
+    }
+
+    fn fell_back(&self) -> bool {
+        true
+    }
+
+    fn failed(&self) -> bool {
+        true
+    }
+}
+
+impl PolicySource for Source {
+    fn open(&self, of: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
+        NativeSource.open(of, seed, state)
+    }
+
+    fn open_failure(
+        &self,
+        of: &PolicyRef,
+        seed: u64,
+        state: Option<&Snapshot>,
+    ) -> Box<dyn GuardedFailure> {
+        let open = |name: &str, config: &str| {
+            let policy = PolicyRef { name: name.to_owned(), config: config.into(), ..of.clone() };
+            NativeSource.open_failure(&policy, seed, state)
+        };
+        match of.name.as_str() {
+            "bad" => Box::new(Trapping(open("standard", ""))),
+            "quitter" => open("standard", r#"{"call-attempts": 1}"#),
+            name => open(name, ""),
+        }
+    }
+
+    fn ready(&self, _digest: &Digest) -> bool {
+        true
+    }
+}
+
+fn node() -> Harness {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.kernel.state.source = Box::new(Source);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
+    env
+}
+
+fn offer(env: &mut Harness, name: &str, plan: Plan) -> Result<Reply, RequestError> {
+    let id = env.request(apply_policy("failure", name, plan, false));
+    env.response(id).expect("answered at once")
+}
+
+fn staged(share_ppm: u32) -> Plan {
+    Plan { stages: vec![Stage { share_ppm, span_ms: 10_000 }], ..Plan::default() }
+}
+
+fn slot(env: &mut Harness) -> PolicyView {
+    let reply = env.reply(Request::Policies(Consistency::Linearizable));
+    let Reply::Policies(views) = reply else { panic!("{reply:?}") };
+    views.into_iter().find(|view| view.slot == "failure").expect("the slot is in use")
+}
+
+fn turns(env: &mut Harness) -> Vec<RolloutEvent> {
+    slot(env).history.iter().map(|step| step.turn).collect()
+}
+
+/// Makes a call whose first attempt fails, and returns whether a retry made it succeed.
+fn is_retried(env: &mut Harness) -> bool {
+    env.last_id += 1;
+    env.feed(Input::Call { id: CallId(env.last_id), spec: Box::new(call("echo")) });
+    let (work, _order) = env.work.pop().expect("the call is routed");
+    env.feed(Input::WorkEnded(work, Err(WorkFailure::retryable("injected".to_owned()))));
+    env.advance(Duration::from_millis(150));
+    if let Some((work, _order)) = env.work.pop() {
+        env.feed(Input::WorkEnded(work, Ok(Payload::Inline(Bytes::new()))));
+    }
+    env.events.pop().expect("the call has ended").is_ok()
+}
+
+#[test]
+fn failure_slot_and_retries_of_agent_errors_wait_for_their_feature_level() {
+    let mut env = Harness::with_agents(&["echo"]);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING - 1));
+    let refused = offer(&mut env, "fixed-retry", Plan::default());
+    assert!(matches!(&refused, Err(RequestError::Conflict(why)) if why.contains("feature-level")));
+    assert!(!is_retried(&mut env));
+    assert!(is_retried(&mut node()));
+}
+
+#[test]
+fn stages_end_on_time_and_soak_waits_for_a_decision() {
+    use RolloutEvent::{Activated, Kept, OnTrial};
+    let mut env = node();
+    offer(&mut env, "quitter", staged(0)).expect("offered");
+    assert_eq!(slot(&mut env).name, "standard");
+    env.advance(Duration::from_secs(100));
+    assert_eq!(turns(&mut env), [OnTrial, Activated]);
+    assert!(!is_retried(&mut env));
+    env.advance(Duration::from_secs(1));
+    assert_eq!(turns(&mut env), [OnTrial, Activated, Kept]);
+}
+
+#[test]
+fn idle_soak_blocks_no_rollout_and_is_the_next_rollback_target() {
+    let mut env = node();
+    offer(&mut env, "quitter", Plan::default()).expect("applied");
+    assert!(offer(&mut env, "bad", staged(0)).is_err(), "the soak period has just started");
+    env.advance(Duration::from_secs(61));
+    offer(&mut env, "bad", Plan::default()).expect("applied");
+    for _call in 0..3 {
+        assert!(is_retried(&mut env), "the native fallback decides");
+    }
+    env.advance(Duration::from_secs(1));
+    assert!(turns(&mut env).contains(&RolloutEvent::RolledBack));
+    assert_eq!(slot(&mut env).name, "quitter");
+    assert!(!is_retried(&mut env));
+}
+
+#[test]
+fn canary_that_fails_more_calls_is_rolled_back() {
+    let mut env = node();
+    let limits = "error>1%".parse().expect("limits");
+    offer(&mut env, "quitter", Plan { limits, ..staged(500_000) }).expect("offered");
+    let succeeded = (0..100).filter(|_call| is_retried(&mut env)).count();
+    assert!((50..100).contains(&succeeded), "{succeeded}");
+    let view = slot(&mut env);
+    assert_eq!((view.name.as_str(), view.rollout), ("standard", None));
+    assert!(view.history.last().is_some_and(|step| step.note.contains("of its calls failed")));
+}
