@@ -9,6 +9,7 @@ use quorate_types::{Digest, cbor};
 use serde::{Deserialize, Serialize};
 
 use crate::digest_map::DigestMap;
+use crate::keys::{DecidedKeys, key_of};
 
 /// Maximum size of a command. Store larger data as a blob and decide its digest.
 pub const COMMAND_BYTES_MAX: usize = 64 << 10;
@@ -16,9 +17,9 @@ pub const COMMAND_BYTES_MAX: usize = 64 << 10;
 const PENDING_MAX: usize = 16 << 10;
 const COMMANDS_MAX: usize = 4096;
 /// Heights for which decided commands are remembered, so that a client's retry is decided once.
-const KNOWN_HEIGHTS: usize = 1024;
+pub(crate) const KNOWN_HEIGHTS: usize = 1024;
 /// Maximum remembered commands. Exceeds the commands of one height.
-const KNOWN_MAX: usize = 64 << 10;
+pub(crate) const KNOWN_MAX: usize = 64 << 10;
 
 /// Recent decisions: all the state that validating the next batch needs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +37,12 @@ pub(crate) struct Mempool {
     pending: DigestMap<Bytes>,
     order: VecDeque<Digest>,
     known: DigestMap<()>,
+    /// The key of each pending command that has one.
+    pending_keys: DigestMap<Digest>,
+    pub(crate) decided_keys: DecidedKeys,
+    /// Commands that were dropped because their key is taken. Beyond `PENDING_MAX`, more are not
+    /// reported, and their clients time out.
+    pub(crate) conflicts: Vec<Digest>,
     reconfiguration: Option<Reconfiguration>,
 }
 
@@ -78,14 +85,43 @@ impl Mempool {
         if self.known.contains(&digest) {
             return Added::Refused;
         }
-        if !self.has_capacity(1) {
-            return if self.pending.contains(&digest) { Added::Duplicate } else { Added::Refused };
-        }
-        if !self.pending.add(digest, command) {
+        if self.pending.contains(&digest) {
             return Added::Duplicate;
         }
+        if !self.has_capacity(1) {
+            return Added::Refused;
+        }
+        if let Some(key) = key_of(&command) {
+            if self.decided_keys.contains(&key) {
+                self.report_conflict(digest);
+                return Added::Refused;
+            }
+            self.pending_keys.add(digest, key);
+        }
+        self.pending.add(digest, command);
         self.order.push_back(digest);
         Added::New
+    }
+
+    fn report_conflict(&mut self, digest: Digest) {
+        if self.conflicts.len() < PENDING_MAX {
+            self.conflicts.push(digest);
+        }
+    }
+
+    /// Records the keys of a decision's commands, and drops the pending commands that reuse them.
+    pub(crate) fn take_keys(&mut self, height: u64, commands: &[Bytes], digests: &[Digest]) {
+        let key = |(command, digest)| self.pending_keys.remove(digest).or_else(|| key_of(command));
+        let keys = commands.iter().zip(digests).filter_map(key).collect();
+        self.decided_keys.record(height, keys);
+        let is_taken = |digest: &&Digest| {
+            self.pending_keys.get(digest).is_some_and(|key| self.decided_keys.contains(key))
+        };
+        for digest in self.order.iter().filter(is_taken).copied().collect::<Vec<_>>() {
+            self.pending_keys.remove(&digest);
+            self.pending.remove(&digest);
+            self.report_conflict(digest);
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -96,13 +132,18 @@ impl Mempool {
         self.order.iter().filter_map(|digest| Some((digest, self.pending.get(digest)?)))
     }
 
-    /// Builds a batch from the oldest pending commands.
+    /// Builds a batch from the oldest pending commands, with at most one for each key.
     pub(crate) fn batch(&self) -> Content {
         let mut bytes = 0;
-        let fits = self.in_order().take(COMMANDS_MAX).take_while(|(_digest, command)| {
-            bytes += command.len();
-            bytes <= BATCH_BYTES_MAX
-        });
+        let mut keys = DigestMap::default();
+        let is_first = |(digest, _command): &(&Digest, &Bytes)| {
+            self.pending_keys.get(digest).is_none_or(|key| keys.add(*key, ()))
+        };
+        let fits =
+            self.in_order().filter(is_first).take(COMMANDS_MAX).take_while(|(_digest, command)| {
+                bytes += command.len();
+                bytes <= BATCH_BYTES_MAX
+            });
         let (digests, commands) = fits.map(|(digest, command)| (*digest, command.clone())).unzip();
         let (parent, reconfiguration) = (self.recent.parent, self.reconfiguration.clone());
         Content::of(Batch { parent, commands, reconfiguration }, digests)
@@ -192,7 +233,7 @@ impl Mempool {
 pub(crate) enum Added {
     New,
     Duplicate,
-    /// The command is already decided, or the mempool is full.
+    /// The command or its key is already decided, or the mempool is full.
     Refused,
 }
 
@@ -222,3 +263,39 @@ impl Content {
 }
 
 pub(crate) type Bodies = BTreeMap<Digest, Content>;
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::council::Proposal;
+
+    use super::*;
+
+    fn proposal(topic: &str, value: &str, key: &str) -> Bytes {
+        let (topic, key) = (topic.to_owned(), key.to_owned());
+        cbor::encode(&Proposal { topic, value: value.into(), key }).into()
+    }
+
+    fn next_batch(mempool: &Mempool) -> Vec<Bytes> {
+        mempool.batch().batch.expect("a batch").commands
+    }
+
+    #[test]
+    fn only_one_proposal_per_key_is_proposed_and_the_others_conflict() {
+        let [first, second, late] = [("budget", "1200"), ("budget", "999"), ("other", "1200")]
+            .map(|(topic, value)| proposal(topic, value, "k"));
+        let keyless = [proposal("budget", "1", ""), proposal("budget", "2", "")];
+        let mut mempool = Mempool::default();
+        for command in [&first, &second].into_iter().chain(&keyless) {
+            assert_eq!(mempool.add(command.clone()), Added::New);
+        }
+        assert_eq!(next_batch(&mempool), [&[first.clone()][..], &keyless].concat());
+        // Another member's batch wins, with the proposal that arrived here second.
+        mempool.take_keys(1, std::slice::from_ref(&second), &[Digest::of(&second)]);
+        assert!(!next_batch(&mempool).contains(&first));
+        assert_eq!(mempool.add(late.clone()), Added::Refused);
+        assert_eq!(mempool.conflicts, [Digest::of(&first), Digest::of(&late)]);
+        // The key is free again once its height is forgotten.
+        (2..).take(KNOWN_HEIGHTS).for_each(|height| mempool.take_keys(height, &[], &[]));
+        assert_eq!(mempool.add(late), Added::New);
+    }
+}

@@ -29,6 +29,7 @@ mod byzantine;
 mod digest_map;
 mod faults;
 mod io;
+mod keys;
 mod malachite;
 mod message;
 mod replica;

@@ -30,7 +30,7 @@ use crate::last_signed::LastSigned;
 use crate::log_writer::{self, Batch};
 use crate::metrics::{CouncilMetrics, SharedMetrics};
 use crate::peer_auth::{RandomSource, Received, Sessions};
-use crate::service::{CouncilHandle, Waiters};
+use crate::service::{CouncilHandle, Waiters, read, rejection};
 
 mod outbound;
 mod status;
@@ -178,7 +178,7 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
     let restored = records.ok_or(RestoreError::Inconsistent(forgotten + 1)).and_then(|records| {
         Replica::restored(config(Signer::from_seed(*seed), position), forgotten, records)
     });
-    let (replica, seed, non_voting) = match restored {
+    let (mut replica, seed, non_voting) = match restored {
         Ok(replica) => (replica, seed, None),
         Err(error) => {
             tracing::error!(%error, "council log is unusable; following without a vote");
@@ -192,6 +192,13 @@ pub async fn open<RT: AsyncRuntime, D: Disk, W: Network>(
             (replica, random_seed, Some(error.to_string()))
         }
     };
+    for height in replica.heights_without_keys() {
+        // An unreadable decision only leaves its keys free for reuse.
+        let archived = archive.get(height).await.ok().flatten();
+        if let Some(decision) = archived.as_deref().and_then(read) {
+            replica.recall_keys(height, &decision.commands());
+        }
+    }
     let (batches, jobs) = (Queue::new(usize::MAX), Queue::new(usize::MAX));
     let (notify, newest) = <RT::Watch as Watch>::channel(archive.last());
     let inputs = queue.inputs;
@@ -276,6 +283,7 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
                 self.replica.tick(now);
             }
             self.execute_effects();
+            self.replica.take_conflicts().iter().for_each(|digest| self.waiters.conflict(digest));
             self.metrics.set(self.current_metrics());
             if !self.inputs.is_empty() {
                 // Yield, above all so that the log writer can persist pending votes.
@@ -361,7 +369,7 @@ impl<RT: AsyncRuntime, W: Network> EventLoop<RT, W> {
             })
             .unzip();
             if let Err(refused) = self.replica.submit(now, &commands) {
-                let error = RequestError::Busy { what: refused.to_string(), retry_after_ms: 50 };
+                let error = rejection(refused);
                 digests.iter().for_each(|digest| self.waiters.reject(digest, &error));
             }
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender, Watch, WatchReceiver};
-use quorate_bft::Decision;
+use quorate_bft::{Decision, SubmitError};
 use quorate_runtime::queue::Queue;
 use quorate_types::council::{
     CouncilReply, CouncilRequest, DECISIONS_MAX, Decided, Decisions, Proposal, ReconfigureRequest,
@@ -50,6 +50,20 @@ impl<RT: AsyncRuntime, D: Disk> std::fmt::Debug for CouncilHandle<RT, D> {
 
 fn unreadable(error: &std::io::Error) -> RequestError {
     RequestError::Unavailable(format!("cannot read the decision archive on this node: {error}"))
+}
+
+/// The client's error for a submission that the replica did not accept.
+pub(crate) fn rejection(error: SubmitError) -> RequestError {
+    match error {
+        SubmitError::TooLarge { got, limit } => {
+            let [got, limit] = [got, limit].map(|bytes| u64::try_from(bytes).unwrap_or(u64::MAX));
+            RequestError::TooLarge { what: "the encoded proposal".to_owned(), got, limit }
+        }
+        SubmitError::Busy => {
+            let what = "the council's queue of undecided proposals".to_owned();
+            RequestError::Busy { what, retry_after_ms: 50 }
+        }
+    }
 }
 
 impl<RT: AsyncRuntime, D: Disk> CouncilHandle<RT, D> {
@@ -226,6 +240,17 @@ impl Waiters {
         }
     }
 
+    /// Rejects the waiters of a proposal whose key belongs to another decision.
+    pub(crate) fn conflict(&mut self, digest: &Digest) {
+        let Some(Waiting { motion, .. }) = self.waiting.get(digest) else { return };
+        let error = RequestError::Conflict(format!(
+            "idempotency key `{}` already belongs to a decision with another topic or value; use \
+             another key, or resend the original request",
+            motion.key
+        ));
+        self.reject(digest, &error);
+    }
+
     pub(crate) fn decided(
         &mut self,
         height: u64,
@@ -251,5 +276,18 @@ impl Waiters {
             }
         }
         replies
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejected_submission_keeps_its_cause() {
+        let large = rejection(SubmitError::TooLarge { got: 9, limit: 8 });
+        assert!(matches!(large, RequestError::TooLarge { got: 9, limit: 8, .. }), "{large}");
+        let busy = rejection(SubmitError::Busy).to_string();
+        assert_eq!(busy, "the council's queue of undecided proposals is full; try again in 50 ms");
     }
 }

@@ -96,6 +96,8 @@ impl Replica {
         let held = held.filter(|content| content.body == decision.body);
         let Content { batch, digests, .. } =
             held.unwrap_or_else(|| self.mempool.read(decision.body.clone()));
+        let commands = batch.as_ref().map_or(&[][..], |batch| &batch.commands);
+        self.mempool.take_keys(self.height, commands, &digests);
         let reconfiguration = batch.and_then(|batch| batch.reconfiguration);
         let reconfigures = reconfiguration.is_some();
         // The batch is valid, or no honest member would have voted for it.

@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use quorate_signing::members::{Reconfiguration, ReconfigureError};
-use quorate_types::Time;
+use quorate_types::{Digest, Time};
 
 use super::Replica;
 use crate::batch::{Added, COMMAND_BYTES_MAX};
 use crate::io::SubmitError;
+use crate::keys::key_of;
 use crate::message::Message;
 
 impl Replica {
@@ -33,6 +34,27 @@ impl Replica {
             self.verify_due(now);
         }
         Ok(())
+    }
+
+    /// Returns the digests of the commands that will not be decided, because another proposal with
+    /// the same key was.
+    pub fn take_conflicts(&mut self) -> Vec<Digest> {
+        std::mem::take(&mut self.mempool.conflicts)
+    }
+
+    /// The recent heights whose keys a restored replica does not know, newest first. The log holds
+    /// only the digests of the commands before its last checkpoint.
+    pub fn heights_without_keys(&self) -> Vec<u64> {
+        let heights = self.decided().map(|(height, _digests)| height);
+        let mut heights: Vec<_> =
+            heights.filter(|height| !self.mempool.decided_keys.has_height(*height)).collect();
+        heights.reverse();
+        heights
+    }
+
+    /// Learns the keys of one of those heights from its archived commands.
+    pub fn recall_keys(&mut self, height: u64, commands: &[Bytes]) {
+        self.mempool.decided_keys.record(height, commands.iter().filter_map(key_of).collect());
     }
 
     /// Submits a reconfiguration.
