@@ -6,23 +6,23 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::agent::{LivenessChange, Promote, Registration};
 use quorate_types::attestation::{AttemptResult, Attester};
+use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::{PluginOrigin, RegistryChange};
+use quorate_types::recovery::{Loss, RecoveryPlan, TaskSelector};
 use quorate_types::rollout::Plan;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
     Payload, PolicyEpoch, Submission, TaskId, Token,
 };
 
-use crate::feature_level::{
-    FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL,
-    FEATURE_LEVEL_FIRST, FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS,
-    FEATURE_LEVEL_ROLLOUTS,
-};
-
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";
+
+/// The slot of the failure policy. Its epoch is recorded with each decision, but not fenced.
+pub const SLOT_FAILURE: &str = "failure";
 
 /// A command for one of the two state machines.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +31,29 @@ pub enum Command {
     System(SystemCommand),
     /// A command for a shard's state machine.
     Shard(ShardCommand),
+    /// Applies a system or shard command and records its outcome under a key. A repetition returns
+    /// that outcome and has no effect. Requires feature level 10, like the next two.
+    Keyed(Idempotency, Box<Command>),
+    /// Binds a key to its request, in any group. Returns `Outcome::Recorded`.
+    ClaimKey(Idempotency),
+    /// Records the answer to a request of several steps. Returns `Outcome::Recorded`.
+    RecordKey(Idempotency, Bytes),
+}
+
+impl Command {
+    /// Wraps the command so that it is applied once per key, unless it already has a key.
+    #[must_use]
+    pub fn keyed(self, key: Option<Idempotency>) -> Self {
+        match (key, &self) {
+            (Some(key), Self::System(_) | Self::Shard(_)) => Self::Keyed(key, Box::new(self)),
+            (None, _) | (_, Self::Keyed(..) | Self::ClaimKey(_) | Self::RecordKey(..)) => self,
+        }
+    }
+
+    /// The command without its key.
+    pub fn inner(&self) -> &Self {
+        if let Self::Keyed(_key, inner) = self { inner } else { self }
+    }
 }
 
 impl From<SystemCommand> for Command {
@@ -82,29 +105,17 @@ pub enum SystemCommand {
     Audit(AuditNote),
     /// Changes a hosted agent's capabilities. Requires feature level 6.
     SetCapabilities(SetCapabilities),
-}
-
-impl Command {
-    /// The feature level that the cluster must reach before this command is proposed or applied.
-    pub const fn level(&self) -> u32 {
-        match self {
-            Self::System(SystemCommand::ReserveVoters(_)) => FEATURE_LEVEL_RESERVATIONS,
-            Self::System(
-                SystemCommand::OfferPolicy(_)
-                | SystemCommand::AdvancePolicy(_)
-                | SystemCommand::RevertPolicy(_),
-            ) => FEATURE_LEVEL_ROLLOUTS,
-            Self::System(SystemCommand::ChangeRegistry(RegistryChange::Heed(_))) => {
-                FEATURE_LEVEL_COUNCIL
-            }
-            Self::System(SystemCommand::ChangeRegistry(_) | SystemCommand::Audit(_)) => {
-                FEATURE_LEVEL_REGISTRY
-            }
-            Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
-            Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
-            Self::System(_) | Self::Shard(_) => FEATURE_LEVEL_FIRST,
-        }
-    }
+    /// Like `RegisterAgent`, possibly as a standby. Requires feature level 11, like the next three.
+    Register(Registration),
+    /// Marks agents as down or revives them, skipping incarnations that have ended.
+    SetLiveness(Vec<LivenessChange>),
+    /// Removes a bounded number of agents that are down or retired.
+    RemoveAgents {
+        /// The time for which an agent must have been absent, milliseconds.
+        absent_ms: u64,
+    },
+    /// Promotes a standby, with a reason. Returns `Outcome::Promoted`.
+    Promote(Promote, String),
 }
 
 /// A change to the tasks, leases or keys of one shard.
@@ -171,6 +182,52 @@ pub enum ShardCommand {
     Kv(Vec<KvRequest>),
     /// Expires key-value leases that had no keepalive for their TTL, unless they already ended.
     KvExpire(Vec<LeaseId>),
+    /// Like `Fail`, with the failure policy's plan. Requires feature level 11, like those below.
+    FailPlanned {
+        /// The task.
+        task: TaskId,
+        /// The lease's fencing token.
+        token: Token,
+        /// The error message.
+        error: String,
+        /// Whether the failure is retryable.
+        retry: bool,
+        /// The failure policy's plan.
+        plan: RecoveryPlan,
+    },
+    /// Like `Expire`, with the cause of each loss. Returns `Outcome::Requeued`.
+    Lose(Vec<LostAttempt>),
+    /// Queues tasks again with all their attempts. Returns `Outcome::TasksChanged`.
+    RetryTasks(TaskSelector),
+    /// Purges finished tasks. Returns `Outcome::TasksChanged`.
+    RemoveTasks(TaskSelector),
+    /// Like `Kv`, but only if the shard has adopted the agent's incarnation as a primary.
+    AgentKv {
+        /// The agent that writes.
+        agent: AgentId,
+        /// The agent's incarnation.
+        incarnation: Incarnation,
+        /// The write.
+        request: KvRequest,
+    },
+}
+
+/// An attempt that ended without a report from its agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LostAttempt {
+    /// The task.
+    pub task: TaskId,
+    /// The lease's fencing token.
+    pub token: Token,
+    /// The cause.
+    pub loss: Loss,
+    /// The reason to record.
+    pub reason: String,
+    /// Whether the agent also holds leases in other shards.
+    pub shared: bool,
+    /// The failure policy's plan, if the policy was asked.
+    pub plan: Option<RecoveryPlan>,
 }
 
 /// A member of the cluster.
@@ -360,6 +417,8 @@ pub enum AdoptedStatus {
     /// The system state machine has evicted the agent, so the shard drops it too.
     #[serde(rename = "Forgotten")]
     Evicted,
+    /// The incarnation may hold leases only after a promotion. Requires feature level 11.
+    Standby,
 }
 
 /// An agent incarnation for a shard to adopt. Leases of all other incarnations are requeued.
@@ -375,6 +434,9 @@ pub struct AgentAdoption {
     pub status: AdoptedStatus,
     /// The reason recorded on requeued leases.
     pub reason: String,
+    /// The cause that those leases are lost with. Requires feature level 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
 }
 
 /// A slot's policy for a shard to adopt.

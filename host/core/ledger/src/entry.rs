@@ -1,5 +1,6 @@
 //! The log encoding of a command: kind (u16), version (u16) and the leader's wall time in
-//! microseconds (u64), all big-endian, followed by the body in CBOR.
+//! microseconds (u64), all big-endian, followed by the body in CBOR. The body of a keyed command is
+//! its key in CBOR, followed by the whole entry of the inner command.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
@@ -32,6 +33,10 @@ mod kind {
     pub(super) const CHANGE_LIBRARY: u16 = 14;
     pub(super) const NOTE: u16 = 15;
     pub(super) const SET_CAPABILITIES: u16 = 16;
+    pub(super) const REGISTER: u16 = 17;
+    pub(super) const SET_LIVENESS: u16 = 18;
+    pub(super) const REMOVE_AGENTS: u16 = 19;
+    pub(super) const PROMOTE: u16 = 20;
     pub(super) const SUBMIT: u16 = 101;
     pub(super) const ASSIGN: u16 = 102;
     pub(super) const COMPLETE: u16 = 103;
@@ -44,6 +49,14 @@ mod kind {
     pub(super) const KV: u16 = 110;
     pub(super) const KV_EXPIRE: u16 = 111;
     pub(super) const VOUCH: u16 = 112;
+    pub(super) const FAIL_PLANNED: u16 = 113;
+    pub(super) const LOSE: u16 = 114;
+    pub(super) const RETRY_TASKS: u16 = 115;
+    pub(super) const REMOVE_TASKS: u16 = 116;
+    pub(super) const AGENT_KV: u16 = 117;
+    pub(super) const KEYED: u16 = 201;
+    pub(super) const CLAIM_KEY: u16 = 202;
+    pub(super) const RECORD_KEY: u16 = 203;
 }
 
 /// The version of every command kind so far.
@@ -63,18 +76,23 @@ impl Command {
         match self {
             Self::System(command) => encode_system(command, at),
             Self::Shard(command) => encode_shard(command, at),
+            Self::Keyed(key, inner) => {
+                [write(kind::KEYED, at, key), inner.encode(at)].concat().into()
+            }
+            Self::ClaimKey(key) => write(kind::CLAIM_KEY, at, key),
+            Self::RecordKey(key, answer) => write(kind::RECORD_KEY, at, &(key, answer)),
         }
     }
 
     /// Returns whether `entry` seeds or admits `node` as a member.
     pub fn admits(entry: &[u8], node: NodeId) -> bool {
-        let kinds = [kind::SEED_MEMBERS, kind::ADMIT_MEMBER].map(u16::to_be_bytes);
+        let kinds = [kind::SEED_MEMBERS, kind::ADMIT_MEMBER, kind::KEYED].map(u16::to_be_bytes);
         if !kinds.iter().any(|kind| entry.starts_with(kind)) {
             return false;
         }
-        match Self::decode(entry) {
-            Ok((Self::System(SystemCommand::AdmitMember(member)), _at)) => member.id == node,
-            Ok((Self::System(SystemCommand::SeedMembers(members)), _at)) => {
+        match Self::decode(entry).as_ref().map(|(command, _at)| command.inner()) {
+            Ok(Self::System(SystemCommand::AdmitMember(member))) => member.id == node,
+            Ok(Self::System(SystemCommand::SeedMembers(members))) => {
                 members.iter().any(|member| member.id == node)
             }
             Ok(_) | Err(_) => false,
@@ -107,6 +125,15 @@ impl Command {
             kind::CHANGE_LIBRARY => SystemCommand::ChangeRegistry(read(kind, body)?).into(),
             kind::NOTE => SystemCommand::Audit(read(kind, body)?).into(),
             kind::SET_CAPABILITIES => SystemCommand::SetCapabilities(read(kind, body)?).into(),
+            kind::REGISTER => SystemCommand::Register(read(kind, body)?).into(),
+            kind::SET_LIVENESS => SystemCommand::SetLiveness(read(kind, body)?).into(),
+            kind::REMOVE_AGENTS => {
+                SystemCommand::RemoveAgents { absent_ms: read(kind, body)? }.into()
+            }
+            kind::PROMOTE => {
+                let (promote, reason) = read(kind, body)?;
+                SystemCommand::Promote(promote, reason).into()
+            }
             kind::SUBMIT => ShardCommand::Submit(read(kind, body)?).into(),
             kind::ASSIGN => ShardCommand::Assign(read(kind, body)?).into(),
             kind::COMPLETE => {
@@ -139,10 +166,37 @@ impl Command {
             }
             kind::KV => ShardCommand::Kv(read(kind, body)?).into(),
             kind::KV_EXPIRE => ShardCommand::KvExpire(read(kind, body)?).into(),
+            kind::FAIL_PLANNED => {
+                let (task, token, error, retry, plan) = read(kind, body)?;
+                ShardCommand::FailPlanned { task, token, error, retry, plan }.into()
+            }
+            kind::LOSE => ShardCommand::Lose(read(kind, body)?).into(),
+            kind::RETRY_TASKS => ShardCommand::RetryTasks(read(kind, body)?).into(),
+            kind::REMOVE_TASKS => ShardCommand::RemoveTasks(read(kind, body)?).into(),
+            kind::AGENT_KV => {
+                let (agent, incarnation, request) = read(kind, body)?;
+                ShardCommand::AgentKv { agent, incarnation, request }.into()
+            }
+            kind::KEYED => decode_keyed(body)?,
+            kind::CLAIM_KEY => Self::ClaimKey(read(kind, body)?),
+            kind::RECORD_KEY => {
+                let (key, answer) = read(kind, body)?;
+                Self::RecordKey(key, answer)
+            }
             _unknown => return Err(ApplyError::Unknown { kind, version }),
         };
         Ok((command, Time(u64::from_be_bytes(at))))
     }
+}
+
+fn decode_keyed(mut body: &[u8]) -> Result<Command, ApplyError> {
+    let corrupt = |reason| ApplyError::Body { kind: kind::KEYED, reason };
+    let key = cbor::decode_first(&mut body).map_err(|error| corrupt(error.to_string()))?;
+    let with_key = [kind::KEYED, kind::CLAIM_KEY, kind::RECORD_KEY].map(u16::to_be_bytes);
+    if with_key.iter().any(|kind| body.starts_with(kind)) {
+        return Err(corrupt("the inner command has a key of its own".to_owned()));
+    }
+    Ok(Command::Keyed(key, Box::new(Command::decode(body)?.0)))
 }
 
 fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
@@ -163,6 +217,10 @@ fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
         SystemCommand::ChangeRegistry(change) => write(kind::CHANGE_LIBRARY, at, change),
         SystemCommand::Audit(note) => write(kind::NOTE, at, note),
         SystemCommand::SetCapabilities(change) => write(kind::SET_CAPABILITIES, at, change),
+        SystemCommand::Register(registration) => write(kind::REGISTER, at, registration),
+        SystemCommand::SetLiveness(changes) => write(kind::SET_LIVENESS, at, changes),
+        SystemCommand::RemoveAgents { absent_ms } => write(kind::REMOVE_AGENTS, at, absent_ms),
+        SystemCommand::Promote(promote, reason) => write(kind::PROMOTE, at, &(promote, reason)),
     }
 }
 
@@ -188,6 +246,15 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
         ShardCommand::Sweep => write(kind::SWEEP, at, &()),
         ShardCommand::Kv(requests) => write(kind::KV, at, requests),
         ShardCommand::KvExpire(leases) => write(kind::KV_EXPIRE, at, leases),
+        ShardCommand::FailPlanned { task, token, error, retry, plan } => {
+            write(kind::FAIL_PLANNED, at, &(task, token, error, retry, plan))
+        }
+        ShardCommand::Lose(attempts) => write(kind::LOSE, at, attempts),
+        ShardCommand::RetryTasks(selector) => write(kind::RETRY_TASKS, at, selector),
+        ShardCommand::RemoveTasks(selector) => write(kind::REMOVE_TASKS, at, selector),
+        ShardCommand::AgentKv { agent, incarnation, request } => {
+            write(kind::AGENT_KV, at, &(agent, incarnation, request))
+        }
     }
 }
 

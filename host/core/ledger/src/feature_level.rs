@@ -1,5 +1,11 @@
 //! Feature levels: the versions of the replicated rules that a cluster can agree on.
 
+pub use quorate_types::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY};
+
+use quorate_types::plugin::RegistryChange;
+
+use crate::command::{AdoptedStatus, Command, ShardCommand, SystemCommand};
+
 /// The feature level of a new cluster.
 pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 
@@ -16,7 +22,9 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 7 | an audit entry for each rollout stage |
 /// | 8 | council decisions, which can pin a slot's policy |
 /// | 9 | comparison of the results of deterministic tasks |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 9;
+/// | 10 | idempotency keys for every write; a leader transfer carries the remaining time of leases |
+/// | 11 | failure policies, agent liveness, standbys, backoff after lost attempts, task retry and removal |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 11;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -41,3 +49,51 @@ pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
 
 /// The level that adds comparison of attested results.
 pub const FEATURE_LEVEL_ATTESTATION: u32 = 9;
+
+impl Command {
+    /// The feature level that the cluster must reach before this command is proposed or applied.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::System(SystemCommand::ReserveVoters(_)) => FEATURE_LEVEL_RESERVATIONS,
+            Self::System(
+                SystemCommand::OfferPolicy(_)
+                | SystemCommand::AdvancePolicy(_)
+                | SystemCommand::RevertPolicy(_),
+            ) => FEATURE_LEVEL_ROLLOUTS,
+            Self::System(SystemCommand::ChangeRegistry(RegistryChange::Heed(_))) => {
+                FEATURE_LEVEL_COUNCIL
+            }
+            Self::System(SystemCommand::ChangeRegistry(_) | SystemCommand::Audit(_)) => {
+                FEATURE_LEVEL_REGISTRY
+            }
+            Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
+            Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
+            Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
+            Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::System(
+                SystemCommand::Register(_)
+                | SystemCommand::SetLiveness(_)
+                | SystemCommand::RemoveAgents { .. }
+                | SystemCommand::Promote(..),
+            )
+            | Self::Shard(
+                ShardCommand::FailPlanned { .. }
+                | ShardCommand::Lose(_)
+                | ShardCommand::RetryTasks(_)
+                | ShardCommand::RemoveTasks(_)
+                | ShardCommand::AgentKv { .. },
+            ) => FEATURE_LEVEL_FAILURE_HANDLING,
+            Self::Shard(ShardCommand::Submit(batch)) if batch.iter().any(|one| one.counts_lost) => {
+                FEATURE_LEVEL_FAILURE_HANDLING
+            }
+            Self::Shard(ShardCommand::AdoptAgents { agents, .. })
+                if agents
+                    .iter()
+                    .any(|one| one.loss.is_some() || one.status == AdoptedStatus::Standby) =>
+            {
+                FEATURE_LEVEL_FAILURE_HANDLING
+            }
+            Self::System(_) | Self::Shard(_) => FEATURE_LEVEL_FIRST,
+        }
+    }
+}

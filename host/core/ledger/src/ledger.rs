@@ -1,7 +1,10 @@
 //! The replicated state of one group: applies log entries and returns outcomes and events. A ledger
 //! contains both state machines, and the group's role decides which accept commands.
 
-use quorate_types::{AgentId, Digest, Faults, GroupId, GroupRole, Index, ShardLayout, Time};
+use quorate_types::idempotency::Idempotency;
+use quorate_types::{
+    AgentId, Digest, Faults, GroupId, GroupRole, Index, RequestError, ShardLayout, Time, cbor,
+};
 
 use crate::command::{
     AdoptedStatus, AgentAdoption, Command, PolicyAdoption, ShardCommand, SystemCommand,
@@ -9,7 +12,7 @@ use crate::command::{
 use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::{ADOPTIONS_MAX, Limits};
-use crate::outcome::{Applied, ApplyError};
+use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
 use crate::set_hash::{RecordHash, SetHash};
 use crate::shard::Shard;
 use crate::system::System;
@@ -35,14 +38,17 @@ impl Ledger {
     /// Creates the empty state of `group`.
     pub fn for_group(layout: ShardLayout, group: GroupId, faults: &Faults) -> Self {
         let role = layout.role(group);
-        Self { role, ..Self::with_limits(group, faults, Limits::default()) }
+        let mut ledger = Self { role, ..Self::with_limits(group, faults, Limits::default()) };
+        let next = layout.shards().find(|next| *next > group);
+        ledger.shard.next_shard = next.and_then(|next| u16::try_from(next.0).ok());
+        ledger
     }
 
     pub(crate) fn with_limits(group: GroupId, faults: &Faults, limits: Limits) -> Self {
         Self {
             index: Index(0),
             time: Time::ZERO,
-            system: System::new(limits),
+            system: System::new(faults, limits),
             shard: Shard::new(group, faults, limits),
             role: GroupRole::Both,
             known: faults.injected().feature_level_known.unwrap_or(FEATURE_LEVEL_SUPPORTED),
@@ -59,7 +65,7 @@ impl Ledger {
             return Err(ApplyError::Order { last: self.index, got: index });
         }
         let (command, stamp) = Command::decode(entry)?;
-        if let Command::System(SystemCommand::RaiseFeatureLevel(raised)) = command
+        if let Command::System(SystemCommand::RaiseFeatureLevel(raised)) = *command.inner()
             && raised > self.known
         {
             return Err(ApplyError::Level { raised, known: self.known });
@@ -71,39 +77,66 @@ impl Ledger {
             return Err(ApplyError::Level { raised: level, known: self.known });
         }
         // A shard does not know the agreed level, so its proposers must check it.
-        if level > self.feature_level() && matches!(command, Command::System(_)) {
+        if level > self.feature_level() && matches!(command.inner(), Command::System(_)) {
             return Err(ApplyError::Early { level, agreed: self.feature_level() });
         }
         self.check_role(&command)?;
         self.index = index;
         self.advance(stamp);
         let at = ApplyAt { now: self.time, index };
-        Ok(match command {
-            Command::System(command) => self.apply_system(at, command),
-            Command::Shard(command) => self.apply_shard(at, command),
-        })
+        let mut events = Vec::new();
+        let outcome = self.execute(at, command, &mut events).unwrap_or_else(Outcome::Rejected);
+        Ok(Applied { outcome, events })
     }
 
     /// Checks that this group runs the state machine that the command is for.
     fn check_role(&self, command: &Command) -> Result<(), ApplyError> {
-        match (self.role, command) {
+        match (self.role, command.inner()) {
             (GroupRole::Both, _)
+            | (_, Command::ClaimKey(_) | Command::RecordKey(..))
             | (GroupRole::System, Command::System(_))
             | (GroupRole::Shard, Command::Shard(_)) => Ok(()),
             (role @ (GroupRole::System | GroupRole::Shard), _) => Err(ApplyError::Role { role }),
         }
     }
 
-    fn apply_system(&mut self, at: ApplyAt, command: SystemCommand) -> Applied {
-        let mut events = Vec::new();
-        let outcome = self.system.apply(at, command, &mut events);
-        Applied { outcome, events }
+    fn execute(&mut self, at: ApplyAt, command: Command, events: &mut Events) -> StepResult {
+        match command {
+            Command::System(command) => Ok(self.system.apply(at, command, events)),
+            Command::Shard(command) => Ok(self.shard.apply(at, command, events)),
+            Command::Keyed(key, inner) => self.execute_once(at, &key, *inner, events),
+            Command::ClaimKey(key) => self.shard.kv.claim(&key).map(Outcome::Recorded),
+            Command::RecordKey(key, answer) => {
+                let first = self.shard.kv.recorded(&key)?.unwrap_or_else(|| {
+                    self.shard.kv.record(&key, answer.clone());
+                    answer
+                });
+                Ok(Outcome::Recorded(Some(first)))
+            }
+        }
     }
 
-    fn apply_shard(&mut self, at: ApplyAt, command: ShardCommand) -> Applied {
-        let mut events = Vec::new();
-        let outcome = self.shard.apply(at, command, &mut events);
-        Applied { outcome, events }
+    fn execute_once(
+        &mut self,
+        at: ApplyAt,
+        key: &Idempotency,
+        command: Command,
+        events: &mut Events,
+    ) -> StepResult {
+        if let Some(answer) = self.shard.kv.recorded(key)? {
+            // An answer that is no outcome comes from `RecordKey`, and so from another request.
+            return cbor::decode(&answer, answer.len()).map_err(|_other| crate::kv::key_reused());
+        }
+        let outcome = self.execute(at, command, events)?;
+        // A request that found no capacity has done nothing, and its retry should execute.
+        let is_full = matches!(
+            outcome,
+            Outcome::Rejected(RequestError::Busy { .. } | RequestError::Full { .. })
+        );
+        if !is_full && !self.shard.kv.faults.injected().key_forgotten {
+            self.shard.kv.record(key, cbor::encode(&outcome).into());
+        }
+        Ok(outcome)
     }
 
     /// Advances ledger time. The time never goes back: a leader with a slow clock only pauses it.
@@ -170,7 +203,12 @@ impl Ledger {
         let evicted = shard.agents.keys().filter(|agent| !system.agents.contains_key(*agent));
         let agents = system.agents.keys().chain(evicted);
         let agents = agents.filter_map(|agent| adoption(system, shard, *agent));
-        let agents: Vec<_> = agents.take(ADOPTIONS_MAX).collect();
+        let mut agents: Vec<_> = agents.collect();
+        if agents.len() > ADOPTIONS_MAX || !system.roles.is_empty() {
+            // A previous primary is fenced no later than its successor is admitted.
+            agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Live);
+            agents.truncate(ADOPTIONS_MAX);
+        }
         if !agents.is_empty() {
             commands.push(ShardCommand::AdoptAgents { from, agents });
         }
@@ -193,16 +231,18 @@ fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption
             incarnation: recorded.incarnation,
             status: AdoptedStatus::Evicted,
             reason: "its agent is no longer of record".to_owned(),
+            loss: None,
         });
     };
-    let (live, incarnation) = (agent.retired.is_none(), agent.incarnation);
-    if recorded.is_some_and(|recorded| (recorded.incarnation, recorded.live) == (incarnation, live))
-    {
+    let (status, reason) = match &agent.retired {
+        Some(retired) => (AdoptedStatus::Retired, retired.reason.as_str()),
+        None if agent.is_standby() => (AdoptedStatus::Standby, "its agent became a standby"),
+        None => (AdoptedStatus::Live, "its agent registered again"),
+    };
+    let incarnation = agent.incarnation;
+    if recorded.is_some_and(|known| (known.incarnation, known.status()) == (incarnation, status)) {
         return None;
     }
-    let (status, reason) = match &agent.retired {
-        Some(retired) => (AdoptedStatus::Retired, retired.reason.clone()),
-        None => (AdoptedStatus::Live, "its agent registered again".to_owned()),
-    };
-    Some(AgentAdoption { agent: id, incarnation, status, reason })
+    let (reason, loss) = (reason.to_owned(), agent.ended);
+    Some(AgentAdoption { agent: id, incarnation, status, reason, loss })
 }

@@ -11,8 +11,9 @@
 //! The maps are persistent, so a clone costs a few reference counts and readers can hold a view
 //! indefinitely. Replicas at the same index have the same [`Ledger::digest`].
 //!
-//! Reasons, audit entries and cached key-value errors are part of the state. Their text must not
-//! change, or nodes of different releases would compute different digests.
+//! Reasons, audit entries and errors recorded under a request id or idempotency key are part of the
+//! state. Their text must not change within a feature level, or nodes of different releases would
+//! compute different digests.
 
 #![forbid(unsafe_code)]
 
@@ -36,19 +37,21 @@ mod tests;
 
 pub use command::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterMember, Command,
-    NodeDown, NodeUp, Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER,
-    SetCapabilities, ShardCommand, SystemCommand,
+    LostAttempt, NodeDown, NodeUp, Offer, PolicyAdoption, Reservation, RetireAgent, Revert,
+    SLOT_BALANCER, SLOT_FAILURE, SetCapabilities, ShardCommand, SystemCommand,
 };
 pub use feature_level::{
     FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL,
-    FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
-    FEATURE_LEVEL_SUPPORTED,
+    FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_REGISTRY,
+    FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS, FEATURE_LEVEL_SUPPORTED,
 };
 pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;
 pub use limits::{GENERATION_GAP, check_agent, check_payload, check_plan, check_task};
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
+pub use query::{AttemptInfo, ReadyTask};
 pub use system::members::MemberList;
 pub use system::rollout::{Rollout, SlotHistory};
+pub use system::standby::Role;
 pub use system::{Agent, Node, Policy, Retired};
 pub use views::Views;

@@ -24,6 +24,9 @@ pub(crate) const ADOPTIONS_MAX: usize = 1024;
 /// is generous because a rolling restart can cost a long task one attempt per node.
 pub(crate) const LOST_MAX: u32 = 20;
 
+/// Agents in one role: a primary and its standbys.
+pub(crate) const ROLE_AGENTS_MAX: usize = 16;
+
 /// Routing decisions stored per task, as the task explanation API documents.
 pub(crate) const DECISIONS_MAX: usize = 16;
 

@@ -1,16 +1,20 @@
 //! The results of applying an entry or restoring a snapshot. A rejection is an ordinary outcome,
 //! identical on every replica. An [`ApplyError`] is fatal: the node must stop.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::agent::Promoted;
 use quorate_types::kv::KvResponse;
+use quorate_types::recovery::TasksChanged;
 use quorate_types::view::Submitted;
 use quorate_types::{
     AgentId, EventKind, GroupId, GroupRole, Incarnation, Index, PolicyEpoch, RequestError,
     TaskState, Time, Token,
 };
 
-/// The response to the proposer of a command.
+/// The response to the proposer of a command. Outcomes of keyed commands are stored, so this
+/// encoding must not change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
     /// The command took effect, now or earlier.
@@ -46,6 +50,12 @@ pub enum Outcome {
     },
     /// One response per request, in response to `Kv`.
     Kv(Vec<KvResponse>),
+    /// The first answer under the key, if any, in response to `ClaimKey` and `RecordKey`.
+    Recorded(Option<Bytes>),
+    /// The response to `RetryTasks` and `RemoveTasks`.
+    TasksChanged(TasksChanged),
+    /// The response to `Promote`.
+    Promoted(Promoted),
     /// The command was rejected. Only the audit log may have changed.
     #[serde(rename = "Refused")]
     Rejected(RequestError),

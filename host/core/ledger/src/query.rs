@@ -1,21 +1,24 @@
 //! Read-only queries on one group's ledger, for the leader, lease keepalives and the API.
 
+mod kv;
+mod work;
+
 use std::collections::BTreeMap;
-use std::ops::Bound;
 use std::sync::Arc;
 
+use quorate_types::agent::Promoted;
 use quorate_types::attestation::{AttemptResult, Attestation};
-use quorate_types::kv::{Changes, KvRead, KvReadResult, KvWatch, LeaseId, Revision};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
 use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView, TaskPage, TaskView};
 use quorate_types::{
-    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, TaskId,
-    TaskState, Time, Timeouts, Token, TraceId, cbor,
+    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, Requirements, TaskId, TaskState, Time,
+    Timeouts, Token, TraceId, cbor,
 };
 
+pub use self::work::{AttemptInfo, ReadyTask};
 use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
 use crate::shard::TaskIndex;
@@ -151,33 +154,6 @@ pub(crate) fn namespace_of(filter: &TaskFilter) -> &str {
     if filter.namespace.is_empty() { NAMESPACE_DEFAULT } else { &filter.namespace }
 }
 
-/// Pending work for the leader.
-impl Ledger {
-    /// The requirements of each queue that has a task ready at `now`.
-    pub fn ready_queues(&self, now: Time) -> impl Iterator<Item = &Arc<Requirements>> {
-        let queues = self.shard.indexes.queues.iter();
-        queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
-    }
-
-    /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
-    /// at `now`, by priority and then by age.
-    pub fn ready_tasks(&self, wanted: &Requirements, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
-        let queue = self.shard.indexes.queues.get(wanted);
-        queue.map_or_else(Vec::new, |queue| queue.ready(now, limit))
-    }
-
-    /// The earliest time after `now` at which a delayed task becomes ready.
-    pub fn next_ready(&self, now: Time) -> Option<Time> {
-        let after = (Bound::Excluded((now, TaskId(u64::MAX))), Bound::Unbounded);
-        self.shard.indexes.wakes.range(after).next().map(|(from, _id)| *from)
-    }
-
-    /// The earliest time at which `Sweep` has work to do.
-    pub fn next_due(&self) -> Option<Time> {
-        self.shard.next_due(self.time)
-    }
-}
-
 /// Leases.
 impl Ledger {
     /// A task's lease.
@@ -237,7 +213,7 @@ impl Ledger {
 
 /// Nodes, agents and slots.
 impl Ledger {
-    /// The live agents, ordered by id.
+    /// The agents that are not retired, ordered by id. Some may be down or standbys.
     pub fn agents(&self) -> impl Iterator<Item = &Agent> {
         self.system.live.iter().filter_map(|id| self.agent(*id))
     }
@@ -253,9 +229,26 @@ impl Ledger {
         self.system.names.get(&named).and_then(|id| self.agent(*id))
     }
 
-    /// The live agents that are in the required namespace and have all required capabilities.
+    /// The active agents that are in the required namespace and have all required capabilities.
     pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
-        self.agents().filter(|agent| agent.spec.satisfies(wanted))
+        self.agents().filter(|agent| agent.is_active() && agent.spec.satisfies(wanted))
+    }
+
+    /// The time since which the longest-absent agent has been down or retired.
+    pub fn oldest_absence(&self) -> Option<Time> {
+        self.system.oldest_absence().map(|(since, _agent)| since)
+    }
+
+    /// Returns whether the agent is a primary with a standby that is up.
+    pub fn has_standby(&self, agent: AgentId) -> bool {
+        self.agent(agent)
+            .is_some_and(|agent| !agent.is_standby() && self.system.successor(agent).is_some())
+    }
+
+    /// The latest promotion of each agent that was ever promoted in its role.
+    pub fn promotions(&self) -> impl Iterator<Item = &Promoted> {
+        let members = self.system.roles.values().flatten().filter_map(|id| self.agent(*id));
+        members.filter_map(|agent| agent.role.as_ref()?.promoted.as_ref())
     }
 
     /// The registered nodes, up or down, ordered by id.
@@ -318,71 +311,5 @@ impl Ledger {
     /// Returns the latest audit entries, newest first.
     pub fn audit(&self, most: usize) -> Vec<AuditEntry> {
         self.system.audit_log(most)
-    }
-}
-
-/// Keys, leases and locks.
-impl Ledger {
-    /// Reads keys, leases or locks as of this state.
-    ///
-    /// # Errors
-    /// `NotFound` for a missing lease. `Invalid` or `Across` for an invalid key or prefix.
-    pub fn kv_read(&self, read: &KvRead) -> Result<KvReadResult, RequestError> {
-        self.shard.kv.read(read, Revision::end_of(self.index))
-    }
-
-    /// Returns the changes after the watch's revision, or none if the watch has no revision.
-    ///
-    /// # Errors
-    /// `Compacted` if the change log no longer reaches back to the revision. `Invalid` or `Across`
-    /// for an invalid key or prefix.
-    pub fn kv_changes(&self, watch: &KvWatch, limit: usize) -> Result<Changes, RequestError> {
-        self.shard.kv.changes(watch, limit, Revision::end_of(self.index))
-    }
-
-    /// The revision of the latest change. If it is unchanged, watchers have nothing new to read.
-    pub fn kv_newest(&self) -> Option<Revision> {
-        self.shard.kv.change_log.newest()
-    }
-
-    /// The newest compacted revision. A watcher at an older revision must list again.
-    pub fn kv_compacted(&self) -> Revision {
-        self.shard.kv.counters.compacted
-    }
-
-    /// Sets the change log's length limit. The log is replicated, so all replicas must agree on it.
-    pub fn with_change_log_limit(mut self, changes_max: usize) -> Self {
-        self.shard.kv.set_change_log_limit(changes_max);
-        self
-    }
-
-    /// The leases from `first` on, with their TTLs in milliseconds.
-    pub fn kv_leases_from(&self, first: LeaseId) -> impl Iterator<Item = (LeaseId, u64)> {
-        let kv = &self.shard.kv;
-        let part = 1 + u64::from(kv.faults.injected().lease_halved);
-        kv.leases.range(first..).map(move |(id, lease)| (*id, lease.ttl_ms / part))
-    }
-
-    /// The number of key-value leases.
-    pub fn kv_lease_count(&self) -> usize {
-        self.shard.kv.leases.len()
-    }
-
-    /// A lease's TTL in milliseconds.
-    pub fn kv_lease_ttl(&self, lease: LeaseId) -> Option<u64> {
-        self.shard.kv.leases.get(&lease).map(|lease| lease.ttl_ms)
-    }
-
-    /// Checks that an agent may write a value of `bytes` bytes to one of its keys.
-    ///
-    /// # Errors
-    /// `Full` if the write would exceed `AGENT_KEYS_MAX` or `AGENT_KEYS_BYTES_MAX`.
-    pub fn kv_check_quota(
-        &self,
-        namespace: &str,
-        key: &str,
-        bytes: usize,
-    ) -> Result<(), RequestError> {
-        self.shard.kv.check_quota(namespace, key, bytes)
     }
 }

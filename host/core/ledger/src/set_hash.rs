@@ -14,9 +14,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
+use quorate_types::agent::Promoted;
 use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::kv::{LeaseId, Value};
 use quorate_types::plugin::Version;
+use quorate_types::recovery::{Loss, Recovery};
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
@@ -270,6 +272,32 @@ canonical!(Decision {
     at,
     ended,
 });
+
+canonical!(Recovery { token, policy, epoch, fallback, actions, delay_ms, avoid });
+canonical!(Promoted {
+    namespace,
+    role,
+    agent,
+    name,
+    incarnation,
+    previous,
+    previous_name,
+    reason,
+    at,
+    index
+});
+
+impl Canonical for Loss {
+    fn write(&self, out: &mut HashWriter) {
+        match self {
+            Self::Worker => 0_u8,
+            Self::Timeout => 1,
+            Self::Released => 2,
+            Self::Node => 3,
+        }
+        .write(out);
+    }
+}
 
 impl Canonical for TaskSpec {
     fn write(&self, out: &mut HashWriter) {

@@ -7,6 +7,7 @@ mod entries;
 mod fixture;
 mod generation_reset;
 mod histories;
+mod idempotency;
 mod levels;
 mod limits;
 mod oracle;

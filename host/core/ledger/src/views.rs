@@ -1,25 +1,25 @@
 //! One node's view of all groups, for queries that span groups. Each group is at its own index, so
 //! one group's record of another can lag slightly.
 
+mod agents;
+mod explain;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::kv::{KvRead, KvReadResult};
 use quorate_types::rollout::RolloutView;
-use quorate_types::service::{AgentFilter, TaskFilter};
-use quorate_types::view::{
-    AgentView, LeaseGrant, LeaseView, PolicyView, RoutingHistory, TaskPage, TaskView,
-};
+use quorate_types::service::TaskFilter;
+use quorate_types::view::{LeaseGrant, LeaseView, PolicyView, TaskPage, TaskView};
 use quorate_types::{
-    AgentId, CapabilitySet, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError,
-    Requirements, ShardLayout, TaskId, TaskState, Timeouts, Token, TraceId,
+    AgentId, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError, Requirements, ShardLayout,
+    TaskId, TaskState, Timeouts, Token, TraceId,
 };
 
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::query::{TaskPageBudget, namespace_of};
-use crate::shard::task::{Phase, Task};
 use crate::system::members::MemberList;
 use crate::system::rollout::Rollout;
 use crate::system::{Agent, Node, Policy};
@@ -99,56 +99,6 @@ impl Views {
         self.shard_of(id).is_some_and(|shard| shard.was_purged(id))
     }
 
-    /// A task's routing history, and the reason that it is waiting.
-    pub fn explain(&self, id: TaskId) -> Option<RoutingHistory> {
-        let shard = self.shard_of(id)?;
-        let task = shard.shard.task(id)?;
-        let (waits, decisions) = (self.wait_reason(shard, task), task.decisions.clone());
-        Some(RoutingHistory { task: id, trace: task.spec.trace, waits, decisions })
-    }
-
-    fn wait_reason(&self, shard: &Ledger, task: &Task) -> Option<String> {
-        let from = task.ready_from()?;
-        if from > shard.time() {
-            let until = from.since(shard.time()).as_millis();
-            return Some(if matches!(task.stage, Phase::Retrying { .. }) {
-                format!("its next attempt is due in {until} ms")
-            } else {
-                format!("it may not start for another {until} ms")
-            });
-        }
-        let eligible: Vec<&Agent> = self.agents_for(&task.wanted).collect();
-        if eligible.is_empty() {
-            return Some(self.no_agent_reason(&task.wanted));
-        }
-        let until = if eligible.iter().any(|agent| self.has_capacity(agent)) {
-            "to poll for work"
-        } else {
-            "with free capacity"
-        };
-        Some(format!("eligible agents: {}; waiting for one {until}", eligible.len()))
-    }
-
-    /// Returns whether an external agent has free capacity and only needs to poll.
-    fn has_capacity(&self, agent: &Agent) -> bool {
-        let slots = usize::try_from(agent.spec.slots).unwrap_or(usize::MAX);
-        !agent.spec.hosted && self.leases_count(agent.id) < slots
-    }
-
-    fn no_agent_reason(&self, wanted: &Requirements) -> String {
-        let foreign = self.agents().filter(|agent| {
-            agent.spec.namespace != wanted.namespace
-                && agent.spec.capabilities.covers(&wanted.capabilities)
-        });
-        match foreign.count() {
-            0 => format!("no live agent has {wanted}"),
-            others => format!(
-                "no live agent has {wanted}; matching agents in other namespaces, which cannot \
-                 take it: {others}"
-            ),
-        }
-    }
-
     /// Lists one page of tasks, in id order. A short or empty page can still have a cursor.
     ///
     /// # Errors
@@ -221,6 +171,11 @@ impl Views {
         self.shards().map(|shard| shard.leases_count(agent)).sum()
     }
 
+    /// Returns whether the agent holds the lease of a task that must run alone.
+    pub fn runs_suspect(&self, agent: AgentId) -> bool {
+        self.shards().any(|shard| shard.runs_suspect(agent))
+    }
+
     /// The number of leases ever granted to an agent.
     pub fn leases_granted(&self, agent: AgentId) -> u64 {
         self.shards().map(|shard| shard.shard.given(agent)).sum()
@@ -243,7 +198,7 @@ impl Views {
 
 /// Nodes, agents and slots.
 impl Views {
-    /// The live agents, ordered by id.
+    /// The agents that are not retired, ordered by id. Some may be down or standbys.
     pub fn agents(&self) -> impl Iterator<Item = &Agent> {
         self.system().agents()
     }
@@ -253,26 +208,9 @@ impl Views {
         self.system().agent(id)
     }
 
-    /// The live agents that meet the requirements.
+    /// The active agents that meet the requirements.
     pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
         self.system().agents_for(wanted)
-    }
-
-    /// The API's view of the live agents that match the filter, without their load.
-    pub fn agent_views(&self, filter: &AgentFilter) -> Vec<AgentView> {
-        let wanted = CapabilitySet::from(filter.capabilities.clone());
-        let matching = self.agents().filter(|agent| {
-            filter.namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
-                && agent.spec.capabilities.covers(&wanted)
-        });
-        let views = matching.map(|agent| AgentView {
-            id: agent.id,
-            incarnation: agent.incarnation,
-            spec: agent.spec.clone(),
-            leases: u32::try_from(self.leases_count(agent.id)).unwrap_or(u32::MAX),
-            reading: None,
-        });
-        views.collect()
     }
 
     /// The registered nodes, up or down, ordered by id.

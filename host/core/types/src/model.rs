@@ -3,11 +3,15 @@
 pub mod agent;
 pub mod attestation;
 pub mod council;
+pub mod health;
 pub mod history;
+pub mod idempotency;
+mod json;
 pub mod kv;
 pub mod member;
 pub mod plugin;
 pub mod progress;
+pub mod recovery;
 pub mod replay;
 pub mod revision;
 pub mod rollout;

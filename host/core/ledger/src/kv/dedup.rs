@@ -11,6 +11,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
@@ -58,11 +59,15 @@ pub(crate) struct CachedResponse {
     /// Empty if the response was too large to cache.
     #[serde(rename = "answer")]
     pub(crate) response: KvResponse,
+    /// The answer to a request that is not a key-value request. See [`super::idempotency`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recorded: Option<Bytes>,
 }
 
 impl CachedResponse {
     fn bytes(&self) -> u64 {
-        RESPONSE_BYTES + bytes_of(&self.response)
+        let recorded = self.recorded.as_ref().map_or(0, Bytes::len);
+        RESPONSE_BYTES + bytes_of(&self.response) + u64::try_from(recorded).unwrap_or(u64::MAX)
     }
 
     fn hash(&self) -> RecordHash {
@@ -119,7 +124,7 @@ pub(crate) struct Session {
     #[serde(skip)]
     responses: usize,
     /// Requests below this number are no longer executed.
-    below: u64,
+    pub(super) below: u64,
     /// The time of the last request, on the session clock.
     used: Time,
 }
@@ -181,7 +186,7 @@ impl Kv {
 
     /// Checks that there is capacity for another session. Idempotency keys may use only seven
     /// eighths of the table, so that a flood of keys cannot lock out nodes and streams.
-    fn check_new_session(&self, nonce: &RequestId) -> Result<(), RequestError> {
+    pub(super) fn check_new_session(&self, nonce: &RequestId) -> Result<(), RequestError> {
         let all = self.limits.sessions_max;
         let limit = if nonce.is_keyed() { all - all / 8 } else { all };
         if self.sessions.len() < limit {
@@ -210,7 +215,19 @@ impl Kv {
         let below = self.sessions.get(&nonce.client).map_or(0, |session| session.below);
         // A request cannot acknowledge itself.
         let nonce = RequestId { acked_below: nonce.acked_below.min(nonce.seq).max(below), ..nonce };
-        self.store_response(CachedResponse { nonce, at: self.counters.clock, body, response });
+        self.cache(CachedResponse {
+            nonce,
+            at: self.counters.clock,
+            body,
+            response,
+            recorded: None,
+        });
+    }
+
+    /// Stores a response, and evicts those of other sessions while the cache is over its limit.
+    pub(super) fn cache(&mut self, cached: CachedResponse) {
+        let nonce = cached.nonce;
+        self.store_response(cached);
         while self.totals.response_bytes > self.limits.response_bytes_max {
             let others = self.idle.iter().find(|(_second, id)| *id != nonce.client);
             let Some((_second, idle_id)) = others.copied() else { return };
@@ -321,7 +338,7 @@ impl Kv {
     }
 }
 
-fn key_reused() -> RequestError {
+pub(crate) fn key_reused() -> RequestError {
     RequestError::Conflict(
         "the idempotency key already belongs to another request; use another key, or resend the \
          original request"
@@ -340,12 +357,21 @@ fn response_evicted(nonce: &RequestId) -> RequestError {
 
 impl Canonical for CachedResponse {
     fn write(&self, out: &mut HashWriter) {
-        let Self { nonce: RequestId { client, seq, acked_below: below }, at, body, response } =
-            self;
+        let Self {
+            nonce: RequestId { client, seq, acked_below: below },
+            at,
+            body,
+            response,
+            recorded,
+        } = self;
         (client.0, *seq, *below).write(out);
         at.write(out);
         body.write(out);
         response.iter().for_each(|outcome| write_outcome(outcome, out));
+        // An absent answer adds nothing, so the digest matches that of older feature levels.
+        if let Some(recorded) = recorded {
+            recorded.write(out);
+        }
     }
 }
 

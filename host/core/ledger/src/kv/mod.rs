@@ -13,6 +13,7 @@
 mod blob_refs;
 mod change_log;
 mod dedup;
+mod idempotency;
 mod lease;
 mod lock;
 mod ops;
@@ -20,6 +21,7 @@ mod quota;
 mod read;
 pub(crate) mod snapshot;
 
+pub(crate) use dedup::key_reused;
 pub(crate) use read::merge_reads;
 
 #[cfg(test)]

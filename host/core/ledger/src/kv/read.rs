@@ -4,10 +4,12 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_types::RequestError;
+use quorate_types::error::check_size;
 use quorate_types::kv::{
-    Changes, KvRead, KvReadResult, KvWatch, LeaseId, LockInfo, LockKind, LockPage, RangePage,
-    Revision, WatchTarget, check_key, check_prefix,
+    Changes, KvRead, KvReadResult, KvRecord, KvWatch, LeaseId, LockInfo, LockKind, LockPage,
+    RangePage, Revision, WatchTarget, check_key, check_prefix,
 };
+use quorate_types::limits::KEY_BYTES_MAX;
 
 use super::{KeyEntry, Kv, KvLease, Lock, lease, record_size};
 
@@ -54,7 +56,11 @@ impl Kv {
                 Ok(KvReadResult::Get(record, as_of))
             }
             KvRead::Range { namespace, prefix, cursor, limit } => {
-                check_prefix(prefix)?;
+                if prefix.contains('/') {
+                    check_prefix(prefix)?;
+                } else {
+                    check_size("the prefix", prefix.len(), KEY_BYTES_MAX)?;
+                }
                 let page = self.range(namespace, prefix, cursor.as_deref(), *limit, as_of);
                 Ok(KvReadResult::Range(page))
             }
@@ -206,27 +212,43 @@ pub(crate) fn merge_reads(read: &KvRead, one: KvReadResult, other: KvReadResult)
             KvReadResult::Leases(one)
         }
         (KvRead::Locks { limit, .. }, KvReadResult::Locks(one), KvReadResult::Locks(other)) => {
-            KvReadResult::Locks(merge_lock_pages(page_of(*limit), one, other))
+            let pages = [(one.seats, one.cursor), (other.seats, other.cursor)];
+            let (seats, cursor) = merge_pages(*limit, pages, |lock| &lock.name, lock_bytes);
+            KvReadResult::Locks(LockPage { seats, cursor })
+        }
+        (KvRead::Range { limit, .. }, KvReadResult::Range(one), KvReadResult::Range(other)) => {
+            let pages = [(one.keys, one.cursor), (other.keys, other.cursor)];
+            let bytes = |record: &KvRecord| RECORD_BYTES + record_size(record);
+            let (keys, cursor) = merge_pages(*limit, pages, |record| &record.key, bytes);
+            // Revisions of different shards are not comparable.
+            KvReadResult::Range(RangePage { keys, cursor, as_of: Revision::default() })
         }
         (_of_one_group, one, _other) => one,
     }
 }
 
-fn merge_lock_pages(limit: usize, one: LockPage, other: LockPage) -> LockPage {
-    // Stop at the lowest cursor, because that shard's later locks are missing from its page.
-    let end = [one.cursor, other.cursor].into_iter().flatten().min();
-    let mut locks = one.seats;
-    locks.extend(other.seats);
-    locks.sort_by(|one, other| one.name.cmp(&other.name));
-    let mut budget = PageBudget::of(limit);
-    let fits = |lock: &&LockInfo| {
-        end.as_ref().is_none_or(|end| *lock.name <= **end) && budget.reserve(lock_bytes(lock))
+/// Items ordered by name, and the name of the last one if more follow.
+type Page<T> = (Vec<T>, Option<String>);
+
+fn merge_pages<T>(
+    limit: u32,
+    [(mut items, cursor), (others, other_cursor)]: [Page<T>; 2],
+    name: fn(&T) -> &str,
+    bytes: fn(&T) -> u64,
+) -> Page<T> {
+    // Stop at the lowest cursor, because that shard's later items are missing from its page.
+    let end = [cursor, other_cursor].into_iter().flatten().min();
+    items.extend(others);
+    items.sort_by(|one, other| name(one).cmp(name(other)));
+    let mut budget = PageBudget::of(page_of(limit));
+    let fits = |item: &&T| {
+        end.as_deref().is_none_or(|end| name(item) <= end) && budget.reserve(bytes(item))
     };
-    let count = locks.iter().take_while(fits).count();
-    let more = end.is_some() || count < locks.len();
-    locks.truncate(count);
-    let cursor = locks.last().filter(|_last| more).map(|lock| lock.name.to_string());
-    LockPage { seats: locks, cursor }
+    let count = items.iter().take_while(fits).count();
+    let more = end.is_some() || count < items.len();
+    items.truncate(count);
+    let cursor = items.last().filter(|_last| more).map(|item| name(item).to_owned());
+    (items, cursor)
 }
 
 fn page_of(limit: u32) -> usize {

@@ -1,14 +1,29 @@
 //! Adoption: copies agent incarnations and policy epochs from the system state machine into a
 //! shard. After an adoption entry, nothing is assigned under an older epoch.
 
-use quorate_types::{AgentId, EventKind, Incarnation, Index, PolicyEpoch, TaskId, Token};
+use std::cmp::Ordering;
+
+use quorate_types::{
+    AgentId, EventKind, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Token,
+};
 
 use super::{AdoptedAgent, AdoptedPolicy, Shard};
-use crate::command::{AdoptedStatus, AgentAdoption, PolicyAdoption, SLOT_BALANCER};
+use crate::command::{AdoptedStatus, AgentAdoption, LostAttempt, PolicyAdoption, SLOT_BALANCER};
 use crate::entry::ApplyAt;
 use crate::limits::{GENERATION_GAP, clip};
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::RecordHash;
+
+/// An adoption follows its change in the system group within about one commit.
+const ADOPTION_RETRY_MS: u64 = 20;
+
+impl AgentAdoption {
+    /// The loss of a lease that this adoption fences, if the adoption states a cause.
+    pub(crate) fn lost_attempt(&self, task: TaskId, token: Token) -> Option<LostAttempt> {
+        let (loss, reason) = (self.loss?, self.reason.clone());
+        Some(LostAttempt { task, token, loss, reason, shared: false, plan: None })
+    }
+}
 
 impl Shard {
     /// The agent's incarnation that may hold leases in this shard.
@@ -59,9 +74,13 @@ impl Shard {
                 continue;
             }
             self.record(&adoption);
-            let reason = clip(adoption.reason);
-            for (id, token) in self.fenced_leases(adoption.agent) {
-                match self.lose(at, id, token, &reason, events) {
+            let reason = clip(adoption.reason.clone());
+            for (id, token) in self.fenced_leases(&adoption) {
+                let lost = match adoption.lost_attempt(id, token) {
+                    Some(attempt) => self.lose_attempt(at, attempt, events),
+                    None => self.lose(at, id, token, &reason, events),
+                };
+                match lost {
                     Some(true) => requeued += 1,
                     Some(false) => dead += 1,
                     None => unreachable!("the indexed lease of {id} is missing"),
@@ -72,41 +91,62 @@ impl Shard {
     }
 
     /// Returns whether the shard has already moved past this adoption, which can be a duplicate or
-    /// come from a deposed leader. A retired incarnation never becomes live again.
-    fn is_stale(&self, adoption: &AgentAdoption) -> bool {
+    /// come from a deposed leader. An incarnation only moves from standby to live to retired.
+    pub(crate) fn is_stale(&self, adoption: &AgentAdoption) -> bool {
+        let rank = |status| match status {
+            AdoptedStatus::Standby => 0,
+            AdoptedStatus::Live => 1,
+            AdoptedStatus::Retired | AdoptedStatus::Evicted => 2,
+        };
         self.agents.get(&adoption.agent).is_some_and(|recorded| {
-            recorded.incarnation > adoption.incarnation
-                || recorded.incarnation == adoption.incarnation
-                    && !recorded.live
-                    && adoption.status == AdoptedStatus::Live
+            (recorded.incarnation, rank(recorded.status()))
+                > (adoption.incarnation, rank(adoption.status))
         })
     }
 
     fn record(&mut self, adoption: &AgentAdoption) {
-        let (agent, incarnation) = (adoption.agent, adoption.incarnation);
-        let given = self.given(agent);
-        match adoption.status {
-            AdoptedStatus::Live => {
-                self.store_agent(AdoptedAgent { agent, incarnation, live: true, given })
-            }
-            AdoptedStatus::Retired => {
-                self.store_agent(AdoptedAgent { agent, incarnation, live: false, given });
-            }
-            AdoptedStatus::Evicted => {
-                if let Some(before) = self.agents.remove(&agent) {
-                    self.sum.remove(RecordHash::of("adopted-agent", &before));
-                }
-            }
+        let AgentAdoption { agent, incarnation, status, .. } = *adoption;
+        if status != AdoptedStatus::Evicted {
+            let (live, standby) = (status == AdoptedStatus::Live, status == AdoptedStatus::Standby);
+            let given = self.given(agent);
+            self.store_agent(AdoptedAgent { agent, incarnation, live, given, standby });
+        } else if let Some(before) = self.agents.remove(&agent) {
+            self.sum.remove(RecordHash::of("adopted-agent", &before));
         }
     }
 
-    /// The agent's leases that do not belong to its live incarnation.
-    fn fenced_leases(&self, agent: AgentId) -> Vec<(TaskId, Token)> {
-        let covered = self.assignable(agent);
-        let held = self.indexes.leases.get(&agent).into_iter().flatten();
+    /// The agent's leases that do not belong to the incarnation that the adoption makes live.
+    pub(crate) fn fenced_leases(&self, adoption: &AgentAdoption) -> Vec<(TaskId, Token)> {
+        let covered = (adoption.status == AdoptedStatus::Live).then_some(adoption.incarnation);
+        let held = self.indexes.leases.get(&adoption.agent).into_iter().flatten();
         let leases = held.filter_map(|id| self.task(*id)?.lease().map(|lease| (*id, lease)));
         let fenced = leases.filter(|(_id, lease)| covered != Some(lease.incarnation));
         fenced.map(|(id, lease)| (id, lease.token)).collect()
+    }
+
+    /// Checks that an incarnation may write its role's keys. Leases and writes change hands in the
+    /// same adoption entry.
+    pub(super) fn check_primary(
+        &self,
+        agent: AgentId,
+        incarnation: Incarnation,
+    ) -> Result<(), RequestError> {
+        match self
+            .agents
+            .get(&agent)
+            .map(|known| (known.incarnation.cmp(&incarnation), known.status()))
+        {
+            Some((Ordering::Equal, AdoptedStatus::Live)) => Ok(()),
+            None | Some((Ordering::Less, _) | (Ordering::Equal, AdoptedStatus::Standby)) => {
+                let what = format!(
+                    "the shard has not adopted agent {agent} as a primary yet, so its write queue"
+                );
+                Err(RequestError::Busy { what, retry_after_ms: ADOPTION_RETRY_MS })
+            }
+            Some(_) => Err(RequestError::Conflict(format!(
+                "incarnation {incarnation} of agent {agent} is fenced and may no longer write its keys"
+            ))),
+        }
     }
 
     pub(crate) fn held_leases(&self) -> Vec<(TaskId, Token)> {
@@ -118,7 +158,7 @@ impl Shard {
     pub(crate) fn retire_recorded(&mut self) {
         for adopted in self.agents.clone().values() {
             let incarnation = Incarnation(adopted.incarnation.0 + GENERATION_GAP);
-            self.store_agent(AdoptedAgent { incarnation, live: false, ..*adopted });
+            self.store_agent(AdoptedAgent { incarnation, live: false, standby: false, ..*adopted });
         }
     }
 

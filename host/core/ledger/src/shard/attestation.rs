@@ -105,7 +105,7 @@ impl Shard {
         let task = Task::clone(&task);
         match found {
             Ok(result) => self.record_result(at, task, &lease, (attestation, result), events),
-            Err(failure) => self.failed(at, task, &lease, (token, failure), events),
+            Err(failure) => self.failed(at, task, &lease, (token, failure), None, events),
         }
         Ok(Outcome::Done)
     }

@@ -30,15 +30,19 @@ impl Queue {
         !self.ready.is_empty() || self.waiting.get_min().is_some_and(|(from, ..)| *from <= now)
     }
 
-    /// The first `limit` tasks that may be leased at `now`. The scan of delayed tasks is short,
+    /// The tasks that may be leased at `now`, in dispatch order. The scan of delayed tasks is short,
     /// because it covers only those that became ready since the last entry.
-    pub(crate) fn ready(&self, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
+    pub(crate) fn ready(&self, now: Time) -> impl Iterator<Item = TaskId> {
         let until = (now, Reverse(0), TaskId(u64::MAX));
         let due = self.waiting.range(..=until).map(|(_from, priority, id)| (*priority, *id));
-        let mut first: Vec<_> = self.ready.iter().copied().take(limit).chain(due).collect();
-        first.sort_unstable();
-        first.truncate(limit);
-        first.into_iter().map(|(Reverse(priority), id)| (id, priority)).collect()
+        let mut due: Vec<_> = due.collect();
+        due.sort_unstable();
+        let (mut due, mut ready) =
+            (due.into_iter().peekable(), self.ready.iter().copied().peekable());
+        std::iter::from_fn(move || {
+            let woken = due.next_if(|woken| ready.peek().is_none_or(|next| woken < next));
+            woken.or_else(|| ready.next()).map(|(_priority, id)| id)
+        })
     }
 }
 
@@ -85,6 +89,8 @@ pub(crate) struct TaskIndex {
     /// Finished tasks, by the end of their retention.
     pub(crate) expires: OrdSet<(Time, TaskId)>,
     pub(crate) leases: OrdMap<AgentId, OrdSet<TaskId>>,
+    /// The leases of suspected tasks.
+    pub(crate) suspects: OrdSet<(AgentId, TaskId)>,
     pub(crate) by_state: OrdMap<Arc<str>, TasksByState>,
     pub(super) keys: OrdMap<Arc<(String, String)>, TaskId>,
     pub(super) nonces: OrdMap<SubmitNonce, TaskId>,
@@ -215,6 +221,9 @@ impl TaskIndex {
         }
         if let Some(holder) = keys.holder {
             self.leases.entry(holder).or_default().insert(task.id);
+            if task.recovery().suspected {
+                self.suspects.insert((holder, task.id));
+            }
         }
         if let Some(result) = task.result() {
             self.add_ref(result);
@@ -254,6 +263,9 @@ impl TaskIndex {
             self.expires.remove(&(expires, task.id));
         }
         if let Some(holder) = keys.holder {
+            if task.recovery().suspected {
+                self.suspects.remove(&(holder, task.id));
+            }
             let emptied = self.leases.get_mut(&holder).is_some_and(|held| {
                 held.remove(&task.id);
                 held.is_empty()

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate_types::attestation::{AttemptFailure, Attester};
+use quorate_types::recovery::RecoveryPlan;
 use quorate_types::rng::Rng;
 use quorate_types::view::Decision;
 use quorate_types::{Payload, PolicyEpoch, RequestError, Retry, TaskId, TaskState, Token};
@@ -64,6 +65,9 @@ impl Shard {
         let lease = TaskLease { agent, incarnation, token, policy_epoch, term_ms, attester };
         task.attempts = task.attempts.saturating_add(1);
         task.stage = Phase::Leased(lease.clone());
+        if let Some(recovery) = &mut task.recovery {
+            recovery.shared = false;
+        }
         task.decided(Decision {
             agent: assignment.agent,
             policy_epoch: assignment.policy_epoch,
@@ -133,9 +137,8 @@ impl Shard {
         &mut self,
         at: ApplyAt,
         id: TaskId,
-        token: Token,
-        error: String,
-        retry: bool,
+        (token, failure): (Token, AttemptFailure),
+        plan: Option<RecoveryPlan>,
         events: &mut Events,
     ) -> StepResult {
         let task = self.find(id)?;
@@ -144,8 +147,7 @@ impl Shard {
         }
         let lease = self.check_token(&task, token)?.clone();
         reject_unsigned(&lease, id)?;
-        let failure = AttemptFailure { error, retry };
-        self.failed(at, Task::clone(&task), &lease, (token, failure), events);
+        self.failed(at, Task::clone(&task), &lease, (token, failure), plan, events);
         Ok(Outcome::Done)
     }
 
@@ -156,6 +158,7 @@ impl Shard {
         mut task: Task,
         lease: &TaskLease,
         (token, AttemptFailure { error, retry }): (Token, AttemptFailure),
+        plan: Option<RecoveryPlan>,
         events: &mut Events,
     ) {
         let error = clip(error);
@@ -166,13 +169,17 @@ impl Shard {
         let again = if lease.attester.is_some() {
             task.count_failure(lease, !retry)
         } else {
-            retry && task.failures < task.spec.retry.attempts_max
+            retry && task.spent() < task.spec.retry.attempts_max
         };
-        let stage = if again {
-            Phase::Retrying { at: at.now + backoff(&task.spec.retry, task.id, task.failures) }
-        } else {
-            Phase::DeadLetter { at: at.now }
-        };
+        if let Some(recovery) = &mut task.recovery {
+            // The worker survived the task.
+            recovery.suspected = false;
+        }
+        let delay = task.planned_delay(plan.as_ref()).filter(|_delay| again);
+        task.record_plan(lease, plan, delay);
+        let stage = delay.map_or(Phase::DeadLetter { at: at.now }, |delay| Phase::Retrying {
+            at: at.now + delay,
+        });
         self.release(task, lease, (stage, error), events);
     }
 
@@ -211,8 +218,8 @@ impl Shard {
         Outcome::Requeued { requeued, dead }
     }
 
-    /// Revokes a lease whose attempt is lost. Returns whether the task was requeued, or `None` if
-    /// the lease had already ended.
+    /// Revokes a lease whose attempt is lost for an unknown cause. Returns whether the task was
+    /// requeued, or `None` if the lease had already ended.
     pub(crate) fn lose(
         &mut self,
         at: ApplyAt,
@@ -325,7 +332,7 @@ fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, R
 }
 
 /// Capped exponential backoff, minus jitter that is seeded by the task id so that replicas agree.
-fn backoff(retry: &Retry, id: TaskId, failures: u32) -> Duration {
+pub(super) fn backoff(retry: &Retry, id: TaskId, failures: u32) -> Duration {
     let doublings = failures.saturating_sub(1).min(63);
     let wait_ms = retry.backoff_ms.saturating_mul(1 << doublings).min(retry.backoff_max_ms);
     let wait_us = wait_ms.saturating_mul(1000);

@@ -14,6 +14,8 @@ mod attestation;
 mod expiry;
 mod index;
 mod lease;
+pub(crate) mod recovery;
+mod select;
 mod submit;
 pub(crate) mod task;
 
@@ -22,17 +24,18 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::attestation::AttemptFailure;
 use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
 use self::task::Task;
-use crate::command::ShardCommand;
+use crate::command::{AdoptedStatus, ShardCommand};
 use crate::entry::ApplyAt;
 use crate::kv::Kv;
 use crate::limits::Limits;
 use crate::outcome::{Events, Outcome};
-use crate::set_hash::{RecordHash, SetHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 
 pub(crate) use index::TaskIndex;
 
@@ -45,6 +48,31 @@ pub(crate) struct AdoptedAgent {
     pub(crate) live: bool,
     /// Leases that this shard has granted to the agent, over all its incarnations.
     pub(crate) given: u64,
+    /// Whether the incarnation is not live yet, rather than no longer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) standby: bool,
+}
+
+impl AdoptedAgent {
+    pub(crate) const fn status(&self) -> AdoptedStatus {
+        match (self.live, self.standby) {
+            (true, _) => AdoptedStatus::Live,
+            (false, true) => AdoptedStatus::Standby,
+            (false, false) => AdoptedStatus::Retired,
+        }
+    }
+}
+
+impl Canonical for AdoptedAgent {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { agent, incarnation, live, given, standby } = *self;
+        (agent, incarnation).write(out);
+        (live, given).write(out);
+        // Other agents add nothing, so the digest matches that of older feature levels.
+        if standby {
+            standby.write(out);
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,7 +102,6 @@ pub(crate) struct ShardCounters {
     pub(crate) adopted_from: Index,
 }
 
-canonical!(AdoptedAgent { agent, incarnation, live, given });
 canonical!(AdoptedPolicy { slot, epoch, index });
 canonical!(EpochCount { epoch, count });
 canonical!(ShardCounters { tasks, token, completions, adopted_from });
@@ -90,6 +117,8 @@ pub(crate) struct Shard {
     pub(crate) group: GroupId,
     /// The shard number in this shard's task ids.
     pub(crate) number: u16,
+    /// The number of the following shard, where a filter over all tasks continues.
+    pub(crate) next_shard: Option<u16>,
     pub(crate) counters: ShardCounters,
     pub(crate) tasks: OrdMap<TaskId, TaskEntry>,
     pub(crate) agents: OrdMap<AgentId, AdoptedAgent>,
@@ -110,6 +139,7 @@ impl Shard {
         Self {
             group,
             number,
+            next_shard: None,
             counters: ShardCounters::default(),
             tasks: OrdMap::new(),
             agents: OrdMap::new(),
@@ -144,7 +174,16 @@ impl Shard {
                 self.attest(at, task, token, (found, signature), events)
             }
             ShardCommand::Fail { task, token, error, retry } => {
-                self.fail(at, task, token, error, retry, events)
+                self.fail(at, task, (token, AttemptFailure { error, retry }), None, events)
+            }
+            ShardCommand::FailPlanned { task, token, error, retry, plan } => {
+                self.fail(at, task, (token, AttemptFailure { error, retry }), Some(plan), events)
+            }
+            ShardCommand::Lose(attempts) => Ok(self.lose_attempts(at, attempts, events)),
+            ShardCommand::RetryTasks(selector) => self.retry_tasks(at, &selector, events),
+            ShardCommand::RemoveTasks(selector) => self.remove_tasks(&selector),
+            ShardCommand::AgentKv { agent, incarnation, request } => {
+                self.check_primary(agent, incarnation).map(|()| self.kv.apply(at, vec![request]))
             }
             ShardCommand::Expire { leases, reason } => Ok(self.expire(at, leases, reason, events)),
             ShardCommand::Cancel(task) => self.cancel(at, task, events),
@@ -195,6 +234,12 @@ impl Shard {
         } else {
             self.indexes.insert(&after);
         }
+    }
+
+    /// Stores a task after a change that is not a regular transition, and indexes it from scratch.
+    fn replace(&mut self, task: Task) {
+        self.purge(task.id);
+        self.store(task);
     }
 
     fn purge(&mut self, id: TaskId) {

@@ -6,6 +6,7 @@ use quorate_types::view::Submitted;
 use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
+use super::recovery::RecoveryState;
 use super::task::{Phase, SubmitNonce, Task};
 use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, check_task};
@@ -42,7 +43,7 @@ impl Shard {
     fn submit_one(
         &mut self,
         at: ApplyAt,
-        Submission { spec, nonce }: Submission,
+        Submission { spec, nonce, counts_lost }: Submission,
         events: &mut Events,
     ) -> Result<Submitted, RequestError> {
         check_task(&spec)?;
@@ -68,6 +69,8 @@ impl Shard {
             attestations: Vec::new(),
             blobs: Vec::new(),
             node_failures: Vec::new(),
+            recovery: counts_lost
+                .then(|| Box::new(RecoveryState { counts_lost, ..RecoveryState::default() })),
         };
         self.counters.tasks += 1;
         events.push(task.event(None, None));
@@ -107,6 +110,10 @@ impl Shard {
                 "the deadline has passed; the time is now {now}"
             )));
         }
+        self.check_capacity()
+    }
+
+    pub(super) fn check_capacity(&self) -> Result<(), RequestError> {
         let full = |what: &str| RequestError::Busy {
             what: what.to_owned(),
             retry_after_ms: BUSY_RETRY_MS,

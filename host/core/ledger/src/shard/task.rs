@@ -11,6 +11,7 @@ use quorate_types::{
     TaskSpec, TaskState, Time, Token,
 };
 
+use super::recovery::RecoveryState;
 use crate::limits::DECISIONS_MAX;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
 
@@ -85,6 +86,9 @@ pub(crate) struct Task {
     /// Failed or lost attempts per node, if results are compared.
     #[serde(rename = "setbacks", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) node_failures: Vec<NodeFailures>,
+    /// Absent below feature level 11, and for most tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) recovery: Option<Box<RecoveryState>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -150,6 +154,7 @@ impl Canonical for Task {
             attestations,
             blobs,
             node_failures,
+            recovery,
         } = self;
         (*id, *body, *nonce).write(out);
         created.write(out);
@@ -163,6 +168,9 @@ impl Canonical for Task {
             attestations.write(out);
             blobs.write(out);
             node_failures.write(out);
+        }
+        if let Some(recovery) = recovery {
+            recovery.write(out);
         }
     }
 }
@@ -224,7 +232,8 @@ impl Task {
             return None;
         }
         let queue = self.spec.timeouts.queue_ms.filter(|_ms| self.attempts == 0);
-        let queue = queue.map(|ms| self.created + std::time::Duration::from_millis(ms));
+        let queued = self.recovery().retried.unwrap_or(self.created);
+        let queue = queue.map(|ms| queued + std::time::Duration::from_millis(ms));
         [self.spec.deadline, queue].into_iter().flatten().min()
     }
 

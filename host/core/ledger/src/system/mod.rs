@@ -4,10 +4,12 @@
 //! the earlier ones. Tasks are affected only once their shard adopts the new epoch.
 
 mod council;
+mod liveness;
 pub(crate) mod members;
 pub(crate) mod plugin_registry;
 mod registration;
 pub(crate) mod rollout;
+pub(crate) mod standby;
 
 use std::sync::Arc;
 
@@ -15,16 +17,19 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use quorate_types::agent::Promote;
 use quorate_types::plugin::RegistryChange;
+use quorate_types::recovery::Loss;
 use quorate_types::rollout::Plan;
 use quorate_types::{
-    AgentId, AgentSpec, Digest, EventKind, GroupId, Incarnation, Index, NodeId, PolicyEpoch,
-    RequestError, Time,
+    AgentId, AgentSpec, Digest, EventKind, Faults, GroupId, Incarnation, Index, NodeId,
+    PolicyEpoch, RequestError, Time,
 };
 
 use self::members::MemberList;
 use self::plugin_registry::{Item, ItemKey};
 use self::rollout::SlotHistory;
+use self::standby::Role;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::feature_level::{
@@ -32,7 +37,7 @@ use crate::feature_level::{
 };
 use crate::limits::{Limits, check_policy, slots_max};
 use crate::outcome::{Events, Outcome, StepResult};
-use crate::set_hash::{RecordHash, SetHash, canonical};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 
 /// A registered node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -74,6 +79,33 @@ pub struct Agent {
     pub spec: AgentSpec,
     /// Set once this incarnation has ended.
     pub retired: Option<Retired>,
+    /// The time at which the agent was last seen, while it is marked as down.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub down: Option<Time>,
+    /// The role that the agent shares with its standbys or its primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<Role>,
+    /// The name of a hosted agent's plugin.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub plugin: Option<String>,
+    /// The cause that ended the latest incarnation that has ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ended: Option<Loss>,
+}
+
+impl Canonical for Agent {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { id, incarnation, spec, retired, down, role, plugin, ended } = self;
+        (*id, *incarnation).write(out);
+        spec.write(out);
+        retired.write(out);
+        // These fields are absent below feature level 11, and then add nothing to the digest.
+        if down.is_some() || role.is_some() || plugin.is_some() || ended.is_some() {
+            (*down, *ended).write(out);
+            role.write(out);
+            plugin.write(out);
+        }
+    }
 }
 
 /// A policy version in a slot.
@@ -108,7 +140,6 @@ pub(crate) struct SystemCounters {
 
 canonical!(Node { id, incarnation, name, api, boot, down });
 canonical!(Retired { at, reason });
-canonical!(Agent { id, incarnation, spec, retired });
 canonical!(Policy { slot, name, digest, world, config, epoch, index });
 canonical!(SystemCounters { feature_level, agents, shards });
 
@@ -129,14 +160,19 @@ pub(crate) struct System {
     pub(crate) live: OrdSet<AgentId>,
     /// Derived: the retired agents, longest retired first.
     retired: OrdSet<(Time, AgentId)>,
+    /// Derived: the agents that are down but not retired, longest silent first.
+    down: OrdSet<(Time, AgentId)>,
+    /// Derived: the agents of each role, by namespace and role name.
+    pub(crate) roles: OrdMap<(String, String), OrdSet<AgentId>>,
     pub(crate) sum: SetHash,
     limits: Limits,
+    faults: Faults,
 }
 
 impl System {
-    pub(crate) fn new(limits: Limits) -> Self {
+    pub(crate) fn new(faults: &Faults, limits: Limits) -> Self {
         let counters = SystemCounters { feature_level: FEATURE_LEVEL_FIRST, agents: 0, shards: 0 };
-        Self { counters, limits, ..Self::default() }
+        Self { counters, limits, faults: faults.clone(), ..Self::default() }
     }
 
     /// Applies a command, and audits it if it succeeded or was denied.
@@ -153,7 +189,15 @@ impl System {
         let result = match command {
             SystemCommand::NodeUp(up) => self.node_up(at, up, events),
             SystemCommand::NodeDown(down) => self.node_down(at, down, events),
-            SystemCommand::RegisterAgent(spec) => self.register(spec, events),
+            SystemCommand::RegisterAgent(spec) => self.register(spec.into(), events),
+            SystemCommand::Register(registration) => self.register(registration, events),
+            SystemCommand::SetLiveness(changes) => Ok(self.set_liveness(at, &changes)),
+            SystemCommand::RemoveAgents { absent_ms } => {
+                Ok(self.remove_agents(at, absent_ms, events))
+            }
+            SystemCommand::Promote(promote, reason) => {
+                self.promote_standby(at, promote, reason, events)
+            }
             SystemCommand::RetireAgent(retire) => self.retire_agent(at, retire, events),
             SystemCommand::ActivatePolicy(activate) => self.activate(at, activate, events),
             SystemCommand::RaiseFeatureLevel(level) => self.raise(level),
@@ -168,6 +212,9 @@ impl System {
             SystemCommand::Audit(note) => self.audit(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
+        if result.is_ok() {
+            self.replace_absent_primaries(at, events);
+        }
         // Use the level after the command, as the first releases with an audit log did.
         let entry = entry.filter(|_note| self.counters.feature_level >= audit_from);
         let result = match (result, entry) {
@@ -274,7 +321,14 @@ fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
         }
         SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
         SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
-        SystemCommand::NodeUp(_)
+        SystemCommand::Promote(Promote::Standby(agent), _) => {
+            ("promote standby", agent.to_string())
+        }
+        SystemCommand::Promote(Promote::Replace(..), _)
+        | SystemCommand::Register(_)
+        | SystemCommand::SetLiveness(_)
+        | SystemCommand::RemoveAgents { .. }
+        | SystemCommand::NodeUp(_)
         | SystemCommand::NodeDown(_)
         | SystemCommand::RegisterAgent(_)
         | SystemCommand::RetireAgent(_)
@@ -313,6 +367,20 @@ impl System {
             Some(retired) => self.retired.insert((retired.at, agent.id)).is_some(),
             None => self.live.insert(agent.id).is_some(),
         };
+        if let (Some(seen), None) = (agent.down, &agent.retired) {
+            self.down.insert((seen, agent.id));
+        }
+        if let Some(role) = agent.role_key() {
+            self.roles.entry(role).or_default().insert(agent.id);
+        }
+    }
+
+    fn remove_agent(&mut self, id: AgentId) -> Option<Arc<Agent>> {
+        let agent = self.agents.remove(&id)?;
+        self.sum.remove(RecordHash::of("agent", &*agent));
+        self.unindex(&agent);
+        self.names.remove(&name_of(&agent));
+        Some(agent)
     }
 
     fn unindex(&mut self, agent: &Agent) {
@@ -320,6 +388,17 @@ impl System {
             Some(retired) => self.retired.remove(&(retired.at, agent.id)).is_some(),
             None => self.live.remove(&agent.id).is_some(),
         };
+        if let Some(seen) = agent.down {
+            self.down.remove(&(seen, agent.id));
+        }
+        if let Some(role) = agent.role_key()
+            && let Some(members) = self.roles.get_mut(&role)
+        {
+            members.remove(&agent.id);
+            if members.is_empty() {
+                self.roles.remove(&role);
+            }
+        }
     }
 
     pub(crate) fn store_policy(&mut self, policy: Policy) {

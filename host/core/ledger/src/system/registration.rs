@@ -1,13 +1,27 @@
 //! Registration and retirement of nodes and agents. An agent never outlives its node's incarnation.
 
+use std::sync::Arc;
+
+use quorate_types::agent::Registration;
+use quorate_types::recovery::Loss;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
-use super::{Agent, Node, Retired, System, name_of};
+use super::{Agent, Node, Retired, System};
 use crate::command::{NodeDown, NodeUp, RetireAgent, SetCapabilities};
 use crate::entry::ApplyAt;
-use crate::limits::{BUSY_RETRY_MS, check_agent, clip};
+use crate::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
+use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, clip};
 use crate::outcome::{Events, Outcome, StepResult};
-use crate::set_hash::RecordHash;
+
+/// Returns whether a running hosted agent registered without its plugin's name, before the feature
+/// level allowed it. Adding the name does not start a new incarnation.
+fn predates_plugin_names(agent: &Agent, spec: &AgentSpec) -> bool {
+    let host = |spec: &AgentSpec| (spec.hosted, spec.node, spec.node_incarnation);
+    agent.plugin.is_none()
+        && agent.retired.is_none()
+        && spec.hosted
+        && host(&agent.spec) == host(spec)
+}
 
 impl System {
     pub(super) fn node_up(&mut self, at: ApplyAt, up: NodeUp, events: &mut Events) -> StepResult {
@@ -64,37 +78,80 @@ impl System {
         let agents = self.live.iter().filter_map(|id| self.agents.get(id));
         let hosted: Vec<_> = agents.filter(|agent| agent.spec.node == node).cloned().collect();
         for agent in hosted {
-            self.retire(at, &agent, reason.to_owned(), events);
+            self.retire(at, &agent, Loss::Node, reason.to_owned(), events);
         }
     }
 
-    fn retire(&mut self, at: ApplyAt, agent: &Agent, reason: String, events: &mut Events) {
+    pub(super) fn retire(
+        &mut self,
+        at: ApplyAt,
+        agent: &Agent,
+        loss: Loss,
+        reason: String,
+        events: &mut Events,
+    ) {
         let retired = Some(Retired { at: at.now, reason: reason.clone() });
-        self.store_agent(Agent { retired, ..agent.clone() });
+        self.store_agent(Agent { retired, ended: self.recordable(loss), ..agent.clone() });
         let incarnation = agent.incarnation;
         events.push(EventKind::AgentDown { agent: agent.id, incarnation, reason });
     }
 
-    pub(super) fn register(&mut self, spec: AgentSpec, events: &mut Events) -> StepResult {
+    /// The cause of an incarnation's end, if the feature level allows storing it.
+    fn recordable(&self, loss: Loss) -> Option<Loss> {
+        (self.counters.feature_level >= FEATURE_LEVEL_FAILURE_HANDLING).then_some(loss)
+    }
+
+    pub(super) fn named(&self, namespace: &str, name: &str) -> Option<&Arc<Agent>> {
+        self.agents.get(self.names.get(&(namespace.to_owned(), name.to_owned()))?)
+    }
+
+    pub(super) fn register(
+        &mut self,
+        registration: Registration,
+        events: &mut Events,
+    ) -> StepResult {
+        let Registration { spec, standby_for, plugin } = registration;
         check_agent(&spec)?;
+        plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
         self.check_node_is_up(&spec)?;
-        let name = (spec.namespace.clone(), spec.name.clone());
-        let before = self.names.get(&name).and_then(|id| self.agents.get(id)).cloned();
-        let (id, incarnation) = if let Some(before) = before {
+        let before = self.named(&spec.namespace, &spec.name).cloned();
+        if let Some(before) = &before
+            && standby_for.is_none()
+            && plugin.is_some()
+            && predates_plugin_names(before, &spec)
+        {
+            self.store_registered(Agent { plugin, ..Agent::clone(before) });
+            return Ok(Outcome::Registered(before.id, before.incarnation));
+        }
+        let role = self.role_for(&spec, before.as_deref(), standby_for)?;
+        let (id, incarnation, ended) = if let Some(before) = before {
+            let mut ended = before.ended;
             if before.retired.is_none() {
                 let reason = "it registered again".to_owned();
                 let incarnation = before.incarnation;
                 events.push(EventKind::AgentDown { agent: before.id, incarnation, reason });
+                // An external worker that never left has restarted, presumably after a crash.
+                ended =
+                    self.recordable(if before.spec.hosted { Loss::Released } else { Loss::Worker });
             }
-            (before.id, Incarnation(before.incarnation.0 + 1))
+            (before.id, Incarnation(before.incarnation.0 + 1), ended)
         } else {
             self.evict_if_full()?;
             self.counters.agents += 1;
-            (AgentId(self.counters.agents), Incarnation(1))
+            (AgentId(self.counters.agents), Incarnation(1), None)
         };
         let name = spec.name.clone();
         events.push(EventKind::AgentUp { agent: id, incarnation, node: spec.node, name });
-        self.store_agent(Agent { id, incarnation, spec, retired: None });
+        self.store_registered(Agent {
+            id,
+            incarnation,
+            spec,
+            retired: None,
+            down: None,
+            role,
+            plugin,
+            ended,
+        });
         Ok(Outcome::Registered(id, incarnation))
     }
 
@@ -126,11 +183,7 @@ impl System {
             let what = "the agent registry".to_owned();
             return Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS });
         };
-        if let Some(agent) = self.agents.remove(&oldest) {
-            self.sum.remove(RecordHash::of("agent", &*agent));
-            self.unindex(&agent);
-            self.names.remove(&name_of(&agent));
-        }
+        self.remove_agent(oldest);
         Ok(())
     }
 
@@ -150,7 +203,7 @@ impl System {
             )));
         }
         if agent.retired.is_none() {
-            self.retire(at, &agent, clip(reason), events);
+            self.retire(at, &agent, Loss::Released, clip(reason), events);
         }
         Ok(Outcome::Done)
     }
@@ -172,7 +225,7 @@ impl System {
         check_agent(&spec)?;
         let (node, name) = (spec.node, spec.name.clone());
         let agent = Agent { spec, ..Agent::clone(agent) };
-        self.store_agent(agent);
+        self.store_agent(agent.with_inherited());
         events.push(EventKind::AgentUp { agent: id, incarnation, node, name });
         Ok(Outcome::Done)
     }

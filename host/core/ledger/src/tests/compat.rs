@@ -5,15 +5,19 @@ mod samples;
 #[path = "../../../../../tests/fixtures/values.rs"]
 mod values;
 
+use quorate_types::agent::Promote;
 use quorate_types::kv::KvRequest;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::recovery::{Loss, NextAttempt, TaskSelector};
+use quorate_types::view::Submitted;
+use quorate_types::{RequestError, Submission, cbor};
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
 use crate::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterMember, Command,
-    NodeDown, NodeUp, Offer, PolicyAdoption, Reservation, RetireAgent, Revert, SetCapabilities,
-    ShardCommand, SystemCommand,
+    LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption, Reservation, RetireAgent,
+    Revert, SetCapabilities, ShardCommand, SystemCommand,
 };
 
 fn system_commands() -> Samples<SystemCommand> {
@@ -71,6 +75,11 @@ fn system_commands() -> Samples<SystemCommand> {
         "set-capabilities" => SetCapabilities(SetCapabilities {
             agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
         }),
+        "register" => Register(registration()),
+        "set-liveness" => SetLiveness(liveness_changes()),
+        "remove-agents" => RemoveAgents { absent_ms: 86_400_000 },
+        "promote-standby" => Promote(Promote::Standby(AGENT), "why".into()),
+        "replace-primary" => Promote(Promote::Replace(AGENT, INCARNATION), "why".into()),
     );
     commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeRegistry));
     commands
@@ -94,10 +103,26 @@ fn shard_commands() -> Samples<ShardCommand> {
         incarnation: INCARNATION,
         status,
         reason: "why".into(),
+        loss: None,
     };
-    let states =
-        variants!(AdoptedStatus; "live" => Live, "retired" => Retired, "forgotten" => Evicted);
-    let agents = all(states).into_iter().map(adoption).collect();
+    let states = variants!(AdoptedStatus;
+        "live" => Live, "retired" => Retired, "forgotten" => Evicted, "standby" => Standby,
+    );
+    let mut agents: Vec<_> = all(states).into_iter().map(adoption).collect();
+    let standby = AgentAdoption { loss: Some(Loss::Node), ..agents.remove(3) };
+    let losses = variants!(Loss;
+        "worker" => Worker, "timeout" => Timeout, "released" => Released, "node" => Node,
+    );
+    let nexts = variants!(NextAttempt; "after" => After(5), "own" => Default, "end" => GiveUp);
+    let mut plans = all(nexts).into_iter().map(recovery_plan);
+    let lost = |loss| LostAttempt {
+        task: task(),
+        token: TOKEN,
+        loss,
+        reason: "why".into(),
+        shared: true,
+        plan: plans.next(),
+    };
     let anonymous =
         KvRequest { namespace: "team".into(), request_id: None, operations: Vec::new() };
     variants!(ShardCommand;
@@ -120,6 +145,16 @@ fn shard_commands() -> Samples<ShardCommand> {
         "sweep" => Sweep,
         "kv" => Kv(vec![kv_request(), anonymous]),
         "kv-expire" => KvExpire(vec![lease()]),
+        "submit-counting-losses" => Submit(vec![Submission { counts_lost: true, ..submissions().remove(0) }]),
+        "adopt-standby" => AdoptAgents { from: INDEX, agents: vec![standby] },
+        "fail-planned" => FailPlanned {
+            task: task(), token: TOKEN, error: "failed".into(), retry: true,
+            plan: recovery_plan(NextAttempt::After(5)),
+        },
+        "lose" => Lose(all(losses).into_iter().map(lost).collect()),
+        "retry-tasks" => RetryTasks(TaskSelector::Id(task())),
+        "remove-tasks" => RemoveTasks(task_filter_page()),
+        "agent-kv" => AgentKv { agent: AGENT, incarnation: INCARNATION, request: kv_request() },
     )
 }
 
@@ -127,10 +162,40 @@ fn shard_commands() -> Samples<ShardCommand> {
 fn log_commands_match_frozen_samples() {
     let mut commands = wrap("system", system_commands(), Command::System);
     commands.extend(wrap("shard", shard_commands(), Command::Shard));
+    commands.extend(variants!(Command;
+        "system" => System(SystemCommand::RaiseFeatureLevel(11)),
+        "shard" => Shard(ShardCommand::Sweep),
+        "keyed" => Keyed(idempotency(), Box::new(ShardCommand::Cancel(task()).into())),
+        "claim-key" => ClaimKey(idempotency()),
+        "record-key" => RecordKey(idempotency(), "answer".into()),
+    ));
     let decode = |entry: &[u8]| {
         let (command, stamp) = Command::decode(entry).expect("a log entry");
         assert_eq!(stamp, TIME);
         command
     };
     check("log-commands", &commands, |command| command.encode(TIME), decode);
+}
+
+/// The outcome of a keyed command is stored under its key.
+#[test]
+fn outcomes_match_frozen_samples() {
+    let outcomes = variants!(Outcome;
+        "done" => Done,
+        "node-up" => NodeUp(INCARNATION),
+        "registered" => Registered(AGENT, INCARNATION),
+        "activated" => Activated(EPOCH, INDEX),
+        "offered" => Offered(EPOCH),
+        "submitted" => Submitted(vec![Ok(Submitted { id: task(), existed: true })]),
+        "assigned" => Assigned(vec![Ok(TOKEN)]),
+        "requeued" => Requeued { requeued: 2, dead: 1 },
+        "swept" => Swept { dead: 1, purged: 2, more: true },
+        "kv" => Kv(vec![vec![Ok(quorate_types::kv::OperationResult::Revoked)]]),
+        "recorded" => Recorded(Some("answer".into())),
+        "tasks-changed" => TasksChanged(tasks_changed()),
+        "promoted" => Promoted(promoted()),
+        "rejected" => Rejected(RequestError::Conflict("why".into())),
+    );
+    let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("an outcome");
+    check("outcomes", &outcomes, cbor::encode, decode);
 }

@@ -110,6 +110,7 @@ fn task_state_and_history_affect_digest() {
         attestations: Vec::new(),
         blobs: Vec::new(),
         node_failures: Vec::new(),
+        recovery: None,
     };
     let completed =
         |token, result: &str| Phase::Completed { at: Time(7), token, result: text(result) };
@@ -150,6 +151,8 @@ fn task_state_and_history_affect_digest() {
             &|task| task.blobs = vec![Digest::of(b"x")],
             &|task| task.node_failures = vec![NodeFailures { node: N1, times: 1 }],
             &|task| task.node_failures = vec![NodeFailures { node: N1, times: 2 }],
+            &|task| task.recovery = Some(Box::default()),
+            &|task| task.recovery.get_or_insert_default().suspected = true,
         ],
     );
 }

@@ -79,7 +79,8 @@ fn retired_incarnation_is_never_revived() {
         let from = world.ledger.index();
         let reason = "from a deposed leader".to_owned();
         let incarnation = Incarnation(incarnation);
-        let agents = vec![AgentAdoption { agent: worker.0, incarnation, status, reason }];
+        let agents =
+            vec![AgentAdoption { agent: worker.0, incarnation, status, reason, loss: None }];
         world.outcome(ShardCommand::AdoptAgents { from, agents })
     };
     let requeued = adopt(&mut world, 1, AdoptedStatus::Retired);

@@ -22,7 +22,8 @@ fn one_of_each() -> Vec<Command> {
     let reason = "because".to_owned();
     let retire = RetireAgent { agent: agent_id, incarnation, reason: reason.clone() };
     let status = AdoptedStatus::Retired;
-    let adoption = AgentAdoption { agent: agent_id, incarnation, status, reason: reason.clone() };
+    let adoption =
+        AgentAdoption { agent: agent_id, incarnation, status, reason: reason.clone(), loss: None };
     let system = [
         SystemCommand::NodeUp(NodeUp {
             node: N1,
@@ -46,7 +47,7 @@ fn one_of_each() -> Vec<Command> {
         }),
     ];
     let shard = [
-        ShardCommand::Submit(vec![Submission { spec: task(&["x"]), nonce: (1, 2, 3) }]),
+        ShardCommand::Submit(vec![Submission::new(task(&["x"]), (1, 2, 3))]),
         ShardCommand::Assign(vec![assignment(id, (agent_id, incarnation), PolicyEpoch(1))]),
         complete(id, token, "x"),
         ShardCommand::Attest {

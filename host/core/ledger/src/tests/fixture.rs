@@ -35,6 +35,24 @@ impl World {
         Self { ledger, now: Time(1_000_000), index: Index(0), nonce: 0 }
     }
 
+    /// A world at the newest feature level, in which node 1 has started.
+    pub(super) fn newest() -> Self {
+        let mut world = Self::new();
+        world.apply(SystemCommand::RaiseFeatureLevel(crate::FEATURE_LEVEL_SUPPORTED));
+        world.start(N1, 1);
+        world
+    }
+
+    /// Continues from a snapshot, which must restore the same indexes.
+    pub(super) fn restart(&mut self) {
+        let restored = Ledger::restore(Ledger::new(&Faults::none()), &self.ledger.snapshot());
+        let restored = restored.expect("a valid snapshot");
+        assert_eq!(restored.shard.indexes, self.ledger.shard.indexes);
+        assert_eq!(restored.system.roles, self.ledger.system.roles);
+        assert_eq!(restored.oldest_absence(), self.ledger.oldest_absence());
+        self.ledger = restored;
+    }
+
     pub(super) fn skip_to(&mut self, index: Index) {
         self.index = index;
     }
@@ -118,7 +136,7 @@ impl World {
         spec: TaskSpec,
         nonce: u64,
     ) -> Result<Submitted, RequestError> {
-        let submission = Submission { spec, nonce: (1, 1, nonce) };
+        let submission = Submission::new(spec, (1, 1, nonce));
         let outcome = self.outcome(ShardCommand::Submit(vec![submission]));
         let Outcome::Submitted(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0)
@@ -190,6 +208,11 @@ pub(super) fn agent(
         slots: 4,
         hosted: true,
     }
+}
+
+/// An external worker at node 1 with the capability `work`.
+pub(super) fn worker(name: &str) -> AgentSpec {
+    AgentSpec { hosted: false, ..agent(name, N1, Incarnation(1), &["work"]) }
 }
 
 pub(super) fn task(capabilities: &[&str]) -> TaskSpec {

@@ -131,7 +131,10 @@ impl History {
         assert_eq!(self.one.digest(), self.one.recompute_digest(), "incremental digest");
         let shard = match &command {
             Command::Shard(command) => Some(command),
-            Command::System(_) => None,
+            Command::System(_)
+            | Command::Keyed(..)
+            | Command::ClaimKey(_)
+            | Command::RecordKey(..) => None,
         };
         self.oracle.observe(shard, &applied.outcome, &applied.events);
         self.oracle.check(&self.one);
@@ -250,7 +253,7 @@ impl History {
             timeouts,
             ..task(CAPABILITIES[kind])
         };
-        let submission = Submission { spec, nonce: (1, 1, self.nonce) };
+        let submission = Submission::new(spec, (1, 1, self.nonce));
         self.apply(ShardCommand::Submit(vec![submission]));
     }
 

@@ -25,7 +25,7 @@ fn reserve(group: u32, voters: &[u64]) -> SystemCommand {
 fn history() -> Vec<Command> {
     let submit = |number| {
         let nonce = (1, 1, number);
-        let submission = quorate_types::Submission { spec: task(&["echo"]), nonce };
+        let submission = quorate_types::Submission::new(task(&["echo"]), nonce);
         ShardCommand::Submit(vec![submission]).into()
     };
     vec![

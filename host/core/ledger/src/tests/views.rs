@@ -59,7 +59,7 @@ impl Groups {
 
     fn submit(&mut self, shard: GroupId, spec: TaskSpec) -> TaskId {
         self.nonce += 1;
-        let submission = Submission { spec, nonce: (1, 1, self.nonce) };
+        let submission = Submission::new(spec, (1, 1, self.nonce));
         let outcome = self.apply(shard, ShardCommand::Submit(vec![submission]));
         let Outcome::Submitted(responses) = outcome else { panic!("{outcome:?}") };
         responses[0].as_ref().expect("accepted").id
@@ -258,4 +258,111 @@ fn lease_and_lock_lists_merge_all_shards() {
         }
     }
     assert_eq!(seen, names);
+}
+
+#[test]
+fn key_listing_pages_across_shards_and_includes_keys_without_a_slash() {
+    let mut groups = Groups::new();
+    let keys = ["a", "app/x", "app/y", "apple", "b/1", "c", "foo", "z/z"];
+    for key in keys {
+        let put = quorate_types::kv::Op::Put {
+            key: key.into(),
+            value: "v".into(),
+            lease: None,
+            expect: None,
+        };
+        let request = KvRequest {
+            namespace: "default".into(),
+            request_id: None,
+            operations: vec![KvOperation::Op(put)],
+        };
+        groups.apply(
+            request.group(groups.layout).expect("one group"),
+            ShardCommand::Kv(vec![request]),
+        );
+    }
+    assert!([ONE, TWO].iter().all(|shard| groups.ledgers[shard].index() > Index(0)));
+    for (prefix, limit) in ["", "app", "foo", "q"]
+        .into_iter()
+        .flat_map(|prefix| [1, 3, 100].map(|limit| (prefix, limit)))
+    {
+        let (mut listed, mut cursor) = (Vec::new(), None);
+        loop {
+            let read =
+                KvRead::Range { namespace: "default".into(), prefix: prefix.into(), cursor, limit };
+            let Ok(KvReadResult::Range(page)) = groups.views().kv_read(&read) else {
+                panic!("no page")
+            };
+            assert!(page.keys.len() as u64 <= u64::from(limit));
+            listed.extend(page.keys.iter().map(|record| record.key.to_string()));
+            cursor = page.cursor;
+            if cursor.is_none() {
+                break;
+            }
+        }
+        assert_eq!(listed, Vec::from_iter(keys.into_iter().filter(|key| key.starts_with(prefix))));
+    }
+}
+
+#[test]
+fn task_filter_continues_in_the_next_shard() {
+    use quorate_types::recovery::TaskSelector;
+    let mut groups = Groups::new();
+    let mut from = None;
+    for shard in [ONE, TWO] {
+        let id = groups.submit(shard, task(&[]));
+        groups.apply(shard, ShardCommand::Cancel(id));
+        let page =
+            TaskSelector::Matching { namespace: "default".into(), state: None, queue: None, from };
+        assert_eq!(page.group(groups.layout), Some(shard));
+        let Outcome::TasksChanged(changed) = groups.apply(shard, ShardCommand::RemoveTasks(page))
+        else {
+            panic!("no page")
+        };
+        assert_eq!(changed.tasks, [id]);
+        from = changed.next;
+    }
+    assert_eq!(from, None);
+}
+
+#[test]
+fn lock_tried_once_leaves_no_waiter() {
+    let mut groups = Groups::new();
+    let shard = quorate_types::kv::group_of(groups.layout, "default", "app");
+    let mut run = |operations: Vec<KvOperation>| {
+        let request = KvRequest { namespace: "default".into(), request_id: None, operations };
+        let Outcome::Kv(mut each) = groups.apply(shard, ShardCommand::Kv(vec![request])) else {
+            panic!("no response")
+        };
+        each.remove(0).pop().expect("a result")
+    };
+    let results = [(); 2].map(|()| {
+        let Ok(OperationResult::Granted(granted)) =
+            run(vec![KvOperation::Grant { segment: "app".into(), ttl_ms: 1000 }])
+        else {
+            panic!("no lease")
+        };
+        run(KvOperation::try_acquire(LockKind::Lock, "app/x".into(), granted.lease, "v".into())
+            .into())
+    });
+    assert!(matches!(
+        results,
+        [
+            Ok(OperationResult::Seat(LockStatus::Holds { .. })),
+            Ok(OperationResult::Seat(LockStatus::Gone))
+        ]
+    ));
+    let delete = quorate_types::kv::Op::Delete {
+        key: "app/k".into(),
+        expect: Some(quorate_types::kv::Expect::Present),
+    };
+    assert!(
+        run(vec![KvOperation::Op(delete)])
+            .is_err_and(|error| quorate_types::kv::is_unmet_expectation(&error))
+    );
+    let read =
+        KvRead::Lock { namespace: "default".into(), kind: LockKind::Lock, name: "app/x".into() };
+    assert!(
+        matches!(groups.views().kv_read(&read), Ok(KvReadResult::Lock(lock, _)) if lock.waiting.is_empty())
+    );
 }

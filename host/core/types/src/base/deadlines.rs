@@ -24,6 +24,16 @@ impl<K: Copy + Ord> Deadlines<K> {
         self.by_time.first().map(|(time, _key)| *time)
     }
 
+    /// The deadline of `key`.
+    pub fn get(&self, key: K) -> Option<Time> {
+        self.deadline.get(&key).copied()
+    }
+
+    /// Every key with its deadline, ordered by key.
+    pub fn iter(&self) -> impl Iterator<Item = (K, Time)> {
+        self.deadline.iter().map(|(key, deadline)| (*key, *deadline))
+    }
+
     /// The number of deadlines.
     pub fn len(&self) -> usize {
         self.deadline.len()

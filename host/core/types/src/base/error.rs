@@ -33,11 +33,13 @@ pub enum RequestError {
         /// A way to free capacity.
         next: String,
     },
-    /// No quorum is reachable. The request is not known to have had an effect; a retry is safe.
-    #[error("no leader with a quorum could be reached: {0}; it is safe to try again")]
+    /// No quorum is reachable. The request is not known to have had an effect. A retry is safe
+    /// unless [`Self::is_in_doubt`].
+    #[error("{}", advise("no leader with a quorum could be reached", .0))]
     Unavailable(String),
-    /// The deadline passed. A write may or may not have been applied; a retry is safe.
-    #[error("request timed out: {0}; it is safe to try again")]
+    /// The deadline passed. A write may or may not have been applied. A retry is safe unless
+    /// [`Self::is_in_doubt`].
+    #[error("{}", advise("request timed out", .0))]
     Timeout(String),
     /// The agent failed.
     #[error("the agent failed: {0}")]
@@ -61,6 +63,29 @@ pub enum RequestError {
     /// The cluster does not trust the submitted content. No option overrides this.
     #[error("{0}")]
     Denied(String),
+}
+
+const IN_DOUBT: &str =
+    "the call is not idempotent and may have run, so check its effect before repeating it";
+
+fn advise(cause: &str, reason: &str) -> String {
+    if reason.ends_with(IN_DOUBT) {
+        reason.to_owned()
+    } else {
+        format!("{cause}: {reason}; it is safe to try again")
+    }
+}
+
+impl RequestError {
+    /// Extends the reason of `Unavailable` or `Timeout` for a call that must not simply be repeated.
+    pub fn with_doubt(reason: &str) -> String {
+        format!("{reason}; {IN_DOUBT}")
+    }
+
+    /// Whether the error ends a call that is not idempotent and may have run.
+    pub fn is_in_doubt(&self) -> bool {
+        matches!(self, Self::Unavailable(reason) | Self::Timeout(reason) if reason.ends_with(IN_DOUBT))
+    }
 }
 
 /// Fails with `TooLarge` if `bytes` exceeds `limit`. `what` names the checked part in the error.

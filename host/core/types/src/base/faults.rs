@@ -87,6 +87,12 @@ pub struct Bugs {
     pub lease_halved: bool,
     /// ledger: a lock or election is granted even while it is held.
     pub lock_stolen: bool,
+    /// ledger: a repeated request with an idempotency key is applied again.
+    pub key_forgotten: bool,
+    /// ledger: waiting tasks are offered in order of arrival, whatever their priority.
+    pub priority_ignored: bool,
+    /// ledger: a promotion does not fence the previous primary.
+    pub primary_unfenced: bool,
     /// ledger: a watch receives only the last of several changes.
     pub changes_skipped: bool,
     /// ledger: a watch on a compacted revision continues without an error.

@@ -77,3 +77,9 @@ pub const LEASE_MS_MAX: u64 = 3_600_000;
 /// Maximum bytes queued on one lane to one peer: two of the largest frames, so that one is written
 /// while the next is prepared. A sender with less in flight never fills the queue by itself.
 pub const LANE_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
+
+/// The feature level from which every write honours an idempotency key.
+pub const FEATURE_LEVEL_IDEMPOTENCY: u32 = 10;
+
+/// The feature level that adds failure policies, agent liveness and standbys.
+pub const FEATURE_LEVEL_FAILURE_HANDLING: u32 = 11;

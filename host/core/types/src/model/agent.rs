@@ -2,7 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::{Incarnation, NodeId};
+use crate::id::{AgentId, Incarnation, Index, NodeId};
+use crate::time::Time;
+use crate::view::AgentView;
+
+/// The record of an agent that is down or retired is removed after this long: 24 h.
+pub const AGENT_RETENTION_MS: u64 = 24 * 3600 * 1000;
 
 /// A set of capability names, sorted and deduplicated so that equal sets compare equal.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -93,6 +98,125 @@ impl AgentSpec {
             && self.capabilities.covers(&required.capabilities)
             && !required.excluded_nodes.contains(&self.node)
     }
+}
+
+/// An agent's registration, with the parts that require feature level 11.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Registration {
+    /// The agent.
+    pub spec: AgentSpec,
+    /// The name of the agent, in the same namespace, that this one replaces if it fails.
+    pub standby_for: Option<String>,
+    /// The name of a hosted agent's plugin, under which its durable keys are stored.
+    pub plugin: Option<String>,
+}
+
+impl From<AgentSpec> for Registration {
+    fn from(spec: AgentSpec) -> Self {
+        Self { spec, standby_for: None, plugin: None }
+    }
+}
+
+/// The finding that an agent is down, or that it is back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LivenessChange {
+    /// The agent.
+    pub agent: AgentId,
+    /// The agent's incarnation, which continues either way.
+    pub incarnation: Incarnation,
+    /// The time since the agent was last seen, milliseconds, or `None` if it is back.
+    pub silent_ms: Option<u64>,
+}
+
+/// A request to promote a standby.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Promote {
+    /// Promotes this standby. Promoting it again has no effect.
+    Standby(AgentId),
+    /// Replaces this incarnation of a primary with one of its standbys.
+    Replace(AgentId, Incarnation),
+}
+
+/// The record of a promotion.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Promoted {
+    /// The agents' namespace.
+    pub namespace: String,
+    /// The role, which has the name of its first primary.
+    pub role: String,
+    /// The new primary.
+    pub agent: AgentId,
+    /// The new primary's name.
+    pub name: String,
+    /// The new primary's incarnation.
+    pub incarnation: Incarnation,
+    /// The previous primary, unless its record was already removed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<AgentId>,
+    /// The previous primary's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_name: Option<String>,
+    /// The cause.
+    pub reason: String,
+    /// Ledger time.
+    pub at: Time,
+    /// The log index in the system group.
+    pub index: Index,
+}
+
+/// Whether an agent gets work.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AgentStatus {
+    /// The agent is alive and gets work.
+    Up,
+    /// The agent has missed heartbeats.
+    Suspect,
+    /// The agent has been silent for too long, or its registration has ended.
+    Down,
+    /// The agent's circuit breaker is open.
+    Ejected,
+    /// The agent gets no work until it is promoted.
+    Standby,
+}
+
+impl std::fmt::Display for AgentStatus {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::Up => "up",
+            Self::Suspect => "suspect",
+            Self::Down => "down",
+            Self::Ejected => "ejected",
+            Self::Standby => "standby",
+        })
+    }
+}
+
+/// A registered agent with its status.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentDetail {
+    /// The registration and the load.
+    #[serde(flatten)]
+    pub agent: AgentView,
+    /// Whether the agent gets work.
+    pub status: AgentStatus,
+    /// The time of the agent's latest heartbeat or poll, if known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_seen: Option<Time>,
+    /// The name of the current primary, if this agent is a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub standby_for: Option<String>,
+    /// The role that this agent shares with others, named after its first primary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub role: Option<String>,
+    /// The prefix of the role's durable keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<String>,
+    /// The reason why the agent's registration ended, if it has.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub reason: Option<String>,
 }
 
 /// A sample of an agent's load. Samples travel by gossip and may be stale.

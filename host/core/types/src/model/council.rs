@@ -24,7 +24,8 @@ pub struct Proposal {
     pub topic: String,
     /// The value to decide.
     pub value: Value,
-    /// Idempotency key. Identical proposals with the same key are decided once.
+    /// Idempotency key. Identical proposals with the same key are decided once, and another
+    /// proposal with that key is a conflict.
     pub key: String,
 }
 

@@ -2,8 +2,8 @@
 //! results. An election is a lock whose holder publishes a value, so "lock" covers both.
 //!
 //! A key is a `/`-separated path in a namespace. Its first segment is the *partition key*, which
-//! together with the namespace selects the Raft group. A range, a watch, a transaction, or a lease
-//! with its attachments must stay within one partition key, and therefore within one group.
+//! together with the namespace selects the Raft group. A range delete, a watch, a transaction, or a
+//! lease with its attachments must stay within one partition key, and therefore within one group.
 //!
 //! A revision is a position in a group's history. It is opaque and grows with every change.
 
@@ -21,13 +21,14 @@ use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::id::{Index, ParseIdError, text_or_compact_serde};
+use crate::model::json::text_or_object;
 
 pub use key::{AGENT_KEY_PREFIX, check_key, check_prefix, group_of, group_of_lease, partition_key};
 #[doc(hidden)]
 pub use operation as act;
 pub use operation::{
     Compare, Expect, KvOperation, KvRequest, KvResponse, LockOp, LockStatus, Op, OpResult,
-    OperationResult, RequestId, Txn,
+    OperationResult, RequestId, Txn, is_unmet_expectation,
 };
 pub use read::{
     Change, Changes, Holder, KvEvent, KvRead, KvReadResult, KvRecord, KvWatch, LeaseInfo, LockInfo,
@@ -66,7 +67,10 @@ impl FromStr for Revision {
             let index = Index(u64::from_str_radix(index, 16).ok()?);
             Some(Self { index, ordinal: u32::from_str_radix(ordinal, 16).ok()? })
         };
-        parts.and_then(read).ok_or_else(|| ParseIdError { kind: "Revision", text: text.to_owned() })
+        parts.and_then(read).ok_or_else(|| ParseIdError {
+            kind: "revision of 24 hexadecimal digits",
+            text: text.to_owned(),
+        })
     }
 }
 
@@ -144,10 +148,18 @@ impl From<&str> for Value {
 }
 
 #[derive(Serialize, Deserialize)]
-#[serde(rename_all = "lowercase", deny_unknown_fields)]
-enum ValueJson {
-    Text(String),
-    Base64(String),
+#[serde(deny_unknown_fields)]
+struct ValueJson {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    text: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    base64: Option<String>,
+}
+
+impl ValueJson {
+    const fn text(text: String) -> Self {
+        Self { text: Some(text), base64: None }
+    }
 }
 
 impl Serialize for Value {
@@ -157,8 +169,8 @@ impl Serialize for Value {
             return self.0.serialize(serializer);
         }
         match std::str::from_utf8(&self.0) {
-            Ok(text) => ValueJson::Text(text.to_owned()),
-            Err(_binary) => ValueJson::Base64(STANDARD.encode(&self.0)),
+            Ok(text) => ValueJson::text(text.to_owned()),
+            Err(_binary) => ValueJson { text: None, base64: Some(STANDARD.encode(&self.0)) },
         }
         .serialize(serializer)
     }
@@ -170,11 +182,13 @@ impl<'de> Deserialize<'de> for Value {
         if !deserializer.is_human_readable() {
             return Bytes::deserialize(deserializer).map(Self);
         }
-        match ValueJson::deserialize(deserializer)? {
-            ValueJson::Text(text) => Ok(Self(text.into())),
-            ValueJson::Base64(text) => {
+        let expected = "a string, or an object with `text` or `base64`";
+        match text_or_object(deserializer, expected, ValueJson::text)? {
+            ValueJson { text: Some(text), base64: None } => Ok(Self(text.into())),
+            ValueJson { text: None, base64: Some(text) } => {
                 STANDARD.decode(text).map(|bytes| Self(bytes.into())).map_err(D::Error::custom)
             }
+            ValueJson { .. } => Err(D::Error::custom("give exactly one of `text` or `base64`")),
         }
     }
 }

@@ -176,6 +176,7 @@ mod tests {
                 ..crate::task::TaskSpec::default()
             },
             nonce,
+            counts_lost: false,
         };
         // An idempotency key decides the group, whichever node sends the submission.
         let first = many.group_of_submission(&submission("a", Some("key"), (1, 1, 1)));

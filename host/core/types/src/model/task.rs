@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::agent::Requirements;
 use crate::id::{Digest, TraceId};
+use crate::model::json::text_or_object;
 use crate::time::Time;
 
 /// The namespace of a request that names none.
@@ -102,7 +103,9 @@ impl<'de> Deserialize<'de> for Payload {
                 PayloadCbor::Blob(digest, size) => Self::Blob { digest, size },
             });
         }
-        match PayloadJson::deserialize(deserializer)? {
+        let text = |text| PayloadJson { text: Some(text), base64: None, blob: None, size: None };
+        let expected = "a string, or an object with `text`, `base64`, or `blob` and `size`";
+        match text_or_object(deserializer, expected, text)? {
             PayloadJson { text: Some(text), base64: None, blob: None, size: None } => {
                 Ok(Self::Inline(text.into()))
             }
@@ -256,6 +259,17 @@ pub struct Submission {
     /// The accepting node's id, incarnation and a counter. For a task without an idempotency key,
     /// this lets the node retry after a leader change without submitting twice.
     pub nonce: (u64, u64, u64),
+    /// Whether the submitter set `retry.attempts_max`, so that attempts lost with a worker count
+    /// against it. Must be false below feature level 11.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub counts_lost: bool,
+}
+
+impl Submission {
+    /// Creates a submission whose lost attempts do not count against `retry.attempts_max`.
+    pub const fn new(spec: TaskSpec, nonce: (u64, u64, u64)) -> Self {
+        Self { spec, nonce, counts_lost: false }
+    }
 }
 
 /// A task's lifecycle state.

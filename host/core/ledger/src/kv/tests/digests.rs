@@ -89,6 +89,7 @@ fn logged_changes_affect_digest() {
 #[test]
 fn cached_responses_affect_digest() {
     let with = |response: Result<OperationResult, RequestError>| CachedResponse {
+        recorded: None,
         nonce: nonce(1, 1, 1).expect("one"),
         at: Time(1),
         body: None,

@@ -257,7 +257,7 @@ fn batch_rejects_submissions_independently() {
     let specs = [task(&[]), bad, large, task(&[]), task(&[])];
     let submissions = (1..).zip(specs);
     let submissions =
-        submissions.map(|(n, spec)| quorate_types::Submission { spec, nonce: (1, 1, n) }).collect();
+        submissions.map(|(n, spec)| quorate_types::Submission::new(spec, (1, 1, n))).collect();
     let Outcome::Submitted(responses) = world.outcome(ShardCommand::Submit(submissions)) else {
         panic!("not submitted");
     };

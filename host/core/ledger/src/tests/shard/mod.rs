@@ -2,4 +2,6 @@
 
 mod attestation;
 mod delivery;
+mod recovery;
+mod select;
 mod time;

@@ -13,8 +13,8 @@ use super::plugin_registry::world_at;
 use crate::generation_reset::GenerationReset;
 use crate::tests::fixture::{World, activation, member};
 use crate::{
-    Activate, Advance, FEATURE_LEVEL_COUNCIL, Ledger, Offer, Outcome, Revert, SLOT_BALANCER,
-    SystemCommand,
+    Activate, Advance, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, Offer,
+    Outcome, Revert, SLOT_BALANCER, SLOT_FAILURE, SystemCommand,
 };
 
 const OPERATOR: u8 = 101;
@@ -225,4 +225,30 @@ fn council_membership_follows_decisions() {
     assert_eq!(fixture.world.outcome(apply_decision(&by_next)), Outcome::Done);
     let followed = fixture.world.ledger.plugin_registry().council.expect("a council");
     assert_eq!((followed.epoch, followed.mandates.len()), (2, 1));
+}
+
+#[test]
+fn council_pins_the_failure_slot() {
+    let world = world_at(FEATURE_LEVEL_FAILURE_HANDLING);
+    let mut fixture = Fixture { world, ..Fixture::open() };
+    let slot = || SLOT_FAILURE.to_owned();
+    let offer = |name| {
+        let activate = Activate { slot: slot(), ..component(name) };
+        SystemCommand::OfferPolicy(Offer {
+            activate,
+            plan: Plan { soak_ms: 0, ..Plan::default() },
+            origin: None,
+        })
+    };
+    assert!(!is_denied(&fixture.world.outcome(offer("before"))));
+    let component = Some(component("one").digest);
+    fixture.decide(&Change::Pin(PolicyPin { slot: slot(), component, config: String::new() }));
+    assert!(is_denied(&fixture.world.outcome(offer("two"))));
+    assert!(!is_denied(&fixture.offer("two", 0)), "the balancer is not pinned");
+    assert!(!is_denied(&fixture.world.outcome(offer("one"))));
+    let revert =
+        Revert { slot: slot(), epoch: PolicyEpoch(2), reason: "traps".to_owned(), automatic: true };
+    assert_eq!(fixture.world.outcome(SystemCommand::RevertPolicy(revert)), Outcome::Done);
+    let restored = fixture.world.ledger.policy(SLOT_FAILURE).expect("a policy");
+    assert_eq!(restored.name, "standard", "the previous policy is not the pinned one");
 }

@@ -5,3 +5,4 @@ mod members;
 mod plugin_registry;
 mod registration;
 mod rollouts;
+mod standby;

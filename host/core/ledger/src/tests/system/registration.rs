@@ -229,7 +229,7 @@ fn stale_adoption_is_ignored() {
     // The leader's view of the system group is older than the shard's last adoption.
     assert_eq!(Ledger::adoptions(&stale, &world.ledger), [], "a stale view adopts nothing");
     let (status, reason) = (AdoptedStatus::Evicted, "not in an older state".to_owned());
-    let forget = AgentAdoption { agent, incarnation: second, status, reason };
+    let forget = AgentAdoption { agent, incarnation: second, status, reason, loss: None };
     world.apply(ShardCommand::AdoptAgents { from: stale.index(), agents: vec![forget] });
     assert_eq!(world.ledger.assignable(agent), Some(second), "a stale adoption is ignored");
 }

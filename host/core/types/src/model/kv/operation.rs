@@ -42,6 +42,12 @@ impl Expect {
     }
 }
 
+/// Returns whether a write failed because its [`Expect`] did not hold.
+pub fn is_unmet_expectation(error: &RequestError) -> bool {
+    matches!(error, RequestError::Conflict(reason)
+        if reason.starts_with("key `") && reason.contains("` is not as expected: "))
+}
+
 /// An operation on one key or on the keys under a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
@@ -179,6 +185,17 @@ pub enum KvOperation {
 }
 
 impl KvOperation {
+    /// The operations that take a lock only if it is free. Sent in one request, they are applied in
+    /// one entry, so no waiter is left behind. The second result is `Holds` or `Gone`.
+    pub fn try_acquire(kind: LockKind, name: String, lease: LeaseId, value: Value) -> [Self; 2] {
+        [LockOp::Acquire { value }, LockOp::Withdraw].map(|act| Self::Seat {
+            kind,
+            name: name.clone(),
+            lease,
+            act,
+        })
+    }
+
     /// Validates names and sizes, and that the operation stays within one partition key. Fails with
     /// `Invalid`, `TooLarge` or `Across`.
     pub fn check(&self) -> Result<(), RequestError> {

@@ -84,7 +84,7 @@ pub enum KvRead {
     Range {
         /// The namespace.
         namespace: String,
-        /// The prefix, within one partition key.
+        /// The prefix. Without a `/`, it spans all shards, and the result is not one snapshot.
         prefix: String,
         /// The previous page's cursor.
         cursor: Option<String>,
@@ -130,6 +130,7 @@ impl KvRead {
     /// The groups that the read needs.
     pub fn groups(&self, layout: ShardLayout) -> BTreeSet<GroupId> {
         match self {
+            Self::Range { prefix, .. } if !prefix.contains('/') => layout.shards().collect(),
             Self::Get { namespace, key: path }
             | Self::Range { namespace, prefix: path, .. }
             | Self::Lock { namespace, name: path, .. } => {
@@ -150,6 +151,7 @@ pub struct RangePage {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cursor: Option<String>,
     /// The revision of the read. To miss no change, start a watch at the first page's revision.
+    /// Zero for a page that was merged from several shards.
     pub as_of: Revision,
 }
 
@@ -296,7 +298,9 @@ mod tests {
         let leases = KvRead::Leases { namespace: namespace(), after: None, limit: 1 };
         let kind = LockKind::Election;
         let locks = KvRead::Locks { namespace: namespace(), kind, cursor: None, limit: 1 };
-        for read in [leases, locks] {
+        let prefix = "a".to_owned();
+        let keys = KvRead::Range { namespace: namespace(), prefix, cursor: None, limit: 1 };
+        for read in [leases, locks, keys] {
             assert_eq!(read.groups(three), [1, 2, 3].map(GroupId).into(), "{read:?}");
         }
     }

@@ -1,0 +1,130 @@
+//! Queries for a shard's leader: waiting tasks in dispatch order, and attempts that are ending.
+
+use std::cmp::Reverse;
+use std::ops::Bound;
+use std::sync::Arc;
+
+use quorate_types::view::LeaseView;
+use quorate_types::{AgentId, Requirements, TaskId, Time};
+
+use crate::command::{AgentAdoption, LostAttempt};
+use crate::ledger::Ledger;
+
+/// A task that may be leased.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadyTask {
+    /// The task.
+    pub id: TaskId,
+    /// The task's priority.
+    pub priority: u8,
+    /// The ledger time of submission.
+    pub created: Time,
+    /// Whether the task is suspected of crashing its worker, and needs an agent with no other task.
+    pub alone: bool,
+    /// The agent that should get the task only if no other can.
+    pub avoid: Option<AgentId>,
+}
+
+impl ReadyTask {
+    /// The key of the dispatch order, across queues and shards. The smallest goes first.
+    pub const fn order(&self) -> (Reverse<u8>, Time, TaskId) {
+        (Reverse(self.priority), self.created, self.id)
+    }
+}
+
+/// The running attempt of a task, as a failure policy needs it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AttemptInfo {
+    /// The attempt's lease.
+    pub lease: LeaseView,
+    /// The requirements on the task's agent.
+    pub wanted: Arc<Requirements>,
+    /// The number of attempts that count against `attempts_max`, including this one.
+    pub attempt: u32,
+    /// The task's attempt limit.
+    pub attempts_max: u32,
+    /// Whether an attempt that is lost with its worker counts against that limit.
+    pub counts_lost: bool,
+    /// The task's deadline.
+    pub deadline: Option<Time>,
+    /// The task's own backoff if this attempt fails, milliseconds.
+    pub backoff_ms: u64,
+}
+
+impl Ledger {
+    /// The requirements of each queue that has a task ready at `now`.
+    pub fn ready_queues(&self, now: Time) -> impl Iterator<Item = &Arc<Requirements>> {
+        let queues = self.shard.indexes.queues.iter();
+        queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
+    }
+
+    /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
+    /// at `now`, by priority and then by age.
+    pub fn ready_tasks(&self, wanted: &Requirements, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
+        self.ready(wanted, now).take(limit).map(|task| (task.id, task.priority)).collect()
+    }
+
+    /// The tasks with exactly these requirements that are ready at `now`, in dispatch order.
+    pub fn ready(
+        &self,
+        wanted: &Requirements,
+        now: Time,
+    ) -> impl Iterator<Item = ReadyTask> + use<'_> {
+        let ids = self
+            .shard
+            .indexes
+            .queues
+            .get(wanted)
+            .into_iter()
+            .flat_map(move |queue| queue.ready(now));
+        let is_ignored = self.shard.kv.faults.injected().priority_ignored;
+        ids.filter_map(|id| self.shard.task(id)).map(move |task| ReadyTask {
+            id: task.id,
+            priority: if is_ignored { 0 } else { task.spec.priority },
+            created: task.created,
+            alone: task.recovery().suspected,
+            avoid: task.avoid(),
+        })
+    }
+
+    /// Returns whether the agent holds the lease of a task that must run alone.
+    pub fn runs_suspect(&self, agent: AgentId) -> bool {
+        let first = self.shard.indexes.suspects.get_next(&(agent, TaskId(0)));
+        first.is_some_and(|(holder, _task)| *holder == agent)
+    }
+
+    /// A leased task's attempt.
+    pub fn attempt(&self, task: TaskId) -> Option<AttemptInfo> {
+        let task = self.shard.task(task)?;
+        Some(AttemptInfo {
+            lease: task.lease_view()?,
+            wanted: Arc::clone(&task.wanted),
+            attempt: task.spent().saturating_add(1),
+            attempts_max: task.spec.retry.attempts_max,
+            counts_lost: task.recovery().counts_lost,
+            deadline: task.spec.deadline,
+            backoff_ms: u64::try_from(task.backoff(1).as_millis()).unwrap_or(u64::MAX),
+        })
+    }
+
+    /// The attempts that these adoptions would end, without a plan. Empty below feature level 11.
+    pub fn fenced_by(&self, adoptions: &[AgentAdoption]) -> Vec<LostAttempt> {
+        let current = adoptions.iter().filter(|adoption| !self.shard.is_stale(adoption));
+        let lost = current.flat_map(|adoption| {
+            let leases = self.shard.fenced_leases(adoption).into_iter();
+            leases.filter_map(|(task, token)| adoption.lost_attempt(task, token))
+        });
+        lost.collect()
+    }
+
+    /// The earliest time after `now` at which a delayed task becomes ready.
+    pub fn next_ready(&self, now: Time) -> Option<Time> {
+        let after = (Bound::Excluded((now, TaskId(u64::MAX))), Bound::Unbounded);
+        self.shard.indexes.wakes.range(after).next().map(|(from, _id)| *from)
+    }
+
+    /// The earliest time at which `Sweep` has work to do.
+    pub fn next_due(&self) -> Option<Time> {
+        self.shard.next_due(self.time)
+    }
+}

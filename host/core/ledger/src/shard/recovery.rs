@@ -1,0 +1,225 @@
+//! What follows a failed or lost attempt, from feature level 11 on.
+//!
+//! The leader runs the failure policy and logs its plan. The ledger applies the plan within the
+//! task's own limits, and applies the same limits when there is no plan.
+//!
+//! A worker that crashes loses all its attempts, and any of those tasks may be the cause. Each of
+//! them is therefore *suspected*, and the leader gives it an agent of its own. A task is
+//! dead-lettered for a crash only if it ran alone.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use quorate_types::recovery::{Loss, NextAttempt, Recovery, RecoveryPlan};
+use quorate_types::text::clipped;
+use quorate_types::{AgentId, Retry, TaskId, Time};
+
+use super::Shard;
+use super::lease::backoff;
+use super::task::{Phase, Task, TaskLease};
+use crate::command::LostAttempt;
+use crate::entry::ApplyAt;
+use crate::limits::{DECISIONS_MAX, LOST_MAX, clip};
+use crate::outcome::{Events, Outcome};
+use crate::set_hash::canonical;
+
+/// A policy returns at most this many actions. Each is described in a few words.
+const ACTIONS_MAX: usize = 8;
+const TEXT_BYTES_MAX: usize = 128;
+
+/// The part of a task's record that feature level 11 adds.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RecoveryState {
+    /// Whether `losses` count against `attempts_max` instead of `LOST_MAX`.
+    pub(crate) counts_lost: bool,
+    /// Attempts that were lost with a worker or timed out.
+    pub(crate) losses: u32,
+    /// Whether a worker was lost with the task, and none has reported on it since.
+    pub(crate) suspected: bool,
+    /// Whether the worker of the current attempt has already lost another task.
+    pub(crate) shared: bool,
+    /// The time at which an operator last queued the task again.
+    pub(crate) retried: Option<Time>,
+    /// The failure policy's latest decisions, oldest first.
+    pub(crate) decisions: Vec<Recovery>,
+}
+
+canonical!(RecoveryState { counts_lost, losses, suspected, shared, retried, decisions });
+
+static NO_RECOVERY: RecoveryState = RecoveryState {
+    counts_lost: false,
+    losses: 0,
+    suspected: false,
+    shared: false,
+    retried: None,
+    decisions: Vec::new(),
+};
+
+impl Task {
+    pub(crate) fn recovery(&self) -> &RecoveryState {
+        self.recovery.as_deref().unwrap_or(&NO_RECOVERY)
+    }
+
+    pub(super) fn recovery_mut(&mut self) -> &mut RecoveryState {
+        self.recovery.get_or_insert_default()
+    }
+
+    /// The ended attempts that count against `attempts_max`.
+    pub(crate) fn spent(&self) -> u32 {
+        let RecoveryState { counts_lost, losses, .. } = *self.recovery();
+        self.failures.saturating_add(if counts_lost { losses } else { 0 })
+    }
+
+    /// The task's own backoff after `more` further unsuccessful attempts.
+    pub(crate) fn backoff(&self, more: u32) -> Duration {
+        let ended = self.failures.saturating_add(self.recovery().losses).saturating_add(more);
+        backoff(&self.spec.retry, self.id, ended)
+    }
+
+    /// The agent that the policy asked to avoid after the latest attempt.
+    pub(crate) fn avoid(&self) -> Option<AgentId> {
+        let planned = self.recovery().decisions.last()?;
+        planned
+            .avoid
+            .filter(|_agent| self.decisions.last().is_some_and(|last| last.token == planned.token))
+    }
+
+    /// The delay before the next attempt, or `None` if the plan gives up. A backoff that the
+    /// submitter chose takes precedence over the plan's delay.
+    pub(super) fn planned_delay(&self, plan: Option<&RecoveryPlan>) -> Option<Duration> {
+        let retry = &self.spec.retry;
+        let is_default = retry.backoff_ms == Retry::default().backoff_ms;
+        match plan.map_or(NextAttempt::Default, |plan| plan.next) {
+            NextAttempt::GiveUp => None,
+            NextAttempt::After(ms) if is_default => {
+                Some(Duration::from_millis(ms.min(retry.backoff_max_ms)))
+            }
+            NextAttempt::After(_) | NextAttempt::Default => Some(self.backoff(0)),
+        }
+    }
+
+    /// Records a plan together with the delay that was applied.
+    pub(super) fn record_plan(
+        &mut self,
+        lease: &TaskLease,
+        plan: Option<RecoveryPlan>,
+        delay: Option<Duration>,
+    ) {
+        let Some(RecoveryPlan { policy, epoch, fallback, actions, avoid, .. }) = plan else {
+            return;
+        };
+        let short = |text| clipped(text, TEXT_BYTES_MAX);
+        let decisions = &mut self.recovery_mut().decisions;
+        if decisions.len() == DECISIONS_MAX {
+            decisions.remove(0);
+        }
+        decisions.push(Recovery {
+            token: lease.token,
+            policy: short(policy),
+            epoch,
+            fallback,
+            actions: actions.into_iter().take(ACTIONS_MAX).map(short).collect(),
+            delay_ms: delay.map(|delay| u64::try_from(delay.as_millis()).unwrap_or(u64::MAX)),
+            avoid: (avoid && delay.is_some()).then_some(lease.agent),
+        });
+    }
+
+    /// Counts a lost attempt. Returns the delay before the next one, or `None` if there is none.
+    fn count_loss(&mut self, loss: Loss, plan: Option<&RecoveryPlan>) -> Option<Duration> {
+        let backs_off = matches!(loss, Loss::Worker | Loss::Timeout);
+        let is_spent = backs_off && self.recovery().counts_lost;
+        self.lost = self.lost.saturating_add(u32::from(loss != Loss::Node && !is_spent));
+        if !backs_off {
+            return (loss == Loss::Node || self.lost < LOST_MAX).then_some(Duration::ZERO);
+        }
+        let recovery = self.recovery_mut();
+        recovery.losses = recovery.losses.saturating_add(1);
+        recovery.suspected |= loss == Loss::Worker;
+        let is_left = if is_spent {
+            self.spent() < self.spec.retry.attempts_max
+        } else {
+            self.lost < LOST_MAX
+        };
+        // No plan shortens this delay, or a crashing task would restart its worker in a tight loop.
+        self.planned_delay(plan).filter(|_delay| is_left).map(|delay| delay.max(self.backoff(0)))
+    }
+}
+
+impl Shard {
+    pub(super) fn lose_attempts(
+        &mut self,
+        at: ApplyAt,
+        attempts: Vec<LostAttempt>,
+        events: &mut Events,
+    ) -> Outcome {
+        let (mut requeued, mut dead) = (0, 0);
+        for attempt in attempts {
+            match self.lose_attempt(at, attempt, events) {
+                Some(true) => requeued += 1,
+                Some(false) => dead += 1,
+                None => {}
+            }
+        }
+        Outcome::Requeued { requeued, dead }
+    }
+
+    /// Revokes the lease of a lost attempt. Returns whether the task will run again, or `None` if
+    /// the lease had already ended.
+    pub(super) fn lose_attempt(
+        &mut self,
+        at: ApplyAt,
+        LostAttempt { task: id, token, loss, reason, shared, plan }: LostAttempt,
+        events: &mut Events,
+    ) -> Option<bool> {
+        let task = self.task(id)?;
+        if self.faults.injected().requeue_lost {
+            return Some(true);
+        }
+        let lease = task.lease().filter(|lease| lease.token == token)?.clone();
+        let (mut task, reason) = (Task::clone(task), clip(reason));
+        let is_shared = loss == Loss::Worker
+            && (task.recovery().shared || self.mark_shared(lease.agent, id) || shared);
+        let is_spared = is_shared && !task.recovery().suspected;
+        task.attempt_ended(token, format!("lost: {reason}"));
+        let delay =
+            task.count_loss(loss, plan.as_ref()).or_else(|| is_spared.then(|| task.backoff(0)));
+        let has_node = task.count_failure(&lease, false);
+        let delay = delay.filter(|_delay| has_node);
+        let gave_up = plan.as_ref().is_some_and(|plan| plan.next == NextAttempt::GiveUp);
+        task.record_plan(&lease, plan, delay);
+        let end = match (delay, loss) {
+            (Some(_), Loss::Node | Loss::Released) => (Phase::Queued, reason),
+            (Some(delay), Loss::Worker | Loss::Timeout) => {
+                (Phase::Retrying { at: at.now + delay }, reason)
+            }
+            (None, _) => {
+                let lost = task.lost.max(task.recovery().losses);
+                let reason = if gave_up && lost <= 1 {
+                    format!("its attempt was lost and is not retried: {reason}")
+                } else {
+                    format!("{lost} attempts were lost with their agents; last: {reason}")
+                };
+                task.error = Some(reason.clone());
+                (Phase::DeadLetter { at: at.now }, reason)
+            }
+        };
+        self.release(task, &lease, end, events);
+        Some(delay.is_some())
+    }
+
+    /// Marks the agent's other attempts, so that the last one to be lost does not seem to have run
+    /// alone. Returns whether there are any.
+    fn mark_shared(&mut self, agent: AgentId, lost: TaskId) -> bool {
+        let held = self.indexes.leases.get(&agent).into_iter().flatten();
+        let others: Vec<_> =
+            held.filter(|id| **id != lost).filter_map(|id| self.task(*id)).cloned().collect();
+        for other in others.iter().filter(|other| !other.recovery().shared) {
+            let mut other = Task::clone(other);
+            other.recovery_mut().shared = true;
+            self.replace(other);
+        }
+        !others.is_empty()
+    }
+}

@@ -1,0 +1,137 @@
+//! An operator's retry and removal of tasks, by id or by filter. A filter is applied in pages, one
+//! entry each, so that it does not hold up other entries.
+
+use std::sync::Arc;
+
+use quorate_types::recovery::{TaskSelector, TasksChanged};
+use quorate_types::{RequestError, TaskId, TaskState};
+
+use super::Shard;
+use super::task::{Phase, Task};
+use crate::entry::ApplyAt;
+use crate::outcome::{Events, Outcome, StepResult};
+
+/// Tasks examined per entry.
+const PAGE_MAX: usize = 1000;
+
+/// The states in which a command accepts a task.
+struct Accepted {
+    states: &'static [TaskState],
+    /// The states that a filter without a state selects.
+    default: &'static [TaskState],
+    rule: &'static str,
+}
+
+const FINISHED: &[TaskState] = &[TaskState::Completed, TaskState::DeadLetter, TaskState::Cancelled];
+const REMOVE: Accepted = Accepted {
+    states: FINISHED,
+    default: FINISHED,
+    rule: "only a finished task can be removed; cancel it first",
+};
+const RETRY: Accepted = Accepted {
+    states: &[TaskState::DeadLetter, TaskState::Cancelled, TaskState::Retrying],
+    default: &[TaskState::DeadLetter],
+    rule: "only a dead-letter, cancelled or retrying task can be retried",
+};
+
+impl Shard {
+    pub(super) fn retry_tasks(
+        &mut self,
+        at: ApplyAt,
+        selector: &TaskSelector,
+        events: &mut Events,
+    ) -> StepResult {
+        let (tasks, next) = self.select(selector, &RETRY)?;
+        let mut changed = TasksChanged { next, ..TasksChanged::default() };
+        for task in tasks {
+            if task.spec.deadline.is_some_and(|deadline| deadline <= at.now) {
+                if let TaskSelector::Id(id) = selector {
+                    return Err(RequestError::Conflict(format!(
+                        "the deadline of task {id} has passed; submit it again with a later one"
+                    )));
+                }
+                changed.skipped += 1;
+                continue;
+            }
+            if task.finished().is_some()
+                && let Err(full) = self.check_capacity()
+            {
+                if changed.tasks.is_empty() {
+                    return Err(full);
+                }
+                changed.next = Some(task.id);
+                break;
+            }
+            changed.tasks.push(task.id);
+            self.requeue(at, Task::clone(&task), events);
+        }
+        Ok(Outcome::TasksChanged(changed))
+    }
+
+    /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
+    fn requeue(&mut self, at: ApplyAt, task: Task, events: &mut Events) {
+        let mut task = Task {
+            stage: Phase::Queued,
+            failures: 0,
+            lost: 0,
+            error: None,
+            attestations: Vec::new(),
+            blobs: Vec::new(),
+            node_failures: Vec::new(),
+            ..task
+        };
+        let recovery = task.recovery_mut();
+        (recovery.losses, recovery.retried) = (0, Some(at.now));
+        task.wanted = self.indexes.shared(task.requirements());
+        events.push(task.event(None, Some("retried by its owner".to_owned())));
+        self.replace(task);
+    }
+
+    pub(super) fn remove_tasks(&mut self, selector: &TaskSelector) -> StepResult {
+        let (tasks, next) = self.select(selector, &REMOVE)?;
+        let tasks: Vec<_> = tasks.iter().map(|task| task.id).collect();
+        tasks.iter().for_each(|id| self.purge(*id));
+        Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+    }
+
+    /// Returns one page of the selected tasks, and the start of the next page.
+    fn select(
+        &self,
+        selector: &TaskSelector,
+        accepted: &Accepted,
+    ) -> Result<(Vec<Arc<Task>>, Option<TaskId>), RequestError> {
+        let Accepted { states, default, rule } = *accepted;
+        let (namespace, state, queue, from) = match selector {
+            TaskSelector::Matching { namespace, state, queue, from } => {
+                (namespace, state, queue, from)
+            }
+            TaskSelector::Id(id) => {
+                let task = self.find(*id)?;
+                if !states.contains(&task.state()) {
+                    return Err(RequestError::Conflict(format!(
+                        "task {id} is {}: {rule}",
+                        task.state()
+                    )));
+                }
+                return Ok((vec![task], None));
+            }
+        };
+        if let Some(state) = state.filter(|state| !states.contains(state)) {
+            return Err(RequestError::Invalid(format!("the filter selects {state} tasks: {rule}")));
+        }
+        let states = if state.is_some() { state.as_slice() } else { default };
+        let after = from.and_then(|from| from.0.checked_sub(1)).map(TaskId);
+        let of =
+            |state: &TaskState| self.indexes.ids(namespace, Some(*state), after).take(PAGE_MAX + 1);
+        let mut ids: Vec<_> = states.iter().flat_map(of).collect();
+        ids.sort_unstable();
+        let next = ids
+            .get(PAGE_MAX)
+            .copied()
+            .or_else(|| self.next_shard.map(|shard| TaskId::new(shard, 0)));
+        let tasks = ids.iter().take(PAGE_MAX).filter_map(|id| self.task(*id));
+        let tasks =
+            tasks.filter(|task| queue.as_ref().is_none_or(|queue| *queue == task.spec.queue));
+        Ok((tasks.cloned().collect(), next))
+    }
+}

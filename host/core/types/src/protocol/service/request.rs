@@ -1,0 +1,354 @@
+//! The requests that a node serves, and their replies.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::agent::{
+    AgentDetail, AgentSpec, CapabilitySet, LivenessChange, LoadSample, Promote, Promoted,
+    Registration,
+};
+use crate::attestation::AttemptResult;
+use crate::error::RequestError;
+use crate::id::{AgentId, Digest, GroupId, Incarnation, PolicyEpoch, TaskId, Token};
+use crate::idempotency::Idempotency;
+use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
+use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY};
+use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
+use crate::progress::Progress;
+use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
+use crate::replay::{FailureDecision, RecordedDecision};
+use crate::rollout::{Plan, VersionStats};
+use crate::task::{Payload, Submission, TaskState};
+use crate::view::{
+    AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskPage,
+    TaskView,
+};
+
+/// The consistency level of a read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Consistency {
+    /// Sees every write acknowledged before the read began (ReadIndex, Raft thesis 6.4).
+    #[default]
+    Linearizable,
+    /// Reads this node's applied state, which may lag. The reply is marked stale.
+    Stale,
+}
+
+/// A filter for listing tasks.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskFilter {
+    /// In this namespace.
+    pub namespace: String,
+    /// In this state.
+    pub state: Option<TaskState>,
+    /// In this queue.
+    pub queue: Option<String>,
+    /// After this cursor.
+    pub cursor: Option<String>,
+    /// Maximum tasks to return, 1–1,000.
+    pub limit: u32,
+}
+
+/// A filter for listing agents.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentFilter {
+    /// In this namespace. `None` matches every namespace.
+    pub namespace: Option<String>,
+    /// With all of these capabilities.
+    pub capabilities: Vec<String>,
+}
+
+/// A request to the cluster. Nodes exchange these in CBOR; the HTTP API has its own JSON bodies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Request {
+    /// Submits up to `SUBMIT_BATCH_MAX` independent tasks.
+    Submit(Vec<Submission>),
+    /// Reads a task.
+    Task(TaskId, Consistency),
+    /// Lists tasks.
+    Tasks(TaskFilter, Consistency),
+    /// Reads a task's routing history.
+    #[serde(rename = "Why")]
+    RoutingHistory(TaskId, Consistency),
+    /// Cancels a task.
+    Cancel(TaskId),
+    /// Registers an agent, or a new incarnation of it.
+    Register(AgentSpec),
+    /// Reports that an external worker is alive, and renews all its leases.
+    #[serde(rename = "Beat")]
+    Heartbeat(AgentId, Incarnation, Option<LoadSample>),
+    /// Removes an agent and requeues its leased tasks.
+    Deregister(AgentId, Incarnation),
+    /// Reports that a hosted agent has stopped. The agent's node sends this.
+    Retire {
+        /// The agent.
+        agent: AgentId,
+        /// The incarnation that stopped.
+        incarnation: Incarnation,
+        /// The cause.
+        reason: String,
+    },
+    /// Replaces a hosted agent's capabilities. The incarnation and its work in flight continue.
+    SetCapabilities {
+        /// The agent.
+        agent: AgentId,
+        /// The agent's incarnation.
+        incarnation: Incarnation,
+        /// The new capabilities.
+        capabilities: CapabilitySet,
+    },
+    /// Records in the audit log that a node did not start an agent from its config file, because no
+    /// trusted publisher signed it.
+    #[serde(rename = "NoteDenied")]
+    AuditDenial {
+        /// The agent and its node.
+        subject: String,
+        /// The reason for the denial.
+        #[serde(rename = "why")]
+        reason: String,
+    },
+    /// Reads the progress that a task's agent last reported.
+    Progress(TaskId),
+    /// Lists registered agents.
+    Agents(AgentFilter, Consistency),
+    /// Long-polls for task leases on behalf of an external worker.
+    Take {
+        /// The worker.
+        agent: AgentId,
+        /// The worker's incarnation.
+        incarnation: Incarnation,
+        /// Leases wanted, at least 1.
+        max: u32,
+        /// Time to wait for the first lease, milliseconds.
+        wait_ms: u64,
+        /// Tokens of the leases that the worker knows about. If set, its other leases are resent.
+        holding: Option<Vec<Token>>,
+    },
+    /// Renews one lease.
+    Renew(TaskId, Token),
+    /// Completes a task.
+    Complete(TaskId, Token, Payload),
+    /// Ends an attempt of a task whose results are compared, with the signature of the agent's
+    /// node. Requires feature level 9.
+    #[serde(rename = "Vouch")]
+    Attest(TaskId, Token, AttemptResult, [Digest; 2]),
+    /// Reports a failed attempt. `true` requests a retry.
+    Fail(TaskId, Token, String, bool),
+    /// Returns an unfinished task with a reason. The attempt counts as lost, not as failed.
+    #[serde(rename = "GiveBack")]
+    ReleaseTask(TaskId, Token, String),
+    /// Changes the members, voters, leader or feature level.
+    Membership(crate::member::MemberRequest),
+    /// Lists the members as this node sees them.
+    Members,
+    /// Reads the groups, indices and digests of every reachable node.
+    Cluster,
+    /// Reads this node's groups. `Cluster` sends this to each peer.
+    NodeStatus,
+    /// Lists the slots and their policies.
+    Policies(Consistency),
+    /// Runs operations on the keys, leases and locks of one group, deduplicated by request id.
+    Kv(Vec<KvRequest>),
+    /// Reads keys, leases and locks of one group.
+    KvRead(Vec<KvRead>, Consistency),
+    /// Renews a key-value lease.
+    #[serde(rename = "KvKeep")]
+    KeepAlive(LeaseId),
+    /// Waits until this node has applied every write acknowledged so far in these groups.
+    #[serde(rename = "Fresh")]
+    ReadBarrier(Vec<GroupId>),
+    /// Installs a component in a slot. The cluster must already store the component as a blob.
+    ApplyPolicy {
+        /// The slot, e.g. `balancer`.
+        slot: String,
+        /// The policy's display name.
+        name: String,
+        /// The component.
+        digest: Digest,
+        /// Apply even if a live member is not ready. That member runs the native fallback.
+        force: bool,
+        /// Apply even if the component embeds a language runtime and is slow.
+        #[serde(default)]
+        allow_slow: bool,
+        /// The rollout plan.
+        #[serde(default)]
+        plan: Plan,
+        /// The policy's configuration: JSON, or empty for none.
+        #[serde(default)]
+        config: String,
+    },
+    /// Promotes, keeps or rolls back a policy version.
+    #[serde(rename = "SteerPolicy")]
+    ControlRollout {
+        /// The slot.
+        slot: String,
+        /// The target version, so that a repeated or late request cannot affect another one.
+        epoch: PolicyEpoch,
+        /// The action to take.
+        #[serde(rename = "steer")]
+        action: RolloutAction,
+    },
+    /// Reads this node's call statistics per policy version. The leader sends this to each member.
+    #[serde(rename = "PolicyArms")]
+    PolicyStats,
+    /// Reads those statistics as the leader has aggregated them over all nodes.
+    #[serde(rename = "PolicyTrial")]
+    CanaryStats,
+    /// Lists up to this many of the latest decisions of this node's policy, oldest first.
+    Decisions(u32),
+    /// Changes the trusted publishers or the stored plugins.
+    #[serde(rename = "ChangeLibrary")]
+    ChangeRegistry(RegistryChange),
+    /// Reads the plugin registry.
+    #[serde(rename = "Library")]
+    Registry(Consistency),
+    /// Lists up to this many of the latest audit entries.
+    Audit(u32, Consistency),
+    /// Compiles a component and reports whether it can run. The leader sends this to each member.
+    PreparePolicy {
+        /// The slot.
+        slot: String,
+        /// The component.
+        digest: Digest,
+        /// Accept a component that embeds a language runtime and is slow.
+        #[serde(default)]
+        allow_slow: bool,
+        /// The policy's configuration.
+        #[serde(default)]
+        config: String,
+    },
+    /// Runs the inner request at most once. A repetition gets the recorded reply.
+    Keyed(Idempotency, Box<Request>),
+    /// Binds a key to a request that takes several steps, and returns its answer if one is recorded.
+    ClaimKey(Idempotency),
+    /// Records the answer to such a request, unless one is already recorded.
+    RecordKey(Idempotency, Bytes),
+    /// Reads a task's routing history with the failure policy's decisions.
+    Explain(TaskId, Consistency),
+    /// Queues dead-lettered, cancelled or retrying tasks again, with all their attempts.
+    RetryTasks(TaskSelector),
+    /// Removes finished tasks before their retention ends.
+    RemoveTasks(TaskSelector),
+    /// Registers an agent, possibly as a standby.
+    RegisterAgent(Registration),
+    /// Marks agents as down, or revives them.
+    SetLiveness(Vec<LivenessChange>),
+    /// Promotes a standby, with a reason.
+    Promote(Promote, String),
+    /// Lists registered agents with their status.
+    AgentDetails(AgentFilter, Consistency),
+    /// Reads one agent, even if its registration has ended.
+    Agent(AgentId, Consistency),
+    /// Changes the durable keys of a role, unless this incarnation is not its primary.
+    AgentKv(AgentId, Incarnation, KvRequest),
+    /// Lists the latest decisions of this node's failure policy, oldest first.
+    FailureDecisions {
+        /// Maximum decisions to return.
+        limit: usize,
+    },
+    /// Reads this node's statistics per failure policy version. The leader sends this to each member.
+    FailureStats,
+    /// Reads those statistics as the leader has aggregated them over all nodes.
+    FailureTrial,
+}
+
+impl Request {
+    /// The feature level from which every member can decode the request. Reads that the receiving
+    /// node serves itself have level 1.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests predate level 10")]
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
+            Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::RetryTasks(_)
+            | Self::RemoveTasks(_)
+            | Self::RegisterAgent(_)
+            | Self::SetLiveness(_)
+            | Self::Promote(..)
+            | Self::AgentKv(..)
+            | Self::FailureStats
+            | Self::FailureTrial => FEATURE_LEVEL_FAILURE_HANDLING,
+            _ => 1,
+        }
+    }
+}
+
+/// An operator's action on a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RolloutAction {
+    /// Activates the version and skips the remaining stages.
+    Promote,
+    /// Ends the soak period and keeps the version.
+    Keep,
+    /// Rolls the version back. If it is active, the previous version is restored.
+    RollBack,
+}
+
+/// The reply to a [`Request`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Reply {
+    /// To `Submit`: one result per submission, in order.
+    Submitted(Vec<Result<Submitted, RequestError>>),
+    /// To `Task`; the flag marks a stale read.
+    Task(Box<TaskView>, bool),
+    /// To `Tasks`.
+    Tasks(TaskPage),
+    /// To `RoutingHistory`.
+    #[serde(rename = "Why")]
+    RoutingHistory(RoutingHistory),
+    /// To `Register`.
+    Registered(AgentId, Incarnation),
+    /// To `Progress`; `None` if the agent has reported nothing.
+    Progress(Option<Progress>),
+    /// To `Agents`.
+    Agents(Vec<AgentView>),
+    /// To `Take`; empty if the wait timed out.
+    Leases(Vec<LeaseGrant>),
+    /// To `Renew` and `KeepAlive`: the lease's TTL from now, milliseconds.
+    Renewed(u64),
+    /// To `Kv`: one response per request, in order.
+    Kv(Vec<KvResponse>),
+    /// To `KvRead`: one result per read, in order; the flag marks a stale read.
+    #[serde(rename = "KvFound")]
+    KvRead(Vec<Result<KvReadResult, RequestError>>, bool),
+    /// To `Members`.
+    Members(Vec<MemberView>),
+    /// To `Cluster`.
+    Cluster(Vec<NodeView>),
+    /// To `NodeStatus`.
+    Node(NodeView),
+    /// To `Policies`.
+    Policies(Vec<PolicyView>),
+    /// To `ApplyPolicy`: the policy is committed and adopted, or its canary has started.
+    Applied(Box<PolicyView>),
+    /// To `PolicyStats` and `CanaryStats`, by epoch.
+    #[serde(rename = "Arms")]
+    PolicyStats(BTreeMap<PolicyEpoch, VersionStats>),
+    /// To `Decisions`.
+    Decisions(Vec<RecordedDecision>),
+    /// To `Registry`.
+    #[serde(rename = "Library")]
+    Registry(PluginRegistry),
+    /// To `Audit`, the newest first.
+    Audit(Vec<AuditEntry>),
+    /// To `ClaimKey` and `RecordKey`: the first answer recorded under the key, if any.
+    Recorded(Option<Bytes>),
+    /// To `Explain`.
+    Explanation(#[serde(with = "crate::recovery::unflattened")] Box<TaskExplanation>),
+    /// To `RetryTasks` and `RemoveTasks`.
+    TasksChanged(TasksChanged),
+    /// To `Promote`.
+    Promoted(Promoted),
+    /// To `AgentDetails`.
+    AgentDetails(Vec<AgentDetail>),
+    /// To `Agent`.
+    Agent(Box<AgentDetail>),
+    /// To `FailureDecisions`.
+    FailureDecisions(Vec<FailureDecision>),
+    /// To every other request: success.
+    Done,
+}
