@@ -26,7 +26,7 @@ pub enum Invariant {
     Recovery,
     /// An acknowledged task exists, ends once, and has the result that matches its input.
     Conservation,
-    /// An idempotency key identifies one task.
+    /// An idempotency key identifies one task or one request, which takes effect once.
     Idempotency,
     /// A lease ends once, under its own token, and tokens only increase.
     Fencing,
@@ -42,6 +42,12 @@ pub enum Invariant {
     Watch,
     /// A shard adopts system decisions in order, and assigns nothing to a retired incarnation.
     Adoption,
+    /// Two agents never act as one primary.
+    OnePrimary,
+    /// An agent gets waiting tasks by priority, and then in order of arrival.
+    Priority,
+    /// A leader transfer does not extend a lease.
+    LeaseTime,
     /// An acknowledged write has been applied, and later reads see it.
     ReadYourWrites,
     /// Each attempt of a call runs at most once, and the reply matches the request.
@@ -84,6 +90,9 @@ impl fmt::Display for Invariant {
             Self::Lock => "lock",
             Self::Watch => "watch",
             Self::Adoption => "adoption",
+            Self::OnePrimary => "one primary",
+            Self::Priority => "priority",
+            Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",
             Self::Call => "call",
             Self::Deadline => "deadline",

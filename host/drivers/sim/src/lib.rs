@@ -3,7 +3,8 @@
 //!
 //! A seed determines the configuration, the faults and the task scheduling, so it always gives the
 //! same run and trace hash. Workloads exercise tasks, calls, keys, locks, watches, policy swaps,
-//! membership changes and upgrades. Checkers inspect every disk change, frame and applied entry.
+//! idempotency keys, standbys, membership changes and upgrades.
+//! Checkers inspect every disk change, frame and applied entry.
 //! Finally all faults are healed: every acknowledged task must finish, and every acknowledged blob
 //! must be readable.
 //!
@@ -12,7 +13,7 @@
 //! * `world`: routes observations to the `trace` and the `checkers`.
 //! * `runner`: [`run_seed`] and [`run_batch`]. A seed that violates an invariant, panics or hangs
 //!   is reported with the command that replays it.
-//! * `scenarios`: scripted partitions, failovers and upgrades.
+//! * `scenarios`: scripted partitions, failovers, leader transfers, backlogs and upgrades.
 
 #![forbid(unsafe_code)]
 
@@ -41,6 +42,7 @@ pub use runner::injected_bugs::{BUGS, Bug, Detection, RECORDED_SEEDS_PATH};
 pub use runner::shrink::{Shrunk, shrink};
 pub use runner::{COMMIT, Outcome, replay, run_seed};
 pub use scenarios::failover::{Failover, LeaderExit, run_failover};
+pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };

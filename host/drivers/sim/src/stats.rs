@@ -14,7 +14,7 @@ macro_rules! counters {
 
         impl $ty {
             /// The counters in a fixed order. The names are part of the CLI's JSON output.
-            pub fn counts(&self) -> [(&'static str, u64); 22] {
+            pub fn counts(&self) -> [(&'static str, u64); 26] {
                 [$(($key, self.$field)),*]
             }
         }
@@ -71,6 +71,14 @@ counters! {
         watches_behind: "watches that fell behind",
         /// Times that all groups served requests again within the bound after a fault.
         recoveries: "recoveries in time",
+        /// Failure policies activated and adopted.
+        failure_swaps: "failure policy swaps",
+        /// Promotions of a standby.
+        promotions: "promotions",
+        /// Repeated requests that got their recorded answer.
+        repeats: "repeated keys",
+        /// Tasks of a backlog that were leased in priority order.
+        ordered: "tasks in priority order",
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

@@ -248,7 +248,12 @@ impl World {
             let verdict = checkers.tasks.observe(index, event, &mut journal.stats);
             journal.record(verdict);
             journal.record_in(group, checkers.policies.observe(group, index, event));
+            let verdict = checkers.priority.observe(event, &mut journal.stats);
+            journal.record(verdict);
+            checkers.primaries.observe(event);
         }
+        let verdict = checkers.primaries.check(view, &mut journal.stats);
+        journal.record_in(group, verdict);
     }
 
     pub(crate) fn is_settled(&self) -> bool {

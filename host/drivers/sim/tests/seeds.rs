@@ -15,8 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
-    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, idle_elections, run_batch,
-    run_failover, run_partition, run_rolling_upgrade, run_seed, shrink,
+    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, idle_elections, run_backlog,
+    run_batch, run_failover, run_partition, run_rolling_upgrade, run_seed, run_transfers, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -71,6 +71,8 @@ sweeps! {
     graceful_leader_exit_barely_interrupts_writes,
     silent_leader_is_replaced_after_one_election,
     jitter_causes_no_election_in_an_idle_cluster,
+    backlog_is_leased_in_priority_order_across_shards,
+    leader_transfers_do_not_extend_leases,
 }
 
 /// Held by each test, so that they run one after another.
@@ -315,4 +317,19 @@ fn five_nodes_break_no_invariant(tier: Tier) {
     let plan = Plan { nodes: Some(5), seconds: 30, ..Plan::default() };
     let seeds = tier.pick(2, 8);
     assert_eq!(run(1..seeds + 1, &plan).seeds, seeds);
+}
+
+fn backlog_is_leased_in_priority_order_across_shards(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.pick(3, 60)).zip([1, 2, 3].into_iter().cycle()) {
+        let outcome = run_backlog(seed, shards);
+        assert_eq!((outcome.violations, outcome.stats.ordered), (vec![], 12), "seed {seed}");
+    }
+}
+
+fn leader_transfers_do_not_extend_leases(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.pick(2, 40)).zip([1, 3].into_iter().cycle()) {
+        assert_eq!(run_transfers(seed, shards).violations, [], "seed {seed}");
+    }
 }

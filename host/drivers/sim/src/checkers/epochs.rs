@@ -9,7 +9,7 @@
 //! * only activated policies are adopted;
 //! * the shard's state agrees with the model.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_ledger::{AdoptedStatus, AgentAdoption, Assignment, Command, Ledger, ShardCommand};
 use quorate_types::{
@@ -30,6 +30,8 @@ struct ShardModel {
     /// The system index of the last adoption.
     from: Index,
     agents: BTreeMap<AgentId, AgentState>,
+    /// The agents that are not live yet, but may become so in the same incarnation.
+    standbys: BTreeSet<AgentId>,
     leases: BTreeMap<TaskId, (AgentId, Incarnation)>,
     /// Whether anything was adopted since the model was last compared with the state.
     is_new: bool,
@@ -39,7 +41,8 @@ struct ShardModel {
 pub(crate) struct Epochs {
     /// The system group's decisions about each agent, by log index.
     decided: BTreeMap<AgentId, BTreeMap<Index, AgentState>>,
-    activated: PolicyEpoch,
+    /// The newest activated epoch of each slot.
+    activated: BTreeMap<String, PolicyEpoch>,
     shards: BTreeMap<GroupId, ShardModel>,
 }
 
@@ -55,6 +58,7 @@ impl Epochs {
         if group == GroupId::SYSTEM {
             events.iter().for_each(|event| self.decide(index, event));
         }
+        let activated = |slot: &str| self.activated.get(slot).copied().unwrap_or_default();
         let shard = self.shards.entry(group).or_default();
         let mut adopted: &[AgentAdoption] = &[];
         let mut chosen: &[Assignment] = &[];
@@ -68,8 +72,8 @@ impl Epochs {
                     }
                 }
                 ShardCommand::AdoptAgents { .. } => shard.is_new = true,
-                ShardCommand::AdoptPolicy(policy) if policy.epoch > self.activated => {
-                    let (epoch, newest) = (policy.epoch, self.activated);
+                ShardCommand::AdoptPolicy(policy) if policy.epoch > activated(&policy.slot) => {
+                    let (epoch, newest) = (policy.epoch, activated(&policy.slot));
                     return Invariant::Adoption.violated(format!(
                         "epoch {epoch} was adopted at {index}, but the newest activated is {newest}"
                     ));
@@ -83,6 +87,11 @@ impl Epochs {
                 | ShardCommand::Expire { .. }
                 | ShardCommand::Cancel(_)
                 | ShardCommand::Sweep
+                | ShardCommand::FailPlanned { .. }
+                | ShardCommand::Lose(_)
+                | ShardCommand::RetryTasks(_)
+                | ShardCommand::RemoveTasks(_)
+                | ShardCommand::AgentKv { .. }
                 | ShardCommand::Kv(_)
                 | ShardCommand::KvExpire(_) => {}
             }
@@ -95,9 +104,9 @@ impl Epochs {
         let (agent, incarnation, live) = match event {
             EventKind::AgentUp { agent, incarnation, .. } => (*agent, *incarnation, true),
             EventKind::AgentDown { agent, incarnation, .. } => (*agent, *incarnation, false),
-            EventKind::Policy { epoch, step, .. } => {
+            EventKind::Policy { slot, epoch, step, .. } => {
                 if step == "activated" {
-                    self.activated = *epoch;
+                    self.activated.insert(slot.clone(), *epoch);
                 }
                 return;
             }
@@ -137,11 +146,15 @@ impl ShardModel {
         let expected =
             history.and_then(|agents| agents.range(..=from).next_back()).map(|(_, state)| *state);
         let adopted = match adoption.status {
-            AdoptedStatus::Live => Some(AgentState { incarnation, live: true }),
+            AdoptedStatus::Live | AdoptedStatus::Standby => {
+                Some(AgentState { incarnation, live: true })
+            }
             AdoptedStatus::Retired => Some(AgentState { incarnation, live: false }),
             AdoptedStatus::Evicted => None,
         };
-        if adopted != expected {
+        // The record of an agent that has ended may have been removed since.
+        let is_removed = adopted.is_none() && expected.is_some_and(|state| !state.live);
+        if adopted != expected && !is_removed {
             return Invariant::Adoption.violated(format!(
                 "{agent} was adopted at {index} as {adopted:?}, but was {expected:?} at {from}"
             ));
@@ -150,10 +163,14 @@ impl ShardModel {
             self.agents.remove(&agent);
             return Ok(());
         };
+        let is_standby = adoption.status == AdoptedStatus::Standby;
+        let was_standby =
+            if is_standby { !self.standbys.insert(agent) } else { self.standbys.remove(&agent) };
+        let state = AgentState { live: state.live && !is_standby, ..state };
         let before = self.agents.insert(agent, state);
         let regresses = before.is_some_and(|before| {
             let ended = before.incarnation == state.incarnation && !before.live && state.live;
-            before.incarnation > state.incarnation || ended
+            before.incarnation > state.incarnation || (ended && !was_standby)
         });
         if regresses {
             return Invariant::Adoption

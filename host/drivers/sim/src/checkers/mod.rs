@@ -5,7 +5,7 @@
 //! |---|---|
 //! | a file is written, truncated, synced, renamed or removed, or a directory is synced | `entries`, on the node's log |
 //! | a frame is sent or delivered, or a peer connects or disconnects | `entries`, on the sender's or receiver's log |
-//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks` |
+//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority` |
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
@@ -31,6 +31,8 @@ mod leaders;
 mod locks;
 mod log_view;
 mod policies;
+mod primaries;
+mod priority;
 mod states;
 mod tasks;
 mod terms;
@@ -41,6 +43,7 @@ pub(crate) use calls::{AGAIN, ONCE};
 pub(crate) use group::GroupChecker;
 pub(crate) use locks::LOCK_NAMES;
 pub(crate) use log_view::{GroupLog, LogView};
+pub(crate) use primaries::PAIR;
 
 /// The checkers that span all groups, nodes and restarts.
 #[derive(Default)]
@@ -51,6 +54,8 @@ pub(crate) struct Checkers {
     pub(crate) keys: keys::Keys,
     pub(crate) locks: locks::Locks,
     pub(crate) policies: policies::Policies,
+    pub(crate) primaries: primaries::Primaries,
+    pub(crate) priority: priority::Priority,
     pub(crate) tasks: tasks::Tasks,
     pub(crate) watches: watches::Watches,
 }

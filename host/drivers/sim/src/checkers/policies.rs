@@ -2,21 +2,29 @@
 
 use std::collections::BTreeMap;
 
+use quorate_ledger::SLOT_BALANCER;
 use quorate_types::{EventKind, GroupId, Index, PolicyEpoch, TaskState};
 
 use crate::invariant::{Invariant, Verdict};
 
 #[derive(Default)]
 pub(crate) struct Policies {
-    adopted: BTreeMap<GroupId, PolicyEpoch>,
+    /// The adopted epoch of each slot, by group.
+    adopted: BTreeMap<GroupId, BTreeMap<String, PolicyEpoch>>,
 }
 
 impl Policies {
+    fn epoch(&self, group: GroupId, slot: &str) -> PolicyEpoch {
+        self.adopted.get(&group).and_then(|slots| slots.get(slot)).copied().unwrap_or_default()
+    }
+
     /// Checks one event. Called once per event, in each group's log order.
     pub(crate) fn observe(&mut self, group: GroupId, index: Index, event: &EventKind) -> Verdict {
-        let adopted = self.adopted.entry(group).or_default();
+        let adopted = &self.epoch(group, SLOT_BALANCER);
         match event {
-            EventKind::Policy { epoch, step, .. } if step == "adopted" => {
+            EventKind::Policy { slot, epoch, step, .. } if step == "adopted" => {
+                let adopted =
+                    self.adopted.entry(group).or_default().entry(slot.clone()).or_default();
                 if *epoch <= *adopted {
                     return Invariant::PolicyEpoch.violated(format!(
                         "group {group} adopted epoch {epoch} at {index}, after epoch {adopted}"
@@ -40,10 +48,11 @@ impl Policies {
     /// Checks a node's reply that all `shards` have adopted `epoch`.
     pub(crate) fn applied(
         &self,
+        slot: &str,
         epoch: PolicyEpoch,
         mut shards: impl Iterator<Item = GroupId>,
     ) -> Verdict {
-        let adopted = |group| self.adopted.get(&group).copied().unwrap_or_default();
+        let adopted = |group| self.epoch(group, slot);
         match shards.find(|group| adopted(*group) < epoch) {
             None => Ok(()),
             Some(group) => Invariant::ReadYourWrites.violated(format!(
@@ -92,12 +101,15 @@ mod tests {
     fn detects_assignment_under_old_epoch() {
         let mut checker = Policies::default();
         assert_eq!(checker.observe(G, Index(1), &leased(0)), Ok(()));
-        let verdict = checker.applied(PolicyEpoch(2), [G].into_iter());
+        let verdict = checker.applied(SLOT_BALANCER, PolicyEpoch(2), [G].into_iter());
         assert_violates(verdict, Invariant::ReadYourWrites);
         assert_eq!(checker.observe(G, Index(2), &adopted(2)), Ok(()));
-        assert_eq!(checker.applied(PolicyEpoch(2), [G].into_iter()), Ok(()));
+        assert_eq!(checker.applied(SLOT_BALANCER, PolicyEpoch(2), [G].into_iter()), Ok(()));
         let both = [G, GroupId(1)].into_iter();
-        assert_violates(checker.applied(PolicyEpoch(2), both), Invariant::ReadYourWrites);
+        assert_violates(
+            checker.applied(SLOT_BALANCER, PolicyEpoch(2), both),
+            Invariant::ReadYourWrites,
+        );
         let verdict = checker.observe(GroupId(1), Index(2), &leased(0));
         assert_eq!(verdict, Ok(()), "groups are independent");
         assert_eq!(checker.observe(G, Index(3), &leased(2)), Ok(()));

@@ -202,6 +202,7 @@ impl NodeIncarnation {
             plugin: "worker".to_owned(),
             signature: SignatureStatus::NotRequired,
             fixed_capabilities: false,
+            standby_for: None,
         };
         KernelConfig {
             node: self.id,

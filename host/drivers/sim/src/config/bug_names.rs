@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 36] = [
+pub(crate) const FLAGS: [(&str, Flag); 39] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -49,6 +49,9 @@ pub(crate) const FLAGS: [(&str, Flag); 36] = [
     ("usurped-seat", |faults| &mut faults.inject().lock_stolen),
     ("skipped-changes", |faults| &mut faults.inject().changes_skipped),
     ("untold-compaction", |faults| &mut faults.inject().compaction_unreported),
+    ("forgotten-key", |faults| &mut faults.inject().key_forgotten),
+    ("ignored-priority", |faults| &mut faults.inject().priority_ignored),
+    ("unfenced-primary", |faults| &mut faults.inject().primary_unfenced),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;

@@ -4,7 +4,7 @@ pub(crate) mod bug_names;
 
 use std::collections::BTreeSet;
 
-use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
+use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_SUPPORTED};
 use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, ShardLayout};
@@ -153,6 +153,7 @@ impl Knobs {
         let older = match side_rng.below(16) {
             0 => Some(1),
             1 => Some(FEATURE_LEVEL_SUPPORTED - 1),
+            2 => Some(FEATURE_LEVEL_ATTESTATION),
             _newest => None,
         };
         let wan = side_rng.bernoulli(60_000) && plan.profile.is_none();

@@ -6,8 +6,9 @@ use crate::config::Plan;
 use crate::config::bug_names::inject_bug;
 use crate::invariant::Invariant::{
     self, Adoption, Blob, Conservation, Durability, DurableVote, ElectionSafety, Fencing,
-    Idempotency, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching, Membership, Panic,
-    PolicyEpoch, ReadYourWrites, Recovery, StateDigest, StateMachineSafety, Stopped, Watch,
+    Idempotency, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching, Membership,
+    OnePrimary, Panic, PolicyEpoch, Priority, ReadYourWrites, Recovery, StateDigest,
+    StateMachineSafety, Stopped, Watch,
 };
 use crate::runner::batch::{Budget, Failure, run_batch};
 use crate::runner::run_seed;
@@ -102,7 +103,7 @@ const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 38] = [
+pub const BUGS: [Bug; 41] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -139,6 +140,9 @@ pub const BUGS: [Bug; 38] = [
     bug("usurped-seat", &[Lock]),
     bug("skipped-changes", &[Watch]),
     bug("untold-compaction", &[Watch]),
+    bug("forgotten-key", &[Idempotency]),
+    bug("ignored-priority", &[Priority]),
+    bug("unfenced-primary", &[OnePrimary]),
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

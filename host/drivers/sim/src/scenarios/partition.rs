@@ -241,7 +241,7 @@ async fn write(api: Api, node: NodeId, acks: AckGaps) {
         let input = Payload::Inline(format!("{node}-{count}").into_bytes().into());
         let spec =
             TaskSpec { capabilities: vec!["nobody".to_owned()], input, ..TaskSpec::default() };
-        let request = Request::Submit(vec![Submission { spec, nonce: (0, 0, 0) }]);
+        let request = Request::Submit(vec![Submission::new(spec, (0, 0, 0))]);
         let pending =
             spawn_at(node, quorate_types::NodeService::request(&handle, request, TIMEOUT_MS));
         if let Ok(Ok(Reply::Submitted(each))) = pending.await

@@ -2,16 +2,18 @@
 //! watchers and operators. Each picks a random node, moves to another when that one fails, and
 //! checks that replies meet their deadline. A liveness probe checks recovery after each fault.
 
+pub(crate) mod backlog;
 mod calls;
 pub(crate) mod keys;
 mod liveness_probe;
 pub(crate) mod locks;
 pub(crate) mod membership;
 mod policies;
+mod repeats;
 pub(crate) mod rolling_upgrade;
 mod tasks;
 pub(crate) mod watchers;
-mod workers;
+pub(crate) mod workers;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,6 +26,7 @@ use quorate_types::kv::KvRecord;
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, NodeId, NodeService as _, Reply, Request, RequestError};
 
+use crate::checkers::PAIR;
 use crate::cluster::node::{Handles, SimHandle};
 use crate::invariant::Invariant;
 use crate::world::World;
@@ -37,7 +40,6 @@ const SLACK_PART: u32 = 32;
 const RESUME_TIMEOUT: Duration = Duration::from_secs(5);
 /// A blob upload tries one peer after another, each with its own timeout.
 const BLOB_TIMEOUT: Duration = Duration::from_secs(30);
-const WORKERS: usize = 2;
 const CLIENTS: u64 = 3;
 const CONTENDERS: usize = 2;
 /// One watcher per lock, and one for the keys that each lock guards.
@@ -198,7 +200,11 @@ fn number_in(record: &KvRecord) -> Option<u64> {
 pub(crate) fn start(api: &Api, rng: &mut Rng, rate: u64, profile: Profile) {
     if !api.store_only {
         drop(SimRuntime::spawn(generate_requests(api.clone(), rng.fork(), rate)));
-        drop(SimRuntime::spawn(policies::run(api.clone(), rng.fork())));
+        for slot in policies::SLOTS {
+            drop(SimRuntime::spawn(policies::run(api.clone(), rng.fork(), slot)));
+        }
+        drop(SimRuntime::spawn(repeats::run(api.clone(), rng.fork())));
+        drop(SimRuntime::spawn(backlog::run_in_one_shard(api.clone(), rng.fork())));
     }
     drop(SimRuntime::spawn(liveness_probe::run(api.clone(), rng.fork(), profile)));
     // The KV clients together send at the same rate.
@@ -215,10 +221,11 @@ pub(crate) fn start(api: &Api, rng: &mut Rng, rate: u64, profile: Profile) {
     for number in 0..WATCHERS {
         drop(SimRuntime::spawn(watchers::watch(api.clone(), rng.fork(), number)));
     }
-    for number in 0..WORKERS {
-        let name = format!("outside-{number}");
-        drop(SimRuntime::spawn(workers::work(api.clone(), rng.fork(), name)));
+    let [primary, standby] = PAIR;
+    for worker in [(primary, None), ("outside-1", None), (standby, Some(primary))] {
+        drop(SimRuntime::spawn(workers::work(api.clone(), rng.fork(), worker)));
     }
+    drop(SimRuntime::spawn(workers::promote(api.clone(), rng.fork())));
 }
 
 async fn generate_requests(api: Api, mut rng: Rng, rate: u64) {

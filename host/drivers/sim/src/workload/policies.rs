@@ -1,18 +1,22 @@
-//! The policy workload: an operator replaces the balancer policy every few seconds.
+//! The policy workload: an operator replaces the balancer or the failure policy every few seconds.
 
 use std::time::Duration;
 
 use crate::runtime::SimRuntime;
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
+use quorate_ledger::{SLOT_BALANCER, SLOT_FAILURE};
 use quorate_types::rng::Rng;
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, NodeService as _, Reply, Request};
 
 use super::Api;
 
-const SLOT: &str = "balancer";
-const POLICIES: [&str; 4] = ["round-robin", "least-used", "load-aware", "peak-ewma"];
+/// Each slot with the policies that take turns in it.
+pub(super) const SLOTS: [(&str, &[&str]); 2] = [
+    (SLOT_BALANCER, &["round-robin", "least-used", "load-aware", "peak-ewma"]),
+    (SLOT_FAILURE, &["standard", "fixed-retry", "adaptive-retry"]),
+];
 /// A swap first prepares the policy on every member.
 const TIMEOUT_MS: u64 = 10_000;
 
@@ -23,7 +27,7 @@ fn plan(rng: &mut Rng) -> Plan {
     Plan { stages, soak_ms: 2_000 * rng.below(2), ..Plan::default() }
 }
 
-pub(super) async fn run(api: Api, mut rng: Rng) {
+pub(super) async fn run(api: Api, mut rng: Rng, (slot, policies): (&str, &[&str])) {
     let mut count = 0_usize;
     loop {
         SimRuntime::sleep(Duration::from_millis(4_000 + rng.below(12_000))).await;
@@ -31,14 +35,14 @@ pub(super) async fn run(api: Api, mut rng: Rng) {
             return;
         }
         count += 1;
-        let name = POLICIES[count % POLICIES.len()];
+        let name = policies[count % policies.len()];
         let component = Bytes::from(format!("component {name} {count}"));
         if !api.put_blob(&mut rng, &component).await {
             continue;
         }
         let request = Request::ApplyPolicy {
             config: String::new(),
-            slot: SLOT.to_owned(),
+            slot: slot.to_owned(),
             name: name.to_owned(),
             digest: Digest::of(&component),
             force: rng.bernoulli(500_000),
@@ -48,9 +52,12 @@ pub(super) async fn run(api: Api, mut rng: Rng) {
         let Some(endpoint) = api.any(&mut rng) else { continue };
         let answer = api.request(&endpoint, "apply policy", request, TIMEOUT_MS).await;
         if let Some(Ok(Reply::Applied(view))) = answer {
-            api.world().count(|stats| stats.swaps += 1);
+            api.world().count(|stats| {
+                if slot == SLOT_BALANCER { stats.swaps += 1 } else { stats.failure_swaps += 1 }
+            });
             let layout = endpoint.handle.layout();
-            api.world().check(|checkers| checkers.policies.applied(view.epoch, layout.shards()));
+            api.world()
+                .check(|checkers| checkers.policies.applied(slot, view.epoch, layout.shards()));
         }
     }
 }

@@ -80,9 +80,10 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
     // An external worker may abandon a lease, and a blob may be unreachable for a while.
     let is_prompt =
         capability == CAPABILITY && matches!(spec.input, Payload::Inline(_)) && !is_attested;
+    let counts_lost = rng.bernoulli(500_000);
     let mut resubmits = 0;
     for _ in 0..TRIES {
-        let submission = Submission { spec: spec.clone(), nonce: (0, 0, 0) };
+        let submission = Submission { spec: spec.clone(), nonce: (0, 0, 0), counts_lost };
         let answer = api.request_any(&mut rng, "submit", Request::Submit(vec![submission])).await;
         if let Some(Ok(Reply::Submitted(each))) = &answer
             && let [Ok(submitted)] = each.as_slice()

@@ -1,18 +1,22 @@
 //! The external worker workload. A worker registers and takes leases at one node, and renews,
 //! completes or fails them at any node. Some workers abandon a lease or use a forged token.
+//! One worker is the standby of another, and an operator sometimes promotes either of them.
 
 use std::time::Duration;
 
 use crate::runtime::SimRuntime;
 use openraft_rt::AsyncRuntime as _;
+use quorate_types::agent::{Promote, Registration};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView};
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Incarnation, Payload, Reply, Request, RequestError, Token,
+    AgentId, AgentSpec, CapabilitySet, Incarnation, NodeId, Payload, Reply, Request, RequestError,
+    Token,
 };
 
 use super::{Api, Endpoint, TIMEOUT_MS};
+use crate::checkers::PAIR;
 use crate::cluster::fake_agents::output_of;
 use crate::invariant::Invariant;
 
@@ -25,31 +29,60 @@ const TRIES: usize = 5;
 /// An offset that puts a token far above every issued one.
 const FORGED_OFFSET: u64 = 1 << 40;
 
+/// A silence after which a worker without leases is marked as down.
+const SILENCE: Duration = Duration::from_secs(17);
+
 /// Runs one worker, registering repeatedly, until the run ends.
-pub(super) async fn work(api: Api, mut rng: Rng, name: String) {
+pub(super) async fn work(api: Api, mut rng: Rng, (name, standby_for): (&str, Option<&str>)) {
     loop {
-        if let Some(endpoint) = api.any(&mut rng)
-            && let Some(registration) = register(&api, &endpoint, &name).await
-        {
-            poll_leases(&api, &endpoint, registration, &mut rng).await;
+        if let Some(endpoint) = api.any(&mut rng) {
+            let spec = external_spec(name, endpoint.node, &[EXTERNAL], SLOTS);
+            let request = match standby_for.map(str::to_owned) {
+                None => Request::Register(spec),
+                standby_for => Request::RegisterAgent(Registration { standby_for, ..spec.into() }),
+            };
+            if let Some(Ok(Reply::Registered(agent, incarnation))) =
+                api.request(&endpoint, "register", request, TIMEOUT_MS).await
+            {
+                if api.remaining() > SILENCE && rng.bernoulli(30_000) {
+                    SimRuntime::sleep(SILENCE).await;
+                }
+                poll_leases(&api, &endpoint, (agent, incarnation), &mut rng).await;
+            }
         }
         SimRuntime::sleep(Duration::from_millis(100 + rng.below(300))).await;
     }
 }
 
-async fn register(api: &Api, endpoint: &Endpoint, name: &str) -> Option<(AgentId, Incarnation)> {
-    let spec = AgentSpec {
+pub(crate) fn external_spec(
+    name: &str,
+    node: NodeId,
+    capabilities: &[&str],
+    slots: u32,
+) -> AgentSpec {
+    AgentSpec {
         namespace: NAMESPACE_DEFAULT.to_owned(),
         name: name.to_owned(),
-        node: endpoint.node,
+        node,
         node_incarnation: Incarnation::default(),
-        capabilities: CapabilitySet::from(vec![EXTERNAL.to_owned()]),
-        slots: SLOTS,
+        capabilities: capabilities.iter().copied().map(str::to_owned).collect::<CapabilitySet>(),
+        slots,
         hosted: false,
-    };
-    match api.request(endpoint, "register", Request::Register(spec), TIMEOUT_MS).await? {
-        Ok(Reply::Registered(agent, incarnation)) => Some((agent, incarnation)),
-        Ok(_) | Err(_) => None,
+    }
+}
+
+/// Promotes whichever worker of the pair one node, which may lag, takes for the standby.
+pub(super) async fn promote(api: Api, mut rng: Rng) {
+    while !api.is_over() {
+        SimRuntime::sleep(Duration::from_millis(3_000 + rng.below(12_000))).await;
+        let Some(endpoint) = api.any(&mut rng) else { continue };
+        let views = endpoint.handle.views();
+        let pair = PAIR.map(|name| views.system().agent_named(NAMESPACE_DEFAULT, name));
+        if let Some(standby) = pair.into_iter().flatten().find(|agent| agent.is_standby()) {
+            let request = Request::Promote(Promote::Standby(standby.id), "drawn".to_owned());
+            // The checker follows the log, so the reply does not matter.
+            drop(api.request(&endpoint, "promote", request, TIMEOUT_MS).await);
+        }
     }
 }
 

@@ -35,7 +35,7 @@ fn task(state: TaskState) -> EventKind {
 
 fn adopt(from: u64, state: u64, status: AdoptedStatus) -> Command {
     let (incarnation, reason) = (Incarnation(state), String::new());
-    let agents = vec![AgentAdoption { agent: AGENT, incarnation, status, reason }];
+    let agents = vec![AgentAdoption { agent: AGENT, incarnation, status, reason, loss: None }];
     ShardCommand::AdoptAgents { from: Index(from), agents }.into()
 }
 
