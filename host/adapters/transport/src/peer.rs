@@ -5,6 +5,7 @@
 
 pub(crate) mod backoff;
 pub(crate) mod frame;
+mod outage;
 pub(crate) mod probe;
 pub(crate) mod queue;
 pub(crate) mod session;
@@ -97,9 +98,11 @@ impl<I: Inbox> PeerTask<I> {
         loop {
             let connected = self.connect().await;
             let (queues, counters) = (self.queues.clone(), self.counters.clone());
+            let last_received = Arc::clone(&connected.last_received);
+            let stalled = outage::outlasted(self.member.address, self.timeouts, last_received);
             let session =
                 Session::new(connected, self.member.node, queues, counters, self.inbox.clone());
-            let cause = self.serve(session).await;
+            let cause = self.serve(session, stalled).await;
             self.on_disconnect(cause).await;
         }
     }
@@ -111,8 +114,18 @@ impl<I: Inbox> PeerTask<I> {
             if let Some(connected) = self.connection_until(pause, false).await {
                 return connected;
             }
-            if self.may_be_dead && self.is_dead().await {
-                continue;
+            // After an inconclusive loss, probe first: a dial into an outage would outlast it.
+            if self.may_be_dead {
+                let answer = outage::answer(self.member.address, self.timeouts);
+                let answer = tokio::select! {
+                    connected = self.next_connection() => return connected,
+                    answer = answer => answer,
+                };
+                if answer == Probe::Refused {
+                    self.may_be_dead = false;
+                    self.report_gone(DisconnectReason::Refused).await;
+                    continue;
+                }
             }
             self.send_command(Command::Dial(self.member.node)).await;
             // The swarm answers within the handshake timeout; allow one more second for load.
@@ -123,14 +136,14 @@ impl<I: Inbox> PeerTask<I> {
         }
     }
 
-    /// Probes a peer whose loss was inconclusive, and reports to the inbox if it is dead.
-    async fn is_dead(&mut self) -> bool {
-        let dead = probe(self.member.address, self.timeouts.probe).await == Probe::Refused;
-        if dead {
-            self.may_be_dead = false;
-            self.report_gone(DisconnectReason::Refused).await;
+    /// Waits for a connection that the peer or an earlier dial establishes.
+    async fn next_connection(&mut self) -> Connected {
+        loop {
+            let deadline = Instant::now() + self.timeouts.handshake;
+            if let Some(connected) = self.connection_until(deadline, false).await {
+                return connected;
+            }
         }
-        dead
     }
 
     /// The next connection; `None` at the deadline or, if `while_dialling`, when the dial fails.
@@ -164,7 +177,12 @@ impl<I: Inbox> PeerTask<I> {
         self.commands.send(command).await.ok();
     }
 
-    async fn serve(&mut self, session: Session<I>) -> CloseCause {
+    async fn serve(
+        &mut self,
+        session: Session<I>,
+        stalled: impl Future<Output = ()>,
+    ) -> CloseCause {
+        let mut stalled = std::pin::pin!(stalled);
         let connection = session.connection;
         let opened_by = session.since + self.timeouts.handshake;
         self.session = Some(session);
@@ -198,6 +216,10 @@ impl<I: Inbox> PeerTask<I> {
                     LaneExit::CloseMarker => session.on_close_marker().then_some(CloseCause::Left),
                     LaneExit::Malformed(reason) => Some(CloseCause::Malformed(reason)),
                 },
+                () = &mut stalled => {
+                    self.backoff.reset();
+                    Some(CloseCause::Replaced)
+                }
                 () = sleep_until(opened_by.into()), if !is_up => {
                     Some(CloseCause::Unusable("not all lanes opened in time".to_owned()))
                 }
