@@ -3,7 +3,8 @@
 //! the history must be linearizable (Herlihy and Wing), no acknowledged write or task may be
 //! missing, no task may be completed twice, and all nodes must hold the same state.
 //!
-//! The default run injects each network fault once. `docs/testing.md` lists the flags.
+//! The default run checks the reports of [`partitions`], and then injects each network fault once.
+//! The filter `partitions` runs only the first part. `docs/testing.md` lists the flags.
 
 #![expect(clippy::expect_used, reason = "a run that cannot go on has failed")]
 #![allow(clippy::print_stdout, reason = "what it prints is its result")]
@@ -17,6 +18,7 @@ mod history;
 #[path = "../mounts/mod.rs"]
 mod mounts;
 mod netns;
+mod partitions;
 mod plan;
 mod proxy;
 mod report;
@@ -62,18 +64,20 @@ fn main() {
     }
     // A test name filter, as libtest accepts.
     let named = words.first().filter(|arg| !arg.starts_with('-'));
-    if named.is_some_and(|name| !"chaos".contains(name.as_str())) {
+    let only_partitions = named.is_some_and(|name| name == "partitions");
+    if !only_partitions && named.is_some_and(|name| !"chaos".contains(name.as_str())) {
         return println!("\ntest result: ok. 0 passed; 0 failed; 0 ignored");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    let passed_all = runtime.expect("a runtime").block_on(run(&Plan::read(&words)));
+    let passed_all =
+        runtime.expect("a runtime").block_on(run(&Plan::read(&words), only_partitions));
     let (result, passed) = if passed_all { ("ok", 1) } else { ("FAILED", 0) };
     println!("\ntest result: {result}. {passed} passed; {} failed; 0 ignored", 1 - passed);
     std::process::exit(i32::from(!passed_all));
 }
 
 /// Runs the plan, and returns whether all checks passed.
-async fn run(plan: &Plan) -> bool {
+async fn run(plan: &Plan, only_partitions: bool) -> bool {
     println!("chaos: {plan:?}");
     // The directory is kept if a check fails.
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder").keep();
@@ -82,6 +86,16 @@ async fn run(plan: &Plan) -> bool {
     else {
         return plan.brief;
     };
+    if plan.faults.is_some() && plan.fault.is_none() && chaos.nodes == partitions::NODES {
+        partitions::check(&chaos).await;
+    } else {
+        assert!(!only_partitions, "`partitions` runs with the default options");
+    }
+    if only_partitions {
+        drop(chaos);
+        std::fs::remove_dir_all(&dir).expect("I/O");
+        return true;
+    }
     // The margin covers the final checks.
     let meter = Arc::new(Meter::new(plan.duration + Duration::from_secs(600)));
     let task_log = TaskLog::new(Arc::clone(&meter));

@@ -131,6 +131,31 @@ fn both_sides_report_a_partition_within_two_seconds() {
 }
 
 #[test]
+fn policy_moves_suspicion_only_within_the_guard_rails() {
+    // The first policy declares every silent node dead, and the last none.
+    for (silence_ms, down_after) in [(0, 2), (6_000, 6), (600_000, 30)] {
+        let mut env = Harness::with_members(&[], &ids(&[1, 2]));
+        env.lead(true);
+        env.apply(SystemCommand::RaiseFeatureLevel(quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING));
+        let mut request = apply_policy("failure", "fixed-retry", Plan::default(), true);
+        if let Request::ApplyPolicy { config, .. } = &mut request {
+            *config = format!(r#"{{"silence-ms": {silence_ms}}}"#);
+        }
+        env.reply(request);
+        env.start_peer(2, 2);
+        env.advance(40 * SECOND);
+        assert_eq!(env.event_names(), [""; 0], "a node that answers is never accused");
+        env.peers.clear();
+        env.advance(down_after * SECOND - SECOND / 4);
+        assert!(!env.event_names().contains(&"node-down"), "{silence_ms}");
+        env.advance(SECOND);
+        let names = env.event_names();
+        assert!(names.contains(&"node-down"), "{silence_ms}");
+        assert!(down_after < 30 || names.contains(&"policy-fault"), "an override is reported");
+    }
+}
+
+#[test]
 fn short_silence_is_no_partition() {
     let mut env = follower(3);
     let mut frozen = std::mem::take(&mut env.peers);
