@@ -17,12 +17,17 @@ pub mod usage;
 use std::time::Duration;
 
 use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec};
 use quorate_client::{Client, ClientOptions};
 use tempfile::TempDir;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The binary in `QUORATE_PROGRAM` if that is set, and otherwise the one that cargo built.
+pub(crate) fn program() -> String {
+    std::env::var("QUORATE_PROGRAM").unwrap_or_else(|_| env!("CARGO_BIN_EXE_quorate").to_owned())
+}
 
 /// Running node processes, which end when this value is dropped.
 pub(crate) struct BenchCluster {
@@ -32,9 +37,19 @@ pub(crate) struct BenchCluster {
 }
 
 impl BenchCluster {
-    /// Starts a cluster with the given Raft timing profile. The nodes run the binary in
-    /// `QUORATE_PROGRAM` if that is set, and otherwise the one that cargo built.
+    /// Starts a cluster of [`program`] with the given Raft timing profile.
     pub(crate) async fn start(nodes: u8, shards: u16, profile: &str) -> Self {
+        Self::start_with(&program(), nodes, shards, profile, Vec::new()).await
+    }
+
+    /// Like `start`, with this binary and these agents for each node.
+    pub(crate) async fn start_with(
+        program: &str,
+        nodes: u8,
+        shards: u16,
+        profile: &str,
+        agents: Vec<Vec<LocalAgent>>,
+    ) -> Self {
         // The system's temporary directory may be in memory.
         let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let dir = folder.path().to_owned();
@@ -43,13 +58,10 @@ impl BenchCluster {
             shards,
             dir: Some(dir.clone()),
             first_api_port: None,
-            agents: Vec::new(),
+            agents,
             signed: false,
         };
-        let binary = std::env::var("QUORATE_PROGRAM");
-        let launch =
-            Launch::with_binary(binary.as_deref().unwrap_or(env!("CARGO_BIN_EXE_quorate")));
-        let mut local = LocalCluster::create(&layout, launch).unwrap();
+        let mut local = LocalCluster::create(&layout, Launch::with_binary(program)).unwrap();
         for node in 1..=nodes {
             let file = dir.join(format!("node-{node}/node.toml"));
             let text = std::fs::read_to_string(&file).unwrap();

@@ -29,7 +29,7 @@ impl Workload {
         let command = match self {
             Self::Submit => {
                 let nonce = (0, client.into(), nth);
-                ShardCommand::Submit(vec![Submission { spec: TaskSpec::default(), nonce }])
+                ShardCommand::Submit(vec![Submission::new(TaskSpec::default(), nonce)])
             }
             Self::Put => {
                 let key = format!("bench/{:08}", (nth * 31 + u64::from(client) * 977) % KEYS);
