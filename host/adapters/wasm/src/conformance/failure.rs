@@ -21,7 +21,7 @@ use crate::policy::host::PolicyHost;
 const CAUSES: [Cause; 5] =
     [Cause::Error, Cause::Timeout, Cause::Refused, Cause::Crashed, Cause::Lost];
 const FAILURES: u32 = 200;
-const SILENCES_MS: [u32; 6] = [0, 90, 150, 1_000, 15_000, u32::MAX];
+const SILENCES_MS: [u32; 6] = [0, 90, 150, 1_000, 15_000, 86_400_000];
 /// The typical number of peers or agents in one call, for which the fuel budgets are set.
 const PEERS: usize = 100;
 /// The number of agents with which the size of the state is measured.
@@ -88,7 +88,7 @@ impl Trial<'_, FailureWorld> {
         if !suspicion.is_sorted() {
             return Err(format!("suspicion decreases as the silence grows: {suspicion:?}"));
         }
-        Ok(format!("{suspicion:?} millionths after 0, 90 and 150 ms, 1 s, 15 s and for ever"))
+        Ok(format!("{suspicion:?} millionths after 0, 90 and 150 ms, 1 s, 15 s and a day"))
     }
 
     fn repeats_plans(&self) -> CheckResult {

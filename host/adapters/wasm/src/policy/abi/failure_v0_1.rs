@@ -61,7 +61,8 @@ impl FailureAbi for Adapter {
             },
             attempt: failure.attempt,
             attempts_max: failure.attempts_max,
-            left_ms: failure.left_ms,
+            // The JavaScript toolchain reads a larger `u32` as a negative number.
+            left_ms: failure.left_ms.min(u32::MAX / 2),
             repeatable: failure.repeatable,
             probe: failure.probe,
         };
