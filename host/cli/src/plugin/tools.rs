@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context as _;
+use etcetera::base_strategy::{BaseStrategy as _, Xdg};
 
 use crate::exit::{Exit, fatal};
 use crate::output::notice;
@@ -77,12 +78,8 @@ impl Tool {
 }
 
 fn cache() -> anyhow::Result<PathBuf> {
-    let env_path =
-        |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
-    env_path("XDG_CACHE_HOME")
-        .or_else(|| env_path("HOME").map(|home| home.join(".cache")))
-        .map(|cache| cache.join("quorate/tools"))
-        .context("cannot locate the cache: set XDG_CACHE_HOME or HOME")
+    let folders = Xdg::new().context("cannot locate the cache: set HOME")?;
+    Ok(folders.cache_dir().join("quorate/tools"))
 }
 
 pub(super) fn program(name: impl AsRef<OsStr>) -> Command {

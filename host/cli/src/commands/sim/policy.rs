@@ -56,15 +56,22 @@ impl Candidate {
 }
 
 pub(crate) fn run(args: &SimPolicyArgs, output: Output) -> anyhow::Result<()> {
+    let is_failure_scenario = |name: &str| {
+        FailureScenario::ALL.iter().any(|known| known.name().eq_ignore_ascii_case(name))
+    };
+    // A misspelt scenario is reported before the component is read.
+    if let Some(name) = args.scenario.as_deref().filter(|name| !is_failure_scenario(name))
+        && args.slot != Some(SimSlot::Failure)
+    {
+        scenarios(name, &Scenario::ALL, Scenario::name, "balancer")?;
+    }
     let config = args.config.as_deref().unwrap_or_default();
     let candidate =
         args.component.as_ref().map(|path| Candidate::load(path, config)).transpose()?;
     let is_failure = match (args.slot, &candidate, &args.scenario) {
         (Some(slot), _, _) => slot == SimSlot::Failure,
         (None, Some(candidate), _) => matches!(world_of(&candidate.bytes), Ok(World::Failure)),
-        (None, None, Some(name)) => {
-            FailureScenario::ALL.iter().any(|known| known.name().eq_ignore_ascii_case(name))
-        }
+        (None, None, Some(name)) => is_failure_scenario(name),
         (None, None, None) => false,
     };
     if is_failure {
