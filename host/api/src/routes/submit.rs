@@ -15,6 +15,9 @@ use crate::server::{ApiError, ApiResult, Input, body, only, reply};
 /// The longest key of a task, bytes.
 const TASK_KEY_BYTES_MAX: usize = 256;
 
+/// A time below this number of microseconds was probably meant as a duration.
+const DURATION_LIKE_MAX: u64 = 100_000_000;
+
 /// Detects whether a body is a batch. The body is parsed fully afterwards.
 #[derive(Deserialize)]
 struct BatchProbe {
@@ -91,6 +94,11 @@ fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
     let counts_lost = task.sets_attempts_max();
     let spec = task.into_spec(input.named_namespace())?;
     input.warn_of_capabilities(&spec.capabilities);
+    for (name, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {
+        if time.is_some_and(|time| (1..DURATION_LIKE_MAX).contains(&time.0)) {
+            input.warn(format!("`{name}` is in the 1970s: it is a point in time, not a duration"));
+        }
+    }
     Ok(Submission { spec, nonce: input.api.ids.nonce(), counts_lost })
 }
 

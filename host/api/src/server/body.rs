@@ -116,9 +116,19 @@ pub(crate) async fn check_absent(
 
 /// Parses JSON. `what` names the document in errors.
 pub(crate) fn json<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, ApiError> {
+    json_reporting(what, bytes, &mut |_path| {})
+}
+
+/// Like [`json`], but reports the unknown fields of types that tolerate them.
+pub(crate) fn json_reporting<T: DeserializeOwned>(
+    what: &str,
+    bytes: &[u8],
+    mut ignored: &mut dyn FnMut(serde_ignored::Path<'_>),
+) -> Result<T, ApiError> {
     let text = json_text(what, bytes)?;
     let mut reader = serde_json::Deserializer::from_str(&text);
-    let value = serde_path_to_error::deserialize(parse::strict(&mut reader)).map_err(|error| {
+    let strict = serde_ignored::Deserializer::new(parse::strict(&mut reader), &mut ignored);
+    let value = serde_path_to_error::deserialize(strict).map_err(|error| {
         let path = error.path().to_string();
         explain(what, &path, &error.into_inner())
     })?;

@@ -171,7 +171,11 @@ impl Input {
     }
 
     pub(crate) async fn json<T: DeserializeOwned>(&self) -> Result<T, ApiError> {
-        body::json("JSON body", &self.json_bytes().await?)
+        let bytes = self.json_bytes().await?;
+        body::json_reporting("JSON body", &bytes, &mut |path| {
+            let path = path.to_string().replace(".?", "");
+            self.warn(format!("the unknown field `{path}` is ignored"));
+        })
     }
 
     /// Reports a likely mistake in a response header.

@@ -96,6 +96,18 @@ async fn times_are_rfc_3339_or_epoch_numbers_in_any_unit() {
 }
 
 #[tokio::test]
+async fn stored_time_is_the_same_when_submitted_again() {
+    let server = Server::open().await;
+    for time in [json!(1), json!(99_999_999), json!(100_000_000), json!("1970-01-02T00:00:00Z")] {
+        let spec = stored(&server, "", &json!({ "not_before": time }).to_string()).await;
+        assert_eq!(stored(&server, "", &spec.to_string()).await, spec, "{time}");
+    }
+    let relative =
+        body_of(server.post("/v1/tasks", &json!({ "not_before": 3600 })).await, 201).await;
+    assert!(relative["warnings"][0].as_str().is_some_and(|text| text.contains("not a duration")));
+}
+
+#[tokio::test]
 async fn string_is_text_and_byte_order_mark_is_skipped() {
     let server = Server::open().await;
     assert_eq!(
@@ -145,6 +157,27 @@ async fn suspicious_capability_gets_a_warning() {
     let call = server.send("POST /v1/call/x,y", &[], "").await;
     assert!(call.headers().contains_key("quorate-warning"));
     assert!(problem(call, ProblemKind::NotFound).await.next.contains("comma"));
+}
+
+#[tokio::test]
+async fn repeated_field_or_label_is_rejected() {
+    let server = Server::open().await;
+    for body in [r#"{"queue":"a","queue":"b"}"#, r#"{"labels":{"a":"1","a":"2"}}"#] {
+        let refused = server.send("POST /v1/tasks", &[], body).await;
+        assert!(
+            problem(refused, ProblemKind::Invalid).await.detail.contains("duplicate"),
+            "{body}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn tolerated_unknown_field_gets_a_warning() {
+    let server = Server::open().await;
+    let reading = json!({ "in_flight": 0, "load": 0, "latency_us": 0, "success_ppm": 0, "cpu": 1 });
+    let beat = json!({ "incarnation": 1, "reading": reading });
+    let response = server.post("/v1/agents/1/heartbeat", &beat).await;
+    assert_eq!(response.headers()["quorate-warning"], "the unknown field `reading.cpu` is ignored");
 }
 
 #[tokio::test]

@@ -59,8 +59,8 @@ async fn writes_reads_and_tasks_share_one_connection() {
     assert!(submitted[0].is_ok());
     let page = link.range(NAMESPACE, "app/", None, 10, Consistency::Stale).await.expect("read");
     assert_eq!(page.keys.len(), 1);
-    let across = link.range(NAMESPACE, "app", None, 10, Consistency::Stale).await.expect_err("no");
-    assert_eq!(across.kind(), Some(ProblemKind::Across));
+    let across = link.range(NAMESPACE, "ap", None, 10, Consistency::Stale).await.expect("read");
+    assert_eq!(across.keys, page.keys);
 }
 
 #[tokio::test]

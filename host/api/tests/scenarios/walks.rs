@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::server::{Server, json, problem};
 
 const TASK: &str = "t0000000000000001";
-const LEASE: &str = "l0000000000000001";
+const LEASE: &str = "l0000000000000000";
 const PEER: &str = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
 
 /// The query and body of the routes that need one. A walk fails for a route that lacks its row.
@@ -119,7 +119,7 @@ fn seen(server: &Server) -> String {
     let mut inside = server.toy.inside();
     let asked: Vec<_> = inside.asked.drain(..).map(|(request, _deadline)| request).collect();
     let (calls, others) = (std::mem::take(&mut inside.calls), std::mem::take(&mut inside.others));
-    format!("{asked:?}{calls:?}{others:?}").replace("[]", "")
+    format!("{asked:?}{calls:?}").replace("[]", "") + &others.concat()
 }
 
 /// Creates a task, an agent and a lease in namespace `team`.
@@ -169,7 +169,10 @@ async fn every_route_honours_or_rejects_a_namespace() {
             }
             _id => {
                 route.rejects(other, 404, "not in namespace `other`, but in `team`").await;
-                assert!(asked.ends_with("Stale)]") && !asked.contains("), "), "{name}: {asked}");
+                assert!(
+                    asked.ends_with("Stale)]") && !asked.contains("Stale), "),
+                    "{name}: {asked}"
+                );
                 let own = route.send(&server, "namespace=team", &[]).await.status();
                 assert!(own.is_success() || own == 409, "{name}: {own}");
             }

@@ -194,6 +194,17 @@ mod tests {
     }
 
     #[test]
+    fn frame_beyond_the_nesting_limit_is_rejected() {
+        // `{"Unwatch": {"id": 1, "x": [[…0…]]}}`
+        let frame = |levels: usize| {
+            let head = b"\xa1\x67Unwatch\xa2\x62id\x01\x61x";
+            read_frame::<ClientFrame>(&[&head[..], &vec![0x81; levels - 2], &[0]].concat())
+        };
+        assert_eq!(frame(crate::parse::NESTING_MAX).ok(), Some(ClientFrame::Unwatch { id: 1 }));
+        assert!(matches!(frame(crate::parse::NESTING_MAX + 1), Err(FrameError::Malformed(_))));
+    }
+
+    #[test]
     fn oversized_length_is_rejected_before_the_body_arrives() {
         let mut buffer = BytesMut::from(u32::MAX.to_be_bytes().as_slice());
         assert!(matches!(take_frame(&mut buffer), Err(FrameError::TooLong { .. })));

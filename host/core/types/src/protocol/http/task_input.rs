@@ -2,8 +2,10 @@
 //! whose encoding is fixed.
 
 use std::collections::BTreeMap;
+use std::fmt;
 
-use serde::Deserialize;
+use serde::de::{Error as _, MapAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 use crate::error::RequestError;
 use crate::id::TraceId;
@@ -28,6 +30,7 @@ pub struct TaskInput {
     timeouts: Timeouts,
     retry: RetryInput,
     idempotency_key: Option<String>,
+    #[serde(deserialize_with = "distinct_labels")]
     labels: BTreeMap<String, String>,
     trace: TraceId,
     retention_ms: Option<u64>,
@@ -42,6 +45,33 @@ struct RetryInput {
     backoff_ms: Option<u64>,
     backoff_max_ms: Option<u64>,
     jitter_ppm: Option<u32>,
+}
+
+/// Rejects a repeated label, of which a plain map would keep only the last.
+fn distinct_labels<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, String>, D::Error> {
+    struct Labels;
+
+    impl<'de> Visitor<'de> for Labels {
+        type Value = BTreeMap<String, String>;
+
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("an object")
+        }
+
+        fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+            let mut labels = BTreeMap::new();
+            while let Some((name, value)) = map.next_entry::<String, String>()? {
+                if labels.insert(name.clone(), value).is_some() {
+                    return Err(A::Error::custom(format!("duplicate label `{name}`")));
+                }
+            }
+            Ok(labels)
+        }
+    }
+
+    from.deserialize_map(Labels)
 }
 
 impl TaskInput {
@@ -74,8 +104,8 @@ impl TaskInput {
             content_type: self.content_type.unwrap_or(default.content_type),
             input: self.input,
             priority: self.priority.unwrap_or(default.priority),
-            not_before: self.not_before,
-            deadline: self.deadline,
+            not_before: self.not_before.map(rereadable),
+            deadline: self.deadline.map(rereadable),
             timeouts: self.timeouts,
             retry: Retry {
                 attempts_max: retry.attempts_max.unwrap_or(default.retry.attempts_max),
@@ -91,6 +121,13 @@ impl TaskInput {
             liars_max: self.liars_max,
         })
     }
+}
+
+/// A spec is serialised in microseconds and may be read again. Before March 1973 that number would
+/// pass for seconds and move to the far future, so such a time becomes a number that stays as it is.
+fn rereadable(time: Time) -> Time {
+    const MICROSECONDS_MIN: u64 = 100_000_000_000_000;
+    if time.0 < MICROSECONDS_MIN { Time(time.0 / 1_000_000) } else { time }
 }
 
 /// The namespace that the request or its `namespace` field names, or else the default one. Fails

@@ -1,0 +1,298 @@
+//! Every route that writes honours `Idempotency-Key` on a real cluster with several shards.
+
+use std::collections::BTreeSet;
+use std::net::TcpListener;
+
+use serde_json::{Value, json};
+
+use crate::harness::{TIMEOUT, create_sharded_cluster, http, until_async};
+
+/// A request line and a body.
+type Request = (String, String);
+/// A status and a JSON body, or null.
+type Answer = (u16, Value);
+
+/// A keyed write with its answer, and a different request for the same route.
+struct Write {
+    route: &'static str,
+    request: Request,
+    other: Request,
+    answer: Answer,
+}
+
+struct Walk {
+    http: reqwest::Client,
+    urls: Vec<String>,
+    token: String,
+    writes: Vec<Write>,
+}
+
+impl Walk {
+    async fn send(&self, node: usize, key: Option<&str>, (line, body): &Request) -> Answer {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        until_async(line, async || {
+            let url = format!("{}{path}", self.urls[node]);
+            let mut request = self.http.request(method.parse().expect("a method"), url);
+            if let Some(key) = key {
+                request = request.header("idempotency-key", key);
+            }
+            let request = request.bearer_auth(&self.token).header("quorate-deadline-ms", "50000");
+            let request = request.header("content-type", "application/json").body(body.clone());
+            let response = request.send().await.expect("the node answers");
+            let status = response.status().as_u16();
+            let body = response.json().await.unwrap_or_default();
+            // An election is in progress.
+            (status != 503).then_some((status, body))
+        })
+        .await
+    }
+
+    /// Sends a request without a key, which must succeed.
+    async fn plain(&self, request: &str) -> Value {
+        let (status, body) = self.send(0, None, &split(request)).await;
+        assert!(status < 300, "{request}: {body}");
+        body
+    }
+
+    /// Sends `request` under a new key. Replacing `from` with `to` makes it a different request.
+    async fn attempt(
+        &mut self,
+        route: &'static str,
+        request: &str,
+        [from, to]: [&str; 2],
+    ) -> Answer {
+        let (other, request) = (split(&request.replace(from, to)), split(request));
+        assert_ne!(request, other, "{route}");
+        let answer = self.send(0, Some(&format!("k{}", self.writes.len())), &request).await;
+        self.writes.push(Write { route, request, other, answer: answer.clone() });
+        answer
+    }
+
+    async fn write(&mut self, route: &'static str, request: &str, change: [&str; 2]) -> Value {
+        let (status, body) = self.attempt(route, request, change).await;
+        assert!(status < 300, "{request}: {body}");
+        body
+    }
+
+    /// The parts of the state that only a write changes.
+    async fn state(&self) -> Vec<Value> {
+        let mut state = Vec::new();
+        for (path, list, fields) in [
+            ("tasks", "tasks", &["id", "state", "failures"][..]),
+            ("agents", "agents", &["id", "incarnation"]),
+            ("kv", "keys", &["key", "modified"]),
+            ("leases", "leases", &["lease"]),
+            ("locks", "seats", &["name", "holder"]),
+            ("elections", "seats", &["name", "holder"]),
+            ("policies", "policies", &["name", "epoch"]),
+            ("audit", "entries", &["index"]),
+            ("decisions", "decisions", &["height"]),
+        ] {
+            let items = self.plain(&format!("GET /v1/{path}")).await[list].take();
+            let items = items.as_array().expect("a list");
+            assert!(!items.is_empty(), "the walk leaves some {path}");
+            state.extend(
+                items
+                    .iter()
+                    .map(|item| fields.iter().map(|name| item[name].clone()).collect::<Value>()),
+            );
+        }
+        state
+    }
+
+    async fn submit(&self, queue: &str) -> String {
+        let task = format!(r#"POST /v1/tasks {{"queue": "{queue}", "capabilities": ["{queue}"]}}"#);
+        text(&self.plain(&task).await["id"])
+    }
+
+    /// Submits a task for the worker, and returns its id and the token of its lease.
+    async fn lease_task(&self, worker: &Value) -> (String, String) {
+        let (task, id, incarnation) =
+            (self.submit("work").await, &worker["id"], &worker["incarnation"]);
+        let poll = format!(
+            r#"POST /v1/agents/{id}/leases {{"incarnation": {incarnation}, "wait_ms": 1000, "holding": []}}"#
+        );
+        let token = async || self.plain(&poll).await["leases"][0]["lease"]["token"].as_u64();
+        (task, until_async("a lease", token).await.to_string())
+    }
+}
+
+/// Splits `METHOD PATH [BODY]`.
+fn split(request: &str) -> Request {
+    let end = request.match_indices(' ').nth(1).map_or(request.len(), |(at, _space)| at);
+    (request[..end].to_owned(), request[end..].trim().to_owned())
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().expect("text").to_owned()
+}
+
+async fn tasks_and_agents(walk: &mut Walk) {
+    let register = |name: &str, more: &str| {
+        format!(
+            r#"POST /v1/agents {{"name": "{name}", "capabilities": ["work"], "slots": 1{more}}}"#
+        )
+    };
+    let worker = walk.write("POST /v1/agents", &register("one", ""), ["one", "two"]).await;
+    walk.write("POST /v1/tasks", r#"POST /v1/tasks {"capabilities": ["x"]}"#, ["x", "y"]).await;
+    walk.write(
+        "POST /v1/tasks",
+        r#"POST /v1/tasks {"tasks": [{"capabilities": ["x"]}]}"#,
+        ["x", "y"],
+    )
+    .await;
+    let (done, token) = walk.lease_task(&worker).await;
+    let complete = format!(r#"POST /v1/tasks/{done}/complete {{"token": {token}, "result": "x"}}"#);
+    walk.write("POST /v1/tasks/{id}/complete", &complete, ["x", "y"]).await;
+    let (dead, token) = walk.lease_task(&worker).await;
+    let fail = format!(
+        r#"POST /v1/tasks/{dead}/fail {{"token": {token}, "reason": "x", "retry": false}}"#
+    );
+    walk.write("POST /v1/tasks/{id}/fail", &fail, ["x", "y"]).await;
+    walk.write("DELETE /v1/tasks/{id}", &format!("DELETE /v1/tasks/{dead}"), [&dead, &done]).await;
+
+    // Each write is undone afterwards, so that a repeat which took effect would show.
+    let [first, second] = [walk.submit("a").await, walk.submit("b").await];
+    let cancel = |task: &str| format!("POST /v1/tasks/{task}/cancel");
+    walk.write("POST /v1/tasks/{id}/cancel", &cancel(&first), [&first, &second]).await;
+    walk.plain(&format!("POST /v1/tasks/{first}/retry")).await;
+    walk.plain(&cancel(&second)).await;
+    let retry = format!("POST /v1/tasks/{second}/retry");
+    walk.write("POST /v1/tasks/{id}/retry", &retry, [&second, &first]).await;
+    walk.plain(&cancel(&second)).await;
+    for (route, queue) in [("POST /v1/tasks:remove", "old"), ("POST /v1/tasks:retry", "new")] {
+        walk.plain(&cancel(&walk.submit(queue).await)).await;
+        let request = format!("{route}?state=cancelled&queue={queue}");
+        assert_eq!(walk.write(route, &request, [queue, "b"]).await["count"], 1, "{route}");
+        walk.plain(&cancel(&walk.submit(queue).await)).await;
+    }
+
+    walk.plain(&register("primary", "")).await;
+    let standby = walk.plain(&register("spare", r#", "standby_for": "primary""#)).await;
+    let promote = format!("POST /v1/agents/a{}/promote", standby["id"]);
+    walk.write("POST /v1/agents/{id}/promote", &promote, ["/promote", "0/promote"]).await;
+    let leave = format!("DELETE /v1/agents/{}?incarnation={}", worker["id"], worker["incarnation"]);
+    walk.write("DELETE /v1/agents/{id}", &leave, ["=", "=9"]).await;
+}
+
+async fn keys_and_locks(walk: &mut Walk) {
+    let grant = r#"POST /v1/leases {"segment": "app", "ttl_ms": 600000}"#;
+    let lease = text(&walk.write("POST /v1/leases", grant, ["app", "b"]).await["lease"]);
+    let spare = text(&walk.plain(grant).await["lease"]);
+    walk.write("DELETE /v1/leases/{id}", &format!("DELETE /v1/leases/{spare}"), [&spare, &lease])
+        .await;
+    let put = r#"[{"put": {"key": "app/k", "value": "v"}}]"#;
+    for (route, request) in [
+        ("PUT /v1/kv/{key}", "PUT /v1/kv/app/k v".to_owned()),
+        ("DELETE /v1/kv/{key}", "DELETE /v1/kv/app/k".to_owned()),
+        ("DELETE /v1/kv", "DELETE /v1/kv?prefix=app/".to_owned()),
+        ("POST /v1/kv:txn", format!(r#"POST /v1/kv:txn {{"then": {put}}}"#)),
+        ("POST /v1/kv:batch", format!(r#"POST /v1/kv:batch {{"ops": {put}}}"#)),
+    ] {
+        // Some of these partition keys are in another shard.
+        for other in ["a", "b", "c", "d"] {
+            walk.write(route, &request, ["app", other]).await;
+        }
+    }
+    for (kind, take, leave) in [
+        ("locks", "POST /v1/locks/{name}", "DELETE /v1/locks/{name}"),
+        ("elections", "POST /v1/elections/{name}", "DELETE /v1/elections/{name}"),
+    ] {
+        let acquire =
+            |name| format!(r#"POST /v1/{kind}/app/{name} {{"lease": "{lease}", "wait_ms": 9}}"#);
+        let release = |name| format!("DELETE /v1/{kind}/app/{name}?lease={lease}");
+        walk.write(take, &acquire("free"), ["free", "other"]).await;
+        walk.plain(&release("free")).await;
+        walk.write(leave, &release("held"), ["held", "other"]).await;
+        walk.plain(&acquire("held")).await;
+    }
+    let proclaim = format!(r#"PUT /v1/elections/app/held {{"lease": "{lease}", "value": "x"}}"#);
+    walk.write("PUT /v1/elections/{name}", &proclaim, ["x", "y"]).await;
+    walk.plain(&proclaim.replace('x', "z")).await;
+}
+
+async fn administration(walk: &mut Walk, silent: &TcpListener) {
+    walk.write("PUT /v1/blobs", "PUT /v1/blobs x", ["x", "y"]).await;
+    walk.write("POST /v1/blobs", "POST /v1/blobs x", ["x", "y"]).await;
+    let plan = json!({ "stages": [{ "share_ppm": 1, "span_ms": 600_000 }], "soak_ms": 600_000 });
+    let apply = json!({ "builtin": "round-robin", "name": "x", "allow_slow": true, "plan": plan });
+    let apply = format!("POST /v1/policies/balancer {apply}");
+    let applied = walk.write("POST /v1/policies/{slot}", &apply, ["\"x\"", "\"y\""]).await;
+    for route in [
+        "POST /v1/policies/{slot}/promote",
+        "POST /v1/policies/{slot}/keep",
+        "POST /v1/policies/{slot}/rollback",
+    ] {
+        let request = format!(
+            "{}?epoch={}",
+            route.replace("{slot}", "balancer"),
+            applied["rollout"]["epoch"]
+        );
+        walk.write(route, &request, ["=", "=9"]).await;
+    }
+    let key = quorate_signing::publisher_of(&[7; 32]);
+    let trust =
+        format!(r#"POST /v1/plugins {{"trust": {{"key": "{key}", "name": "x", "grants": []}}}}"#);
+    walk.write("POST /v1/plugins", &trust, ["x", "y"]).await;
+    walk.plain(&format!(r#"POST /v1/plugins {{"distrust": "{key}"}}"#)).await;
+    let decide = r#"POST /v1/decisions {"topic": "budget", "value": "1200"}"#;
+    walk.write("POST /v1/decisions", decide, ["1200", "999"]).await;
+    // An amendment without signatures fails, but still takes its key.
+    let amend = r#"POST /v1/council/members {"amendment": "x"}"#;
+    assert_eq!(walk.attempt("POST /v1/council/members", amend, ["x", "y"]).await.0, 400);
+
+    let peer = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
+    let address = silent.local_addr().expect("bound");
+    let add = json!({ "id": 9, "name": "ninth", "peer": peer, "address": address });
+    for (route, body, change) in [
+        ("PUT /v1/cluster/voters", json!({ "group": 0, "voters": [1, 2, 3] }), ["3", "4"]),
+        ("POST /v1/cluster/leader", json!({ "group": 0, "to": 2 }), ["2", "3"]),
+        ("POST /v1/cluster/members", add, ["ninth", "other"]),
+    ] {
+        walk.write(route, &format!("{route} {body}"), change).await;
+    }
+    walk.write("DELETE /v1/cluster/members/{id}", "DELETE /v1/cluster/members/9", ["9", "4"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn repeated_key_gets_the_recorded_answer_on_every_route() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = create_sharded_cluster(dir.path(), 4, 2, Vec::new());
+    cluster.start().expect("the nodes start");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let (urls, token) = (cluster.urls(), cluster.token().to_owned());
+    let mut walk = Walk { http: http(), urls, token, writes: Vec::new() };
+    let raise = "POST /v1/cluster/feature-level";
+    walk.plain(&format!("{raise} {{}}")).await;
+    walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
+    tasks_and_agents(&mut walk).await;
+    keys_and_locks(&mut walk).await;
+    administration(&mut walk, &silent).await;
+
+    let routes = walk.plain("GET /v1").await["routes"].take();
+    let writing =
+        routes.as_array().expect("a list").iter().filter(|route| route["effect"] == "write");
+    let writing: BTreeSet<_> = writing
+        .map(|route| format!("{} {}", text(&route["method"]), text(&route["path"])))
+        .collect();
+    assert_eq!(writing, walk.writes.iter().map(|write| write.route.to_owned()).collect());
+
+    let before = walk.state().await;
+    for (number, Write { route, request, other, answer }) in walk.writes.iter().enumerate() {
+        let key = format!("\"k{number}\"");
+        let (status, body) = walk.send(1, Some(&key), request).await;
+        match *route {
+            "POST /v1/tasks" => {
+                let first = answer.1.to_string().replace("false", "true");
+                assert_eq!((status, body.to_string()), (200, first), "the task existed");
+            }
+            _ if answer.0 == 400 => assert_eq!(status, 400, "{request:?}: {body}"),
+            _ => assert_eq!(&(status, body), answer, "{request:?}"),
+        }
+        let (status, body) = walk.send(2, Some(&key), other).await;
+        let names_key = body["detail"].as_str().is_some_and(|detail| detail.contains("key"));
+        assert!(status == 409 && names_key, "{other:?}: {body}");
+    }
+    assert_eq!(walk.state().await, before, "no repeat took effect");
+}
