@@ -9,7 +9,9 @@ mod calls;
 mod external;
 mod hosted;
 mod lifecycle;
+mod liveness;
 mod running_tasks;
+mod standby;
 mod supervision;
 mod tasks;
 mod versions;
@@ -19,21 +21,27 @@ use std::time::Duration;
 
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rng::Rng;
+use quorate_types::service::AgentFilter;
 use quorate_types::{
-    EventKind, GroupId, Incarnation, NodeId, Reply, RequestError, TaskState, Time,
+    AgentId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, NodeId, Reply,
+    RequestError, TaskId, TaskState, Time,
 };
 
 pub(crate) use self::calls::CallKey;
 use self::calls::HostedCalls;
+pub(crate) use self::external::Poll;
 use self::external::Workers;
 use self::hosted::HostedAgents;
 use self::lifecycle::Lifecycle;
+use self::liveness::Liveness;
+pub(crate) use self::liveness::Sighting;
 use self::running_tasks::{LeaseKey, RunningTasks};
 use self::versions::AgentVersions;
+use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, unexpected};
-use crate::io::{Effect, KernelConfig, WorkId, WorkResult};
-use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToCluster};
+use crate::io::{Effect, KernelConfig, PreparationError, WorkId, WorkResult};
+use crate::message::{Message, PendingId, Purpose, Target, ToCluster};
 
 /// The pause before a failed registration or report is retried: about one election. Without it, an
 /// immediate rejection would cause a busy loop.
@@ -44,6 +52,24 @@ const REDELIVERY_DELAY_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Started tasks per frame. At about 20 B each, a frame stays below 128 KiB.
 const STARTS_BATCH: usize = 4096;
+
+/// A message to this subsystem.
+#[derive(Debug)]
+pub(crate) enum ToAgents {
+    Poll(Poll),
+    Progress(PendingId, TaskId),
+    List(PendingId, AgentFilter),
+    Describe(PendingId, AgentId),
+    /// The failure policy asks to replace this primary by its standby, for this reason.
+    PromoteStandby(AgentId, String),
+    /// A component was compiled for this slot and has these capabilities.
+    ComponentReady(String, Digest, CapabilitySet),
+    VersionPrepared(Digest, Result<(), PreparationError>),
+    NodeRegistered(OpResult),
+    Registered(usize, Operation, OpResult),
+    Reported(Operation, OpResult),
+    ResultRecorded(WorkId, OpResult),
+}
 
 pub(crate) struct Agents {
     node_incarnation: Option<Incarnation>,
@@ -57,6 +83,11 @@ pub(crate) struct Agents {
     tasks: RunningTasks,
     calls: HostedCalls,
     workers: Workers,
+    liveness: Liveness,
+    /// The system group's index up to which promotions were reported, once this node is in the log.
+    promotions_seen: Option<Index>,
+    /// Hosted agents that have sent their plugin's name after they registered.
+    plugin_reported: BTreeSet<(AgentId, Incarnation)>,
     last_work: u64,
     heartbeat_at: Time,
     /// Started tasks with a start timeout, still to be reported to the leaders.
@@ -76,6 +107,9 @@ impl Agents {
             tasks: RunningTasks::default(),
             calls: HostedCalls::default(),
             workers: Workers::default(),
+            liveness: Liveness::default(),
+            promotions_seen: None,
+            plugin_reported: BTreeSet::new(),
             last_work: 0,
             heartbeat_at: Time::ZERO,
             started: Vec::new(),
@@ -98,16 +132,30 @@ impl Agents {
             self.tasks.next_due(),
             self.calls.poll_timeout(),
             self.workers.poll_timeout(),
+            self.liveness.poll_timeout(),
         ];
         timeouts.into_iter().flatten().chain([self.heartbeat_at]).min()
     }
 
-    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToAgents) {
+    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, message: ToAgents) {
         match message {
             ToAgents::Poll(poll) => self.on_poll(cx, poll),
             ToAgents::Progress(id, task) => {
                 cx.reply(id, Reply::Progress(self.tasks.progress(task)))
             }
+            ToAgents::List(id, filter) => {
+                let mut agents = cx.view.agent_details(&filter);
+                agents.iter_mut().for_each(|agent| self.liveness.describe(cx, cluster, agent));
+                cx.reply(id, Reply::AgentDetails(agents));
+            }
+            ToAgents::Describe(id, agent) => match cx.view.agent_detail(agent) {
+                Some(mut detail) => {
+                    self.liveness.describe(cx, cluster, &mut detail);
+                    cx.reply(id, Reply::Agent(Box::new(detail)));
+                }
+                None => cx.reject(id, RequestError::NotFound(format!("agent {agent}"))),
+            },
+            ToAgents::PromoteStandby(agent, reason) => standby::replace(cx, agent, reason),
             ToAgents::ComponentReady(slot, digest, capabilities) => {
                 self.versions.add_prepared((slot, digest), capabilities);
             }
@@ -126,8 +174,14 @@ impl Agents {
         }
     }
 
-    pub(crate) fn on_request_closed(&mut self, id: PendingId) {
-        self.workers.close_poll(id);
+    pub(crate) fn on_request_closed(&mut self, cx: &Ctx<'_>, id: PendingId) {
+        if let Some((agent, incarnation)) = self.workers.close_poll(id) {
+            self.liveness.on_contact(cx, agent, incarnation);
+        }
+    }
+
+    pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, workers: &[Sighting]) {
+        self.liveness.on_seen(cx, workers);
     }
 
     fn next_work_id(&mut self) -> WorkId {
@@ -187,6 +241,8 @@ impl Agents {
         let own = cx.config.node;
         let is_local_agent =
             |event: &EventKind| matches!(event, EventKind::AgentUp { node, .. } if *node == own);
+        let is_replay = self.promotions_seen.is_none();
+        let is_task = |event: &EventKind| matches!(event, EventKind::Task { .. });
         if events.is_empty() {
             // A snapshot may have replaced the entries.
             self.sync_incarnations(cx);
@@ -194,7 +250,14 @@ impl Agents {
         } else if events.iter().any(is_local_agent) && self.sync_incarnations(cx) {
             self.reconcile_leases(cx);
         }
+        if group == GroupId::SYSTEM && (events.is_empty() || !events.iter().all(is_task)) {
+            self.sync_roles(cx);
+            self.reject_ended_polls(cx);
+        }
         for event in events {
+            if let (EventKind::AgentUp { agent, incarnation, .. }, false) = (event, is_replay) {
+                self.liveness.on_registered(cx, *agent, *incarnation);
+            }
             let EventKind::Task { task, state, agent: Some(agent), token: Some(token), .. } = event
             else {
                 continue;
@@ -239,7 +302,8 @@ impl Agents {
         }
         self.tick_lifecycle(cx);
         self.tick_tasks(cx);
-        self.workers.expire_polls(cx);
+        self.tick_polls(cx);
+        self.liveness.tick(cx, self.workers.polling());
     }
 
     /// Makes heartbeats and offers due now, because a new leader knows neither.

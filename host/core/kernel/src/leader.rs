@@ -7,18 +7,25 @@
 //! do. A task with a start timeout has a second timer, from its lease until its agent reports the
 //! start. An external worker's task has a third for its run timeout, which a node enforces itself
 //! for hosted agents. Either timeout counts as a lost attempt, not as a failure. A new leader
-//! restarts all timers in full. They are monotonic, so wall clock jumps do not affect them.
+//! restarts all timers in full, unless its predecessor hands them over. They are monotonic, so wall
+//! clock jumps do not affect them.
 
+mod attempts;
 mod credits;
 mod duties;
+mod handover;
 mod kv_leases;
 mod placement;
+mod round;
+mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_dispatch::{PolicyRef, Recorder, Versions};
+use quorate_dispatch::{Recorder, Versions};
+use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::deadlines::Deadlines;
+use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{LeaseId, group_of_lease};
 use quorate_types::view::LeaseView;
 use quorate_types::{
@@ -26,35 +33,67 @@ use quorate_types::{
     TaskState, Term, Time, Token,
 };
 
+use self::attempts::Plans;
 use self::credits::Offers;
 use self::duties::Proposal;
+use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
+pub(crate) use self::handover::{LeaseTimes, Timer};
 use self::kv_leases::KvLeases;
-use self::placement::{Placement, TaskBalancer};
+use self::placement::Placement;
+use self::turns::Turns;
 use crate::context::Ctx;
+use crate::frame::ControlFrame;
 use crate::io::{KernelConfig, Ticket};
-use crate::message::{PendingId, ToLeader};
+use crate::message::PendingId;
 
 /// An expiry or a node's failure is proposed again if it has not committed after this long.
 const REPROPOSE_DELAY: Duration = Duration::from_millis(500);
 /// The default run timeout of a task whose results are compared: ten minutes.
 const COMPARED_RUN_MS: u64 = 600_000;
 
+/// A message to this subsystem.
+#[derive(Debug)]
+pub(crate) enum ToLeader {
+    RenewTask(PendingId, GroupId, TaskId, Token),
+    /// Renew a KV lease, and answer the request if one is given.
+    RenewKvLease(Option<PendingId>, LeaseId),
+    EndAttempt(AttemptReport),
+    /// This node has started to transfer the group's leadership.
+    Transferring(GroupId),
+}
+
+/// An agent's report that its attempt has no result. The entry's outcome answers the request.
+#[derive(Debug)]
+pub(crate) struct AttemptReport {
+    pub(crate) id: PendingId,
+    pub(crate) key: Option<Idempotency>,
+    pub(crate) lease: (GroupId, TaskId, Token),
+    pub(crate) reason: String,
+    /// Whether the failure is retryable, or `None` if the agent gives the task back.
+    pub(crate) retry: Option<bool>,
+}
+
 #[derive(Debug, Default)]
 struct LedGroup {
+    term: Term,
     lease_timers: Deadlines<(TaskId, Token)>,
     start_timers: Deadlines<(TaskId, Token)>,
     run_timers: Deadlines<(TaskId, Token)>,
     kv_leases: KvLeases,
-    placement: Placement,
+    renewals: Renewals,
+    /// A step-down before this time is the result of a planned transfer.
+    transferring_until: Time,
+    plans: Plans,
     proposals: BTreeMap<Ticket, Proposal>,
     adopting: bool,
     /// Whether the system group may have decided something that this shard has not adopted.
     adoption_stale: bool,
     sweeping: bool,
+    /// The earliest time at which the removal of absent agents is proposed again.
+    remove_agents_at: Time,
     /// Nodes proposed as down, and when to propose that again.
     declaring_down: BTreeMap<NodeId, Time>,
     paused_until: Option<Time>,
-    leases_granted: u64,
     /// Nodes already reported for a result that differs from the majority's.
     outvoted: BTreeSet<NodeId>,
 }
@@ -63,18 +102,59 @@ impl LedGroup {
     fn poll_timeout(&self) -> Option<Time> {
         let timers =
             [&self.lease_timers, &self.start_timers, &self.run_timers].map(Deadlines::earliest);
-        let down = self.declaring_down.values().min().copied();
-        let others = [down, self.placement.poll_timeout(), self.kv_leases.poll_timeout()];
+        let others = [self.declaring_down.values().min().copied(), self.kv_leases.poll_timeout()];
         self.paused_until.or(timers.into_iter().chain(others).flatten().min())
     }
 
     fn renew(&mut self, cx: &Ctx<'_>, lease: &LeaseView) {
+        self.renewals.note(cx.now.mono, Timer::Lease(lease.task, lease.token));
+        self.restart_lease_timer(cx, lease);
+    }
+
+    fn restart_lease_timer(&mut self, cx: &Ctx<'_>, lease: &LeaseView) {
         let until = cx.now.mono + Duration::from_millis(lease.term_ms);
         self.lease_timers.set((lease.task, lease.token), until);
     }
 
+    /// Tells all peers the time left on each timer. The caller must renew nothing afterwards.
+    fn hand_over(&self, cx: &mut Ctx<'_>, group: GroupId) {
+        if !cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
+            return;
+        }
+        let tasks = [
+            (&self.lease_timers, Timer::Lease as fn(TaskId, Token) -> Timer),
+            (&self.start_timers, Timer::Start),
+            (&self.run_timers, Timer::Run),
+        ];
+        let tasks = tasks.into_iter().flat_map(|(timers, timer)| {
+            timers.iter().map(move |((task, token), at)| (timer(task, token), at))
+        });
+        let keys = self.kv_leases.timers().map(|(lease, at)| (Timer::Key(lease), at));
+        for times in LeaseTimes::of((group, self.term), cx.now.mono, tasks.chain(keys)) {
+            let frame = ControlFrame::LeaseTimes(times);
+            cx.state.connected.iter().for_each(|peer| cx.send_control(*peer, &frame));
+        }
+    }
+
+    /// Continues the previous leader's timers.
+    fn take_over(&mut self, now: Time, timers: Vec<(Timer, u64)>) {
+        for (timer, left_ms) in timers {
+            let (timers, lease) = match timer {
+                _ if !self.renewals.is_untouched(now, timer) => continue,
+                Timer::Lease(task, token) => (&mut self.lease_timers, (task, token)),
+                Timer::Start(task, token) => (&mut self.start_timers, (task, token)),
+                Timer::Run(task, token) => (&mut self.run_timers, (task, token)),
+                Timer::Key(lease) => {
+                    self.kv_leases.shorten(now, lease, left_ms);
+                    continue;
+                }
+            };
+            shorten(timers, lease, now, left_ms);
+        }
+    }
+
     fn start_timers(&mut self, cx: &Ctx<'_>, lease: &LeaseView) {
-        self.renew(cx, lease);
+        self.restart_lease_timer(cx, lease);
         let Some(timeouts) = cx.view.timeouts(lease.task) else { return };
         let after = |ms: u64| cx.now.mono + Duration::from_millis(ms);
         if let Some(ms) = timeouts.start_ms {
@@ -110,28 +190,37 @@ impl LedGroup {
 
 pub(crate) struct Leader {
     groups: BTreeMap<GroupId, LedGroup>,
-    policy: PolicyRef,
-    balancer: TaskBalancer,
+    placement: Placement,
+    turns: Turns,
     offers: Offers,
+    handovers: Inbox,
+    /// Leases granted under this node's leadership since the node started.
+    leases_granted: u64,
 }
 
 impl Leader {
     pub(crate) fn new(config: &KernelConfig, versions: &Versions) -> Self {
-        let (policy, balancer) = (versions.active.clone(), TaskBalancer::new(config, versions));
-        Self { groups: BTreeMap::new(), policy, balancer, offers: Offers::default() }
+        Self {
+            groups: BTreeMap::new(),
+            placement: Placement::new(config, versions),
+            turns: Turns::default(),
+            offers: Offers::default(),
+            handovers: Inbox::default(),
+            leases_granted: 0,
+        }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let groups = self.groups.values().filter_map(LedGroup::poll_timeout);
-        groups.chain(self.balancer.pools.poll_timeout()).min()
+        groups.chain(self.turns.poll_timeout()).chain(self.placement.pools.poll_timeout()).min()
     }
 
-    pub(crate) fn leases_granted(&self) -> u64 {
-        self.groups.values().map(|led| led.leases_granted).sum()
+    pub(crate) const fn leases_granted(&self) -> u64 {
+        self.leases_granted
     }
 
     pub(crate) fn recorder(&self) -> &Recorder {
-        &self.balancer.recorder
+        &self.placement.recorder
     }
 
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToLeader) {
@@ -144,55 +233,76 @@ impl Leader {
                 (Some(id), Err(error)) => cx.reject(id, error),
                 (None, _) => {}
             },
+            ToLeader::EndAttempt(report) => self.end_attempt(cx, report),
+            ToLeader::Transferring(group) => {
+                if let Some(led) = self.groups.get_mut(&group) {
+                    led.transferring_until = cx.now.mono + TRANSFER_MAX;
+                }
+            }
         }
     }
 
     pub(crate) fn step_up(&mut self, cx: &Ctx<'_>, group: GroupId, term: Term) {
         tracing::info!(node = %cx.config.node, %group, %term, "became leader");
-        let mut led = LedGroup { adoption_stale: true, ..LedGroup::default() };
-        led.placement.invalidate();
+        let renewals = Renewals::starting(cx.now.mono);
+        let mut led = LedGroup { term, renewals, adoption_stale: true, ..LedGroup::default() };
         if let Some(ledger) = cx.view.group(group) {
             led.kv_leases.sync(cx.now.mono, ledger);
             ledger.leases().for_each(|lease| led.start_timers(cx, &lease));
         }
         self.groups.insert(group, led);
+        self.invalidate_placement();
     }
 
-    pub(crate) fn step_down(&mut self, cx: &Ctx<'_>, group: GroupId) {
+    pub(crate) fn step_down(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
         tracing::info!(node = %cx.config.node, %group, "lost leadership");
         if let Some(led) = self.groups.remove(&group) {
-            led.placement.abandon(&mut self.balancer);
+            if cx.now.mono < led.transferring_until {
+                led.hand_over(cx, group);
+            }
             for proposal in led.proposals.into_values() {
                 if let Proposal::Assign(batch) = proposal {
-                    batch.abandon(&mut self.balancer);
+                    self.placement.on_assigned(cx, batch, &[]);
                 }
             }
+            self.placement.abandon(cx, group);
         }
+        self.invalidate_placement();
         if self.groups.is_empty() {
-            self.offers = Offers::default();
+            (self.offers, self.turns) = Default::default();
             // The policy state would go stale while another node sees the outcomes.
             self.reopen_pools();
         }
     }
 
+    /// Hands over the timers of every group, before the node stops and Raft transfers the groups.
+    pub(crate) fn hand_over_all(&mut self, cx: &mut Ctx<'_>) {
+        std::mem::take(&mut self.groups).iter().for_each(|(group, led)| led.hand_over(cx, *group));
+    }
+
+    pub(crate) fn on_lease_times(&mut self, cx: &Ctx<'_>, times: LeaseTimes) {
+        if cx.view.group(times.group).is_some() {
+            self.handovers.push(cx.now.mono, times);
+        }
+    }
+
     pub(crate) fn set_versions(&mut self, cx: &Ctx<'_>, versions: &Versions) {
-        self.balancer.pools.set_versions(cx.now.mono, versions);
-        self.policy = versions.active.clone();
+        self.placement.set_versions(cx.now.mono, versions);
         self.invalidate_placement();
     }
 
     pub(crate) fn reopen_pools(&mut self) {
-        self.balancer.pools.clear();
+        self.placement.pools.clear();
     }
 
     pub(crate) fn tick_pools(&mut self, cx: &Ctx<'_>) {
         let (source, seed) = (&cx.state.source, cx.config.seed);
-        self.balancer.pools.tick(cx.now.mono, |policy, state| source.open(policy, seed, state));
+        self.placement.pools.tick(cx.now.mono, |policy, state| source.open(policy, seed, state));
     }
 
-    /// Makes every shard look for assignable tasks at the next tick.
-    pub(crate) fn invalidate_placement(&mut self) {
-        self.groups.values_mut().for_each(|led| led.placement.invalidate());
+    /// Makes the next tick look for assignable tasks.
+    pub(crate) const fn invalidate_placement(&mut self) {
+        self.turns.invalidate();
     }
 
     /// Tracks the leases that the entries of any group granted or ended.
@@ -213,11 +323,18 @@ impl Leader {
         if may_need_adoption && group == GroupId::SYSTEM {
             self.groups.values_mut().for_each(|led| led.adoption_stale = true);
         }
+        if events.is_empty() {
+            self.turns.retain_tasks(|task| cx.view.timeouts(task).is_some());
+        }
         for event in events {
             let EventKind::Task { task, state, agent, .. } = event else { continue };
             if let (TaskState::Leased, Some(agent)) = (state, agent) {
                 self.offers.on_granted(*agent, (group, index));
+                if !self.groups.contains_key(&group) {
+                    self.turns.on_claimed(*agent);
+                }
             }
+            self.turns.on_task_event(*task);
             self.on_task_event(cx, group, *task, *state);
         }
         if let (Some(led), Some(ledger)) = (self.groups.get_mut(&group), cx.view.group(group)) {
@@ -230,14 +347,15 @@ impl Leader {
         for timers in [&mut led.lease_timers, &mut led.start_timers, &mut led.run_timers] {
             timers.cancel_range((task, Token(0))..=(task, Token(u64::MAX)));
         }
+        led.plans.on_task_event(task);
         if state == TaskState::Leased {
             if let Some(lease) = cx.view.lease(task) {
                 led.start_timers(cx, &lease);
             }
-            led.leases_granted += 1;
+            self.leases_granted += 1;
         }
         let attested = cx.view.last_attested_token(task);
-        led.placement.on_task_event(&mut self.balancer, cx.now.mono, (task, state), attested);
+        self.placement.on_task_event(cx, (task, state), attested);
         if state == TaskState::Completed && attested.is_some() {
             led.report_outvoted(cx, task);
         }
@@ -305,11 +423,12 @@ impl Leader {
             return Err(RequestError::Unavailable("the leader changed".to_owned()));
         };
         led.kv_leases.sync(cx.now.mono, ledger);
+        led.renewals.note(cx.now.mono, Timer::Key(lease));
         if led.kv_leases.renew(cx.now.mono, lease, ttl_ms) { Ok(ttl_ms) } else { Err(gone()) }
     }
 
     #[cfg(test)]
     pub(crate) fn pools(&mut self) -> &mut quorate_dispatch::Pools {
-        &mut self.balancer.pools
+        &mut self.placement.pools
     }
 }

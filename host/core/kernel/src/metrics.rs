@@ -1,6 +1,6 @@
 //! The kernel's metrics, with their names and help texts.
 
-use quorate_dispatch::VersionTotals;
+use quorate_dispatch::{FailureHandler, VersionTotals};
 use quorate_types::{GroupId, PolicyEpoch};
 
 use crate::context::NodeState;
@@ -28,7 +28,7 @@ pub struct KernelMetrics {
     by_version: Vec<(PolicyEpoch, VersionTotals)>,
 }
 
-const UNLABELLED: [(&str, &str); 9] = [
+const UNLABELLED: [(&str, &str); 17] = [
     ("quorate_calls_total", "Calls received by this node's API."),
     ("quorate_call_retries_total", "Call attempts after the first."),
     ("quorate_calls_in_flight", "Calls received by this node's API that have not finished."),
@@ -36,8 +36,22 @@ const UNLABELLED: [(&str, &str); 9] = [
     ("quorate_raft_applied_index", "Sum of the applied indexes of all groups."),
     ("quorate_raft_is_leader", "1 if this node leads the system group, otherwise 0."),
     ("quorate_raft_groups_led", "Groups that this node leads."),
-    ("quorate_assignments_total", "Task leases granted since this node became leader."),
+    ("quorate_assignments_total", "Task leases granted by this node as a shard's leader."),
     ("quorate_policy_epoch", "Epoch of the balancer policy that this node routes with."),
+    ("quorate_failure_policy_epoch", "Epoch of the failure policy that this node decides with."),
+    ("quorate_failure_decisions_total", "Failed attempts that the failure policy decided on."),
+    (
+        "quorate_failure_policy_faults_total",
+        "Answers of the native fallback after the failure policy's component failed.",
+    ),
+    (
+        "quorate_failure_policy_overruled_total",
+        "Answers of the failure policy that a guard rail changed.",
+    ),
+    ("quorate_breakers_open", "Agents whose circuit breaker is open or half-open on this node."),
+    ("quorate_breakers_opened_total", "Times that a circuit breaker opened on this node."),
+    ("quorate_breaker_probes_total", "Attempts sent as probes of a half-open circuit breaker."),
+    ("quorate_nodes_isolated", "Nodes whose agents get no work from this node."),
 ];
 
 impl KernelMetrics {
@@ -45,9 +59,10 @@ impl KernelMetrics {
         state: &NodeState,
         routing: &Routing,
         leader: &Leader,
+        failures: &FailureHandler,
         epoch: PolicyEpoch,
     ) -> Self {
-        let calls = routing.calls();
+        let (calls, failure) = (routing.calls(), failures.counts());
         let unlabelled = [
             calls.started,
             calls.retried,
@@ -58,6 +73,14 @@ impl KernelMetrics {
             u64::try_from(state.groups_led()).unwrap_or(u64::MAX),
             leader.leases_granted(),
             epoch.0,
+            failures.active().epoch.0,
+            failure.decisions,
+            failure.faults,
+            failure.overruled,
+            failure.breakers_open,
+            failure.breakers_opened,
+            failure.probes,
+            failure.nodes_isolated,
         ];
         let by_version =
             calls.version_stats.totals().iter().map(|(epoch, counters)| (*epoch, *counters));

@@ -6,8 +6,10 @@
 mod blob_gc;
 mod execute;
 mod fan_out;
+mod keyed;
 mod kv;
 mod pending;
+mod poll;
 mod read_index;
 mod route;
 
@@ -105,11 +107,11 @@ impl Requests {
         &mut self,
         cx: &mut Ctx<'_>,
         id: ApiRequestId,
-        request: Request,
+        mut request: Request,
         timeout: Duration,
     ) {
         let target =
-            if cx.state.is_removed() { Err(removed()) } else { route::target_of(cx, &request) };
+            if cx.state.is_removed() { Err(removed()) } else { route::admit(cx, &mut request) };
         match target {
             Ok(target) => self.start(cx, Origin::Client(id), target, request.into(), timeout),
             Err(error) => cx.emit(Effect::Respond(id, Err(error))),
@@ -134,7 +136,9 @@ impl Requests {
     }
 
     pub(crate) fn cancel(&mut self, cx: &mut Ctx<'_>, client: ApiRequestId) {
-        if let Some(id) = self.pending.find(Origin::Client(client)) {
+        let Some(id) = self.pending.find(Origin::Client(client)) else { return };
+        // A request with an idempotency key runs on, so that the client's retry finds its answer.
+        if self.key_of(id).is_none() {
             self.remove(cx, id);
         }
     }
@@ -163,6 +167,26 @@ impl Requests {
         } else {
             self.dispatch(cx, id);
         }
+    }
+
+    /// Starts a step of a request with an idempotency key, with the time that it has left.
+    fn start_step(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        (parent, step): (PendingId, keyed::Step),
+        target: Target,
+        request: Request,
+    ) {
+        let origin = Origin::Keyed(parent, step);
+        // The step ends just before its parent, which then reports the step's more precise error.
+        let left = self.time_left(cx, parent).unwrap_or_default();
+        self.start(
+            cx,
+            origin,
+            target,
+            request.into(),
+            left.saturating_sub(Duration::from_micros(1)),
+        );
     }
 
     /// Executes a request here, sends it to its target, or parks it until the target is reachable.
@@ -296,7 +320,11 @@ impl Requests {
         // a request is retried until it gets a definite result or times out.
         if matches!(result, Err(OperationError::Refused(RequestError::Busy { .. })))
             && self.pending.get(id).is_some_and(|pending| {
-                pending.in_doubt && matches!(pending.origin, Origin::Client(_) | Origin::Part(..))
+                pending.in_doubt
+                    && matches!(
+                        pending.origin,
+                        Origin::Client(_) | Origin::Part(..) | Origin::Keyed(..)
+                    )
             })
         {
             return self.pending.set_stage(id, Stage::Parked(cx.now.mono + RETRY_DELAY));
@@ -309,6 +337,8 @@ impl Requests {
             }
             Origin::Internal(purpose) => cx.post(purpose.completed(operation, result)),
             Origin::Part(parent, part) => self.on_part_finished(cx, parent, part, result),
+            Origin::Keyed(parent, step) => self.on_keyed_step(cx, parent, step, result),
+            Origin::Poll(poll, step) => self.prepare_poll(cx, poll, Some((step, result))),
             Origin::ReadIndex(group) => self.on_read_index(cx, group, result),
             Origin::BlobGc => blob_gc::on_checked(cx, result),
         }

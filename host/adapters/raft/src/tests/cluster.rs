@@ -267,7 +267,7 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         self.submissions += 1;
         let input = Payload::Inline(Bytes::from(vec![7; self.input_bytes]));
         let spec = TaskSpec { input, ..TaskSpec::default() };
-        let submission = Submission { spec, nonce: (0, 1, self.submissions) };
+        let submission = Submission::new(spec, (0, 1, self.submissions));
         Command::from(ShardCommand::Submit(vec![submission])).encode(Time(self.submissions))
     }
 

@@ -28,7 +28,7 @@ fn apply_swapped_reorders_commands() {
     // The first command is rejected and the second accepted.
     let submit = |priority| {
         let spec = TaskSpec { priority, ..TaskSpec::default() };
-        let submission = Submission { spec, nonce: (1, 1, u64::from(priority)) };
+        let submission = Submission::new(spec, (1, 1, u64::from(priority)));
         let command = Command::from(ShardCommand::Submit(vec![submission])).encode(Time(1));
         EntryPayload::Normal(Framed::command(&command))
     };

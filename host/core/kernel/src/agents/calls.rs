@@ -8,13 +8,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Payload, Time};
 
 use super::supervision::CrashCause;
-use super::{Agents, REDELIVERY_DELAY_MIN};
+use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::Ctx;
 use crate::frame::{CallFrame, CallUpdate};
 use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
@@ -117,6 +118,7 @@ impl Agents {
             content_type: spec.content_type,
             input: Payload::Inline(spec.body),
             trace: spec.trace,
+            role: standby::role_of(cx, agent),
         };
         let (work, received_at, deadline) =
             (self.next_work_id(), cx.now.mono, cx.now.mono + timeout);
@@ -194,6 +196,9 @@ impl Agents {
             Ok(Payload::Blob { digest, .. }) => CallUpdate::Failed(format!(
                 "a call's reply must be inline, but it is blob {digest}"
             )),
+            Err(fault) if fault.retry && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) => {
+                CallUpdate::Faulted { message: fault.message, crashed: fault.crashed }
+            }
             Err(fault) => CallUpdate::Failed(fault.message),
         };
         key.send(cx, last);

@@ -5,18 +5,24 @@
 //!
 //! If that response is lost, the worker's heartbeats renew a lease that it does not know about. So
 //! a poll may list the leases that the worker holds, and any that stay missing are redelivered.
+//!
+//! Shards commit their assignments separately. So a poll that has room for more is not answered
+//! while a task that ranks ahead of its leases is still being assigned.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use quorate_ledger::ReadyTask;
 use quorate_types::deadlines::Deadlines;
-use quorate_types::{AgentId, Incarnation, Reply, RequestError, Time, Token};
+use quorate_types::view::{LeaseGrant, TaskView};
+use quorate_types::{AgentId, Incarnation, Reply, ShardLayout, Time, Token};
 
 use super::running_tasks::LeaseKey;
 use super::{Agents, send_to_shard_leaders};
 use crate::context::{Ctx, registration_ended};
 use crate::frame::ControlFrame;
-use crate::message::{PendingId, Poll};
+use crate::message::PendingId;
 
 /// Offers are repeated at this interval. The leader drops one after three intervals.
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
@@ -24,6 +30,25 @@ const POLL_WAIT_MAX: Duration = Duration::from_secs(60);
 /// The wait before a missing lease is redelivered. By then this node has applied a completion that
 /// went through another node, and a response that crossed the poll has arrived.
 const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
+/// A poll whose wait is over checks this often whether a task is still on its way to the worker.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
+/// Leases wait at most this long for a task of another shard that ranks ahead of them.
+const LINGER_MAX: Duration = Duration::from_millis(250);
+
+/// An external worker's long poll for at most `max` leases.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    pub(crate) id: PendingId,
+    pub(crate) agent: AgentId,
+    pub(crate) incarnation: Incarnation,
+    /// The end of the wait that the worker asked for.
+    pub(crate) until: Time,
+    /// The poll stays open beyond its wait until this time, while a task is ready for the worker.
+    pub(crate) patience: Time,
+    pub(crate) max: u32,
+    /// The leases that the worker knows it holds, if it lists them.
+    pub(crate) holding: Option<Vec<Token>>,
+}
 
 #[derive(Debug, Default)]
 struct Worker {
@@ -64,12 +89,22 @@ pub(super) struct Workers {
     poll_deadlines: Deadlines<PendingId>,
     /// Workers whose offer differs from the one last sent.
     changed: BTreeSet<AgentId>,
+    /// Workers that got leases in this step. One response carries all of them.
+    granted: BTreeSet<AgentId>,
     repeat_offers_at: Time,
+    /// Workers whose leases wait for a task of another shard, and the end of that wait.
+    lingering: BTreeMap<AgentId, Time>,
 }
 
 impl Workers {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        Some(self.repeat_offers_at.min(self.poll_deadlines.earliest()?))
+        let next = self.repeat_offers_at.min(self.poll_deadlines.earliest()?);
+        Some(self.lingering.values().copied().fold(next, Time::min))
+    }
+
+    pub(super) fn polling(&self) -> impl Iterator<Item = (AgentId, Incarnation)> {
+        let polling = self.table.iter().filter(|(_agent, worker)| !worker.polls.is_empty());
+        polling.map(|(agent, worker)| (*agent, worker.incarnation))
     }
 
     pub(super) fn resend_offers(&mut self) {
@@ -80,34 +115,31 @@ impl Workers {
         self.table.values().flat_map(|worker| &worker.delivered).copied()
     }
 
-    pub(super) fn close_poll(&mut self, id: PendingId) {
-        let Some(agent) = self.polls.remove(&id) else { return };
+    /// Returns the poll's worker, if the poll was open.
+    pub(super) fn close_poll(&mut self, id: PendingId) -> Option<(AgentId, Incarnation)> {
+        let agent = self.polls.remove(&id)?;
         self.poll_deadlines.cancel(id);
         self.changed.insert(agent);
-        if let Some(worker) = self.table.get_mut(&agent) {
-            worker.polls.retain(|poll| poll.id != id);
-        }
+        self.lingering.remove(&agent);
+        let worker = self.table.get_mut(&agent)?;
+        worker.polls.retain(|poll| poll.id != id);
+        Some((agent, worker.incarnation))
     }
 
-    pub(super) fn expire_polls(&mut self, cx: &mut Ctx<'_>) {
-        while let Some(id) = self.poll_deadlines.pop_expired(cx.now.mono) {
-            self.close_poll(id);
-            cx.reply(id, Reply::Leases(Vec::new()));
-        }
-    }
-
-    /// Queues a lease for delivery. Returns false if the worker is not here or already has it.
+    /// Queues a lease for delivery at the end of the step, unless the worker is not here or has it.
     pub(super) fn on_lease_granted(
         &mut self,
         agent: AgentId,
         incarnation: Incarnation,
         lease: LeaseKey,
-    ) -> bool {
-        self.table.get_mut(&agent).is_some_and(|worker| {
-            worker.incarnation == incarnation
-                && !worker.delivered.contains(&lease)
-                && worker.undelivered.insert(lease)
-        })
+    ) {
+        if let Some(worker) = self.table.get_mut(&agent)
+            && worker.incarnation == incarnation
+            && !worker.delivered.contains(&lease)
+        {
+            worker.undelivered.insert(lease);
+            self.granted.insert(agent);
+        }
     }
 
     pub(super) fn on_lease_ended(&mut self, agent: AgentId, lease: LeaseKey) {
@@ -124,33 +156,51 @@ impl Workers {
         }
     }
 
-    /// Closes a worker's oldest poll and returns leases for it, if there are any.
-    fn take_delivery(&mut self, agent: AgentId) -> Option<(PendingId, Vec<LeaseKey>)> {
+    /// Returns a worker's oldest poll with its leases, most urgent first, if it can be answered.
+    fn take_delivery(
+        &mut self,
+        cx: &Ctx<'_>,
+        agent: AgentId,
+    ) -> Option<(PendingId, Vec<LeaseGrant>)> {
+        let lingering_until = self.lingering.remove(&agent);
         let worker = self.table.get_mut(&agent).filter(|worker| !worker.undelivered.is_empty())?;
-        let Poll { id, max, .. } = worker.polls.pop_front()?;
-        let max = usize::try_from(max).unwrap_or(usize::MAX);
-        let leases: Vec<_> =
-            std::iter::from_fn(|| worker.undelivered.pop_first()).take(max).collect();
-        worker.delivered.extend(&leases);
-        self.close_poll(id);
-        Some((id, leases))
+        let (now, poll) = (cx.now.mono, worker.polls.front()?);
+        let mut leases = Vec::new();
+        // The view may be ahead of the event that ends a lease.
+        worker.undelivered.retain(|&(task, token)| {
+            let Some(TaskView { lease: Some(lease), spec, created, .. }) = cx.view.task(task)
+            else {
+                return false;
+            };
+            let is_current = lease.token == token;
+            let order = (Reverse(spec.priority), created, task);
+            leases.extend(is_current.then_some((order, LeaseGrant { lease, spec })));
+            is_current
+        });
+        leases.sort_unstable_by_key(|(order, _grant)| *order);
+        let (max, last) = (usize::try_from(poll.max).unwrap_or(usize::MAX), leases.last()?.0);
+        let until = lingering_until.unwrap_or(now + LINGER_MAX).min(poll.until.max(poll.patience));
+        if cx.config.layout != ShardLayout::ONE
+            && leases.len() < max
+            && now < until
+            && next_tasks(cx, agent).any(|task| !task.alone && task.order() < last)
+        {
+            self.lingering.insert(agent, until);
+            return None;
+        }
+        let grants: Vec<_> = leases.into_iter().take(max).map(|(_order, grant)| grant).collect();
+        for lease in grants.iter().map(key_of) {
+            worker.undelivered.remove(&lease);
+            worker.delivered.insert(lease);
+        }
+        Some((poll.id, grants))
     }
 }
 
 impl Agents {
     pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, poll: Poll) {
-        let Poll { agent, incarnation, wait, .. } = poll;
-        // The record may be missing: a worker can learn of its registration before this node does.
-        if let Some(record) = cx.view.agent(agent) {
-            if record.incarnation > incarnation || record.retired.is_some() {
-                return cx.reject(poll.id, registration_ended(agent, incarnation));
-            }
-            if record.spec.hosted {
-                let reason =
-                    format!("agent {agent} is hosted by a node, so it cannot poll for tasks");
-                return cx.reject(poll.id, RequestError::Invalid(reason));
-            }
-        }
+        let Poll { agent, incarnation, .. } = poll;
+        self.liveness.on_contact(cx, agent, incarnation);
         let first_seen = || {
             // A worker that does not list its leases gets all of them again.
             let (held, none) = (leases_of(cx, agent, incarnation), BTreeSet::new());
@@ -166,7 +216,7 @@ impl Agents {
             worker.find_missing(cx.now.mono, holding);
         }
         self.workers.polls.insert(poll.id, agent);
-        self.workers.poll_deadlines.set(poll.id, cx.now.mono + wait.min(POLL_WAIT_MAX));
+        self.workers.poll_deadlines.set(poll.id, poll.until.min(cx.now.mono + POLL_WAIT_MAX));
         self.workers.changed.insert(agent);
         worker.polls.push_back(Poll { max: poll.max.clamp(1, slots_of(cx, agent)), ..poll });
         self.answer_polls(cx, agent);
@@ -174,12 +224,47 @@ impl Agents {
 
     /// Answers a worker's polls, oldest first, while it has undelivered leases.
     pub(super) fn answer_polls(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
-        while let Some((id, leases)) = self.workers.take_delivery(agent) {
-            self.queue_starts(cx, &leases);
-            let grants = leases.iter().filter_map(|(task, token)| {
-                cx.view.grant(*task).filter(|grant| grant.lease.token == *token)
-            });
-            cx.reply(id, Reply::Leases(grants.collect()));
+        while let Some((id, grants)) = self.workers.take_delivery(cx, agent) {
+            self.queue_starts(cx, &grants.iter().map(key_of).collect::<Vec<_>>());
+            self.on_request_closed(cx, id);
+            cx.reply(id, Reply::Leases(grants));
+        }
+    }
+
+    /// Answers the polls that have leases, and those whose wait is over.
+    pub(super) fn tick_polls(&mut self, cx: &mut Ctx<'_>) {
+        let now = cx.now.mono;
+        let mut served = std::mem::take(&mut self.workers.granted);
+        served.extend(self.workers.lingering.keys());
+        for agent in served {
+            self.answer_polls(cx, agent);
+        }
+        while let Some(id) = self.workers.poll_deadlines.pop_expired(now) {
+            let worker =
+                self.workers.polls.get(&id).and_then(|agent| self.workers.table.get(agent));
+            let poll = worker.and_then(|worker| worker.polls.iter().find(|poll| poll.id == id));
+            if poll.is_some_and(|poll| {
+                now < poll.patience && next_tasks(cx, poll.agent).next().is_some()
+            }) {
+                self.workers.poll_deadlines.set(id, now + RECHECK_INTERVAL);
+            } else {
+                self.on_request_closed(cx, id);
+                cx.reply(id, Reply::Leases(Vec::new()));
+            }
+        }
+    }
+
+    /// Fails the open polls of workers that were fenced, so that they register again at once.
+    pub(super) fn reject_ended_polls(&mut self, cx: &mut Ctx<'_>) {
+        let polls = self.workers.table.values().flat_map(|worker| &worker.polls);
+        let ended = polls.filter(|poll| {
+            let record = cx.view.agent(poll.agent);
+            record.is_none_or(|one| one.incarnation != poll.incarnation || one.retired.is_some())
+        });
+        let ended: Vec<_> = ended.map(|poll| (poll.id, poll.agent, poll.incarnation)).collect();
+        for (id, agent, incarnation) in ended {
+            self.workers.close_poll(id);
+            cx.reject(id, registration_ended(agent, incarnation));
         }
     }
 
@@ -216,7 +301,8 @@ impl Agents {
             let wanted = worker.polls.iter().fold(0, |sum: u32, poll| sum.saturating_add(poll.max));
             // Several polls together must not exceed the worker's slots either.
             let held = u32::try_from(cx.view.leases_count(agent)).unwrap_or(u32::MAX);
-            let open = wanted.min(slots_of(cx, agent).saturating_sub(held));
+            let waiting = u32::try_from(worker.undelivered.len()).unwrap_or(u32::MAX);
+            let open = wanted.saturating_sub(waiting).min(slots_of(cx, agent).saturating_sub(held));
             let as_of = cx.state.applied.iter().map(|(group, index)| (*group, *index)).collect();
             let incarnation = worker.incarnation;
             send_to_shard_leaders(cx, &ControlFrame::Offer { agent, incarnation, open, as_of });
@@ -227,7 +313,26 @@ impl Agents {
     }
 }
 
-/// An agent's slots, or the minimum of 1 until this node has applied its registration.
+const fn key_of(grant: &LeaseGrant) -> LeaseKey {
+    (grant.lease.task, grant.lease.token)
+}
+
+/// The first ready task of each queue, if the worker has a free slot for it.
+fn next_tasks<'a>(cx: &Ctx<'a>, agent: AgentId) -> impl Iterator<Item = ReadyTask> + use<'a> {
+    let (view, held) = (cx.view, cx.view.leases_count(agent));
+    let record = view.agent(agent).filter(|record| {
+        let has_room = u32::try_from(held).is_ok_and(|held| held < record.spec.slots);
+        has_room && !record.is_standby() && !view.runs_suspect(agent)
+    });
+    let times: Vec<_> = view.shards().map(|shard| (shard, cx.ledger_time(shard.group()))).collect();
+    times.into_iter().flat_map(move |(shard, now)| {
+        let kinds = shard.ready_queues(now);
+        let kinds =
+            kinds.filter(move |wanted| record.is_some_and(|one| one.spec.satisfies(wanted)));
+        kinds.filter_map(move |wanted| shard.ready(wanted, now).next())
+    })
+}
+
 fn slots_of(cx: &Ctx<'_>, agent: AgentId) -> u32 {
     cx.view.agent(agent).map_or(1, |record| record.spec.slots.max(1))
 }

@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::FEATURE_LEVEL_CAPABILITIES;
+use quorate_ledger::{Agent, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING};
+use quorate_types::agent::Registration;
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::{AgentSpec, CapabilitySet, Digest, Reply, Request, Time};
 
@@ -33,6 +34,8 @@ pub(super) struct Lifecycle {
     denied: BTreeMap<usize, (String, bool)>,
     /// Agents that register once the version in their slot is compiled.
     awaiting_version: BTreeSet<usize>,
+    /// Standbys that cannot register yet, and the reason last logged.
+    awaiting_primary: BTreeMap<usize, &'static str>,
     /// Reports that the log has not accepted yet, and when to retry each.
     unreported: Vec<(Time, Operation)>,
 }
@@ -54,12 +57,19 @@ impl Lifecycle {
 
 impl Agents {
     pub(super) fn register(&mut self, cx: &mut Ctx<'_>, index: usize) {
-        let Some(node_incarnation) = self.node_incarnation else { return };
-        if self.hosted.is_registered(index) || !self.may_start(cx, index) {
-            return;
+        if self.node_incarnation.is_some()
+            && !self.hosted.is_registered(index)
+            && self.may_start(cx, index)
+            && self.has_primary(cx, index)
+        {
+            self.send_registration(cx, index);
         }
+    }
+
+    pub(super) fn send_registration(&self, cx: &mut Ctx<'_>, index: usize) {
+        let Some(node_incarnation) = self.node_incarnation else { return };
         let Some(local) = cx.config.agents.get(index) else { return };
-        let request = Request::Register(AgentSpec {
+        let spec = AgentSpec {
             namespace: local.namespace.clone(),
             name: local.name.clone(),
             node: cx.config.node,
@@ -67,8 +77,39 @@ impl Agents {
             capabilities: self.versions.capabilities(cx.config, index),
             slots: local.slots,
             hosted: true,
-        });
+        };
+        let request = if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+            let (standby_for, plugin) = (local.standby_for.clone(), Some(local.plugin.clone()));
+            Request::RegisterAgent(Registration { spec, standby_for, plugin })
+        } else {
+            Request::Register(spec)
+        };
         cx.request(Purpose::RegisterAgent(index), Target::SYSTEM, request, INTERNAL_TIMEOUT);
+    }
+
+    /// Returns false for a standby whose primary is not known yet, and arranges another attempt.
+    fn has_primary(&mut self, cx: &Ctx<'_>, index: usize) -> bool {
+        let Some(local) = cx.config.agents.get(index) else { return false };
+        let Some(primary) = &local.standby_for else { return true };
+        let named = |name| cx.view.system().agent_named(&local.namespace, name);
+        // A hosted primary that registered below the feature level is about to name its keys.
+        let is_complete =
+            |one: &Agent| !one.spec.hosted || one.plugin.is_some() || one.retired.is_some();
+        let reason = if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+            "the cluster's feature level is too low; run: quorate cluster feature-level raise"
+        } else if named(primary).is_some_and(is_complete)
+            || named(&local.name).is_some_and(|own| own.role.is_some())
+        {
+            self.lifecycle.awaiting_primary.remove(&index);
+            return true;
+        } else {
+            "no agent of that name is registered in its namespace"
+        };
+        if self.lifecycle.awaiting_primary.insert(index, reason) != Some(reason) {
+            tracing::warn!(agent = local.name, primary, reason, "a standby waits for its primary");
+        }
+        self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
+        false
     }
 
     /// Whether an agent may register now. If not, arranges another attempt for when it may.
@@ -152,11 +193,14 @@ impl Agents {
         let weight = cx.config.agents.get(index).map_or(WEIGHT_DEFAULT, |local| local.weight);
         cx.post(ToCluster::PublishWeight(agent, weight));
         // The version may have changed while the registration was in flight.
-        if let Some(Request::Register(spec)) = sent.as_request() {
+        if let Some(Request::Register(spec) | Request::RegisterAgent(Registration { spec, .. })) =
+            sent.as_request()
+        {
             self.report_capabilities(cx, index, &spec.capabilities);
             self.register(cx, index);
         }
         self.sync_incarnations(cx);
+        self.sync_roles(cx);
         self.reconcile_leases(cx);
         for next in 0..cx.config.agents.len() {
             if self.lifecycle.supervision.predecessor(next) == Some(index) {
@@ -173,6 +217,7 @@ impl Agents {
         } else {
             tracing::debug!(agent, ?error, "agent registration failed; retrying");
             self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
+            self.plugin_reported.clear();
         }
     }
 
@@ -284,6 +329,10 @@ impl Agents {
     }
 
     pub(super) fn on_reported(&mut self, cx: &Ctx<'_>, sent: Operation, result: OpResult) {
+        // These requests are made again for as long as their cause lasts.
+        if matches!(sent.as_request(), Some(Request::SetLiveness(_) | Request::Promote(..))) {
+            return;
+        }
         // A permanent error means that the incarnation has already ended or been replaced.
         let retryable = result.is_err_and(|error| permanent(&error).is_none());
         // Of two concurrent capability reports, the older may have committed last.

@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use quorate_signing::attestation;
+use quorate_types::agent::Registration;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
 use quorate_types::view::{LeaseGrant, LeaseView};
-use quorate_types::{AgentId, GroupId, Reply, Request, RequestError, TaskId, Token};
+use quorate_types::{
+    AgentId, AgentSpec, GroupId, Incarnation, Reply, Request, RequestError, TaskId, Token,
+};
 
 use super::running_tasks::{LeaseKey, Phase};
 use super::supervision::CrashCause;
-use super::{Agents, REDELIVERY_DELAY_MIN};
+use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{OpResult, OperationError, Response};
 use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
@@ -30,8 +33,8 @@ impl Agents {
         let Some(lease) = cx.view.lease(key.0).filter(|lease| lease.token == key.1) else { return };
         if let Some(index) = self.hosted.index_of(agent, lease.incarnation) {
             self.start_task(cx, index, &lease);
-        } else if self.workers.on_lease_granted(agent, lease.incarnation, key) {
-            self.answer_polls(cx, agent);
+        } else {
+            self.workers.on_lease_granted(agent, lease.incarnation, key);
         }
     }
 
@@ -86,6 +89,7 @@ impl Agents {
             content_type: spec.content_type,
             input: spec.input,
             trace: spec.trace,
+            role: standby::role_of(cx, lease.agent),
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));
     }
@@ -206,17 +210,22 @@ impl Agents {
 
     /// Adds to a worker's request what only the receiving node can: its identity or its signature.
     #[expect(clippy::wildcard_enum_match_arm, reason = "only workers' requests need completing")]
-    pub(crate) fn complete_request(&self, cx: &Ctx<'_>, request: Request) -> Request {
+    pub(crate) fn complete_request(&mut self, cx: &Ctx<'_>, request: Request) -> Request {
+        if let Some((agent, incarnation)) = sender_of(cx, &request) {
+            self.liveness.on_contact(cx, agent, incarnation);
+        }
         let (task, token, result) = match request {
+            Request::Keyed(key, inner) => {
+                return Request::Keyed(key, Box::new(self.complete_request(cx, *inner)));
+            }
             Request::Complete(task, token, output) => (task, token, Ok(output)),
             Request::Fail(task, token, error, retry) => {
                 (task, token, Err(AttemptFailure { error, retry }))
             }
-            Request::Register(mut spec) => {
-                spec.node = cx.config.node;
-                spec.node_incarnation = self.node_incarnation.unwrap_or_default();
-                spec.hosted = false;
-                return Request::Register(spec);
+            Request::Register(spec) => return Request::Register(self.external(cx, spec)),
+            Request::RegisterAgent(Registration { spec, standby_for, .. }) => {
+                let (spec, plugin) = (self.external(cx, spec), None);
+                return Request::RegisterAgent(Registration { spec, standby_for, plugin });
             }
             other => return other,
         };
@@ -227,6 +236,28 @@ impl Agents {
         } else {
             attested(cx, task, token, result)
         }
+    }
+
+    fn external(&self, cx: &Ctx<'_>, spec: AgentSpec) -> AgentSpec {
+        let node_incarnation = self.node_incarnation.unwrap_or_default();
+        AgentSpec { node: cx.config.node, node_incarnation, hosted: false, ..spec }
+    }
+}
+
+/// The worker that a request shows to be alive.
+#[expect(clippy::wildcard_enum_match_arm, reason = "workers send only these requests")]
+fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> {
+    match *request {
+        Request::Heartbeat(agent, incarnation, _) | Request::Take { agent, incarnation, .. } => {
+            Some((agent, incarnation))
+        }
+        Request::Renew(task, token)
+        | Request::Complete(task, token, _)
+        | Request::Fail(task, token, ..) => {
+            let lease = cx.view.lease(task).filter(|lease| lease.token == token)?;
+            Some((lease.agent, lease.incarnation))
+        }
+        _ => None,
     }
 }
 

@@ -5,10 +5,17 @@ mod blob_gc;
 mod compat;
 mod completion;
 mod external;
+mod failure_slot;
+mod handover;
+mod health;
+mod keyed;
 mod kv;
 mod leader_balance;
 mod lifecycle;
+mod liveness;
 mod membership;
+mod priority;
+mod recovery;
 mod registration;
 mod retries;
 mod rollout;
@@ -21,12 +28,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_dispatch::NativeSource;
-use quorate_ledger::{Command, Ledger, NodeDown, Outcome, SystemCommand};
+use quorate_ledger::{
+    Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, NodeDown, Outcome, SystemCommand,
+};
 use quorate_membership::Membership;
 use quorate_signing::council::Signer;
+use quorate_types::agent::Registration;
+use quorate_types::health::ClusterEventKind;
 use quorate_types::member::peer_of_key;
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::progress::AgentUpdate;
+use quorate_types::recovery::TaskExplanation;
 use quorate_types::replay::{AttemptOutcome, FinishedAttempt, WorkKind};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
@@ -46,6 +58,7 @@ use crate::io::{
 use crate::kernel::Kernel;
 
 const NODE: NodeId = NodeId(1);
+const SECOND: Duration = Duration::from_secs(1);
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,6 +74,7 @@ struct Harness {
     last_id: u64,
     responses: Vec<(ApiRequestId, Result<Reply, RequestError>)>,
     events: Vec<Result<CallEvent, RequestError>>,
+    cluster_events: Vec<ClusterEventKind>,
     /// While this is `Some`, proposals collect here instead of committing.
     held: Option<Vec<Effect>>,
     /// Whether entries are applied without their events, like a snapshot.
@@ -93,6 +107,12 @@ impl Harness {
         Self::with_agents_of(&default)
     }
 
+    fn with_failure_handling(agents: &[&str]) -> Self {
+        let mut env = Self::with_agents(agents);
+        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
+        env
+    }
+
     /// Creates a single-node leader with one hosted agent per (namespace, capability).
     fn with_agents_of(agents: &[(&str, &str)]) -> Self {
         let mut env = Self::with_members(agents, &[NODE]);
@@ -120,6 +140,7 @@ impl Harness {
             plugin: (*capability).to_owned(),
             signature: SignatureStatus::NotRequired,
             fixed_capabilities: false,
+            standby_for: None,
         });
         let config = KernelConfig {
             node: NODE,
@@ -150,6 +171,7 @@ impl Harness {
             last_id: 0,
             responses: Vec::new(),
             events: Vec::new(),
+            cluster_events: Vec::new(),
             held: None,
             omit_events: false,
             steps: 0,
@@ -226,6 +248,7 @@ impl Harness {
                     }
                 }
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
+                Effect::ClusterEvent(event) => self.cluster_events.push(event),
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
                 Effect::SavePolicyState(state) => self.policy_state = Some(state),
@@ -284,8 +307,12 @@ impl Harness {
 
     /// Applies an entry that another node proposed.
     fn apply(&mut self, command: impl Into<Command>) -> Outcome {
+        self.apply_in(GroupId::SYSTEM, command)
+    }
+
+    fn apply_in(&mut self, group: GroupId, command: impl Into<Command>) -> Outcome {
         let entry = command.into().encode(self.now);
-        let [applied, proposed] = self.commit(Ticket(0), GroupId::SYSTEM, &entry);
+        let [applied, proposed] = self.commit(Ticket(0), group, &entry);
         self.feed(applied);
         let Input::Proposed(_ticket, Ok((_index, outcome))) = proposed else {
             unreachable!("`commit` returns the result last")
@@ -324,13 +351,30 @@ impl Harness {
         self.response(id).expect("answered at once").expect("not refused")
     }
 
+    fn error(&mut self, request: Request) -> RequestError {
+        let id = self.request(request);
+        self.response(id).expect("answered at once").expect_err("refused")
+    }
+
+    /// Takes the control frames that were sent to other nodes.
+    fn take_frames(&mut self) -> Vec<ControlFrame> {
+        self.sent.drain(..).filter_map(|(_to, _lane, frame)| frame::decode(&frame).ok()).collect()
+    }
+
+    fn explain(&mut self, task: TaskId) -> TaskExplanation {
+        let reply = self.reply(Request::Explain(task, Consistency::Linearizable));
+        let Reply::Explanation(explanation) = reply else { panic!("{reply:?}") };
+        *explanation
+    }
+
     fn submit(&mut self, capability: &str) -> TaskId {
         self.submit_spec(task(capability))
     }
 
     fn submit_spec(&mut self, spec: TaskSpec) -> TaskId {
         let nonce = (1, 1, self.last_id);
-        let Reply::Submitted(each) = self.reply(Request::Submit(vec![Submission { spec, nonce }]))
+        let Reply::Submitted(each) =
+            self.reply(Request::Submit(vec![Submission::new(spec, nonce)]))
         else {
             panic!("a submission is answered with its tasks");
         };
@@ -344,16 +388,18 @@ impl Harness {
     }
 
     fn register(&mut self, capability: &str) -> (AgentId, Incarnation) {
-        let spec = AgentSpec {
-            namespace: "default".to_owned(),
-            name: "outside".to_owned(),
-            node: NodeId(0),
-            node_incarnation: Incarnation(0),
-            capabilities: CapabilitySet::from(vec![capability.to_owned()]),
-            slots: 4,
-            hosted: false,
-        };
-        let reply = self.reply(Request::Register(spec));
+        self.register_as("outside", &[capability], None)
+    }
+
+    fn register_as(
+        &mut self,
+        name: &str,
+        capabilities: &[&str],
+        standby_for: Option<&str>,
+    ) -> (AgentId, Incarnation) {
+        let (spec, standby_for) = (worker_spec(name, capabilities), standby_for.map(str::to_owned));
+        let reply =
+            self.reply(Request::RegisterAgent(Registration { spec, standby_for, plugin: None }));
         let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
         (agent, incarnation)
     }
@@ -373,6 +419,18 @@ fn apply_policy(slot: &str, name: &str, plan: Plan, force: bool) -> Request {
     let (slot, digest, config) = (slot.to_owned(), Digest::of(name.as_bytes()), String::new());
     let name = name.to_owned();
     Request::ApplyPolicy { slot, name, digest, force, allow_slow: false, plan, config }
+}
+
+fn worker_spec(name: &str, capabilities: &[&str]) -> AgentSpec {
+    AgentSpec {
+        namespace: "default".to_owned(),
+        name: name.to_owned(),
+        node: NodeId(0),
+        node_incarnation: Incarnation(0),
+        capabilities: capabilities.iter().copied().map(str::to_owned).collect(),
+        slots: 4,
+        hosted: false,
+    }
 }
 
 fn node_down() -> SystemCommand {
@@ -509,8 +567,8 @@ fn start_timeout_requeues_task_as_lost_attempt() {
     let task = env.submit_spec(with_start_timeout("echo", 300));
     env.held = Some(Vec::new());
     let poll = env.take(worker, 50);
-    env.advance(Duration::from_millis(60));
-    assert!(env.leases(poll).is_empty(), "the worker went away before its lease was committed");
+    // The worker goes away before its lease is committed.
+    env.feed(Input::CancelRequest(poll));
     env.release();
     assert_eq!(env.state(task), TaskState::Leased);
 

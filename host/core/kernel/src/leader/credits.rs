@@ -9,6 +9,8 @@ use quorate_types::{AgentId, GroupId, Incarnation, Index, Time};
 
 /// An offer expires unless it is repeated within this time.
 const OFFER_TTL: Duration = Duration::from_millis(1500);
+/// A new offer waits at most this long for the leader to apply what the worker's node had applied.
+const CATCH_UP_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Debug)]
 struct Offer {
@@ -22,6 +24,9 @@ struct Offer {
 pub(super) struct Offers {
     table: BTreeMap<AgentId, Offer>,
     expiries: Deadlines<AgentId>,
+    /// New offers from nodes that have applied more than this one, and the end of their wait. Until
+    /// then the leader could miss an urgent task that another shard accepted before the poll.
+    ahead: BTreeMap<AgentId, (Vec<(GroupId, Index)>, Time)>,
 }
 
 impl Offers {
@@ -33,10 +38,15 @@ impl Offers {
         (incarnation, open): (Incarnation, u32),
         as_of: &[(GroupId, Index)],
     ) {
-        let mut granted = self.remove(agent).map_or_else(Vec::new, |offer| offer.granted);
+        let previous = self.remove(agent);
         if open == 0 {
+            self.ahead.remove(&agent);
             return;
         }
+        if previous.is_none() {
+            self.ahead.insert(agent, (as_of.to_vec(), now + CATCH_UP_MAX));
+        }
+        let mut granted = previous.map_or_else(Vec::new, |offer| offer.granted);
         let knew = |group: GroupId, index: Index| {
             as_of.iter().any(|(known, upto)| *known == group && index <= *upto)
         };
@@ -54,12 +64,17 @@ impl Offers {
     /// The number of leases that this incarnation of the agent still accepts.
     pub(super) fn remaining(&self, agent: AgentId, incarnation: Incarnation) -> u32 {
         let offer = self.table.get(&agent).filter(|offer| offer.incarnation == incarnation);
+        let offer = offer.filter(|_offer| !self.ahead.contains_key(&agent));
         offer.map_or(0, |offer| {
             offer.open.saturating_sub(u32::try_from(offer.granted.len()).unwrap_or(u32::MAX))
         })
     }
 
-    pub(super) fn expire(&mut self, now: Time) {
+    /// Drops expired offers, and opens those that this node has caught up with.
+    pub(super) fn tick(&mut self, now: Time, applied: &BTreeMap<GroupId, Index>) {
+        let is_ahead =
+            |(group, at): &(GroupId, Index)| applied.get(group).is_none_or(|own| own < at);
+        self.ahead.retain(|_agent, (as_of, until)| now < *until && as_of.iter().any(is_ahead));
         while let Some(agent) = self.expiries.pop_expired(now) {
             self.table.remove(&agent);
         }
@@ -82,6 +97,10 @@ mod tests {
         let mut offers = Offers::default();
         let (agent, incarnation) = (AgentId(1), Incarnation(2));
         offers.replace(Time(0), agent, (incarnation, 3), &[(G0, Index(10))]);
+        let applied = |index| BTreeMap::from([(G0, Index(index))]);
+        offers.tick(Time(0), &applied(9));
+        assert_eq!(offers.remaining(agent, incarnation), 0, "the leader has not caught up");
+        offers.tick(Time(0), &applied(10));
         offers.on_granted(agent, (G0, Index(11)));
         offers.on_granted(agent, (G0, Index(12)));
         assert_eq!(offers.remaining(agent, incarnation), 1);
@@ -89,9 +108,9 @@ mod tests {
         offers.replace(Time(5), agent, (incarnation, 2), &[(G0, Index(11))]);
         assert_eq!(offers.remaining(agent, incarnation), 1, "one is in the new offer");
 
-        offers.expire(Time(0) + OFFER_TTL);
+        offers.tick(Time(0) + OFFER_TTL, &applied(12));
         assert_eq!(offers.remaining(agent, incarnation), 1, "the second offer outlasts the first");
-        offers.expire(Time(5) + OFFER_TTL);
+        offers.tick(Time(5) + OFFER_TTL, &applied(12));
         assert_eq!(offers.remaining(agent, incarnation), 0);
         offers.replace(Time(9), agent, (incarnation, 2), &[(G0, Index(12))]);
         offers.replace(Time(9), agent, (incarnation, 0), &[(G0, Index(12))]);

@@ -4,21 +4,31 @@
 
 use std::time::Duration;
 
-use quorate_ledger::{Command, Ledger, NodeDown, Outcome, ShardCommand, SystemCommand};
+use quorate_ledger::{
+    Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, LostAttempt, NodeDown, Outcome, ShardCommand,
+    SystemCommand,
+};
+use quorate_types::agent::AGENT_RETENTION_MS;
 use quorate_types::kv::LeaseId;
-use quorate_types::{GroupId, GroupRole, NodeId};
+use quorate_types::recovery::Loss;
+use quorate_types::{GroupId, GroupRole, NodeId, TaskId};
 
-use super::placement::AssignBatch;
-use super::{Leader, LedGroup, REPROPOSE_DELAY};
+use super::attempts::Ending;
+use super::placement::{AssignBatch, Placement};
+use super::round::Round;
+use super::{AttemptReport, Leader, LedGroup, REPROPOSE_DELAY};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::io::{ProposalResult, Ticket};
+use crate::message::ToRequests;
 use crate::routing::Routing;
 
 /// The pause after a failed proposal. Without it, retries would spin while a log is reopening.
 const FAILURE_PAUSE: Duration = Duration::from_millis(20);
 /// Task leases expired by one entry, which keeps it far below `COMMAND_BYTES_MAX`.
 const EXPIRE_BATCH: usize = 1024;
+/// Lost attempts per entry. Each carries its own reason and plan.
+const LOSE_BATCH: usize = 256;
 
 #[derive(Debug)]
 pub(super) enum Proposal {
@@ -27,38 +37,70 @@ pub(super) enum Proposal {
     NodeDown(NodeId),
     Expire,
     Sweep,
+    RemoveAgents,
     KvExpire(Vec<LeaseId>),
 }
 
 impl Leader {
     pub(crate) fn tick(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, routing: &mut Routing) {
-        self.offers.expire(cx.now.mono);
-        for group in cx.config.layout.groups() {
-            let Some(led) = self.groups.get_mut(&group) else { continue };
-            led.paused_until.take_if(|until| *until <= cx.now.mono);
+        let now = cx.now.mono;
+        self.offers.tick(now, &cx.state.applied);
+        self.handovers.expire(now);
+        let mut assigning = Vec::new();
+        for (&group, led) in &mut self.groups {
+            // The node may have been elected again without stepping down in between.
+            led.term = cx.state.leadership.get(&group).map_or(led.term, |known| known.term);
+            led.take_over(now, self.handovers.take(group, led.term));
+            if led.paused_until.take_if(|until| *until <= now).is_some() {
+                self.turns.invalidate();
+            }
             if led.paused_until.is_some() {
                 continue;
             }
             let role = cx.config.layout.role(group);
             if role != GroupRole::Shard {
                 led.declare_down(cx, group, cluster);
+                led.remove_absent_agents(cx, group);
             }
             if role == GroupRole::System {
                 continue;
             }
-            led.adopt(cx, group);
-            led.expire(cx, group);
+            led.adopt(cx, group, &mut self.placement);
+            led.expire(cx, group, cluster, &mut self.placement);
             led.sweep(cx, group);
-            for batch in self.place_ready(cx, cluster, routing, group) {
+            assigning.push(group);
+        }
+        if self.turns.start_round(now) {
+            self.place(cx, cluster, routing, assigning);
+        }
+    }
+
+    fn place(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        cluster: &Cluster,
+        routing: &mut Routing,
+        mut shards: Vec<GroupId>,
+    ) {
+        shards.retain(|group| {
+            let Some(shard) = cx.view.group(*group) else { return false };
+            let time = cx.ledger_time(*group);
+            if let Some(at) = shard.next_ready(time) {
+                self.turns.wake_after(cx.now.mono, at.since(time));
+            }
+            self.placement.can_assign(shard)
+        });
+        let round =
+            Round::new(&shards, cluster, &self.offers, &mut self.placement, &mut self.turns);
+        for (group, batch) in round.run(cx, routing) {
+            if let Some(led) = self.groups.get_mut(&group) {
                 let command = ShardCommand::Assign(batch.assignments.clone());
-                if let Some(led) = self.groups.get_mut(&group) {
-                    led.propose(cx, group, command, Proposal::Assign(batch));
-                }
+                led.propose(cx, group, command, Proposal::Assign(batch));
             }
         }
     }
 
-    pub(crate) fn on_proposed(&mut self, cx: &Ctx<'_>, ticket: Ticket, result: ProposalResult) {
+    pub(crate) fn on_proposed(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, result: ProposalResult) {
         let found =
             self.groups.values_mut().find_map(|led| Some((led.proposals.remove(&ticket)?, led)));
         let Some((proposal, led)) = found else { return };
@@ -75,15 +117,40 @@ impl Leader {
             Proposal::KvExpire(leases) if result.is_ok() => led.kv_leases.on_expired(&leases),
             // A failed KV expiry, or an earlier one, may still commit. So the leases stay closed to
             // keepalives, and the expiry is proposed until it is applied.
-            Proposal::KvExpire(_) | Proposal::Expire => {}
+            Proposal::KvExpire(_) | Proposal::Expire | Proposal::RemoveAgents => {}
             Proposal::Assign(batch) => {
                 let tokens = match result {
                     Ok((_index, Outcome::Assigned(tokens))) => tokens,
                     Ok(_) | Err(_) => Vec::new(),
                 };
-                led.placement.on_assigned(&mut self.balancer, cx.now.mono, batch, &tokens);
+                self.placement.on_assigned(cx, batch, &tokens);
+                self.turns.invalidate();
             }
         }
+    }
+
+    /// Proposes the end of an attempt that its agent reported, with the failure policy's plan.
+    pub(super) fn end_attempt(&mut self, cx: &mut Ctx<'_>, report: AttemptReport) {
+        let AttemptReport { id, key, lease: lease @ (group, task, token), reason, retry } = report;
+        let ending = retry.map_or(Ending::Lost(Loss::Released), |_retry| Ending::Failed);
+        let led = self.groups.get_mut(&group);
+        // A permanent error leaves nothing to decide, and is the task's fault, not the agent's.
+        let led =
+            led.filter(|_led| retry != Some(false) && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING));
+        let plan = led.and_then(|led| led.plans.plan(cx, &mut self.placement, lease, ending));
+        let command = match (retry, plan.map(|(plan, _wait)| plan)) {
+            (Some(retry), Some(plan)) => {
+                ShardCommand::FailPlanned { task, token, error: reason, retry, plan }
+            }
+            (Some(retry), None) => ShardCommand::Fail { task, token, error: reason, retry },
+            (None, None) => ShardCommand::Expire { leases: vec![(task, token)], reason },
+            (None, plan) => {
+                let (loss, shared) = (Loss::Released, false);
+                ShardCommand::Lose(vec![LostAttempt { task, token, loss, reason, shared, plan }])
+            }
+        };
+        let ticket = cx.propose(group, Command::from(command).keyed(key));
+        cx.post(ToRequests::Bind(ticket, id));
     }
 }
 
@@ -114,34 +181,90 @@ impl LedGroup {
         }
     }
 
+    /// Proposes to drop the records of agents that have been down or retired for a day.
+    fn remove_absent_agents(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
+        if cx.now.mono < self.remove_agents_at || !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+            return;
+        }
+        self.remove_agents_at = cx.now.mono + REPROPOSE_DELAY;
+        let (oldest, absent_ms) = (cx.view.system().oldest_absence(), AGENT_RETENTION_MS);
+        if oldest.is_some_and(|at| at + Duration::from_millis(absent_ms) <= cx.ledger_time(group)) {
+            let command = SystemCommand::RemoveAgents { absent_ms };
+            self.propose(cx, group, command, Proposal::RemoveAgents);
+        }
+    }
+
     /// Proposes one adoption at a time. The next tick after its result finds the remaining ones.
-    fn adopt(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
+    fn adopt(&mut self, cx: &mut Ctx<'_>, group: GroupId, placement: &mut Placement) {
         if self.adopting || !self.adoption_stale {
             return;
         }
         let Some(shard) = cx.view.group(group) else { return };
-        if let Some(command) = Ledger::adoptions(cx.view.system(), shard).into_iter().next() {
-            self.adopting = true;
-            self.propose(cx, group, command, Proposal::Adopt);
-        } else {
+        let Some(command) = Ledger::adoptions(cx.view.system(), shard).into_iter().next() else {
             self.adoption_stale = false;
+            return;
+        };
+        if let ShardCommand::AdoptAgents { agents, .. } = &command
+            && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
+        {
+            // The adoption would end these leases too, but without the failure policy's plans.
+            let mut lost = shard.fenced_by(agents);
+            for attempt in &mut lost {
+                let (lease, loss) = ((group, attempt.task, attempt.token), attempt.loss);
+                let planned = self.plans.plan(cx, placement, lease, Ending::Lost(loss));
+                attempt.plan = planned.map(|(plan, _wait)| plan);
+                attempt.shared |= is_shared(cx, attempt.task);
+            }
+            self.lose(cx, group, &lost);
+        }
+        self.adopting = true;
+        self.propose(cx, group, command, Proposal::Adopt);
+    }
+
+    fn lose(&mut self, cx: &mut Ctx<'_>, group: GroupId, lost: &[LostAttempt]) {
+        for batch in lost.chunks(LOSE_BATCH) {
+            self.propose(cx, group, ShardCommand::Lose(batch.to_vec()), Proposal::Expire);
         }
     }
 
-    fn expire(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
+    fn expire(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        group: GroupId,
+        cluster: &Cluster,
+        placement: &mut Placement,
+    ) {
         let now = cx.now.mono;
-        let expired = [
-            (&mut self.lease_timers, "no sign of life from its agent for the lease's term"),
-            (&mut self.start_timers, "its agent did not start it within its start timeout"),
-            (&mut self.run_timers, "the attempt ran longer than its run timeout"),
+        let timers = [
+            (&mut self.lease_timers, true, "no sign of life from its agent for the lease's term"),
+            (&mut self.start_timers, false, "its agent did not start it within its start timeout"),
+            (&mut self.run_timers, false, "the attempt ran longer than its run timeout"),
         ];
-        for (timers, reason) in expired {
+        let mut lost = Vec::new();
+        for (timers, is_silence, reason) in timers {
             let leases = timers.rearm_expired(now, now + REPROPOSE_DELAY, EXPIRE_BATCH);
-            if !leases.is_empty() {
+            if leases.is_empty() {
+                continue;
+            }
+            if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
                 let command = ShardCommand::Expire { leases, reason: reason.to_owned() };
                 self.proposals.insert(cx.propose(group, command), Proposal::Expire);
+                continue;
+            }
+            for (task, token) in leases {
+                let loss = if is_silence { silence(cx, cluster, task) } else { Loss::Timeout };
+                let ending = if is_silence { Ending::Silent(loss) } else { Ending::Lost(loss) };
+                match self.plans.plan(cx, placement, (group, task, token), ending) {
+                    Some((_plan, wait)) if !wait.is_zero() => timers.set((task, token), now + wait),
+                    planned => {
+                        let (reason, plan) = (reason.to_owned(), planned.map(|(plan, _wait)| plan));
+                        let shared = is_shared(cx, task);
+                        lost.push(LostAttempt { task, token, loss, reason, shared, plan });
+                    }
+                }
             }
         }
+        self.lose(cx, group, &lost);
         let Some(ledger) = cx.view.group(group) else { return };
         let leases = self.kv_leases.take_expired(now, ledger);
         if !leases.is_empty() {
@@ -158,4 +281,17 @@ impl LedGroup {
             self.propose(cx, group, ShardCommand::Sweep, Proposal::Sweep);
         }
     }
+}
+
+/// Attributes a silent lease to its worker, unless the heartbeats stopped because of a node.
+fn silence(cx: &Ctx<'_>, cluster: &Cluster, task: TaskId) -> Loss {
+    let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+    let is_worker =
+        agent.is_some_and(|agent| !agent.spec.hosted && cluster.is_reachable(cx, agent.spec.node));
+    if is_worker { Loss::Worker } else { Loss::Node }
+}
+
+/// Whether a task's agent holds other leases, in any shard.
+fn is_shared(cx: &Ctx<'_>, task: TaskId) -> bool {
+    cx.view.lease(task).is_some_and(|lease| cx.view.leases_count(lease.agent) > 1)
 }

@@ -1,7 +1,8 @@
 //! The leader's timers for KV leases.
 //!
 //! A keepalive is acknowledged only after a read barrier, so a deposed leader cannot renew a lease.
-//! A new leader gives every lease a full TTL. Only the expiry enters the log.
+//! A new leader gives every lease a full TTL, unless its predecessor hands the timers over. Only the
+//! expiry enters the log.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -11,7 +12,7 @@ use quorate_types::Time;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::kv::LeaseId;
 
-use super::REPROPOSE_DELAY;
+use super::{REPROPOSE_DELAY, handover};
 
 /// Leases expired by one entry, since each may have a thousand keys. The rest follow in the next.
 const EXPIRE_BATCH: usize = 16;
@@ -41,6 +42,14 @@ impl KvLeases {
         if self.timers.len() > 2 * ledger.kv_lease_count() + TIMERS_SLACK {
             self.timers.retain(|lease| ledger.kv_lease_ttl(lease).is_some());
         }
+    }
+
+    pub(super) fn timers(&self) -> impl Iterator<Item = (LeaseId, Time)> {
+        self.timers.iter()
+    }
+
+    pub(super) fn shorten(&mut self, now: Time, lease: LeaseId, left_ms: u64) {
+        handover::shorten(&mut self.timers, lease, now, left_ms);
     }
 
     pub(super) fn renew(&mut self, now: Time, lease: LeaseId, ttl_ms: u64) -> bool {

@@ -2,12 +2,12 @@
 //! to the subsystem that owns the state it needs.
 
 use std::iter::once;
-use std::time::Duration;
 
 use quorate_ledger::{
     Agent, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome, RetireAgent, SetCapabilities,
     ShardCommand, SystemCommand,
 };
+use quorate_types::idempotency::Idempotency;
 use quorate_types::service::Consistency;
 use quorate_types::view::TaskPage;
 use quorate_types::{
@@ -19,8 +19,9 @@ use super::{Requests, blob_gc, kv, route};
 use crate::context::{Ctx, needs_upgrade, registration_ended};
 use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, reject, reply};
 use crate::io::{Effect, GroupChange};
+use crate::leader::AttemptReport;
 use crate::message::{
-    ApplySpec, Message, PendingId, Poll, ToAgents, ToCluster, ToLeader, ToPlugins,
+    ApplySpec, Message, PendingId, PolicySlot, ToAgents, ToCluster, ToLeader, ToPlugins,
 };
 
 impl Requests {
@@ -67,7 +68,12 @@ impl Requests {
         group: GroupId,
         command: impl Into<Command>,
     ) {
-        self.tickets.insert(cx.propose(group, command), id);
+        self.tickets.insert(cx.propose(group, command.into().keyed(self.key_of(id))), id);
+    }
+
+    pub(super) fn key_of(&self, id: PendingId) -> Option<Idempotency> {
+        let request = self.pending.get(id)?.operation.as_request()?;
+        if let Request::Keyed(key, _inner) = request { Some(*key) } else { None }
     }
 
     /// Executes a request that node `from` received, as the leader of `group` if one is given.
@@ -81,6 +87,13 @@ impl Requests {
     ) {
         let layout = cx.config.layout;
         match (request, group) {
+            (Request::Keyed(..), None) => self.start_keyed(cx, id),
+            (Request::Keyed(_key, inner), group) => self.execute_api(cx, id, from, group, *inner),
+            // Below their feature level, these requests stay on the receiving node.
+            (Request::ClaimKey(_) | Request::RecordKey(..), None) => {
+                self.finish(cx, id, reply(Reply::Recorded(None)));
+            }
+
             // Requests that are split by group first.
             (Request::Submit(batch), None) => self.fan_out_tasks(cx, id, batch),
             (Request::Kv(requests), None) => self.fan_out_kv(cx, id, requests),
@@ -92,14 +105,23 @@ impl Requests {
             (Request::KvRead(reads, consistency), _) => {
                 self.read(cx, id, consistency, reads.iter().flat_map(|read| read.groups(layout)));
             }
-            (Request::Task(task, consistency) | Request::RoutingHistory(task, consistency), _) => {
-                match layout.group_of_task(task) {
-                    Some(group) => self.read(cx, id, consistency, once(group)),
-                    None => self.finish(cx, id, task_not_found(task)),
-                }
-            }
+            (
+                Request::Task(task, consistency)
+                | Request::RoutingHistory(task, consistency)
+                | Request::Explain(task, consistency),
+                _,
+            ) => match layout.group_of_task(task) {
+                Some(group) => self.read(cx, id, consistency, once(group)),
+                None => self.finish(cx, id, task_not_found(task)),
+            },
             (Request::Tasks(_, consistency), _) => self.read(cx, id, consistency, layout.shards()),
-            (Request::Agents(_, consistency) | Request::Policies(consistency), _) => {
+            (
+                Request::Agents(_, consistency)
+                | Request::AgentDetails(_, consistency)
+                | Request::Agent(_, consistency)
+                | Request::Policies(consistency),
+                _,
+            ) => {
                 self.read(cx, id, consistency, layout.groups());
             }
             (Request::Registry(consistency) | Request::Audit(_, consistency), _) => {
@@ -111,15 +133,16 @@ impl Requests {
                     Some(group) => cx.reject(id, RequestError::NotFound(format!("group {group}"))),
                 }
             }
-            (Request::Take { agent, incarnation, max, wait_ms, holding }, _) => {
-                let wait = Duration::from_millis(wait_ms);
-                cx.post(ToAgents::Poll(Poll { id, agent, incarnation, wait, max, holding }));
-            }
+            (Request::Take { .. }, _) => self.prepare_poll(cx, id, None),
             (Request::Progress(task), _) => cx.post(ToAgents::Progress(id, task)),
             (Request::Members, _) => cx.post(ToCluster::ListMembers(id)),
             (Request::NodeStatus, _) => cx.post(Message::NodeStatus(id)),
             (Request::Cluster, _) => cx.post(Message::ClusterStatus(id)),
-            (Request::PolicyStats, _) => cx.post(ToPlugins::LocalStats(id)),
+            (Request::PolicyStats, _) => cx.post(ToPlugins::LocalStats(id, PolicySlot::Balancer)),
+            (Request::FailureStats, _) => cx.post(ToPlugins::LocalStats(id, PolicySlot::Failure)),
+            (Request::FailureDecisions { limit }, _) => {
+                cx.post(Message::ListFailureDecisions(id, limit));
+            }
             (Request::Decisions(limit), _) => {
                 cx.post(Message::ListDecisions(id, usize::try_from(limit).unwrap_or(usize::MAX)));
             }
@@ -145,8 +168,9 @@ impl Requests {
             (Request::Attest(task, token, found, signature), Some(group)) => {
                 self.propose(cx, id, group, ShardCommand::Attest { task, token, found, signature });
             }
-            (Request::Fail(task, token, error, retry), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::Fail { task, token, error, retry });
+            (Request::Fail(task, token, reason, retry), Some(group)) => {
+                let (key, lease, retry) = (self.key_of(id), (group, task, token), Some(retry));
+                cx.post(ToLeader::EndAttempt(AttemptReport { id, key, lease, reason, retry }));
             }
             (Request::ReleaseTask(task, token, reason), Some(group)) => {
                 let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
@@ -154,8 +178,32 @@ impl Requests {
                     let reason = format!("task {task} is leased to an agent of another node");
                     return self.finish(cx, id, reject(RequestError::Conflict(reason)));
                 }
-                let leases = vec![(task, token)];
-                self.propose(cx, id, group, ShardCommand::Expire { leases, reason });
+                let (key, lease, retry) = (None, (group, task, token), None);
+                cx.post(ToLeader::EndAttempt(AttemptReport { id, key, lease, reason, retry }));
+            }
+            (Request::RetryTasks(selector), Some(group)) => {
+                self.propose(cx, id, group, ShardCommand::RetryTasks(selector));
+            }
+            (Request::RemoveTasks(selector), Some(group)) => {
+                self.propose(cx, id, group, ShardCommand::RemoveTasks(selector));
+            }
+            (Request::ClaimKey(key), Some(group)) => {
+                self.propose(cx, id, group, Command::ClaimKey(key));
+            }
+            (Request::RecordKey(key, answer), Some(group)) => {
+                self.propose(cx, id, group, Command::RecordKey(key, answer));
+            }
+            (Request::AgentKv(agent, incarnation, request), Some(group)) => {
+                self.propose(cx, id, group, ShardCommand::AgentKv { agent, incarnation, request });
+            }
+            (Request::RegisterAgent(registration), Some(group)) => {
+                self.propose(cx, id, group, SystemCommand::Register(registration));
+            }
+            (Request::SetLiveness(changes), Some(group)) => {
+                self.propose(cx, id, group, SystemCommand::SetLiveness(changes));
+            }
+            (Request::Promote(promote, reason), Some(group)) => {
+                self.propose(cx, id, group, SystemCommand::Promote(promote, reason));
             }
             (Request::Register(spec), Some(group)) => {
                 self.propose(cx, id, group, SystemCommand::RegisterAgent(spec));
@@ -202,7 +250,8 @@ impl Requests {
             (Request::ControlRollout { slot, epoch, action }, _) => {
                 cx.post(ToPlugins::ControlRollout(id, slot, epoch, action));
             }
-            (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id)),
+            (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id, PolicySlot::Balancer)),
+            (Request::FailureTrial, _) => cx.post(ToPlugins::ClusterStats(id, PolicySlot::Failure)),
             (Request::ChangeRegistry(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),
         }
     }
@@ -236,8 +285,15 @@ impl Requests {
             Outcome::Rejected(error) => reject(error),
             // Returning a task succeeds even if its lease had already ended.
             Outcome::Requeued { .. } => reply(Reply::Done),
-            Outcome::Assigned(_) | Outcome::Swept { .. } | Outcome::Kv(_) => {
-                unreachable!("leader commands and KV batches are not bound to one request")
+            Outcome::Recorded(answer) => reply(Reply::Recorded(answer)),
+            Outcome::TasksChanged(changed) => reply(Reply::TasksChanged(changed)),
+            Outcome::Promoted(promoted) => reply(Reply::Promoted(promoted)),
+            Outcome::Kv(mut responses) => {
+                kv::truncate_values(&mut responses);
+                reply(Reply::Kv(responses))
+            }
+            Outcome::Assigned(_) | Outcome::Swept { .. } => {
+                unreachable!("leader commands are not bound to a request")
             }
         };
         self.finish(cx, id, result);
@@ -267,6 +323,14 @@ impl Requests {
                 .view
                 .explain(*task)
                 .map_or_else(|| task_not_found(*task), |why| reply(Reply::RoutingHistory(why))),
+            Request::Explain(task, _) => match cx.view.explanation(*task) {
+                Some(explanation) => reply(Reply::Explanation(Box::new(explanation))),
+                None => task_not_found(*task),
+            },
+            Request::AgentDetails(filter, _) => {
+                return cx.post(ToAgents::List(id, filter.clone()));
+            }
+            Request::Agent(agent, _) => return cx.post(ToAgents::Describe(id, *agent)),
             Request::Registry(_) => reply(Reply::Registry(cx.view.system().plugin_registry())),
             Request::Audit(limit, _) => {
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);

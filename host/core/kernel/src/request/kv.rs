@@ -145,7 +145,7 @@ pub(super) fn read(cx: &Ctx<'_>, reads: &[KvRead], stale: bool) -> Reply {
 }
 
 /// Replaces results beyond [`WRITE_REPLY_BYTES`] with an error that says the operation was applied.
-fn truncate_values(results: &mut [KvResponse]) {
+pub(super) fn truncate_values(results: &mut [KvResponse]) {
     /// The size of a record without its key and value.
     const OVERHEAD: usize = 128;
     let size = |done: &OpResult| match done {

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
 use quorate_types::member::{MemberRequest, NewLeader};
-use quorate_types::{GroupId, NodeId, RequestError, Time};
+use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
+use super::{keyed, poll};
 use crate::frame::Operation;
 use crate::io::ApiRequestId;
 use crate::message::{PendingId, Purpose, Target};
@@ -26,6 +27,10 @@ pub(super) enum Origin {
     Internal(Purpose),
     /// The request that was split by group, with the index of this part.
     Part(PendingId, usize),
+    /// The request with an idempotency key that this is a step of.
+    Keyed(PendingId, keyed::Step),
+    /// The poll that this step prepares.
+    Poll(PendingId, poll::Step),
     ReadIndex(GroupId),
     BlobGc,
 }
@@ -38,7 +43,12 @@ impl Origin {
         match self {
             Self::Client(id) => Some((None, id.0)),
             Self::Peer(peer, id) => Some((Some(peer), id)),
-            Self::Internal(_) | Self::Part(..) | Self::ReadIndex(_) | Self::BlobGc => None,
+            Self::Internal(_)
+            | Self::Part(..)
+            | Self::Keyed(..)
+            | Self::Poll(..)
+            | Self::ReadIndex(_)
+            | Self::BlobGc => None,
         }
     }
 }
@@ -66,6 +76,7 @@ pub(super) struct Pending {
     pub(super) origin: Origin,
     pub(super) target: Target,
     pub(super) operation: Operation,
+    pub(super) started_at: Time,
     pub(super) deadline: Time,
     pub(super) stage: Stage,
     /// Whether an earlier attempt may have taken effect.
@@ -74,6 +85,8 @@ pub(super) struct Pending {
     pub(super) step_down: Option<StepDown>,
     pub(super) error_at_deadline: Option<RequestError>,
     pub(super) error_on_commit: Option<RequestError>,
+    /// The reply of a request with an idempotency key, while it is being recorded.
+    pub(super) unrecorded: Option<Box<Reply>>,
 }
 
 impl Pending {
@@ -176,6 +189,7 @@ impl PendingTable {
             origin,
             target,
             operation,
+            started_at: now,
             deadline: now + timeout,
             stage: Stage::Parked(now),
             in_doubt: false,
@@ -183,6 +197,7 @@ impl PendingTable {
             step_down: None,
             error_at_deadline: None,
             error_on_commit: None,
+            unrecorded: None,
         };
         self.last_id += 1;
         let id = self.last_id;

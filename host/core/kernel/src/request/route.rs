@@ -1,13 +1,57 @@
 //! Chooses the node that executes a request: the leader of the request's group, or the receiving
 //! node, which reads its own view or splits the request by group.
 
-use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES};
+use quorate_ledger::{
+    FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING,
+    FEATURE_LEVEL_IDEMPOTENCY,
+};
 use quorate_types::kv::{KvRequest, group_of_lease};
 use quorate_types::limits::KV_READS_MAX;
+use quorate_types::recovery::TaskSelector;
 use quorate_types::{GroupId, Request, RequestError};
 
+use super::keyed;
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::Target;
+
+/// Chooses the target of a client's request, and leaves out what older binaries cannot decode.
+pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, RequestError> {
+    let local = Target::Node(cx.config.node);
+    if let Request::Keyed(_key, inner) = request {
+        return admit(cx, inner).map(|_target| local);
+    }
+    if matches!(request, Request::ClaimKey(_) | Request::RecordKey(..)) {
+        return if cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
+            target_of(cx, request)
+        } else {
+            Ok(local)
+        };
+    }
+    if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+        if let Request::Submit(batch) = request {
+            batch.iter_mut().for_each(|submission| submission.counts_lost = false);
+        } else if let Request::RegisterAgent(registration) = request
+            && registration.standby_for.is_none()
+        {
+            *request = Request::Register(registration.spec.clone());
+        }
+    }
+    if request.level() > 1 && !cx.supports(request.level()) {
+        return Err(needs_upgrade(feature_of(request)));
+    }
+    target_of(cx, request)
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "most requests need no feature level")]
+const fn feature_of(request: &Request) -> &'static str {
+    match request {
+        Request::RetryTasks(_) => "retrying tasks",
+        Request::RemoveTasks(_) => "removing tasks",
+        Request::RegisterAgent(_) | Request::Promote(..) => "a standby agent",
+        Request::FailureStats | Request::FailureTrial => "a failure policy",
+        _ => "this request",
+    }
+}
 
 pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, RequestError> {
     let layout = cx.config.layout;
@@ -53,12 +97,35 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
             Some(group) => Target::Leader(group),
             None => return Err(RequestError::NotFound(format!("task {task}"))),
         },
+        Request::RetryTasks(selector) | Request::RemoveTasks(selector) => {
+            match (selector.group(layout), selector) {
+                (Some(group), _) => Target::Leader(group),
+                (None, TaskSelector::Id(task)) => {
+                    return Err(RequestError::NotFound(format!("task {task}")));
+                }
+                (None, TaskSelector::Matching { .. }) => {
+                    return Err(RequestError::Invalid("the cursor names no shard".to_owned()));
+                }
+            }
+        }
+        Request::AgentKv(_agent, _incarnation, request) => {
+            request.check()?;
+            let across = || RequestError::Across("an agent's keys share one shard".to_owned());
+            Target::Leader(request.group(layout).ok_or_else(across)?)
+        }
+        Request::Keyed(_key, inner) if keyed::is_one_command(inner) => target_of(cx, inner)?,
+        Request::Keyed(..) => local,
+        Request::ClaimKey(key) | Request::RecordKey(key, _) => Target::Leader(key.home(layout)),
         Request::ApplyPolicy { config, .. }
             if !config.is_empty() && !cx.supports(FEATURE_LEVEL_CAPABILITIES) =>
         {
             return Err(needs_upgrade("a policy configuration"));
         }
         Request::Register(_)
+        | Request::RegisterAgent(_)
+        | Request::SetLiveness(_)
+        | Request::Promote(..)
+        | Request::FailureTrial
         | Request::Deregister(..)
         | Request::Retire { .. }
         | Request::SetCapabilities { .. }
@@ -75,7 +142,12 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         Request::Task(..)
         | Request::Tasks(..)
         | Request::Agents(..)
+        | Request::AgentDetails(..)
+        | Request::Agent(..)
         | Request::RoutingHistory(..)
+        | Request::Explain(..)
+        | Request::FailureDecisions { .. }
+        | Request::FailureStats
         | Request::Policies(_)
         | Request::Registry(_)
         | Request::Audit(..)
@@ -98,7 +170,9 @@ pub(super) fn belongs_to(cx: &Ctx<'_>, request: &Request, group: GroupId) -> boo
     match target_of(cx, request) {
         Ok(Target::Leader(leader)) => leader == group,
         // Reads and fanned-out heartbeats may go to any group, but a command has exactly one.
-        Ok(Target::Node(_)) => !matches!(request, Request::Submit(_) | Request::Kv(_)),
+        Ok(Target::Node(_)) => {
+            !matches!(request, Request::Submit(_) | Request::Kv(_) | Request::Keyed(..))
+        }
         Err(_) => false,
     }
 }

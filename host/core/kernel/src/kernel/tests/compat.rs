@@ -5,11 +5,13 @@ mod samples;
 #[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
 
+use quorate_types::agent::{AgentDetail, AgentStatus, Promote as Promotion};
 use quorate_types::attestation::Attestation;
 use quorate_types::council::{FollowedCouncil, PolicyPin};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::plugin::{AuditEntry, PluginRegistry};
 use quorate_types::progress::Progress;
+use quorate_types::recovery::{TaskExplanation, TaskSelector};
 use quorate_types::replay::{
     AttemptOutcome, EndpointSnapshot, FinishedAttempt, RecordedDecision, WorkKind,
 };
@@ -23,9 +25,11 @@ use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Te
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
+use crate::agents::Sighting;
 use crate::frame::{
     CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
 };
+use crate::leader::{LeaseTimes, Timer};
 
 fn requests() -> Samples<Request> {
     let (stale, slot) = (Consistency::Stale, || "balancer".to_owned());
@@ -91,6 +95,22 @@ fn requests() -> Samples<Request> {
         "prepare-policy" => PreparePolicy {
             slot: slot(), digest: DIGEST, allow_slow: true, config: "{}".into(),
         },
+        "keyed" => Keyed(idempotency(), Box::new(Request::Cancel(task()))),
+        "claim-key" => ClaimKey(idempotency()),
+        "record-key" => RecordKey(idempotency(), "answer".into()),
+        "explain" => Explain(task(), stale),
+        "retry-tasks" => RetryTasks(TaskSelector::Id(task())),
+        "remove-tasks" => RemoveTasks(task_filter_page()),
+        "register-agent" => RegisterAgent(registration()),
+        "set-liveness" => SetLiveness(liveness_changes()),
+        "promote-standby" => Promote(Promotion::Standby(AGENT), "why".into()),
+        "replace-primary" => Promote(Promotion::Replace(AGENT, INCARNATION), "why".into()),
+        "agent-details" => AgentDetails(AgentFilter::default(), stale),
+        "agent" => Agent(AGENT, stale),
+        "agent-kv" => AgentKv(AGENT, INCARNATION, kv_request()),
+        "failure-decisions" => FailureDecisions { limit: 100 },
+        "failure-statistics" => FailureStats,
+        "failure-canary" => FailureTrial,
     );
     let voters = || NewVoters { group: GROUP, voters: [NODE].into() };
     let address = ([192, 0, 2, 3], 7000).into();
@@ -283,6 +303,16 @@ fn replies() -> Samples<Reply> {
     };
     let (act, subject, denied) = ("apply".into(), "fewest".into(), Some("why".into()));
     let audit = AuditEntry { index: INDEX, at: TIME, act, subject, denied };
+    let explanation = TaskExplanation { history: why(), recoveries: Vec::new(), suspected: true };
+    let detail = AgentDetail {
+        agent: agent.clone(),
+        status: AgentStatus::Standby,
+        last_seen: Some(TIME),
+        standby_for: Some("primary".into()),
+        role: Some("primary".into()),
+        keys: None,
+        reason: None,
+    };
     variants!(Reply;
         "submitted" => Submitted(submitted()),
         "task" => Task(Box::new(task_view()), true),
@@ -305,6 +335,13 @@ fn replies() -> Samples<Reply> {
         "library" => Registry(library),
         "audit" => Audit(vec![audit]),
         "done" => Done,
+        "recorded" => Recorded(Some("answer".into())),
+        "explanation" => Explanation(Box::new(explanation)),
+        "tasks-changed" => TasksChanged(tasks_changed()),
+        "promoted" => Promoted(promoted()),
+        "agent-details" => AgentDetails(vec![detail.clone()]),
+        "agent" => Agent(Box::new(detail)),
+        "failure-decisions" => FailureDecisions(Vec::new()),
     )
 }
 
@@ -331,6 +368,13 @@ fn control_frames_match_frozen_samples() {
     );
     failures.extend(wrap("rejected", errors(), OperationError::Refused));
 
+    let timers = variants!(Timer;
+        "lease" => Lease(task(), TOKEN),
+        "start" => Start(task(), TOKEN),
+        "run" => Run(task(), TOKEN),
+        "key" => Key(lease()),
+    );
+    let left_ms = all(timers).into_iter().map(|timer| (timer, 1_500)).collect();
     let mut frames = variants!(ControlFrame;
         "request" => Request { id: 1, group: None, operation: Operation::Barrier, timeout_ms: 500 },
         "response" => Response { id: 1, result: Err(OperationError::NotLeader(None)) },
@@ -340,6 +384,8 @@ fn control_frames_match_frozen_samples() {
             agent: AGENT, incarnation: INCARNATION, open: 2, as_of: vec![(GROUP, INDEX)],
         },
         "leader-pinned" => Pin(GROUP),
+        "lease-times" => LeaseTimes(LeaseTimes { group: GROUP, term: Term(4), left_ms }),
+        "seen" => Seen(vec![Sighting { agent: AGENT, incarnation: INCARNATION, ago_ms: 20, at: TIME }]),
     );
     let request =
         |operation| ControlFrame::Request { id: 1, group: Some(GROUP), operation, timeout_ms: 500 };
@@ -377,6 +423,7 @@ fn call_frames_match_frozen_samples() {
         "busy" => Busy,
         "unknown" => Unknown,
         "failed" => Failed("why".into()),
+        "faulted" => Faulted { message: "why".into(), crashed: true },
     );
     let frame = |update| CallFrame::Update { call, attempt, update };
     frames.extend(wrap("response", responses, frame));

@@ -169,3 +169,35 @@ fn retry_is_on_time_after_leader_with_fast_clock() {
     env.submit("echo");
     assert!(env.ledger().time() > ahead, "new entries continue from ledger time");
 }
+
+#[test]
+fn poll_of_unknown_agent_or_incarnation_fails() {
+    let mut env = Harness::with_agents(&[]);
+    let (agent, incarnation) = env.register("echo");
+    let unknown = env.take((AgentId(99), incarnation), 4_000);
+    assert!(matches!(env.response(unknown), Some(Err(RequestError::NotFound(_)))));
+    let future = env.take((agent, Incarnation(7)), 4_000);
+    assert!(matches!(env.response(future), Some(Err(RequestError::Conflict(_)))));
+}
+
+#[test]
+fn poll_without_wait_stays_open_only_for_a_ready_task() {
+    let mut env = Harness::with_agents(&[]);
+    let worker = env.register("echo");
+    env.submit("sing");
+    let poll = env.take(worker, 0);
+    assert_eq!(env.leases(poll), []);
+
+    let task = env.submit("echo");
+    env.held = Some(Vec::new());
+    let poll = env.take(worker, 0);
+    env.advance(Duration::from_millis(300));
+    env.release();
+    assert_eq!(env.leases(poll)[0].lease.task, task);
+
+    env.submit("echo");
+    env.held = Some(Vec::new());
+    let poll = env.take(worker, 0);
+    env.advance(Duration::from_millis(2_100));
+    assert_eq!(env.leases(poll), [], "a stalled log does not hold the poll for long");
+}

@@ -69,8 +69,7 @@ impl Harness {
     }
 
     fn lease(&mut self, capability: &str, agent: AgentId, incarnation: Incarnation) -> TaskId {
-        let submission =
-            Submission { spec: task(capability), nonce: (1, 1, self.index(GroupId::SYSTEM)) };
+        let submission = Submission::new(task(capability), (1, 1, self.index(GroupId::SYSTEM)));
         let Outcome::Submitted(each) = self.apply(ShardCommand::Submit(vec![submission])) else {
             panic!("a submission is answered with its tasks")
         };

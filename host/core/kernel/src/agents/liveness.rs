@@ -1,0 +1,252 @@
+//! The liveness of external workers.
+//!
+//! A worker may talk to any node, so each node tells all others which workers it has heard from.
+//! An open poll counts as continuous contact. Every node asks the failure policy about the silent
+//! workers and reports them as suspect. Only the system group's leader marks a worker as down or
+//! revives it, through the log. A worker that holds a lease is never marked down.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_ledger::{Agent, FEATURE_LEVEL_FAILURE_HANDLING};
+use quorate_policy::failure::guard::Verdict;
+use quorate_policy::failure::{HeartbeatStats, Peer};
+use quorate_types::agent::{AgentDetail, AgentStatus, LivenessChange};
+use quorate_types::{AgentId, GroupId, Incarnation, Request, Time};
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::Cluster;
+use crate::context::Ctx;
+use crate::frame::ControlFrame;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A contact is reported at every check for this long, so that lost frames do not matter. After
+/// this much silence a worker is down under every policy.
+const REPORT_PERIOD: Duration = Duration::from_secs(30);
+/// The bounds of the expected interval between contacts. A worker is never down before two such
+/// intervals, so the lower bound leaves time for reports to arrive.
+const INTERVAL_MIN: Duration = Duration::from_secs(2);
+const INTERVAL_MAX: Duration = Duration::from_millis(7_500);
+/// Sightings per frame. At under 100 B each, a frame stays below 512 KiB. Changes per entry, too.
+const BATCH: usize = 4096;
+
+/// A worker's latest contact with the reporting node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) agent: AgentId,
+    pub(crate) incarnation: Incarnation,
+    /// The time since the contact, which unlike `at` does not depend on synchronized clocks.
+    pub(crate) ago_ms: u64,
+    /// The reporting node's wall clock at the contact.
+    pub(crate) at: Time,
+}
+
+#[derive(Debug)]
+struct Contact {
+    incarnation: Incarnation,
+    /// The worker had been silent for `age` at the monotonic time `noted_at`.
+    noted_at: Time,
+    age: Duration,
+    /// The wall clock at the contact, or `None` if this node has only seen the worker's record.
+    at: Option<Time>,
+    /// Whether the contact was with this node, which must then report it.
+    is_local: bool,
+    /// Moving averages of the interval between contacts, and of its deviation.
+    mean: Duration,
+    deviation: Duration,
+    is_suspect: bool,
+}
+
+impl Contact {
+    const fn unheard(incarnation: Incarnation, now: Time) -> Self {
+        Self {
+            incarnation,
+            noted_at: now,
+            age: Duration::ZERO,
+            at: None,
+            is_local: false,
+            mean: INTERVAL_MIN,
+            deviation: Duration::ZERO,
+            is_suspect: false,
+        }
+    }
+
+    fn silence(&self, now: Time) -> Duration {
+        now.since(self.noted_at).saturating_add(self.age)
+    }
+
+    fn stats(&self, now: Time) -> HeartbeatStats {
+        let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
+        HeartbeatStats {
+            peer: Peer::Agent,
+            silent_ms: millis(self.silence(now)),
+            mean_ms: millis(self.mean),
+            deviation_ms: millis(self.deviation),
+        }
+    }
+}
+
+/// One contact per external worker in the ledger. Each check drops all other entries.
+#[derive(Debug, Default)]
+pub(super) struct Liveness {
+    contacts: BTreeMap<AgentId, Contact>,
+    check_at: Time,
+    /// The time from which this node has led the system group without a pause.
+    leading_since: Option<Time>,
+}
+
+impl Liveness {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        (!self.contacts.is_empty()).then_some(self.check_at)
+    }
+
+    /// Notes that a worker has just contacted this node.
+    pub(super) fn on_contact(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
+        self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, true);
+    }
+
+    /// Counts a registration as a worker's first contact. Every node sees it in the log.
+    pub(super) fn on_registered(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
+        let known = self.contacts.get(&agent).filter(|one| one.incarnation == incarnation);
+        if known.is_none_or(|contact| contact.at.is_none()) {
+            let is_local = cx.view.agent(agent).is_some_and(|one| one.spec.node == cx.config.node);
+            self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, is_local);
+        }
+    }
+
+    pub(super) fn on_seen(&mut self, cx: &Ctx<'_>, workers: &[Sighting]) {
+        workers.iter().for_each(|sighting| self.note(cx, *sighting, false));
+    }
+
+    fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, is_local: bool) {
+        let Sighting { agent, incarnation, ago_ms, at } = sighting;
+        if !cx.view.agent(agent).is_some_and(|one| is_worker(one) && one.incarnation == incarnation)
+        {
+            return;
+        }
+        let (now, age) = (cx.now.mono, Duration::from_millis(ago_ms));
+        let contact = self.contact(now, agent, incarnation);
+        if let Some(known) = contact.at {
+            let gap = contact.silence(now).checked_sub(age);
+            let Some(gap) = gap.filter(|_gap| known != at) else { return };
+            // Contacts in quick succession say nothing about the pauses that are normal.
+            if gap >= CHECK_INTERVAL {
+                let gap = gap.clamp(INTERVAL_MIN, INTERVAL_MAX);
+                contact.deviation = (contact.deviation * 3 + contact.mean.abs_diff(gap)) / 4;
+                contact.mean = (contact.mean * 3 + gap) / 4;
+            }
+        }
+        let is_news = contact.at.is_none() || contact.silence(now) >= INTERVAL_MIN;
+        (contact.noted_at, contact.age, contact.at) = (now, age, Some(at));
+        (contact.is_local, contact.is_suspect) = (is_local, false);
+        if is_local && is_news {
+            // Report soon, but not once per request of a thousand returning workers.
+            self.check_at = self.check_at.min(now + CHECK_INTERVAL / 25);
+        }
+    }
+
+    fn contact(&mut self, now: Time, agent: AgentId, incarnation: Incarnation) -> &mut Contact {
+        let contact = self.contacts.entry(agent).or_insert(Contact::unheard(incarnation, now));
+        if contact.incarnation != incarnation {
+            *contact = Contact::unheard(incarnation, now);
+        }
+        contact
+    }
+
+    /// Reports contacts and assesses silences. `polling` yields the workers with an open poll.
+    pub(super) fn tick(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        polling: impl Iterator<Item = (AgentId, Incarnation)>,
+    ) {
+        let now = cx.now.mono;
+        if now < self.check_at {
+            return;
+        }
+        // A new leader, or one that was paused, first lets the reports of its peers arrive.
+        let is_on_time = now.since(self.check_at) < INTERVAL_MIN;
+        let leads = cx.state.leads(GroupId::SYSTEM);
+        self.leading_since =
+            leads.then(|| self.leading_since.filter(|_| is_on_time).unwrap_or(now));
+        polling.for_each(|(agent, incarnation)| self.on_contact(cx, agent, incarnation));
+        self.check_at = now + CHECK_INTERVAL;
+        self.contacts.retain(|agent, _contact| cx.view.agent(*agent).is_some_and(is_worker));
+        if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+            self.report(cx);
+            let changes = self.assess(cx);
+            if leads && !changes.is_empty() {
+                cx.report(Request::SetLiveness(changes));
+            }
+        }
+    }
+
+    fn report(&self, cx: &mut Ctx<'_>) {
+        let recent = self.contacts.iter().filter_map(|(&agent, contact)| {
+            let silence = contact.silence(cx.now.mono);
+            let at = contact.at.filter(|_at| contact.is_local && silence < REPORT_PERIOD)?;
+            let ago_ms = u64::try_from(silence.as_millis()).ok()?;
+            Some(Sighting { agent, incarnation: contact.incarnation, ago_ms, at })
+        });
+        for batch in recent.collect::<Vec<_>>().chunks(BATCH) {
+            let frame = ControlFrame::Seen(batch.to_vec());
+            cx.state.connected.iter().for_each(|peer| cx.send_control(*peer, &frame));
+        }
+    }
+
+    /// Marks silent workers as suspect, and returns the changes that the log should record.
+    fn assess(&mut self, cx: &mut Ctx<'_>) -> Vec<LivenessChange> {
+        let (now, view) = (cx.now.mono, cx.view);
+        let (mut changes, mut silent, mut stats) = (Vec::new(), Vec::new(), Vec::new());
+        for worker in view.agents().filter(|agent| is_worker(agent)) {
+            let (agent, incarnation) = (worker.id, worker.incarnation);
+            let contact = self.contact(now, agent, incarnation);
+            let is_recent = contact.silence(now) < INTERVAL_MIN;
+            if worker.down.is_none() && !is_recent {
+                silent.push((agent, incarnation));
+                stats.push(contact.stats(now));
+            } else if worker.down.is_some() && is_recent && contact.at.is_some() {
+                changes.push(LivenessChange { agent, incarnation, silent_ms: None });
+            }
+        }
+        let verdicts = if stats.is_empty() { Vec::new() } else { cx.failures.assess(now, &stats) };
+        let is_informed = self.leading_since.is_some_and(|since| since + INTERVAL_MIN <= now);
+        for (((agent, incarnation), stats), verdict) in silent.into_iter().zip(stats).zip(verdicts)
+        {
+            self.contact(now, agent, incarnation).is_suspect = verdict != Verdict::Up;
+            if verdict == Verdict::Down && is_informed && view.leases_count(agent) == 0 {
+                let silent_ms = Some(stats.silent_ms.into());
+                changes.push(LivenessChange { agent, incarnation, silent_ms });
+            }
+        }
+        changes.truncate(BATCH);
+        changes
+    }
+
+    /// Adds what the log does not record: suspicion, ejection, the latest contact and the load.
+    pub(super) fn describe(&self, cx: &Ctx<'_>, cluster: &Cluster, detail: &mut AgentDetail) {
+        let (id, node) = (detail.agent.id, detail.agent.spec.node);
+        if detail.status == AgentStatus::Down {
+            return;
+        }
+        detail.agent.reading = cluster.load(id);
+        let is_suspect = if detail.agent.spec.hosted {
+            let is_reachable = cluster.is_reachable(cx, node);
+            detail.last_seen = is_reachable.then_some(cx.now.wall);
+            !is_reachable
+        } else {
+            let contact = self.contacts.get(&id);
+            let contact = contact.filter(|one| one.incarnation == detail.agent.incarnation);
+            detail.last_seen = contact.and_then(|contact| contact.at);
+            contact.is_some_and(|contact| contact.is_suspect)
+        };
+        if detail.status == AgentStatus::Up && is_suspect {
+            detail.status = AgentStatus::Suspect;
+        } else if detail.status == AgentStatus::Up && cluster.is_ejected(cx, id, node) {
+            detail.status = AgentStatus::Ejected;
+        }
+    }
+}
+
+const fn is_worker(agent: &Agent) -> bool {
+    !agent.spec.hosted && agent.retired.is_none()
+}

@@ -1,0 +1,69 @@
+//! This node's part in standby promotion. The ledger decides who is the primary.
+
+use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
+use quorate_types::agent::Promote;
+use quorate_types::health::ClusterEventKind;
+use quorate_types::{AgentId, Request};
+
+use super::Agents;
+use crate::context::Ctx;
+use crate::io::Effect;
+
+impl Agents {
+    /// Follows the system group: reports promotions, and brings fenced primaries back as standbys.
+    pub(super) fn sync_roles(&mut self, cx: &mut Ctx<'_>) {
+        if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+            return;
+        }
+        self.report_promotions(cx);
+        for (index, (agent, incarnation)) in self.hosted.registered() {
+            let record = cx.view.agent(agent).filter(|record| record.incarnation == incarnation);
+            let Some(record) = record else { continue };
+            if record.retired.is_none() {
+                // An agent that registered below the feature level has not named its keys yet.
+                if record.plugin.is_none() && self.plugin_reported.insert((agent, incarnation)) {
+                    self.send_registration(cx, index);
+                }
+            } else if record.is_standby() && self.hosted.unregister(index).is_some() {
+                tracing::info!(%agent, "a hosted agent was replaced; registering it as the standby");
+                self.register(cx, index);
+            }
+        }
+        let hosted = &self.hosted;
+        self.plugin_reported.retain(|(agent, of)| hosted.index_of(*agent, *of).is_some());
+    }
+
+    fn report_promotions(&mut self, cx: &mut Ctx<'_>) {
+        let system = cx.view.system();
+        // Entries before this node's own registration are replayed history.
+        let own = cx.view.node(cx.config.node).filter(|node| node.boot == self.boot);
+        let seen = self.promotions_seen;
+        self.promotions_seen = (seen.is_some() || own.is_some()).then(|| system.index());
+        let Some(seen) = seen else { return };
+        for promoted in system.promotions().filter(|promoted| promoted.index > seen) {
+            let (agent, reason) = (promoted.agent, promoted.reason.clone());
+            let replaces = promoted.previous.unwrap_or_default();
+            tracing::info!(%agent, role = promoted.role, reason, "a standby was promoted");
+            cx.emit(Effect::ClusterEvent(ClusterEventKind::AgentPromoted {
+                agent,
+                replaces,
+                reason,
+            }));
+        }
+    }
+}
+
+/// Carries out the failure policy's request to replace a primary, if it has a standby.
+pub(super) fn replace(cx: &mut Ctx<'_>, agent: AgentId, reason: String) {
+    if let Some(primary) = cx.view.agent(agent)
+        && cx.view.system().has_standby(agent)
+    {
+        cx.report(Request::Promote(Promote::Replace(agent, primary.incarnation), reason));
+    }
+}
+
+/// The agent's id and the owner of its durable keys, if it shares a role with other agents.
+pub(super) fn role_of(cx: &Ctx<'_>, agent: AgentId) -> Option<(AgentId, String)> {
+    let record = cx.view.agent(agent).filter(|record| record.role.is_some())?;
+    Some((agent, record.key_owner().to_owned()))
+}

@@ -1,0 +1,112 @@
+//! The timers that bound every wait in a placement round, so that no wait starves a task.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_types::{AgentId, TaskId, Time};
+
+/// An agent is left to another leader for at most this long without getting a lease from it. That
+/// leader may be unable to reach the agent. The time is far longer than a commit takes.
+const WITHHOLD_MAX: Duration = Duration::from_secs(1);
+/// A leader that sees free slots for this long without getting a turn stops waiting for turns:
+/// other shards then have a steady stream of more urgent tasks, which leaves slots unused.
+const TURN_WAIT_MAX: Duration = Duration::from_millis(250);
+/// The time after which such a leader waits for its turn again.
+const SHARING_PERIOD: Duration = Duration::from_secs(2);
+/// Keeps the event loop from spinning on a wake time that has passed.
+const WAKE_DELAY_MIN: Duration = Duration::from_millis(1);
+
+#[derive(Debug, Default)]
+pub(super) struct Turns {
+    /// Whether anything changed since the last round that could make a task assignable.
+    stale: bool,
+    wake_at: Option<Time>,
+    /// Agents whose free slots are left to other leaders, and since when.
+    withheld: BTreeMap<AgentId, Time>,
+    waiting_since: Option<Time>,
+    sharing_until: Time,
+    /// Ready tasks that wait for a particular agent, and since when.
+    selective: BTreeMap<TaskId, Time>,
+}
+
+impl Turns {
+    pub(super) const fn poll_timeout(&self) -> Option<Time> {
+        self.wake_at
+    }
+
+    pub(super) const fn invalidate(&mut self) {
+        self.stale = true;
+    }
+
+    /// Returns whether a round is due, and marks it as started.
+    pub(super) fn start_round(&mut self, now: Time) -> bool {
+        let is_due = self.stale || self.wake_at.is_some_and(|at| at <= now);
+        if is_due {
+            (self.stale, self.wake_at) = (false, None);
+        }
+        is_due
+    }
+
+    pub(super) fn wake_after(&mut self, now: Time, delay: Duration) {
+        let at = now + delay.max(WAKE_DELAY_MIN);
+        self.wake_at = Some(self.wake_at.map_or(at, |earlier| earlier.min(at)));
+    }
+
+    /// Whether slots that other leaders do not need may be used out of turn.
+    pub(super) fn is_sharing(&self, now: Time) -> bool {
+        now < self.sharing_until
+    }
+
+    /// Whether other leaders have left an agent's free slots unused for too long.
+    pub(super) fn is_unclaimed(&self, now: Time, agent: AgentId) -> bool {
+        self.withheld.get(&agent).is_some_and(|since| *since + WITHHOLD_MAX <= now)
+    }
+
+    /// Notes that another leader granted the agent a lease.
+    pub(super) fn on_claimed(&mut self, agent: AgentId) {
+        self.withheld.remove(&agent);
+    }
+
+    /// Records the agents that a round left to other leaders, and whether it placed any task.
+    pub(super) fn end_round(&mut self, now: Time, withheld: &BTreeSet<AgentId>, placed: bool) {
+        self.withheld
+            .retain(|agent, since| withheld.contains(agent) || *since + WITHHOLD_MAX <= now);
+        for agent in withheld {
+            self.withheld.entry(*agent).or_insert(now);
+        }
+        let waits = !placed && !withheld.is_empty();
+        self.waiting_since = waits.then(|| self.waiting_since.unwrap_or(now));
+        if self.waiting_since.is_some_and(|since| since + TURN_WAIT_MAX <= now) {
+            self.stale |= !self.is_sharing(now);
+            self.sharing_until = now + SHARING_PERIOD;
+        }
+        if !withheld.is_empty() {
+            self.wake_after(now, if self.stale { Duration::ZERO } else { TURN_WAIT_MAX });
+        }
+    }
+
+    /// Forgets all waits for other leaders, because no task of this leader is ready.
+    pub(super) fn on_idle(&mut self) {
+        self.withheld.clear();
+        self.waiting_since = None;
+    }
+
+    /// Whether a task has waited for a particular agent for less than `limit`. The first call
+    /// starts the wait.
+    pub(super) fn may_wait(&mut self, now: Time, task: TaskId, limit: Duration) -> bool {
+        let until = *self.selective.entry(task).or_insert(now) + limit;
+        if now < until {
+            self.wake_after(now, until.since(now));
+        }
+        now < until
+    }
+
+    pub(super) fn on_task_event(&mut self, task: TaskId) {
+        self.selective.remove(&task);
+    }
+
+    /// Forgets tasks that stopped waiting without an event, in a snapshot.
+    pub(super) fn retain_tasks(&mut self, is_waiting: impl Fn(TaskId) -> bool) {
+        self.selective.retain(|task, _since| is_waiting(*task));
+    }
+}

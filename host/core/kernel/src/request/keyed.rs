@@ -1,0 +1,117 @@
+//! Runs a request at most once per idempotency key. The receiving node drives the steps.
+//!
+//! A request that is one command carries its key into the log, where the effect and the recorded
+//! answer are one entry. Any other request claims the key, runs, and then records its reply; if
+//! the node fails in between, a repetition runs it again. A key is always claimed in its home
+//! group, so that its reuse for another request conflicts whichever shard that request belongs to.
+
+use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
+use quorate_types::idempotency::{ANSWER_BYTES_MAX, Idempotency};
+use quorate_types::{GroupId, Reply, Request, cbor};
+
+use super::{Requests, into_reply, route};
+use crate::context::Ctx;
+use crate::frame::{OpResult, reject, reply, unexpected};
+use crate::message::{PendingId, Target};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Makes sure that this node knows the cluster's feature level.
+    CatchUp,
+    Claim,
+    /// Runs the request, whose result is final.
+    Run,
+    RunAndRecord,
+    Record,
+}
+
+/// Whether a request is exactly one command, whose outcome is its reply.
+pub(super) const fn is_one_command(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Cancel(_)
+            | Request::Complete(..)
+            | Request::Attest(..)
+            | Request::Fail(..)
+            | Request::Register(_)
+            | Request::RegisterAgent(_)
+            | Request::Deregister(..)
+            | Request::Promote(..)
+            | Request::RetryTasks(_)
+            | Request::RemoveTasks(_)
+    )
+}
+
+impl Requests {
+    pub(super) fn start_keyed(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
+        if cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
+            return self.on_keyed_step(cx, id, Step::CatchUp, reply(Reply::Done));
+        }
+        let (local, barrier) = (Target::Node(cx.config.node), vec![GroupId::SYSTEM]);
+        self.start_step(cx, (id, Step::CatchUp), local, Request::ReadBarrier(barrier));
+    }
+
+    /// Starts the step after the one that has finished.
+    pub(super) fn on_keyed_step(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        finished: Step,
+        result: OpResult,
+    ) {
+        if finished == Step::Run {
+            return self.finish(cx, id, result);
+        }
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let Some(Request::Keyed(key, inner)) = pending.operation.as_request() else {
+            unreachable!("request {id} has no key")
+        };
+        let (key, inner) = (*key, Request::clone(inner));
+        let home = Target::Leader(key.home(cx.config.layout));
+        let (step, target, request) = match (finished, into_reply(result)) {
+            (Step::Claim | Step::Record, Ok(Reply::Recorded(Some(answer)))) => {
+                let first =
+                    cbor::decode(&answer, ANSWER_BYTES_MAX).map_err(|error| unexpected(&error));
+                return self.finish(cx, id, first.map_or_else(reject, reply));
+            }
+            // The request took effect, so its reply stands even if it could not be recorded.
+            (Step::Record, _) => {
+                let answer = pending.unrecorded.take().map_or(Reply::Done, |answer| *answer);
+                return self.finish(cx, id, reply(answer));
+            }
+            (_, Err(error)) => return self.finish(cx, id, reject(error)),
+            (Step::Run | Step::RunAndRecord, Ok(answer)) => {
+                let encoded = cbor::encode(&answer);
+                if encoded.len() > ANSWER_BYTES_MAX {
+                    return self.finish(cx, id, reply(answer));
+                }
+                pending.unrecorded = Some(Box::new(answer));
+                (Step::Record, home, Request::RecordKey(key, encoded.into()))
+            }
+            (Step::CatchUp | Step::Claim, Ok(_)) => match route::target_of(cx, &inner) {
+                Ok(target) => next_step(cx, finished, (key, inner), (home, target)),
+                Err(error) => return self.finish(cx, id, reject(error)),
+            },
+        };
+        self.start_step(cx, (id, step), target, request);
+    }
+}
+
+fn next_step(
+    cx: &Ctx<'_>,
+    finished: Step,
+    (key, inner): (Idempotency, Request),
+    (home, target): (Target, Target),
+) -> (Step, Target, Request) {
+    let is_claimed = finished == Step::Claim;
+    if !cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
+        // Older binaries cannot record keys, and such a request worked without its key before.
+        (Step::Run, target, inner)
+    } else if is_one_command(&inner) && (is_claimed || target == home) {
+        (Step::Run, target, Request::Keyed(key, Box::new(inner)))
+    } else if is_claimed {
+        (Step::RunAndRecord, target, inner)
+    } else {
+        (Step::Claim, home, Request::ClaimKey(key))
+    }
+}

@@ -1,0 +1,90 @@
+//! Prepares and validates an external worker's poll, before the `agents` subsystem holds it open.
+//!
+//! A worker that is marked down is revived first. Then a read barrier brings this node up to date
+//! if a stale view could give a wrong answer: the worker is unknown here, the poll will not wait for
+//! tasks that are on their way, or several shards must be compared by priority.
+
+use std::time::Duration;
+
+use quorate_types::agent::LivenessChange;
+use quorate_types::{Request, RequestError, ShardLayout};
+
+use super::Requests;
+use super::pending::Origin;
+use crate::agents::Poll;
+use crate::context::{Ctx, registration_ended};
+use crate::frame::{OpResult, reject};
+use crate::message::{PendingId, Target, ToAgents};
+
+/// A poll with a shorter wait stays open for up to this long while a task is ready for its worker,
+/// because an assignment takes a commit.
+const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
+/// A known worker's poll goes on without its preparation after this long, such as in an election.
+const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Step {
+    Revive,
+    CatchUp,
+}
+
+impl Requests {
+    /// Starts the next step after `finished` that the poll needs, or else opens the poll.
+    pub(super) fn prepare_poll(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        finished: Option<(Step, OpResult)>,
+    ) {
+        let Some(pending) = self.pending.get(id) else { return };
+        let Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) =
+            pending.operation.as_request()
+        else {
+            unreachable!("request {id} is not a poll")
+        };
+        let (wait, left) = (Duration::from_millis(wait_ms), pending.deadline.since(cx.now.mono));
+        let (started_at, step) = (pending.started_at, finished.as_ref().map(|(step, _)| *step));
+        let record = cx.view.agent(agent).filter(|record| record.incarnation >= incarnation);
+        if let Some(record) = record {
+            if record.incarnation > incarnation || record.retired.is_some() {
+                return self.finish(cx, id, reject(registration_ended(agent, incarnation)));
+            }
+            if record.spec.hosted {
+                let reason =
+                    format!("agent {agent} is hosted by a node, so it cannot poll for tasks");
+                return self.finish(cx, id, reject(RequestError::Invalid(reason)));
+            }
+        }
+        let layout = cx.config.layout;
+        let timeout = if record.is_some() { STEP_TIMEOUT.min(left / 2) } else { left };
+        if step.is_none() && record.is_some_and(|record| record.down.is_some()) {
+            let revive = vec![LivenessChange { agent, incarnation, silent_ms: None }];
+            let (origin, request) = (Origin::Poll(id, Step::Revive), Request::SetLiveness(revive));
+            return self.start(cx, origin, Target::SYSTEM, request.into(), timeout);
+        }
+        let must_be_current =
+            record.is_none() || wait < ASSIGNMENT_WAIT || layout != ShardLayout::ONE;
+        if step < Some(Step::CatchUp) && must_be_current {
+            let (origin, local) = (Origin::Poll(id, Step::CatchUp), Target::Node(cx.config.node));
+            let barrier = Request::ReadBarrier(layout.groups().collect());
+            return self.start(cx, origin, local, barrier.into(), timeout);
+        }
+        let result = match (record, finished, cx.view.agent(agent)) {
+            (Some(_), ..) => {
+                let (until, holding) = (started_at + wait, holding.clone());
+                let patience = cx.now.mono + ASSIGNMENT_WAIT.min(left / 2);
+                let patience = patience.min(started_at + ASSIGNMENT_WAIT);
+                let poll = Poll { id, agent, incarnation, until, patience, max, holding };
+                return cx.post(ToAgents::Poll(poll));
+            }
+            (None, Some((_step, failed @ Err(_))), _) => failed,
+            (None, _, None) => reject(RequestError::NotFound(format!("agent {agent}"))),
+            (None, _, Some(known)) => reject(RequestError::Conflict(format!(
+                "agent {agent} is at incarnation {}, not {incarnation}; use the incarnation that \
+                 its registration returned",
+                known.incarnation
+            ))),
+        };
+        self.finish(cx, id, result);
+    }
+}
