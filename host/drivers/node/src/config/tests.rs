@@ -163,6 +163,7 @@ fn bare_numbers_keep_their_unit() {
 fn names_and_addresses_accept_ordinary_spellings() {
     for (table, key, clean, typed) in [
         ("raft", "profile", "'lan'", "'LAN'"),
+        ("agent", "slots", "4", "'4'"),
         ("supervisor", "restart", "'rest'", "' Rest'"),
         ("api", "listen", "'127.0.0.1:9'", "'HTTP://localhost:9/ '"),
     ] {

@@ -2,8 +2,10 @@
 
 use crate::suggest::closest_match;
 
+const ONLY_FIELD: &str = "an object with that name as its only field";
+
 /// Serde's phrases that are followed by the name of a Rust type.
-const NAMED: [(&str, &str); 11] = [
+const NAMED: [(&str, &str); 12] = [
     ("struct variant ", "an object"),
     ("struct ", "an object"),
     ("internally tagged enum ", "an object"),
@@ -12,13 +14,18 @@ const NAMED: [(&str, &str); 11] = [
     ("tuple variant ", "an array"),
     ("unit struct ", "null"),
     ("unit variant ", "a name without a value"),
+    ("newtype variant ", ONLY_FIELD),
     ("newtype struct ", "a single value"),
     ("variant of enum ", "the name of a choice"),
     ("enum ", "the name of a choice"),
 ];
 
 /// Serde's phrases for what it expected.
-const EXPECTED: [(&str, &str); 23] = [
+const EXPECTED: [(&str, &str); 27] = [
+    ("newtype variant", ONLY_FIELD),
+    ("struct variant", ONLY_FIELD),
+    ("tuple variant", ONLY_FIELD),
+    ("unit variant", "a name without a value"),
     ("u8", "a whole number from 0 to 255"),
     ("u16", "a whole number from 0 to 65535"),
     ("u32", "a whole number from 0 to 4294967295"),
@@ -84,8 +91,11 @@ fn expectation(text: &str) -> Option<String> {
     if let Some(integer) = text.strip_prefix("a nonzero ") {
         return Some(expectation(integer)?.replacen("from 0", "from 1", 1));
     }
-    let named =
-        NAMED.iter().find_map(|(from, to)| Some((to, after_name(text.strip_prefix(from)?))));
+    // A type's name is capitalised, unlike the `at line` that may follow a phrase without one.
+    let named = NAMED.iter().find_map(|(from, to)| {
+        let name = text.strip_prefix(from).filter(|name| name.starts_with(char::is_uppercase))?;
+        Some((to, after_name(name)))
+    });
     let (plain, rest) = named.or_else(|| {
         let whole_word = |rest: &&str| !rest.starts_with(char::is_alphanumeric);
         EXPECTED

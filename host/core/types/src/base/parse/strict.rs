@@ -3,6 +3,8 @@
 //! A derived `Deserialize` reads a struct from an array too, by position, and reads an enum's names
 //! in one case only. This adapter refuses the first and allows any case, at every depth. It cannot
 //! see inside the values that serde buffers: untagged, internally tagged and flattened ones.
+//!
+//! Where the format lets the visitor decide, as TOML does, a whole number may also be in quotes.
 
 use std::cell::Cell;
 use std::fmt;
@@ -30,6 +32,7 @@ pub struct Strict<'a, T> {
 #[derive(Clone, Copy)]
 enum Expects {
     Any,
+    Count,
     Struct(FieldNames),
     Variant(FieldNames),
 }
@@ -54,9 +57,9 @@ impl<'a, T> Strict<'a, T> {
 }
 
 macro_rules! forward_deserialize {
-    ($($method:ident($($name:ident: $kind:ty),*))*) => {$(
+    (is_count: $is_count:literal; $($method:ident($($name:ident: $kind:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $($name: $kind,)* v: V) -> Result<V::Value, D::Error> {
-            let visitor = self.wrap(v, self.expects);
+            let visitor = self.wrap(v, if $is_count { Expects::Count } else { self.expects });
             self.inner.$method($($name,)* visitor)
         }
     )*};
@@ -66,9 +69,14 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, D> {
     type Error = D::Error;
 
     forward_deserialize! {
+        is_count: true;
+        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
+    }
+
+    forward_deserialize! {
+        is_count: false;
         deserialize_any() deserialize_bool() deserialize_char() deserialize_str()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
-        deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
         deserialize_f32() deserialize_f64() deserialize_string() deserialize_bytes()
         deserialize_byte_buf() deserialize_option() deserialize_unit() deserialize_seq()
         deserialize_map() deserialize_identifier() deserialize_ignored_any()
@@ -112,6 +120,9 @@ macro_rules! forward_visit {
 macro_rules! forward_text {
     ($($method:ident($kind:ty))*) => {$(
         fn $method<E: Error>(self, text: $kind) -> Result<V::Value, E> {
+            if let (Expects::Count, Ok(count)) = (self.expects, text.trim().parse()) {
+                return self.inner.visit_u64(count);
+            }
             match self.variant(text.as_ref()) {
                 Some(name) => self.inner.visit_str(name),
                 None => self.inner.$method(text),

@@ -253,6 +253,7 @@ struct Sample {
 enum Mode {
     RoundRobin,
     Fixed { port: u16 },
+    Named(String),
 }
 
 #[derive(Debug, PartialEq, Deserialize)]
@@ -287,6 +288,8 @@ fn messages_show_no_rust_type() {
         (r#"{"children":{}}"#, "invalid type: object, expected an array"),
         (r#"{"children":["expected u8"]}"#, "string \"expected u8\", expected an object"),
         (r#"{"mode":{"fixed":{"port":-1}}}"#, "expected a whole number from 0 to 65535"),
+        (r#"{"mode":"fixed"}"#, "expected an object with that name as its only field at line 1"),
+        (r#"{"mode":"named"}"#, "expected an object with that name as its only field at line 1"),
         (r#"{"count":0}"#, "expected a whole number from 1 to 4294967295"),
         (r#"{"mode":"fixd"}"#, "unknown value `fixd`"),
         (r#"{"byte":1}"#, "(did you mean `bytes`?) at line 1"),
