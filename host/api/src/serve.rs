@@ -107,7 +107,8 @@ async fn accept_loop(
             }
         }
     }
-    drop(listener);
+    // Surplus connections end with the budget.
+    drop((listener, budget));
     close.send_replace(true);
     let finished = async { while connections.join_next().await.is_some() {} };
     if tokio::time::timeout(DRAIN_TIMEOUT, finished).await.is_err() {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::extract::Request;
-use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, UPGRADE};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
+use quorate_types::stream_protocol::PROTOCOL;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::error::ApiError;
@@ -101,21 +101,26 @@ impl Slot {
         let permit = Arc::clone(&self.streams).try_acquire_owned().ok();
         let has_permit = permit.is_some();
         *self.stream.lock() = permit;
-        self.is_surplus.store(!has_permit, Ordering::Relaxed);
+        self.is_surplus.fetch_or(!has_permit, Ordering::Relaxed);
         has_permit
     }
 }
 
-/// Runs a request if the budget allows it. A stream is recognised by its response, so that no
-/// route can escape the budget.
+/// Runs a request if the budget allows it. An event stream is recognised by its response, so that
+/// no route can escape the budget. An upgrade is refused before its route runs, because hyper hands
+/// the socket to a waiting route even after a 503.
 pub(crate) async fn run_within_budget(request: Request, next: Next) -> Response {
     let Some(slot) = Slot::of(&request) else { return next.run(request).await };
     if slot.is_surplus() && !ALWAYS_SERVED.contains(&request.uri().path()) {
         return over_budget().into_response();
     }
     *slot.stream.lock() = None;
+    let upgrade = request.headers().get(UPGRADE).and_then(|value| value.to_str().ok());
+    let is_upgrade = upgrade.is_some_and(|value| value.to_ascii_lowercase().contains(PROTOCOL));
+    if is_upgrade && !slot.start_stream() {
+        return over_budget().into_response();
+    }
     let response = next.run(request).await;
-    let is_stream = response.status() == StatusCode::SWITCHING_PROTOCOLS
-        || response.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == "text/event-stream");
-    if is_stream && !slot.start_stream() { over_budget().into_response() } else { response }
+    let is_sse = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
+    if is_sse && !slot.start_stream() { over_budget().into_response() } else { response }
 }
