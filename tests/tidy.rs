@@ -82,7 +82,7 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("wit-component", &["wasm"]),
     ("axum", &["api"]),
     ("reqwest", &["client"]),
-    ("rustls", &["http-egress", "registry"]),
+    ("rustls", &["http-egress", "registry", "api", "client"]),
     ("hyper-rustls", &["http-egress"]),
     ("clap", &["cli"]),
     ("anyhow", &["cli"]),
@@ -93,6 +93,8 @@ const BANNED: &[&str] =
     &["manager", "handler", "helper", "util", "utils", "common", "misc", "tracker", "processor"];
 /// libp2p's traits call a connection's state machine a handler, so this crate must too.
 const LIBP2P_CRATE: &str = "host/adapters/transport/";
+/// The failure world names its resource `handler`, and the generated trait follows.
+const WIT_RESOURCE: &str = "type Handler = Self;";
 const TOP: &[&str] = &["Cargo.toml", "host", "wit", "plugins", "tests", "benches", "README.md"];
 /// Other top-level entries, besides the fixed ones and dot-files.
 const TOP_EXTRA: &[&str] = &["Cargo.lock", "LICENSE", "rust-toolchain.toml", "docs", "target"];
@@ -223,6 +225,9 @@ fn names_avoid_banned_suffixes() {
             violations.push(name.clone());
         }
         for (number, line) in (1..).zip(text.lines()) {
+            if line.trim() == WIT_RESOURCE {
+                continue;
+            }
             let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
             let Some("struct" | "enum" | "trait" | "type" | "mod") = words.next() else { continue };
             let ident = words.next().unwrap_or_default().to_lowercase();

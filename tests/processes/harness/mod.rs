@@ -156,6 +156,10 @@ impl Program {
         move || json_of(lines.recv_timeout(TIMEOUT), &log)
     }
 
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
     /// Sends a signal, by its name without `SIG`.
     pub(crate) fn signal(&self, name: &str) {
         let pid = self.child.id().to_string();
