@@ -94,7 +94,7 @@ const BANNED: &[&str] =
 /// libp2p's traits call a connection's state machine a handler, so this crate must too.
 const LIBP2P_CRATE: &str = "host/adapters/transport/";
 /// The failure world names its resource `handler`, and the generated trait follows.
-const WIT_RESOURCE: &str = "type Handler = Self;";
+const WIT_RESOURCE: &str = "type Handler = ";
 const TOP: &[&str] = &["Cargo.toml", "host", "wit", "plugins", "tests", "benches", "README.md"];
 /// Other top-level entries, besides the fixed ones and dot-files.
 const TOP_EXTRA: &[&str] = &["Cargo.lock", "LICENSE", "rust-toolchain.toml", "docs", "target"];
@@ -225,7 +225,7 @@ fn names_avoid_banned_suffixes() {
             violations.push(name.clone());
         }
         for (number, line) in (1..).zip(text.lines()) {
-            if line.trim() == WIT_RESOURCE {
+            if name.starts_with("plugins/") && line.trim().starts_with(WIT_RESOURCE) {
                 continue;
             }
             let mut words = line.split_whitespace().skip_while(|word| word.starts_with("pub"));
