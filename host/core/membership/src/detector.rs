@@ -298,7 +298,7 @@ impl Detector {
         }
     }
 
-    /// Records a sign of life, which ends any suspicion.
+    /// Records a heartbeat, which ends any suspicion.
     fn on_alive(&mut self, now: Time, node: NodeId, reason: Reason) {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         if peer.suspicion.take().is_none() && peer.status == Status::Alive {

@@ -8,7 +8,7 @@ use crate::io::Silence;
 
 /// Moving averages of the heartbeat interval and its deviation, with TCP's gains (RFC 6298).
 ///
-/// Every frame is a sign of life, but a peer promises only one per probe period. So there is
+/// Every frame is a heartbeat, but a peer promises only one per probe period. So there is
 /// one sample per period, and none is shorter than the promise. Otherwise the end of a burst would
 /// look like a failure.
 #[derive(Clone, Copy, Debug)]

@@ -59,7 +59,7 @@ pub enum Effect {
 /// A peer whose direct and indirect probes have failed, for the failure policy to assess.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Silence {
-    /// The time since the peer's last sign of life, direct or relayed.
+    /// The time since the peer's last heartbeat, direct or relayed.
     pub elapsed: Duration,
     /// The mean interval between the peer's heartbeats.
     pub mean: Duration,

@@ -36,7 +36,7 @@ impl Probe {
     }
 }
 
-/// A local suspicion of a peer, from the failure of its probes until its next sign of life.
+/// A local suspicion of a peer, from the failure of its probes until its next heartbeat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Suspicion {
     /// The peer's version when it fell silent; a newer one refutes the suspicion. `None` for a peer

@@ -41,7 +41,7 @@ fn links_tell_relayed_frozen_and_stopped_peers_apart() {
 }
 
 #[test]
-fn ejection_is_visible_while_its_publisher_lives() {
+fn ejection_is_visible_while_its_publisher_is_alive() {
     let (mut cluster, agent) = (Cluster::settled(3, 53), AgentId(7));
     for is_ejected in [true, false, true] {
         cluster.command(n(2), |core| core.publish_ejection(agent, is_ejected));
