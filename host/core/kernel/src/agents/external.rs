@@ -6,7 +6,7 @@
 //! If that response is lost, the worker's heartbeats renew a lease that it does not know about. So
 //! a poll may list the leases that the worker holds, and any that stay missing are redelivered.
 //!
-//! Shards commit their assignments separately. So a poll that has room for more is not answered
+//! Shards commit their assignments separately. So a poll that could take more is not answered
 //! while a task that ranks ahead of its leases is still being assigned.
 
 use std::cmp::Reverse;
@@ -44,7 +44,7 @@ pub(crate) struct Poll {
     /// The end of the wait that the worker asked for.
     pub(crate) until: Time,
     /// The poll stays open beyond its wait until this time, while a task is ready for the worker.
-    pub(crate) patience: Time,
+    pub(crate) extended_until: Time,
     pub(crate) max: u32,
     /// The leases that the worker knows it holds, if it lists them.
     pub(crate) holding: Option<Vec<Token>>,
@@ -179,7 +179,8 @@ impl Workers {
         });
         leases.sort_unstable_by_key(|(order, _grant)| *order);
         let (max, last) = (usize::try_from(poll.max).unwrap_or(usize::MAX), leases.last()?.0);
-        let until = lingering_until.unwrap_or(now + LINGER_MAX).min(poll.until.max(poll.patience));
+        let until =
+            lingering_until.unwrap_or(now + LINGER_MAX).min(poll.until.max(poll.extended_until));
         if cx.config.layout != ShardLayout::ONE
             && leases.len() < max
             && now < until
@@ -244,7 +245,7 @@ impl Agents {
                 self.workers.polls.get(&id).and_then(|agent| self.workers.table.get(agent));
             let poll = worker.and_then(|worker| worker.polls.iter().find(|poll| poll.id == id));
             if poll.is_some_and(|poll| {
-                now < poll.patience && next_tasks(cx, poll.agent).next().is_some()
+                now < poll.extended_until && next_tasks(cx, poll.agent).next().is_some()
             }) {
                 self.workers.poll_deadlines.set(id, now + RECHECK_INTERVAL);
             } else {
@@ -321,8 +322,8 @@ const fn key_of(grant: &LeaseGrant) -> LeaseKey {
 fn next_tasks<'a>(cx: &Ctx<'a>, agent: AgentId) -> impl Iterator<Item = ReadyTask> + use<'a> {
     let (view, held) = (cx.view, cx.view.leases_count(agent));
     let record = view.agent(agent).filter(|record| {
-        let has_room = u32::try_from(held).is_ok_and(|held| held < record.spec.slots);
-        has_room && !record.is_standby() && !view.runs_suspect(agent)
+        let has_slot = u32::try_from(held).is_ok_and(|held| held < record.spec.slots);
+        has_slot && !record.is_standby() && !view.runs_suspect(agent)
     });
     let times: Vec<_> = view.shards().map(|shard| (shard, cx.ledger_time(shard.group()))).collect();
     times.into_iter().flat_map(move |(shard, now)| {

@@ -290,7 +290,7 @@ impl<'a> Round<'a> {
 
     /// Leaves a slot to a task of another leader. Returns whether its queue still matters.
     fn pass(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> bool {
-        let (now, mut roomiest) = (cx.now.mono, None);
+        let (now, mut emptiest) = (cx.now.mono, None);
         for id in self.select(cx, at, task) {
             let Some(one) = self.agents.get_mut(&id).filter(|one| one.free > 0) else { continue };
             if self.turns.is_unclaimed(now, id) {
@@ -301,9 +301,9 @@ impl<'a> Round<'a> {
                 one.allowed &= one.in_turn;
                 one.floor = one.floor.max(task.priority);
             }
-            roomiest = roomiest.max(Some((one.free, id)));
+            emptiest = emptiest.max(Some((one.free, id)));
         }
-        match roomiest.and_then(|(_free, id)| self.agents.get_mut(&id)) {
+        match emptiest.and_then(|(_free, id)| self.agents.get_mut(&id)) {
             Some(one) => one.free = if task.alone { 0 } else { one.free - 1 },
             None => return (task.alone || task.avoid.is_some()) && self.has_free_slot(at),
         }

@@ -72,9 +72,9 @@ impl Requests {
         let result = match (record, finished, cx.view.agent(agent)) {
             (Some(_), ..) => {
                 let (until, holding) = (started_at + wait, holding.clone());
-                let patience = cx.now.mono + ASSIGNMENT_WAIT.min(left / 2);
-                let patience = patience.min(started_at + ASSIGNMENT_WAIT);
-                let poll = Poll { id, agent, incarnation, until, patience, max, holding };
+                let extended_until = cx.now.mono + ASSIGNMENT_WAIT.min(left / 2);
+                let extended_until = extended_until.min(started_at + ASSIGNMENT_WAIT);
+                let poll = Poll { id, agent, incarnation, until, extended_until, max, holding };
                 return cx.post(ToAgents::Poll(poll));
             }
             (None, Some((_step, failed @ Err(_))), _) => failed,

@@ -1,0 +1,453 @@
+//! Tasks and workers on real nodes: priority, lease times, liveness, standbys and poison tasks.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use quorate_cli::local::{LocalAgent, LocalCluster};
+use quorate_client::Client;
+use quorate_types::agent::{AgentDetail, AgentStatus};
+use quorate_types::http::{Register, Registered};
+use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::view::{LeaseView, TaskView};
+use quorate_types::{Payload, TaskId, TaskSpec, TaskState, Timeouts, Token};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::guests;
+use crate::harness::{
+    TIMEOUT, advances, agent, checks_timing, client, create_sharded_cluster, http, quorate,
+    until_async,
+};
+
+const POLL: Duration = Duration::from_millis(50);
+
+struct Env {
+    client: Client,
+    cluster: LocalCluster,
+    _dir: tempfile::TempDir,
+}
+
+impl Env {
+    /// Three nodes at the highest feature level, without hosted agents.
+    async fn start(shards: u16) -> Self {
+        let dir = tempfile::tempdir().expect("a folder");
+        let cluster = create_sharded_cluster(dir.path(), 3, shards, vec![Vec::new(); 3]);
+        Self::launch(cluster, dir).await
+    }
+
+    async fn launch(mut cluster: LocalCluster, dir: tempfile::TempDir) -> Self {
+        cluster.start().expect("the nodes start");
+        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
+        Self { client: client(cluster.urls(), cluster.token()), cluster, _dir: dir }
+    }
+
+    fn at(&self, node: usize) -> Client {
+        client([self.cluster.urls().remove(node % 3)], self.cluster.token())
+    }
+
+    fn run(&self, command: &str) -> String {
+        let (code, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
+        assert_eq!(code, Some(0), "{command}: {output}");
+        output
+    }
+
+    async fn api(
+        &self,
+        node: usize,
+        method: Method,
+        path: &str,
+        body: Option<Value>,
+    ) -> (u16, Value) {
+        let request = http().request(method, format!("{}{path}", self.cluster.urls()[node]));
+        let request = request.bearer_auth(self.cluster.token());
+        let request = request.body(body.map(|body| body.to_string()).unwrap_or_default());
+        let response = request.send().await.expect("a response");
+        let status = response.status().as_u16();
+        (
+            status,
+            serde_json::from_slice(&response.bytes().await.expect("a body")).unwrap_or_default(),
+        )
+    }
+
+    /// Makes the node with this index lead a group.
+    async fn transfer(&self, group: u32, node: usize) {
+        let body = json!({"group": group, "to": node + 1});
+        until_async("the transfer succeeds", async || {
+            let sent = self.api(node, Method::POST, "/v1/cluster/leader", Some(body.clone())).await;
+            assert!(sent.0 != 400, "{sent:?}");
+            (sent.0 < 300).then_some(())
+        })
+        .await;
+    }
+
+    async fn task(&self, id: TaskId) -> TaskView {
+        self.client.task(id, Consistency::Linearizable).await.expect("the task exists").task
+    }
+
+    async fn assignments_total(&self, node: usize) -> u64 {
+        let text = self.at(node).metrics().await.expect("metrics");
+        let value = text.lines().find_map(|line| line.strip_prefix("quorate_assignments_total "));
+        value.and_then(|value| value.parse().ok()).expect("the counter")
+    }
+}
+
+fn spec(capability: &str) -> TaskSpec {
+    TaskSpec { capabilities: vec![capability.to_owned()], ..TaskSpec::default() }
+}
+
+fn worker(name: &str, capabilities: &[&str], slots: u32) -> Register {
+    let capabilities = capabilities.iter().copied().map(str::to_owned).collect();
+    Register { namespace: "default".to_owned(), name: name.to_owned(), capabilities, slots }
+}
+
+async fn take(client: &Client, worker: &Registered, max: u32, wait: Duration) -> Vec<LeaseView> {
+    let grants = client.take(worker.id, worker.incarnation, &[], max, wait).await;
+    grants.expect("the poll succeeds").into_iter().map(|grant| grant.lease).collect()
+}
+
+async fn take_one(client: &Client, worker: &Registered) -> LeaseView {
+    until_async("a lease", async || take(client, worker, 1, POLL).await.pop()).await
+}
+
+async fn complete(client: &Client, lease: &LeaseView) {
+    client.complete(lease.task, lease.token, Payload::default()).await.expect("the lease is held");
+}
+
+/// Waits until the named agent has a status.
+async fn has_status(client: &Client, name: &str, status: AgentStatus) -> AgentDetail {
+    until_async(&format!("{name} is {status}"), async || {
+        tokio::time::sleep(POLL).await;
+        let agents = client.agent_details(&[], Consistency::Linearizable).await.ok()?;
+        agents.into_iter().find(|one| one.agent.spec.name == name && one.status == status)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn priority_holds_across_shards_with_different_leaders() {
+    let env = Env::start(3).await;
+    for (group, node) in [(1, 0), (2, 1), (3, 2)] {
+        env.transfer(group, node).await;
+    }
+    let both = env.client.register(&worker("both", &["bulk", "urgent"], 4)).await.expect("new");
+    for max in [1, 4] {
+        let mut expected = Vec::new();
+        for (nth, priority) in [0, 0, 5, 0, 9, 5].repeat(4).into_iter().enumerate() {
+            let spec = TaskSpec { priority, ..spec(if priority == 9 { "urgent" } else { "bulk" }) };
+            expected.push((9 - priority, env.at(nth).submit(spec).await.expect("accepted").id));
+        }
+        expected.sort_by_key(|(rank, _task)| *rank);
+        let expected: Vec<_> = expected.into_iter().map(|(_rank, task)| task).collect();
+        assert!(expected.iter().map(|task| task.shard()).collect::<BTreeSet<_>>().len() > 1);
+        let (client, mut order) = (env.at(0), Vec::new());
+        until_async("all tasks run", async || {
+            for lease in take(&client, &both, max, Duration::ZERO).await {
+                order.push(lease.task);
+                complete(&client, &lease).await;
+            }
+            (order.len() == expected.len()).then_some(())
+        })
+        .await;
+        // A leader that stalls for a second loses its turn, which a busy machine may cause.
+        if checks_timing() {
+            assert_eq!(order, expected, "{max} per poll");
+        }
+        let urgent = |tasks: &[TaskId]| tasks[..4].iter().copied().collect::<BTreeSet<_>>();
+        assert_eq!(urgent(&order), urgent(&expected), "{max} per poll");
+    }
+
+    let before = env.assignments_total(0).await;
+    env.transfer(1, 1).await;
+    assert!(before > 0 && env.assignments_total(0).await >= before);
+    let poll = Some(json!({"incarnation": 1, "wait_ms": 10_000}));
+    assert_eq!(env.api(1, Method::POST, "/v1/agents/999/leases", poll).await.0, 404);
+    let waiting = env.client.submit(spec(" bulk ")).await.expect("accepted").id;
+    let why = env.run(&format!("task why {waiting}"));
+    assert!(why.contains("\" bulk \""), "{why}");
+}
+
+/// A task lease and a key lease that nobody renews.
+struct Unrenewed {
+    task: TaskId,
+    key: String,
+    granted_after: Instant,
+}
+
+impl Unrenewed {
+    async fn grant(env: &Env, name: &str, ttl_ms: u64) -> Self {
+        let (client, granted_after) = (env.at(0), Instant::now());
+        let timeouts = Timeouts { heartbeat_ms: Some(ttl_ms), ..Timeouts::default() };
+        client.submit(TaskSpec { timeouts, ..spec(name) }).await.expect("accepted");
+        let holder = client.register(&worker(name, &[name], 1)).await.expect("new");
+        let task = take_one(&client, &holder).await.task;
+        let body = Some(json!({"segment": "app", "ttl_ms": ttl_ms}));
+        let (_status, lease) = env.api(0, Method::POST, "/v1/leases", body).await;
+        let key = format!("/v1/leases/{}", lease["lease"].as_str().expect("an id"));
+        Self { task, key, granted_after }
+    }
+
+    async fn alive(&self, env: &Env) -> [bool; 2] {
+        let key = env.api(0, Method::GET, &self.key, None).await.0 != 404;
+        [env.task(self.task).await.state == TaskState::Leased, key]
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn planned_transfers_and_shutdown_do_not_extend_leases() {
+    let env = Env::start(1).await;
+    let ttl = Duration::from_secs(6);
+    let leases = Unrenewed::grant(&env, "transfers", 6_000).await;
+    // If each transfer restarted the timers, these leases would never end.
+    let (mut transfers, mut pace) = (0, tokio::time::interval(ttl / 8));
+    until_async("the leases expire between transfers", async || {
+        pace.tick().await;
+        transfers += 1;
+        env.transfer(0, transfers % 3).await;
+        let alive = leases.alive(&env).await;
+        assert!(alive == [true; 2] || leases.granted_after.elapsed() >= ttl, "none ends early");
+        (transfers >= 5 && alive == [false; 2]).then_some(())
+    })
+    .await;
+    assert!(!checks_timing() || leases.granted_after.elapsed() < ttl * 4 / 3);
+
+    env.transfer(0, 2).await;
+    let leases = Unrenewed::grant(&env, "shutdown", 6_000).await;
+    tokio::time::sleep(ttl / 2).await;
+    let pid = env.cluster.pid(2).expect("a running node").to_string();
+    assert!(std::process::Command::new("kill").arg(pid).status().expect("`kill` runs").success());
+    until_async("the leases expire", async || {
+        tokio::time::sleep(POLL).await;
+        (leases.alive(&env).await == [false; 2]).then_some(())
+    })
+    .await;
+    let lived = leases.granted_after.elapsed();
+    assert!(lived >= ttl && (!checks_timing() || lived < ttl * 4 / 3), "{lived:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn killed_worker_goes_down_on_every_node_and_its_standby_takes_over() {
+    let env = Env::start(1).await;
+    env.run(r#"policy apply standard --slot failure --config {"agent-down-ms":5000}"#);
+    let (first, second) = (env.at(1), env.at(2));
+    let lone = first.register(&worker("lone", &["sing"], 1)).await.expect("new");
+    let primary = first.register(&worker("primary", &["dig"], 1)).await.expect("new");
+    let spare = worker("standby", &["dig"], 1);
+    let unknown = second.register_standby(&spare, "nobody").await.expect_err("refused");
+    assert!(unknown.to_string().contains("nobody"), "{unknown}");
+    let standby = second.register_standby(&spare, "primary").await.expect("new");
+    let cycle = first.register_standby(&worker("primary", &["dig"], 1), "standby").await;
+    assert!(cycle.expect_err("refused").to_string().contains("cycle"));
+
+    // Both workers die: one in its poll, and the other while it holds a task.
+    let timeouts = Timeouts { heartbeat_ms: Some(1_000), ..Timeouts::default() };
+    let task = env.client.submit(TaskSpec { timeouts, ..spec("dig") }).await.expect("accepted").id;
+    let stale = take_one(&first, &primary).await;
+    assert!(tokio::time::timeout(POLL * 10, take(&first, &lone, 1, TIMEOUT)).await.is_err());
+    let lease = take_one(&second, &standby).await;
+    assert_eq!(lease.task, task);
+    assert!(first.complete(task, stale.token, Payload::default()).await.is_err(), "fenced");
+    complete(&second, &lease).await;
+    assert!(first.heartbeat(primary.id, primary.incarnation, None).await.is_err(), "fenced");
+    first.register(&worker("primary", &["dig"], 1)).await.expect("it returns");
+    has_status(&env.client, "primary", AgentStatus::Standby).await;
+
+    let mut last_seen = BTreeSet::new();
+    for node in 0..3 {
+        last_seen.insert(has_status(&env.at(node), "lone", AgentStatus::Down).await.last_seen);
+    }
+    assert!(last_seen.len() == 1 && !last_seen.contains(&None), "{last_seen:?}");
+    let task = env.client.submit(spec("sing")).await.expect("accepted").id;
+    let why = env.run(&format!("task why {task}"));
+    assert!(why.contains("no live agent"), "{why}");
+    assert_eq!(
+        take_one(&second, &lone).await.task,
+        task,
+        "the same id and incarnation, at any node"
+    );
+    for node in 0..3 {
+        let revived = has_status(&env.at(node), "lone", AgentStatus::Up).await;
+        assert_eq!(revived.agent.id, lone.id);
+    }
+}
+
+/// An agent that writes its durable key `dig` for each task. The name has six letters.
+fn key_writer(dir: &std::path::Path, name: &str) -> LocalAgent {
+    let handle = "(call $put (i32.const 80) (i32.const 3) (i32.const 64) (i32.const 6)
+          (i32.const 0) (i32.const 0) (i32.const 0) (i32.const 512))
+        (if (i32.load8_u (i32.const 512)) (then (return (call $internal))))
+        (call $inline (i32.const 64) (i32.const 6))";
+    let mut component = guests::agent(&["put"], handle);
+    let at = component.windows(6).position(|part| part == b"digger").expect("the plugin's name");
+    component[at..at + 6].copy_from_slice(name.as_bytes());
+    let file = dir.join(format!("{name}.wasm"));
+    std::fs::write(&file, component).expect("writable");
+    agent(name, &file.display().to_string(), 1)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn hosted_standby_takes_over_the_durable_keys_of_its_primary() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let agents = ["master", "backup"].map(|name| vec![key_writer(dir.path(), name)]);
+    let cluster = create_sharded_cluster(dir.path(), 3, 2, [&agents[..], &[Vec::new()]].concat());
+    let config = dir.path().join("node-2/node.toml");
+    let text = std::fs::read_to_string(&config).expect("readable");
+    std::fs::write(&config, text + "standby_for = \"master\"\n").expect("writable");
+    let mut env = Env::launch(cluster, dir).await;
+    let runs_on = async |env: &Env, name: &str| {
+        let task = env.client.submit(spec("dig")).await.expect("accepted").id;
+        let ended = tokio::time::timeout(TIMEOUT, env.client.wait(task)).await;
+        let ended = ended.expect("the task ends").expect("replies");
+        assert_eq!(ended.result, Some(Payload::Inline(name.to_owned().into())), "{ended:?}");
+        assert_eq!(env.run("kv get agent.master/dig").lines().next(), Some(name));
+    };
+    has_status(&env.client, "backup", AgentStatus::Standby).await;
+    runs_on(&env, "master").await;
+
+    env.cluster.kill_node(0).expect("a live node");
+    has_status(&env.client, "backup", AgentStatus::Up).await;
+    runs_on(&env, "backup").await;
+    env.cluster.start_node(0).expect("spawned");
+    has_status(&env.client, "master", AgentStatus::Standby).await;
+    runs_on(&env, "backup").await;
+
+    env.run("agent promote master");
+    let fenced = has_status(&env.client, "backup", AgentStatus::Standby).await;
+    assert!(fenced.agent.incarnation.0 > 1, "{fenced:?}");
+    runs_on(&env, "master").await;
+    assert_eq!(env.api(1, Method::GET, "/v1/kv/agent.backup/dig", None).await.0, 404);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
+    let env = Env::start(2).await;
+    let retry = json!({"attempts_max": 3, "backoff_ms": 500, "jitter_ppm": 0});
+    let one = |nth: u8| json!({"capabilities": ["work"], "retry": retry, "idempotency_key": nth.to_string()});
+    let mut tasks = Vec::new();
+    for nth in 0..6 {
+        let (_status, body) = env.api(0, Method::POST, "/v1/tasks", Some(one(nth))).await;
+        tasks.push(body["id"].as_str().expect("an id").parse::<TaskId>().expect("an id"));
+    }
+    let (client, poison) = (env.at(0), tasks.remove(0));
+    let restart = async || client.register(&worker("crashy", &["work"], 8)).await.expect("new");
+    let (mut process, mut deliveries) = (restart().await, Vec::new());
+    until_async("the poison task is a dead letter", async || {
+        let leases = take(&client, &process, 8, POLL).await;
+        if leases.iter().any(|lease| lease.task == poison) {
+            deliveries.push((Instant::now(), leases.len()));
+            process = restart().await;
+        } else {
+            for lease in &leases {
+                complete(&client, lease).await;
+            }
+        }
+        let mut states = BTreeSet::new();
+        for task in &tasks {
+            states.insert(env.task(*task).await.state);
+        }
+        assert!(!states.contains(&TaskState::DeadLetter), "healthy tasks survive");
+        let is_over = env.task(poison).await.state == TaskState::DeadLetter;
+        (is_over && states == [TaskState::Completed].into()).then_some(())
+    })
+    .await;
+    let [(first, _), (second, 1), (third, 1)] = deliveries[..] else { panic!("{deliveries:?}") };
+    assert!(
+        second - first >= Duration::from_millis(490)
+            && third - second >= Duration::from_millis(990)
+    );
+    let why = env.run(&format!("task why {poison}"));
+    assert!(why.contains("failure policy standard"), "{why}");
+
+    for selection in [poison.to_string(), "--state dead-letter".to_owned()] {
+        env.run(&format!("task retry {selection}"));
+        let lease = take_one(&client, &process).await;
+        client.fail(poison, lease.token, "still bad", false).await.expect("the lease is held");
+    }
+    env.run(&format!("task rm {poison}"));
+    assert_eq!(env.api(1, Method::GET, &format!("/v1/tasks/{poison}"), None).await.0, 404);
+    env.run("task rm --state completed");
+    assert_eq!(env.api(2, Method::GET, "/v1/tasks", None).await.1["tasks"], json!([]));
+}
+
+/// The completions that the cluster acknowledged, and their number.
+type Acknowledged = Arc<(tokio::sync::Mutex<BTreeMap<TaskId, BTreeSet<Token>>>, AtomicU64)>;
+
+/// Registers and works until it is aborted. Each result is the token of its attempt.
+async fn work(client: Client, name: String, acknowledged: Acknowledged) {
+    let process = client.register(&worker(&name, &["work"], 16)).await.expect("accepted");
+    loop {
+        let wait = Duration::from_secs(5);
+        // A registration that was sent just before a kill can replace this one.
+        let Ok(grants) = client.take(process.id, process.incarnation, &[], 16, wait).await else {
+            return Box::pin(work(client, name, acknowledged)).await;
+        };
+        let mut running = tokio::task::JoinSet::new();
+        for LeaseView { task, token, .. } in grants.into_iter().map(|grant| grant.lease) {
+            let (client, acknowledged) = (client.clone(), Arc::clone(&acknowledged));
+            running.spawn(async move {
+                let result = Payload::Inline(token.0.to_string().into());
+                if client.complete(task, token, result).await.is_ok() {
+                    acknowledged.0.lock().await.entry(task).or_default().insert(token);
+                    acknowledged.1.fetch_add(1, Ordering::Relaxed);
+                }
+            });
+        }
+        running.join_all().await;
+    }
+}
+
+/// Kills one of four workers every 200 ms, twenty times, while they work through 10,000 tasks.
+#[tokio::test(flavor = "multi_thread")]
+async fn ten_thousand_tasks_complete_exactly_once_despite_worker_kills() {
+    let count = 10_000;
+    let env = Env::start(2).await;
+    let acknowledged = Acknowledged::default();
+    let start = |nth: usize| {
+        tokio::spawn(work(env.at(nth), format!("worker-{}", nth % 4), Arc::clone(&acknowledged)))
+    };
+    let mut workers: Vec<_> = (0..4).map(start).collect();
+    let (mut tasks, mut pace) = (Vec::new(), tokio::time::interval(Duration::from_millis(200)));
+    for kill in 0..20 {
+        pace.tick().await;
+        // Each kill follows a batch, so it finds work in flight however fast the machine is.
+        let batch = (0..count / 20).map(|_| spec("work"));
+        let submitted = env.client.submit_many(batch.collect()).await.expect("accepted");
+        tasks.extend(submitted.into_iter().map(|one| one.expect("accepted").id));
+        advances("work goes on", &acknowledged.1, 1).await;
+        workers[kill % 4].abort();
+        workers[kill % 4] = start(kill + 4);
+    }
+
+    let mut pace = tokio::time::interval(POLL * 4);
+    let (mut done, mut deadline) = (0, Instant::now() + TIMEOUT);
+    while done < count {
+        pace.tick().await;
+        let counts = env.api(0, Method::GET, "/v1/tasks?limit=1", None).await.1["counts"].take();
+        let now: usize = serde_json::from_value(counts["completed"].clone()).unwrap_or(0);
+        assert!(counts["dead-letter"].is_null() && Instant::now() < deadline, "{counts}");
+        if now > done {
+            (done, deadline) = (now, Instant::now() + TIMEOUT);
+        }
+    }
+    let (mut results, mut repeated) = (BTreeMap::new(), 0);
+    let mut filter =
+        TaskFilter { namespace: "default".to_owned(), limit: 1_000, ..TaskFilter::default() };
+    loop {
+        let page = env.client.tasks(&filter, Consistency::Linearizable).await.expect("a page");
+        repeated += page.tasks.iter().filter(|task| task.attempts > 1).count();
+        results.extend(page.tasks.into_iter().map(|task| (task.id, task.result)));
+        filter.cursor = page.cursor;
+        if filter.cursor.is_none() {
+            break;
+        }
+    }
+    workers.iter().for_each(tokio::task::JoinHandle::abort);
+    assert!(repeated > 0, "the kills interrupted attempts");
+    for (task, tokens) in acknowledged.0.lock().await.iter() {
+        let claimed = tokens.iter().map(|token| Some(Payload::Inline(token.0.to_string().into())));
+        assert_eq!(claimed.collect::<Vec<_>>(), [results[task].clone()], "{task}");
+    }
+    tasks.sort_unstable();
+    assert_eq!(results.into_keys().collect::<Vec<_>>(), tasks);
+}
