@@ -72,7 +72,8 @@ async fn cli_puts_gets_guards_and_lists_keys() {
     assert_eq!(stdout_of(&run(&["kv", "get", "app/a"])), "one");
     assert_eq!(code(&run(&["kv", "put", "app/a", "two", "--if-version", "7"])), Some(4));
     assert_eq!(code(&run(&["kv", "get", "app/none"])), Some(3));
-    assert_eq!(code(&run(&["kv", "ls", "app"])), Some(2), "not within one first segment");
+    assert!(stdout_of(&run(&["kv", "ls", "ap"])).contains("app/a"), "any prefix can be listed");
+    assert_eq!(code(&run(&["kv", "del", "app", "--prefix"])), Some(2), "spans partition keys");
     let listed = stdout_of(&run(&["kv", "ls", "app/", "-o", "jsonl"]));
     let record: Value = serde_json::from_str(&listed).expect("one line of JSON");
     assert_eq!((&record["key"], &record["version"]), (&"app/a".into(), &1.into()));

@@ -1,6 +1,7 @@
 //! The entry point: parses arguments, sets up logging, runs the command and reports its error.
 
 use std::ffi::OsString;
+use std::num::ParseIntError;
 use std::process::ExitCode;
 
 use clap::builder::StyledStr;
@@ -47,7 +48,10 @@ fn report_usage(mut error: clap::Error) -> ExitCode {
         (escape(text) != *text).then(|| (kind, text.clone()))
     };
     let unsafe_values: Vec<_> = error.context().filter_map(typed).collect();
-    if unsafe_values.is_empty() {
+    let source = std::error::Error::source(&error);
+    let is_number = source.is_some_and(|cause| cause.is::<ParseIntError>());
+    let cause = source.map(ToString::to_string);
+    if unsafe_values.is_empty() && !is_number {
         error.exit();
     }
     for (kind, text) in &unsafe_values {
@@ -56,8 +60,10 @@ fn report_usage(mut error: clap::Error) -> ExitCode {
     // The tips and the value parser's message may quote the value again.
     error.remove(ContextKind::Suggested);
     let mut message = error.render().ansi().to_string();
-    if let Some(cause) = std::error::Error::source(&error).map(ToString::to_string) {
-        message = message.replace(&cause, &escape(&cause));
+    if let Some(cause) = cause {
+        let plain =
+            if is_number { "expected a whole number in range".into() } else { escape(&cause) };
+        message = message.replace(&cause, &plain);
     }
     notice_lines(StyledStr::from(message).to_string().lines());
     Exit::Usage.into()

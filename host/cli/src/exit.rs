@@ -169,6 +169,9 @@ const fn exit_for(kind: ProblemKind) -> Exit {
 /// Chooses the next step for a server error. The server's own hints name HTTP routes, so a CLI
 /// command replaces them where one exists.
 fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String {
+    if detail.contains("no such route") || detail.contains("no such method") {
+        return "check that --url is a Quorate node, and that it is not older than this CLI".into();
+    }
     // The server has listed the valid names.
     if next.contains("known are: ") {
         return next.clone();

@@ -409,8 +409,55 @@ async fn classify_error(request: &HttpRequest, url: &Url, response: Response) ->
 
 #[cfg(test)]
 mod tests {
+    use quorate_types::council::Proposal;
+    use quorate_types::http::Register;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
     use crate::ClientOptions;
+
+    /// Runs `request` against a server that loses its first response, and returns what it received.
+    async fn attempts(request: impl AsyncFnOnce(&Client)) -> Vec<String> {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let url = listener.local_addr().expect("bound").to_string();
+        let client = Client::new(ClientOptions::new([url], None)).expect("valid");
+        let serve = async {
+            let mut received = Vec::new();
+            for response in ["", "HTTP/1.1 204 No Content\r\n\r\n"] {
+                let (mut stream, _peer) = listener.accept().await.expect("a connection");
+                let mut bytes = Vec::new();
+                // Each request ends with its JSON body.
+                while !bytes.ends_with(b"}") {
+                    assert_ne!(stream.read_buf(&mut bytes).await.expect("a request"), 0);
+                }
+                stream.write_all(response.as_bytes()).await.expect("written");
+                received.push(String::from_utf8(bytes).expect("text"));
+            }
+            received
+        };
+        tokio::join!(serve, request(&client)).0
+    }
+
+    #[tokio::test]
+    async fn retry_repeats_a_generated_key() {
+        let after = |text: &str, label: &str| {
+            let rest = text.split_once(label).expect("a key").1;
+            rest.split(['\r', '"']).next().expect("a value").to_owned()
+        };
+        let (namespace, name) = ("default".to_owned(), "w".to_owned());
+        let worker = Register { namespace, name, capabilities: Vec::new(), slots: 1 };
+        let sent = attempts(async |client| drop(client.register(&worker).await)).await;
+        assert_eq!(after(&sent[0], "idempotency-key: "), after(&sent[1], "idempotency-key: "));
+
+        let proposal =
+            Proposal { topic: "door".to_owned(), value: "open".into(), key: String::new() };
+        let mut keys = Vec::new();
+        for _decision in 0..2 {
+            let sent = attempts(async |client| drop(client.decide(&proposal).await)).await;
+            keys.extend(sent.iter().map(|text| after(text, r#""key":""#)));
+        }
+        assert!(keys[0] == keys[1] && keys[2] == keys[3] && keys[0] != keys[2], "{keys:?}");
+    }
 
     #[test]
     fn path_addresses_each_name_exactly() {

@@ -11,7 +11,7 @@ use quorate_types::progress::Progress;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Retry;
 use quorate_types::view::{Submitted, TaskPage};
-use quorate_types::{TaskId, TaskSpec, TaskState, TraceId};
+use quorate_types::{TaskId, TaskSpec, TaskState, Time, TraceId, parse};
 use reqwest::Method;
 use serde_json::json;
 
@@ -56,6 +56,11 @@ impl Client {
     ) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
         let (mut body, defaults) = (json!(spec), json!(Retry::default()));
+        for (field, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {
+            if let Some(text) = time.and_then(ambiguous_as_text) {
+                body[field] = text.into();
+            }
+        }
         // The node counts lost attempts if the request names the limit.
         if let Some(retry) = body["retry"].as_object_mut() {
             retry.retain(|name, value| {
@@ -225,6 +230,13 @@ impl Client {
         let request = request.query_if("all", is_all.then_some(true));
         self.send(self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))).await
     }
+}
+
+/// A time in RFC 3339, if it is so far ahead that a node would read it as nanoseconds. Other times
+/// stay numbers, which older nodes require.
+fn ambiguous_as_text(time: Time) -> Option<String> {
+    let timestamp = jiff::Timestamp::from_microsecond(i64::try_from(time.0).ok()?).ok()?;
+    parse::epoch(time.0).is_ok_and(|read| read < time).then(|| timestamp.to_string())
 }
 
 fn needs_retry(outcome: &Option<Result<Submitted, Box<Problem>>>) -> bool {

@@ -76,8 +76,17 @@ fn ordinary_spellings_are_accepted() {
     let refused = shell.run(r"quorate task ls --token $'top\nsecret'").is(2).says("token");
     assert!(!refused.err.contains("secret"), "{refused:?}");
 
+    shell.run("quorate task ls --limit ten").is(2).says("expected a whole number");
     shell.write("spec.json", "\u{feff}{\"capabilities\": [\"a\"],\r\n\"input\": \"hello\"}");
     shell.run("quorate task get $(quorate task submit --spec='~/spec.json')").is(0).prints("hello");
+    for (time, shown) in [
+        ("5000", "1970-01-01T"),
+        ("4102444800000", "2100-01-01T00:00:00"),
+        (r#""9000-01-01T01:00:00+01:00""#, "9000-01-01T00:00:00"),
+    ] {
+        shell.write("timed.json", &format!(r#"{{"capabilities": ["a"], "not_before": {time}}}"#));
+        shell.run("quorate task get $(quorate task submit --spec timed.json)").is(0).prints(shown);
+    }
     shell.write("batch.json", "\u{feff}{\"ops\": [{\"get\": {\"key\": \"a/k\"}}]}");
     shell.run("quorate kv batch - < batch.json").is(0);
     let context = r#"printf '\xef\xbb\xbf{"urls": ["%s"], "token": "%s\\r\\n"}' "$QUORATE_URL" "$QUORATE_TOKEN" > context.json
