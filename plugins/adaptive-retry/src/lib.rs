@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_sdk::failure_handling::{
-    Action, Cause, DURATION_MS_MAX, Ejection, Failure, FailureHandler, HeartbeatStats, Peer, Retry,
+    Action, Cause, DURATION_MS_MAX, Ejection, Failure, FailurePolicy, HeartbeatStats, Peer, Retry,
     Successes, backoff, is_over, phi,
 };
 use quorate_sdk::{Config, Fault, Snapshot, SplitMix64, invalid};
@@ -36,7 +36,7 @@ impl AdaptiveRetry {
     }
 }
 
-impl FailureHandler for AdaptiveRetry {
+impl FailurePolicy for AdaptiveRetry {
     const NAME: &'static str = "adaptive-retry";
     const STATE_SCHEMA: u32 = 0x4152_0001;
     const CONFIG_KEYS: &'static [&'static str] = &[

@@ -1,7 +1,7 @@
 //! Failure policy with a constant retry delay, as specified in `README.md`.
 
 use quorate_sdk::failure_handling::{
-    Action, CERTAIN_PPM, DURATION_MS_MAX, Failure, FailureHandler, HeartbeatStats, Peer, Retry,
+    Action, CERTAIN_PPM, DURATION_MS_MAX, Failure, FailurePolicy, HeartbeatStats, Peer, Retry,
     is_over,
 };
 use quorate_sdk::{Config, Fault, Snapshot};
@@ -12,7 +12,7 @@ struct FixedRetry {
     agent_silence_ms: u32,
 }
 
-impl FailureHandler for FixedRetry {
+impl FailurePolicy for FixedRetry {
     const NAME: &'static str = "fixed-retry";
     const STATE_SCHEMA: u32 = 0x4652_0001;
     const CONFIG_KEYS: &'static [&'static str] = &["pause-ms", "silence-ms", "agent-silence-ms"];

@@ -1,4 +1,4 @@
-//! The [`FailureHandler`] trait, which failure policies implement, and its adapter to
+//! The [`FailurePolicy`] trait, which failure policies implement, and its adapter to
 //! `quorate:failure@0.1.0`.
 
 use core::cell::RefCell;
@@ -20,12 +20,12 @@ pub const DURATION_MS_MAX: u32 = 600_000;
 /// Detects failed nodes and agents, and decides what follows a failed attempt.
 ///
 /// ```
-/// use quorate_sdk::failure_handling::{Action, FailureHandler, Failure, HeartbeatStats, phi};
+/// use quorate_sdk::failure_handling::{Action, FailurePolicy, Failure, HeartbeatStats, phi};
 /// use quorate_sdk::{Config, Fault, Snapshot};
 ///
 /// struct NoRetries;
 ///
-/// impl FailureHandler for NoRetries {
+/// impl FailurePolicy for NoRetries {
 ///     const NAME: &'static str = "no-retries";
 ///     const STATE_SCHEMA: u32 = 1;
 ///     const CONFIG_KEYS: &'static [&'static str] = &[];
@@ -35,7 +35,7 @@ pub const DURATION_MS_MAX: u32 = 600_000;
 ///     fn plan(&mut self, _: &Failure) -> Vec<Action> { vec![Action::GiveUp] }
 /// }
 /// ```
-pub trait FailureHandler: Sized + 'static {
+pub trait FailurePolicy: Sized + 'static {
     /// The policy's name.
     const NAME: &'static str;
     /// The snapshot schema that the policy writes and reads.
@@ -100,9 +100,9 @@ pub fn phi(stats: &HeartbeatStats, floor_ms: u32) -> u32 {
 
 /// Implements the WIT resource for a failure policy. Holds the policy and its event count.
 #[doc(hidden)]
-pub struct Handler<P>(RefCell<(P, u64)>);
+pub struct Adapter<P>(RefCell<(P, u64)>);
 
-impl<P: FailureHandler> Handler<P> {
+impl<P: FailurePolicy> Adapter<P> {
     fn make(
         config: &[u8],
         seed: u64,
@@ -120,7 +120,7 @@ impl<P: FailureHandler> Handler<P> {
     }
 }
 
-impl<P: FailureHandler> contract::GuestHandler for Handler<P> {
+impl<P: FailurePolicy> contract::GuestHandler for Adapter<P> {
     fn open(config: Vec<u8>, seed: u64) -> Result<contract::Handler, Fault> {
         Self::make(&config, seed, None)
     }
@@ -153,7 +153,7 @@ impl<P: FailureHandler> contract::GuestHandler for Handler<P> {
     }
 }
 
-impl<P: FailureHandler> contract::Guest for Handler<P> {
+impl<P: FailurePolicy> contract::Guest for Adapter<P> {
     type Handler = Self;
 
     fn describe() -> contract::Descriptor {
@@ -166,12 +166,12 @@ impl<P: FailureHandler> contract::Guest for Handler<P> {
     }
 }
 
-/// Exports a [`FailureHandler`](crate::failure_handling::FailureHandler) as the component.
+/// Exports a [`FailurePolicy`](crate::failure_handling::FailurePolicy) as the component.
 #[macro_export]
 macro_rules! export_failure_handler {
     ($policy:ty) => {
         #[doc(hidden)]
-        type QuorateComponent = $crate::failure_handling::Handler<$policy>;
+        type QuorateComponent = $crate::failure_handling::Adapter<$policy>;
         $crate::exported::handling::export_handling!(
             QuorateComponent with_types_in $crate::exported::handling
         );

@@ -2,7 +2,7 @@
 //!
 //! - Balancers implement [`balancer::Balancer`] and call [`export_balancer!`].
 //! - Agents implement [`agent::Agent`] and call [`export_agent!`].
-//! - Failure policies implement [`failure_handling::FailureHandler`] and call
+//! - Failure policies implement [`failure_handling::FailurePolicy`] and call
 //!   [`export_failure_handler!`].
 //!
 //! The SDK handles the rest of the WIT contract: validating input, mapping slots to indexes,

@@ -2,7 +2,7 @@
 //! retries with jittered back-off. `README.md` has the specification.
 
 use quorate_sdk::failure_handling::{
-    Action, CERTAIN_PPM, Cause, DURATION_MS_MAX, Ejection, Failure, FailureHandler, HeartbeatStats,
+    Action, CERTAIN_PPM, Cause, DURATION_MS_MAX, Ejection, Failure, FailurePolicy, HeartbeatStats,
     Peer, Retry, Successes, Work, backoff, is_over, phi,
 };
 use quorate_sdk::{Config, Fault, Snapshot, SplitMix64, invalid};
@@ -58,7 +58,7 @@ impl Window {
 }
 
 impl Breakers {
-    /// Returns the index of the agent's window, creating the window if there is room.
+    /// Returns the index of the agent's window, creating the window unless the table is full.
     fn find(&mut self, agent: u64) -> Option<usize> {
         match self.windows.binary_search_by_key(&agent, |window| window.agent) {
             Ok(index) => Some(index),
@@ -157,7 +157,7 @@ impl Standard {
     }
 }
 
-impl FailureHandler for Standard {
+impl FailurePolicy for Standard {
     const NAME: &'static str = "standard";
     const STATE_SCHEMA: u32 = 0x5354_0001;
     const CONFIG_KEYS: &'static [&'static str] = &[

@@ -6,7 +6,7 @@
 use core::hint::black_box;
 
 use quorate_sdk::failure_handling::{
-    Action, CERTAIN_PPM, Ejection, Failure, FailureHandler, HeartbeatStats, Retry, is_over,
+    Action, CERTAIN_PPM, Ejection, Failure, FailurePolicy, HeartbeatStats, Retry, is_over,
 };
 use quorate_sdk::{Config, Fault, Snapshot};
 
@@ -47,7 +47,7 @@ impl Misbehaving {
     }
 }
 
-impl FailureHandler for Misbehaving {
+impl FailurePolicy for Misbehaving {
     const NAME: &'static str = "misbehaving";
     const STATE_SCHEMA: u32 = 0x4d42_0001;
     const CONFIG_KEYS: &'static [&'static str] = &KEYS;
