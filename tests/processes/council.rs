@@ -37,7 +37,7 @@ const RATE_MIN: f64 = 100.0;
 
 pub(crate) fn motion(client: u64, number: u64) -> Proposal {
     let value = Value::from(format!("{client} wants {number}").as_str());
-    Proposal { topic: format!("of-{client}"), value, key: number.to_string() }
+    Proposal { topic: format!("of-{client}"), value, key: format!("{client}-{number}") }
 }
 
 /// Sorts proposals by subject, to ignore the order of decision.
@@ -72,6 +72,52 @@ async fn four_members_decide_although_one_is_byzantine() {
 #[ignore = "soak suite: processes"]
 async fn seven_members_decide_although_one_is_byzantine_and_one_is_killed() {
     decide(Scenario { size: 7, byzantine: 1, killed: Some(3), quorum: 5 }).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
+    /// More heights than lie between two checkpoints, so that keys must come from the archive.
+    const HEIGHTS: u64 = 260;
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = create_cluster(dir.path(), 4, Vec::new());
+    cluster.start().expect("the nodes start");
+    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
+    let connect = |url| client([url], cluster.token());
+    let nodes: Vec<Client> = cluster.urls().into_iter().map(connect).collect();
+    let keyed = |topic: &str, value: &str| Proposal {
+        topic: topic.to_owned(),
+        value: value.into(),
+        key: "k".to_owned(),
+    };
+    let is_conflict =
+        |error: quorate_client::ClientError| error.to_string().contains("`k` already belongs");
+
+    let (one, other) = (keyed("budget", "1200"), keyed("budget", "999"));
+    let first = match tokio::join!(nodes[0].decide(&one), nodes[1].decide(&other)) {
+        (Ok(first), Err(error)) | (Err(error), Ok(first)) => {
+            assert!(is_conflict(error));
+            first
+        }
+        both => panic!("exactly one proposal is decided: {both:?}"),
+    };
+    for number in 0..HEIGHTS {
+        nodes[2].decide(&motion(0, number)).await.expect("a decision");
+    }
+    for node in &nodes {
+        assert_eq!(decided(node, first.height + HEIGHTS).await.len() as u64, 1 + HEIGHTS);
+    }
+    for index in 0..nodes.len() {
+        cluster.kill_node(index).expect("the node was running");
+    }
+    cluster.start().expect("the nodes start again");
+    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
+    for node in &nodes {
+        assert_eq!(node.decide(&first.motion).await.expect("the recorded decision"), first);
+        let other_topic = Proposal { topic: "other".to_owned(), ..first.motion.clone() };
+        for proposal in [keyed("budget", "7"), other_topic] {
+            assert!(node.decide(&proposal).await.is_err_and(is_conflict), "{proposal:?}");
+        }
+    }
 }
 
 /// Every node verifies the council's certificate before it changes a slot's policy.
