@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use crate::server::{ApiResult, Input};
 
 /// A handler sees a request only as an [`Input`], which has been checked against the handler's row.
-pub(crate) type Handler = for<'a> fn(&'a Input) -> BorrowedFuture<'a, ApiResult>;
+pub(crate) type RouteFn = for<'a> fn(&'a Input) -> BorrowedFuture<'a, ApiResult>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "UPPERCASE")]
@@ -87,7 +87,7 @@ pub(crate) struct Route {
     /// Whether the handler evaluates `If-Match` and `If-None-Match`.
     pub(crate) preconditions: bool,
     #[serde(skip)]
-    pub(crate) handler: Handler,
+    pub(crate) handler: RouteFn,
 }
 
 fn documented_path<S: Serializer>(path: &str, serializer: S) -> Result<S::Ok, S::Error> {
@@ -100,7 +100,7 @@ impl Route {
         method: Method,
         path: &'static str,
         scope: Scope,
-        handler: Handler,
+        handler: RouteFn,
         what: &'static str,
     ) -> Self {
         let effect = if matches!(method, Method::Get) { Effect::Read } else { Effect::Write };

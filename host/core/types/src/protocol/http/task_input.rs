@@ -126,8 +126,10 @@ impl TaskInput {
 /// A spec is serialised in microseconds and may be read again. Before March 1973 that number would
 /// pass for seconds and move to the far future, so such a time becomes a number that stays as it is.
 fn rereadable(time: Time) -> Time {
-    const MICROSECONDS_MIN: u64 = 100_000_000_000_000;
-    if time.0 < MICROSECONDS_MIN { Time(time.0 / 1_000_000) } else { time }
+    match time.0 {
+        micros @ 100_000_000..100_000_000_000_000 => Time(micros / 1_000_000),
+        _unchanged_when_read_again => time,
+    }
 }
 
 /// The namespace that the request or its `namespace` field names, or else the default one. Fails
