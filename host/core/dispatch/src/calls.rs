@@ -27,7 +27,7 @@ use quorate_types::{
     AgentId, CallId, Incarnation, NodeId, PolicyEpoch, RequestError, Requirements, Time,
 };
 
-use crate::failure::FailureHandler;
+use crate::failure::FailureControl;
 use crate::policy_loader::{PolicyRef, PolicySource};
 use crate::policy_state::PolicyStates;
 use crate::pool::ChoiceToken;
@@ -76,7 +76,7 @@ pub struct CallCtx<'a> {
     /// The factory for balancers.
     pub source: &'a dyn PolicySource,
     /// The failure policy.
-    pub failures: &'a mut FailureHandler,
+    pub failures: &'a mut FailureControl,
 }
 
 impl std::fmt::Debug for CallCtx<'_> {
@@ -158,7 +158,7 @@ struct Call {
     /// Attempts that failed, not counting refusals.
     failures: u32,
     current: Option<Attempt>,
-    /// What follows if the current attempt is still silent when the policy's `wait` is over.
+    /// The next step if the current attempt is still silent when the policy's `wait` is over.
     after_wait: Option<Next>,
     /// The agent that just failed, if the policy wants the retry elsewhere.
     avoid: Option<AgentId>,
@@ -310,7 +310,7 @@ impl Calls {
     }
 
     /// Cancels a call whose caller has gone away.
-    pub fn cancel(&mut self, now: Time, id: CallId, failures: &mut FailureHandler) {
+    pub fn cancel(&mut self, now: Time, id: CallId, failures: &mut FailureControl) {
         if let Some(Target { agent, probe, .. }) = self.abandon(now, id, Outcome::Unused) {
             failures.unused(now, agent, probe);
         }

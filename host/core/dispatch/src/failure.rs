@@ -1,6 +1,6 @@
 //! Failure handling on one node: asks the failure policy, and enforces the guard rails.
 //!
-//! The policy decides, and the [`FailureHandler`] carries out the decisions that concern more than
+//! The policy decides, and the [`FailureControl`] carries out the decisions that concern more than
 //! one attempt: ejection, isolation and promotion. The owner of the attempt, a call's routing node
 //! or a task's shard leader, carries out the retry. Successes are only counted here, and reach the
 //! policy in batches.
@@ -56,7 +56,7 @@ pub struct FailedAttempt<'a> {
     pub left: Option<Duration>,
     /// Whether the work is safe to run twice.
     pub repeatable: bool,
-    /// Whether the attempt was a probe, as [`FailureHandler::started`] returned.
+    /// Whether the attempt was a probe, as [`FailureControl::started`] returned.
     pub probe: bool,
     /// The agents that can do this work.
     pub pool: &'a [Member],
@@ -136,7 +136,7 @@ pub enum FailureEvent {
         policy: String,
         /// The version's epoch.
         epoch: PolicyEpoch,
-        /// What went wrong.
+        /// The fault, in words.
         reason: String,
     },
 }
@@ -161,19 +161,19 @@ pub struct FailureCounts {
 }
 
 /// The failure policy of one node, with the circuit breakers that it controls.
-pub struct FailureHandler {
+pub struct FailureControl {
     instances: Instances,
     outliers: Outliers,
     records: Records,
 }
 
-impl std::fmt::Debug for FailureHandler {
+impl std::fmt::Debug for FailureControl {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("FailureHandler").field("active", self.active()).finish_non_exhaustive()
+        f.debug_struct("FailureControl").field("active", self.active()).finish_non_exhaustive()
     }
 }
 
-impl FailureHandler {
+impl FailureControl {
     /// Creates a handler that decides with `policy`.
     pub fn new(policy: PolicyRef, seed: u64, source: &dyn PolicySource) -> Self {
         let instances = Instances::new(policy, seed, source);
@@ -201,9 +201,12 @@ impl FailureHandler {
         self.outliers.release(|_agent, epoch| is_withdrawn(epoch));
     }
 
-    /// Drops the breakers of agents for which `exists` returns false.
-    pub fn retain_agents(&mut self, exists: impl Fn(AgentId) -> bool) {
-        self.outliers.release(|agent, _epoch| agent.is_some_and(|agent| !exists(agent)));
+    /// Closes the half-open breakers of agents that are gone, which no probe would ever close. An
+    /// open breaker stays, because its agent may be restarting.
+    pub fn retain_agents(&mut self, now: Time, is_present: impl Fn(AgentId) -> bool) {
+        let is_gone = |agent: &AgentId| self.is_probing(now, *agent) && !is_present(*agent);
+        let gone: BTreeSet<AgentId> = self.ejected().filter(is_gone).collect();
+        self.outliers.release(|agent, _epoch| agent.is_some_and(|agent| gone.contains(&agent)));
     }
 
     /// Returns the active version's state, to test a successor with.
@@ -239,7 +242,7 @@ impl FailureHandler {
         self.records.add(now, failed, answer, shadow.as_ref())
     }
 
-    /// Judges silent nodes or agents. Returns one verdict for each, in input order.
+    /// Assesses silent nodes or agents. Returns one verdict for each, in input order.
     pub fn assess(&mut self, now: Time, peers: &[HeartbeatStats]) -> Vec<Verdict> {
         if peers.is_empty() { Vec::new() } else { self.instances.assess(now, peers) }
     }

@@ -32,7 +32,7 @@ pub use calls::{CallCtx, CallEffect, Calls, Delivery};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoint, Endpoints, SlotTable};
 pub use failure::{
-    FailedAttempt, FailureCounts, FailureEvent, FailureHandler, Member, Planned, Subject,
+    FailedAttempt, FailureControl, FailureCounts, FailureEvent, Member, Planned, Subject,
 };
 pub use policy_loader::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
 pub use pool::{Choice, ChoiceToken, Pool, ShadowPick};

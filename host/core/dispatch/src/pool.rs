@@ -113,6 +113,8 @@ pub struct Pool {
     share: Range<u32>,
     marks: u32,
     batch: u32,
+    /// Choices made from the current table.
+    table_uses: u32,
     shown: Vec<Candidate>,
 }
 
@@ -136,6 +138,7 @@ impl Pool {
             share: 0..0,
             marks: 0,
             batch,
+            table_uses: 0,
             shown: Vec::new(),
         }
     }
@@ -230,6 +233,7 @@ impl Pool {
             return;
         }
         self.shown.clone_from(&candidates);
+        self.table_uses = 0;
         self.table = Arc::new(self.slots.table(candidates));
         for version in &mut self.versions {
             version.router.refresh(&self.table);
@@ -251,6 +255,16 @@ impl Pool {
         self.batch = u32::try_from(choices).unwrap_or(u32::MAX);
         for version in &mut self.versions {
             version.router.set_batch(self.batch);
+        }
+    }
+
+    /// Leases single picks until the table has served `batch` choices, and then whole batches.
+    /// A new table voids the rest of a batch. If that happened after every choice, a rotating policy
+    /// would advance by whole batches and could pick the same agent each time.
+    pub(crate) fn pace(&mut self, batch: u32) {
+        let batch = if self.table_uses < batch { 1 } else { batch };
+        if batch != self.batch {
+            self.expect(usize::try_from(batch).unwrap_or(1));
         }
     }
 
@@ -298,6 +312,7 @@ impl Pool {
             (other.id, ShadowPick { epoch: other.policy.epoch, same, fallback, failed })
         });
         let pick = picked?;
+        self.table_uses = self.table_uses.saturating_add(1);
         let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _shadow)| id);
         let row = self.table.at(pick.slot)?;
         let own = row.in_flight.load(Ordering::Relaxed);

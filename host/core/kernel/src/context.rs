@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use quorate_dispatch::{FailureHandler, PolicySource};
+use quorate_dispatch::{FailureControl, PolicySource};
 use quorate_ledger::{Command, FEATURE_LEVEL_REGISTRY, Views};
 use quorate_types::plugin::Trust;
 use quorate_types::{
@@ -115,7 +115,7 @@ pub(crate) struct Ctx<'a> {
     pub(crate) config: &'a KernelConfig,
     pub(crate) view: &'a Views,
     /// Lent to all, because routing, task placement and the detectors consult one policy.
-    pub(crate) failures: &'a mut FailureHandler,
+    pub(crate) failures: &'a mut FailureControl,
     outbox: &'a mut Outbox,
 }
 
@@ -123,7 +123,7 @@ impl<'a> Ctx<'a> {
     pub(crate) fn new(
         now: Now,
         state: &'a NodeState,
-        failures: &'a mut FailureHandler,
+        failures: &'a mut FailureControl,
         outbox: &'a mut Outbox,
     ) -> Self {
         Self { now, state, config: &state.config, view: &state.view, failures, outbox }

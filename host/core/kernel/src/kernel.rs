@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_dispatch::{CallEffect, FailureEvent, FailureHandler, PolicySource};
+use quorate_dispatch::{CallEffect, FailureControl, FailureEvent, PolicySource};
 use quorate_ledger::{Agent, Ledger, Views};
 use quorate_types::rng::Rng;
 use quorate_types::view::NodeView;
@@ -33,7 +33,7 @@ use crate::routing::Routing;
 /// The state machine of one node.
 pub struct Kernel {
     state: NodeState,
-    failures: FailureHandler,
+    failures: FailureControl,
     outbox: Outbox,
     subsystems: Subsystems,
 }
@@ -64,7 +64,7 @@ impl Kernel {
         let policy_state = std::mem::take(&mut config.policy_state);
         let plugins = Plugins::new();
         let failure_policy = plugins.versions(PolicySlot::Failure).active.clone();
-        let failures = FailureHandler::new(failure_policy, config.seed, &*source);
+        let failures = FailureControl::new(failure_policy, config.seed, &*source);
         let balancer = plugins.versions(PolicySlot::Balancer);
         let subsystems = Subsystems {
             requests: Requests::new(config.boot),

@@ -1,6 +1,6 @@
 //! The kernel's metrics, with their names and help texts.
 
-use quorate_dispatch::{FailureHandler, VersionTotals};
+use quorate_dispatch::{FailureControl, VersionTotals};
 use quorate_types::{GroupId, PolicyEpoch};
 
 use crate::context::NodeState;
@@ -59,7 +59,7 @@ impl KernelMetrics {
         state: &NodeState,
         routing: &Routing,
         leader: &Leader,
-        failures: &FailureHandler,
+        failures: &FailureControl,
         epoch: PolicyEpoch,
     ) -> Self {
         let (calls, failure) = (routing.calls(), failures.counts());

@@ -6,7 +6,7 @@ use quorate_types::{AgentId, CallId, Digest, Time, TraceId};
 
 use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target};
 use crate::endpoints::Candidate;
-use crate::failure::{FailureHandler, Member};
+use crate::failure::{FailureControl, Member};
 use crate::policy_loader::PolicyRef;
 use crate::policy_state::PolicyStates;
 use crate::pool::{Choice, Pool, PoolState};
@@ -159,7 +159,7 @@ impl Call {
         &self,
         now: Time,
         pool: &mut Pool,
-        failures: &FailureHandler,
+        failures: &FailureControl,
     ) -> Option<(Candidate, Option<Choice>)> {
         let avoid = self.avoid.filter(|_agent| pool.table().rows().len() > 1);
         let is_allowed = |agent| Some(agent) != avoid && !self.refused_by.contains(&agent);
@@ -175,6 +175,7 @@ impl Call {
         {
             return Some((probed, None));
         }
+        pool.pace(PICKS_LEASED);
         match choose_among(pool, self.key, is_allowed) {
             Some(choice) => Some((choice.candidate.clone(), Some(choice))),
             // The balancer insists on the agent that just failed.

@@ -48,7 +48,7 @@ fn calls() -> (Calls, Registry) {
 fn ctx<'a>(
     registry: &'a Registry,
     source: &'a dyn PolicySource,
-    failures: &'a mut FailureHandler,
+    failures: &'a mut FailureControl,
 ) -> CallCtx<'a> {
     CallCtx { registry, source, failures }
 }
@@ -410,4 +410,14 @@ fn policy_state_survives_restart_as_agents_return() {
     let too_soon = later + Duration::from_millis(999);
     assert_eq!(calls.poll_saved_state(too_soon), None, "once a second at most");
     assert!(calls.poll_saved_state(later + Duration::from_secs(1)).is_some());
+}
+
+#[test]
+fn round_robin_rotates_when_every_call_sees_a_new_load_sample() {
+    let (mut calls, mut registry) = calls();
+    let route = |latency_us| {
+        registry.set_readings([(AgentId(1), LoadSample { latency_us, ..LoadSample::default() })]);
+        next_agents(&mut calls, &registry, NOW, 1)
+    };
+    assert_eq!((1..=6).flat_map(route).collect::<Vec<_>>(), [1, 2, 1, 2, 1, 2]);
 }

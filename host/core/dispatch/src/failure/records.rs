@@ -10,7 +10,7 @@ use quorate_types::replay::{FailureAnswer, FailureDecision, WorkKind};
 use super::instances::Answer;
 use super::{FailedAttempt, Planned, Subject};
 
-/// About 300 KiB. The oldest record makes room for a new one.
+/// About 300 KiB. On overflow, the oldest record is dropped.
 const RECORDS_MAX: usize = 1024;
 
 #[derive(Debug, Default)]

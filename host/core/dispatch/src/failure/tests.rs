@@ -26,8 +26,8 @@ fn version(name: &str, epoch: u64, config: &str) -> PolicyRef {
 }
 
 /// Creates a handler with the default policy.
-pub(crate) fn handler() -> FailureHandler {
-    FailureHandler::new(version("standard", 0, ""), 7, &NativeSource)
+pub(crate) fn handler() -> FailureControl {
+    FailureControl::new(version("standard", 0, ""), 7, &NativeSource)
 }
 
 /// A policy with fixed answers, and its own source.
@@ -44,8 +44,8 @@ impl Scripted {
         Self { plan: plan.to_vec(), ..Self::default() }
     }
 
-    pub(crate) fn handler(&self) -> FailureHandler {
-        FailureHandler::new(version("scripted", 1, ""), 7, self)
+    pub(crate) fn handler(&self) -> FailureControl {
+        FailureControl::new(version("scripted", 1, ""), 7, self)
     }
 }
 
@@ -96,7 +96,7 @@ impl PolicySource for Scripted {
     }
 }
 
-fn fail(handler: &mut FailureHandler, call: u64, (agent, node): Member) -> Planned {
+fn fail(handler: &mut FailureControl, call: u64, (agent, node): Member) -> Planned {
     let failed = FailedAttempt {
         subject: Subject::Call(CallId(call)),
         agent,
@@ -112,11 +112,11 @@ fn fail(handler: &mut FailureHandler, call: u64, (agent, node): Member) -> Plann
     handler.plan(NOW, &failed)
 }
 
-pub(crate) fn events(handler: &mut FailureHandler) -> Vec<FailureEvent> {
+pub(crate) fn events(handler: &mut FailureControl) -> Vec<FailureEvent> {
     std::iter::from_fn(|| handler.poll_event()).collect()
 }
 
-fn faults(handler: &mut FailureHandler) -> Vec<String> {
+fn faults(handler: &mut FailureControl) -> Vec<String> {
     let reason = |event| {
         if let FailureEvent::PolicyFault { reason, .. } = event { Some(reason) } else { None }
     };
@@ -188,8 +188,16 @@ fn ejecting_everything_leaves_half_of_the_pool_and_is_reported() {
     assert_eq!((counts.breakers_open, counts.nodes_isolated, counts.overruled), (2, 1, 3));
     assert_eq!(faults(&mut handler).len(), 1, "reports are rate-limited");
     assert!(handler.decisions(NOW, 1)[0].overruled.is_some());
-    handler.retain_agents(|agent| agent != AgentId(3));
-    assert_eq!(handler.ejected().collect::<Vec<_>>(), [AgentId(4)]);
+}
+
+#[test]
+fn breaker_of_a_departed_agent_closes_instead_of_probing() {
+    let mut handler = handler();
+    (0..10).for_each(|call| _ = fail(&mut handler, call, POOL[0]));
+    handler.retain_agents(NOW, |_agent| false);
+    assert!(handler.restricts(), "the agent may return while its breaker is open");
+    handler.retain_agents(NOW + Duration::from_secs(30), |_agent| false);
+    assert!(!handler.restricts());
 }
 
 #[test]

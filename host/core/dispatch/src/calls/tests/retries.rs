@@ -15,7 +15,7 @@ type Ending = Result<u32, RequestError>;
 struct Router {
     calls: Calls,
     registry: Registry,
-    failures: FailureHandler,
+    failures: FailureControl,
     now: Time,
     last_id: u64,
     /// Attempts that have not been answered.
@@ -26,7 +26,7 @@ struct Router {
 }
 
 impl Router {
-    fn new(agents: u64, balancer: &str, failures: FailureHandler) -> Self {
+    fn new(agents: u64, balancer: &str, failures: FailureControl) -> Self {
         let (_calls, mut registry) = calls();
         let entry = registry.get(AgentId(1)).expect("registered").clone();
         let of = |number: u64| {

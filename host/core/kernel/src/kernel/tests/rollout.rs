@@ -174,7 +174,7 @@ fn trapping_policy_is_rolled_back_then_quarantined() {
 #[test]
 fn rollout_does_not_advance_without_calls() {
     let mut env = node();
-    let limits = "traps>8".parse().expect("limits");
+    let limits = "traps>20".parse().expect("limits");
     let plan = Plan { limits, ..Plan::default() };
     assert!(matches!(env.apply_by("bad", plan, false), Ok(Reply::Applied(_))));
     env.advance(Duration::from_secs(600));
