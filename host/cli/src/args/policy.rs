@@ -1,16 +1,20 @@
 //! Arguments of `quorate policy`, and the rollout plan that they describe.
 
-use std::num::ParseIntError;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate_types::Digest;
 use quorate_types::rollout::{Limits, Plan, Stage, WHOLE_PPM, parse_share};
 
+use super::value::{self, SECOND, millis};
 use crate::exit::{Exit, fatal};
+
+pub(crate) const SLOT_BALANCER: &str = "balancer";
+pub(crate) const SLOT_FAILURE: &str = "failure";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
-    /// List policy slots, such as `balancer`, with their active policy and any rollout.
+    /// List the policy slots in use, `balancer` and `failure`, with their active policy and any rollout.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate policy ls -o json")]
     Ls {
         /// Read the node's local state without contacting the leader. May be out of date.
@@ -21,6 +25,7 @@ pub(crate) enum PolicyCommand {
     #[command(after_help = "\
 Examples:
   quorate policy apply load-aware --slot balancer
+  quorate policy apply adaptive-retry --slot failure
   quorate policy apply peak-ewma --config '{\"choices\": 3}'
   quorate policy apply ./mine.wasm --shadow 60s --canary 5%,25%,100% --rollback-if 'error>0.5%,p99>+20%' --wait")]
     Apply(ApplyArgs),
@@ -30,15 +35,19 @@ Examples:
     /// Compare call statistics of the active policy with the candidate or the previous version.
     #[command(after_help = "Example:\n  quorate policy diff")]
     Diff(SlotArgs),
-    /// Show each node's latest routing decisions and the agent load behind them.
+    /// Show each node's latest decisions: which agent was chosen, and what followed a failure.
     #[command(after_help = "\
 Examples:
   quorate policy explain
+  quorate policy explain --slot failure
   quorate policy explain --last 100 -o jsonl")]
     Explain {
         /// Number of decisions to show per node.
         #[arg(short, long, default_value_t = 3)]
         last: u32,
+        /// Show only the decisions of this slot: `balancer` or `failure`.
+        #[arg(short, long, value_parser = parse_slot)]
+        slot: Option<String>,
     },
     /// Replay recent routing decisions against another policy and compare the choices.
     #[command(after_help = "\
@@ -47,14 +56,14 @@ Examples:
   quorate policy replay least-used --since 2m")]
     Replay {
         /// Component file, built-in policy, or plugin stored in the cluster.
-        #[arg(value_name = "FILE|NAME|NAME@VERSION", required_unless_present = "candidate")]
+        #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = value::path_or_name, required_unless_present = "candidate")]
         policy: Option<String>,
         /// The policy to replay, as a flag instead of an argument.
-        #[arg(long, value_name = "FILE|NAME", conflicts_with = "policy")]
+        #[arg(long, value_name = "FILE|NAME", value_parser = value::path_or_name, conflicts_with = "policy")]
         candidate: Option<String>,
         /// How far back to replay. Nodes keep ten minutes of decisions.
-        #[arg(long, value_parser = parse_millis, default_value = "10m", value_name = "DURATION")]
-        since: u64,
+        #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "10m", value_name = "DURATION")]
+        since: Duration,
     },
     /// Activate the candidate now, skipping its remaining stages, or stop monitoring a new policy.
     #[command(after_help = "Example:\n  quorate policy promote")]
@@ -69,21 +78,21 @@ Examples:
 
 #[derive(Debug, Args)]
 pub(crate) struct SlotArgs {
-    /// Policy slot.
-    #[arg(short, long, default_value = "balancer")]
+    /// Policy slot: `balancer` or `failure`.
+    #[arg(short, long, default_value = "balancer", value_parser = parse_slot)]
     pub(crate) slot: String,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     /// Component file, built-in policy, or plugin stored in the cluster.
-    #[arg(value_name = "FILE|NAME|NAME@VERSION", required_unless_present = "digest")]
+    #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = value::path_or_name, required_unless_present = "digest")]
     pub(crate) policy: Option<String>,
     /// Digest of a component that is already stored as a blob.
     #[arg(long, conflicts_with = "policy", requires = "name")]
     pub(crate) digest: Option<Digest>,
-    /// Policy slot.
-    #[arg(short, long, default_value = "balancer")]
+    /// Policy slot: `balancer` or `failure`.
+    #[arg(short, long, default_value = "balancer", value_parser = parse_slot)]
     pub(crate) slot: String,
     /// Policy name. Defaults to the file name without its extension.
     #[arg(long)]
@@ -110,17 +119,17 @@ pub(crate) struct ApplyArgs {
 #[derive(Debug, Args)]
 pub(crate) struct RolloutArgs {
     /// Run in shadow mode for this long first: choices are recorded but not used.
-    #[arg(long, value_parser = parse_millis, value_name = "DURATION")]
-    shadow: Option<u64>,
-    /// Canary stages: the share of calls that the new policy routes in each.
+    #[arg(long, value_parser = value::duration(SECOND, ..), value_name = "DURATION")]
+    shadow: Option<Duration>,
+    /// Canary stages: the share of calls that the new policy decides on in each.
     #[arg(long, value_delimiter = ',', value_parser = parse_share, value_name = "5%,25%,…")]
     canary: Vec<u32>,
     /// Duration of each canary stage.
-    #[arg(long, value_parser = parse_millis, default_value = "60s", value_name = "DURATION")]
-    step: u64,
+    #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION", requires = "canary")]
+    step: Duration,
     /// Monitor the activated policy for this long, and until it has made at least one choice.
-    #[arg(long, value_parser = parse_millis, default_value = "60s", value_name = "DURATION")]
-    soak: u64,
+    #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION")]
+    soak: Duration,
     /// Rollback thresholds, such as error>0.5%,p99>+20%,traps>2, or `none`.
     #[arg(long, default_value_t = Plan::default().limits, value_name = "LIMITS")]
     rollback_if: Limits,
@@ -134,30 +143,22 @@ impl RolloutArgs {
             let next = "list them in ascending order: --canary 5%,25%,100%";
             return Err(fatal(Exit::Usage, message, next));
         }
-        let shadow = self.shadow.filter(|span_ms| *span_ms > 0);
+        let shadow = self.shadow.map(millis).filter(|span_ms| *span_ms > 0);
         let shadow = shadow.map(|span_ms| Stage { share_ppm: 0, span_ms });
         // A 100% stage has no baseline to compare with, so it is the same as activation.
         let shares = self.canary.iter().filter(|share| **share < WHOLE_PPM);
-        let canary = shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: self.step });
+        let canary =
+            shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: millis(self.step) });
         let stages = shadow.into_iter().chain(canary).collect();
-        Ok(Plan { stages, soak_ms: self.soak, limits: self.rollback_if })
+        Ok(Plan { stages, soak_ms: millis(self.soak), limits: self.rollback_if })
     }
 }
 
-#[derive(Debug, thiserror::Error)]
-#[error("expected a duration such as 500ms, 60s, 5m or 2h")]
-pub(crate) struct DurationError(#[source] Option<ParseIntError>);
-
-fn parse_millis(text: &str) -> Result<u64, DurationError> {
-    let units = [("ms", 1), ("s", 1000), ("m", 60_000), ("h", 3_600_000)];
-    let found = units.into_iter().find_map(|(unit, ms)| Some((text.strip_suffix(unit)?, ms)));
-    let (number, ms) = match found {
-        Some(found) => found,
-        None if text == "0" => ("0", 1),
-        None => return Err(DurationError(None)),
-    };
-    let number: u64 = number.parse().map_err(|error| DurationError(Some(error)))?;
-    number.checked_mul(ms).ok_or(DurationError(None))
+/// Accepts a policy slot in any case. Other names, such as an agent's slot, are the node's to check.
+#[expect(clippy::unnecessary_wraps, reason = "clap requires a result")]
+fn parse_slot(text: &str) -> Result<String, std::convert::Infallible> {
+    let mut slots = [SLOT_BALANCER, SLOT_FAILURE].into_iter();
+    Ok(slots.find(|slot| slot.eq_ignore_ascii_case(text.trim())).unwrap_or(text).to_owned())
 }
 
 #[cfg(test)]
@@ -196,10 +197,15 @@ mod tests {
     }
 
     #[test]
-    fn duration_requires_unit() {
-        assert_eq!(parse_millis("500ms").expect("half a second"), 500);
-        for text in ["60", "s", "-1s", "1d", "99999999999999999999h"] {
-            assert!(parse_millis(text).is_err(), "{text}");
+    fn durations_take_any_ordinary_spelling() {
+        for (text, ms) in [("500ms", 500), ("60", 60_000), ("1m30s", 90_000), ("1.5s", 1_500)] {
+            assert_eq!(plan(&format!("--soak {text}")).soak_ms, ms, "{text}");
+        }
+        for flag in ["--soak=s", "--soak=-1s", "--soak=99999999999999999999h", "--step=1s"] {
+            assert!(
+                Cli::try_parse_from(["quorate", "policy", "apply", "x", flag]).is_err(),
+                "{flag}"
+            );
         }
     }
 }

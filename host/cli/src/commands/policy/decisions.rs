@@ -1,27 +1,32 @@
-//! `quorate policy explain` and `replay`: show routing decisions, or replay them on another policy.
+//! `quorate policy explain` and `replay`: show recent decisions, or replay routing decisions on
+//! another balancer.
 
 use std::time::Duration;
 
 use quorate_balancer_sim::stats::latency;
 use quorate_balancer_sim::{ComparedPolicy, Replay};
-use quorate_client::{Client, ClientOptions};
-use quorate_types::replay::{EndpointSnapshot, RecordedDecision};
+use quorate_client::{Client, ClientError, ClientOptions};
+use quorate_types::replay::{EndpointSnapshot, FailureDecision, RecordedDecision};
 use serde::Serialize;
 
+use super::failures::failures_table;
+use crate::args::policy::{SLOT_BALANCER, SLOT_FAILURE};
 use crate::commands::{Session, resolve_context, sim, timeout};
 use crate::context::Context;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
-use crate::plugin::project::{component_of, is_component};
+use crate::plugin::project::{is_component, try_component_of};
 
-pub(crate) const SLOT: &str = "balancer";
 /// Request timeout during hot reload. A local node answers much sooner.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
-struct History {
+struct History<T = RecordedDecision> {
     url: String,
-    decisions: Vec<RecordedDecision>,
+    decisions: Vec<T>,
+    /// The failure policy's decisions, if both slots are shown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failures: Vec<FailureDecision>,
 }
 
 #[derive(Serialize)]
@@ -32,9 +37,33 @@ struct PolicyReplay<'a> {
 }
 
 impl Session<'_> {
-    pub(crate) async fn explain(&self, last: u32) -> anyhow::Result<()> {
-        let nodes = self.decisions(last).await?;
-        self.output.list(&nodes, &nodes, explain_table)
+    /// Shows the decisions of one slot, or else those of the balancer and then any on failures.
+    pub(crate) async fn explain(&self, last: u32, slot: Option<&str>) -> anyhow::Result<()> {
+        let (context, timeout) = (resolve_context(self.global)?, timeout(self.global));
+        if slot == Some(SLOT_FAILURE) {
+            let read =
+                async |client: &Client| Ok((client.failure_decisions(last).await?, Vec::new()));
+            let nodes = gather(&context, timeout, read).await?;
+            return self.output.list(&nodes, &nodes, |nodes| {
+                failures_table(nodes.iter().map(|node| (&*node.url, &*node.decisions)))
+            });
+        }
+        let read = async |client: &Client| {
+            let decisions = client.decisions(slot.unwrap_or(SLOT_BALANCER), last).await?;
+            // An older node has no failure slot, and its other decisions are still worth showing.
+            let failures =
+                if slot.is_none() { client.failure_decisions(last).await.ok() } else { None };
+            Ok((decisions, failures.unwrap_or_default()))
+        };
+        let nodes = gather(&context, timeout, read).await?;
+        self.output.list(&nodes, &nodes, explain_table)?;
+        if self.output.is_json() || nodes.iter().all(|node| node.failures.is_empty()) {
+            return Ok(());
+        }
+        self.output.info("")?;
+        self.output.list(&nodes, &nodes, |nodes| {
+            failures_table(nodes.iter().map(|node| (&*node.url, &*node.failures)))
+        })
     }
 
     pub(crate) async fn replay(&self, candidate: &str, since_ms: u64) -> anyhow::Result<()> {
@@ -45,7 +74,7 @@ impl Session<'_> {
             }
             None => entrant(candidate)?,
         };
-        let nodes = self.decisions(u32::MAX).await?;
+        let nodes = decisions(&resolve_context(self.global)?, timeout(self.global)).await?;
         let Some(replay) = replay(&entrant, nodes, since_ms)? else {
             let message = "no routing decisions were recorded in that period";
             let next = "make a call with `quorate call CAPABILITY`, or pass a longer --since";
@@ -54,15 +83,11 @@ impl Session<'_> {
         self.output
             .item(&PolicyReplay { candidate, replay }, |replayed| replay_table(&replayed.replay))
     }
-
-    async fn decisions(&self, limit: u32) -> anyhow::Result<Vec<History>> {
-        decisions(&resolve_context(self.global)?, timeout(self.global), limit).await
-    }
 }
 
 /// Replays the last ten minutes against `candidate`. Returns `None` if there were no decisions.
 pub(crate) async fn compare(candidate: &str, cluster: &Context) -> anyhow::Result<Option<Replay>> {
-    replay(&entrant(candidate)?, decisions(cluster, LOCAL_TIMEOUT, u32::MAX).await?, u64::MAX)
+    replay(&entrant(candidate)?, decisions(cluster, LOCAL_TIMEOUT).await?, u64::MAX)
 }
 
 fn replay(
@@ -83,17 +108,27 @@ fn replay(
     Ok(Some(replay))
 }
 
-async fn decisions(
+/// Fetches all recorded routing decisions.
+async fn decisions(context: &Context, timeout: Duration) -> anyhow::Result<Vec<History>> {
+    let read =
+        async |client: &Client| Ok((client.decisions(SLOT_BALANCER, u32::MAX).await?, Vec::new()));
+    gather(context, timeout, read).await
+}
+
+/// Reads from each node of the context separately, because each records its own decisions.
+async fn gather<T>(
     context: &Context,
     timeout: Duration,
-    limit: u32,
-) -> anyhow::Result<Vec<History>> {
+    read: impl AsyncFn(&Client) -> Result<(Vec<T>, Vec<FailureDecision>), ClientError>,
+) -> anyhow::Result<Vec<History<T>>> {
     let (mut nodes, mut failed) = (Vec::new(), Vec::new());
     for url in &context.urls {
         let options =
             ClientOptions { urls: vec![url.clone()], token: context.token.clone(), timeout };
-        match Client::new(options)?.decisions(SLOT, limit).await {
-            Ok(decisions) => nodes.push(History { url: url.clone(), decisions }),
+        match read(&Client::new(options)?).await {
+            Ok((decisions, failures)) => {
+                nodes.push(History { url: url.clone(), decisions, failures })
+            }
             Err(error) => failed.push((url, error)),
         }
     }
@@ -112,7 +147,12 @@ fn entrant(candidate: &str) -> anyhow::Result<ComparedPolicy> {
     if let Some(found) = ComparedPolicy::built_in().find(|entrant| entrant.name() == candidate) {
         return Ok(found);
     }
-    let path = component_of(candidate.into());
+    if quorate_node::builtin_policies().any(|(name, _bytes)| name == candidate) {
+        let message = format!("`{candidate}` is a failure policy, and only balancers are replayed");
+        let next = format!("quorate policy apply {candidate} --slot failure --shadow 5m");
+        return Err(fatal(Exit::Usage, message, next));
+    }
+    let path = try_component_of(candidate.into())?;
     if path.is_file() || is_component(&path) {
         return sim::policy::candidate(&path);
     }
@@ -140,7 +180,7 @@ fn explain_table(nodes: &[History]) -> Table {
         "OUTCOME",
     ];
     let mut table = Table::new(&headers);
-    for History { url, decisions } in nodes {
+    for History { url, decisions, .. } in nodes {
         for record in decisions {
             for seen in &record.endpoints {
                 table.row(row(url, record, seen));

@@ -1,11 +1,11 @@
 //! `quorate policy`: applies policies, follows and controls rollouts, and prints their tables.
 
 pub(crate) mod decisions;
+mod failures;
 
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_balancer_sim::ComparedPolicy;
 use quorate_client::{ClientError, PolicyOptions, PolicySource};
 use quorate_types::council::PolicyPin;
 use quorate_types::http::VersionStatsView;
@@ -19,10 +19,11 @@ use quorate_types::{Digest, PolicyEpoch, Time};
 use super::plugin::catalog;
 use super::wait_hint::with_hint;
 use super::{Session, consistency};
-use crate::args::policy::{ApplyArgs, PolicyCommand};
+use crate::args::policy::{ApplyArgs, PolicyCommand, SLOT_BALANCER, SLOT_FAILURE};
+use crate::args::value::millis;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice};
-use crate::plugin::project::{component_of, is_component};
+use crate::output::{Table, notice, quote};
+use crate::plugin::project::{is_component, try_component_of};
 use crate::plugin::{self, PluginRef};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -50,10 +51,10 @@ impl Session<'_> {
                 let versions = self.versions().await;
                 self.output.list(&trial, &trial.arms, |arms| stats_table(&policy, arms, &versions))
             }
-            PolicyCommand::Explain { last } => self.explain(*last).await,
+            PolicyCommand::Explain { last, slot } => self.explain(*last, slot.as_deref()).await,
             PolicyCommand::Replay { policy, candidate, since } => {
                 let candidate = policy.as_ref().or(candidate.as_ref());
-                self.replay(candidate.map_or("", String::as_str), *since).await
+                self.replay(candidate.map_or("", String::as_str), millis(*since)).await
             }
             PolicyCommand::Promote(args) => {
                 let policy = self.slot(&args.slot).await?;
@@ -90,7 +91,7 @@ impl Session<'_> {
         });
         if let Some(rollback) = rollback {
             let message = format!("`{}` was rolled back: {}", rollback.name, rollback.note);
-            return Err(fatal(Exit::Conflict, message, "quorate policy history"));
+            return Err(fatal(Exit::Conflict, message, command("history", &policy.slot)));
         }
         notice(&format!("note: `{}` is already promoted; nothing changed", policy.name));
         self.print_policy(policy).await
@@ -137,7 +138,7 @@ impl Session<'_> {
         let applied = self.client.apply_policy(&args.slot, source, terms);
         let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
-            Err(error) => return Err(self.explain_unknown(builtin, error).await),
+            Err(error) => return Err(self.explain_unknown(builtin, &args.slot, error).await),
         };
         let staged = policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
         if before == Some(policy.epoch) && !staged {
@@ -153,7 +154,12 @@ impl Session<'_> {
     }
 
     /// Explains an unknown built-in name if the cluster stores a plugin with that name.
-    async fn explain_unknown(&self, builtin: Option<String>, error: ClientError) -> anyhow::Error {
+    async fn explain_unknown(
+        &self,
+        builtin: Option<String>,
+        slot: &str,
+        error: ClientError,
+    ) -> anyhow::Error {
         let is_unknown = matches!(&error, ClientError::Refused(problem)
             if problem.kind == ProblemKind::NotFound);
         if let Some(name) = builtin.filter(|_name| is_unknown)
@@ -161,7 +167,8 @@ impl Session<'_> {
             && let Some(release) = registry.releases.iter().rfind(|release| release.name == name)
         {
             let message = format!("`{name}` is a stored plugin, so it needs a version");
-            let next = format!("quorate policy apply {name}@{}", release.version);
+            let next =
+                command(&format!("apply {}", quote(format!("{name}@{}", release.version))), slot);
             return fatal(Exit::NotFound, message, next);
         }
         error.into()
@@ -187,7 +194,9 @@ impl Session<'_> {
         name: Option<&str>,
     ) -> anyhow::Result<PolicySource> {
         match self.stored_plugin(policy).await? {
-            Some(release) => Ok(PolicySource::Blob(release.digest, release.name)),
+            Some(release) => {
+                Ok(PolicySource::Blob(release.digest, name.map_or(release.name, str::to_owned)))
+            }
             None => source(policy, name),
         }
     }
@@ -214,7 +223,7 @@ impl Session<'_> {
     }
 
     async fn follow_rollout(&self, slot: &str, epoch: PolicyEpoch) -> anyhow::Result<()> {
-        let (mut printed, mut last_status) = (0, String::new());
+        let (mut printed, mut waiting_in) = (0, None);
         loop {
             let policy = self.slot(slot).await?;
             let own: Vec<&Step> =
@@ -228,25 +237,28 @@ impl Session<'_> {
                 && matches!(step.turn, RolloutEvent::RolledBack | RolloutEvent::Withdrawn)
             {
                 let message = format!("`{}` was rolled back: {}", step.name, step.note);
-                return Err(fatal(Exit::CheckFailed, message, "quorate policy history"));
+                return Err(fatal(Exit::CheckFailed, message, command("history", slot)));
             }
             let Some(rollout) = policy.rollout.filter(|rollout| rollout.epoch == epoch) else {
                 if is_final || policy.epoch == epoch {
                     return Ok(());
                 }
                 let message = format!("superseded by `{}` while soaking", policy.name);
-                return Err(fatal(Exit::Conflict, message, "quorate policy history"));
+                return Err(fatal(Exit::Conflict, message, command("history", slot)));
             };
-            let status = stage_text(&rollout);
-            if status != last_status && status.contains("waiting") {
+            if is_overdue(&rollout) && waiting_in.replace(rollout.stage) != Some(rollout.stage) {
                 let missing = if is_compared(&rollout) {
                     self.calls_missing((slot, policy.epoch), &rollout).await?
                 } else {
                     String::new()
                 };
-                notice(&format!("note: {status}{missing}; to skip: quorate policy promote"));
+                let (status, promote) = (stage_text(slot, &rollout), command("promote", slot));
+                notice(&format!("note: {status}{missing}; to skip: {promote}"));
+                // The first failure may be days away. The nodes go on watching the policy.
+                if is_idle(slot, &rollout) {
+                    return Ok(());
+                }
             }
-            last_status = status;
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
@@ -271,15 +283,18 @@ impl Versions {
             let (slot, component) = (mandate.slot.as_str(), mandate.component?);
             let release = self.releases.iter().rfind(|release| release.digest == component);
             let find_builtin = || {
-                let mut builtin = quorate_node::builtin_balancers();
+                let mut builtin = quorate_node::builtin_policies();
                 builtin.find(|(_, bytes)| Digest::of(bytes) == component)
             };
             let label = release.map(|release| format!("{}@{}", release.name, release.version));
             let label = label.or_else(|| find_builtin().map(|(name, _)| name.to_owned()));
             let label = label.unwrap_or_else(|| component.short());
             let config = &mandate.config;
-            let config_arg =
-                if config.is_empty() { String::new() } else { format!(" --config '{config}'") };
+            let config_arg = if config.is_empty() {
+                String::new()
+            } else {
+                format!(" --config {}", quote(config))
+            };
             let line = format!("slot {slot} is pinned to {label}{config_arg} by the council");
             Some((slot, line))
         })
@@ -358,22 +373,40 @@ fn is_compared(rollout: &RolloutView) -> bool {
     decides && rollout.plan.limits.compare()
 }
 
-fn stage_text(rollout: &RolloutView) -> String {
-    let stage = stage_of(rollout);
+/// Whether the stage should be over by now. With enough calls it ends within about a second.
+fn is_overdue(rollout: &RolloutView) -> bool {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let elapsed = now.saturating_sub(rollout.since.since(Time::ZERO));
-    let status = match stage {
+    let span_ms = stage_of(rollout).map_or(rollout.plan.soak_ms, |stage| stage.span_ms);
+    now.saturating_sub(rollout.since.since(Time::ZERO)) > Duration::from_millis(span_ms) + GRACE
+}
+
+/// Whether an overdue rollout is an active failure policy that has had nothing to decide yet.
+fn is_idle(slot: &str, rollout: &RolloutView) -> bool {
+    slot == SLOT_FAILURE && stage_of(rollout).is_none() && !is_compared(rollout)
+}
+
+fn stage_text(slot: &str, rollout: &RolloutView) -> String {
+    let status = match stage_of(rollout) {
         Some(stage) if stage.share_ppm == 0 => format!("{} in shadow", rollout.name),
         Some(stage) => format!("{} canary at {}", rollout.name, share_text(stage.share_ppm)),
         None => "soaking".to_owned(),
     };
-    let span_ms = stage.map_or(rollout.plan.soak_ms, |stage| stage.span_ms);
-    // A stage that has enough calls ends within about a second of its duration.
-    if elapsed <= Duration::from_millis(span_ms) + GRACE {
-        return status;
+    if !is_overdue(rollout) {
+        status
+    } else if is_idle(slot, rollout) {
+        format!("{status} until its first failed attempt")
+    } else if is_compared(rollout) {
+        format!("{status}, waiting for enough calls to compare")
+    } else {
+        format!("{status}, waiting for a first call")
     }
-    let calls = if is_compared(rollout) { "enough calls to compare" } else { "a first call" };
-    format!("{status}, waiting for {calls}")
+}
+
+/// A `quorate policy` command to suggest for a slot.
+fn command(words: &str, slot: &str) -> String {
+    let flag =
+        if slot == SLOT_BALANCER { String::new() } else { format!(" --slot {}", quote(slot)) };
+    format!("quorate policy {words}{flag}")
 }
 
 fn warn_unready(policy: &PolicyView) {
@@ -384,9 +417,9 @@ fn warn_unready(policy: &PolicyView) {
 
 /// Resolves an argument to a component file if it is or looks like a path, or else to a built-in.
 fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
-    let path = &component_of(policy.into());
+    let path = &try_component_of(policy.into())?;
     // A plugin directory may have the same name as a built-in policy, which then wins.
-    let is_builtin = || ComparedPolicy::built_in().any(|builtin| builtin.name() == policy);
+    let is_builtin = || quorate_node::builtin_policies().any(|(name, _bytes)| name == policy);
     let is_file = path.is_file() || path.as_path() != Path::new(policy);
     let is_path = policy.contains(std::path::MAIN_SEPARATOR) || is_component(Path::new(policy));
     if !is_path && (is_builtin() || !is_file) {
@@ -429,7 +462,7 @@ fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
                 0 => "-".to_owned(),
                 nodes => format!("{ready}/{nodes}"),
             },
-            policy.rollout.as_ref().map_or_else(String::new, stage_text),
+            policy.rollout.as_ref().map_or_else(String::new, |it| stage_text(&policy.slot, it)),
         ]);
     }
     let is_listed = |slot| policies.iter().any(|policy| policy.slot == slot);
