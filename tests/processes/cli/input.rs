@@ -56,7 +56,7 @@ fn suspicious_names_get_a_warning() {
     let task = shell.run("quorate task submit -c ' a '").is(0).says("whitespace").word();
     shell.run(&format!("quorate task why {task}")).is(0).prints(" a ");
     shell.run("quorate agent ls -c x,y").is(0).says("comma");
-    shell.run("quorate task submit -c a -l k=1 -l k=2").is(2).says("given twice");
+    shell.run("quorate task submit -c a -l k=1 -l k=2").is(0).says("given twice");
     shell
         .run("quorate kv put b/k plain && quorate kv put a/../b/k dots")
         .is(0)

@@ -8,6 +8,7 @@ use quorate_types::rollout::{Limits, Plan, Stage, WHOLE_PPM, parse_share};
 
 use super::value::{self, SECOND, millis};
 use crate::exit::{Exit, fatal};
+use crate::output::warn;
 
 pub(crate) const SLOT_BALANCER: &str = "balancer";
 pub(crate) const SLOT_FAILURE: &str = "failure";
@@ -124,9 +125,9 @@ pub(crate) struct RolloutArgs {
     /// Canary stages: the share of calls that the new policy decides on in each.
     #[arg(long, value_delimiter = ',', value_parser = parse_share, value_name = "5%,25%,…")]
     canary: Vec<u32>,
-    /// Duration of each canary stage.
-    #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION", requires = "canary")]
-    step: Duration,
+    /// Duration of each canary stage. Defaults to 60s.
+    #[arg(long, value_parser = value::duration(SECOND, ..), value_name = "DURATION")]
+    step: Option<Duration>,
     /// Monitor the activated policy for this long, and until it has made at least one choice.
     #[arg(long, value_parser = value::duration(SECOND, ..), default_value = "60s", value_name = "DURATION")]
     soak: Duration,
@@ -143,12 +144,15 @@ impl RolloutArgs {
             let next = "list them in ascending order: --canary 5%,25%,100%";
             return Err(fatal(Exit::Usage, message, next));
         }
+        if self.step.is_some() && self.canary.is_empty() {
+            warn("--step has no effect without --canary");
+        }
+        let step = self.step.unwrap_or(value::MINUTE);
         let shadow = self.shadow.map(millis).filter(|span_ms| *span_ms > 0);
         let shadow = shadow.map(|span_ms| Stage { share_ppm: 0, span_ms });
         // A 100% stage has no baseline to compare with, so it is the same as activation.
         let shares = self.canary.iter().filter(|share| **share < WHOLE_PPM);
-        let canary =
-            shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: millis(self.step) });
+        let canary = shares.map(|share_ppm| Stage { share_ppm: *share_ppm, span_ms: millis(step) });
         let stages = shadow.into_iter().chain(canary).collect();
         Ok(Plan { stages, soak_ms: millis(self.soak), limits: self.rollback_if })
     }
@@ -194,6 +198,7 @@ mod tests {
             (3_600_000, "p99>+20%,traps>0".to_owned())
         );
         assert_eq!(plan("--shadow 0 --canary 100% --soak 0").stages, []);
+        assert_eq!(plan("--step 1s"), Plan::default());
     }
 
     #[test]
@@ -201,7 +206,7 @@ mod tests {
         for (text, ms) in [("500ms", 500), ("60", 60_000), ("1m30s", 90_000), ("1.5s", 1_500)] {
             assert_eq!(plan(&format!("--soak {text}")).soak_ms, ms, "{text}");
         }
-        for flag in ["--soak=s", "--soak=-1s", "--soak=99999999999999999999h", "--step=1s"] {
+        for flag in ["--soak=s", "--soak=-1s", "--soak=99999999999999999999h"] {
             assert!(
                 Cli::try_parse_from(["quorate", "policy", "apply", "x", flag]).is_err(),
                 "{flag}"

@@ -153,7 +153,6 @@ fn flag_that_would_be_ignored_is_refused() {
         "task rm t0000000000000001 --state completed",
         "task rm --all --queue q",
         "kv put a/b x --file y",
-        "bft slot balancer --unpin --config {}",
     ] {
         assert!(read(line).is_err(), "{line}");
     }

@@ -359,11 +359,12 @@ fn members(spec: &LocalClusterSpec, dir: &Path) -> anyhow::Result<Vec<MemberPlan
             );
             let port = config.api.listen.port();
             let wanted = spec.first_api_port.map(|first| first.saturating_add(u16::from(index)));
-            ensure!(
-                wanted.is_none_or(|wanted| wanted == port),
-                "{} serves on port {port}; omit --port, or change `api.listen` there",
-                file.display()
-            );
+            if wanted.is_some_and(|wanted| wanted != port) {
+                crate::output::warn(format!(
+                    "--port has no effect: `api.listen` in {} has port {port}",
+                    file.display()
+                ));
+            }
             (config.node.listen, config.api.listen)
         } else {
             let api = match spec.first_api_port {

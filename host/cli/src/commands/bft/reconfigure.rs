@@ -21,7 +21,7 @@ use super::{members_of, read_genesis};
 use crate::args::bft::{AuthArgs, BftMemberCommand, PinArgs};
 use crate::commands::{Session, timeout};
 use crate::exit::{Exit, fatal};
-use crate::output::{notice, quote};
+use crate::output::{notice, quote, warn};
 
 /// Interval between polls of a node that has not seen a decision yet.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -52,7 +52,11 @@ impl Session<'_> {
     }
 
     pub(crate) async fn change_slot(&self, args: &PinArgs) -> anyhow::Result<()> {
-        let PinArgs { slot, pin, config, unpin: _, auth } = args;
+        let PinArgs { slot, pin, config, unpin, auth } = args;
+        if *unpin && !config.is_empty() {
+            warn("--config has no effect with --unpin");
+        }
+        let config = &if *unpin { String::new() } else { config.clone() };
         let is_agent = slot.starts_with(AGENT_SLOT_PREFIX);
         let slot = &if is_agent { slot.clone() } else { slot.to_ascii_lowercase() };
         if !matches!(slot.as_str(), "balancer" | "failure") && !is_agent

@@ -120,8 +120,7 @@ impl Session<'_> {
         let mut labels = BTreeMap::new();
         for (name, value) in &args.labels {
             if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
-                let message = format!("label `{name}` is given twice, with different values");
-                return Err(fatal(Exit::Usage, message, ""));
+                warn(format!("label `{name}` is given twice; the last value is used"));
             }
         }
         let input = content(args.input.as_deref(), args.file.as_deref())?;
