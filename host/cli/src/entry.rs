@@ -72,6 +72,11 @@ fn report_usage(mut error: clap::Error) -> ExitCode {
 fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
     logging::init(matches!(cli.command, Command::Node(_)))?;
     cli.unused_flags().iter().for_each(warn);
+    if let Some(name) = cli.global.given_namespace().filter(|name| name.trim() != *name) {
+        warn(format!(
+            "namespace {name:?} has leading or trailing whitespace, which is part of the name"
+        ));
+    }
     if let Some(limit) = cli.time_limit() {
         deadline::start(limit, &cli.command)?;
     }

@@ -55,6 +55,7 @@ fn suspicious_names_get_a_warning() {
     shell.run("quorate task submit -c x,y").is(0).says("warning: ").says("comma");
     let task = shell.run("quorate task submit -c ' a '").is(0).says("whitespace").word();
     shell.run(&format!("quorate task why {task}")).is(0).prints(" a ");
+    shell.run(r"QUORATE_NAMESPACE=$'warnings\r' quorate kv get a/k").is(3).says("whitespace");
     shell.run("quorate agent ls -c x,y").is(0).says("comma");
     shell.run("quorate task submit -c a -l k=1 -l k=2").is(0).says("given twice");
     shell
@@ -174,6 +175,13 @@ fn users_text_cannot_forge_output() {
         );
     }
     assert_eq!(shell.run(r#"quorate kv get "a/$(<text)""#).is(0).out, TEXT);
+    let component =
+        concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/fixtures/v1/plugins/balancer.wasm");
+    let sign = r"quorate plugin sign p.wasm --version 1.0.0 --name $'x\npublisher  good' > signed";
+    let inspected = shell
+        .run(&format!("cat '{component}' > p.wasm && {sign} && quorate plugin inspect p.wasm"));
+    let inspected = inspected.is(0).prints(r"x\npublisher  good").out;
+    assert_eq!(inspected.lines().filter(|line| line.starts_with("publisher")).count(), 1);
     shell.write("my plugin; x.wasm", "no component");
     shell.run("quorate plugin bench 'my plugin; x.wasm'").says("check 'my plugin; x.wasm'");
 }

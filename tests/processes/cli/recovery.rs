@@ -107,6 +107,12 @@ fn decision_key_conflicts_and_certificate_prints_as_json() {
     run("decide budget 999 --key k").is(4);
     let saved = run(&format!("bft get {} --out cert -o json", decided["height"])).is(0).json();
     assert_eq!((&saved["out"], &saved["decisions"]), (&json!("cert"), &json!([decided])));
+    let height =
+        run(r"decide $'to\npic' v --key '' -o json").is(0).says("--key is empty").json()["height"]
+            .clone();
+    run(&format!("bft ls --after {}", height.as_u64().expect("a height") - 1))
+        .is(0)
+        .prints(r"to\npic");
     shell.run(&format!("kill -TERM {}", dev.pid())).is(0);
     dev.end().is(0);
 }

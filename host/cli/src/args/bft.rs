@@ -180,13 +180,7 @@ pub(crate) struct PinArgs {
     #[arg(value_name = "FILE|NAME|NAME@VERSION", value_parser = super::value::path_or_name)]
     pub(crate) pin: Option<String>,
     /// Configuration that the pinned policy must be applied with.
-    #[arg(
-        long,
-        value_name = "JSON",
-        default_value = "",
-        requires = "pin",
-        conflicts_with = "unpin"
-    )]
+    #[arg(long, value_name = "JSON", default_value = "", requires = "pin")]
     pub(crate) config: String,
     /// Remove the pin, so that any policy can be applied.
     #[arg(long, alias = "free", conflicts_with = "pin")]

@@ -17,7 +17,7 @@ use super::{Session, or_dash, timeout};
 use crate::args::bft::{BftCommand, DecideArgs};
 use crate::args::value::millis;
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table, notice, quote};
+use crate::output::{Output, Table, notice, quote, warn};
 
 /// Longest poll of `bft watch`, milliseconds.
 const WATCH_POLL_MS: u64 = 5_000;
