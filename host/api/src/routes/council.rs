@@ -55,10 +55,14 @@ pub(crate) async fn decide(input: &Input) -> ApiResult {
 pub(crate) async fn list(input: &Input) -> ApiResult {
     let params = &input.params;
     let wait_ms: u64 = params.one("wait_ms")?.unwrap_or(0);
+    let limit = params.one("limit")?.unwrap_or(LIMIT_DEFAULT);
+    if limit == 0 {
+        return Err(ApiError::invalid("invalid page size 0", "set limit to at least 1"));
+    }
     let request = CouncilRequest::Decisions {
         after: params.one("after")?.unwrap_or(0),
         topic: params.one("topic")?,
-        limit: params.one("limit")?.unwrap_or(LIMIT_DEFAULT),
+        limit,
         wait_ms,
     };
     let deadline_ms = input.deadline_or(wait_ms.min(DEADLINE_MS_MAX) + DEADLINE_MS_DEFAULT);

@@ -194,8 +194,9 @@ pub(crate) static ROUTES: &[Route] = &[
 
     route!(Get "/v1/stream", Cluster, stream::stream(),
         "Upgrade: quorate/1, the native stream of CBOR frames; each frame names its namespace"),
-    route!(Get HEALTH_PATH, Cluster, node::healthz(), "liveness check (needs no token)"),
+    route!(Get HEALTH_PATH, Cluster, node::healthz(), "liveness check (needs no token)").lenient(),
     route!(Get READY_PATH, Cluster, node::readyz(),
-        "readiness check: a leader is reachable and the node has caught up (a token adds the reason)"),
-    route!(Get "/metrics", Cluster, node::metrics(), "Prometheus text format 0.0.4"),
+        "readiness check: a leader is reachable and the node has caught up (a token adds the reason)")
+        .lenient(),
+    route!(Get "/metrics", Cluster, node::metrics(), "Prometheus text format 0.0.4").lenient(),
 ];

@@ -65,22 +65,18 @@ pub(crate) fn agreed_key(
     }
 }
 
-/// Answers a key on a route that records nothing.
-pub(crate) fn check_applies(route: &Route, input: &Input) -> Result<(), ApiError> {
-    match route.effect {
-        _ if input.key.is_none() => {}
-        Effect::Read | Effect::Write => {}
-        Effect::Call if input.params.flag("idempotent")? != Some(true) => {
-            return Err(ApiError::invalid(
-                "a call is not recorded, so an Idempotency-Key cannot stop it from running twice",
-                "submit a task instead, or pass idempotent=true if the call may run twice",
-            ));
-        }
-        Effect::Call | Effect::Liveness => input.warn(
-            "the Idempotency-Key has no effect on this route: every repeat runs again".to_owned(),
-        ),
+/// Warns of a key on a route that records nothing.
+pub(crate) fn warn_if_ineffective(route: &Route, input: &Input) {
+    let advice = match route.effect {
+        Effect::Read | Effect::Write => return,
+        Effect::Liveness => "",
+        Effect::Call => "; submit a task to run work once per key",
+    };
+    if input.key.is_some() {
+        input.warn(format!(
+            "the Idempotency-Key has no effect on this route: every repeat runs again{advice}"
+        ));
     }
-    Ok(())
 }
 
 impl Input {

@@ -84,7 +84,7 @@ impl Input {
         })?;
         let segment = path.iter().next().map_or("", |(_name, text)| name_of_segment(text));
         let params = Params::of(route, parts.uri.query().unwrap_or_default())?;
-        params.text("namespace").map(check_namespace).transpose()?;
+        params.text("namespace").filter(|_name| !route.lenient).map(check_namespace).transpose()?;
         let headers = &parts.headers;
         headers::check_plain_body(headers)?;
         Ok(Self {
@@ -102,7 +102,10 @@ impl Input {
     }
 
     async fn run(&self, route: &Route) -> ApiResult {
-        idempotency::check_applies(route, self)?;
+        for name in self.params.names().filter(|_name| route.lenient) {
+            self.warn(format!("the unknown query parameter `{name}` is ignored"));
+        }
+        idempotency::warn_if_ineffective(route, self);
         if route.body == BodyKind::None {
             body::check_absent(&self.api, &self.parts.headers, self.take_body()).await?;
         }

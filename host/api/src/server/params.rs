@@ -26,6 +26,9 @@ pub(crate) struct Params(Vec<(String, String)>);
 impl Params {
     /// Parses a query. Fails for a parameter that the route does not declare, or a repeated one.
     pub(crate) fn of(route: &Route, query: &str) -> Result<Self, ApiError> {
+        if route.lenient {
+            return Ok(Self(form_urlencoded::parse(query.as_bytes()).into_owned().collect()));
+        }
         let mut known = route.params.to_vec();
         known.extend((route.scope != Scope::Cluster).then_some("namespace"));
         let mut params = Self(Vec::new());

@@ -56,7 +56,7 @@ pub(crate) enum Effect {
     Write,
     /// A lease timer or a worker's offer. Each repeat must run, so a key only earns a warning.
     Liveness,
-    /// Whatever an agent does. Nothing is recorded, so a key is rejected unless repeats are safe.
+    /// Whatever an agent does. Nothing is recorded, so a key only earns a warning.
     Call,
 }
 
@@ -86,6 +86,8 @@ pub(crate) struct Route {
     pub(crate) body: BodyKind,
     /// Whether the handler evaluates `If-Match` and `If-None-Match`.
     pub(crate) preconditions: bool,
+    /// Whether an unknown query parameter only earns a warning. Probes and scrapers add their own.
+    pub(crate) lenient: bool,
     #[serde(skip)]
     pub(crate) handler: RouteFn,
 }
@@ -114,6 +116,7 @@ impl Route {
             effect,
             body: BodyKind::None,
             preconditions: false,
+            lenient: false,
             handler,
         }
     }
@@ -128,6 +131,10 @@ impl Route {
 
     pub(crate) const fn effect(self, effect: Effect) -> Self {
         Self { effect, ..self }
+    }
+
+    pub(crate) const fn lenient(self) -> Self {
+        Self { lenient: true, ..self }
     }
 
     pub(crate) const fn json(self) -> Self {

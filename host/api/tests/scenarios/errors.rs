@@ -73,6 +73,7 @@ async fn misspelling_gets_suggestion() {
         ("/v1/tasks?state=complete", "did you mean `completed`?"),
         ("/v1/tasks?consistency=eventual", "use `linearizable`"),
         ("/v1/tasks?limit=0", "set limit to 1 to 1000"),
+        ("/v1/decisions?limit=0", "set limit to at least 1"),
         ("/v1/tasks?limit=5&limit=6", "pass it once"),
         ("/v1/tasks/t12", "correct it"),
     ] {

@@ -60,6 +60,7 @@ struct Route {
     effect: String,
     body: String,
     preconditions: bool,
+    lenient: bool,
 }
 
 impl Route {
@@ -136,6 +137,13 @@ async fn populate(server: &Server) {
 async fn every_route_rejects_unknown_and_repeated_parameters() {
     let server = Server::open().await;
     for route in routes(&server).await {
+        if route.lenient {
+            assert!(!route.path.starts_with("/v1"), "only probes and scrapers may add parameters");
+            let response = route.send(&server, "bogus=1&bogus=2&namespace=", &[]).await;
+            assert_eq!(response.status(), 200, "{route:?}");
+            assert_eq!(response.headers().get_all("quorate-warning").iter().count(), 2);
+            continue;
+        }
         route.rejects(route.send(&server, "bogus=1", &[]).await, 400, "`bogus`").await;
         let namespace = (route.scope != "cluster").then(|| "namespace".to_owned());
         for name in route.params.iter().chain(&namespace) {
@@ -156,6 +164,7 @@ async fn every_route_honours_or_rejects_a_namespace() {
         let other = route.send(&server, "namespace=other", &[]).await;
         let asked = seen(&server);
         match route.scope.as_str() {
+            "cluster" if route.lenient => continue,
             "cluster" => {
                 route.rejects(other, 400, "`namespace`").await;
                 assert_eq!(asked, "", "{name}");
@@ -243,8 +252,10 @@ async fn every_write_passes_its_key_to_the_node() {
         }
         let keyed = route.send(&server, "", &[("Idempotency-Key", "k1")]).await;
         match route.effect.as_str() {
-            "call" => _ = route.rejects(keyed, 400, "cannot stop it from running twice").await,
-            "liveness" => assert!(keyed.headers().contains_key("quorate-warning"), "{name}"),
+            "call" | "liveness" => {
+                assert!(keyed.headers().contains_key("quorate-warning"), "{name}");
+                assert_ne!(seen(&server), "", "{name} still runs");
+            }
             _write => {
                 let bare = key_in(&seen(&server));
                 assert!(bare.is_some(), "{name} answered {} and sent no key", keyed.status());
