@@ -197,6 +197,9 @@ impl Session<'_> {
                 return Err(fatal(Exit::Usage, message, next));
             }
         }
+        if args.key.as_deref() == Some("") {
+            warn("--key is empty, so repeating this command decides again");
+        }
         let key =
             args.key.clone().filter(|key| !key.is_empty()).unwrap_or_else(quorate_node::new_key);
         let value = Value::from(args.value.as_str());
