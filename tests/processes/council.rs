@@ -37,7 +37,7 @@ const RATE_MIN: f64 = 100.0;
 
 pub(crate) fn motion(client: u64, number: u64) -> Proposal {
     let value = Value::from(format!("{client} wants {number}").as_str());
-    Proposal { topic: format!("of-{client}"), value, key: format!("{client}-{number}") }
+    Proposal { topic: format!("of-{client}"), value, key: number.to_string() }
 }
 
 /// Sorts proposals by subject, to ignore the order of decision.
@@ -113,11 +113,9 @@ async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
     cluster.wait_all_ready(TIMEOUT).await.expect("replies");
     for node in &nodes {
         assert_eq!(node.decide(&first.motion).await.expect("the recorded decision"), first);
-        let other_topic = Proposal { topic: "other".to_owned(), ..first.motion.clone() };
-        for proposal in [keyed("budget", "7"), other_topic] {
-            assert!(node.decide(&proposal).await.is_err_and(is_conflict), "{proposal:?}");
-        }
+        assert!(node.decide(&keyed("budget", "7")).await.is_err_and(is_conflict));
     }
+    nodes[0].decide(&keyed("other", "7")).await.expect("each topic has its own keys");
 }
 
 /// Every node verifies the council's certificate before it changes a slot's policy.

@@ -281,14 +281,15 @@ mod tests {
 
     #[test]
     fn only_one_proposal_per_key_is_proposed_and_the_others_conflict() {
-        let [first, second, late] = [("budget", "1200"), ("budget", "999"), ("other", "1200")]
+        let [first, second, late] = [("budget", "1200"), ("budget", "999"), ("budget", "7")]
             .map(|(topic, value)| proposal(topic, value, "k"));
-        let keyless = [proposal("budget", "1", ""), proposal("budget", "2", "")];
+        let unrelated = [("budget", "1", ""), ("budget", "2", ""), ("other", "1", "k")]
+            .map(|(topic, value, key)| proposal(topic, value, key));
         let mut mempool = Mempool::default();
-        for command in [&first, &second].into_iter().chain(&keyless) {
+        for command in [&first, &second].into_iter().chain(&unrelated) {
             assert_eq!(mempool.add(command.clone()), Added::New);
         }
-        assert_eq!(next_batch(&mempool), [&[first.clone()][..], &keyless].concat());
+        assert_eq!(next_batch(&mempool), [&[first.clone()][..], &unrelated].concat());
         // Another member's batch wins, with the proposal that arrived here second.
         mempool.take_keys(1, std::slice::from_ref(&second), &[Digest::of(&second)]);
         assert!(!next_batch(&mempool).contains(&first));

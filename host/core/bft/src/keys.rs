@@ -1,4 +1,5 @@
-//! The idempotency keys of proposals. Of several proposals with one key, only the first is decided.
+//! The idempotency keys of proposals. Of several proposals with one topic and key, only the first
+//! is decided.
 //!
 //! A member never proposes a command whose key it knows to be taken, and drops such commands from
 //! its mempool. The rule is not part of a batch's validity, so members that know different keys,
@@ -13,10 +14,10 @@ use quorate_types::{Digest, cbor};
 use crate::batch::{KNOWN_HEIGHTS, KNOWN_MAX};
 use crate::digest_map::DigestMap;
 
-/// The digest of a command's key, if the command is a proposal with a key.
+/// The digest of a command's topic and key, if the command is a proposal with a key.
 pub(crate) fn key_of(command: &Bytes) -> Option<Digest> {
-    let Proposal { key, .. } = cbor::decode(command, command.len()).ok()?;
-    (!key.is_empty()).then(|| Digest::of(key.as_bytes()))
+    let Proposal { topic, key, .. } = cbor::decode(command, command.len()).ok()?;
+    (!key.is_empty()).then(|| Digest::of(format!("{}:{topic}{key}", topic.len()).as_bytes()))
 }
 
 /// The keys of recent decisions, for as long as their commands are remembered.

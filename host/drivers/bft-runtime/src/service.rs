@@ -244,7 +244,7 @@ impl Waiters {
     pub(crate) fn conflict(&mut self, digest: &Digest) {
         let Some(Waiting { motion, .. }) = self.waiting.get(digest) else { return };
         let error = RequestError::Conflict(format!(
-            "idempotency key `{}` already belongs to a decision with another topic or value; use \
+            "idempotency key `{}` already belongs to a decision of this topic with another value; use \
              another key, or resend the original request",
             motion.key
         ));

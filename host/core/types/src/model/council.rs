@@ -25,7 +25,7 @@ pub struct Proposal {
     /// The value to decide.
     pub value: Value,
     /// Idempotency key. Identical proposals with the same key are decided once, and another
-    /// proposal with that key is a conflict.
+    /// value with that topic and key is a conflict.
     pub key: String,
 }
 
