@@ -9,7 +9,7 @@ use crate::retry::HttpRequest;
 
 impl Client {
     /// Submits a proposal and waits for its decision. A proposal with a key is decided once, and
-    /// the same key with another topic or value is a `Conflict`. An empty key gets a random one.
+    /// the same topic and key with another value is a `Conflict`. An empty key gets a random one.
     pub async fn decide(&self, proposal: &Proposal) -> Result<Decided, ClientError> {
         let mut proposal = proposal.clone();
         if proposal.key.is_empty() {

@@ -16,7 +16,7 @@ pub(crate) struct DecideArgs {
     pub(crate) topic: String,
     /// Value to propose.
     pub(crate) value: String,
-    /// Idempotency key. A repeat is decided only once; another topic or value exits 4.
+    /// Idempotency key. A repeat is decided only once; another value on the topic exits 4.
     #[arg(short, long)]
     pub(crate) key: Option<String>,
     /// Verify the decision's certificate locally against this genesis file.
