@@ -101,6 +101,9 @@ impl Resolver<'_> {
 
     fn data_dir(&self, path: &Path) -> Result<PathBuf, String> {
         const KEY: &str = "node.data_dir";
+        if path.as_os_str().is_empty() && !self.folder.join("identity").exists() {
+            return Err(format!("{KEY}: the path is empty"));
+        }
         let chosen = self.resolve(KEY, path, holds_data)?;
         match self.expanded(KEY, path) {
             Ok(other) if other != chosen && other.join("identity").exists() => Err(format!(

@@ -252,6 +252,7 @@ fn data_under_a_literal_tilde_is_never_left_behind() {
         std::fs::create_dir_all(dir.path().join(path)).expect("writable");
         std::fs::write(dir.path().join(path).join("identity"), "").expect("writable");
     };
+    assert!(data_dir("").is_err_and(|message| message.contains("the path is empty")));
     for path in ["~/data", "$UNSET/data"] {
         fill(path);
         assert_eq!(data_dir(path), Ok(dir.path().join(path)));
