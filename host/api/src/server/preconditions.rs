@@ -64,9 +64,14 @@ pub(crate) struct Preconditions {
 impl Preconditions {
     /// Parses the conditional headers, and rejects those that the route cannot honour.
     pub(crate) fn of(route: &Route, headers: &HeaderMap) -> Result<Self, ApiError> {
-        let tags = |name: &str, weak| {
+        let tags = |name: &str, weak: bool| {
             let lines = headers::all(headers, name)?;
             if lines.is_empty() {
+                return Ok(None);
+            }
+            // A response without an ETag matches no tag, so a full response honours the header.
+            let is_true = weak && route.method == Method::Get && !lines.contains(&"*");
+            if !route.preconditions && is_true {
                 return Ok(None);
             }
             if !route.preconditions {

@@ -39,6 +39,8 @@ async fn reads_compare_tags_strongly_or_weakly() {
             }
         }
     }
+    let untagged = server.send("GET /v1/members", &[(NONE_MATCH, "\"x\"")], "").await;
+    assert_eq!(untagged.status(), 200, "no tag matches a response that has none");
     let absent = server.send("GET /v1/kv/a/absent", &[(MATCH, "*")], "").await;
     problem(absent, ProblemKind::NotFound).await;
 }
