@@ -32,6 +32,15 @@ pub(crate) enum Operation {
     Unused(Vec<Digest>),
     /// Check that the cluster retains all of the recipient's blobs once it is removed.
     Leave,
+    /// Fail a hosted agent's attempt, and tell the failure policy why. Needs feature level 11.
+    Abort { task: TaskId, token: Token, reason: String, cause: Abort },
+}
+
+/// The reason why a hosted agent's attempt ended without an answer from the agent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Abort {
+    Crash,
+    Timeout,
 }
 
 impl Operation {

@@ -352,7 +352,7 @@ fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
     match message {
         Message::Requests(message) => s.requests.receive(cx, message),
         Message::Agents(message) => s.agents.receive(cx, &s.cluster, message),
-        Message::Leader(message) => s.leader.receive(cx, message),
+        Message::Leader(message) => s.leader.receive(cx, &s.cluster, message),
         Message::Cluster(message) => s.cluster.receive(cx, &s.requests, message),
         Message::Plugins(message) => s.plugins.receive(cx, &s.agents, &mut s.routing, message),
         Message::Effect(effect) => cx.emit(effect),

@@ -23,14 +23,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{Recorder, Versions};
-use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
+use quorate_ledger::{Command, FEATURE_LEVEL_IDEMPOTENCY};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{LeaseId, group_of_lease};
 use quorate_types::view::LeaseView;
 use quorate_types::{
-    AgentId, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError, TaskId,
-    TaskState, Term, Time, Token,
+    AgentId, AgentSpec, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request,
+    RequestError, TaskId, TaskState, Term, Time, Token,
 };
 
 use self::attempts::Plans;
@@ -41,8 +41,9 @@ pub(crate) use self::handover::{LeaseTimes, Timer};
 use self::kv_leases::KvLeases;
 use self::placement::Placement;
 use self::turns::Turns;
+use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::frame::ControlFrame;
+use crate::frame::{Abort, ControlFrame};
 use crate::io::{KernelConfig, Ticket};
 use crate::message::PendingId;
 
@@ -58,6 +59,8 @@ pub(crate) enum ToLeader {
     /// Renew a KV lease, and answer the request if one is given.
     RenewKvLease(Option<PendingId>, LeaseId),
     EndAttempt(AttemptReport),
+    /// Propose the command that registers this agent. The entry's outcome answers the request.
+    Register(PendingId, Box<(AgentSpec, Command)>),
     /// This node has started to transfer the group's leadership.
     Transferring(GroupId),
 }
@@ -71,6 +74,8 @@ pub(crate) struct AttemptReport {
     pub(crate) reason: String,
     /// Whether the failure is retryable, or `None` if the agent gives the task back.
     pub(crate) retry: Option<bool>,
+    /// Set if the host, not the agent, ended the attempt.
+    pub(crate) abort: Option<Abort>,
 }
 
 #[derive(Debug, Default)]
@@ -223,7 +228,7 @@ impl Leader {
         &self.placement.recorder
     }
 
-    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, message: ToLeader) {
+    pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, message: ToLeader) {
         match message {
             ToLeader::RenewTask(id, group, task, token) => {
                 self.renew_task(cx, id, group, task, token)
@@ -234,6 +239,9 @@ impl Leader {
                 (None, _) => {}
             },
             ToLeader::EndAttempt(report) => self.end_attempt(cx, report),
+            ToLeader::Register(id, registration) => {
+                duties::register(cx, cluster, id, *registration);
+            }
             ToLeader::Transferring(group) => {
                 if let Some(led) = self.groups.get_mut(&group) {
                     led.transferring_until = cx.now.mono + TRANSFER_MAX;

@@ -6,6 +6,7 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::progress::Progress;
 use quorate_types::{Request, TaskId, Time, Token};
 
+use crate::frame::Abort;
 use crate::io::{WorkFailure, WorkId};
 
 pub(super) type LeaseKey = (TaskId, Token);
@@ -19,6 +20,8 @@ pub(super) struct RunningTask {
     /// The end of the run timeout; `None` until the agent starts the task.
     pub(super) deadline: Option<Time>,
     pub(super) phase: Phase,
+    /// Set if the attempt crashed or timed out.
+    pub(super) abort: Option<Abort>,
     progress: Option<Progress>,
 }
 
@@ -42,8 +45,8 @@ pub(super) struct RunningTasks {
 impl RunningTasks {
     pub(super) fn insert(&mut self, work: WorkId, agent: usize, lease: LeaseKey, now: Time) {
         self.by_lease.insert(lease, work);
-        let (deadline, phase, progress) = (None, Phase::Active, None);
-        let task = RunningTask { agent, lease, received_at: now, deadline, phase, progress };
+        let (deadline, phase, abort, progress) = (None, Phase::Active, None, None);
+        let task = RunningTask { agent, lease, received_at: now, deadline, phase, abort, progress };
         self.table.insert(work, task);
     }
 
@@ -106,6 +109,12 @@ impl RunningTasks {
 
     pub(super) fn started(&self) -> impl Iterator<Item = LeaseKey> {
         self.table.values().filter(|task| task.deadline.is_some()).map(|task| task.lease)
+    }
+
+    pub(super) fn set_abort(&mut self, work: WorkId, abort: Option<Abort>) {
+        if let Some(task) = self.table.get_mut(&work) {
+            task.abort = abort;
+        }
     }
 
     pub(super) fn set_progress(&mut self, work: WorkId, progress: Progress) {

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_signing::attestation;
 use quorate_types::agent::Registration;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
@@ -16,7 +17,7 @@ use super::running_tasks::{LeaseKey, Phase};
 use super::supervision::CrashCause;
 use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
-use crate::frame::{OpResult, OperationError, Response};
+use crate::frame::{Abort, OpResult, Operation, OperationError, Response};
 use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
 use crate::message::{Purpose, Target};
 
@@ -133,6 +134,10 @@ impl Agents {
             }
         }
         self.hosted.record(index, now.since(running.received_at), result.is_ok());
+        let crashed = result.as_ref().is_err_and(|fault| fault.crashed);
+        let timed_out = running.deadline.is_some_and(|deadline| deadline <= now);
+        let abort = crashed.then_some(Abort::Crash).or(timed_out.then_some(Abort::Timeout));
+        self.tasks.set_abort(work, abort);
         self.supervise(cx, index, CrashCause::Task(task), &result);
         let result =
             result.map_err(|fault| AttemptFailure { error: fault.message, retry: fault.retry });
@@ -144,8 +149,15 @@ impl Agents {
         let Some(running) = self.tasks.get(work) else { return };
         // A leased task always belongs to a group of this cluster.
         let group = cx.config.layout.group_of_task(running.lease.0).unwrap_or(GroupId::SYSTEM);
+        let abort = running.abort.filter(|_abort| cx.supports(FEATURE_LEVEL_FAILURE_HANDLING));
         self.tasks.finish(work, request.clone(), None);
-        cx.request(Purpose::RecordResult(work), Target::Leader(group), request, INTERNAL_TIMEOUT);
+        let operation = match (request, abort) {
+            (Request::Fail(task, token, reason, true), Some(cause)) => {
+                Operation::Abort { task, token, reason, cause }
+            }
+            (request, _) => request.into(),
+        };
+        cx.request(Purpose::RecordResult(work), Target::Leader(group), operation, INTERNAL_TIMEOUT);
     }
 
     pub(super) fn on_result_recorded(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: OpResult) {

@@ -15,12 +15,13 @@ use quorate_types::{GroupId, TaskId, Token};
 
 use super::placement::Placement;
 use crate::context::Ctx;
+use crate::frame::Abort;
 
 /// The way in which an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Ending {
-    /// The agent reported a retryable error.
-    Failed,
+    /// The agent reported a retryable error, or its host aborted the attempt.
+    Failed(Option<Abort>),
     /// The lease's TTL passed. The attempt may still be running.
     Silent(Loss),
     Lost(Loss),
@@ -52,7 +53,12 @@ impl Plans {
         let agent = cx.view.agent(info.lease.agent)?;
         let pool = cx.view.agents_for(&info.wanted).map(|agent| (agent.id, agent.spec.node));
         let pool: Vec<_> = pool.collect();
-        let counts = ending == Ending::Failed || info.counts_lost;
+        let counts = match ending {
+            Ending::Failed(_) => true,
+            Ending::Silent(loss) | Ending::Lost(loss) => {
+                info.counts_lost && matches!(loss, Loss::Worker | Loss::Timeout)
+            }
+        };
         let attempt = FailedAttempt {
             subject: Subject::Task(task),
             agent: agent.id,
@@ -98,7 +104,9 @@ impl Plans {
 
 const fn cause(ending: Ending) -> Cause {
     match ending {
-        Ending::Failed => Cause::Error,
+        Ending::Failed(None) => Cause::Error,
+        Ending::Failed(Some(Abort::Crash)) => Cause::Crashed,
+        Ending::Failed(Some(Abort::Timeout)) => Cause::Timeout,
         Ending::Silent(loss) | Ending::Lost(loss) => match loss {
             Loss::Worker => Cause::Crashed,
             Loss::Timeout => Cause::Timeout,

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use quorate_ledger::{
-    Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, LostAttempt, NodeDown, Outcome, ShardCommand,
-    SystemCommand,
+    Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, LostAttempt, NodeDown, Outcome, RetireAgent,
+    ShardCommand, SystemCommand,
 };
 use quorate_types::agent::AGENT_RETENTION_MS;
 use quorate_types::kv::LeaseId;
 use quorate_types::recovery::Loss;
-use quorate_types::{GroupId, GroupRole, NodeId, TaskId};
+use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, TaskId};
 
 use super::attempts::Ending;
 use super::placement::{AssignBatch, Placement};
@@ -20,7 +20,7 @@ use super::{AttemptReport, Leader, LedGroup, REPROPOSE_DELAY};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::io::{ProposalResult, Ticket};
-use crate::message::ToRequests;
+use crate::message::{PendingId, ToRequests};
 use crate::routing::Routing;
 
 /// The pause after a failed proposal. Without it, retries would spin while a log is reopening.
@@ -131,8 +131,9 @@ impl Leader {
 
     /// Proposes the end of an attempt that its agent reported, with the failure policy's plan.
     pub(super) fn end_attempt(&mut self, cx: &mut Ctx<'_>, report: AttemptReport) {
-        let AttemptReport { id, key, lease: lease @ (group, task, token), reason, retry } = report;
-        let ending = retry.map_or(Ending::Lost(Loss::Released), |_retry| Ending::Failed);
+        let AttemptReport { id, key, lease: lease @ (group, task, token), reason, retry, abort } =
+            report;
+        let ending = retry.map_or(Ending::Lost(Loss::Released), |_retry| Ending::Failed(abort));
         let led = self.groups.get_mut(&group);
         // A permanent error leaves nothing to decide, and is the task's fault, not the agent's.
         let led =
@@ -281,6 +282,29 @@ impl LedGroup {
             self.propose(cx, group, ShardCommand::Sweep, Proposal::Sweep);
         }
     }
+}
+
+/// Proposes a registration. A worker that registers again counts as crashed, unless it has left an
+/// unreachable node that is not down yet. Its old incarnation is then retired first, so that its
+/// tasks are not charged for the node's failure.
+pub(super) fn register(
+    cx: &mut Ctx<'_>,
+    cluster: &Cluster,
+    id: PendingId,
+    (spec, command): (AgentSpec, Command),
+) {
+    if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
+        && let Some(before) = cx.view.system().agent_named(&spec.namespace, &spec.name)
+        && !before.spec.hosted
+        && before.retired.is_none()
+        && before.spec.node != spec.node
+        && !cluster.is_reachable(cx, before.spec.node)
+    {
+        let reason = format!("node {} is unreachable", before.spec.node);
+        let retire = RetireAgent { agent: before.id, incarnation: before.incarnation, reason };
+        cx.propose(GroupId::SYSTEM, SystemCommand::RetireAgent(retire));
+    }
+    cx.propose_for(id, command);
 }
 
 /// Attributes a silent lease to its worker, unless the heartbeats stopped because of a node.

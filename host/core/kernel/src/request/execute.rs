@@ -11,7 +11,8 @@ use quorate_types::idempotency::Idempotency;
 use quorate_types::service::Consistency;
 use quorate_types::view::TaskPage;
 use quorate_types::{
-    AgentId, GroupId, Incarnation, LoadSample, NodeId, Reply, Request, RequestError, TaskId,
+    AgentId, AgentSpec, GroupId, Incarnation, LoadSample, NodeId, Reply, Request, RequestError,
+    TaskId,
 };
 
 use super::pending::Origin;
@@ -52,10 +53,15 @@ impl Requests {
                 let reason = format!("the request does not belong to group {group}");
                 self.finish(cx, id, reject(RequestError::Invalid(reason)));
             }
+            (Operation::Abort { task, token, reason, cause }, Some(group)) => {
+                let (lease, retry, abort) = ((group, task, token), Some(true), Some(cause));
+                let report = AttemptReport { id, key: None, lease, reason, retry, abort };
+                cx.post(ToLeader::EndAttempt(report));
+            }
             (Operation::Leave, _) => {
                 self.tickets.insert(cx.change_group(GroupId::SYSTEM, GroupChange::Leave), id);
             }
-            (Operation::NodeUp { .. } | Operation::Barrier, None) => {
+            (Operation::NodeUp { .. } | Operation::Barrier | Operation::Abort { .. }, None) => {
                 self.finish(cx, id, Err(OperationError::NotLeader(None)));
             }
         }
@@ -69,6 +75,11 @@ impl Requests {
         command: impl Into<Command>,
     ) {
         self.tickets.insert(cx.propose(group, command.into().keyed(self.key_of(id))), id);
+    }
+
+    fn register(&self, cx: &mut Ctx<'_>, id: PendingId, spec: AgentSpec, command: SystemCommand) {
+        let command = Command::from(command).keyed(self.key_of(id));
+        cx.post(ToLeader::Register(id, Box::new((spec, command))));
     }
 
     pub(super) fn key_of(&self, id: PendingId) -> Option<Idempotency> {
@@ -170,7 +181,8 @@ impl Requests {
             }
             (Request::Fail(task, token, reason, retry), Some(group)) => {
                 let (key, lease, retry) = (self.key_of(id), (group, task, token), Some(retry));
-                cx.post(ToLeader::EndAttempt(AttemptReport { id, key, lease, reason, retry }));
+                let report = AttemptReport { id, key, lease, reason, retry, abort: None };
+                cx.post(ToLeader::EndAttempt(report));
             }
             (Request::ReleaseTask(task, token, reason), Some(group)) => {
                 let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
@@ -179,7 +191,8 @@ impl Requests {
                     return self.finish(cx, id, reject(RequestError::Conflict(reason)));
                 }
                 let (key, lease, retry) = (None, (group, task, token), None);
-                cx.post(ToLeader::EndAttempt(AttemptReport { id, key, lease, reason, retry }));
+                let report = AttemptReport { id, key, lease, reason, retry, abort: None };
+                cx.post(ToLeader::EndAttempt(report));
             }
             (Request::RetryTasks(selector), Some(group)) => {
                 self.propose(cx, id, group, ShardCommand::RetryTasks(selector));
@@ -196,8 +209,9 @@ impl Requests {
             (Request::AgentKv(agent, incarnation, request), Some(group)) => {
                 self.propose(cx, id, group, ShardCommand::AgentKv { agent, incarnation, request });
             }
-            (Request::RegisterAgent(registration), Some(group)) => {
-                self.propose(cx, id, group, SystemCommand::Register(registration));
+            (Request::RegisterAgent(registration), Some(_group)) => {
+                let spec = registration.spec.clone();
+                self.register(cx, id, spec, SystemCommand::Register(registration));
             }
             (Request::SetLiveness(changes), Some(group)) => {
                 self.propose(cx, id, group, SystemCommand::SetLiveness(changes));
@@ -205,8 +219,8 @@ impl Requests {
             (Request::Promote(promote, reason), Some(group)) => {
                 self.propose(cx, id, group, SystemCommand::Promote(promote, reason));
             }
-            (Request::Register(spec), Some(group)) => {
-                self.propose(cx, id, group, SystemCommand::RegisterAgent(spec));
+            (Request::Register(spec), Some(_group)) => {
+                self.register(cx, id, spec.clone(), SystemCommand::RegisterAgent(spec));
             }
             (Request::Deregister(agent, incarnation), Some(group)) => {
                 let retire = RetireAgent { agent, incarnation, reason: "deregistered".to_owned() };

@@ -27,7 +27,7 @@ use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
 use crate::agents::Sighting;
 use crate::frame::{
-    CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
+    Abort, CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
 };
 use crate::leader::{LeaseTimes, Timer};
 
@@ -353,6 +353,10 @@ fn control_frames_match_frozen_samples() {
         "barrier" => Barrier,
         "unused-blobs" => Unused(vec![DIGEST]),
         "leave" => Leave,
+        "crash" => Abort { task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Crash },
+        "timeout" => Abort {
+            task: task(), token: TOKEN, reason: "why".into(), cause: Abort::Timeout,
+        },
     );
     operations.extend(wrap("client", requests(), |request| Operation::Api(Box::new(request))));
     let mut results = variants!(Response;

@@ -1,14 +1,16 @@
 //! The failure policy's effect on tasks, poison tasks, and the retry and removal of dead letters.
 
 use quorate_dispatch::{GuardedFailure, GuardedPolicy, PolicyRef, PolicySource};
+use quorate_ledger::{Assignment, NodeUp, ShardCommand};
 use quorate_policy::failure::{Action, Failure, FailurePolicy, HeartbeatStats, Successes};
 use quorate_policy::{Fault, Snapshot};
-use quorate_types::Retry;
 use quorate_types::agent::AgentStatus;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::view::LeaseView;
+use quorate_types::{LoadSample, PolicyEpoch, Retry};
 
 use super::*;
+use crate::io::WorkFailure;
 
 type Worker = (AgentId, Incarnation);
 
@@ -269,6 +271,66 @@ fn attempt_lost_with_a_node_never_counts() {
     env.apply(node_down());
     let [(_work, order)] = &env.work[..] else { panic!("one attempt runs: {:?}", env.work) };
     assert_eq!(order.attempt, 2, "at once, and beyond the limit");
+    assert_eq!(env.kernel.failures.counts().overruled, 0, "the default policy is not at fault");
+}
+
+#[test]
+fn worker_that_leaves_an_unreachable_node_has_not_crashed() {
+    let node = NodeId(2);
+    let mut env = Harness::with_members(&[], &[NODE, node]);
+    env.lead(true);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
+    let up = NodeUp { node, name: "node-2".to_owned(), api: None, shards: 1, boot: 1 };
+    env.apply(SystemCommand::NodeUp(up));
+    let node_incarnation = Incarnation(1);
+    let spec = AgentSpec { node, node_incarnation, ..worker_spec("outside", &["echo"]) };
+    let Outcome::Registered(agent, incarnation) = env.apply(SystemCommand::RegisterAgent(spec))
+    else {
+        panic!("the worker registers at the other node")
+    };
+    let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
+    let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
+    let Reply::Submitted(each) = env.reply(Request::Submit(vec![submission])) else {
+        panic!("a submission is answered with its tasks")
+    };
+    let task = each[0].as_ref().expect("accepted").id;
+    env.apply(ShardCommand::Assign(vec![Assignment {
+        task,
+        agent,
+        incarnation,
+        policy_epoch: PolicyEpoch(0),
+        policy: "round-robin".to_owned(),
+        fallback: false,
+        candidates: 1,
+        load: LoadSample::default(),
+        term_ms: 10_000,
+        attester: None,
+    }]));
+    assert_eq!(env.state(task), TaskState::Leased);
+
+    let worker = env.register("echo");
+    assert_eq!(poll(&mut env, worker)[0].task, task, "at once, and beyond the limit");
+    env.register("echo");
+    assert_eq!(env.state(task), TaskState::DeadLetter, "a restart at a healthy node counts");
+}
+
+#[test]
+fn policy_is_told_why_a_hosted_agents_attempt_failed() {
+    let error = WorkFailure::retryable("no".to_owned());
+    let crash = WorkFailure { crashed: true, ..error.clone() };
+    for (fault, cause) in [(Some(error), "error"), (Some(crash), "crashed"), (None, "timeout")] {
+        let mut env = Harness::with_failure_handling(&["echo"]);
+        let timeouts = Timeouts { run_ms: Some(1_000), ..Timeouts::default() };
+        let retry = Retry { attempts_max: 1, ..Retry::default() };
+        let task = env.submit_spec(TaskSpec { timeouts, retry, ..task("echo") });
+        if let Some(fault) = fault {
+            env.feed(Input::WorkEnded(env.work[0].0, Err(fault)));
+        }
+        env.advance(2 * SECOND);
+        let decisions = env.kernel.failures.decisions(env.now, 2);
+        assert_eq!(decisions.iter().map(|one| &*one.cause).collect::<Vec<_>>(), [cause]);
+        assert_eq!(env.state(task), TaskState::DeadLetter, "{cause} counts as a failure");
+    }
 }
 
 #[test]
