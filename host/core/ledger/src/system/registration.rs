@@ -204,6 +204,9 @@ impl System {
         }
         if agent.retired.is_none() {
             self.retire(at, &agent, Loss::Released, clip(reason), events);
+        } else if agent.is_fenced() {
+            let retired = Some(Retired { at: at.now, reason: clip(reason) });
+            self.store_agent(Agent { retired, ..Agent::clone(&agent) });
         }
         Ok(Outcome::Done)
     }

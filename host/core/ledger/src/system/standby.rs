@@ -21,6 +21,9 @@ use crate::limits::{ROLE_AGENTS_MAX, check_name, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::canonical;
 
+/// The start of the reason with which a promotion retires the primary.
+const FENCED: &str = "its standby `";
+
 /// An agent's place in a role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -56,6 +59,11 @@ impl Agent {
     /// its own plugin, or itself.
     pub fn key_owner(&self) -> &str {
         self.role.as_ref().map_or_else(|| self.own_keys(), |role| &role.keys)
+    }
+
+    /// Whether a promotion ended the agent's incarnation, and the agent has not returned or left.
+    pub(crate) fn is_fenced(&self) -> bool {
+        self.retired.as_ref().is_some_and(|retired| retired.reason.starts_with(FENCED))
     }
 
     fn own_keys(&self) -> &str {
@@ -346,7 +354,7 @@ impl System {
         if agent.retired.is_some() {
             return self.store_agent(agent);
         }
-        let reason = format!("its standby `{successor}` was promoted");
+        let reason = format!("{FENCED}{successor}` was promoted");
         self.retire(at, &agent, Loss::Released, reason, events);
     }
 }

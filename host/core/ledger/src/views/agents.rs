@@ -12,25 +12,22 @@ use crate::system::Agent;
 impl Views {
     /// The agents that match the filter and are not retired, without their load.
     pub fn agent_views(&self, filter: &AgentFilter) -> Vec<AgentView> {
-        self.matching(filter).map(|agent| self.agent_view(agent)).collect()
+        matching(self.agents(), filter).map(|agent| self.agent_view(agent)).collect()
     }
 
-    /// The same agents, each with its replicated status: up, down or standby.
+    /// The same agents and the primaries that a promotion has fenced, each with its replicated
+    /// status: up, down or standby.
     pub fn agent_details(&self, filter: &AgentFilter) -> Vec<AgentDetail> {
-        self.matching(filter).map(|agent| self.detail(agent)).collect()
+        let members = self.system().system.roles.values().flatten();
+        let fenced = members.filter_map(|id| self.agent(*id)).filter(|agent| agent.is_fenced());
+        let mut agents: Vec<_> = matching(self.agents().chain(fenced), filter).collect();
+        agents.sort_by_key(|agent| agent.id);
+        agents.into_iter().map(|agent| self.detail(agent)).collect()
     }
 
     /// One agent with its replicated status. A retired agent is down.
     pub fn agent_detail(&self, id: AgentId) -> Option<AgentDetail> {
         self.agent(id).map(|agent| self.detail(agent))
-    }
-
-    fn matching(&self, filter: &AgentFilter) -> impl Iterator<Item = &Agent> {
-        let wanted = CapabilitySet::from(filter.capabilities.clone());
-        self.agents().filter(move |agent| {
-            filter.namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
-                && agent.spec.capabilities.covers(&wanted)
-        })
     }
 
     fn agent_view(&self, agent: &Agent) -> AgentView {
@@ -60,4 +57,15 @@ impl Views {
             reason: agent.retired.as_ref().map(|retired| retired.reason.clone()),
         }
     }
+}
+
+fn matching<'a>(
+    agents: impl Iterator<Item = &'a Agent>,
+    filter: &AgentFilter,
+) -> impl Iterator<Item = &'a Agent> {
+    let wanted = CapabilitySet::from(filter.capabilities.clone());
+    agents.filter(move |agent| {
+        filter.namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
+            && agent.spec.capabilities.covers(&wanted)
+    })
 }

@@ -151,6 +151,18 @@ fn entry_that_loses_the_primary_promotes_a_standby() {
     world.apply(liveness(third, None));
     world.apply(liveness(second, None));
     assert_eq!(statuses(&mut world, all), [Down, Down, Up], "a fenced primary is not revived");
+    let listed = |world: &World| {
+        let details = world.views().agent_details(&quorate_types::service::AgentFilter::default());
+        details.into_iter().map(|one| (one.agent.id, one.status)).collect::<Vec<_>>()
+    };
+    assert_eq!(listed(&world), [(second.0, Down), (third.0, Up)]);
+    let (agent, incarnation) = second;
+    world.apply(SystemCommand::RetireAgent(crate::RetireAgent {
+        agent,
+        incarnation,
+        reason: "deregistered".into(),
+    }));
+    assert_eq!(listed(&world), [(third.0, Up)]);
 
     // The first primary returns as a standby even after its record was removed.
     world.apply(SystemCommand::RemoveAgents { absent_ms: 0 });
