@@ -118,7 +118,9 @@ impl Resolver<'_> {
     fn plugin(&self, path: &Path) -> Result<PathBuf, String> {
         let beside = self.resolve("agent.plugin", path, Path::is_file);
         if !path.is_file() {
-            return beside;
+            // A name that is found nowhere may be a misspelt built-in, so errors show it as written.
+            let is_found = |beside: &PathBuf| beside.exists() || *beside != self.folder.join(path);
+            return Ok(Some(beside?).filter(is_found).unwrap_or_else(|| path.to_owned()));
         }
         if let Ok(Ok(other)) = beside.map(|other| other.canonicalize())
             && path.canonicalize().is_ok_and(|used| used != other)

@@ -218,6 +218,7 @@ fn every_path_is_expanded_or_its_shell_syntax_is_named() {
         ("agent", "plugin", |config| config.agents[0].plugin.clone().into()),
     ];
     let dir = tempfile::tempdir().expect("a directory");
+    std::fs::create_dir_all(dir.path().join("home/x")).expect("writable");
     for (table, key, read) in keys {
         let resolve = |path| resolved(dir.path(), table, key, path).map(read);
         for path in ["~/x", "$HOME/x", "${HOME}/x", "${UNSET:-~}/x", "home/x"] {
@@ -269,5 +270,7 @@ fn plugin_is_found_in_the_working_directory_or_beside_the_file() {
     let plugin = |path| resolved(dir.path(), "agent", "plugin", path).expect(path).agents.remove(0);
     assert_eq!(plugin("dev-echo").plugin, "dev-echo");
     assert_eq!(plugin("Cargo.toml").plugin, "Cargo.toml", "the test's working directory has one");
+    assert_eq!(plugin("no-such-plugin").plugin, "no-such-plugin");
+    std::fs::write(dir.path().join("a.wasm"), "").expect("writable");
     assert_eq!(Path::new(&plugin("a.wasm").plugin), dir.path().join("a.wasm"));
 }
