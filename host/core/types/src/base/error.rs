@@ -69,11 +69,8 @@ const IN_DOUBT: &str =
     "the call is not idempotent and may have run, so check its effect before repeating it";
 
 fn advise(cause: &str, reason: &str) -> String {
-    if reason.ends_with(IN_DOUBT) {
-        reason.to_owned()
-    } else {
-        format!("{cause}: {reason}; it is safe to try again")
-    }
+    let advice = if reason.ends_with(IN_DOUBT) { "" } else { "; it is safe to try again" };
+    format!("{cause}: {reason}{advice}")
 }
 
 impl RequestError {
