@@ -99,6 +99,9 @@ fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
             input.warn(format!("`{name}` is in the 1970s: it is a point in time, not a duration"));
         }
     }
+    if spec.not_before.zip(spec.deadline).is_some_and(|(start, end)| start >= end) {
+        input.warn("`not_before` is not before `deadline`, so the task can never run".to_owned());
+    }
     Ok(Submission { spec, nonce: input.api.ids.nonce(), counts_lost })
 }
 

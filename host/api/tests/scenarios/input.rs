@@ -108,6 +108,14 @@ async fn stored_time_is_the_same_when_submitted_again() {
 }
 
 #[tokio::test]
+async fn task_that_can_never_run_gets_a_warning() {
+    let server = Server::open().await;
+    let task = json!({ "not_before": "2028-01-01T00:00:00Z", "deadline": "2027-01-01T00:00:00Z" });
+    let submitted = body_of(server.post("/v1/tasks", &task).await, 201).await;
+    assert!(submitted["warnings"][0].as_str().is_some_and(|text| text.contains("never run")));
+}
+
+#[tokio::test]
 async fn string_is_text_and_byte_order_mark_is_skipped() {
     let server = Server::open().await;
     assert_eq!(
