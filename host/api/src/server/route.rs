@@ -46,7 +46,7 @@ pub(crate) enum Scope {
     Lease,
 }
 
-/// What a route changes, which determines the meaning of `Idempotency-Key`.
+/// The kind of change that a route makes, which determines the meaning of `Idempotency-Key`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Effect {
@@ -56,7 +56,7 @@ pub(crate) enum Effect {
     Write,
     /// A lease timer or a worker's offer. Each repeat must run, so a key only earns a warning.
     Liveness,
-    /// Whatever an agent does. Nothing is recorded, so a key only earns a warning.
+    /// The side effects of an agent. Nothing is recorded, so a key only earns a warning.
     Call,
 }
 
