@@ -33,7 +33,7 @@ pub struct Bug {
 }
 
 impl Bug {
-    /// The lowest seed that detects the bug, as last recorded.
+    /// A seed that detects the bug, as last recorded.
     pub fn seed(&self) -> Option<u64> {
         let mut rows = RECORDED.lines().filter_map(|row| row.split_once(' '));
         let (_, seed) = rows.find(|(name, _)| *name == self.name)?;
@@ -62,9 +62,16 @@ pub struct Detection {
 }
 
 impl Bug {
-    /// Searches seeds 1 to `seeds_max` for one that detects the bug and passes without it.
+    /// Finds a seed up to `seeds_max` that detects the bug and passes without it. Tries the
+    /// recorded seed first, and searches from 1 only if that no longer works.
     pub fn find_seed(&self, seeds_max: u64, threads: usize) -> Option<Detection> {
-        let mut first = 1;
+        let recorded = self.seed().filter(|seed| *seed <= seeds_max);
+        recorded
+            .and_then(|seed| self.search(seed, seed, 1))
+            .or_else(|| self.search(1, seeds_max, threads))
+    }
+
+    fn search(&self, mut first: u64, seeds_max: u64, threads: usize) -> Option<Detection> {
         while first <= seeds_max {
             let found = self.first_detection(first, seeds_max, threads)?;
             if run_seed(found.seed, &self.control()).violations.is_empty() {
