@@ -1,4 +1,4 @@
-//! What follows a failed or lost attempt, from feature level 11 on.
+//! Retries and dead-lettering after a failed or lost attempt, from feature level 11 on.
 //!
 //! The leader runs the failure policy and logs its plan. The ledger applies the plan within the
 //! task's own limits, and applies the same limits when there is no plan.
