@@ -12,7 +12,7 @@ const VERIFY: &str = "bft verify --genesis DIR/genesis.toml";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn council_resumes_from_released_directories_and_certificates_verify() {
-    let mut fixture = Fixture::unpack("council.tar.gz", 4);
+    let mut fixture = Fixture::unpack("v1/council.tar.gz", 4);
     let council = fixture.responses()["/v1/council"]["council"].clone();
     for (epoch, height, value, key) in [(0, 1, "1200", "first"), (1, 3, "1300", "second")] {
         let verified = fixture.run(&format!("{VERIFY} DIR/epoch-{epoch}.cert --chain DIR/chain"));

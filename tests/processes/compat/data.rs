@@ -73,7 +73,7 @@ async fn assert_tasks(fixture: &Fixture, client: &Client) {
 }
 
 /// Checks the keys that have no lease.
-async fn assert_keys(client: &Client) {
+pub(super) async fn assert_keys(client: &Client) {
     let link = client.connect_stream().await.expect("a stream");
     let get = async |key: String| {
         let (record, _as_of) = link.get(NAMESPACE, &key, Linearizable).await.expect("a read");
@@ -94,7 +94,7 @@ async fn assert_plugins(fixture: &Fixture, client: &Client) {
     assert_eq!((library.publishers[0].name.as_str(), library.releases.len()), ("acme", 3));
     for (name, world) in PLUGINS {
         let release = library.releases.iter().find(|release| release.name == name).expect(name);
-        let file = fs::read(path(&format!("plugins/{world}.wasm"))).expect("a plugin");
+        let file = fs::read(path(&format!("v1/plugins/{world}.wasm"))).expect("a plugin");
         assert_eq!(release.digest, Digest::of(&file));
         assert!(client.get_blob(release.digest).await.expect("the component") == file);
     }
@@ -155,7 +155,7 @@ async fn assert_writable(fixture: &Fixture, client: &Client) {
 }
 
 /// Checks the files of a stopped node: each group has a snapshot, and entries after it.
-fn assert_directory(fixture: &Fixture, node: u64) {
+pub(super) fn assert_directory(fixture: &Fixture, node: u64) {
     fixture.run(&format!("storage verify DIR/node-{node}/data"));
     let found = fixture.run(&format!("storage inspect DIR/node-{node}/data"));
     let expected = json!({"cluster": "fixture", "closed_in_order": node != 1, "damage": null});
@@ -168,9 +168,20 @@ fn assert_directory(fixture: &Fixture, node: u64) {
     assert!(list("groups").iter().all(|log| log["purged"].is_u64() == (node == 3)), "{found}");
 }
 
+/// Replaces each node's data with the unpacked backup.
+pub(super) fn restore(fixture: &Fixture) {
+    let mut generation = String::new();
+    for node in 1..=3 {
+        fs::remove_dir_all(fixture.file(&format!("node-{node}/data"))).expect("removed");
+        let restore = format!("cluster restore DIR/cluster.backup -f DIR/node-{node}/node.toml");
+        let restored = fixture.run(&format!("{restore} {generation}"));
+        generation = format!("--era {}", restored["era"].as_str().expect("a generation"));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_starts_from_released_data_directories() {
-    let mut fixture = Fixture::unpack("cluster.tar.gz", 3);
+    let mut fixture = Fixture::unpack("v1/cluster.tar.gz", 3);
     (1..=3).for_each(|node| assert_directory(&fixture, node));
 
     // One node has no quorum and cannot requeue a lease, so stale reads show the stored leases.
@@ -219,21 +230,15 @@ async fn cluster_starts_from_released_data_directories() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn released_backup_is_verified_and_restored() {
-    let mut fixture = Fixture::unpack("cluster.tar.gz", 3);
-    untar("backup.tar.gz", &fixture.file(""));
+    let mut fixture = Fixture::unpack("v1/cluster.tar.gz", 3);
+    untar("v1/backup.tar.gz", &fixture.file(""));
     let verified = fixture.run("storage verify DIR/cluster.backup");
     assert_eq!(verified["sound"], true, "{verified}");
     let summary = inspect_backup(&fixture.file("cluster.backup")).expect("a backup");
     assert_eq!((summary.head.cluster.as_str(), summary.head.shards), ("fixture", 2));
     assert_eq!((summary.groups.len(), summary.blobs, summary.missing.len()), (3, 6, 0));
 
-    let mut generation = String::new();
-    for node in 1..=3 {
-        fs::remove_dir_all(fixture.file(&format!("node-{node}/data"))).expect("removed");
-        let restore = format!("cluster restore DIR/cluster.backup -f DIR/node-{node}/node.toml");
-        let restored = fixture.run(&format!("{restore} {generation}"));
-        generation = format!("--era {}", restored["era"].as_str().expect("a generation"));
-    }
+    restore(&fixture);
     let client = fixture.start().await;
 
     assert_tasks(&fixture, &client).await;

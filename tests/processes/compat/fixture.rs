@@ -23,9 +23,9 @@ const LOCK_PORT: u16 = 17430;
 /// Response fields that describe the running processes and not the stored data.
 const VOLATILE_FIELDS: [&str; 6] = ["as_of", "waits", "nodes", "node", "seat", "adopted"];
 
-/// The path of a file in `tests/fixtures/v1`.
+/// The path of a file in `tests/fixtures`.
 pub(super) fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/v1").join(name)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures").join(name)
 }
 
 /// The fields drop in this order: the nodes stop before their addresses are released.

@@ -9,5 +9,6 @@ mod council;
 mod data;
 mod fixture;
 mod plugins;
+mod recovery;
 mod rolling_upgrade;
 mod stream;

@@ -5,8 +5,8 @@ use serde_json::json;
 use super::fixture::{PLUGINS, assert_contains, path, run_json};
 
 /// `plugin check` instantiates the component and runs the conformance checks of its world.
-fn assert_runs((name, world): (&str, &str)) {
-    let file = path(&format!("plugins/{world}.wasm"));
+fn assert_runs(version: &str, (name, world): (&str, &str)) {
+    let file = path(&format!("{version}/plugins/{world}.wasm"));
     let run = |command: &str| run_json(&format!("plugin {command} {}", file.display()), &[], "");
     let manifest = json!({"name": name, "version": "1.2.3", "world": world});
     assert_contains(&run("inspect"), &json!({"manifest": manifest}), world);
@@ -17,15 +17,20 @@ fn assert_runs((name, world): (&str, &str)) {
 
 #[test]
 fn released_balancer_runs() {
-    assert_runs(PLUGINS[0]);
+    assert_runs("v1", PLUGINS[0]);
 }
 
 #[test]
 fn released_agent_runs() {
-    assert_runs(PLUGINS[1]);
+    assert_runs("v1", PLUGINS[1]);
 }
 
 #[test]
 fn released_failure_policy_runs() {
-    assert_runs(PLUGINS[2]);
+    assert_runs("v1", PLUGINS[2]);
+}
+
+#[test]
+fn failure_policy_of_the_frozen_interface_runs() {
+    assert_runs("v2", PLUGINS[2]);
 }
