@@ -77,6 +77,7 @@ fn ordinary_spellings_are_accepted() {
     let refused = shell.run(r"quorate task ls --token $'top\nsecret'").is(2).says("token");
     assert!(!refused.err.contains("secret"), "{refused:?}");
 
+    shell.run("QUORATE_TIMEOUT= QUORATE_OUTPUT= QUORATE_NAMESPACE= quorate task ls").is(0);
     shell.run("quorate task ls --limit ten").is(2).says("expected a whole number");
     shell.write("spec.json", "\u{feff}{\"capabilities\": [\"a\"],\r\n\"input\": \"hello\"}");
     shell.run("quorate task get $(quorate task submit --spec='~/spec.json')").is(0).prints("hello");

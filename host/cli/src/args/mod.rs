@@ -67,7 +67,12 @@ pub(crate) struct Cli {
 impl Cli {
     /// The command tree, with the spellings that every argument accepts.
     fn definition() -> clap::Command {
-        value::normalize(Self::command())
+        // A variable that is set to nothing counts as unset.
+        let command = Self::command().mut_args(|arg| {
+            let value = arg.get_env().and_then(std::env::var_os);
+            if value.is_some_and(|value| value.is_empty()) { arg.env(None) } else { arg }
+        });
+        value::normalize(command)
     }
 
     /// Parses a command line, which starts with the binary's name.

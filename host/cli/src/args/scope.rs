@@ -1,4 +1,4 @@
-//! What each command works on, which decides the global flags that apply to it.
+//! The scope of each command, which decides the global flags that apply to it.
 
 use std::time::Duration;
 

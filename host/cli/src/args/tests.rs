@@ -119,6 +119,7 @@ fn every_path_expands_the_home_directory() {
             assert_eq!(parsed("~/a b/x"), Some(home.join("a b/x")), "{path:?} {}", arg.get_id());
             assert_eq!(parsed("./~/x"), Some("./~/x".into()), "{path:?} {}", arg.get_id());
             assert_eq!(parsed("~someone/x"), None, "{path:?} {}", arg.get_id());
+            assert_eq!(parsed("$HOME/x"), None, "{path:?} {}", arg.get_id());
             count += 1;
         }
     }

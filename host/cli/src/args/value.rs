@@ -63,7 +63,8 @@ pub(crate) fn millis(duration: Duration) -> u64 {
 pub(crate) fn expand_home(path: PathBuf) -> Result<PathBuf, String> {
     let Ok(rest) = path.strip_prefix("~") else {
         let first = path.iter().next().unwrap_or_default();
-        if first.as_encoded_bytes().starts_with(b"~") && !Path::new(first).exists() {
+        let is_shell_syntax = matches!(first.as_encoded_bytes().first(), Some(b'~' | b'$'));
+        if is_shell_syntax && !Path::new(first).exists() {
             let first = first.display();
             return Err(format!(
                 "`{first}` is not expanded; write the full path, or `./{first}` for a file of \
@@ -78,7 +79,7 @@ pub(crate) fn expand_home(path: PathBuf) -> Result<PathBuf, String> {
 
 /// Parses an argument that is either a path or a name.
 pub(crate) fn path_or_name(text: &str) -> Result<String, String> {
-    if !text.starts_with('~') {
+    if !text.starts_with(['~', '$']) {
         return Ok(text.to_owned());
     }
     expand_home(text.into()).map(|path| path.display().to_string())

@@ -1,5 +1,5 @@
-//! What `quorate lock` and `quorate elect` share: waiting for a lock or for leadership, noticing its
-//! loss, and running a command in between.
+//! The steps of both `quorate lock` and `quorate elect`: waiting for a lock or for leadership,
+//! noticing its loss, and running a command in between.
 
 use std::time::Duration;
 
