@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate_policy::Snapshot;
 use quorate_policy::failure::guard::{Next, Verdict};
-use quorate_policy::failure::{Action, Cause, Failure, HeartbeatStats, Work};
+use quorate_policy::failure::{Action, Cause, DEFAULT, Failure, HeartbeatStats, Work};
 use quorate_types::replay::FailureDecision;
 use quorate_types::{AgentId, CallId, NodeId, PolicyEpoch, TaskId, Time};
 
@@ -148,7 +148,7 @@ pub struct FailureCounts {
     pub decisions: u64,
     /// Questions that the native fallback answered because the component had failed.
     pub faults: u64,
-    /// Answers that a guard rail changed.
+    /// Answers that a guard rail changed, except refused ejections of the default policy.
     pub overruled: u64,
     /// Ejections.
     pub breakers_opened: u64,
@@ -235,10 +235,12 @@ impl FailureControl {
         };
         let (mut answer, shadow) = self.instances.plan(now, key, &failure);
         let refused = self.outliers.enforce(now, failed, &mut answer.decision, &answer.by);
-        answer.decision.overruled = answer.decision.overruled.or(refused);
-        if let Some(reason) = answer.decision.overruled {
+        // The default policy does not see the pool, and relies on the host to keep enough agents.
+        let fault = answer.decision.overruled.or(refused.filter(|_| answer.by.name != DEFAULT));
+        if let Some(reason) = fault {
             self.instances.report_overruled(now, answer.by.epoch, reason);
         }
+        answer.decision.overruled = answer.decision.overruled.or(refused);
         self.records.add(now, failed, answer, shadow.as_ref())
     }
 

@@ -191,6 +191,17 @@ fn ejecting_everything_leaves_half_of_the_pool_and_is_reported() {
 }
 
 #[test]
+fn default_policy_is_not_at_fault_when_every_agent_fails() {
+    let mut handler = handler();
+    for member in POOL {
+        (0..10).for_each(|call| _ = fail(&mut handler, call, member));
+    }
+    assert_eq!(handler.counts().breakers_open, 2);
+    assert!(handler.decisions(NOW, 1)[0].overruled.is_some(), "the record shows the refusal");
+    assert_eq!((faults(&mut handler), handler.counts().overruled), (Vec::new(), 0));
+}
+
+#[test]
 fn breaker_of_a_departed_agent_closes_instead_of_probing() {
     let mut handler = handler();
     (0..10).for_each(|call| _ = fail(&mut handler, call, POOL[0]));
