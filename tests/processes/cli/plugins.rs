@@ -271,7 +271,8 @@ fn balancer_reloads_when_source_changes() {
     }
     let folder = tempfile::tempdir().expect("a folder");
     done(folder.path(), &["plugin", "new", "mine", "--lang", "js"]);
-    let mut dev = program(folder.path(), &["dev", "--nodes", "1", "--plugin", "mine"]);
+    let mut dev =
+        program(folder.path(), &["dev", "--nodes", "1", "--port", "0", "--plugin", "mine"]);
     let dev = dev.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path());
     let dev = dev.stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut dev = Child(dev.spawn().expect("spawned"));

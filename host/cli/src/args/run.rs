@@ -73,7 +73,7 @@ pub(crate) struct DevArgs {
     /// Data directory. Defaults to a temporary directory that is removed on exit.
     #[arg(long, value_name = "DIR")]
     pub(crate) data: Option<PathBuf>,
-    /// API port of the first node; the others count up from it. Defaults to free ports.
+    /// API port of the first node; the others count up from it. The default, 0, picks free ports.
     #[arg(long)]
     pub(crate) port: Option<u16>,
     /// Require plugins to be signed by a trusted publisher, as a production cluster does.

@@ -64,7 +64,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
         nodes: args.nodes,
         dir: args.data.clone(),
         shards: args.shards,
-        first_api_port: args.port,
+        first_api_port: args.port.filter(|port| *port != 0),
         agents: (1..=args.nodes).map(hosted).collect(),
         signed: args.signed,
     };
