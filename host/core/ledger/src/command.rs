@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::access::AccessChange;
 use quorate_types::agent::{LivenessChange, Promote, Registration};
 use quorate_types::attestation::{AttemptResult, Attester};
 use quorate_types::idempotency::Idempotency;
@@ -38,6 +39,8 @@ pub enum Command {
     ClaimKey(Idempotency),
     /// Records the answer to a request of several steps. Returns `Outcome::Recorded`.
     RecordKey(Idempotency, Bytes),
+    /// Applies a system command on behalf of the named token. Requires feature level 12.
+    As(String, Box<Command>),
 }
 
 impl Command {
@@ -45,14 +48,25 @@ impl Command {
     #[must_use]
     pub fn keyed(self, key: Option<Idempotency>) -> Self {
         match (key, &self) {
-            (Some(key), Self::System(_) | Self::Shard(_)) => Self::Keyed(key, Box::new(self)),
+            (Some(key), Self::System(_) | Self::Shard(_) | Self::As(..)) => {
+                Self::Keyed(key, Box::new(self))
+            }
             (None, _) | (_, Self::Keyed(..) | Self::ClaimKey(_) | Self::RecordKey(..)) => self,
         }
     }
 
-    /// The command without its key.
+    /// Names the token on whose behalf a system command is applied. Other commands have no actor.
+    #[must_use]
+    pub fn by(self, actor: Option<String>) -> Self {
+        match actor {
+            Some(actor) if matches!(self, Self::System(_)) => Self::As(actor, Box::new(self)),
+            Some(_) | None => self,
+        }
+    }
+
+    /// The command without its key and its actor.
     pub fn inner(&self) -> &Self {
-        if let Self::Keyed(_key, inner) = self { inner } else { self }
+        if let Self::Keyed(_, inner) | Self::As(_, inner) = self { inner.inner() } else { self }
     }
 }
 
@@ -116,6 +130,24 @@ pub enum SystemCommand {
     },
     /// Promotes a standby, with a reason. Returns `Outcome::Promoted`.
     Promote(Promote, String),
+    /// Changes access to the cluster, or a member's place in it. Requires feature level 12.
+    Cluster(ClusterCommand),
+}
+
+/// A change to the tokens, the invitations or the members.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ClusterCommand {
+    /// Returns `Outcome::Token` or `Outcome::Invitation` for a creation.
+    ChangeAccess(AccessChange),
+    /// Uses an invitation, if one is given, and admits a member. Returns `Outcome::Joined`, or
+    /// `Busy` if another node has taken the id.
+    Join(Option<Digest>, ClusterMember),
+    /// Changes a member's address.
+    SetAddress(NodeId, String),
+    /// Marks a node as drained, or removes the mark.
+    Drain(NodeId, bool),
+    /// Like `ReserveVoters`. From now on, only members that join later become voters by themselves.
+    ReserveChosen(Reservation),
 }
 
 /// A change to the tasks, leases or keys of one shard.

@@ -1,6 +1,7 @@
 //! The log encoding of a command: kind (u16), version (u16) and the leader's wall time in
 //! microseconds (u64), all big-endian, followed by the body in CBOR. The body of a keyed command is
-//! its key in CBOR, followed by the whole entry of the inner command.
+//! its key in CBOR, followed by the whole entry of the inner command. An actor precedes its
+//! command in the same way.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
@@ -9,7 +10,7 @@ use serde::de::DeserializeOwned;
 use quorate_types::attestation::AttemptResult;
 use quorate_types::{Digest, Index, NodeId, Payload, TaskId, Time, Token, cbor};
 
-use crate::command::{AgentAdoption, Command, ShardCommand, SystemCommand};
+use crate::command::{AgentAdoption, ClusterCommand, Command, ShardCommand, SystemCommand};
 use crate::outcome::ApplyError;
 
 const HEADER_BYTES: usize = 12;
@@ -37,6 +38,7 @@ mod kind {
     pub(super) const SET_LIVENESS: u16 = 18;
     pub(super) const REMOVE_AGENTS: u16 = 19;
     pub(super) const PROMOTE: u16 = 20;
+    pub(super) const CLUSTER: u16 = 21;
     pub(super) const SUBMIT: u16 = 101;
     pub(super) const ASSIGN: u16 = 102;
     pub(super) const COMPLETE: u16 = 103;
@@ -57,6 +59,7 @@ mod kind {
     pub(super) const KEYED: u16 = 201;
     pub(super) const CLAIM_KEY: u16 = 202;
     pub(super) const RECORD_KEY: u16 = 203;
+    pub(super) const AS: u16 = 204;
 }
 
 /// The version of every command kind so far.
@@ -79,6 +82,9 @@ impl Command {
             Self::Keyed(key, inner) => {
                 [write(kind::KEYED, at, key), inner.encode(at)].concat().into()
             }
+            Self::As(actor, inner) => {
+                [write(kind::AS, at, actor), inner.encode(at)].concat().into()
+            }
             Self::ClaimKey(key) => write(kind::CLAIM_KEY, at, key),
             Self::RecordKey(key, answer) => write(kind::RECORD_KEY, at, &(key, answer)),
         }
@@ -86,12 +92,16 @@ impl Command {
 
     /// Returns whether `entry` seeds or admits `node` as a member.
     pub fn admits(entry: &[u8], node: NodeId) -> bool {
-        let kinds = [kind::SEED_MEMBERS, kind::ADMIT_MEMBER, kind::KEYED].map(u16::to_be_bytes);
+        let kinds = [kind::SEED_MEMBERS, kind::ADMIT_MEMBER, kind::CLUSTER, kind::KEYED, kind::AS]
+            .map(u16::to_be_bytes);
         if !kinds.iter().any(|kind| entry.starts_with(kind)) {
             return false;
         }
         match Self::decode(entry).as_ref().map(|(command, _at)| command.inner()) {
-            Ok(Self::System(SystemCommand::AdmitMember(member))) => member.id == node,
+            Ok(Self::System(
+                SystemCommand::AdmitMember(member)
+                | SystemCommand::Cluster(ClusterCommand::Join(_, member)),
+            )) => member.id == node,
             Ok(Self::System(SystemCommand::SeedMembers(members))) => {
                 members.iter().any(|member| member.id == node)
             }
@@ -134,6 +144,7 @@ impl Command {
                 let (promote, reason) = read(kind, body)?;
                 SystemCommand::Promote(promote, reason).into()
             }
+            kind::CLUSTER => SystemCommand::Cluster(read(kind, body)?).into(),
             kind::SUBMIT => ShardCommand::Submit(read(kind, body)?).into(),
             kind::ASSIGN => ShardCommand::Assign(read(kind, body)?).into(),
             kind::COMPLETE => {
@@ -177,7 +188,15 @@ impl Command {
                 let (agent, incarnation, request) = read(kind, body)?;
                 ShardCommand::AgentKv { agent, incarnation, request }.into()
             }
-            kind::KEYED => decode_keyed(body)?,
+            kind::KEYED => {
+                let (key, inner) =
+                    unwrap(kind, body, |inner| inner < kind::KEYED || inner == kind::AS)?;
+                Self::Keyed(key, inner)
+            }
+            kind::AS => {
+                let (actor, inner) = unwrap(kind, body, |inner| inner < kind::SUBMIT)?;
+                Self::As(actor, inner)
+            }
             kind::CLAIM_KEY => Self::ClaimKey(read(kind, body)?),
             kind::RECORD_KEY => {
                 let (key, answer) = read(kind, body)?;
@@ -189,14 +208,18 @@ impl Command {
     }
 }
 
-fn decode_keyed(mut body: &[u8]) -> Result<Command, ApplyError> {
-    let corrupt = |reason| ApplyError::Body { kind: kind::KEYED, reason };
-    let key = cbor::decode_first(&mut body).map_err(|error| corrupt(error.to_string()))?;
-    let with_key = [kind::KEYED, kind::CLAIM_KEY, kind::RECORD_KEY].map(u16::to_be_bytes);
-    if with_key.iter().any(|kind| body.starts_with(kind)) {
-        return Err(corrupt("the inner command has a key of its own".to_owned()));
+/// Decodes a value and the command after it. The permitted inner kinds bound the recursion.
+fn unwrap<T: DeserializeOwned>(
+    kind: u16,
+    mut body: &[u8],
+    may_hold: fn(u16) -> bool,
+) -> Result<(T, Box<Command>), ApplyError> {
+    let corrupt = |reason| ApplyError::Body { kind, reason };
+    let value = cbor::decode_first(&mut body).map_err(|error| corrupt(error.to_string()))?;
+    match body.first_chunk().map(|inner| u16::from_be_bytes(*inner)) {
+        Some(inner) if !may_hold(inner) => Err(corrupt(format!("it cannot hold kind {inner}"))),
+        Some(_) | None => Ok((value, Box::new(Command::decode(body)?.0))),
     }
-    Ok(Command::Keyed(key, Box::new(Command::decode(body)?.0)))
 }
 
 fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
@@ -217,6 +240,7 @@ fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
         SystemCommand::ChangeRegistry(change) => write(kind::CHANGE_LIBRARY, at, change),
         SystemCommand::Audit(note) => write(kind::NOTE, at, note),
         SystemCommand::SetCapabilities(change) => write(kind::SET_CAPABILITIES, at, change),
+        SystemCommand::Cluster(command) => write(kind::CLUSTER, at, command),
         SystemCommand::Register(registration) => write(kind::REGISTER, at, registration),
         SystemCommand::SetLiveness(changes) => write(kind::SET_LIVENESS, at, changes),
         SystemCommand::RemoveAgents { absent_ms } => write(kind::REMOVE_AGENTS, at, absent_ms),

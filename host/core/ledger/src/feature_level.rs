@@ -1,6 +1,8 @@
 //! Feature levels: the versions of the replicated rules that a cluster can agree on.
 
-pub use quorate_types::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY};
+pub use quorate_types::limits::{
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
+};
 
 use quorate_types::plugin::RegistryChange;
 
@@ -24,7 +26,8 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 9 | comparison of the results of deterministic tasks |
 /// | 10 | idempotency keys for every write; a leader transfer carries the remaining time of leases |
 /// | 11 | failure policies, agent liveness, standbys, backoff after lost attempts, task retry and removal |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 11;
+/// | 12 | API tokens, invitations, the actor in the audit log, automatic voters and draining |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 12;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -69,6 +72,8 @@ impl Command {
             Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
             Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
             Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
+            Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
+            Self::System(SystemCommand::Cluster(_)) => FEATURE_LEVEL_ACCESS,
             Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
             Self::System(
                 SystemCommand::Register(_)

@@ -48,6 +48,7 @@ impl System {
     fn reset_generation(&mut self, at: ApplyAt, reset: &GenerationReset) {
         let GenerationReset { members, max_node_id, reason } = reset;
         self.store_member_list(MemberList::of(members.clone(), *max_node_id));
+        self.forget_membership();
         self.counters.agents += GENERATION_GAP;
         // The council may be lost or belong to another cluster. Dropping it gives away nothing,
         // because an operator who can reset the generation already controls the cluster.

@@ -105,6 +105,11 @@ impl Ledger {
             Command::System(command) => Ok(self.system.apply(at, command, events)),
             Command::Shard(command) => Ok(self.shard.apply(at, command, events)),
             Command::Keyed(key, inner) => self.execute_once(at, &key, *inner, events),
+            Command::As(actor, inner) => {
+                let outcome = self.execute(at, *inner, events);
+                self.system.name_actor(at, actor);
+                outcome
+            }
             Command::ClaimKey(key) => self.shard.kv.claim(&key).map(Outcome::Recorded),
             Command::RecordKey(key, answer) => {
                 let first = self.shard.kv.recorded(&key)?.unwrap_or_else(|| {

@@ -36,14 +36,15 @@ mod views;
 mod tests;
 
 pub use command::{
-    Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterMember, Command,
-    LostAttempt, NodeDown, NodeUp, Offer, PolicyAdoption, Reservation, RetireAgent, Revert,
-    SLOT_BALANCER, SLOT_FAILURE, SetCapabilities, ShardCommand, SystemCommand,
+    Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
+    ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, PolicyAdoption, Reservation,
+    RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, SetCapabilities, ShardCommand, SystemCommand,
 };
 pub use feature_level::{
-    FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL,
-    FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_REGISTRY,
-    FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS, FEATURE_LEVEL_SUPPORTED,
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES,
+    FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
+    FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
+    FEATURE_LEVEL_SUPPORTED,
 };
 pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;

@@ -4,12 +4,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::access::{InvitationInfo, TokenInfo};
 use quorate_types::agent::Promoted;
 use quorate_types::kv::KvResponse;
 use quorate_types::recovery::TasksChanged;
 use quorate_types::view::Submitted;
 use quorate_types::{
-    AgentId, EventKind, GroupId, GroupRole, Incarnation, Index, PolicyEpoch, RequestError,
+    AgentId, EventKind, GroupId, GroupRole, Incarnation, Index, NodeId, PolicyEpoch, RequestError,
     TaskState, Time, Token,
 };
 
@@ -56,6 +57,12 @@ pub enum Outcome {
     TasksChanged(TasksChanged),
     /// The response to `Promote`.
     Promoted(Promoted),
+    /// The token that was created.
+    Token(TokenInfo),
+    /// The invitation that was created.
+    Invitation(InvitationInfo),
+    /// The id of the node that joined.
+    Joined(NodeId),
     /// The command was rejected. Only the audit log may have changed.
     #[serde(rename = "Refused")]
     Rejected(RequestError),

@@ -1,5 +1,6 @@
 //! Read-only queries on one group's ledger, for the leader, lease keepalives and the API.
 
+mod cluster;
 mod kv;
 mod work;
 
@@ -231,7 +232,9 @@ impl Ledger {
 
     /// The active agents that are in the required namespace and have all required capabilities.
     pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
-        self.agents().filter(|agent| agent.is_active() && agent.spec.satisfies(wanted))
+        self.agents().filter(|agent| {
+            agent.is_active() && agent.spec.satisfies(wanted) && !self.is_draining(agent)
+        })
     }
 
     /// The time since which the longest-absent agent has been down or retired.

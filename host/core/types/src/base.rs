@@ -1,5 +1,6 @@
 //! Building blocks: identifiers, time, limits, errors, encoding, and the disk and network traits.
 
+pub mod address;
 pub mod cbor;
 pub mod deadlines;
 pub mod disk;

@@ -21,8 +21,8 @@ mod model;
 mod protocol;
 
 pub use base::{
-    cbor, deadlines, disk, error, faults, generation, id, limits, metrics, network, parse, quorum,
-    rng, suggest, text, time,
+    address, cbor, deadlines, disk, error, faults, generation, id, limits, metrics, network, parse,
+    quorum, rng, suggest, text, time,
 };
 pub use model::*;
 pub use protocol::*;

@@ -1,11 +1,13 @@
 //! Domain records: agents, tasks, keys, plugins, rollouts and the council. Depends only on `base`.
 
+pub mod access;
 pub mod agent;
 pub mod attestation;
 pub mod council;
 pub mod health;
 pub mod history;
 pub mod idempotency;
+pub mod join;
 mod json;
 pub mod kv;
 pub mod member;

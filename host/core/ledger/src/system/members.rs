@@ -16,6 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{GroupId, NodeId, RequestError};
 
+use super::plugin_registry::ItemKey;
 use super::{Node, System};
 use crate::command::{ClusterMember, Reservation};
 use crate::entry::ApplyAt;
@@ -113,7 +114,17 @@ impl MemberList {
         Ok(())
     }
 
-    fn admit(&mut self, member: ClusterMember) -> Result<(), RequestError> {
+    /// The list after a member has moved. Another member may still be listed at the new address,
+    /// because addresses can all change at once.
+    pub(super) fn with_address(&self, id: NodeId, address: String) -> Result<Self, RequestError> {
+        check_name("address", &address)?;
+        let mut list = self.clone();
+        let member = list.members.get_mut(&id);
+        member.ok_or_else(|| RequestError::NotFound(format!("node {id}")))?.address = address;
+        Ok(list)
+    }
+
+    pub(super) fn admit(&mut self, member: ClusterMember) -> Result<(), RequestError> {
         self.check(&member)?;
         match self.members.get(&member.id) {
             Some(known) if known.peer != member.peer => {
@@ -223,6 +234,7 @@ impl System {
         let mut list = MemberList::clone(&self.member_list);
         list.members.remove(&id);
         self.store_member_list(list);
+        self.remove_item(&ItemKey::Drained(id));
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
         if let Some(node) = up {
             let down = Some("it was removed from the cluster".to_owned());
@@ -265,7 +277,7 @@ impl System {
         self.member_list = Arc::new(list);
     }
 
-    fn check_seeded(&self) -> Result<(), RequestError> {
+    pub(super) fn check_seeded(&self) -> Result<(), RequestError> {
         if self.member_list.is_seeded() {
             return Ok(());
         }

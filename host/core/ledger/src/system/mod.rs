@@ -3,7 +3,10 @@
 //! A node start, an agent registration and a policy activation each start a new epoch that fences
 //! the earlier ones. Tasks are affected only once their shard adopts the new epoch.
 
+mod access;
+mod audit;
 mod council;
+mod joining;
 mod liveness;
 pub(crate) mod members;
 pub(crate) mod plugin_registry;
@@ -17,8 +20,6 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use quorate_types::agent::Promote;
-use quorate_types::plugin::RegistryChange;
 use quorate_types::recovery::Loss;
 use quorate_types::rollout::Plan;
 use quorate_types::{
@@ -185,7 +186,7 @@ impl System {
         // From the council's level on, only a proposer bypassing rollouts uses `ActivatePolicy`.
         let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
         let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
-        let entry = audit_note(&command);
+        let entry = audit::audit_note(self, &command);
         let result = match command {
             SystemCommand::NodeUp(up) => self.node_up(at, up, events),
             SystemCommand::NodeDown(down) => self.node_down(at, down, events),
@@ -209,6 +210,7 @@ impl System {
             SystemCommand::AdvancePolicy(advance) => self.advance(at, advance, events),
             SystemCommand::RevertPolicy(revert) => self.revert(at, revert, events),
             SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
+            SystemCommand::Cluster(command) => self.change_cluster(at.now, command),
             SystemCommand::Audit(note) => self.audit(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
@@ -281,64 +283,6 @@ impl System {
         self.counters.feature_level = level;
         Ok(Outcome::Done)
     }
-}
-
-/// Returns the audit entry for a command that changes the cluster's configuration or plugins.
-/// Commands that nodes issue on their own produce events instead.
-fn audit_note(command: &SystemCommand) -> Option<AuditNote> {
-    let (operation, subject) = match command {
-        SystemCommand::OfferPolicy(offer) => {
-            let policy = &offer.activate;
-            let digest = policy.digest.short();
-            ("apply policy", format!("{} ({digest}) to slot {}", policy.name, policy.slot))
-        }
-        SystemCommand::ActivatePolicy(policy) => {
-            let digest = policy.digest.short();
-            ("activate policy", format!("{} ({digest}) in slot {}", policy.name, policy.slot))
-        }
-        SystemCommand::RevertPolicy(revert) => {
-            let subject =
-                format!("epoch {} of slot {}: {}", revert.epoch, revert.slot, revert.reason);
-            ("take policy back", subject)
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Trust(publisher)) => {
-            ("trust publisher", format!("{} ({})", publisher.name, publisher.key))
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Distrust(key)) => {
-            ("distrust publisher", key.to_string())
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Add(release)) => {
-            ("add plugin", format!("{}@{}", release.name, release.version))
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Remove(name, version)) => {
-            ("remove plugin", format!("{name}@{version}"))
-        }
-        SystemCommand::ChangeRegistry(RegistryChange::Heed(decision)) => {
-            ("follow decision", council::describe(decision))
-        }
-        SystemCommand::AdmitMember(member) => {
-            ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))
-        }
-        SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
-        SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
-        SystemCommand::Promote(Promote::Standby(agent), _) => {
-            ("promote standby", agent.to_string())
-        }
-        SystemCommand::Promote(Promote::Replace(..), _)
-        | SystemCommand::Register(_)
-        | SystemCommand::SetLiveness(_)
-        | SystemCommand::RemoveAgents { .. }
-        | SystemCommand::NodeUp(_)
-        | SystemCommand::NodeDown(_)
-        | SystemCommand::RegisterAgent(_)
-        | SystemCommand::RetireAgent(_)
-        | SystemCommand::SetCapabilities(_)
-        | SystemCommand::SeedMembers(_)
-        | SystemCommand::ReserveVoters(_)
-        | SystemCommand::AdvancePolicy(_)
-        | SystemCommand::Audit(_) => return None,
-    };
-    Some(AuditNote { operation: operation.to_owned(), subject, denied: None })
 }
 
 fn name_of(agent: &Agent) -> (String, String) {

@@ -11,11 +11,12 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use quorate_signing::members::Members;
+use quorate_types::access::{AuditRecord, InvitationInfo, TokenInfo};
 use quorate_types::plugin::{
     AuditEntry, PluginOrigin, Publisher, PublisherKey, RegistryChange, Release, Trust, Version,
 };
 use quorate_types::text::printable;
-use quorate_types::{Digest, Index, RequestError, cbor};
+use quorate_types::{Digest, GroupId, Index, NodeId, RequestError, cbor};
 
 use super::System;
 use crate::command::AuditNote;
@@ -37,7 +38,7 @@ const AUDIT_MAX: usize = 1000;
 const DENIALS_MAX: usize = 500;
 const GRANTS_MAX: usize = 32;
 
-/// A record of the plugin registry, the audit log or the council.
+/// A record of the plugin registry, the audit log, the council or the cluster's access.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Item {
     Publisher(Publisher),
@@ -47,6 +48,15 @@ pub(crate) enum Item {
     Audit(AuditEntry),
     /// The council's members and the slots that it has pinned.
     Members(Box<Members>),
+    /// The token that caused the audit entry at this index.
+    Actor(Index, String),
+    /// A token, by the hash of its secret.
+    Token(Digest, TokenInfo),
+    /// An invitation, by the hash of its secret.
+    Invitation(Digest, InvitationInfo),
+    Drained(NodeId),
+    /// The lowest node id that was unused when an operator last chose a group's voters.
+    Chosen(GroupId, NodeId),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +66,11 @@ pub(crate) enum ItemKey {
     Newest(PublisherKey, String),
     Audit(Index),
     Members,
+    Actor(Index),
+    Token(Digest),
+    Invitation(Digest),
+    Drained(NodeId),
+    Chosen(GroupId),
 }
 
 impl Item {
@@ -66,6 +81,11 @@ impl Item {
             Self::Newest(origin) => ItemKey::Newest(origin.publisher, origin.name.clone()),
             Self::Audit(entry) => ItemKey::Audit(entry.index),
             Self::Members(_members) => ItemKey::Members,
+            Self::Actor(index, _actor) => ItemKey::Actor(*index),
+            Self::Token(hash, _token) => ItemKey::Token(*hash),
+            Self::Invitation(hash, _invitation) => ItemKey::Invitation(*hash),
+            Self::Drained(node) => ItemKey::Drained(*node),
+            Self::Chosen(group, _next) => ItemKey::Chosen(*group),
         }
     }
 }
@@ -89,6 +109,13 @@ impl Canonical for Item {
             Self::Newest(origin) => (2_u8, origin.clone()).write(out),
             Self::Audit(entry) => (3_u8, entry.clone()).write(out),
             Self::Members(members) => (4_u8, Digest::of(&cbor::encode(members))).write(out),
+            Self::Actor(..)
+            | Self::Token(..)
+            | Self::Invitation(..)
+            | Self::Drained(_)
+            | Self::Chosen(..) => {
+                (5_u8, Digest::of(&cbor::encode(self))).write(out);
+            }
         }
     }
 }
@@ -241,11 +268,26 @@ impl System {
         } else {
             None
         };
-        if let Some(oldest) = oldest {
-            self.remove_item(&oldest);
+        if let Some(ItemKey::Audit(oldest)) = oldest {
+            self.remove_item(&ItemKey::Audit(oldest));
+            self.remove_item(&ItemKey::Actor(oldest));
         }
         self.store_item(Item::Audit(AuditEntry { index, at, act, subject, denied }));
         Ok(Outcome::Done)
+    }
+
+    /// Records the actor of the entry being applied, if that entry was audited.
+    pub(crate) fn name_actor(&mut self, at: ApplyAt, actor: String) {
+        if self.registry.contains_key(&ItemKey::Audit(at.index)) {
+            self.store_item(Item::Actor(at.index, printable(&clip(actor))));
+        }
+    }
+
+    pub(crate) fn with_actor(&self, entry: AuditEntry) -> AuditRecord {
+        let item = self.registry.get(&ItemKey::Actor(entry.index)).map(Arc::as_ref);
+        let actor =
+            if let Some(Item::Actor(_index, actor)) = item { Some(actor.clone()) } else { None };
+        AuditRecord { entry, actor }
     }
 
     fn insert_item(&mut self, item: Item, limit: usize, what: &str) -> Result<(), RequestError> {
@@ -269,7 +311,14 @@ impl System {
             match item.as_ref() {
                 Item::Publisher(publisher) => trust.publishers.push(publisher.clone()),
                 Item::Newest(origin) => trust.newest.push(origin.clone()),
-                Item::Release(_) | Item::Audit(_) | Item::Members(_) => {}
+                Item::Release(_)
+                | Item::Audit(_)
+                | Item::Members(_)
+                | Item::Actor(..)
+                | Item::Token(..)
+                | Item::Invitation(..)
+                | Item::Drained(_)
+                | Item::Chosen(..) => {}
             }
         }
         let rollouts = self.rollouts.values().filter_map(|history| history.rollout.as_ref());

@@ -247,7 +247,8 @@ impl System {
 impl System {
     /// The standby that would replace a primary: the one that registered first.
     pub(crate) fn successor(&self, primary: &Agent) -> Option<&Arc<Agent>> {
-        self.peers(primary).find(|peer| peer.is_standby() && peer.is_present())
+        self.peers(primary)
+            .find(|peer| peer.is_standby() && peer.is_present() && !self.is_draining(peer))
     }
 
     pub(super) fn promote_standby(
@@ -265,6 +266,11 @@ impl System {
         };
         let promoted = agent.role.as_ref().and_then(|role| role.promoted.as_ref());
         let standby = match (promote, self.successor(agent)) {
+            (Promote::Standby(_), _) if agent.is_standby() && self.is_draining(agent) => {
+                return conflict(
+                    "is on a drained node, so it cannot be promoted; undo the drain first",
+                );
+            }
             (Promote::Standby(_), _) if agent.is_standby() && agent.is_present() => agent,
             (Promote::Standby(_), _) if agent.is_standby() => {
                 return conflict("is down, so it cannot be promoted; start it first");
@@ -291,21 +297,22 @@ impl System {
         Ok(Outcome::Promoted(self.take_over(at, standby, clip(reason), events)))
     }
 
-    /// Promotes a standby in every role whose primary is down, retired or removed.
+    /// Promotes a standby in every role whose primary is down, retired, removed or drained.
     pub(super) fn replace_absent_primaries(&mut self, at: ApplyAt, events: &mut Events) {
         for ids in self.roles.clone().values() {
             let members = || ids.iter().filter_map(|id| self.agents.get(id));
-            if members().any(|member| member.is_active()) {
+            let primary = members().find(|member| !member.is_standby());
+            let is_usable = |member: &&Arc<Agent>| member.is_present() && !self.is_draining(member);
+            if members().filter(|member| !member.is_standby()).any(|primary| is_usable(&primary)) {
                 continue;
             }
-            let Some(standby) = members().find(|member| member.is_present()) else { continue };
-            let reason =
-                match members().find(|member| !member.is_standby()).map(|primary| &primary.retired)
-                {
-                    Some(Some(retired)) => clip(format!("the primary ended: {}", retired.reason)),
-                    Some(None) => "the primary is down".to_owned(),
-                    None => "the role has no primary".to_owned(),
-                };
+            let Some(standby) = members().find(is_usable) else { continue };
+            let reason = match primary.map(|primary| (&primary.retired, primary.down)) {
+                Some((Some(retired), _)) => clip(format!("the primary ended: {}", retired.reason)),
+                Some((None, Some(_seen))) => "the primary is down".to_owned(),
+                Some((None, None)) => "the primary's node is drained".to_owned(),
+                None => "the role has no primary".to_owned(),
+            };
             self.take_over(at, Agent::clone(standby), reason, events);
         }
     }

@@ -15,9 +15,9 @@ use quorate_types::{RequestError, Submission, cbor};
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
 use crate::{
-    Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterMember, Command,
-    LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption, Reservation, RetireAgent,
-    Revert, SetCapabilities, ShardCommand, SystemCommand,
+    Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
+    ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption,
+    Reservation, RetireAgent, Revert, SetCapabilities, ShardCommand, SystemCommand,
 };
 
 fn system_commands() -> Samples<SystemCommand> {
@@ -75,12 +75,22 @@ fn system_commands() -> Samples<SystemCommand> {
         "set-capabilities" => SetCapabilities(SetCapabilities {
             agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
         }),
+        "cluster" => Cluster(ClusterCommand::Drain(NODE, false)),
         "register" => Register(registration()),
         "set-liveness" => SetLiveness(liveness_changes()),
         "remove-agents" => RemoveAgents { absent_ms: 86_400_000 },
         "promote-standby" => Promote(Promote::Standby(AGENT), "why".into()),
         "replace-primary" => Promote(Promote::Replace(AGENT, INCARNATION), "why".into()),
     );
+    let mut cluster = variants!(ClusterCommand;
+        "change-access" => ChangeAccess(all(access_changes()).remove(0)),
+        "join" => Join(Some(DIGEST), member()),
+        "set-address" => SetAddress(NODE, "node-3:7401".into()),
+        "drain" => Drain(NODE, true),
+        "reserve-chosen" => ReserveChosen(Reservation { group: GROUP, voters: [NODE].into() }),
+    );
+    cluster.extend(wrap("change-access", access_changes(), ClusterCommand::ChangeAccess));
+    commands.extend(wrap("cluster", cluster, SystemCommand::Cluster));
     commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeRegistry));
     commands
 }
@@ -166,6 +176,7 @@ fn log_commands_match_frozen_samples() {
         "system" => System(SystemCommand::RaiseFeatureLevel(11)),
         "shard" => Shard(ShardCommand::Sweep),
         "keyed" => Keyed(idempotency(), Box::new(ShardCommand::Cancel(task()).into())),
+        "as" => As("deploy".into(), Box::new(SystemCommand::RemoveMember(NODE).into())),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),
     ));
@@ -194,6 +205,9 @@ fn outcomes_match_frozen_samples() {
         "recorded" => Recorded(Some("answer".into())),
         "tasks-changed" => TasksChanged(tasks_changed()),
         "promoted" => Promoted(promoted()),
+        "token" => Token(token_info()),
+        "invitation" => Invitation(invitation_info()),
+        "joined" => Joined(NODE),
         "rejected" => Rejected(RequestError::Conflict("why".into())),
     );
     let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("an outcome");

@@ -134,7 +134,8 @@ impl History {
             Command::System(_)
             | Command::Keyed(..)
             | Command::ClaimKey(_)
-            | Command::RecordKey(..) => None,
+            | Command::RecordKey(..)
+            | Command::As(..) => None,
         };
         self.oracle.observe(shard, &applied.outcome, &applied.events);
         self.oracle.check(&self.one);

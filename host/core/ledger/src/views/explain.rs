@@ -64,7 +64,14 @@ impl Views {
         let counts = [
             ("in other namespaces, which cannot take it", foreign.count()),
             ("that are down", matching().filter(|agent| agent.down.is_some()).count()),
-            ("that are standbys", matching().filter(|agent| agent.is_present()).count()),
+            (
+                "that are standbys",
+                matching().filter(|agent| agent.is_present() && agent.is_standby()).count(),
+            ),
+            (
+                "on drained nodes",
+                matching().filter(|agent| self.system().is_draining(agent)).count(),
+            ),
         ];
         let counts = counts.into_iter().filter(|(_which, count)| *count > 0);
         let mut parts = vec![format!("no live agent has {wanted}")];

@@ -83,3 +83,6 @@ pub const FEATURE_LEVEL_IDEMPOTENCY: u32 = 10;
 
 /// The feature level that adds failure policies, agent liveness and standbys.
 pub const FEATURE_LEVEL_FAILURE_HANDLING: u32 = 11;
+
+/// The feature level that adds API tokens, invitations, automatic voters and draining.
+pub const FEATURE_LEVEL_ACCESS: u32 = 12;

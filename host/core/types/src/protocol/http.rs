@@ -1,6 +1,7 @@
 //! Request and response bodies of the HTTP API `/v1`, shared by `api` and `client`. The records in
 //! `view` and `task` are sent unchanged, and this module defines the wrappers around them.
 
+mod access;
 mod names;
 mod recovery;
 mod task_input;
@@ -8,6 +9,9 @@ mod trace;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::access::{
+    Invitations, Issued, IssuedInvitation, IssuedToken, NewInvitation, NewToken, Tokens,
+};
 pub use self::names::{capability_warning, key_warning, name_of_segment, path_segment};
 pub use self::recovery::{
     AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,

@@ -7,6 +7,9 @@ use crate::error::RequestError;
 use crate::id::TraceId;
 use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 
+/// The start of a [`RequestError::Denied`] that concerns the caller's token, not its content.
+pub const PERMISSION_DENIED: &str = "permission denied: ";
+
 /// The machine-readable kind of a problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ProblemKind {
@@ -16,7 +19,7 @@ pub enum ProblemKind {
     /// The bearer token is missing or unknown.
     #[serde(rename = "urn:quorate:problem:unauthorized")]
     Unauthorized,
-    /// The request used a host name that this node does not serve.
+    /// The token's role or namespaces do not allow the request, or the host name is not served.
     #[serde(rename = "urn:quorate:problem:forbidden")]
     Forbidden,
     /// The cluster does not trust the submitted content.
@@ -187,6 +190,11 @@ impl From<RequestError> for Problem {
                 detail,
                 "split the request by partition key (a key's first segment), or use one partition key",
             ),
+            RequestError::Denied(reason) if reason.starts_with(PERMISSION_DENIED) => {
+                let next = "check the namespace, or ask an admin for a token that allows this";
+                Self::new(ProblemKind::Forbidden, detail, next)
+                    .with_status(403, "Permission denied")
+            }
             RequestError::Denied(_) => Self::new(
                 ProblemKind::Denied,
                 detail,

@@ -14,6 +14,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::request::{AgentFilter, Consistency, Reply, Request, RolloutAction, TaskFilter};
+use crate::access::TokenInfo;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;
 use crate::health::ClusterEvent;
@@ -171,6 +172,12 @@ pub trait NodeService: Send + Sync + 'static {
         _after: Option<u64>,
     ) -> Box<dyn Source<Result<ClusterEvent, RequestError>>> {
         Box::new(NoEvents)
+    }
+
+    /// Looks up an API token by the hash of its secret, in this node's applied state. The token may
+    /// have expired.
+    fn token(&self, _hash: &Digest) -> Option<TokenInfo> {
+        None
     }
 
     /// Returns the cluster's shard layout.

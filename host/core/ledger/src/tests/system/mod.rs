@@ -1,5 +1,6 @@
 //! Tests of the system state machine.
 
+mod access;
 mod council;
 mod members;
 mod plugin_registry;

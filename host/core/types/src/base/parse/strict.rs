@@ -4,7 +4,8 @@
 //! in one case only. This adapter refuses the first and allows any case, at every depth. It cannot
 //! see inside the values that serde buffers: untagged, internally tagged and flattened ones.
 //!
-//! Where the format lets the visitor decide, as TOML does, a whole number may also be in quotes.
+//! Where the format lets the visitor decide, as TOML does, a whole number or a boolean may also be
+//! text, as it is in an environment variable.
 
 use std::cell::Cell;
 use std::fmt;
@@ -33,8 +34,24 @@ pub struct Strict<'a, T> {
 enum Expects {
     Any,
     Count,
+    Flag,
     Struct(FieldNames),
     Variant(FieldNames),
+}
+
+impl Expects {
+    /// What a deserializer's method adds to what its caller expects.
+    const fn or(self, added: Self) -> Self {
+        if matches!(added, Self::Any) { self } else { added }
+    }
+}
+
+fn flag(text: &str) -> Option<bool> {
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" => Some(true),
+        "false" | "no" | "off" | "0" => Some(false),
+        _ => None,
+    }
 }
 
 impl<'a, T> Strict<'a, T> {
@@ -57,9 +74,9 @@ impl<'a, T> Strict<'a, T> {
 }
 
 macro_rules! forward_deserialize {
-    (is_count: $is_count:literal; $($method:ident($($name:ident: $kind:ty),*))*) => {$(
+    (expects: $expects:expr; $($method:ident($($name:ident: $kind:ty),*))*) => {$(
         fn $method<V: Visitor<'de>>(self, $($name: $kind,)* v: V) -> Result<V::Value, D::Error> {
-            let visitor = self.wrap(v, if $is_count { Expects::Count } else { self.expects });
+            let visitor = self.wrap(v, self.expects.or($expects));
             self.inner.$method($($name,)* visitor)
         }
     )*};
@@ -69,13 +86,15 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Strict<'_, D> {
     type Error = D::Error;
 
     forward_deserialize! {
-        is_count: true;
+        expects: Expects::Count;
         deserialize_u8() deserialize_u16() deserialize_u32() deserialize_u64() deserialize_u128()
     }
 
+    forward_deserialize! { expects: Expects::Flag; deserialize_bool() }
+
     forward_deserialize! {
-        is_count: false;
-        deserialize_any() deserialize_bool() deserialize_char() deserialize_str()
+        expects: Expects::Any;
+        deserialize_any() deserialize_char() deserialize_str()
         deserialize_i8() deserialize_i16() deserialize_i32() deserialize_i64() deserialize_i128()
         deserialize_f32() deserialize_f64() deserialize_string() deserialize_bytes()
         deserialize_byte_buf() deserialize_option() deserialize_unit() deserialize_seq()
@@ -122,6 +141,11 @@ macro_rules! forward_text {
         fn $method<E: Error>(self, text: $kind) -> Result<V::Value, E> {
             if let (Expects::Count, Ok(count)) = (self.expects, text.trim().parse()) {
                 return self.inner.visit_u64(count);
+            }
+            if let Expects::Flag = self.expects
+                && let Some(flag) = flag(text.as_ref())
+            {
+                return self.inner.visit_bool(flag);
             }
             match self.variant(text.as_ref()) {
                 Some(name) => self.inner.visit_str(name),

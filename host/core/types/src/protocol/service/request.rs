@@ -5,16 +5,20 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::access::{AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo};
 use crate::agent::{
     AgentDetail, AgentSpec, CapabilitySet, LivenessChange, LoadSample, Promote, Promoted,
     Registration,
 };
 use crate::attestation::AttemptResult;
 use crate::error::RequestError;
-use crate::id::{AgentId, Digest, GroupId, Incarnation, PolicyEpoch, TaskId, Token};
+use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
 use crate::idempotency::Idempotency;
 use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
-use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY};
+use crate::limits::{
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
+};
+use crate::member::NewVoters;
 use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use crate::progress::Progress;
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
@@ -253,6 +257,27 @@ pub enum Request {
     FailureStats,
     /// Reads those statistics as the leader has aggregated them over all nodes.
     FailureTrial,
+    /// Runs the inner request on behalf of the named token, which the audit log records.
+    As(String, Box<Request>),
+    /// Lists up to this many of the latest audit entries, with their actors.
+    AuditLog(u32, Consistency),
+    /// Creates or revokes a token or an invitation.
+    ChangeAccess(AccessChange),
+    /// Lists the tokens and invitations.
+    Access(Consistency),
+    /// Admits a node under the next free id, by the hash of its invitation's secret. Without one,
+    /// the sender has checked that the node holds the cluster's secret.
+    Join(Option<Digest>, Joiner),
+    /// Admits a node under a chosen id. Its address may be a host name.
+    AdmitMember(NodeId, Joiner),
+    /// Corrects a member's address. The member sends this.
+    SetAddress(NodeId, String),
+    /// Moves leadership and work away from a node and waits for that, or with `false` undoes it.
+    Drain(NodeId, bool),
+    /// Adds voters to a group, up to its leader's configured count. The leader sends this.
+    GrowVoters(GroupId),
+    /// Reserves voters that an operator has chosen. The group's leader sends this.
+    ReserveChosen(NewVoters),
 }
 
 impl Request {
@@ -271,8 +296,34 @@ impl Request {
             | Self::AgentKv(..)
             | Self::FailureStats
             | Self::FailureTrial => FEATURE_LEVEL_FAILURE_HANDLING,
+            Self::As(..)
+            | Self::ChangeAccess(_)
+            | Self::Join(..)
+            | Self::AdmitMember(..)
+            | Self::SetAddress(..)
+            | Self::Drain(..)
+            | Self::GrowVoters(_)
+            | Self::ReserveChosen(_) => FEATURE_LEVEL_ACCESS,
             _ => 1,
         }
+    }
+
+    /// Whether the request can cause an audit entry, which then names its actor.
+    pub fn is_audited(&self) -> bool {
+        if let Self::Keyed(_, inner) | Self::As(_, inner) = self {
+            return inner.is_audited();
+        }
+        matches!(
+            self,
+            Self::Membership(_)
+                | Self::ApplyPolicy { .. }
+                | Self::ControlRollout { .. }
+                | Self::ChangeRegistry(_)
+                | Self::Promote(..)
+                | Self::ChangeAccess(_)
+                | Self::AdmitMember(..)
+                | Self::Drain(..)
+        )
     }
 }
 
@@ -349,6 +400,16 @@ pub enum Reply {
     Agent(Box<AgentDetail>),
     /// To `FailureDecisions`.
     FailureDecisions(Vec<FailureDecision>),
+    /// To `AuditLog`, the newest first.
+    AuditLog(Vec<AuditRecord>),
+    /// To the creation of a token.
+    Token(TokenInfo),
+    /// To the creation of an invitation.
+    Invitation(InvitationInfo),
+    /// To `Access`.
+    Access(AccessList),
+    /// To `Join`: the node's id.
+    Joined(NodeId),
     /// To every other request: success.
     Done,
 }

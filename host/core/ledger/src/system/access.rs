@@ -1,0 +1,214 @@
+//! API tokens and invitations. Each is stored under the hash of its secret, so neither the log nor
+//! a backup holds anything that grants access.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_types::access::{
+    ADMIN_ACTOR, AccessChange, AccessList, InvitationInfo, NewInvitation, NewToken, TokenInfo,
+};
+use quorate_types::{Digest, NodeId, RequestError, Time};
+
+use super::System;
+use super::plugin_registry::{Item, ItemKey};
+use crate::limits::check_name;
+use crate::outcome::{Outcome, StepResult};
+
+/// Tokens, each under 9 KiB. At the limit, an expired one makes way.
+const TOKENS_MAX: usize = 1024;
+const NAMESPACES_MAX: usize = 64;
+/// Invitations. Those that have ended stay, to explain a refusal, until their place is needed.
+const INVITATIONS_MAX: usize = 256;
+/// No cluster has more members.
+const USES_MAX: u32 = 64;
+const INVITATION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+
+const FIRST: Digest = Digest([0; 32]);
+const LAST: Digest = Digest([u8::MAX; 32]);
+
+/// The reason why an invitation admits no further node.
+fn end_of(invitation: &InvitationInfo, now: Time) -> Option<&'static str> {
+    if invitation.revoked {
+        Some("was revoked")
+    } else if invitation.joined.len() as u64 >= u64::from(invitation.uses) {
+        Some("is used up")
+    } else {
+        (invitation.expires <= now).then_some("has expired")
+    }
+}
+
+impl System {
+    fn tokens(&self) -> impl Iterator<Item = (Digest, &TokenInfo)> {
+        let items = self.registry.range(ItemKey::Token(FIRST)..=ItemKey::Token(LAST));
+        items.filter_map(|(_key, item)| {
+            if let Item::Token(hash, token) = &**item { Some((*hash, token)) } else { None }
+        })
+    }
+
+    fn invitations(&self) -> impl Iterator<Item = (Digest, &InvitationInfo)> {
+        let items = self.registry.range(ItemKey::Invitation(FIRST)..=ItemKey::Invitation(LAST));
+        items.filter_map(|(_key, item)| {
+            if let Item::Invitation(hash, one) = &**item { Some((*hash, one)) } else { None }
+        })
+    }
+
+    pub(crate) fn token(&self, hash: &Digest) -> Option<&TokenInfo> {
+        let item = self.registry.get(&ItemKey::Token(*hash)).map(Arc::as_ref);
+        if let Some(Item::Token(_hash, token)) = item { Some(token) } else { None }
+    }
+
+    fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
+        self.invitations().find(|(known, _)| *known == hash).map(|(_hash, invitation)| invitation)
+    }
+
+    pub(crate) fn access_list(&self) -> AccessList {
+        let mut tokens: Vec<_> = self.tokens().map(|(_hash, token)| token.clone()).collect();
+        tokens.sort_by(|one, other| one.name.cmp(&other.name));
+        let mut invitations: Vec<_> = self.invitations().map(|(_hash, one)| one.clone()).collect();
+        invitations.sort_by_key(|invitation| invitation.created);
+        AccessList { tokens, invitations }
+    }
+
+    pub(super) fn change_access(&mut self, now: Time, change: AccessChange) -> StepResult {
+        match change {
+            AccessChange::CreateToken(token) => return self.create_token(now, token),
+            AccessChange::Invite(invitation) => return self.invite(now, invitation),
+            AccessChange::RevokeToken(name) => {
+                let found = self.tokens().find(|(_hash, token)| token.name == name);
+                let (hash, _token) =
+                    found.ok_or_else(|| RequestError::NotFound(format!("token `{name}`")))?;
+                self.remove_item(&ItemKey::Token(hash));
+            }
+            AccessChange::RevokeInvitation(id) => {
+                let found = self.invitations().find(|(_hash, one)| one.id == id);
+                let (hash, one) =
+                    found.ok_or_else(|| RequestError::NotFound(format!("invitation `{id}`")))?;
+                self.store_item(Item::Invitation(
+                    hash,
+                    InvitationInfo { revoked: true, ..one.clone() },
+                ));
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn create_token(&mut self, now: Time, token: NewToken) -> StepResult {
+        check_token(&token)?;
+        let NewToken { name, role, namespaces, ttl_ms, hash } = token;
+        let same_name = self.tokens().find(|(_hash, token)| token.name == name);
+        let replaced = match same_name {
+            Some((known, token)) if known == hash => return Ok(Outcome::Token(token.clone())),
+            _ if self.token(&hash).is_some() => {
+                return Err(RequestError::Conflict("another token has the same secret".to_owned()));
+            }
+            Some((known, token)) if token.is_expired(now) => Some(known),
+            Some(_live) => {
+                return Err(RequestError::Conflict(format!(
+                    "token `{name}` already exists; choose another name, or revoke it first"
+                )));
+            }
+            None if self.tokens().count() < TOKENS_MAX => None,
+            None => {
+                let expired = self.tokens().find(|(_hash, token)| token.is_expired(now));
+                Some(expired.ok_or_else(|| full("tokens", TOKENS_MAX))?.0)
+            }
+        };
+        if let Some(replaced) = replaced {
+            self.remove_item(&ItemKey::Token(replaced));
+        }
+        let expires = ttl_ms.map(|ms| now + Duration::from_millis(ms));
+        let token = TokenInfo { name, role, namespaces, created: now, expires };
+        self.store_item(Item::Token(hash, token.clone()));
+        Ok(Outcome::Token(token))
+    }
+
+    fn invite(
+        &mut self,
+        now: Time,
+        NewInvitation { hash, uses, ttl_ms }: NewInvitation,
+    ) -> StepResult {
+        if !(1..=USES_MAX).contains(&uses) {
+            return Err(RequestError::Invalid(format!(
+                "an invitation has 1 to {USES_MAX} uses, not {uses}"
+            )));
+        }
+        if !(1..=INVITATION_MS_MAX).contains(&ttl_ms) {
+            return Err(RequestError::Invalid(
+                "an invitation lasts between 1 ms and 30 days".to_owned(),
+            ));
+        }
+        if let Some(known) = self.invitation(hash) {
+            return Ok(Outcome::Invitation(known.clone()));
+        }
+        if self.invitations().count() >= INVITATIONS_MAX {
+            let ended = self.invitations().filter(|(_hash, one)| end_of(one, now).is_some());
+            let oldest = ended.min_by_key(|(_hash, one)| one.created);
+            let (oldest, _one) = oldest.ok_or_else(|| full("invitations", INVITATIONS_MAX))?;
+            self.remove_item(&ItemKey::Invitation(oldest));
+        }
+        let expires = now + Duration::from_millis(ttl_ms);
+        let invitation = InvitationInfo {
+            id: hash.short(),
+            uses,
+            joined: Vec::new(),
+            created: now,
+            expires,
+            revoked: false,
+        };
+        self.store_item(Item::Invitation(hash, invitation.clone()));
+        Ok(Outcome::Invitation(invitation))
+    }
+
+    /// Checks that an invitation is valid for a new node, or has already admitted `member`.
+    pub(super) fn check_invitation(
+        &self,
+        hash: Digest,
+        member: Option<NodeId>,
+        now: Time,
+    ) -> Result<(), RequestError> {
+        let reason = match self.invitation(hash) {
+            None => "this cluster has no such invitation".to_owned(),
+            Some(one) if !one.revoked && member.is_some_and(|id| one.joined.contains(&id)) => {
+                return Ok(());
+            }
+            Some(one) => match end_of(one, now) {
+                Some(end) => format!("invitation {} {end}", one.id),
+                None => return Ok(()),
+            },
+        };
+        Err(RequestError::Denied(format!(
+            "{reason}; create a new join token with `quorate cluster invite`"
+        )))
+    }
+
+    pub(super) fn use_invitation(&mut self, hash: Digest, node: NodeId) {
+        if let Some(mut invitation) = self.invitation(hash).cloned() {
+            invitation.joined.push(node);
+            self.store_item(Item::Invitation(hash, invitation));
+        }
+    }
+}
+
+fn check_token(NewToken { name, namespaces, ttl_ms, .. }: &NewToken) -> Result<(), RequestError> {
+    check_name("the token's name", name)?;
+    namespaces.iter().try_for_each(|namespace| check_name("namespace", namespace))?;
+    let reason = if name.eq_ignore_ascii_case(ADMIN_ACTOR) {
+        format!(
+            "the name `{ADMIN_ACTOR}` belongs to the token in the nodes' config; choose another"
+        )
+    } else if name.trim() != name || name.chars().any(char::is_control) {
+        format!("the token's name {name:?} has control characters or surrounding blanks")
+    } else if namespaces.len() > NAMESPACES_MAX {
+        format!("a token has at most {NAMESPACES_MAX} namespaces")
+    } else if *ttl_ms == Some(0) {
+        "a token's TTL must not be zero; leave it out for a token that never expires".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(RequestError::Invalid(reason))
+}
+
+fn full(what: &str, limit: usize) -> RequestError {
+    let what = format!("the cluster's list of {what} ({limit} at most)");
+    RequestError::Full { what, next: "revoke one that is no longer used".to_owned() }
+}

@@ -1,0 +1,141 @@
+//! Nodes that join by invitation, correct their address, are drained, or may become voters.
+
+use std::sync::Arc;
+
+use quorate_types::access::{AccessChange, Joiner};
+use quorate_types::{Digest, GroupId, NodeId, RequestError, Time};
+
+use super::members::MemberList;
+use super::plugin_registry::{Item, ItemKey};
+use super::{Agent, System};
+use crate::command::{ClusterCommand, ClusterMember};
+use crate::limits::BUSY_RETRY_MS;
+use crate::outcome::{Outcome, StepResult};
+
+impl System {
+    pub(super) fn change_cluster(&mut self, now: Time, command: ClusterCommand) -> StepResult {
+        match command {
+            ClusterCommand::ChangeAccess(change) => return self.change_access(now, change),
+            ClusterCommand::Join(invitation, member) => return self.join(now, invitation, member),
+            ClusterCommand::SetAddress(node, address) => {
+                let list = self.member_list.with_address(node, address)?;
+                self.store_member_list(list);
+            }
+            ClusterCommand::Drain(node, _) if self.member_list.get(node).is_none() => {
+                return Err(RequestError::NotFound(format!("node {node}")));
+            }
+            ClusterCommand::Drain(node, true) => self.store_item(Item::Drained(node)),
+            ClusterCommand::Drain(node, false) => _ = self.remove_item(&ItemKey::Drained(node)),
+            ClusterCommand::ReserveChosen(reservation) => {
+                let group = reservation.group;
+                self.reserve_voters(reservation)?;
+                self.store_item(Item::Chosen(group, self.member_list.next_id()));
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    /// Checks a join without applying it. Returns the member, which keeps its id if it already is
+    /// one, and the resulting list.
+    pub(crate) fn plan_join(
+        &self,
+        now: Time,
+        invitation: Option<Digest>,
+        Joiner { name, peer, address }: Joiner,
+    ) -> Result<(ClusterMember, MemberList), RequestError> {
+        let known =
+            self.member_list.members().find(|member| member.peer == peer).map(|member| member.id);
+        invitation.map_or(Ok(()), |hash| self.check_invitation(hash, known, now))?;
+        self.check_seeded()?;
+        let is_rival = |other: &&ClusterMember| other.address == address && Some(other.id) != known;
+        if let Some(ClusterMember { id, .. }) = self.member_list.members().find(is_rival) {
+            return Err(RequestError::Conflict(format!(
+                "node {id} already has the address {address} and another key; advertise a different \
+                 address, or remove that member first: `quorate cluster member remove {}`",
+                id.0
+            )));
+        }
+        let member =
+            ClusterMember { id: known.unwrap_or(self.member_list.next_id()), name, peer, address };
+        let mut list = MemberList::clone(&self.member_list);
+        list.admit(member.clone())?;
+        Ok((member, list))
+    }
+
+    fn join(&mut self, now: Time, invitation: Option<Digest>, member: ClusterMember) -> StepResult {
+        let ClusterMember { id: proposed, name, peer, address } = member;
+        let (ClusterMember { id, .. }, list) =
+            self.plan_join(now, invitation, Joiner { name, peer, address })?;
+        if self.member_list.get(id).is_none() {
+            // Raft learns of a new member from the entry, before it is applied, so the id must match.
+            if id != proposed {
+                let what = "the queue of joining nodes".to_owned();
+                return Err(RequestError::Busy { what, retry_after_ms: BUSY_RETRY_MS });
+            }
+            invitation.into_iter().for_each(|hash| self.use_invitation(hash, id));
+        }
+        self.store_member_list(list);
+        Ok(Outcome::Joined(id))
+    }
+
+    pub(crate) fn is_drained(&self, node: NodeId) -> bool {
+        self.registry.contains_key(&ItemKey::Drained(node))
+    }
+
+    /// Whether the agent runs on a drained node. An external worker only connects to its node.
+    pub(crate) fn is_draining(&self, agent: &Agent) -> bool {
+        agent.spec.hosted && self.is_drained(agent.spec.node)
+    }
+
+    /// Whether a member may become a voter by itself: no operator has passed it over.
+    pub(crate) fn may_promote(&self, group: GroupId, node: NodeId) -> bool {
+        let chosen = self.registry.get(&ItemKey::Chosen(group)).map(Arc::as_ref);
+        !matches!(chosen, Some(Item::Chosen(_group, next)) if node < *next)
+    }
+
+    /// Drops what refers to the members of an earlier generation. Tokens stay.
+    pub(crate) fn forget_membership(&mut self) {
+        for key in self.registry.clone().keys() {
+            if matches!(key, ItemKey::Invitation(_) | ItemKey::Drained(_) | ItemKey::Chosen(_)) {
+                self.remove_item(key);
+            }
+        }
+    }
+
+    /// The operation and the subject of a command's audit entry. A repetition has none.
+    pub(super) fn describe(&self, command: &ClusterCommand) -> Option<(&'static str, String)> {
+        Some(match command {
+            ClusterCommand::ChangeAccess(AccessChange::CreateToken(token)) => {
+                let scope: String =
+                    token.namespaces.iter().map(|name| format!(", namespace {name}")).collect();
+                ("create token", format!("{} ({}{scope})", token.name, token.role))
+            }
+            ClusterCommand::ChangeAccess(AccessChange::RevokeToken(name)) => {
+                ("revoke token", name.clone())
+            }
+            ClusterCommand::ChangeAccess(AccessChange::Invite(new)) => {
+                ("create invitation", format!("{} (uses: {})", new.hash.short(), new.uses))
+            }
+            ClusterCommand::ChangeAccess(AccessChange::RevokeInvitation(id)) => {
+                ("revoke invitation", id.clone())
+            }
+            ClusterCommand::Join(invitation, ClusterMember { id, name, peer, address })
+                if self.member_list.members().all(|member| member.peer != *peer) =>
+            {
+                let by = invitation.map_or("the cluster's secret".to_owned(), |hash| {
+                    format!("invitation {}", hash.short())
+                });
+                ("admit member", format!("{id} ({name}) at {address}, by {by}"))
+            }
+            ClusterCommand::SetAddress(node, address) => {
+                ("change address", format!("{node} to {address}"))
+            }
+            ClusterCommand::Drain(node, drain) if self.is_drained(*node) != *drain => {
+                (if *drain { "drain node" } else { "undo drain" }, node.to_string())
+            }
+            ClusterCommand::Join(..)
+            | ClusterCommand::Drain(..)
+            | ClusterCommand::ReserveChosen(_) => return None,
+        })
+    }
+}

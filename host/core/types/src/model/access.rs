@@ -1,0 +1,180 @@
+//! Access to a cluster: API tokens for clients, and invitations for new nodes. The log stores only
+//! the hashes of their secrets.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::id::{Digest, NodeId};
+use crate::plugin::AuditEntry;
+use crate::time::Time;
+
+/// The name under which the audit log lists the token in a node's config. No other token has it.
+pub const ADMIN_ACTOR: &str = "admin";
+
+/// Hashes the secret of a token or an invitation. Secrets are long and random, so one round of
+/// SHA-256 is enough.
+pub fn hash_secret(secret: &[u8]) -> Digest {
+    Digest::of(&[b"quorate secret\0", secret].concat())
+}
+
+/// The set of operations that a token permits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// Reads.
+    Viewer,
+    /// Also takes and submits work.
+    Worker,
+    /// Also operates tasks, agents and policies.
+    Operator,
+    /// Everything, including members and tokens.
+    Admin,
+}
+
+impl Role {
+    /// Every role, from the least to the most privileged.
+    pub const ALL: [Self; 4] = [Self::Viewer, Self::Worker, Self::Operator, Self::Admin];
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Viewer => "viewer",
+            Self::Worker => "worker",
+            Self::Operator => "operator",
+            Self::Admin => "admin",
+        })
+    }
+}
+
+impl FromStr for Role {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = Self::ALL.into_iter().find(|role| text.eq_ignore_ascii_case(&role.to_string()));
+        found.ok_or_else(|| {
+            format!("unknown role `{text}`; choose viewer, worker, operator or admin")
+        })
+    }
+}
+
+/// An API token to create.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    /// The name, by which the token is revoked and appears in the audit log.
+    pub name: String,
+    /// The token's role.
+    pub role: Role,
+    /// The namespaces that the token is limited to. Empty for all.
+    pub namespaces: BTreeSet<String>,
+    /// The token's lifetime in milliseconds, if it expires.
+    pub ttl_ms: Option<u64>,
+    /// The [`hash_secret`] of the bearer text.
+    pub hash: Digest,
+}
+
+/// An API token, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TokenInfo {
+    /// The token's name.
+    pub name: String,
+    /// The token's role.
+    pub role: Role,
+    /// The namespaces that the token is limited to. Empty for all.
+    #[serde(default)]
+    pub namespaces: BTreeSet<String>,
+    /// Ledger time of creation.
+    pub created: Time,
+    /// The end of the token's lifetime, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub expires: Option<Time>,
+}
+
+impl TokenInfo {
+    /// Whether the token's lifetime has ended.
+    pub fn is_expired(&self, now: Time) -> bool {
+        self.expires.is_some_and(|expires| expires <= now)
+    }
+
+    /// Whether the token may be used in this namespace.
+    pub fn allows(&self, namespace: &str) -> bool {
+        self.namespaces.is_empty() || self.namespaces.contains(namespace)
+    }
+}
+
+/// An invitation to create.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewInvitation {
+    /// The [`hash_secret`] of the join token's secret.
+    pub hash: Digest,
+    /// The number of nodes that may join, 1–64.
+    pub uses: u32,
+    /// The invitation's lifetime in milliseconds, at most 30 days.
+    pub ttl_ms: u64,
+}
+
+/// An invitation, without its secret.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InvitationInfo {
+    /// The id by which the invitation is revoked.
+    pub id: String,
+    /// The number of nodes that may join.
+    pub uses: u32,
+    /// The nodes that have joined.
+    pub joined: Vec<NodeId>,
+    /// Ledger time of creation.
+    pub created: Time,
+    /// The end of the invitation's lifetime.
+    pub expires: Time,
+    /// Whether the invitation was revoked.
+    pub revoked: bool,
+}
+
+/// A change to the tokens or invitations.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AccessChange {
+    /// Creates a token.
+    CreateToken(NewToken),
+    /// Deletes the token with this name.
+    RevokeToken(String),
+    /// Creates an invitation.
+    Invite(NewInvitation),
+    /// Ends the invitation with this id.
+    RevokeInvitation(String),
+}
+
+/// All tokens by name, and all invitations by age.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AccessList {
+    /// The tokens, including expired ones.
+    pub tokens: Vec<TokenInfo>,
+    /// The invitations, including those that have ended.
+    pub invitations: Vec<InvitationInfo>,
+}
+
+/// A node that asks to become a member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Joiner {
+    /// The node's display name.
+    pub name: String,
+    /// The node's peer id.
+    pub peer: String,
+    /// The host and port at which peers reach the node.
+    pub address: String,
+}
+
+/// An audit entry with the token that caused it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditRecord {
+    /// The entry.
+    #[serde(flatten)]
+    pub entry: AuditEntry,
+    /// The token's name. Absent for the cluster's own operations, and below feature level 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub actor: Option<String>,
+}

@@ -1,0 +1,69 @@
+//! The bodies of the routes for API tokens and invitations.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::access::{InvitationInfo, Role, TokenInfo};
+
+/// A request for an API token: `POST /v1/tokens`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NewToken {
+    /// A unique name, under which the audit log records the token's actions.
+    pub name: String,
+    /// The token's role.
+    pub role: Role,
+    /// The namespaces that the token is limited to. If empty, it is not limited.
+    #[serde(default)]
+    pub namespaces: Vec<String>,
+    /// Time until the token expires, milliseconds. Without one, the token lasts until revoked.
+    #[serde(default)]
+    pub ttl_ms: Option<u64>,
+}
+
+/// A request for a join token: `POST /v1/cluster/invitations`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct NewInvitation {
+    /// The number of nodes that may join. The default is 1.
+    pub uses: Option<u32>,
+    /// Time until the invitation expires, milliseconds. The default is an hour.
+    pub ttl_ms: Option<u64>,
+}
+
+/// A new secret with its record. The cluster stores only the secret's hash. `Debug` omits it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Issued<T> {
+    /// The secret.
+    pub token: String,
+    /// The record, as it is listed.
+    #[serde(flatten)]
+    pub info: T,
+}
+
+impl<T: fmt::Debug> fmt::Debug for Issued<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Issued").field("info", &self.info).finish_non_exhaustive()
+    }
+}
+
+/// The response to [`NewToken`].
+pub type IssuedToken = Issued<TokenInfo>;
+
+/// The response to [`NewInvitation`].
+pub type IssuedInvitation = Issued<InvitationInfo>;
+
+/// The response to `GET /v1/tokens`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Tokens {
+    /// The tokens, without their secrets.
+    pub tokens: Vec<TokenInfo>,
+}
+
+/// The response to `GET /v1/cluster/invitations`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Invitations {
+    /// The invitations, without their secrets.
+    pub invitations: Vec<InvitationInfo>,
+}
