@@ -1,6 +1,8 @@
-//! Cluster management: liveness, health, membership, the feature level, status and leader
-//! balancing.
+//! Cluster management: liveness, health, membership, automatic voters, draining, the feature level,
+//! status and leader balancing.
 
+mod autopilot;
+mod drain;
 mod feature_level;
 mod health;
 mod leader_balance;
@@ -15,6 +17,8 @@ use quorate_membership::Membership;
 use quorate_types::member::NewVoters;
 use quorate_types::{AgentId, GroupId, NodeId, Reply, Time};
 
+use self::autopilot::Attempts;
+use self::drain::Drains;
 use self::feature_level::Bootstrap;
 use self::health::Health;
 use self::leader_balance::LeaderBalance;
@@ -37,6 +41,8 @@ pub(crate) struct Cluster {
     members: Members,
     /// Voter changes in flight at this leader, by request.
     voter_changes: BTreeMap<PendingId, NewVoters>,
+    autopilot: Attempts,
+    drains: Drains,
     bootstrap: Bootstrap,
     balance: LeaderBalance,
     status_queries: BTreeMap<PendingId, StatusQuery>,
@@ -52,6 +58,8 @@ impl Cluster {
             health: Health::new(now.mono),
             members: Members::default(),
             voter_changes: BTreeMap::new(),
+            autopilot: Attempts::default(),
+            drains: Drains::default(),
             bootstrap: Bootstrap::default(),
             balance: LeaderBalance::default(),
             status_queries: BTreeMap::new(),
@@ -61,7 +69,17 @@ impl Cluster {
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let (gossip, members) = (self.gossip.poll_timeout(), self.members.poll_timeout());
         let (health, balance) = (self.health.poll_timeout(), self.balance.poll_timeout());
-        [gossip, members, health, balance].into_iter().flatten().min()
+        [
+            gossip,
+            members,
+            health,
+            balance,
+            self.autopilot.poll_timeout(),
+            self.drains.poll_timeout(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, requests: &Requests, message: ToCluster) {
@@ -81,6 +99,10 @@ impl Cluster {
             ToCluster::StatusReceived(id, result) => self.on_status(cx, requests, id, result),
             ToCluster::VotersReserved(id, result) => self.on_reserved(cx, requests, id, result),
             ToCluster::ReservationTrimmed(id, result) => self.on_trimmed(cx, id, result),
+            ToCluster::GrowVoters(id, group) => self.grow_voters(cx, requests, id, group),
+            ToCluster::AutopilotFinished(result) => self.autopilot.on_finished(cx, &result),
+            ToCluster::Drain(id, node, drain) => self.drain(cx, id, node, drain),
+            ToCluster::AwaitDrain(id, node) => self.drains.wait(cx, id, node),
             ToCluster::InitialLevelRaised(result) => self.bootstrap.on_raised(cx, result),
         }
     }

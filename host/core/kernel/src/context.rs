@@ -172,8 +172,7 @@ impl<'a> Ctx<'a> {
 
     /// Proposes a command to the system group. Its outcome answers the request `id`.
     pub(crate) fn propose_for(&mut self, id: PendingId, command: impl Into<Command>) {
-        let ticket = self.propose(GroupId::SYSTEM, command);
-        self.post(ToRequests::Bind(ticket, id));
+        self.post(ToRequests::Propose(id, Box::new(command.into())));
     }
 
     pub(crate) fn change_group(&mut self, group: GroupId, change: GroupChange) -> Ticket {

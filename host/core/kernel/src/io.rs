@@ -106,6 +106,15 @@ pub const CRASHES_MAX: u32 = 5;
 /// The default of `Supervisor::window`.
 pub const CRASH_WINDOW: Duration = Duration::from_secs(10);
 
+/// The changes to the membership that a node makes without an operator.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Autopilot {
+    /// The number of voters to which this node grows the groups that it leads.
+    pub voters: Option<u8>,
+    /// The address that this node writes into the member list if the list has another one.
+    pub advertise: Option<String>,
+}
+
 /// The configuration of a kernel.
 #[derive(Clone, Debug)]
 pub struct KernelConfig {
@@ -133,6 +142,8 @@ pub struct KernelConfig {
     pub raise_level_on_bootstrap: bool,
     /// Whether a node that leads at least two groups more than another voter transfers one.
     pub balance_leaders: bool,
+    /// The membership changes that this node makes by itself.
+    pub autopilot: Autopilot,
     /// Whether recent balancer decisions are recorded for inspection and replay.
     pub records_decisions: bool,
     /// Signs attested results with the key behind this node's peer id.

@@ -164,6 +164,8 @@ impl Kernel {
         self.run(now, |s, cx| s.requests.flush_kv(cx));
         self.run(now, |s, cx| s.cluster.tick_bootstrap(cx));
         self.run(now, |s, cx| s.cluster.reconcile(cx));
+        self.run(now, |s, cx| s.cluster.tick_autopilot(cx));
+        self.run(now, |s, cx| s.cluster.tick_drain(cx, &s.requests));
         self.run(now, |s, cx| s.leader.tick(cx, &s.cluster, &mut s.routing));
         self.run(now, |s, cx| s.cluster.balance_leaders(cx));
         self.run(now, |s, cx| s.cluster.tick_gossip(cx));

@@ -36,10 +36,10 @@ mod routing;
 
 pub use frame::FRAME_VERSION;
 pub use io::{
-    ApiRequestId, CRASH_WINDOW, CRASHES_MAX, DryRun, Effect, GroupChange, GroupChangeError, Input,
-    KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberInfo, Now, PREPARED_CACHE_SIZE,
-    Preparation, PreparationError, PreparedComponent, RestartRule, Supervisor, Ticket,
-    WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
+    ApiRequestId, Autopilot, CRASH_WINDOW, CRASHES_MAX, DryRun, Effect, GroupChange,
+    GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberInfo,
+    Now, PREPARED_CACHE_SIZE, Preparation, PreparationError, PreparedComponent, RestartRule,
+    Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
 };
 pub use kernel::Kernel;
 pub use metrics::{KernelMetric, KernelMetrics};

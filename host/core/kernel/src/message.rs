@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use quorate_ledger::Command;
 use quorate_types::member::MemberRequest;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::rollout::Plan;
@@ -54,6 +55,8 @@ pub(crate) enum Purpose {
     ReserveVoters(PendingId),
     TrimReservation(PendingId),
     RaiseInitialLevel,
+    /// Grow a group's voters, or correct this node's address.
+    Autopilot,
     Prepare(PendingId, NodeId),
     CanaryStats(PolicySlot, NodeId),
 }
@@ -71,6 +74,7 @@ impl Purpose {
             Self::ReserveVoters(id) => ToCluster::VotersReserved(id, result).into(),
             Self::TrimReservation(id) => ToCluster::ReservationTrimmed(id, result).into(),
             Self::RaiseInitialLevel => ToCluster::InitialLevelRaised(result).into(),
+            Self::Autopilot => ToCluster::AutopilotFinished(result).into(),
             Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
             Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
         }
@@ -113,6 +117,8 @@ pub(crate) enum ToRequests {
     Finish(PendingId, OpResult),
     /// The result that carries this ticket belongs to this request.
     Bind(Ticket, PendingId),
+    /// Propose this command to the system group, and answer the request with its outcome.
+    Propose(PendingId, Box<Command>),
     /// Retry the request at the next leader.
     NotLeader(PendingId),
     /// Retry the request if its deadline allows, and otherwise fail it with this error.
@@ -135,6 +141,11 @@ pub(crate) enum ToCluster {
     VotersReserved(PendingId, OpResult),
     ReservationTrimmed(PendingId, OpResult),
     InitialLevelRaised(OpResult),
+    GrowVoters(PendingId, GroupId),
+    AutopilotFinished(OpResult),
+    Drain(PendingId, NodeId, bool),
+    /// The node is marked as drained: answer the request once nothing is left on it.
+    AwaitDrain(PendingId, NodeId),
 }
 
 #[derive(Debug)]

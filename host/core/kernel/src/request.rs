@@ -3,6 +3,7 @@
 //! Each request has a target, either a named node or a group's leader. When the leader changes or
 //! disconnects, the request goes to the next one. That is safe because every request is idempotent.
 
+mod access;
 mod blob_gc;
 mod execute;
 mod fan_out;
@@ -89,6 +90,7 @@ impl Requests {
             }
             ToRequests::Finish(id, result) => self.finish(cx, id, result),
             ToRequests::Bind(ticket, id) => _ = self.tickets.insert(ticket, id),
+            ToRequests::Propose(id, command) => self.propose(cx, id, GroupId::SYSTEM, *command),
             ToRequests::NotLeader(id) => self.on_log_failure(cx, id, LogFailure::NotLeader),
             ToRequests::RetryOrReject(id, error) => match self.time_left(cx, id) {
                 Some(left) if left > RETRY_MARGIN => self.park(cx, id),
@@ -161,7 +163,11 @@ impl Requests {
         let is_external = matches!(origin, Origin::Client(_) | Origin::Peer(..));
         let is_full = is_external && self.pending.len() >= PENDING_MAX;
         let timeout = timeout.min(TIMEOUT_MAX);
+        let (actor, operation) = self.split_actor(origin, operation);
         let id = self.pending.insert(cx.now.mono, origin, target, operation, timeout);
+        if actor.is_some() {
+            self.pending.update(id, |pending| pending.actor = actor);
+        }
         if is_full {
             self.finish(cx, id, busy("the node's request table", 100));
         } else {
@@ -208,7 +214,7 @@ impl Requests {
             (Some(node), _) if cx.state.connected.contains(&node) => {
                 let left = pending.deadline.since(cx.now.mono);
                 let timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-                let (group, operation) = (pending.target.group(), pending.operation.clone());
+                let (group, operation) = (pending.target.group(), pending.forwarded(cx));
                 self.pending.set_stage(id, Stage::Sent(node, cx.now.mono));
                 cx.send_control(node, &ControlFrame::Request { id, group, operation, timeout_ms });
             }

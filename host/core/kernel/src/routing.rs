@@ -138,7 +138,10 @@ impl Routing {
             self.load_changed.clear();
             let agents = cx.view.agents();
             let usable = agents.filter(|agent| {
-                agent.spec.hosted && agent.is_active() && cluster.is_reachable(cx, agent.spec.node)
+                agent.spec.hosted
+                    && agent.is_active()
+                    && !cx.view.system().is_draining(agent)
+                    && cluster.is_reachable(cx, agent.spec.node)
             });
             let entries = usable.map(|agent| {
                 let entry = Entry {

@@ -230,6 +230,9 @@ impl Agents {
             Request::Keyed(key, inner) => {
                 return Request::Keyed(key, Box::new(self.complete_request(cx, *inner)));
             }
+            Request::As(actor, inner) => {
+                return Request::As(actor, Box::new(self.complete_request(cx, *inner)));
+            }
             Request::Complete(task, token, output) => (task, token, Ok(output)),
             Request::Fail(task, token, error, retry) => {
                 (task, token, Err(AttemptFailure { error, retry }))

@@ -131,10 +131,11 @@ impl Cluster {
     fn find_imbalance(&self, cx: &Ctx<'_>) -> Option<(GroupId, NodeId)> {
         let mut current = BTreeMap::new();
         for group in cx.config.layout.groups() {
-            let voters = self.members.voters(group);
+            let mut voters = self.members.voters(group);
             if voters.is_empty() || !voters.iter().all(|voter| self.is_reachable(cx, *voter)) {
                 return None;
             }
+            voters.retain(|voter| !cx.view.system().is_drained(*voter));
             current.insert(group, (cx.state.leader(group)?, voters));
         }
         choose(cx.config.node, &current, &self.balance.pinned)

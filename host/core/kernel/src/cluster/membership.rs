@@ -3,7 +3,7 @@
 //! If the log has no list, the system group's leader seeds it from its own configuration. Every
 //! node adopts the list once applied. Each group's leader adds missing members as learners and
 //! removes learners that are no longer members, so a leader that fails halfway through an admission
-//! leaves nothing undone. Voters change only on request.
+//! leaves nothing undone. Voters change only on request, which [`super::autopilot`] may send.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,10 +86,10 @@ impl Cluster {
             // A new leader seeds the list first. The request waits as if there were no leader.
             return cx.post(ToRequests::NotLeader(id));
         }
-        let ticket = match request {
+        let change = match request {
             MemberRequest::Add(NewMember { id: node, name, peer, address }) => {
                 let member = ClusterMember { id: node, name, peer, address: address.to_string() };
-                cx.propose(led, SystemCommand::AdmitMember(member))
+                return cx.propose_for(id, SystemCommand::AdmitMember(member));
             }
             MemberRequest::Remove(node) => {
                 if let Some(group) = self.voter_in(cx, node) {
@@ -105,17 +105,26 @@ impl Cluster {
                     let purpose = Purpose::CheckLeave(id, node);
                     return cx.request(purpose, Target::Node(node), Operation::Leave, timeout);
                 }
-                cx.propose(led, SystemCommand::RemoveMember(node))
+                return cx.propose_for(id, SystemCommand::RemoveMember(node));
             }
             MemberRequest::Reserve(NewVoters { group, voters }) => {
-                cx.propose(led, SystemCommand::ReserveVoters(Reservation { group, voters }))
+                return cx
+                    .propose_for(id, SystemCommand::ReserveVoters(Reservation { group, voters }));
             }
-            MemberRequest::Lead(NewLeader { group, to }) => {
-                cx.change_group(group, GroupChange::TransferLeadership(to))
+            MemberRequest::Lead(NewLeader { to: Some(to), .. })
+                if cx.view.system().is_drained(to) =>
+            {
+                let reason = format!(
+                    "node {to} is drained; undo that first: `quorate node drain {} --undo`",
+                    to.0
+                );
+                return cx.reject(id, RequestError::Conflict(reason));
             }
+            MemberRequest::Lead(NewLeader { to, .. }) => GroupChange::TransferLeadership(to),
             MemberRequest::Voters(change) => return self.set_voters(cx, requests, id, change),
             MemberRequest::Level(NewLevel { to }) => return feature_level::raise(cx, id, to),
         };
+        let ticket = cx.change_group(led, change);
         cx.post(ToRequests::Bind(ticket, id));
     }
 
@@ -188,6 +197,10 @@ impl Cluster {
             },
             Err(GroupChangeError::NotLeader) => cx.post(ToRequests::NotLeader(id)),
             Err(GroupChangeError::Refused(error)) => cx.reject(id, error),
+            // The autopilot pauses before its next attempt, because each one logs a reservation.
+            Err(GroupChangeError::NotYet(error)) if requests.member_request(id).is_none() => {
+                cx.reject(id, error)
+            }
             // For example, a new member becomes a learner only at the next reconciliation.
             Err(GroupChangeError::NotYet(error)) => {
                 cx.post(ToRequests::RejectAtDeadline(id, error.clone()));

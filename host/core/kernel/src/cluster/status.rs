@@ -50,14 +50,16 @@ impl Cluster {
     pub(super) fn member_views(&self, cx: &Ctx<'_>) -> Vec<MemberView> {
         let member = |(&node, info): (&NodeId, &MemberInfo)| {
             let record = cx.view.node(node);
-            let status = self.gossip.status(node).unwrap_or(Status::Down).as_str();
+            let own = (node == cx.config.node).then_some(Status::Alive);
+            let status = own.or_else(|| self.gossip.status(node)).unwrap_or(Status::Down);
+            let is_drained = status == Status::Alive && cx.view.system().is_drained(node);
             MemberView {
                 node,
                 name: info.name.clone(),
                 peer: info.peer.clone(),
                 address: info.address.clone(),
                 api: record.and_then(|record| record.api.clone()),
-                status: if node == cx.config.node { "alive" } else { status }.to_owned(),
+                status: if is_drained { "drained" } else { status.as_str() }.to_owned(),
                 incarnation: record.map_or(Incarnation(0), |record| record.incarnation),
             }
         };

@@ -6,7 +6,7 @@
 //! or the leader fails, extra nodes stay reserved until the next voter change. A group has one
 //! reservation, so its leader makes one change at a time.
 
-use quorate_ledger::FEATURE_LEVEL_RESERVATIONS;
+use quorate_ledger::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_RESERVATIONS};
 use quorate_types::member::{MemberRequest, NewVoters};
 use quorate_types::{Reply, Request};
 
@@ -37,7 +37,12 @@ impl Cluster {
         // A voter that was removed from the list at feature level 1 cannot be reserved or removed.
         change.voters.retain(|voter| cx.view.member_list().get(*voter).is_some());
         if let Some(timeout) = requests.time_left(cx, id) {
-            let request = Request::Membership(MemberRequest::Reserve(change));
+            let request =
+                if requests.member_request(id).is_some() && cx.supports(FEATURE_LEVEL_ACCESS) {
+                    Request::ReserveChosen(change)
+                } else {
+                    Request::Membership(MemberRequest::Reserve(change))
+                };
             cx.request(Purpose::ReserveVoters(id), Target::SYSTEM, request, timeout);
         }
     }
@@ -49,8 +54,8 @@ impl Cluster {
         id: PendingId,
         result: OpResult,
     ) {
-        match (requests.member_request(id), result) {
-            (Some(MemberRequest::Voters(change)), Ok(_)) => change_voters(cx, id, change.clone()),
+        match (requests.time_left(cx, id).and(self.voter_changes.get(&id)), result) {
+            (Some(change), Ok(_)) => change_voters(cx, id, change.clone()),
             // The reservation failed, or the client is gone.
             (_, result) => {
                 self.voter_changes.remove(&id);

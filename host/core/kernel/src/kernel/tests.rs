@@ -1,6 +1,7 @@
 //! Tests of a single kernel, with a simulated clock and a log that commits immediately.
 
 mod activation;
+mod autopilot;
 mod blob_gc;
 mod compat;
 mod completion;
@@ -155,6 +156,7 @@ impl Harness {
             spans_sites: false,
             raise_level_on_bootstrap: false,
             balance_leaders: true,
+            autopilot: crate::Autopilot::default(),
             records_decisions: true,
             signer: signer(NODE),
             policy_state: Vec::new(),

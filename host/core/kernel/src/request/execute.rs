@@ -4,10 +4,12 @@
 use std::iter::once;
 
 use quorate_ledger::{
-    Agent, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome, RetireAgent, SetCapabilities,
-    ShardCommand, SystemCommand,
+    Agent, ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome,
+    Reservation, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
 };
+use quorate_types::access::Joiner;
 use quorate_types::idempotency::Idempotency;
+use quorate_types::member::NewVoters;
 use quorate_types::service::Consistency;
 use quorate_types::view::TaskPage;
 use quorate_types::{
@@ -67,14 +69,16 @@ impl Requests {
         }
     }
 
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         cx: &mut Ctx<'_>,
         id: PendingId,
         group: GroupId,
         command: impl Into<Command>,
     ) {
-        self.tickets.insert(cx.propose(group, command.into().keyed(self.key_of(id))), id);
+        let actor = self.pending.get(id).and_then(|pending| pending.actor(cx));
+        let command = command.into().by(actor).keyed(self.key_of(id));
+        self.tickets.insert(cx.propose(group, command), id);
     }
 
     fn register(&self, cx: &mut Ctx<'_>, id: PendingId, spec: AgentSpec, command: SystemCommand) {
@@ -98,6 +102,9 @@ impl Requests {
     ) {
         let layout = cx.config.layout;
         match (request, group) {
+            (Request::As(..), _) => {
+                cx.reject(id, RequestError::Invalid("an actor must be outermost".to_owned()));
+            }
             (Request::Keyed(..), None) => self.start_keyed(cx, id),
             (Request::Keyed(_key, inner), group) => self.execute_api(cx, id, from, group, *inner),
             // Below their feature level, these requests stay on the receiving node.
@@ -135,7 +142,13 @@ impl Requests {
             ) => {
                 self.read(cx, id, consistency, layout.groups());
             }
-            (Request::Registry(consistency) | Request::Audit(_, consistency), _) => {
+            (
+                Request::Registry(consistency)
+                | Request::Audit(_, consistency)
+                | Request::AuditLog(_, consistency)
+                | Request::Access(consistency),
+                _,
+            ) => {
                 self.read(cx, id, consistency, once(GroupId::SYSTEM));
             }
             (Request::ReadBarrier(groups), _) => {
@@ -254,6 +267,28 @@ impl Requests {
                 cx.post(Message::Control(ControlFrame::Alive(vec![(agent, incarnation)])));
                 self.finish(cx, id, reply(Reply::Done));
             }
+            (Request::ChangeAccess(change), _) => {
+                cx.propose_for(id, SystemCommand::Cluster(ClusterCommand::ChangeAccess(change)));
+            }
+            (Request::Join(..), Some(group)) => self.reads.enqueue(id, once(group)),
+            (Request::AdmitMember(node, Joiner { name, peer, address }), _) => {
+                cx.propose_for(
+                    id,
+                    SystemCommand::AdmitMember(ClusterMember { id: node, name, peer, address }),
+                );
+            }
+            (Request::SetAddress(node, address), _) => {
+                cx.propose_for(
+                    id,
+                    SystemCommand::Cluster(ClusterCommand::SetAddress(node, address)),
+                );
+            }
+            (Request::ReserveChosen(NewVoters { group, voters }), _) => {
+                let command = ClusterCommand::ReserveChosen(Reservation { group, voters });
+                cx.propose_for(id, SystemCommand::Cluster(command));
+            }
+            (Request::Drain(node, drain), _) => cx.post(ToCluster::Drain(id, node, drain)),
+            (Request::GrowVoters(group), _) => cx.post(ToCluster::GrowVoters(id, group)),
             (Request::Membership(request), Some(group)) => {
                 cx.post(ToCluster::Change(id, group, request));
             }
@@ -286,7 +321,21 @@ impl Requests {
     }
 
     pub(super) fn on_outcome(&mut self, cx: &mut Ctx<'_>, id: PendingId, outcome: Outcome) {
+        let request = self.pending.get(id).and_then(|pending| pending.operation.as_request());
+        match (request, &outcome) {
+            (Some(&Request::Drain(node, true)), Outcome::Done) => {
+                return cx.post(ToCluster::AwaitDrain(id, node));
+            }
+            // Another node took the id first.
+            (Some(Request::Join(..)), Outcome::Rejected(RequestError::Busy { .. })) => {
+                return self.park(cx, id);
+            }
+            _ => {}
+        }
         let result = match outcome {
+            Outcome::Token(token) => reply(Reply::Token(token)),
+            Outcome::Invitation(invitation) => reply(Reply::Invitation(invitation)),
+            Outcome::Joined(node) => reply(Reply::Joined(node)),
             Outcome::Done => {
                 let error = self.pending.get_mut(id).and_then(|one| one.error_on_commit.take());
                 error.map_or_else(|| reply(Reply::Done), reject)
@@ -349,6 +398,15 @@ impl Requests {
             Request::Audit(limit, _) => {
                 let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
                 reply(Reply::Audit(cx.view.system().audit(limit)))
+            }
+            Request::AuditLog(limit, _) => {
+                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
+                reply(Reply::AuditLog(cx.view.system().audit_records(limit)))
+            }
+            Request::Access(_) => reply(Reply::Access(cx.view.system().access_list())),
+            Request::Join(invitation, joiner) => {
+                let (invitation, joiner) = (*invitation, joiner.clone());
+                return self.propose_join(cx, id, invitation, joiner);
             }
             Request::KvRead(reads, _) => reply(kv::read(cx, reads, stale)),
             Request::ReadBarrier(_) => reply(Reply::Done),

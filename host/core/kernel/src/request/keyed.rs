@@ -37,6 +37,7 @@ pub(super) const fn is_one_command(request: &Request) -> bool {
             | Request::RegisterAgent(_)
             | Request::Deregister(..)
             | Request::Promote(..)
+            | Request::ChangeAccess(_)
             | Request::RetryTasks(_)
             | Request::RemoveTasks(_)
     )

@@ -87,6 +87,8 @@ pub(super) struct Pending {
     pub(super) error_on_commit: Option<RequestError>,
     /// The reply of a request with an idempotency key, while it is being recorded.
     pub(super) unrecorded: Option<Box<Reply>>,
+    /// The token that sent the request, if the audit log can record it.
+    pub(super) actor: Option<String>,
 }
 
 impl Pending {
@@ -198,6 +200,7 @@ impl PendingTable {
             error_at_deadline: None,
             error_on_commit: None,
             unrecorded: None,
+            actor: None,
         };
         self.last_id += 1;
         let id = self.last_id;

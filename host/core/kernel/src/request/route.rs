@@ -20,6 +20,13 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
     if let Request::Keyed(_key, inner) = request {
         return admit(cx, inner).map(|_target| local);
     }
+    if let Request::As(_actor, inner) = request {
+        return admit(cx, inner);
+    }
+    if matches!(request, Request::Join(..)) && !cx.supports(request.level()) {
+        // A cluster that has just been created raises its level in a moment, so the node may retry.
+        return Err(RequestError::Unavailable(needs_upgrade("joining").to_string()));
+    }
     if matches!(request, Request::ClaimKey(_) | Request::RecordKey(..)) {
         return if cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
             target_of(cx, request)
@@ -49,6 +56,9 @@ const fn feature_of(request: &Request) -> &'static str {
         Request::RemoveTasks(_) => "removing tasks",
         Request::RegisterAgent(_) | Request::Promote(..) => "a standby agent",
         Request::FailureStats | Request::FailureTrial => "a failure policy",
+        Request::ChangeAccess(_) => "a token or an invitation",
+        Request::AdmitMember(..) => "a member with a host name",
+        Request::Drain(..) => "draining a node",
         _ => "this request",
     }
 }
@@ -87,6 +97,13 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
             group if layout.groups().any(|known| known == group) => Target::Leader(group),
             group => return Err(RequestError::NotFound(format!("group {group}"))),
         },
+        Request::GrowVoters(group) if layout.groups().any(|known| known == *group) => {
+            Target::Leader(*group)
+        }
+        Request::GrowVoters(group) => return Err(RequestError::NotFound(format!("group {group}"))),
+        Request::As(..) => {
+            return Err(RequestError::Invalid("an actor must be outermost".to_owned()));
+        }
         Request::KeepAlive(lease) => Target::Leader(group_of_lease(layout, *lease)),
         Request::Cancel(task)
         | Request::Renew(task, _)
@@ -126,6 +143,12 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         | Request::SetLiveness(_)
         | Request::Promote(..)
         | Request::FailureTrial
+        | Request::ChangeAccess(_)
+        | Request::Join(..)
+        | Request::AdmitMember(..)
+        | Request::SetAddress(..)
+        | Request::Drain(..)
+        | Request::ReserveChosen(_)
         | Request::Deregister(..)
         | Request::Retire { .. }
         | Request::SetCapabilities { .. }
@@ -151,6 +174,8 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         | Request::Policies(_)
         | Request::Registry(_)
         | Request::Audit(..)
+        | Request::AuditLog(..)
+        | Request::Access(_)
         | Request::Decisions(_)
         | Request::KvRead(..)
         | Request::ReadBarrier(_)

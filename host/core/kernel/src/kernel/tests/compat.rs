@@ -5,6 +5,7 @@ mod samples;
 #[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
 
+use quorate_types::access::{AccessList, AuditRecord};
 use quorate_types::agent::{AgentDetail, AgentStatus, Promote as Promotion};
 use quorate_types::attestation::Attestation;
 use quorate_types::council::{FollowedCouncil, PolicyPin};
@@ -111,6 +112,16 @@ fn requests() -> Samples<Request> {
         "failure-decisions" => FailureDecisions { limit: 100 },
         "failure-statistics" => FailureStats,
         "failure-canary" => FailureTrial,
+        "as" => As("deploy".into(), Box::new(Request::Drain(NODE, false))),
+        "audit-log" => AuditLog(50, stale),
+        "change-access" => ChangeAccess(all(access_changes()).remove(0)),
+        "access" => Access(stale),
+        "join" => Join(Some(DIGEST), joiner()),
+        "admit-member" => AdmitMember(NODE, joiner()),
+        "set-address" => SetAddress(NODE, "node-3:7401".into()),
+        "drain" => Drain(NODE, true),
+        "grow-voters" => GrowVoters(GROUP),
+        "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
     );
     let voters = || NewVoters { group: GROUP, voters: [NODE].into() };
     let address = ([192, 0, 2, 3], 7000).into();
@@ -333,7 +344,12 @@ fn replies() -> Samples<Reply> {
         "policy-statistics" => PolicyStats([(EPOCH, statistics)].into()),
         "decisions" => Decisions(routing_decisions()),
         "library" => Registry(library),
-        "audit" => Audit(vec![audit]),
+        "audit" => Audit(vec![audit.clone()]),
+        "audit-log" => AuditLog(vec![AuditRecord { entry: audit, actor: Some("deploy".into()) }]),
+        "token" => Token(token_info()),
+        "invitation" => Invitation(invitation_info()),
+        "access" => Access(AccessList { tokens: vec![token_info()], invitations: vec![invitation_info()] }),
+        "joined" => Joined(NODE),
         "done" => Done,
         "recorded" => Recorded(Some("answer".into())),
         "explanation" => Explanation(Box::new(explanation)),

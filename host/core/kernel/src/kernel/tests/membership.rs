@@ -31,7 +31,7 @@ fn voters(ids: &[u64]) -> MemberRequest {
 
 impl Harness {
     /// Reports the system group's Raft membership.
-    fn group(&mut self, voters: &[u64], learners: &[u64]) {
+    pub(super) fn group(&mut self, voters: &[u64], learners: &[u64]) {
         let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect();
         let (voters, learners) = (ids(voters), ids(learners));
         self.feed(Input::GroupMembers { group: GroupId::SYSTEM, voters, learners });
