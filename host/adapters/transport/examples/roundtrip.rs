@@ -26,11 +26,14 @@ const KILLS: usize = 30;
 fn options(node: NodeId) -> TransportOptions {
     let listed = |node: u8| {
         let address = SocketAddr::from(([127, 0, 77, node], 7400));
-        (NodeId(u64::from(node)), PeerAddress { peer_id: peer_id_of(&[node; 32]), address })
+        (
+            NodeId(u64::from(node)),
+            PeerAddress { peer_id: peer_id_of(&[node; 32]), address: address.into() },
+        )
     };
     let peers = BTreeMap::from([listed(1), listed(2)]);
     let key = [u8::try_from(node.0).unwrap(); 32];
-    TransportOptions::new(key, node, peers[&node].address, peers)
+    TransportOptions::new(key, node, peers[&node].address.socket_addr().unwrap(), peers)
 }
 
 /// Echoes `Call` and `Vote` frames on their lane and discards bulk frames.

@@ -2,20 +2,22 @@
 //!
 //! The driver never waits for a peer task, so a slow one loses only its own connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::num::NonZeroU8;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::StreamExt;
-use libp2p::multiaddr::Protocol;
 use libp2p::swarm::dial_opts::{DialOpts, PeerCondition};
 use libp2p::swarm::{ConnectionError, ConnectionId, DialError, ListenError, Swarm, SwarmEvent};
-use libp2p::{Multiaddr, PeerId, ping};
+use libp2p::{Multiaddr, PeerId, mdns, ping};
 use quorate_types::NodeId;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
 use crate::counters::Counters;
+use crate::locator::{Candidates, Locator, multiaddr, socket_addr};
 use crate::members::Members;
 use crate::options::{PingLimits, TransportOptions};
 use crate::peer::session::{CloseCause, Connected, LastReceived};
@@ -27,10 +29,21 @@ use crate::swarm::{Behaviour, BehaviourEvent};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// The addresses of one member that are dialled at once. Further ones wait for those to fail.
+const ADDRESSES_MAX: NonZeroU8 = NonZeroU8::new(16).unwrap();
+
+/// A dial in flight.
+struct Dial {
+    node: NodeId,
+    candidates: Candidates,
+    started: Instant,
+}
+
 /// A connection that is neither closed nor abandoned.
 struct OpenConnection {
     node: NodeId,
     peer: PeerId,
+    remote: SocketAddr,
     /// Notifies the peer task of the close; `None` until this connection is chosen.
     closed: Option<oneshot::Sender<CloseCause>>,
     last_received: Arc<LastReceived>,
@@ -46,15 +59,16 @@ pub(crate) struct Driver {
     pub(crate) counters: Arc<Counters>,
     pub(crate) statuses: StatusTable,
     pub(crate) ping: PingLimits,
+    locator: Arc<Locator>,
     handshake: Duration,
     open: BTreeMap<ConnectionId, OpenConnection>,
-    dials: BTreeMap<ConnectionId, NodeId>,
+    dials: BTreeMap<ConnectionId, Dial>,
 }
 
 impl Driver {
     pub(crate) fn new(
         swarm: Swarm<Behaviour>,
-        members: Arc<Members>,
+        (members, locator): (Arc<Members>, Arc<Locator>),
         commands: mpsc::Receiver<Command>,
         counters: Arc<Counters>,
         statuses: StatusTable,
@@ -62,7 +76,19 @@ impl Driver {
     ) -> Self {
         let (tasks, open, dials) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let (ping, handshake) = (options.ping, options.handshake_timeout);
-        Self { swarm, members, tasks, commands, counters, statuses, ping, handshake, open, dials }
+        Self {
+            swarm,
+            members,
+            tasks,
+            commands,
+            counters,
+            statuses,
+            ping,
+            locator,
+            handshake,
+            open,
+            dials,
+        }
     }
 
     /// Runs the swarm until dropped.
@@ -94,7 +120,7 @@ impl Driver {
     /// Closes all connections to a node that was removed or whose address or key changed.
     pub(crate) fn remove(&mut self, node: NodeId) {
         self.tasks.remove(&node);
-        self.dials.retain(|_connection, dialled| *dialled != node);
+        self.dials.retain(|_connection, dial| dial.node != node);
         let theirs = self.open.iter().filter(|(_, open)| open.node == node);
         let theirs: Vec<ConnectionId> = theirs.map(|(id, _)| *id).collect();
         for connection in theirs {
@@ -104,7 +130,7 @@ impl Driver {
 
     fn on_command(&mut self, command: Command) {
         match command {
-            Command::Dial(node) => self.dial(node),
+            Command::Dial(node, candidates) => self.dial(node, candidates),
             Command::Reopen { node, connection, lane } => {
                 if let Some(member) = self.members.get(node) {
                     let peer = member.peer;
@@ -115,7 +141,8 @@ impl Driver {
         }
     }
 
-    fn dial(&mut self, node: NodeId) {
+    /// Dials the candidates, and the addresses that mDNS reports for the member.
+    fn dial(&mut self, node: NodeId, candidates: Candidates) {
         let Some(member) = self.members.get(node) else { return };
         if self.open.values().any(|open| open.node == node && open.closed.is_some()) {
             // The peer's dial won, and its connection is already queued for the peer task.
@@ -125,12 +152,21 @@ impl Driver {
         // Use a new local port: reusing the listener's could collide with a closing connection.
         let options = DialOpts::peer_id(member.peer)
             .condition(PeerCondition::Always)
-            .addresses(vec![
-                Multiaddr::from(member.address.ip()).with(Protocol::Tcp(member.address.port())),
-            ])
+            .addresses(
+                candidates
+                    .named
+                    .iter()
+                    .chain(&candidates.guessed)
+                    .copied()
+                    .map(multiaddr)
+                    .collect(),
+            )
+            .extend_addresses_through_behaviour()
+            .override_dial_concurrency_factor(ADDRESSES_MAX)
             .allocate_new_port()
             .build();
-        self.dials.insert(options.connection_id(), node);
+        self.dials
+            .insert(options.connection_id(), Dial { node, candidates, started: Instant::now() });
         let connection = options.connection_id();
         if let Err(error) = self.swarm.dial(options) {
             self.on_dial_failed(connection, &error);
@@ -145,9 +181,17 @@ impl Driver {
         match event {
             SwarmEvent::Behaviour(BehaviourEvent::Lanes(event)) => self.on_lane(event),
             SwarmEvent::Behaviour(BehaviourEvent::Ping(event)) => self.on_ping(event),
-            SwarmEvent::ConnectionEstablished { peer_id, connection_id, .. } => {
-                let dialled = self.dials.remove(&connection_id).is_some();
-                self.on_established(peer_id, connection_id, dialled);
+            SwarmEvent::Behaviour(BehaviourEvent::Mdns(mdns::Event::Discovered(found))) => {
+                let nodes = found.iter().filter_map(|(peer, _address)| self.members.node_of(peer));
+                for node in nodes.collect::<BTreeSet<_>>() {
+                    self.dial(node, Candidates::default());
+                }
+            }
+            SwarmEvent::ConnectionEstablished { peer_id, connection_id, endpoint, .. } => {
+                self.dials.remove(&connection_id);
+                if let Some(remote) = socket_addr(endpoint.get_remote_address()) {
+                    self.on_established(peer_id, connection_id, remote, endpoint.is_dialer());
+                }
             }
             SwarmEvent::ConnectionClosed { connection_id, cause, .. } => {
                 self.on_closed(connection_id, CloseCause::Broken(reason_of(cause.as_ref())));
@@ -168,11 +212,24 @@ impl Driver {
         }
     }
 
-    fn on_established(&mut self, peer: PeerId, connection: ConnectionId, dialled: bool) {
+    fn on_established(
+        &mut self,
+        peer: PeerId,
+        connection: ConnectionId,
+        remote: SocketAddr,
+        dialled: bool,
+    ) {
         let Some(node) = self.members.node_of(&peer) else { return };
         let last_received = LastReceived::new();
-        let open =
-            OpenConnection { node, peer, closed: None, last_received, pings_failed: 0, dialled };
+        let open = OpenConnection {
+            node,
+            peer,
+            remote,
+            closed: None,
+            last_received,
+            pings_failed: 0,
+            dialled,
+        };
         self.open.insert(connection, open);
         if self.members.decides(node) {
             self.choose(connection);
@@ -190,8 +247,13 @@ impl Driver {
             self.abandon(id, CloseCause::Replaced);
         }
         let (closed, on_closed) = oneshot::channel();
-        let connected =
-            Connected { connection, closed: on_closed, last_received: open.last_received.clone() };
+        let connected = Connected {
+            connection,
+            remote: open.remote,
+            dialled: open.dialled,
+            closed: on_closed,
+            last_received: open.last_received.clone(),
+        };
         open.closed = Some(closed);
         self.open.insert(connection, open);
         self.notify(node, connection, PeerEvent::Connected(connected));
@@ -280,17 +342,32 @@ impl Driver {
     }
 
     fn on_dial_failed(&mut self, connection: ConnectionId, error: &DialError) {
-        let Some(node) = self.dials.remove(&connection) else { return };
+        let Some(Dial { node, candidates, started }) = self.dials.remove(&connection) else {
+            return;
+        };
         if is_duplicate(error) {
             // Not a failure: the peer's own dial won, and the peer task has that connection.
             return;
         }
         self.counters.dials_failed.add();
-        if let DialError::WrongPeerId { obtained, address } = error {
-            self.counters.wrong_identity.add();
-            tracing::warn!(%node, %obtained, %address, "peer id mismatch at a member's address");
-        }
-        self.report_dial_failed(node, explain(error));
+        let wanted = self.members.get(node).map(|member| member.peer);
+        let wrong = candidates.named.iter().find_map(|address| {
+            let owner = self.locator.owner(*address, started.elapsed())?;
+            (Some(owner) != wanted).then_some((address, owner))
+        });
+        let problem = match wrong {
+            Some((address, obtained)) => {
+                self.counters.wrong_identity.add();
+                tracing::warn!(%node, %obtained, %address, "peer id mismatch at a member's address");
+                let cause = match obtained == *self.swarm.local_peer_id() {
+                    true => "is this node's own address".to_owned(),
+                    false => format!("has another peer id, {obtained}"),
+                };
+                format!("{address} {cause}; correct its name or its entry in the list of members")
+            }
+            None => candidates.problem.unwrap_or_else(|| explain(error)),
+        };
+        self.report_dial_failed(node, problem);
     }
 
     fn report_dial_failed(&self, node: NodeId, problem: String) {
@@ -331,18 +408,17 @@ fn is_duplicate(error: &DialError) -> bool {
 
 fn explain(error: &DialError) -> String {
     match error {
-        DialError::WrongPeerId { obtained, address } => format!(
-            "{address} has another peer id, {obtained}; correct its entry in the list of members"
-        ),
-        DialError::LocalPeerId { address } => format!(
-            "{address} is this node's own address; correct its entry in the list of members"
-        ),
         DialError::Transport(attempts) => attempts
             .iter()
-            .map(|(address, error)| format!("{address}: {}", root_cause(error)))
+            .map(|(address, error)| match socket_addr(address) {
+                Some(address) => format!("{address}: {}", root_cause(error)),
+                None => root_cause(error),
+            })
             .collect::<Vec<_>>()
             .join("; "),
         DialError::NoAddresses
+        | DialError::WrongPeerId { .. }
+        | DialError::LocalPeerId { .. }
         | DialError::DialPeerConditionFalse(_)
         | DialError::Aborted
         | DialError::Denied { .. } => error.to_string(),

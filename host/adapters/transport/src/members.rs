@@ -1,12 +1,12 @@
 //! The member list that decides which peers may connect: validated at startup, replaceable later.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 use libp2p::PeerId;
 use libp2p::identity::{Keypair, PublicKey};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_types::NodeId;
+use quorate_types::address::Address;
 
 use crate::options::{PeerAddress, StartError, TransportOptions};
 
@@ -31,11 +31,11 @@ fn ed25519_peer(text: &str) -> Result<PeerId, String> {
     Ok(peer)
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Member {
     pub(crate) node: NodeId,
     pub(crate) peer: PeerId,
-    pub(crate) address: SocketAddr,
+    pub(crate) address: Address,
 }
 
 /// All other nodes, indexed by node id and by peer id, which correspond one to one.
@@ -76,14 +76,14 @@ impl Table {
                 continue;
             }
             table.by_peer.insert(peer, node);
-            table.by_node.insert(node, Member { node, peer, address: *address });
+            table.by_node.insert(node, Member { node, peer, address: address.clone() });
         }
         table.by_peer.remove(&own_peer);
         Ok(table)
     }
 
     pub(crate) fn get(&self, node: NodeId) -> Option<Member> {
-        self.by_node.get(&node).copied()
+        self.by_node.get(&node).cloned()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Member> {
@@ -147,8 +147,8 @@ mod tests {
     use super::*;
 
     fn options(peers: &[(u64, String)]) -> TransportOptions {
-        let address = SocketAddr::from(([127, 0, 0, 1], 7000));
-        let entry = |id: &String| PeerAddress { peer_id: id.clone(), address };
+        let address = std::net::SocketAddr::from(([127, 0, 0, 1], 7000));
+        let entry = |id: &String| PeerAddress { peer_id: id.clone(), address: address.into() };
         let peers = peers.iter().map(|(node, id)| (NodeId(*node), entry(id))).collect();
         TransportOptions::new([1; 32], NodeId(1), address, peers)
     }

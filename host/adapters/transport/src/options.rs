@@ -7,6 +7,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_types::NodeId;
+use quorate_types::address::Address;
 use quorate_types::limits::LANE_BYTES_MAX;
 
 /// An entry of the member list.
@@ -15,7 +16,7 @@ pub struct PeerAddress {
     /// The peer id of its node key, as [`peer_id_of`](crate::peer_id_of) prints it.
     pub peer_id: String,
     /// The peer's address, which every member must be able to reach.
-    pub address: SocketAddr,
+    pub address: Address,
 }
 
 /// Limits of one lane's queue to one peer. A frame that does not fit is dropped with
@@ -63,11 +64,16 @@ pub struct TransportOptions {
     pub key: [u8; 32],
     /// This node's id.
     pub node: NodeId,
-    /// The listen address. Port 0 selects a free port.
+    /// The listen address. Port 0 selects a free port, and `[::]` includes IPv4.
     pub listen: SocketAddr,
     /// The initial members: all are dialled, and no other peer may connect. An entry for `node`
-    /// itself is optional and must carry this key's peer id.
+    /// itself is optional and must carry this key's peer id. These addresses are still tried after
+    /// a later list has given the same keys other addresses.
     pub peers: BTreeMap<NodeId, PeerAddress>,
+    /// Addresses at which any member may be. Every record of a name is tried.
+    pub seeds: Vec<Address>,
+    /// Whether to announce this node, and to look for the members, with multicast DNS.
+    pub mdns: bool,
     /// Bounds of each lane's queue to each peer.
     pub queue: QueueBound,
     /// Ping settings.
@@ -95,6 +101,8 @@ impl TransportOptions {
             node,
             listen,
             peers,
+            seeds: Vec::new(),
+            mdns: false,
             queue: QueueBound::default(),
             ping: PingLimits::default(),
             handshake_timeout: Duration::from_secs(5),

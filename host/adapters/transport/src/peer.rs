@@ -10,15 +10,17 @@ pub(crate) mod probe;
 pub(crate) mod queue;
 pub(crate) mod session;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use libp2p::swarm::ConnectionId;
 use quorate_types::{DisconnectReason, Inbox, Lane, NetworkEvent, NodeId};
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep_until, timeout_at};
+use tokio::time::{sleep_until, timeout, timeout_at};
 
 use crate::counters::Counters;
+use crate::locator::{Candidates, Locator};
 use crate::members::Member;
 use crate::peer::backoff::Backoff;
 use crate::peer::probe::{Probe, probe, settle};
@@ -36,7 +38,7 @@ pub(crate) enum PeerEvent {
 
 /// A command from a peer task to the swarm task.
 pub(crate) enum Command {
-    Dial(NodeId),
+    Dial(NodeId, Candidates),
     Reopen { node: NodeId, connection: ConnectionId, lane: Lane },
     Close { connection: ConnectionId, cause: CloseCause },
 }
@@ -59,6 +61,7 @@ pub(crate) struct Timeouts {
 
 pub(crate) struct PeerTask<I> {
     pub(crate) member: Member,
+    pub(crate) locator: Arc<Locator>,
     pub(crate) events: mpsc::Receiver<PeerEvent>,
     pub(crate) commands: mpsc::Sender<Command>,
     pub(crate) queues: Arc<PeerQueues>,
@@ -68,8 +71,8 @@ pub(crate) struct PeerTask<I> {
     pub(crate) backoff: Backoff,
     pub(crate) timeouts: Timeouts,
     pub(crate) run_state: watch::Receiver<RunState>,
-    /// The reported loss may still turn out to be a dead process.
-    pub(crate) may_be_dead: bool,
+    /// The peer's last listen address, while its loss may still turn out to be a dead process.
+    pub(crate) lost_at: Option<SocketAddr>,
     pub(crate) reported_up: bool,
     pub(crate) session: Option<Session<I>>,
 }
@@ -97,13 +100,17 @@ impl<I: Inbox> PeerTask<I> {
     async fn reconnect_loop(&mut self) {
         loop {
             let connected = self.connect().await;
+            let listener = match connected.dialled {
+                true => connected.remote,
+                false => self.locator.listener(&self.member, connected.remote.ip()).await,
+            };
             let (queues, counters) = (self.queues.clone(), self.counters.clone());
             let last_received = Arc::clone(&connected.last_received);
-            let stalled = outage::outlasted(self.member.address, self.timeouts, last_received);
+            let stalled = outage::outlasted(listener, self.timeouts, last_received);
             let session =
                 Session::new(connected, self.member.node, queues, counters, self.inbox.clone());
             let cause = self.serve(session, stalled).await;
-            self.on_disconnect(cause).await;
+            self.on_disconnect(cause, listener).await;
         }
     }
 
@@ -115,19 +122,40 @@ impl<I: Inbox> PeerTask<I> {
                 return connected;
             }
             // After an inconclusive loss, probe first: a dial into an outage would outlast it.
-            if self.may_be_dead {
-                let answer = outage::answer(self.member.address, self.timeouts);
+            let mut silent = None;
+            if let Some(address) = self.lost_at {
+                let answer =
+                    timeout(self.timeouts.handshake, outage::answer(address, self.timeouts));
                 let answer = tokio::select! {
                     connected = self.next_connection() => return connected,
-                    answer = answer => answer,
+                    answer = answer => answer.unwrap_or(Probe::NoAnswer),
                 };
-                if answer == Probe::Refused {
-                    self.may_be_dead = false;
-                    self.report_gone(DisconnectReason::Refused).await;
-                    continue;
+                match answer {
+                    Probe::Listening => {}
+                    Probe::NoAnswer => silent = Some(address),
+                    Probe::Refused => {
+                        self.lost_at = None;
+                        self.report_gone(DisconnectReason::Refused).await;
+                        continue;
+                    }
                 }
             }
-            self.send_command(Command::Dial(self.member.node)).await;
+            let (locator, member) = (Arc::clone(&self.locator), self.member.clone());
+            let mut candidates = tokio::select! {
+                connected = self.next_connection() => return connected,
+                candidates = locator.candidates(&member) => candidates,
+            };
+            // The peer may have moved. Its other addresses are dialled while the probes go on.
+            if let Some(silent) = silent {
+                candidates.named.retain(|address| *address != silent);
+                candidates.guessed.retain(|address| *address != silent);
+                candidates.problem.get_or_insert_with(|| format!("{silent} does not answer"));
+                self.backoff.reset();
+            }
+            self.send_command(Command::Dial(self.member.node, candidates)).await;
+            if silent.is_some() {
+                continue;
+            }
             // The swarm answers within the handshake timeout; allow one more second for load.
             let answer = Instant::now() + self.timeouts.handshake + Duration::from_secs(1);
             if let Some(connected) = self.connection_until(answer, true).await {
@@ -254,7 +282,7 @@ impl<I: Inbox> PeerTask<I> {
     }
 
     /// Stops the session, classifies the loss and reports it to the inbox.
-    async fn on_disconnect(&mut self, cause: CloseCause) {
+    async fn on_disconnect(&mut self, cause: CloseCause, listener: SocketAddr) {
         self.close_queues();
         let Some(session) = self.session.take() else { return };
         let (was_up, close_marker) = (session.is_up(), session.is_leaving());
@@ -267,9 +295,12 @@ impl<I: Inbox> PeerTask<I> {
             self.statuses.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
             return;
         }
-        let gone =
-            if close_marker { DisconnectReason::Closed } else { self.classify_loss(&cause).await };
-        self.may_be_dead = gone != DisconnectReason::Refused;
+        let gone = if close_marker {
+            DisconnectReason::Closed
+        } else {
+            self.classify_loss(&cause, listener).await
+        };
+        self.lost_at = (gone != DisconnectReason::Refused).then_some(listener);
         self.statuses.change(self.member.node, |peer| peer.problem = Some(explain(&cause)));
         self.report_gone(gone).await;
     }
@@ -288,8 +319,8 @@ impl<I: Inbox> PeerTask<I> {
         tracing::warn!(%node, %reason, "connection abandoned");
     }
 
-    async fn classify_loss(&self, cause: &CloseCause) -> DisconnectReason {
-        let (address, bound) = (self.member.address, self.timeouts.probe);
+    async fn classify_loss(&self, cause: &CloseCause, address: SocketAddr) -> DisconnectReason {
+        let bound = self.timeouts.probe;
         match cause {
             CloseCause::Broken(_) => match settle(address, bound).await {
                 Probe::Refused => DisconnectReason::Refused,

@@ -2,14 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures::StreamExt;
-use libp2p::Multiaddr;
-use libp2p::multiaddr::Protocol;
 use libp2p::swarm::{Swarm, SwarmEvent};
 use quorate_types::rng::Rng;
 use quorate_types::{Inbox, NodeId};
@@ -19,6 +17,8 @@ use tokio::time::timeout;
 
 use crate::counters::Counters;
 use crate::driver::Driver;
+use crate::join::JoinServer;
+use crate::locator::{Locator, multiaddr, socket_addr};
 use crate::members::{Member, Members, Table};
 use crate::options::{PeerAddress, StartError, TransportOptions};
 use crate::peer::backoff::Backoff;
@@ -43,7 +43,7 @@ pub(crate) fn first_status(member: &Member) -> PeerStatus {
     PeerStatus {
         node: member.node,
         peer_id: member.peer.to_string(),
-        address: member.address,
+        address: member.address.clone(),
         state: PeerState::Connecting,
         problem: None,
         round_trip: None,
@@ -53,6 +53,8 @@ pub(crate) fn first_status(member: &Member) -> PeerStatus {
 pub(crate) struct Service {
     pub(crate) options: TransportOptions,
     pub(crate) members: Arc<Members>,
+    pub(crate) locator: Arc<Locator>,
+    pub(crate) joins: Arc<JoinServer>,
     pub(crate) queues: Arc<ArcSwap<AllQueues>>,
     pub(crate) counters: Arc<Counters>,
     pub(crate) statuses: StatusTable,
@@ -80,22 +82,27 @@ impl Service {
     async fn listen(&self) -> Result<(Swarm<Behaviour>, SocketAddr), StartError> {
         let address = self.options.listen;
         let fail = |source| StartError::Listen { address, source };
-        let mut swarm = build_swarm(&self.options, self.members.clone())?;
-        swarm
-            .listen_on(Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port())))
-            .map_err(|error| fail(io::Error::other(error)))?;
+        let (locator, joins) = (self.locator.clone(), self.joins.clone());
+        let mut swarm = build_swarm(&self.options, self.members.clone(), locator, joins)?;
+        swarm.listen_on(multiaddr(address)).map_err(|error| fail(io::Error::other(error)))?;
         let listening = async {
             loop {
                 if let SwarmEvent::NewListenAddr { address, .. } = swarm.select_next_some().await
-                    && let Some(port) = tcp_port(&address)
+                    && let Some(bound) = socket_addr(&address)
                 {
-                    return port;
+                    return bound.port();
                 }
             }
         };
         let port = timeout(LISTEN_TIMEOUT, listening)
             .await
             .map_err(|elapsed| fail(io::Error::new(io::ErrorKind::TimedOut, elapsed)))?;
+        // libp2p restricts an IPv6 socket to IPv6.
+        if address.ip() == Ipv6Addr::UNSPECIFIED
+            && let Err(error) = swarm.listen_on(multiaddr((Ipv4Addr::UNSPECIFIED, port).into()))
+        {
+            tracing::warn!(%error, "cannot listen on IPv4; only IPv6 peers can connect");
+        }
         Ok((swarm, SocketAddr::new(address.ip(), port)))
     }
 
@@ -108,13 +115,15 @@ impl Service {
         let (commands, on_commands) = mpsc::channel(COMMANDS_MAX);
         let Self { members, counters, statuses, options, .. } = &self;
         let (members, counters, statuses) = (members.clone(), counters.clone(), statuses.clone());
-        let mut driver = Driver::new(swarm, members, on_commands, counters, statuses, options);
+        let locator = self.locator.clone();
+        let mut driver =
+            Driver::new(swarm, (members, locator), on_commands, counters, statuses, options);
         let mut listed = self.listed.clone();
         let rng = Rng::new(entropy());
         let inbox = Arc::new(inbox);
         let mut tasks = PeerTasks { service: self, inbox, commands, rng, running: BTreeMap::new() };
         for member in tasks.service.members.now().iter() {
-            tasks.start(&mut driver, *member);
+            tasks.start(&mut driver, member);
         }
         let orderly = loop {
             tokio::select! {
@@ -152,7 +161,7 @@ impl<I> Drop for PeerTasks<I> {
 }
 
 impl<I: Inbox> PeerTasks<I> {
-    fn start(&mut self, driver: &mut Driver, member: Member) {
+    fn start(&mut self, driver: &mut Driver, member: &Member) {
         let Service { options, queues, counters, statuses, .. } = &self.service;
         let own_queues = Arc::new(PeerQueues::new(options.queue));
         queues.rcu(|all| {
@@ -160,7 +169,7 @@ impl<I: Inbox> PeerTasks<I> {
             all.insert(member.node, own_queues.clone());
             all
         });
-        statuses.add(first_status(&member));
+        statuses.add(first_status(member));
         let (task, events) = mpsc::channel(PEER_EVENTS_MAX);
         driver.tasks.insert(member.node, task);
         let dials_first = options.node < member.node;
@@ -168,7 +177,8 @@ impl<I: Inbox> PeerTasks<I> {
         let (run_state, run_state_rx) = watch::channel(RunState::Running);
         let (handshake, probe) = (options.handshake_timeout, options.probe_timeout);
         let task = PeerTask {
-            member,
+            member: member.clone(),
+            locator: self.service.locator.clone(),
             events,
             commands: self.commands.clone(),
             queues: own_queues,
@@ -178,7 +188,7 @@ impl<I: Inbox> PeerTasks<I> {
             backoff: Backoff::new(first, max, dials_first, self.rng.fork()),
             timeouts: Timeouts { handshake, probe, steady: max },
             run_state: run_state_rx,
-            may_be_dead: false,
+            lost_at: None,
             reported_up: false,
             session: None,
         };
@@ -188,7 +198,7 @@ impl<I: Inbox> PeerTasks<I> {
     /// Starts and stops peer tasks to match `table`. A changed address or key restarts the task.
     async fn follow(&mut self, driver: &mut Driver, table: Table) {
         let before = self.service.members.now();
-        let ended = before.iter().filter(|member| table.get(member.node) != Some(**member));
+        let ended = before.iter().filter(|member| table.get(member.node).as_ref() != Some(*member));
         let ended: Vec<NodeId> = ended.map(|member| member.node).collect();
         // From here on, removed peers are rejected.
         self.service.members.replace(table.clone());
@@ -197,9 +207,11 @@ impl<I: Inbox> PeerTasks<I> {
             driver.remove(node);
             self.end(driver, node).await;
         }
-        for member in table.iter().filter(|member| before.get(member.node) != Some(**member)) {
+        for member in
+            table.iter().filter(|member| before.get(member.node).as_ref() != Some(*member))
+        {
             tracing::info!(node = %member.node, address = %member.address, "peer added");
-            self.start(driver, *member);
+            self.start(driver, member);
         }
     }
 
@@ -230,10 +242,6 @@ impl<I: Inbox> PeerTasks<I> {
             running.await.ok();
         }
     }
-}
-
-fn tcp_port(address: &Multiaddr) -> Option<u16> {
-    address.iter().find_map(|part| if let Protocol::Tcp(port) = part { Some(port) } else { None })
 }
 
 /// A seed for the jitter, so that nodes which start together do not dial in step.

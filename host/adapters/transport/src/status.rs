@@ -1,10 +1,10 @@
 //! The connection status of each peer, for operators and metrics.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::address::Address;
 use quorate_types::{DisconnectReason, NodeId};
 use tokio::sync::watch;
 
@@ -26,8 +26,8 @@ pub struct PeerStatus {
     pub node: NodeId,
     /// Its peer id.
     pub peer_id: String,
-    /// The address that is dialled.
-    pub address: SocketAddr,
+    /// The address in the member list.
+    pub address: Address,
     /// The connection state.
     pub state: PeerState,
     /// The last dial or connection error; `None` once the peer is up.

@@ -46,12 +46,18 @@ fn options() -> [TransportOptions; 2] {
     let [.., high, low] = std::process::id().to_be_bytes();
     let listed = |node: NodeId, port: u16| {
         let peer_id = peer_id_of(&[port.to_be_bytes()[1]; 32]);
-        (node, PeerAddress { peer_id, address: SocketAddr::from(([127, high, low, test], port)) })
+        (
+            node,
+            PeerAddress {
+                peer_id,
+                address: SocketAddr::from(([127, high, low, test], port)).into(),
+            },
+        )
     };
     let peers = BTreeMap::from([listed(HONEST, 7501), listed(ROGUE, 7502)]);
     [(HONEST, 7501_u16), (ROGUE, 7502)].map(|(node, port)| {
         let key = [port.to_be_bytes()[1]; 32];
-        TransportOptions::new(key, node, peers[&node].address, peers.clone())
+        TransportOptions::new(key, node, peers[&node].address.socket_addr().unwrap(), peers.clone())
     })
 }
 
@@ -67,7 +73,9 @@ struct Rogue {
 impl Rogue {
     fn start(options: &TransportOptions) -> Self {
         let members = Arc::new(Members::from_options(options).unwrap());
-        let mut swarm = build_swarm(options, members).unwrap();
+        let locator = Arc::new(crate::locator::Locator::new(options));
+        let joins = crate::join::JoinServer::new(&options.key).unwrap();
+        let mut swarm = build_swarm(options, members, locator, joins).unwrap();
         let address = options.listen;
         swarm.listen_on(Multiaddr::from(address.ip()).with(Protocol::Tcp(address.port()))).unwrap();
         let (opened, accepted) = (BTreeMap::new(), BTreeMap::new());

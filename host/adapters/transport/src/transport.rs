@@ -13,12 +13,15 @@ use quorate_types::{Inbox, Lane, Network, NodeId, SendError};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::counters::{Counters, Counts};
+use crate::join::{JoinRequest, JoinServer};
+use crate::locator::Locator;
 use crate::members::{Members, keypair_of};
 use crate::options::{PeerAddress, StartError, TransportOptions};
 use crate::service::{AllQueues, Service, first_status};
 use crate::status::{Peers, StatusTable};
 
 struct Inner {
+    joins: Arc<JoinServer>,
     queues: Arc<ArcSwap<AllQueues>>,
     counters: Arc<Counters>,
     listed: watch::Sender<BTreeMap<NodeId, PeerAddress>>,
@@ -96,6 +99,14 @@ impl Transport {
         });
     }
 
+    /// Returns the requests of nodes that ask to join. Until this is called, they are told to retry.
+    ///
+    /// # Panics
+    /// If it is called twice.
+    pub fn join_requests(&self) -> mpsc::Receiver<JoinRequest> {
+        self.0.joins.open()
+    }
+
     /// The listen address, with the actual port if port 0 was requested.
     pub fn local_addr(&self) -> SocketAddr {
         self.0.local_addr
@@ -139,6 +150,7 @@ impl Transport {
 
 /// A transport that does not listen yet.
 struct PendingHandle {
+    joins: Arc<JoinServer>,
     queues: Arc<ArcSwap<AllQueues>>,
     counters: Arc<Counters>,
     listed: watch::Sender<BTreeMap<NodeId, PeerAddress>>,
@@ -150,10 +162,20 @@ struct PendingHandle {
 
 impl PendingHandle {
     fn finish(self, local_addr: SocketAddr, thread: Option<JoinHandle<()>>) -> Transport {
-        let Self { queues, counters, listed, peers, peer_id, stop, stopped } = self;
+        let Self { joins, queues, counters, listed, peers, peer_id, stop, stopped } = self;
         let thread = Mutex::new(thread);
-        let inner =
-            Inner { queues, counters, listed, peers, local_addr, peer_id, stop, stopped, thread };
+        let inner = Inner {
+            joins,
+            queues,
+            counters,
+            listed,
+            peers,
+            local_addr,
+            peer_id,
+            stop,
+            stopped,
+            thread,
+        };
         Transport(Arc::new(inner))
     }
 }
@@ -177,9 +199,21 @@ fn parts(options: TransportOptions) -> Result<(Service, Wiring), StartError> {
     let peer_id = keypair_of(&options.key).public().to_peer_id().to_string();
     let (stop, on_stop) = mpsc::channel(1);
     let (on_stopped, stopped) = watch::channel(false);
-    let service = Service { options, members, queues, counters, statuses, listed: on_listed };
+    let joins = JoinServer::new(&options.key)
+        .map_err(|source| StartError::Setup { what: "the noise handshake", source })?;
+    let locator = Arc::new(Locator::new(&options));
+    let service = Service {
+        options,
+        members,
+        locator,
+        joins: joins.clone(),
+        queues,
+        counters,
+        statuses,
+        listed: on_listed,
+    };
     let (queues, counters) = (service.queues.clone(), service.counters.clone());
-    let handle = PendingHandle { queues, counters, listed, peers, peer_id, stop, stopped };
+    let handle = PendingHandle { joins, queues, counters, listed, peers, peer_id, stop, stopped };
     Ok((service, Wiring { handle, on_stop, on_stopped }))
 }
 

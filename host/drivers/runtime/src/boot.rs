@@ -48,6 +48,9 @@ pub trait Connector: Sync {
         former_members: OnFormerMembers,
     ) -> impl Future<Output = Result<(Self::Network, Dial), Self::Error>> + Send;
 
+    /// Receives what the starting node waits for, in words that name no file and no secret.
+    fn report_wait(&self, _reason: String) {}
+
     /// Shuts a network down so that another can be opened.
     fn disconnect(&self, network: Self::Network) -> impl Future<Output = ()> + Send;
 }
@@ -115,6 +118,7 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         connector: &N,
         on_corruption: impl Fn(&dyn std::error::Error),
     ) -> Result<Self, OpenDirError<N::Error>> {
+        connector.report_wait("opening the data directory".to_owned());
         let data_dir = DataDir::open_or_create(&disk, identity).await?;
         let identity = data_dir.identity().clone();
         let directories = VoterDirectories::open(disk.clone()).await?.with_faults(faults);
@@ -130,6 +134,9 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
                 let scanned = Salvage::scan(&disk, &options, corruption).await;
                 let salvage = scanned.map_err(RepairError::from)??;
                 on_corruption(&salvage.error);
+                let reason =
+                    "repairing a corrupt log, which needs an answer from every other voter";
+                connector.report_wait(reason.to_owned());
                 let session = connect().await?;
                 let repaired = session.client.repair(salvage, || session.discovery.listed()).await;
                 connector.disconnect(session.network).await;
@@ -139,6 +146,7 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         };
         for lost in snapshots.find_corrupt().await? {
             on_corruption(&lost.error);
+            connector.report_wait("replacing a corrupt snapshot from another member".to_owned());
             let session = connect().await?;
             let replaced = session.client.replace(lost, &log, || session.discovery.listed()).await;
             connector.disconnect(session.network).await;
@@ -187,10 +195,12 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let (network, dial) = connected.map_err(AdmitError::Network)?;
         admission.open(network.clone());
         discovery.open::<RT, _>(network.clone(), dial, disk).await;
-        if let Err(error) = admission.admit(&file, || discovery.listing(&peer)).await {
+        let report = |reason| connector.report_wait(reason);
+        if let Err(error) = admission.admit(&file, || discovery.listing(&peer), report).await {
             connector.disconnect(network).await;
             return Err(AdmitError::Refused(error));
         }
+        connector.report_wait("replaying the log".to_owned());
         let blobs = BlobExchange::new(node, file.len(), blobs, network.clone());
         Ok(Admitted {
             log,

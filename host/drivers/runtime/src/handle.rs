@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::io::Input;
 use quorate_kernel::{ApiRequestId, KernelMetric, KernelMetrics};
 use quorate_ledger::Views;
+use quorate_types::access::TokenInfo;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
@@ -22,8 +23,8 @@ use quorate_types::metrics::Page;
 use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    CallId, Digest, Disk, Event, EventRevision, Network, NodeService, Reply, Request, RequestError,
-    ShardLayout,
+    CallId, Digest, Disk, Event, EventRevision, GroupId, Network, NodeService, Reply, Request,
+    RequestError, ShardLayout,
 };
 
 use crate::groups::Groups;
@@ -360,6 +361,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         after: Option<u64>,
     ) -> Box<dyn Source<Result<ClusterEvent, RequestError>>> {
         Box::new(self.parts.mailbox.cluster_events.watch(after))
+    }
+
+    fn token(&self, hash: &Digest) -> Option<TokenInfo> {
+        self.parts.groups.view(GroupId::SYSTEM).token(hash)
     }
 
     fn layout(&self) -> ShardLayout {

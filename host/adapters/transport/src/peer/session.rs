@@ -67,6 +67,9 @@ impl LastReceived {
 
 pub(crate) struct Connected {
     pub(crate) connection: ConnectionId,
+    pub(crate) remote: std::net::SocketAddr,
+    /// Whether this node dialled, so that `remote` is the peer's listen address.
+    pub(crate) dialled: bool,
     pub(crate) closed: oneshot::Receiver<CloseCause>,
     pub(crate) last_received: Arc<LastReceived>,
 }

@@ -35,13 +35,13 @@ impl Cluster {
             let port = 7400 + u16::try_from(node).unwrap();
             let ip = Ipv4Addr::new(127, high, low, test);
             let address = SocketAddr::from((ip, port));
-            (NodeId(node), PeerAddress { peer_id: peer_id_of(&key(node)), address })
+            (NodeId(node), PeerAddress { peer_id: peer_id_of(&key(node)), address: address.into() })
         });
         Self { peers: peers.collect() }
     }
 
     pub(crate) fn address(&self, node: u64) -> SocketAddr {
-        self.peers[&NodeId(node)].address
+        self.peers[&NodeId(node)].address.socket_addr().unwrap()
     }
 
     pub(crate) fn options(&self, node: u64) -> TransportOptions {

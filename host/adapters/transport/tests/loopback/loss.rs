@@ -84,7 +84,7 @@ async fn behind_proxy(cluster: &Cluster) -> (Proxy, Node, Node) {
     let proxy = Proxy::start(cluster.address(2), far.listen).await;
     // n2 has no working address for n1, so every connection passes through the proxy.
     let nowhere = std::net::SocketAddr::from((cluster.address(1).ip(), 7998));
-    far.peers.get_mut(&NodeId(1)).unwrap().address = nowhere;
+    far.peers.get_mut(&NodeId(1)).unwrap().address = nowhere.into();
     let (mut one, mut two) =
         (Node::start(cluster.fast_ping_options(1)).unwrap(), Node::start(far).unwrap());
     one.up(2).await;

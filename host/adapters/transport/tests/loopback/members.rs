@@ -76,7 +76,7 @@ async fn moved_member_is_redialled_at_new_address() {
     assert_eq!(one.gone(2).await, DisconnectReason::Closed);
     let moved = SocketAddr::new(cluster.address(2).ip(), 7_499);
     let mut peers = cluster.peers.clone();
-    peers.get_mut(&NodeId(2)).unwrap().address = moved;
+    peers.get_mut(&NodeId(2)).unwrap().address = moved.into();
     let mut options = cluster.options(2);
     // The moved node does not dial, so its peer must find it.
     (options.listen, options.peers) = (moved, peers.clone());
@@ -92,7 +92,7 @@ async fn moved_member_is_redialled_at_new_address() {
         }
     }
     two.up(1).await;
-    assert_eq!(one.transport.peers()[&NodeId(2)].address, moved);
+    assert_eq!(one.transport.peers()[&NodeId(2)].address, moved.into());
     assert_eq!(one.transport.peers()[&NodeId(2)].state, PeerState::Up);
     // The same list again changes nothing.
     one.transport.set_peers(peers);

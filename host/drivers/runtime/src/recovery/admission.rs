@@ -185,11 +185,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
 
     /// Waits until this node may vote. `voters` are the members in its config file. A new directory
     /// waits for enough of those, or of the members in `listing`, since some may have been removed
-    /// after the file was written.
+    /// after the file was written. `report` receives what the node waits for.
     pub async fn admit(
         &self,
         voters: &BTreeSet<NodeId>,
         listing: impl Fn() -> Listing,
+        report: impl Fn(String),
     ) -> Result<(), AdmissionError> {
         let (node, own) = (self.0.own.node, self.0.own.claim());
         let before = self.0.directories.lock().await.get(node);
@@ -220,6 +221,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
                 missing.filter(|voter| **voter != node).copied().collect()
             };
             missing.iter().for_each(|voter| self.0.send_claim(*voter));
+            let names: Vec<String> = missing.iter().map(ToString::to_string).collect();
+            report(match is_challenged {
+                true => "waiting to learn whether another generation of the cluster has replaced this one".to_owned(),
+                false => format!(
+                    "waiting for {needed} other members to accept this node's data directory; no answer from {}",
+                    names.join(", ")
+                ),
+            });
             if now >= log_at {
                 log_at = now + LOG_INTERVAL;
                 tracing::info!(

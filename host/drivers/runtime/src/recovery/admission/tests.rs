@@ -128,7 +128,7 @@ fn three() -> BTreeSet<NodeId> {
 }
 
 async fn admit(admission: &SimNode) -> Result<(), String> {
-    admission.admit(&three(), || Listing::Unknown).await.map_err(|error| error.to_string())
+    admission.admit(&three(), || Listing::Unknown, drop).await.map_err(|error| error.to_string())
 }
 
 fn own(at: u8) -> DirectoryId {
@@ -193,7 +193,7 @@ fn removed_members_are_not_awaited() {
         let (file, long) = ((1..=5).map(NodeId).collect(), Duration::from_secs(60));
         let among = |members: &'static [u64]| {
             let listing = || Listing::Among(members.iter().copied().map(NodeId).collect());
-            SimRuntime::timeout(long, new.admit(&file, listing))
+            SimRuntime::timeout(long, new.admit(&file, listing, drop))
         };
         among(&[1, 2, 3, 4, 5]).await.expect_err("two of four others are too few");
         among(&[1, 3, 4, 5]).await.expect_err("one of the two was removed");
@@ -209,10 +209,13 @@ fn key_under_another_id_is_rejected_until_admitted() {
         let (new, _) = voter(&cluster.mesh, local(5, own(5), 1, 0), &MemoryDisk::new()).await;
         let (file, mistaken) = ([1, 2, 3, 5].map(NodeId).into(), || Listing::As(NodeId(4)));
         for _start in 0..2 {
-            let rejection = new.admit(&file, mistaken).await;
+            let rejection = new.admit(&file, mistaken, drop).await;
             assert!(matches!(rejection, Err(AdmissionError::OtherId { .. })), "{rejection:?}");
         }
-        cluster.nodes[0].admit(&three(), mistaken).await.expect("an outdated list is ignored");
+        cluster.nodes[0]
+            .admit(&three(), mistaken, drop)
+            .await
+            .expect("an outdated list is ignored");
     });
 }
 

@@ -250,7 +250,7 @@ fn joining_node_learns_and_persists_generation() {
         let joiner = in_generation(None, &[], local(4, own(4), 1, 0));
         let (new, _) = voter(&mesh, joiner, &disk).await;
         let members = [1, 4].map(NodeId).into();
-        new.admit(&members, || Listing::Unknown).await.expect("admitted");
+        new.admit(&members, || Listing::Unknown, drop).await.expect("admitted");
         assert_eq!(new.generation(), LATER);
         let stored = quorate_storage::DataDir::read(&disk.crash()).await.expect("valid");
         assert_eq!(stored.expect("exists").generation, Some(LATER));
@@ -284,7 +284,7 @@ fn wrong_cluster_id_is_rejected() {
         let (joiner, _) = voter(&mesh, in_generation(None, &[], local), &MemoryDisk::new()).await;
         connect(&[&nodes[0], &joiner]);
         let text = joiner
-            .admit(&[1, 4].map(NodeId).into(), || Listing::Unknown)
+            .admit(&[1, 4].map(NodeId).into(), || Listing::Unknown, drop)
             .await
             .expect_err("refused");
         assert!(matches!(text, AdmissionError::OtherCluster { .. }), "{text}");
