@@ -365,7 +365,7 @@ mod tests {
     fn large_component_is_optimized_in_second_pass() {
         let folder = tempfile::tempdir().expect("a folder");
         let at = |name: &str| folder.path().join(name);
-        let metering = Metering { fuel: true, epoch: false, frames: false };
+        let metering = Metering { fuel: true, epoch: false, frames: false, bounds: false };
         let engine = engine::compiling(metering, false).expect("an engine");
         let wasm = wat::parse_str("(component (core module (func)))").expect("valid text");
         let code = engine.precompile_component(&wasm).expect("compile");

@@ -1,4 +1,4 @@
-//! Configures wasmtime engines, each with a fixed-size instance pool and minimal features.
+//! Configures wasmtime engines, each with minimal features and its own allocation of instances.
 
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use wasmtime::{
 use crate::error::{AdmitError, HostError};
 use crate::inspect::Needs;
 use crate::limits::{AgentLimits, PolicyLimits, ShapeLimits, Slice};
+use crate::memory::allocation::{Allocation, ProcessLimits};
 use crate::ticker::Ticker;
 use crate::trap::reason;
 
@@ -22,6 +23,12 @@ const FIBER_BYTES: usize = 1 << 20;
 
 /// Space for wasmtime's per-instance metadata (its default).
 const INSTANCE_RECORD_BYTES: usize = 1 << 20;
+
+/// With bounds checks, a linear memory moves once it has grown by this much.
+const GROWTH_BYTES: u64 = 16 << 20;
+
+/// With bounds checks, a guard region of one page lets the compiler merge nearby checks.
+const GUARD_BYTES: u64 = 64 << 10;
 
 /// Epoch period of policy engines. Fuel is the primary limit; ticks only drive the timeout.
 pub(crate) const POLICY_TICK: Duration = Duration::from_millis(10);
@@ -35,28 +42,28 @@ pub(crate) struct Metering {
     pub(crate) epoch: bool,
     /// Capture backtraces on traps.
     pub(crate) frames: bool,
+    /// Check the bounds of memory accesses, instead of relying on reserved address space.
+    pub(crate) bounds: bool,
 }
 
 impl Metering {
-    pub(crate) fn of_policy(limits: &PolicyLimits) -> Self {
+    fn of_policy(limits: &PolicyLimits) -> Self {
         // A failed policy is replaced within the same step, so skip the cost of a backtrace.
-        Self { fuel: true, epoch: limits.net.is_some(), frames: false }
+        Self { fuel: true, epoch: limits.net.is_some(), frames: false, bounds: false }
     }
 
-    pub(crate) fn of_agent(limits: &AgentLimits) -> Self {
+    fn of_agent(limits: &AgentLimits) -> Self {
         let timed = matches!(limits.slice, Slice::Time(_));
-        Self { fuel: !timed, epoch: timed, frames: true }
+        Self { fuel: !timed, epoch: timed, frames: true, bounds: false }
     }
 }
 
-pub(crate) fn policy(limits: &PolicyLimits) -> Result<Engine, HostError> {
-    make(base(Metering::of_policy(limits)), &limits.shape)
+pub(crate) fn policy(limits: &PolicyLimits) -> Result<(Engine, Metering), HostError> {
+    make(Metering::of_policy(limits), &limits.shape)
 }
 
-pub(crate) fn agent(limits: &AgentLimits) -> Result<Engine, HostError> {
-    let mut config = base(Metering::of_agent(limits));
-    config.async_stack_size(FIBER_BYTES);
-    make(config, &limits.shape)
+pub(crate) fn agent(limits: &AgentLimits) -> Result<(Engine, Metering), HostError> {
+    make(Metering::of_agent(limits), &limits.shape)
 }
 
 /// Creates a compile-only engine. `quick` trades code speed for compile time.
@@ -74,10 +81,31 @@ pub(crate) fn ticker(engine: &Engine, period: Option<Duration>) -> Option<Ticker
     period.map(|period| Ticker::new(engine, period))
 }
 
-fn make(mut config: Config, shape: &ShapeLimits) -> Result<Engine, HostError> {
-    config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool(shape)));
+/// Creates an engine, and returns it with the metering that its code needs.
+fn make(metering: Metering, shape: &ShapeLimits) -> Result<(Engine, Metering), HostError> {
     let instances = shape.instances_max;
-    Engine::new(&config).map_err(|error| HostError::Engine { instances, reason: reason(&error) })
+    let mut allocation = ProcessLimits::current().allocation(shape);
+    if allocation == Allocation::Pooled {
+        let mut config = base(metering);
+        config.allocation_strategy(InstanceAllocationStrategy::Pooling(pool(shape)));
+        match Engine::new(&config) {
+            Ok(engine) => return Ok((engine, metering)),
+            Err(error) => {
+                tracing::warn!(
+                    instances,
+                    reason = reason(&error),
+                    "cannot reserve an instance pool"
+                );
+                allocation = Allocation::Compact;
+            }
+        }
+    }
+    let metering = Metering { bounds: allocation == Allocation::Compact, ..metering };
+    if metering.bounds {
+        tracing::info!(instances, "address space is limited; plugins run with bounds checks");
+    }
+    let engine = Engine::new(&base(metering));
+    Ok((engine.map_err(|error| HostError::Engine { instances, reason: reason(&error) })?, metering))
 }
 
 fn base(metering: Metering) -> Config {
@@ -86,6 +114,12 @@ fn base(metering: Metering) -> Config {
     if !metering.frames {
         config.wasm_backtrace_max_frames(None);
     }
+    if metering.bounds {
+        config
+            .memory_reservation(0)
+            .memory_reservation_for_growth(GROWTH_BYTES)
+            .memory_guard_size(GUARD_BYTES);
+    }
     config
         // A call costs 120 ns without component-model concurrency and 370 ns with it. Our worlds
         // only have plain functions, which host futures suspend on a fiber.
@@ -93,6 +127,7 @@ fn base(metering: Metering) -> Config {
         // Compile on one core, leaving the others to consensus.
         .parallel_compilation(false)
         .max_wasm_stack(WASM_STACK_BYTES)
+        .async_stack_size(FIBER_BYTES)
         .wasm_features(
             WasmFeatures::RELAXED_SIMD
                 | WasmFeatures::THREADS
@@ -140,4 +175,26 @@ pub(crate) fn check_needs(component: &Component, shape: &ShapeLimits) -> Result<
         table_elements: required.max_initial_table_size.unwrap_or(0),
     };
     needs.check(shape)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_policy::Balancer as _;
+
+    use super::*;
+    use crate::{PolicyHost, builtin};
+
+    #[test]
+    fn pool_larger_than_the_address_space_is_replaced_by_bounds_checks() {
+        let mut limits = PolicyLimits::simulated();
+        limits.shape.instances_max = 1 << 20;
+        assert!(policy(&limits).expect("an engine").1.bounds);
+        let host = PolicyHost::new(limits, None).expect("a host");
+        let component = host.admit(builtin::find("round-robin").expect("built in").bytes);
+        let mut balancer = component.expect("admitted").open(b"", 1).expect("opened");
+        // The table is large enough to make the memory grow.
+        let slots: Vec<u32> = (5..100_000).collect();
+        balancer.replace(1, &slots, &[]).expect("a table");
+        assert!(balancer.pick(0, 1).expect("a pick").is_some_and(|slot| slots.contains(&slot)));
+    }
 }

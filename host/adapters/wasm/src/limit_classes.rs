@@ -62,7 +62,9 @@ impl PolicyHosts {
         compiler: Option<&CompilerCommand>,
     ) -> Result<Self, HostError> {
         let host = |class| {
-            let limits = PolicyLimits { shares_thread: true, ..PolicyLimits::of(class) };
+            let mut limits = PolicyLimits { shares_thread: true, ..PolicyLimits::of(class) };
+            // A node has few policy instances, and they live long.
+            limits.shape.pooled = false;
             let host = PolicyHost::new(limits, cache.cloned())?;
             Ok::<_, HostError>(match compiler {
                 Some(program) => host.with_compiler_subprocess(program.clone()),
@@ -121,9 +123,19 @@ impl AgentHosts {
         cache: Option<&Arc<CompileCache>>,
         compiler: Option<&CompilerCommand>,
     ) -> Result<Self, HostError> {
+        Self::for_slots(u32::MAX, memory_bytes, cache, compiler)
+    }
+
+    /// Like [`Self::new`], but reserves only the instances that agents with `slots` in total need.
+    pub fn for_slots(
+        slots: u32,
+        memory_bytes: usize,
+        cache: Option<&Arc<CompileCache>>,
+        compiler: Option<&CompilerCommand>,
+    ) -> Result<Self, HostError> {
         let memory = MemoryBudget::new(memory_bytes);
         let host = |class| {
-            let limits = AgentLimits::of(class);
+            let limits = AgentLimits::of(class).for_slots(slots);
             let host = AgentHost::within(Arc::clone(&memory), limits, cache.cloned())?;
             Ok::<_, HostError>(match compiler {
                 Some(program) => host.with_compiler_subprocess(program.clone()),

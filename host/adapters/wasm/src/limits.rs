@@ -27,6 +27,9 @@ pub struct ShapeLimits {
     pub core_instances_max: u32,
     /// Concurrent instances per engine.
     pub instances_max: u32,
+    /// Whether to reserve all instances in advance, where the process has the address space. A pool
+    /// creates instances faster. Without one, the caller must keep to `instances_max`.
+    pub pooled: bool,
     /// Compile timeout. Measured in CPU time when compiling in a subprocess.
     pub compile_time_max: Duration,
 }
@@ -61,6 +64,8 @@ impl ShapeLimits {
         self.tables_max = 16;
         self.core_instances_max = 128;
         self.instances_max = 64;
+        // Starting an interpreter takes far longer than mapping its memory.
+        self.pooled = false;
         self.compile_time_max = COMPILE_TIME_MAX;
         self
     }
@@ -78,6 +83,7 @@ impl ShapeLimits {
             tables_max: 64,
             core_instances_max: 256,
             instances_max: 8,
+            pooled: false,
             compile_time_max: Duration::from_secs(300),
         }
     }
@@ -140,6 +146,7 @@ impl PolicyLimits {
                 // plus spares for admission. Each uses at most 16 MiB, and typically a few hundred
                 // kB.
                 instances_max: 128,
+                pooled: true,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },
             pick_fuel: 50_000,
@@ -264,9 +271,9 @@ impl AgentLimits {
                 memories_max: MEMORIES_MAX,
                 tables_max: 8,
                 core_instances_max: CORE_INSTANCES_MAX,
-                // A thousand agents, plus spares for admission. 3,300 reservations of 4 GiB use 13
-                // TiB of the 128 TiB address space.
+                // A thousand agents, plus spares for admission.
                 instances_max: 1_100,
+                pooled: true,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },
             slice: Slice::Time(Duration::from_millis(1)),
@@ -292,6 +299,15 @@ impl AgentLimits {
             Class::Hot => Self::hot(),
             Class::Interpreted => Self::interpreted(),
         }
+    }
+
+    /// Lowers the number of instances to what agents with `slots` in total need. During an upgrade,
+    /// each slot may have an instance of both versions.
+    #[must_use]
+    pub fn for_slots(mut self, slots: u32) -> Self {
+        let needed = slots.saturating_mul(2).saturating_add(TRIALS_MAX);
+        self.shape.instances_max = self.shape.instances_max.min(needed);
+        self
     }
 
     /// Returns the maximum number of instances that can run work concurrently.

@@ -21,7 +21,7 @@ use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
-use crate::engine::{self, Metering};
+use crate::engine;
 use crate::error::{AdmitError, HostError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{AgentLimits, SLEEP_MS_MAX, ShapeLimits, Slice};
@@ -101,7 +101,7 @@ struct RateLimiter {
 }
 
 impl AgentHost {
-    /// Creates a host with its own instance pool. `cache` persists compiled code across restarts.
+    /// Creates a host with its own engine. `cache` persists compiled code across restarts.
     pub fn new(limits: AgentLimits, cache: Option<Arc<CompileCache>>) -> Result<Self, HostError> {
         Self::within(MemoryBudget::new(usize::MAX), limits, cache)
     }
@@ -112,13 +112,12 @@ impl AgentHost {
         limits: AgentLimits,
         cache: Option<Arc<CompileCache>>,
     ) -> Result<Self, HostError> {
-        let engine = engine::agent(&limits)?;
+        let (engine, metering) = engine::agent(&limits)?;
         let period = match limits.slice {
             Slice::Time(slice) => Some(slice),
             Slice::Fuel(_) => None,
         };
         let ticker = engine::ticker(&engine, period);
-        let metering = Metering::of_agent(&limits);
         let compiler = Compiler::new((&engine, metering), limits.shape.compile_time_max, cache);
         Ok(Self { compiler, shared: Arc::new(AgentRuntime { engine, limits, memory, ticker }) })
     }
@@ -261,7 +260,7 @@ impl AgentState {
         let mut table = ResourceTable::new();
         table.set_max_capacity(limits.resources_max);
         let reservation = Reservation::of(&shared.memory);
-        let limiter = MemoryLimiter::within(limits.shape.memory_bytes_max).sharing(reservation);
+        let limiter = MemoryLimiter::within(&limits.shape).sharing(reservation);
         Self {
             env,
             limits,

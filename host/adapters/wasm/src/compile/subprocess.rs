@@ -16,7 +16,7 @@ use std::str::FromStr;
 use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
-use rustix::process::{Resource, Rlimit, Signal, nice, setrlimit};
+use rustix::process::{Resource, Rlimit, Signal, getrlimit, nice, setrlimit};
 
 use crate::engine::{self, Metering};
 use crate::error::AdmitError;
@@ -74,10 +74,10 @@ pub(crate) struct CompileRequest {
 
 impl fmt::Display for CompileRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Metering { fuel, epoch, frames } = self.metering;
+        let Metering { fuel, epoch, frames, bounds } = self.metering;
         let flags = [fuel, epoch, frames, self.quick].map(u8::from);
         flags.iter().try_for_each(|flag| write!(f, "{flag}"))?;
-        write!(f, "-{}", self.seconds_max)
+        write!(f, "{}-{}", if bounds { "b" } else { "" }, self.seconds_max)
     }
 }
 
@@ -87,6 +87,7 @@ impl FromStr for CompileRequest {
     fn from_str(text: &str) -> Result<Self, String> {
         let bad = || format!("`{text}` is not a valid compile request");
         let (flags, seconds) = text.split_once('-').ok_or_else(bad)?;
+        let (flags, bounds) = flags.strip_suffix('b').map_or((flags, false), |rest| (rest, true));
         let [fuel, epoch, frames, quick] = flags.as_bytes() else { return Err(bad()) };
         let is_on = |flag: &u8| match flag {
             b'0' => Ok(false),
@@ -94,7 +95,7 @@ impl FromStr for CompileRequest {
             _ => Err(bad()),
         };
         let metering =
-            Metering { fuel: is_on(fuel)?, epoch: is_on(epoch)?, frames: is_on(frames)? };
+            Metering { fuel: is_on(fuel)?, epoch: is_on(epoch)?, frames: is_on(frames)?, bounds };
         let seconds_max = seconds.parse().map_err(|_error| bad())?;
         Ok(Self { metering, quick: is_on(quick)?, seconds_max })
     }
@@ -127,15 +128,19 @@ pub fn run_compile_subprocess(request: &str) -> Result<(), String> {
 }
 
 fn limit(request: &CompileRequest) -> io::Result<()> {
-    let at_most = |most| Rlimit { current: Some(most), maximum: Some(most) };
+    // Raising a limit that the node inherited would fail, or defeat its purpose.
+    let lower = |resource, soft: u64, hard: u64| {
+        let Rlimit { current, maximum } = getrlimit(resource);
+        let least = |ours: u64, theirs: Option<u64>| Some(ours.min(theirs.unwrap_or(u64::MAX)));
+        setrlimit(resource, Rlimit { current: least(soft, current), maximum: least(hard, maximum) })
+    };
     // The soft limit sends SIGXCPU, which identifies the cause. The hard limit sends SIGKILL.
-    let (current, maximum) = (Some(request.seconds_max), Some(request.seconds_max + 2));
-    setrlimit(Resource::Cpu, Rlimit { current, maximum })?;
+    lower(Resource::Cpu, request.seconds_max, request.seconds_max + 2)?;
     // Limit data, not address space, which wasmtime over-reserves. Only Linux counts `mmap` here.
     #[cfg(target_os = "linux")]
-    setrlimit(Resource::Data, at_most(MEMORY_BYTES_MAX))?;
-    setrlimit(Resource::Core, at_most(0))?;
-    setrlimit(Resource::Fsize, at_most(0))?;
+    lower(Resource::Data, MEMORY_BYTES_MAX, MEMORY_BYTES_MAX)?;
+    lower(Resource::Core, 0, 0)?;
+    lower(Resource::Fsize, 0, 0)?;
     nice(NICENESS)?;
     // Ends the compiler if its node is killed. On other systems the CPU limit ends it later.
     #[cfg(target_os = "linux")]
@@ -220,10 +225,12 @@ mod tests {
 
     #[test]
     fn request_round_trips_and_rejects_garbage() {
-        let metering = Metering { fuel: true, epoch: false, frames: true };
+        let metering = Metering { fuel: true, epoch: false, frames: true, bounds: false };
         let request = CompileRequest { metering, quick: true, seconds_max: 30 };
         assert_eq!(request.to_string(), "1011-30");
         assert_eq!(request.to_string().parse(), Ok(request));
+        let checked = CompileRequest { metering: Metering { bounds: true, ..metering }, ..request };
+        assert_eq!(checked.to_string().parse(), Ok(checked));
         for text in ["", "1011", "101-30", "1012-30", "1011-x", "10111-30"] {
             assert!(text.parse::<CompileRequest>().is_err(), "{text}");
         }
@@ -260,7 +267,7 @@ mod tests {
     }
 
     fn failure_within(timeout: Duration, script: &str) -> String {
-        let metering = Metering { fuel: true, epoch: true, frames: false };
+        let metering = Metering { fuel: true, epoch: true, frames: false, bounds: false };
         let request = CompileRequest { metering, quick: false, seconds_max: 1 };
         let result = program(script).compile(&request, &[7; 1 << 20], timeout);
         format!("{:?}", result.expect_err("compilation fails"))

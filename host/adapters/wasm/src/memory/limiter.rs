@@ -1,7 +1,8 @@
-//! Tracks and limits the total size of an instance's linear memories.
+//! Limits the linear memories, tables and core instances of an instance, with or without a pool.
 
 use wasmtime::ResourceLimiter;
 
+use crate::limits::ShapeLimits;
 use crate::memory::budget::Reservation;
 
 #[derive(Debug)]
@@ -9,6 +10,8 @@ pub(crate) struct MemoryLimiter {
     memory_bytes: usize,
     /// Limit on all memories together. The pool allows each single memory the same size.
     memory_bytes_max: usize,
+    table_elements_max: usize,
+    core_instances_max: usize,
     /// Set when the instance also draws on a shared budget.
     pub(crate) reservation: Option<Reservation>,
     /// The thread's CPU time, in nanoseconds, when the current call passed its timeout.
@@ -16,8 +19,15 @@ pub(crate) struct MemoryLimiter {
 }
 
 impl MemoryLimiter {
-    pub(crate) fn within(memory_bytes_max: usize) -> Self {
-        Self { memory_bytes: 0, memory_bytes_max, reservation: None, late_since: None }
+    pub(crate) fn within(shape: &ShapeLimits) -> Self {
+        Self {
+            memory_bytes: 0,
+            memory_bytes_max: shape.memory_bytes_max,
+            table_elements_max: shape.table_elements_max as usize,
+            core_instances_max: shape.core_instances_max as usize,
+            reservation: None,
+            late_since: None,
+        }
     }
 
     pub(crate) fn sharing(self, reservation: Reservation) -> Self {
@@ -55,9 +65,13 @@ impl ResourceLimiter for MemoryLimiter {
     fn table_growing(
         &mut self,
         _current: usize,
-        _desired: usize,
+        desired: usize,
         _maximum: Option<usize>,
     ) -> wasmtime::Result<bool> {
-        Ok(true)
+        Ok(desired <= self.table_elements_max)
+    }
+
+    fn instances(&self) -> usize {
+        self.core_instances_max
     }
 }

@@ -13,7 +13,7 @@ use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
 use crate::contract::same_contract;
-use crate::engine::{self, Metering};
+use crate::engine;
 use crate::error::{AdmitError, HostError, OpenError};
 use crate::inspect::ComponentInfo;
 use crate::limits::{PolicyLimits, ShapeLimits};
@@ -62,11 +62,10 @@ pub struct PolicyComponent<W: World = BalancerWorld> {
 }
 
 impl PolicyHost {
-    /// Creates a host with its own instance pool. `cache` persists compiled code across restarts.
+    /// Creates a host with its own engine. `cache` persists compiled code across restarts.
     pub fn new(limits: PolicyLimits, cache: Option<Arc<CompileCache>>) -> Result<Self, HostError> {
-        let engine = engine::policy(&limits)?;
+        let (engine, metering) = engine::policy(&limits)?;
         let ticker = engine::ticker(&engine, limits.net.map(|_timeout| engine::POLICY_TICK));
-        let metering = Metering::of_policy(&limits);
         Ok(Self {
             compiler: Compiler::new((&engine, metering), limits.shape.compile_time_max, cache),
             // The linker stays empty: policies import only types, which need no definition.
@@ -225,7 +224,7 @@ impl PolicyRuntime {
         let failed = |step| move |error: wasmtime::Error| (step, Abort::of(&error));
         let hold = self.ticker.as_ref().map(Ticker::hold);
         let timeout_ticks = self.limits.net.map(ticks);
-        let limiter = MemoryLimiter::within(self.limits.shape.memory_bytes_max);
+        let limiter = MemoryLimiter::within(&self.limits.shape);
         let mut store = Store::new(&self.engine, limiter);
         store.limiter(|limiter| limiter);
         store.set_hostcall_fuel(self.limits.snapshot_bytes_max.saturating_mul(2));
