@@ -2,10 +2,10 @@
 //! [`NodeService`](quorate_types::NodeService). This crate validates and translates requests, and
 //! decides nothing about tasks, agents or policies. `routes` has the endpoints, `server` the rest.
 //!
-//! A request is checked, in order, against the host allow-list (which blocks DNS rebinding), the
-//! bearer token (compared by digest in constant time; `/healthz` and `/readyz` need none) and its
-//! declared size. Bodies have size and time limits. Connections, streams and blob bytes in flight
-//! are bounded.
+//! A request is checked, in order, against the host allow-list (which blocks DNS rebinding), its
+//! bearer token, and its row of the route table, which starts with the role. `/healthz` and
+//! `/readyz` need no token and accept any host. Bodies have size and time limits. Connections,
+//! streams and blob bytes in flight are bounded.
 //!
 //! `/v1` is not stable yet, as `GET /v1` states.
 
@@ -15,6 +15,6 @@ mod routes;
 mod serve;
 mod server;
 
-pub use serve::{ServeError, serve};
+pub use serve::{ServeError, Startup, Tls, TlsError, serve, serve_starting};
 pub use server::options::{ApiOptions, Secret};
 pub use server::params::unknown;

@@ -17,10 +17,12 @@ mod node;
 mod plugins;
 mod policies;
 mod stream;
+mod stream_access;
 mod submit;
 mod table;
 mod task_watch;
 mod tasks;
+mod tokens;
 
 use std::sync::Arc;
 

@@ -1,14 +1,18 @@
-//! The accept loop: connection budget, header timeout and graceful shutdown.
+//! The accept loop: connection budget, TLS, header timeout and graceful shutdown.
 
+mod startup;
+mod tls;
+
+use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use axum::Router;
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::response::Response;
+use futures::FutureExt as _;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -22,6 +26,9 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::startup::Routes;
+pub use self::startup::Startup;
+pub use self::tls::{Tls, TlsError};
 use crate::routes::router;
 use crate::server::connection::{ConnectionBudget, Slot, over_budget};
 use crate::server::id_generator::IdGenerator;
@@ -68,44 +75,64 @@ pub fn serve(
     options: ApiOptions,
     shutdown: ReplyFuture<()>,
 ) -> ReplyFuture<Result<(), ServeError>> {
-    Box::pin(accept_loop(listener, node, options, shutdown))
+    let startup =
+        Startup { node: Box::pin(std::future::ready(node)), waiting_for: Box::new(String::new) };
+    serve_starting(listener, startup, options, shutdown)
+}
+
+/// Like [`serve`], for a node that is still starting. Health checks are answered at once.
+pub fn serve_starting(
+    listener: TcpListener,
+    startup: Startup,
+    options: ApiOptions,
+    shutdown: ReplyFuture<()>,
+) -> ReplyFuture<Result<(), ServeError>> {
+    Box::pin(accept_loop(listener, startup, options, shutdown))
 }
 
 async fn accept_loop(
     listener: TcpListener,
-    node: Arc<dyn NodeService>,
+    Startup { node, waiting_for }: Startup,
     options: ApiOptions,
     mut shutdown: ReplyFuture<()>,
 ) -> Result<(), ServeError> {
     let ids = IdGenerator::new().map_err(ServeError::Entropy)?;
     let (close, closing) = watch::channel(false);
     let (budget, limit) = (ConnectionBudget::new(&options), options.connections_max);
-    let router = router(Arc::new(Api::new(node, options, ids, closing.clone())));
+    let (tls, routes) = (options.tls.clone(), Arc::new(Routes::new(waiting_for, ids.trace())));
+    let for_api = closing.clone();
+    let mut started = node.map(|node| Api::new(node, options, ids, for_api)).fuse();
     let mut connections = JoinSet::new();
     let mut warned: Option<Instant> = None;
     loop {
         let accepted = tokio::select! {
+            biased;
             () = &mut shutdown => break,
+            api = &mut started => {
+                routes.open(router(Arc::new(api)));
+                continue;
+            }
             accepted = accept(&listener, &budget) => accepted,
         };
         while connections.try_join_next().is_some() {}
-        match accepted {
-            Ok((stream, slot)) if slot.is_surplus() => {
-                if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
-                    tracing::warn!(limit, "API connection limit reached; new clients get 503");
-                    warned = Some(Instant::now());
-                }
-                connections.spawn(serve_surplus(stream, router.clone(), slot, budget.crowded()));
-            }
-            Ok((stream, slot)) => {
-                let closing = Closing::new(closing.clone());
-                connections.spawn(serve_connection(stream, router.clone(), slot, closing));
-            }
+        let (stream, slot) = match accepted {
+            Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
+                continue;
             }
+        };
+        let connection = Connection { routes: Arc::clone(&routes), tls: tls.clone(), slot };
+        if !connection.slot.is_surplus() {
+            connections.spawn(connection.serve(stream, Closing::new(closing.clone())));
+            continue;
         }
+        if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
+            tracing::warn!(limit, "API connection limit reached; new clients get 503");
+            warned = Some(Instant::now());
+        }
+        connections.spawn(connection.serve_surplus(stream, budget.crowded()));
     }
     // Surplus connections end with the budget.
     drop((listener, budget));
@@ -135,80 +162,100 @@ fn http() -> http1::Builder {
     builder
 }
 
-fn respond(
-    router: &TowerToHyperService<Router>,
-    slot: &Arc<Slot>,
+async fn respond(
+    routes: Arc<Routes>,
+    slot: Arc<Slot>,
     mut request: Request<Incoming>,
-) -> impl Future<Output = Result<Response, std::convert::Infallible>> + use<> {
-    let slot = Arc::clone(slot);
+) -> Result<Response, Infallible> {
     request.extensions_mut().insert(Arc::clone(&slot));
-    let response = router.call(request);
-    async move {
-        let mut response = response.await?;
-        if slot.is_surplus() {
-            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-        }
-        Ok(response)
-    }
-}
-
-async fn serve_connection(
-    stream: TcpStream,
-    router: Router,
-    slot: Arc<Slot>,
-    mut closing: Closing,
-) {
-    let router = TowerToHyperService::new(router);
-    let service = service_fn(move |request| respond(&router, &slot, request));
-    let mut connection =
-        pin!(http().serve_connection(TokioIo::new(stream), service).with_upgrades());
-    let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
-        () = closing.wait() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+    let router = match routes.router() {
+        Some(router) => Ok(router),
+        None => {
+            let path = request.uri().path().to_owned();
+            routes.wait(&path).await
         }
     };
-    if let Err(error) = ended {
-        tracing::debug!(%error, "connection failed");
+    let mut response = match router {
+        Ok(router) => TowerToHyperService::new(router).call(request).await?,
+        Err(response) => *response,
+    };
+    if slot.is_surplus() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
+    Ok(response)
 }
 
-/// Answers one request on a connection beyond the budget. A silent client gets 503 unasked.
-async fn serve_surplus(
-    mut stream: TcpStream,
-    router: Router,
+struct Connection {
+    routes: Arc<Routes>,
+    tls: Option<Tls>,
     slot: Arc<Slot>,
-    mut crowded: watch::Receiver<bool>,
-) {
-    let (router, has_request) = (TowerToHyperService::new(router), AtomicBool::new(false));
-    let served = async {
-        let service = service_fn(|request| {
-            has_request.store(true, Ordering::Relaxed);
-            respond(&router, &slot, request)
+}
+
+impl Connection {
+    async fn serve(self, stream: TcpStream, mut closing: Closing) {
+        let Self { routes, tls, slot } = self;
+        let socket = tokio::select! {
+            biased;
+            socket = tls::establish(tls.as_ref(), stream) => socket,
+            () = closing.wait() => None,
+        };
+        let Some(socket) = socket else { return };
+        let service =
+            service_fn(move |request| respond(Arc::clone(&routes), Arc::clone(&slot), request));
+        let mut connection =
+            pin!(http().serve_connection(TokioIo::new(socket), service).with_upgrades());
+        let ended = tokio::select! {
+            ended = connection.as_mut() => ended,
+            () = closing.wait() => {
+                connection.as_mut().graceful_shutdown();
+                connection.await
+            }
+        };
+        if let Err(error) = ended {
+            tracing::debug!(%error, "connection failed");
+        }
+    }
+
+    /// Answers one request on a connection beyond the budget. A silent client gets 503 unasked.
+    async fn serve_surplus(self, stream: TcpStream, mut crowded: watch::Receiver<bool>) {
+        let Self { routes, tls, slot } = self;
+        let mut evicted = pin!(async {
+            tokio::time::sleep(SURPLUS_TIMEOUT_CROWDED).await;
+            let waiting = async { crowded.wait_for(|crowded| *crowded).await.is_ok() };
+            tokio::time::timeout(SURPLUS_TIMEOUT, waiting).await.ok();
         });
-        http().serve_connection(TokioIo::new(&mut stream), service).await.ok();
-        // Closing with an unread body would reset the connection and discard the response.
-        stream.shutdown().await.ok();
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.ok();
-    };
-    let evicted = async {
-        tokio::time::sleep(SURPLUS_TIMEOUT_CROWDED).await;
-        let waiting = async { crowded.wait_for(|crowded| *crowded).await.is_ok() };
-        tokio::time::timeout(SURPLUS_TIMEOUT, waiting).await.ok();
-    };
-    tokio::select! {
-        biased;
-        () = served => {}
-        () = evicted => {}
-    }
-    if !has_request.load(Ordering::Relaxed) {
-        let body = serde_json::to_string(over_budget().problem()).unwrap_or_default();
-        let response = format!(
-            "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\n\
-             retry-after: 1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
-            body.len()
-        );
-        stream.try_write(response.as_bytes()).ok();
+        let socket = tokio::select! {
+            biased;
+            socket = tls::establish(tls.as_ref(), stream) => socket,
+            () = &mut evicted => None,
+        };
+        let Some(mut socket) = socket else { return };
+        let has_request = Arc::new(AtomicBool::new(false));
+        let (seen, own_slot) = (Arc::clone(&has_request), Arc::clone(&slot));
+        let service = service_fn(move |request| {
+            seen.store(true, Ordering::Relaxed);
+            respond(Arc::clone(&routes), Arc::clone(&own_slot), request)
+        });
+        let served = async {
+            http().serve_connection(TokioIo::new(&mut socket), service).await.ok();
+            // Closing with an unread body would reset the connection and discard the response.
+            socket.shutdown().await.ok();
+            tokio::io::copy(&mut socket, &mut tokio::io::sink()).await.ok();
+        };
+        tokio::select! {
+            biased;
+            () = served => {}
+            () = evicted => {}
+        }
+        if !has_request.load(Ordering::Relaxed) {
+            let body = serde_json::to_string(over_budget().problem()).unwrap_or_default();
+            let response = format!(
+                "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\n\
+                 retry-after: 1\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+                body.len()
+            );
+            // The send buffer is empty, so one attempt is enough.
+            socket.write_all(response.as_bytes()).now_or_never();
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Infrastructure shared by all routes: state, middleware, errors and request parsing.
 
+pub(crate) mod access;
 pub(crate) mod body;
 pub(crate) mod connection;
 pub(crate) mod error;

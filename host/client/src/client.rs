@@ -9,6 +9,7 @@ use quorate_types::{TraceId, parse};
 use reqwest::Url;
 
 use crate::error::ClientError;
+use crate::tls;
 
 /// Nodes close a connection after 30 idle seconds, so the pool drops it well before that.
 const IDLE_MAX: Duration = Duration::from_secs(15);
@@ -19,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The settings of a [`Client`].
 #[derive(Clone)]
 pub struct ClientOptions {
-    /// The nodes' API URLs, `http://HOST:PORT` or `HOST:PORT`; at least one.
+    /// The nodes' API URLs, `https://HOST:PORT` or `http://HOST:PORT`; at least one.
     pub urls: Vec<String>,
     /// The bearer token. Surrounding whitespace and a byte order mark are ignored.
     pub token: Option<String>,
@@ -58,7 +59,9 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Creates a client, which connects on first use.
+    /// Creates a client, which connects on first use. A URL without a scheme is plain HTTP. For
+    /// HTTPS, the client trusts the PEM file that QUORATE_CA_CERT names, or else the system's root
+    /// certificates.
     ///
     /// ```no_run
     /// # async fn run() -> Result<(), quorate_client::ClientError> {
@@ -69,21 +72,77 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub fn new(options: ClientOptions) -> Result<Self, ClientError> {
-        let nodes =
-            options.urls.iter().map(|text| parse_node_url(text)).collect::<Result<Vec<_>, _>>()?;
-        if nodes.is_empty() {
-            return Err(ClientError::Address(String::new()));
+        let nodes = parse_node_urls(&options.urls, "http")?;
+        let has_tls = nodes.iter().any(|url| url.scheme() == "https");
+        let tls = if has_tls { tls::default_config()? } else { tls::tls_config(None)? };
+        Self::create(nodes, &options, tls)
+    }
+
+    /// Creates a client that trusts only the certificates in `ca_pem`, such as a node's `ca.pem`. A
+    /// URL without a scheme is HTTPS.
+    ///
+    /// ```no_run
+    /// # async fn run() -> Result<(), Box<dyn std::error::Error>> {
+    /// use quorate_client::{Client, ClientOptions};
+    /// let options = ClientOptions::new(["node-1:7400".to_owned()], std::env::var("QUORATE_TOKEN").ok());
+    /// let client = Client::with_ca(options, &std::fs::read("ca.pem")?)?.discover().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn with_ca(options: ClientOptions, ca_pem: &[u8]) -> Result<Self, ClientError> {
+        let nodes = parse_node_urls(&options.urls, "https")?;
+        Self::create(nodes, &options, tls::tls_config(Some(ca_pem))?)
+    }
+
+    /// Returns a client that also fails over to every other member's advertised API address.
+    pub async fn discover(&self) -> Result<Self, ClientError> {
+        let mut nodes = self.0.nodes.clone();
+        for url in self.advertised().await? {
+            if !nodes.contains(&url) {
+                nodes.push(url);
+            }
         }
+        let Shared { http, token, timeout, .. } = &*self.0;
+        Self::assemble(http.clone(), nodes, token.clone(), *timeout)
+    }
+
+    /// The API addresses that the members advertise. Addresses with another scheme than this
+    /// client's are left out, so that a token sent over TLS is never sent without it. So are
+    /// loopback addresses, unless this client uses one: they would name another machine's node.
+    pub async fn advertised(&self) -> Result<Vec<Url>, ClientError> {
+        let has_tls = self.0.nodes.iter().any(|url| url.scheme() == "https");
+        let scheme = if has_tls { "https" } else { "http" };
+        let is_local = self.0.nodes.iter().any(is_loopback);
+        let members = self.members().await?;
+        let urls =
+            members.iter().filter_map(|member| parse_node_url(member.api.as_ref()?, scheme).ok());
+        Ok(urls.filter(|url| url.scheme() == scheme && (is_local || !is_loopback(url))).collect())
+    }
+
+    fn create(
+        nodes: Vec<Url>,
+        options: &ClientOptions,
+        tls: rustls::ClientConfig,
+    ) -> Result<Self, ClientError> {
         let token = options.token.as_deref().filter(|token| !token.trim().is_empty());
         let token = token.map(parse::token).transpose();
         let token = token.map_err(|error| ClientError::Setup(Box::new(error)))?.map(str::to_owned);
         let http = reqwest::Client::builder()
+            .tls_backend_preconfigured(tls)
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
             .pool_idle_timeout(IDLE_MAX)
             .build()
             .map_err(|error| ClientError::Setup(Box::new(error)))?;
+        Self::assemble(http, nodes, token, options.timeout)
+    }
+
+    fn assemble(
+        http: reqwest::Client,
+        nodes: Vec<Url>,
+        token: Option<String>,
+        timeout: Duration,
+    ) -> Result<Self, ClientError> {
         let mut origin = [0; 16];
         getrandom::fill(&mut origin)
             .map_err(|error| ClientError::Setup(error.to_string().into()))?;
@@ -91,7 +150,7 @@ impl Client {
             http,
             nodes,
             token,
-            timeout: options.timeout,
+            timeout,
             preferred: AtomicUsize::new(0),
             origin: u128::from_ne_bytes(origin),
             count: AtomicU64::new(1),
@@ -123,11 +182,26 @@ impl Client {
     }
 }
 
-fn parse_node_url(text: &str) -> Result<Url, ClientError> {
-    let bad = || ClientError::Address(text.to_owned());
-    let url = parse::url(text).map_err(|_source| bad())?;
-    let plain = url.scheme() == "http" && url.has_host() && url.path() == "/";
-    if plain { Ok(url) } else { Err(bad()) }
+fn parse_node_urls(texts: &[String], scheme: &str) -> Result<Vec<Url>, ClientError> {
+    if texts.is_empty() {
+        return Err(ClientError::Address(String::new()));
+    }
+    texts.iter().map(|text| parse_node_url(text, scheme)).collect()
+}
+
+/// Parses a node's URL, which gets `scheme` if it names none.
+fn parse_node_url(text: &str, scheme: &str) -> Result<Url, ClientError> {
+    let invalid = || ClientError::Address(text.to_owned());
+    let mut url = parse::url(text).ok().filter(|url| url.path() == "/").ok_or_else(invalid)?;
+    if !text.contains("://") {
+        url.set_scheme(scheme).map_err(|()| invalid())?;
+    }
+    Ok(url)
+}
+
+fn is_loopback(url: &Url) -> bool {
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]
@@ -135,12 +209,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn node_url_must_be_plain_http_without_a_path() {
+    fn node_url_is_http_or_https_without_a_path() {
         let client = |url: &str| Client::new(ClientOptions::new([url.to_owned()], None));
         for same in ["http://127.0.0.1:7400/", "127.0.0.1:7400", " HTTP://127.0.0.1:7400\n"] {
             assert_eq!(client(same).expect("valid").nodes()[0].as_str(), "http://127.0.0.1:7400/");
         }
-        for other in ["https://node:1", "http://node/v1", "node:port", ""] {
+        for other in ["ftp://node:1", "http://node/v1", "node:port", ""] {
             let error = client(other).expect_err("invalid URL");
             assert!(matches!(&error, ClientError::Address(text) if text == other), "{error}");
         }

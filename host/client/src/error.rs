@@ -19,7 +19,7 @@ pub enum ClientError {
         #[source]
         source: reqwest::Error,
     },
-    /// A native stream could not be connected.
+    /// A native stream could not be connected, or TLS failed: see [`ClientError::is_tls`].
     #[error("cannot connect to {url}")]
     Broken {
         /// The node.
@@ -37,7 +37,7 @@ pub enum ClientError {
         after: Duration,
     },
     /// A node URL is invalid.
-    #[error("invalid node URL `{0}`; use http://HOST:PORT")]
+    #[error("invalid node URL `{0}`; use https://HOST:PORT or http://HOST:PORT")]
     Address(String),
     /// The server's response does not follow the Quorate protocol.
     #[error("unexpected response from {url}: {what}; check that this is a quorate node")]
@@ -59,6 +59,12 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// Whether a node's certificate was rejected, or only one side speaks TLS. A retry cannot help.
+    pub fn is_tls(&self) -> bool {
+        let Self::Broken { source, .. } = self else { return false };
+        source.get_ref().is_some_and(|cause| cause.is::<crate::tls::TlsFailure>())
+    }
+
     /// The problem's kind, if a node rejected the request.
     pub fn kind(&self) -> Option<ProblemKind> {
         match self {

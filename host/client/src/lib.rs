@@ -8,6 +8,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod agents;
 mod backup;
 mod calls;
@@ -25,6 +26,7 @@ mod retry;
 mod sse;
 mod stream;
 mod tasks;
+mod tls;
 mod watch;
 mod worker;
 
@@ -39,4 +41,5 @@ pub use events::{EventStream, StreamEvent};
 pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };
+pub use tls::tls_config;
 pub use watch::TaskStream;

@@ -3,11 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use quorate_types::address::Address;
+use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::member::{NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, NodeId, RequestError};
 use reqwest::Method;
+use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -22,6 +25,40 @@ impl Client {
     /// Admits a node, which may then connect as a learner, or updates a member's address.
     pub async fn add_member(&self, member: &NewMember) -> Result<(), ClientError> {
         self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(member)?).await
+    }
+
+    /// Like [`Self::add_member`], for an address that may be a host name.
+    pub async fn add_member_at(
+        &self,
+        id: NodeId,
+        name: &str,
+        peer: &str,
+        address: &Address,
+    ) -> Result<(), ClientError> {
+        let body = json!({ "id": id, "name": name, "peer": peer, "address": address });
+        self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(&body)?).await
+    }
+
+    /// Moves leadership and work away from a node, and waits up to `timeout` until they have moved.
+    /// The node stays drained until [`Self::undrain`], also after a timeout.
+    pub async fn drain(&self, node: NodeId, timeout: Duration) -> Result<(), ClientError> {
+        let path = ["v1", "cluster", "members", &node.0.to_string(), "drain"];
+        let started = Instant::now();
+        loop {
+            // A node waits for at most its longest deadline.
+            let left = timeout.saturating_sub(started.elapsed());
+            let wait = left.min(Duration::from_millis(DEADLINE_MS_MAX));
+            match self.send_discarding(HttpRequest::post(&path).timeout(wait)).await {
+                Err(error) if wait < left && error.kind() == Some(ProblemKind::Timeout) => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Lets a drained node lead and take work again.
+    pub async fn undrain(&self, node: NodeId) -> Result<(), ClientError> {
+        let path = ["v1", "cluster", "members", &node.0.to_string(), "drain"];
+        self.send_discarding(HttpRequest::new(Method::DELETE, &path)).await
     }
 
     /// Removes a node that votes in no group. Its id is never reused.
@@ -86,11 +123,16 @@ impl Client {
     /// votes, and removes the old node. A repeated call skips the steps that are already done.
     pub async fn replace_member(&self, old: NodeId, new: &NewMember) -> Result<(), ClientError> {
         self.add_member(new).await?;
-        self.follows(new.id).await?;
+        self.hand_over(old, new.id).await
+    }
+
+    /// The steps of [`Self::replace_member`] that follow the admission of the new node.
+    pub async fn hand_over(&self, old: NodeId, new: NodeId) -> Result<(), ClientError> {
+        self.follows(new).await?;
         for (group, mut voters) in self.voters().await? {
             // Repeat the change if the new node already votes: an earlier attempt may be half done.
-            if voters.remove(&old) || voters.contains(&new.id) {
-                voters.insert(new.id);
+            if voters.remove(&old) || voters.contains(&new) {
+                voters.insert(new);
                 self.set_voters(group, voters).await?;
             }
         }

@@ -1,8 +1,10 @@
 //! Client methods for the plugin registry and the audit log.
 
-use quorate_types::http::Audit;
+use quorate_types::access::AuditRecord;
 use quorate_types::plugin::{AuditEntry, PluginRegistry, RegistryChange};
+use quorate_types::problem::ProblemKind;
 use quorate_types::service::Consistency;
+use serde::Deserialize;
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -31,8 +33,21 @@ impl Client {
 
     /// Lists up to `limit` of the latest audit entries, newest first.
     pub async fn audit(&self, limit: u32) -> Result<Vec<AuditEntry>, ClientError> {
-        let audit: Audit =
-            self.send(HttpRequest::get(&["v1", "audit"]).query("limit", limit)).await?;
-        Ok(audit.entries)
+        Ok(self.audit_records(limit).await?.into_iter().map(|record| record.entry).collect())
+    }
+
+    /// Like [`Self::audit`], with the name of the token that made each request, if it is known.
+    pub async fn audit_records(&self, limit: u32) -> Result<Vec<AuditRecord>, ClientError> {
+        #[derive(Deserialize)]
+        struct Listed {
+            entries: Vec<AuditRecord>,
+        }
+        let request = HttpRequest::get(&["v1", "audit"]).query("limit", limit);
+        let listed: Listed = match self.send(request.clone().query("actors", true)).await {
+            // Older nodes reject the parameter.
+            Err(error) if error.kind() == Some(ProblemKind::Invalid) => self.send(request).await?,
+            result => result?,
+        };
+        Ok(listed.entries)
     }
 }

@@ -215,7 +215,7 @@ impl Client {
         let total = request.timeout.unwrap_or(self.0.timeout);
         let trace = request.trace.unwrap_or_else(|| self.new_trace_id());
         let nodes = self.0.nodes.len();
-        let (mut tried, mut busy_since) = (0, None);
+        let (mut tried, mut untrusted, mut busy_since) = (0, 0, None);
         loop {
             let node = self.preferred() % nodes;
             let url = self.url(node, &request);
@@ -226,6 +226,11 @@ impl Client {
                 Attempt::Retryable { error, after } => (error, after),
             };
             tried += 1;
+            // Another node may have a valid certificate, but waiting does not repair one.
+            untrusted = if error.is_tls() { untrusted + 1 } else { 0 };
+            if untrusted >= nodes {
+                return Err(error);
+            }
             // Advance only if no concurrent request has, or the two would skip a healthy node.
             if self.preferred() % nodes == node {
                 self.prefer(node + 1);
@@ -267,14 +272,22 @@ impl Client {
     }
 
     async fn has_quorum(&self, node: usize) -> bool {
-        // The key does not have to exist.
-        let request = HttpRequest::get(&["v1", "kv", "quorate"]).attempt_timeout_min(PROBE_TIMEOUT);
-        let url = self.url(node, &request);
-        match self.try_once(&request, &url, PROBE_TIMEOUT, self.new_trace_id()).await {
-            Attempt::Succeeded(_found) => true,
-            Attempt::Fatal(error) => error.kind() == Some(ProblemKind::NotFound),
-            Attempt::Retryable { .. } => false,
+        // The key does not have to exist. A token that may not read it can still ask for readiness.
+        for path in [&["v1", "kv", "quorate"][..], &["readyz"]] {
+            let request = HttpRequest::get(path).attempt_timeout_min(PROBE_TIMEOUT);
+            let url = self.url(node, &request);
+            match self.try_once(&request, &url, PROBE_TIMEOUT, self.new_trace_id()).await {
+                Attempt::Succeeded(_found) => return true,
+                Attempt::Fatal(error)
+                    if matches!(
+                        error.kind(),
+                        Some(ProblemKind::Forbidden | ProblemKind::Denied)
+                    ) => {}
+                Attempt::Fatal(error) => return error.kind() == Some(ProblemKind::NotFound),
+                Attempt::Retryable { .. } => return false,
+            }
         }
+        false
     }
 
     pub(crate) fn url(&self, node: usize, request: &HttpRequest) -> Url {
@@ -316,6 +329,13 @@ impl Client {
                 Attempt::Fatal(Problem::from(RequestError::Invalid(what)).into())
             }
             Err(source) => {
+                if let Some(error) = crate::tls::failure(&source) {
+                    return retry_if(
+                        source.is_connect() || request.retry == RetryMode::Always,
+                        error,
+                        None,
+                    );
+                }
                 // A connection that was never established carried no request.
                 let not_sent = source.is_connect();
                 let error = ClientError::Unreachable { url: url.to_string(), source };

@@ -51,9 +51,8 @@ pub struct HttpEgress {
     tls: OnceLock<TlsClient>,
 }
 
-#[expect(deprecated, reason = "ring lacks post-quantum key exchange, but aws-lc is slow to build")]
 fn default_provider() -> rustls::crypto::CryptoProvider {
-    rustls::crypto::ring::default_provider()
+    rustls::crypto::aws_lc_rs::default_provider()
 }
 
 impl Default for HttpEgress {

@@ -70,8 +70,7 @@ impl OciSettings {
                 }
             }
         }
-        #[expect(deprecated, reason = "ring lacks post-quantum TLS, but aws-lc is slow to build")]
-        let provider = rustls::crypto::ring::default_provider();
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
         let tls = TlsConfig::builder()
             .unversioned_rustls_crypto_provider(Arc::new(provider))
             .root_certs(roots.into())

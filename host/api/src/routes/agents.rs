@@ -24,6 +24,7 @@ pub(crate) async fn register(input: &Input) -> ApiResult {
     }
     input.warn_of_capabilities(&capabilities);
     let namespace = agreed_namespace(input.named_namespace(), namespace)?;
+    input.access.check_namespace(&namespace)?;
     let spec = AgentSpec {
         namespace: namespace.clone(),
         name,
@@ -53,7 +54,9 @@ pub(crate) async fn list(input: &Input) -> ApiResult {
     let filter = AgentFilter { namespace, capabilities: input.params.all("capability") };
     input.warn_of_capabilities(&filter.capabilities);
     let consistency = input.params.consistency()?;
-    let agents = reply!(AgentDetails, input.request(Request::AgentDetails(filter, consistency)));
+    let request = Request::AgentDetails(filter, consistency);
+    let mut agents = reply!(AgentDetails, input.request(request));
+    agents.retain(|detail| input.access.allows(&detail.agent.spec.namespace));
     let stale = consistency == Consistency::Stale;
     Ok(input.with_warnings(AgentDetails { agents, stale }).into_response())
 }

@@ -95,7 +95,7 @@ pub(crate) async fn put(input: &Input) -> ApiResult {
             check_preconditions(input, digest).await?;
             store(input, content).await
         };
-        input.once(input.identity(&input.namespace(), &digest), upload).await?
+        input.once(input.identity(&input.key_scope(), &digest), upload).await?
     };
     let location = [("location", format!("/v1/blobs/{}", stored.sha256))];
     Ok((StatusCode::CREATED, location, [etag(stored.sha256)], Json(stored)).into_response())

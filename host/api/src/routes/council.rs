@@ -87,7 +87,7 @@ pub(crate) async fn reconfigure(input: &Input) -> ApiResult {
          nodes, then run: quorate cluster feature-level raise";
         return Err(RequestError::Conflict(why.to_owned()).into());
     }
-    let identity = input.identity(&input.namespace(), &amend);
+    let identity = input.identity(&input.key_scope(), &amend);
     let request = CouncilRequest::Reconfigure(amend);
     let decide = async { Ok(decided!(Status, input.api, request, input.deadline())) };
     Ok(Json(input.once(identity, decide).await?).into_response())

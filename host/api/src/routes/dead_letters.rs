@@ -39,7 +39,7 @@ pub(crate) async fn remove_matching(input: &Input) -> ApiResult {
 /// without a key gets a random one.
 fn identity(input: &Input, request: &Request) -> Idempotency {
     let key = input.key.clone().unwrap_or_else(|| input.api.ids.key());
-    idempotency::identity(&input.namespace(), &key, request)
+    idempotency::identity(&input.key_scope(), &key, request)
 }
 
 async fn send(

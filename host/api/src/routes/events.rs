@@ -15,6 +15,7 @@ use quorate_types::health::ClusterEvent;
 use quorate_types::service::{AgentFilter, Consistency};
 use quorate_types::{AgentId, Event, EventKind, EventRevision, Request};
 
+use crate::server::access::Access;
 use crate::server::sse::{SseSource, problem_event, sse};
 use crate::server::{ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared, reply};
 
@@ -22,9 +23,11 @@ type Step<S> = Option<(Result<SseEvent, axum::Error>, Option<S>)>;
 
 pub(crate) async fn logged(input: &Input) -> ApiResult {
     let after = input.after::<EventRevision>()?;
-    let mut filter = input.named_namespace().map(|namespace| Filter {
+    let is_filtered = input.named_namespace().is_some() || input.access.is_limited();
+    let mut filter = is_filtered.then(|| Filter {
         api: Arc::clone(&input.api),
-        namespace: namespace.to_owned(),
+        access: input.access.clone(),
+        namespace: input.named_namespace().map(str::to_owned),
         agents: BTreeMap::new(),
     });
     let feed = SseSource::open(&input.api, after.is_some(), |node| node.events(after)).await?;
@@ -64,35 +67,43 @@ const fn name(kind: &EventKind) -> &'static str {
     }
 }
 
-/// Drops the events of other namespaces.
+/// Drops the events of namespaces that the caller has not asked for, or may not see.
 struct Filter {
     api: Shared,
-    namespace: String,
-    /// Whether each registered agent is in the namespace. Agent events do not say.
+    access: Access,
+    namespace: Option<String>,
+    /// Whether each registered agent is in a shown namespace. Agent events do not say.
     agents: BTreeMap<AgentId, bool>,
 }
 
 impl Filter {
+    fn shows(&self, namespace: &str) -> bool {
+        self.access.allows(namespace) && self.namespace.as_ref().is_none_or(|own| own == namespace)
+    }
+
     async fn passes(&mut self, event: &EventKind) -> Result<bool, ApiError> {
-        // An agent that is gone before it is listed has no known namespace, and its events pass.
-        Ok(match event {
-            EventKind::Task { namespace, .. } => *namespace == self.namespace,
+        let shown = match event {
+            EventKind::Task { namespace, .. } => Some(self.shows(namespace)),
             EventKind::AgentUp { agent, .. } => {
                 if !self.agents.contains_key(agent) {
                     self.list_agents().await?;
                 }
-                self.agents.get(agent) != Some(&false)
+                self.agents.get(agent).copied()
             }
-            EventKind::AgentDown { agent, .. } => self.agents.remove(agent) != Some(false),
-            EventKind::Policy { .. } => true,
-        })
+            EventKind::AgentDown { agent, .. } => self.agents.remove(agent),
+            EventKind::Policy { .. } => None,
+        };
+        // A policy has no namespace, and that of an agent that was gone before it was listed is not
+        // known. Only a caller who may see everything gets their events.
+        Ok(shown.unwrap_or(!self.access.is_limited()))
     }
 
     async fn list_agents(&mut self) -> Result<(), ApiError> {
         let request = Request::Agents(AgentFilter::default(), Consistency::Stale);
-        let agents = reply!(Agents, self.api.request(request, DEADLINE_MS_DEFAULT));
-        let entries = agents.iter().map(|agent| (agent.id, agent.spec.namespace == self.namespace));
-        self.agents.extend(entries);
+        for agent in reply!(Agents, self.api.request(request, DEADLINE_MS_DEFAULT)) {
+            let shown = self.shows(&agent.spec.namespace);
+            self.agents.insert(agent.id, shown);
+        }
         Ok(())
     }
 }

@@ -38,7 +38,7 @@ pub(crate) async fn write_all(
     namespace: String,
     operations: Vec<KvOperation>,
 ) -> Result<KvResponse, ApiError> {
-    let identity = input.identity(&input.namespace(), &operations);
+    let identity = input.identity(&input.key_scope(), &operations);
     // A shard sees only its own operations, and reports a reused key in each of their results. That
     // saves the claim's log entry when one operation goes to the only shard.
     let needs_claim = operations.len() > 1 || input.api.node.layout() != ShardLayout::ONE;

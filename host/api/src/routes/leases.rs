@@ -9,8 +9,8 @@ use quorate_types::kv::{KvOperation, KvRead, KvReadResult, OperationResult};
 use quorate_types::service::Consistency;
 
 use super::kv::{write, write_all};
-use crate::server::route::Scope;
-use crate::server::{ApiError, ApiResult, Input, only, ownership, reply};
+use crate::server::ownership::Resource;
+use crate::server::{ApiError, ApiResult, Input, only, reply};
 
 pub(crate) async fn grant(input: &Input) -> ApiResult {
     let Grant { segment, ttl_ms } = input.json().await?;
@@ -44,9 +44,12 @@ pub(crate) async fn revoke(input: &Input) -> ApiResult {
     // As on the other routes with a lease id, the id suffices.
     let namespace = match input.named_namespace() {
         Some(_) => None,
-        None => ownership::namespace_of(Scope::Lease, input).await?,
+        None => {
+            let lease = Resource::Lease(input.id()?);
+            lease.namespace(&input.api, Consistency::Linearizable, input.deadline()).await?
+        }
     };
-    let namespace = namespace.unwrap_or_else(|| input.namespace());
+    let namespace = namespace.unwrap_or_else(|| input.key_scope());
     let done = only(write_all(input, namespace, vec![KvOperation::Revoke(input.id()?)]).await?)??;
     let OperationResult::Revoked = done else { return Err(ApiError::unexpected("Revoked")) };
     Ok(StatusCode::NO_CONTENT.into_response())

@@ -201,7 +201,7 @@ async fn queue(
     let (reply, answer) = oneshot::channel();
     // Spawned, because a disconnect cancels this future and would leave the queue entry behind.
     tokio::spawn(claim.serve((value, as_of, Duration::from_millis(wait_ms)), reply));
-    match answer.await.map_err(|_lost| stopping())?? {
+    match input.access.while_valid(&input.api, answer).await?.map_err(|_lost| stopping())?? {
         LockStatus::Waits { before } => {
             let detail = format!("{what} after {wait_ms} ms; {before} were ahead in the queue");
             let next = "retry, with a longer wait_ms if the wait was short";

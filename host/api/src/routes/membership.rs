@@ -2,15 +2,31 @@
 
 use axum::Json;
 use axum::response::IntoResponse as _;
-use quorate_types::Request;
+use quorate_types::access::Joiner;
+use quorate_types::address::Address;
 use quorate_types::http::{Cluster, Members};
 use quorate_types::member::{MemberRequest, NewMember, check_peer_id};
+use quorate_types::{NodeId, Request};
+use serde::Deserialize;
 
 use super::tasks::done;
 use crate::server::{ApiError, ApiResult, Input, reply};
 
 /// New voters may take ten seconds to catch up, and a quorum may take as long again.
 const CHANGE_MS_DEFAULT: u64 = 30_000;
+
+/// A drain waits for running tasks.
+const DRAIN_MS_DEFAULT: u64 = 60_000;
+
+/// A [`NewMember`] whose address may be a host name.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct MemberBody {
+    id: NodeId,
+    name: String,
+    peer: String,
+    address: Address,
+}
 
 pub(crate) async fn members(input: &Input) -> ApiResult {
     let members = reply!(Members, input.request(Request::Members));
@@ -27,14 +43,27 @@ async fn change(input: &Input, request: MemberRequest) -> ApiResult {
 }
 
 pub(crate) async fn add(input: &Input) -> ApiResult {
-    let member: NewMember = input.json().await?;
+    let member: MemberBody = input.json().await?;
     check_peer_id(&member.peer).map_err(|reason| {
         ApiError::invalid(
             format!("invalid peer id `{}`: {reason}", member.peer),
             "run `quorate node key FILE` on the new node to print its peer id",
         )
     })?;
-    change(input, MemberRequest::Add(member)).await
+    let MemberBody { id, name, peer, address } = member;
+    // An IP address works at every feature level.
+    let request = match address.socket_addr() {
+        Some(address) => {
+            Request::Membership(MemberRequest::Add(NewMember { id, name, peer, address }))
+        }
+        None => Request::AdmitMember(id, Joiner { name, peer, address: address.to_string() }),
+    };
+    done(input.write(request, input.deadline_or(CHANGE_MS_DEFAULT)).await?)
+}
+
+pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult {
+    let request = Request::Drain(input.id()?, drained);
+    done(input.write(request, input.deadline_or(DRAIN_MS_DEFAULT)).await?)
 }
 
 pub(crate) async fn remove(input: &Input) -> ApiResult {

@@ -7,8 +7,8 @@ use quorate_types::RequestError;
 use quorate_types::metrics::Page;
 use serde::Serialize;
 
-use super::table::ROUTES;
-use crate::server::middleware::is_trusted;
+use super::table::{ROUTES, STREAM_REQUESTS, StreamRequest};
+use crate::server::access::Access;
 use crate::server::route::Route;
 use crate::server::{ApiResult, Input};
 
@@ -21,6 +21,7 @@ struct Document {
     headers: &'static str,
     namespaces: &'static str,
     routes: &'static [Route],
+    stream_requests: &'static [StreamRequest],
 }
 
 pub(crate) async fn document(_input: &Input) -> ApiResult {
@@ -33,6 +34,7 @@ pub(crate) async fn document(_input: &Input) -> ApiResult {
                   Idempotency-Key on writes; Last-Event-ID to resume SSE",
         namespaces: "every route takes ?namespace= unless its scope is `cluster`",
         routes: ROUTES,
+        stream_requests: &STREAM_REQUESTS,
     };
     Ok(Json(document).into_response())
 }
@@ -42,10 +44,11 @@ pub(crate) async fn healthz(_input: &Input) -> ApiResult {
 }
 
 pub(crate) async fn readyz(input: &Input) -> ApiResult {
-    // The reason may name files and nodes, so only authenticated clients see it.
-    input.api.node.ready().map_err(|why| match is_trusted(&input.api, &input.parts.headers) {
-        true => RequestError::Unavailable(why),
-        false => RequestError::Unavailable("this node is not ready to serve".to_owned()),
+    // A probe learns what the node waits for, but only a token sees a reason that names a file.
+    let is_anonymous = matches!(input.access, Access::Anonymous);
+    input.api.node.ready().map_err(|why| match is_anonymous && why.contains('/') {
+        true => RequestError::Unavailable("this node is not ready to serve".to_owned()),
+        false => RequestError::Unavailable(why),
     })?;
     Ok(Json(serde_json::json!({ "status": "ready" })).into_response())
 }

@@ -2,9 +2,10 @@
 
 use axum::Json;
 use axum::response::IntoResponse as _;
-use quorate_types::http::Audit;
+use quorate_types::access::{ADMIN_ACTOR, AuditRecord, Role};
 use quorate_types::plugin::{Manifest, RegistryChange, Release};
 use quorate_types::{Request, RequestError};
+use serde::Serialize;
 
 use super::council;
 use super::tasks::done;
@@ -19,6 +20,9 @@ pub(crate) async fn registry(input: &Input) -> ApiResult {
 
 pub(crate) async fn change(input: &Input) -> ApiResult {
     let change: RegistryChange = input.json().await?;
+    if matches!(change, RegistryChange::Trust(_) | RegistryChange::Distrust(_)) {
+        input.access.check_role(Role::Admin, "a change to the trusted publishers")?;
+    }
     if let RegistryChange::Add(release) = &change {
         check(release, &input.api.node.get_blob(release.digest).await?)?;
     }
@@ -48,8 +52,19 @@ fn check(release: &Release, component: &[u8]) -> Result<(), RequestError> {
     )))
 }
 
+#[derive(Serialize)]
+struct Audit {
+    entries: Vec<AuditRecord>,
+}
+
 pub(crate) async fn audit(input: &Input) -> ApiResult {
     let limit = input.params.one("limit")?.unwrap_or(AUDIT_DEFAULT);
-    let entries = reply!(Audit, input.request(Request::Audit(limit, input.params.consistency()?)));
+    let all_actors = input.params.flag("actors")? == Some(true);
+    let request = Request::AuditLog(limit, input.params.consistency()?);
+    let mut entries = reply!(AuditLog, input.request(request));
+    // Clients from before tokens reject the field, and must work until a token has been used.
+    for entry in &mut entries {
+        entry.actor.take_if(|actor| !all_actors && actor == ADMIN_ACTOR);
+    }
     Ok(Json(Audit { entries }).into_response())
 }

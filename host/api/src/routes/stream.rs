@@ -22,17 +22,18 @@ use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
-    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, put_frame,
-    read_frame, take_frame,
+    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, read_frame,
+    take_frame,
 };
 use quorate_types::{GroupId, Reply, Request, RequestError, Retry, Submission, TaskSpec, TraceId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
+use super::stream_access;
+use crate::server::access::Access;
 use crate::server::connection::Slot;
-use crate::server::outbox::Outbox;
+use crate::server::outbox::{Outbox, put};
 use crate::server::{ApiError, ApiResult, Input, Shared};
 
 /// Frames in flight per stream: four full log entries. A large request or reply counts as several
@@ -60,12 +61,12 @@ pub(crate) async fn stream(input: &Input) -> ApiResult {
             format!("send `Connection: upgrade` and `Upgrade: {PROTOCOL}`"),
         ));
     };
-    let (api, trace) = (Arc::clone(&input.api), input.trace);
+    let (api, access, trace) = (Arc::clone(&input.api), input.access.clone(), input.trace);
     let permit = api.session_permit()?;
     let slot = input.parts.extensions.get::<Arc<Slot>>().cloned();
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => run(api, trace, upgraded).await,
+            Ok(upgraded) => run(api, access, trace, upgraded).await,
             Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
         drop((permit, slot));
@@ -92,18 +93,19 @@ enum StreamError {
     Io(#[from] io::Error),
     #[error(transparent)]
     Frame(#[from] FrameError),
+    #[error(transparent)]
+    Denied(#[from] RequestError),
+    #[error("the token was revoked or has expired")]
+    TokenEnded,
 }
 
-async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
-    let Ok(parts) = upgraded.downcast::<TokioIo<TcpStream>>() else {
-        return tracing::error!("the upgraded stream is not a TCP connection");
-    };
+async fn run(api: Shared, access: Access, trace: TraceId, upgraded: Upgraded) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
-    buffer.extend_from_slice(&parts.read_buf);
-    let (mut reader, mut writer) = parts.io.into_inner().into_split();
+    let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded));
     let mut closing = api.closing();
     let session = Arc::new(Session {
         api,
+        access,
         outbox: Outbox::default(),
         in_flight: Arc::new(Semaphore::new(usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX))),
         bound: Mutex::default(),
@@ -116,7 +118,9 @@ async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
             if !session.outbox.take(&mut out, HEARTBEAT_INTERVAL).await {
                 out.extend_from_slice(HEARTBEAT);
             }
+            session.check_token()?;
             writer.write_all(&out).await?;
+            writer.flush().await?;
             out.clear();
             if out.capacity() > WRITE_BYTES {
                 out = BytesMut::new();
@@ -127,6 +131,7 @@ async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
     let reading = async {
         let mut watches = BTreeMap::new();
         loop {
+            session.check_token()?;
             session.handle_frames(&mut buffer, &mut tasks, &mut watches).await?;
             buffer.reserve(READ_BYTES);
             if reader.read_buf(&mut buffer).await? == 0 {
@@ -149,6 +154,7 @@ async fn run(api: Shared, trace: TraceId, upgraded: Upgraded) {
 
 struct Session {
     api: Shared,
+    access: Access,
     outbox: Outbox,
     in_flight: Arc<Semaphore>,
     bound: Mutex<BTreeSet<(LeaseId, String)>>,
@@ -168,6 +174,11 @@ struct Batch {
 type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
 
 impl Session {
+    /// Runs before every write, so an idle stream ends at its next heartbeat.
+    fn check_token(&self) -> Result<(), StreamError> {
+        self.access.check_valid(&self.api).map_err(|_cause| StreamError::TokenEnded)
+    }
+
     async fn handle_frames(
         self: &Arc<Self>,
         buffer: &mut BytesMut,
@@ -176,7 +187,11 @@ impl Session {
     ) -> Result<(), StreamError> {
         let mut groups: BTreeMap<Option<GroupId>, Batch> = BTreeMap::new();
         while let Some(frame) = take_frame(buffer)? {
-            let message: ClientFrame = read_frame(&frame)?;
+            let mut message: ClientFrame = read_frame(&frame)?;
+            if let Err(error) = stream_access::check(&self.access, &mut message) {
+                self.send(&stream_access::rejection(&message, error)?).await;
+                continue;
+            }
             if let ClientFrame::Kv { header: (id, timeout_ms), request } = message {
                 let weight = weight(frame.len().max(reply_bytes(&request)));
                 let permit = self.permit(&mut groups, tasks, weight).await;
@@ -330,7 +345,10 @@ impl Session {
     ) -> ServerFrame {
         let request = Request::KvRead(reads, consistency);
         let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
-            Ok(Reply::KvRead(found, stale)) => Ok((found, stale)),
+            Ok(Reply::KvRead(found, stale)) => {
+                let visible = |one| stream_access::visible(&self.access, one);
+                Ok((found.into_iter().map(|one| one.and_then(visible)).collect(), stale))
+            }
             other => Err(error_of(other)),
         };
         ServerFrame::Read(id, result)
@@ -341,6 +359,11 @@ impl Session {
         (id, timeout_ms): (u64, u64),
         lease: LeaseId,
     ) -> ServerFrame {
+        let allowed =
+            stream_access::check_lease(&self.api, &self.access, lease, bounded(timeout_ms));
+        if let Err(error) = allowed.await {
+            return ServerFrame::Renewed(id, Err(error));
+        }
         let request = Request::KeepAlive(lease);
         let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
             Ok(Reply::Renewed(term_ms)) => Ok(term_ms),
@@ -431,29 +454,6 @@ fn weight(bytes: usize) -> u32 {
 
 fn bounded(timeout_ms: u64) -> u64 {
     timeout_ms.clamp(1, DEADLINE_MS_MAX)
-}
-
-fn put(out: &mut BytesMut, reply: &ServerFrame) {
-    let Err(error) = put_frame(out, reply) else { return };
-    // A single reply is far smaller than a frame, but a batch of replies may not be.
-    tracing::debug!(%error, "reply exceeds the frame limit");
-    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
-    let got = match error {
-        FrameError::TooLong { got } => wide(got),
-        FrameError::Malformed(_) => unreachable!("encoding never reports a decode error"),
-    };
-    let what = "the combined reply".to_owned();
-    let err = RequestError::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
-    let short = match reply {
-        ServerFrame::Kv(id, _) => ServerFrame::Kv(*id, Err(err)),
-        ServerFrame::Read(id, _) => ServerFrame::Read(*id, Err(err)),
-        ServerFrame::Renewed(id, _) => ServerFrame::Renewed(*id, Err(err)),
-        ServerFrame::Submitted(id, _) => ServerFrame::Submitted(*id, Err(err)),
-        ServerFrame::Changed(id, _) => ServerFrame::Changed(*id, Err(err)),
-    };
-    if let Err(error) = put_frame(out, &short) {
-        unreachable!("an error reply fits in a frame: {error}");
-    }
 }
 
 fn error_of(result: Result<Reply, RequestError>) -> RequestError {

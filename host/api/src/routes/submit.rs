@@ -53,7 +53,7 @@ async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult {
     let all = tasks.into_iter().map(|task| submission(input, task));
     let all = all.collect::<Result<Vec<_>, _>>()?;
     let specs: Vec<_> = all.iter().map(|one| &one.spec).collect();
-    if let Some(identity) = input.identity(&input.namespace(), &specs) {
+    if let Some(identity) = input.identity(&input.key_scope(), &specs) {
         input.claim(identity).await?;
     }
     let (mut valid, mut problems) = (Vec::new(), Vec::new());
@@ -93,6 +93,7 @@ fn key_in_batch(key: &str, index: usize) -> String {
 fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
     let counts_lost = task.sets_attempts_max();
     let spec = task.into_spec(input.named_namespace())?;
+    input.access.check_namespace(&spec.namespace)?;
     input.warn_of_capabilities(&spec.capabilities);
     for (name, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {
         if time.is_some_and(|time| (1..DURATION_LIKE_MAX).contains(&time.0)) {

@@ -89,13 +89,13 @@ impl Input {
         Some(identity(namespace, self.key.as_ref()?, request))
     }
 
-    /// Sends a request that writes, at most once per key.
+    /// Sends a request that writes, at most once per key and in the caller's name.
     pub(crate) async fn write(
         &self,
         request: Request,
         deadline_ms: u64,
     ) -> Result<Reply, ApiError> {
-        let identity = self.identity(&self.namespace(), &request);
+        let identity = self.identity(&self.key_scope(), &request);
         self.write_as(identity, request, deadline_ms).await
     }
 
@@ -105,10 +105,14 @@ impl Input {
         request: Request,
         deadline_ms: u64,
     ) -> Result<Reply, ApiError> {
-        let request = match identity {
+        let is_audited = request.is_audited();
+        let mut request = match identity {
             Some(identity) => Request::Keyed(identity, Box::new(request)),
             None => request,
         };
+        if is_audited {
+            request = Request::As(self.access.actor().to_owned(), Box::new(request));
+        }
         self.api.request(request, deadline_ms).await
     }
 

@@ -1,5 +1,5 @@
 //! The request extractor. [`dispatch`] checks a request against its row of the route table, and is
-//! the only caller of handlers, so no route can ignore a parameter, precondition or body.
+//! the only caller of handlers, so no route can ignore a role, parameter, precondition or body.
 
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request as HttpRequest};
@@ -20,9 +20,10 @@ use quorate_types::text::clipped;
 use quorate_types::{Reply, Request, TraceId};
 use serde::de::DeserializeOwned;
 
+use crate::server::access::Access;
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
-use crate::server::route::{BodyKind, Route};
+use crate::server::route::{BodyKind, Effect, Route};
 use crate::server::{
     ApiError, ApiResult, DEADLINE_MS_DEFAULT, Shared, body, headers, idempotency, ownership,
 };
@@ -34,6 +35,7 @@ const WARNING_BYTES_MAX: usize = 384;
 /// A request whose parts are all known to its route.
 pub(crate) struct Input {
     pub(crate) api: Shared,
+    pub(crate) access: Access,
     pub(crate) parts: Parts,
     pub(crate) trace: TraceId,
     pub(crate) params: Params,
@@ -58,7 +60,7 @@ pub(crate) async fn dispatch(route: &Route, api: Shared, request: HttpRequest) -
                 response.headers_mut().append(HEADER_WARNING, ascii(warning));
             }
             body = input.take_body();
-            response
+            input.access.guard(input.api, response)
         }
         Err(error) => error.into_response(),
     };
@@ -79,6 +81,8 @@ fn ascii(text: &str) -> HeaderValue {
 
 impl Input {
     async fn of(route: &Route, api: Shared, mut parts: Parts) -> Result<Self, ApiError> {
+        let access = parts.extensions.remove::<Access>().unwrap_or_default();
+        access.check_route(route)?;
         let path = RawPathParams::from_request_parts(&mut parts, &()).await.map_err(|_binary| {
             ApiError::invalid("the path is not UTF-8", "percent-encode UTF-8 text")
         })?;
@@ -89,6 +93,7 @@ impl Input {
         headers::check_plain_body(headers)?;
         Ok(Self {
             api,
+            access,
             trace: parts.extensions.get::<TraceId>().copied().unwrap_or_default(),
             preconditions: Preconditions::of(route, headers)?,
             key: idempotency::key_of(route, headers)?,
@@ -110,7 +115,12 @@ impl Input {
             body::check_absent(&self.api, &self.parts.headers, self.take_body()).await?;
         }
         ownership::check(route.scope, self).await?;
-        (route.handler)(self).await
+        let work = (route.handler)(self);
+        // A write is not abandoned, because its caller must learn whether it happened.
+        if route.effect == Effect::Write {
+            return work.await;
+        }
+        self.access.while_valid(&self.api, work).await?
     }
 
     /// The path's variable, parsed.
@@ -125,6 +135,13 @@ impl Input {
 
     pub(crate) fn namespace(&self) -> String {
         self.named_namespace().unwrap_or(NAMESPACE_DEFAULT).to_owned()
+    }
+
+    /// The namespace that scopes the request's idempotency key. It is always one of the caller's.
+    pub(crate) fn key_scope(&self) -> String {
+        let namespace = self.namespace();
+        let home = self.access.home_namespace().filter(|_home| !self.access.allows(&namespace));
+        home.map_or(namespace, str::to_owned)
     }
 
     pub(crate) fn deadline_or(&self, default_ms: u64) -> u64 {

@@ -5,15 +5,15 @@ use std::net::IpAddr;
 use std::time::Instant;
 
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
+use axum::http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
 use quorate_types::http::{HEADER_TRACE, TraceParent};
-use quorate_types::parse;
 use quorate_types::problem::{Problem, ProblemKind};
 use tracing::Instrument as _;
 
+use crate::server::access::{Access, bearer};
 use crate::server::connection::run_within_budget;
 use crate::server::error::{ApiError, render};
 use crate::server::state::{Api, Shared};
@@ -41,8 +41,12 @@ pub(crate) async fn middleware(
     let span = tracing::info_span!("request", method = %request.method(), route, %trace);
     async move {
         let method = request.method().clone();
-        let response = match admit(&api, &request) {
-            Ok(()) => run_within_budget(request, next).await,
+        let admitted = admit(&api, request.headers(), request.uri()).await;
+        let response = match admitted {
+            Ok(access) => {
+                request.extensions_mut().insert(access);
+                run_within_budget(request, next).await
+            }
             Err(error) => render(error, trace),
         };
         let response = finish_response(response, parent);
@@ -65,41 +69,21 @@ fn trace_parent(api: &Api, headers: &HeaderMap) -> TraceParent {
     given.map_or(TraceParent::sampled(fresh, span), |given| TraceParent { span, ..given })
 }
 
-fn admit(api: &Api, request: &Request) -> Result<(), ApiError> {
-    let headers = request.headers();
-    check_host(api, headers, request.uri())?;
-    if [HEALTH_PATH, READY_PATH].contains(&request.uri().path()) {
-        return Ok(());
+async fn admit(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<Access, ApiError> {
+    // A probe addresses a node by whatever name or address it knows, and must not wait for a quorum.
+    if [HEALTH_PATH, READY_PATH].contains(&uri.path()) {
+        let known = bearer(headers).and_then(|token| Access::look_up(api, token).ok()?);
+        return Ok(known.unwrap_or_default());
     }
-    let detail = match bearer(headers) {
-        Some(token) if api.options.token.is(token) => return Ok(()),
-        Some(_wrong) => "invalid bearer token",
-        None => "missing bearer token",
-    };
-    Err(ApiError::from(Problem::new(
-        ProblemKind::Unauthorized,
-        detail,
-        "send `Authorization: Bearer TOKEN` with the token that the cluster was started with",
-    )))
-}
-
-fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
-    let (scheme, token) =
-        headers.get(AUTHORIZATION)?.as_bytes().split_at_checked(b"Bearer ".len())?;
-    let token = str::from_utf8(token).ok().and_then(|text| parse::token(text).ok())?;
-    scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token.as_bytes())
-}
-
-/// Whether the request has a valid token, even on a path that needs none.
-pub(crate) fn is_trusted(api: &Api, headers: &HeaderMap) -> bool {
-    bearer(headers).is_some_and(|token| api.options.token.is(token))
+    check_host(api, headers, uri)?;
+    Access::authenticate(api, headers).await
 }
 
 /// Blocks DNS rebinding. A foreign page can make a browser send requests here through a name that
 /// resolves to this address, but `Host` or `Origin` then names the foreign site.
 fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError> {
     let allowed = |host: &str| {
-        is_loopback(host) || api.options.allowed_hosts.iter().any(|a| a.eq_ignore_ascii_case(host))
+        is_loopback(host) || api.options.allowed_hosts.iter().any(|pattern| matches(pattern, host))
     };
     let text = |header: &HeaderValue| header.to_str().unwrap_or("?").to_owned();
     let named = uri.authority().map(ToString::to_string);
@@ -115,14 +99,35 @@ fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError>
     Err(ApiError::from(Problem::new(
         ProblemKind::Forbidden,
         format!("{foreign} is not allowed"),
-        format!("use a loopback address, or one of: {}", api.options.allowed_hosts.join(", ")),
+        format!(
+            "use a loopback address or one of {}, or add the name to `api.allowed_hosts`",
+            api.options.allowed_hosts.join(", ")
+        ),
     )))
+}
+
+/// The address that `host` spells, if it is not a name.
+fn address(host: &str) -> Option<IpAddr> {
+    let text = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+    text.parse::<IpAddr>().ok().map(|address| address.to_canonical())
 }
 
 /// Whether `host` is a literal loopback address, which no foreign name can be rebound to.
 fn is_loopback(host: &str) -> bool {
-    let address = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
-    address.parse::<IpAddr>().is_ok_and(|address| address.to_canonical().is_loopback())
+    address(host).is_some_and(|address| address.is_loopback())
+}
+
+/// Whether `host` matches an entry of `allowed_hosts`: a name, an address, `*.suffix` or `*`.
+fn matches(pattern: &str, host: &str) -> bool {
+    if let Some(allowed) = address(pattern) {
+        return address(host) == Some(allowed);
+    }
+    let normal = |name: &str| name.strip_suffix('.').unwrap_or(name).to_ascii_lowercase();
+    let (pattern, host) = (normal(without_port(pattern)), normal(host));
+    match pattern.strip_prefix('*') {
+        Some(suffix) if suffix.is_empty() || suffix.starts_with('.') => host.ends_with(suffix),
+        Some(_) | None => pattern == host,
+    }
 }
 
 fn of_origin(origin: &str) -> &str {
@@ -154,7 +159,24 @@ fn finish_response(mut response: Response, parent: TraceParent) -> Response {
 
 #[cfg(test)]
 mod tests {
-    use super::{of_origin, without_port};
+    use super::{matches, of_origin, without_port};
+
+    #[test]
+    fn allowed_host_is_a_name_an_address_or_a_suffix() {
+        for (pattern, host, expected) in [
+            ("Node-1.example", "node-1.EXAMPLE.", true),
+            ("node-1.example:7400", "node-1.example", true),
+            ("node-1.example", "node-1.example.org", false),
+            ("fd00::1", "[fd00:0::1]", true),
+            ("10.0.0.1", "10.0.0.11", false),
+            ("*.svc", "a.b.svc", true),
+            ("*.svc", "svc", false),
+            ("*.svc", "notsvc", false),
+            ("*", "anything", true),
+        ] {
+            assert_eq!(matches(pattern, host), expected, "{pattern} {host}");
+        }
+    }
 
     #[test]
     fn host_is_compared_without_port() {

@@ -10,6 +10,8 @@ use quorate_types::{Digest, parse};
 use subtle::ConstantTimeEq as _;
 use tokio::sync::Semaphore;
 
+use crate::serve::Tls;
+
 /// The bearer token, stored as its SHA-256.
 #[derive(Clone)]
 pub struct Secret(Digest);
@@ -44,8 +46,12 @@ const SURPLUS_MAX: usize = 64;
 pub struct ApiOptions {
     /// The bearer token that clients must send.
     pub token: Secret,
+    /// The cluster id, which join tokens name.
+    pub cluster: String,
     /// Host names, without ports, that requests may use.
     pub allowed_hosts: Vec<String>,
+    /// The server's certificate. Without one, the server speaks plain HTTP.
+    pub tls: Option<Tls>,
     /// Built-in policies, by name.
     pub builtins: BTreeMap<String, Bytes>,
     /// Maximum size of a JSON body. Fits a full command (2 MiB) with all inputs in base64.
@@ -74,6 +80,8 @@ impl ApiOptions {
         Self {
             token: Secret::new(token),
             allowed_hosts: ["127.0.0.1", "localhost", "[::1]"].map(str::to_owned).into(),
+            cluster: "local".to_owned(),
+            tls: None,
             builtins: BTreeMap::new(),
             json_bytes_max: 4 << 20,
             component_bytes_max: 32 << 20,

@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_types::RequestError;
+use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::stream_protocol::{FrameError, ServerFrame, put_frame};
 use tokio::sync::Notify;
 
 /// Buffer limit in bytes. The last reply, at most one frame, may exceed it.
@@ -54,6 +57,30 @@ impl Outbox {
         let taken = taken.await.is_ok();
         self.emptied.notify_one();
         taken
+    }
+}
+
+/// Encodes a reply, or an error in its place if it exceeds a frame.
+pub(crate) fn put(out: &mut BytesMut, reply: &ServerFrame) {
+    let Err(error) = put_frame(out, reply) else { return };
+    // A single reply is far smaller than a frame, but a batch of replies may not be.
+    tracing::debug!(%error, "reply exceeds the frame limit");
+    let wide = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
+    let got = match error {
+        FrameError::TooLong { got } => wide(got),
+        FrameError::Malformed(_) => unreachable!("encoding never reports a decode error"),
+    };
+    let what = "the combined reply".to_owned();
+    let err = RequestError::TooLarge { what, got, limit: wide(FRAME_BYTES_MAX) };
+    let short = match reply {
+        ServerFrame::Kv(id, _) => ServerFrame::Kv(*id, Err(err)),
+        ServerFrame::Read(id, _) => ServerFrame::Read(*id, Err(err)),
+        ServerFrame::Renewed(id, _) => ServerFrame::Renewed(*id, Err(err)),
+        ServerFrame::Submitted(id, _) => ServerFrame::Submitted(*id, Err(err)),
+        ServerFrame::Changed(id, _) => ServerFrame::Changed(*id, Err(err)),
+    };
+    if let Err(error) = put_frame(out, &short) {
+        unreachable!("an error reply fits in a frame: {error}");
     }
 }
 

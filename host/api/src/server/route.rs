@@ -1,6 +1,7 @@
 //! A row of the route table: a handler, and everything that its requests may carry.
 
 use axum::routing::MethodFilter;
+use quorate_types::access::Role;
 use quorate_types::service::BorrowedFuture;
 use serde::{Serialize, Serializer};
 
@@ -38,6 +39,12 @@ pub(crate) enum Scope {
     Cluster,
     /// The parameter selects the namespace.
     Namespace,
+    /// The parameter or the body selects the namespace. The handler checks the body's.
+    #[serde(rename = "namespace")]
+    Body,
+    /// The parameter is a filter. Without it, the handler shows all of the caller's namespaces.
+    #[serde(rename = "namespace")]
+    Filter,
     /// The task in the path must belong to the namespace.
     Task,
     /// The agent in the path must belong to the namespace.
@@ -81,7 +88,11 @@ pub(crate) struct Route {
     pub(crate) params: &'static [&'static str],
     /// The query parameters that may be repeated.
     pub(crate) repeatable: &'static [&'static str],
+    /// The least role that may use the route, or `None` if it needs no token.
+    pub(crate) role: Option<Role>,
     pub(crate) scope: Scope,
+    /// Whether a token that is limited to namespaces may use this cluster-wide route.
+    pub(crate) shared: bool,
     pub(crate) effect: Effect,
     pub(crate) body: BodyKind,
     /// Whether the handler evaluates `If-Match` and `If-None-Match`.
@@ -101,6 +112,7 @@ impl Route {
     pub(crate) const fn new(
         method: Method,
         path: &'static str,
+        role: Option<Role>,
         scope: Scope,
         handler: RouteFn,
         what: &'static str,
@@ -112,7 +124,9 @@ impl Route {
             what,
             params: &[],
             repeatable: &[],
+            role,
             scope,
+            shared: false,
             effect,
             body: BodyKind::None,
             preconditions: false,
@@ -131,6 +145,10 @@ impl Route {
 
     pub(crate) const fn effect(self, effect: Effect) -> Self {
         Self { effect, ..self }
+    }
+
+    pub(crate) const fn shared(self) -> Self {
+        Self { shared: true, ..self }
     }
 
     pub(crate) const fn lenient(self) -> Self {

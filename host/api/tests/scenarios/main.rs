@@ -14,6 +14,7 @@ mod native;
 mod outages;
 mod policies;
 mod recovery;
+mod roles;
 mod server;
 mod streams;
 mod tasks;

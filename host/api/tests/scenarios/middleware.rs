@@ -54,7 +54,7 @@ async fn foreign_host_or_origin_is_rejected() {
         assert!(problem(refused, ProblemKind::Forbidden).await.next.contains("localhost"));
     }
     let health = server.anon(Method::GET, "/healthz").header("host", "evil.example");
-    assert_eq!(health.send().await.expect("response").status(), 403, "health checks too");
+    assert_eq!(health.send().await.expect("response").status(), 200, "a probe may use any name");
 }
 
 #[tokio::test]
@@ -131,7 +131,7 @@ async fn readiness_and_metrics_are_reported() {
     let server = Server::open().await;
     assert_eq!(server.get("/readyz").await["status"], "ready");
     server.toy.inside().not_ready = Some("it has not caught up".to_owned());
-    let behind = server.auth(Method::GET, "/readyz").send().await.expect("response");
+    let behind = server.anon(Method::GET, "/readyz").send().await.expect("response");
     assert!(problem(behind, ProblemKind::Unavailable).await.detail.contains("not caught up"));
     let metrics = server.auth(Method::GET, "/metrics").send().await.expect("response");
     let text = metrics.text().await.expect("text");

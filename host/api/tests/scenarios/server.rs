@@ -60,8 +60,21 @@ impl Server {
 
     /// Sends `METHOD PATH` with these headers and this body.
     pub(crate) async fn send(&self, line: &str, headers: &[(&str, &str)], body: &str) -> Response {
+        self.send_as(TOKEN, line, headers, body).await
+    }
+
+    pub(crate) async fn send_as(
+        &self,
+        token: &str,
+        line: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response {
         let (method, path) = line.split_once(' ').expect("a method and a path");
-        let request = self.auth(method.parse().expect("a method"), path).body(body.to_owned());
+        let request = self
+            .anon(method.parse().expect("a method"), path)
+            .bearer_auth(token)
+            .body(body.to_owned());
         let request = headers.iter().fold(request, |all, (name, value)| all.header(*name, *value));
         request.send().await.expect("response")
     }

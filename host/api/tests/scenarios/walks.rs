@@ -1,6 +1,7 @@
 //! Walks over every row of the route table, as `GET /v1` serves it.
 
 use quorate_types::Digest;
+use quorate_types::access::Role;
 use quorate_types::problem::{Problem, ProblemKind};
 use reqwest::Response;
 use serde::Deserialize;
@@ -8,7 +9,7 @@ use serde::Deserialize;
 use crate::server::{Server, json, problem};
 
 const TASK: &str = "t0000000000000001";
-const LEASE: &str = "l0000000000000000";
+pub(crate) const LEASE: &str = "l0000000000000000";
 const PEER: &str = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
 
 /// The query and body of the routes that need one. A walk fails for a route that lacks its row.
@@ -28,6 +29,8 @@ const SAMPLES: &[(&str, &str, &str)] = &[
         r#"{"id": 2, "name": "n", "peer": "PEER", "address": "127.0.0.1:1"}"#,
     ),
     ("PUT /v1/cluster/voters", "", r#"{"group": 0, "voters": [1]}"#),
+    ("POST /v1/cluster/invitations", "", "{}"),
+    ("POST /v1/tokens", "", r#"{"name": "new", "role": "viewer"}"#),
     ("POST /v1/cluster/leader", "", r#"{"group": 0}"#),
     ("POST /v1/cluster/feature-level", "", "{}"),
     ("POST /v1/policies/{slot}", "name=p", "component"),
@@ -50,13 +53,15 @@ const SAMPLES: &[(&str, &str, &str)] = &[
 ];
 
 #[derive(Debug, Deserialize)]
-struct Route {
-    method: String,
-    path: String,
+pub(crate) struct Route {
+    pub(crate) method: String,
+    pub(crate) path: String,
     what: String,
     params: Vec<String>,
     repeatable: Vec<String>,
-    scope: String,
+    pub(crate) role: Option<Role>,
+    pub(crate) scope: String,
+    pub(crate) shared: bool,
     effect: String,
     body: String,
     preconditions: bool,
@@ -64,12 +69,12 @@ struct Route {
 }
 
 impl Route {
-    fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         format!("{} {}", self.method, self.path)
     }
 
     /// A valid request line with these further parameters, and a valid body.
-    fn sample(&self, more: &str) -> (String, String) {
+    pub(crate) fn sample(&self, more: &str) -> (String, String) {
         let sample = SAMPLES.iter().find(|(name, ..)| *name == self.name());
         let (_name, query, body) = sample.copied().unwrap_or_default();
         let id = match self.scope.as_str() {
@@ -79,6 +84,7 @@ impl Route {
         };
         let digest = Digest::of(b"").to_string();
         let values = [
+            ("tokens/{name}", "tokens/old"),
             ("{id}", id),
             ("{key}", "app/k"),
             ("{name}", "app/k"),
@@ -100,7 +106,7 @@ impl Route {
     }
 
     /// Asserts that the response has this status, and that its detail contains `cause`.
-    async fn rejects(&self, response: Response, status: u16, cause: &str) -> Problem {
+    pub(crate) async fn rejects(&self, response: Response, status: u16, cause: &str) -> Problem {
         assert_eq!(response.status(), status, "{}: {cause}", self.name());
         let error: Problem = response.json().await.expect("a problem");
         assert!(error.detail.contains(cause), "{}: no `{cause}` in {error:?}", self.name());
@@ -108,7 +114,7 @@ impl Route {
     }
 }
 
-async fn routes(server: &Server) -> Vec<Route> {
+pub(crate) async fn routes(server: &Server) -> Vec<Route> {
     let routes = server.get("/v1").await["routes"].take();
     let routes: Vec<Route> = serde_json::from_value(routes).expect("the table");
     assert!(routes.len() >= 70, "{}", routes.len());
@@ -116,7 +122,7 @@ async fn routes(server: &Server) -> Vec<Route> {
 }
 
 /// Everything that the node was asked since the last call, as text.
-fn seen(server: &Server) -> String {
+pub(crate) fn seen(server: &Server) -> String {
     let mut inside = server.toy.inside();
     let asked: Vec<_> = inside.asked.drain(..).map(|(request, _deadline)| request).collect();
     let (calls, others) = (std::mem::take(&mut inside.calls), std::mem::take(&mut inside.others));
@@ -124,7 +130,7 @@ fn seen(server: &Server) -> String {
 }
 
 /// Creates a task, an agent and a lease in namespace `team`.
-async fn populate(server: &Server) {
+pub(crate) async fn populate(server: &Server) {
     for (path, _query, body) in SAMPLES {
         if ["POST /v1/tasks", "POST /v1/agents", "POST /v1/leases"].contains(path) {
             json(server.send(&format!("{path}?namespace=team"), &[], body).await, 201).await;
@@ -298,7 +304,9 @@ async fn no_route_takes_an_array_for_an_object_or_names_a_rust_type() {
     for route in routes(&server).await {
         let (line, body) = route.sample("");
         let mut requests = Vec::new();
-        if route.path.contains("{id}") || route.path.contains("{height}") {
+        // The id of an invitation is any text.
+        let has_typed_id = route.path.contains("{id}") && !route.path.contains("invitations");
+        if has_typed_id || route.path.contains("{height}") {
             let line = route.name().replace("{id}", "x").replace("{height}", "x");
             requests.push((
                 format!("{line}?{}", route.sample("").0.split_once('?').expect("a query").1),

@@ -72,9 +72,13 @@ impl Client {
         let url = || self.0.nodes[node].to_string();
         match tokio::time::timeout(DIAL_TIMEOUT, self.upgrade(node)).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(error)) => {
-                DialOutcome::Retryable(ClientError::Broken { url: url(), source: io_cause(error) })
-            }
+            Ok(Err(error)) => match crate::tls::failure(&error) {
+                Some(failure) => DialOutcome::Rejected(failure),
+                None => DialOutcome::Retryable(ClientError::Broken {
+                    url: url(),
+                    source: io_cause(error),
+                }),
+            },
             Err(_elapsed) => {
                 DialOutcome::Retryable(ClientError::Timeout { url: url(), after: DIAL_TIMEOUT })
             }

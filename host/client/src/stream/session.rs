@@ -13,6 +13,7 @@ use futures::FutureExt as _;
 use quorate_types::RequestError;
 use quorate_types::kv::{Changes, ClientId, KvWatch, RequestId, RequestIdAllocator};
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::problem::ProblemKind;
 use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT_INTERVAL, ServerFrame, put_frame, read_frame, take_frame,
 };
@@ -137,10 +138,13 @@ impl SessionTask {
         // Frames without a response are not tracked in `pending`, so they are buffered here.
         let mut untracked = BytesMut::new();
         loop {
-            if let Ok((socket, _url)) = self.client.dial_any(DIAL_TIMEOUT).await {
-                self.out = untracked;
-                return Some(socket);
-            }
+            let error = match self.client.dial_any(DIAL_TIMEOUT).await {
+                Ok((socket, _url)) => {
+                    self.out = untracked;
+                    return Some(socket);
+                }
+                Err(error) => error,
+            };
             while let Ok(command) = self.commands.try_recv() {
                 match command {
                     Command::Notify(frame) => queue_frame(&mut untracked, &frame),
@@ -151,6 +155,9 @@ impl SessionTask {
                 }
             }
             self.out.clear();
+            if error.kind() == Some(ProblemKind::Unauthorized) {
+                self.deny_all(&RequestError::Denied(error.to_string()));
+            }
             let abandoned = self.pending.extract_if(.., |_id, pending| pending.reply.is_closed());
             for id in abandoned.filter_map(|(_id, pending)| pending.request_id) {
                 self.request_ids.done(&id);
@@ -160,6 +167,18 @@ impl SessionTask {
             }
             // A rejection comes back at once, so pause to avoid spinning.
             tokio::time::sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Fails every request and watch, because the token was revoked or has expired.
+    fn deny_all(&mut self, error: &RequestError) {
+        for id in self.pending.keys().copied().collect::<Vec<_>>() {
+            self.respond(id, Err(error.clone()));
+        }
+        for ActiveWatch { changes, .. } in std::mem::take(&mut self.watches).into_values() {
+            let error = error.clone();
+            // The reader gets its buffered changes first.
+            tokio::spawn(async move { changes.send(Err(error)).await.ok() });
         }
     }
 

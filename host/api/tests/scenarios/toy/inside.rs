@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
+use quorate_types::access::{AccessChange, NewToken, TokenInfo};
 use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::progress::Progress;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
@@ -41,6 +42,7 @@ pub(crate) struct FakeState {
     pub(crate) slow: bool,
     pub(crate) blobs: BTreeMap<Digest, Bytes>,
     pub(crate) ledger: Ledger,
+    pub(crate) api_tokens: BTreeMap<Digest, TokenInfo>,
     policies: BTreeMap<String, PolicyView>,
     keys: BTreeMap<(String, String), TaskId>,
     tokens: u64,
@@ -62,6 +64,7 @@ impl Default for FakeState {
             slow: true,
             blobs: BTreeMap::new(),
             ledger: Ledger::new(&Faults::none()),
+            api_tokens: BTreeMap::new(),
             policies: BTreeMap::new(),
             keys: BTreeMap::new(),
             tokens: 0,
@@ -157,6 +160,18 @@ impl FakeState {
                 self.tasks.retain(|id, _task| Some(*id) != first);
                 let tasks = first.into_iter().collect();
                 Ok(Reply::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+            }
+            Request::As(_actor, request) => self.answer(*request),
+            Request::ReadBarrier(_) => Ok(Reply::Done),
+            Request::ChangeAccess(AccessChange::CreateToken(token)) => {
+                let NewToken { name, role, namespaces, hash, .. } = token;
+                let info = TokenInfo { name, role, namespaces, created: Time::ZERO, expires: None };
+                self.api_tokens.insert(hash, info.clone());
+                Ok(Reply::Token(info))
+            }
+            Request::ChangeAccess(AccessChange::RevokeToken(name)) => {
+                self.api_tokens.retain(|_hash, token| token.name != name);
+                Ok(Reply::Done)
             }
             Request::FailureDecisions { .. } => Ok(Reply::FailureDecisions(Vec::new())),
             _ => Err(RequestError::Conflict("this request is not supported here".to_owned())),

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_types::access::TokenInfo;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::{ClusterEvent, ClusterEventKind};
 use quorate_types::kv::{Changes, KvOperation, KvWatch};
@@ -211,6 +212,10 @@ impl NodeService for FakeNode {
         };
         let later = [2, 3].map(event).into_iter().filter(|event| Some(event.id) > after);
         Box::new(Chunks(later.map(Ok).collect()))
+    }
+
+    fn token(&self, hash: &Digest) -> Option<TokenInfo> {
+        self.inside().api_tokens.get(hash).cloned()
     }
 
     fn layout(&self) -> ShardLayout {

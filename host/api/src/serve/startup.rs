@@ -1,0 +1,70 @@
+//! Answers requests while the node is starting. Health checks say what the node waits for, and
+//! other requests wait briefly for the node before they get 503.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::response::{IntoResponse as _, Response};
+use axum::{Json, Router};
+use quorate_types::service::ReplyFuture;
+use quorate_types::{NodeService, RequestError, TraceId};
+use tokio::sync::watch;
+
+use crate::server::error::{ApiError, render};
+
+/// Time that a request waits for the node. An ordinary start takes less.
+const START_WAIT: Duration = Duration::from_secs(2);
+
+/// A node that is still starting.
+pub struct Startup {
+    /// Resolves when the node has started.
+    pub node: ReplyFuture<Arc<dyn NodeService>>,
+    /// Returns what the node waits for. Anyone may read the text, so it holds no secret.
+    pub waiting_for: Box<dyn Fn() -> String + Send + Sync>,
+}
+
+impl std::fmt::Debug for Startup {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Startup").field(&(self.waiting_for)()).finish()
+    }
+}
+
+/// The routes, which exist once the node has started.
+pub(super) struct Routes {
+    router: watch::Sender<Option<Router>>,
+    waiting_for: Box<dyn Fn() -> String + Send + Sync>,
+    /// The trace id of all responses before the start.
+    trace: TraceId,
+}
+
+impl Routes {
+    pub(super) fn new(waiting_for: Box<dyn Fn() -> String + Send + Sync>, trace: TraceId) -> Self {
+        Self { router: watch::Sender::new(None), waiting_for, trace }
+    }
+
+    pub(super) fn open(&self, router: Router) {
+        self.router.send_replace(Some(router));
+    }
+
+    pub(super) fn router(&self) -> Option<Router> {
+        self.router.borrow().clone()
+    }
+
+    /// Returns the router if the node starts in time, and otherwise the response for `path`.
+    pub(super) async fn wait(&self, path: &str) -> Result<Router, Box<Response>> {
+        if path == "/healthz" {
+            let body =
+                serde_json::json!({ "status": "alive", "waiting_for": (self.waiting_for)() });
+            return Err(Box::new(Json(body).into_response()));
+        }
+        if path != "/readyz" {
+            let mut router = self.router.subscribe();
+            let started = async { router.wait_for(Option::is_some).await.is_ok() };
+            tokio::time::timeout(START_WAIT, started).await.ok();
+        }
+        self.router().ok_or_else(|| {
+            let why = format!("this node is starting: {}", (self.waiting_for)());
+            Box::new(render(ApiError::from(RequestError::Unavailable(why)), self.trace))
+        })
+    }
+}

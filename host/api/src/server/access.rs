@@ -1,0 +1,208 @@
+//! Authentication, and the role and namespaces of the authenticated caller.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use axum::body::Body;
+use axum::http::HeaderMap;
+use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
+use axum::response::Response;
+use bytes::Bytes;
+use http_body::{Body as _, Frame};
+use http_body_util::{BodyExt as _, StreamBody};
+use quorate_types::access::{ADMIN_ACTOR, Role, TokenInfo, hash_secret};
+use quorate_types::problem::{PERMISSION_DENIED, Problem, ProblemKind};
+use quorate_types::{Digest, GroupId, Request, RequestError, Time, parse};
+
+use crate::server::route::{Route, Scope};
+use crate::server::{Api, ApiError, Shared};
+
+/// The start of every token that the cluster issues.
+pub(crate) const TOKEN_PREFIX: &str = "qtok1-";
+
+/// Time to learn of a token that another node has just issued.
+const CATCH_UP_MS: u64 = 2_000;
+
+/// Interval at which a waiting request or an idle stream checks that its token is still valid.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The caller of a request.
+#[derive(Clone, Debug, Default)]
+pub(crate) enum Access {
+    /// A health probe without a valid token.
+    #[default]
+    Anonymous,
+    /// The holder of the token in the node's config, which cannot be revoked.
+    Admin,
+    /// The holder of an issued token, with the token's hash.
+    Token(Arc<(Digest, TokenInfo)>),
+}
+
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<&str> {
+    let header = headers.get(AUTHORIZATION)?.as_bytes();
+    let (scheme, token) = header.split_at_checked(b"Bearer ".len())?;
+    let token = parse::token(str::from_utf8(token).ok()?).ok()?;
+    scheme.eq_ignore_ascii_case(b"Bearer ").then_some(token)
+}
+
+fn unauthorized(detail: impl Into<String>) -> ApiError {
+    let next = "send `Authorization: Bearer TOKEN` with the cluster's admin token, or with one \
+                from `quorate token create`";
+    Problem::new(ProblemKind::Unauthorized, detail, next).into()
+}
+
+fn denied(reason: &str) -> RequestError {
+    RequestError::Denied(format!("{PERMISSION_DENIED}{reason}"))
+}
+
+fn check_unexpired(token: &TokenInfo) -> Result<(), ApiError> {
+    let now = Time::ZERO + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    if token.is_expired(now) {
+        return Err(unauthorized(format!("token `{}` has expired", token.name)));
+    }
+    Ok(())
+}
+
+impl Access {
+    /// Identifies the caller by this node's own state. `None` if the token is not known here.
+    pub(crate) fn look_up(api: &Api, token: &str) -> Result<Option<Self>, ApiError> {
+        if api.options.token.is(token.as_bytes()) {
+            return Ok(Some(Self::Admin));
+        }
+        let hash = hash_secret(token.as_bytes());
+        let Some(info) = api.node.token(&hash) else { return Ok(None) };
+        check_unexpired(&info)?;
+        Ok(Some(Self::Token(Arc::new((hash, info)))))
+    }
+
+    pub(crate) async fn authenticate(api: &Api, headers: &HeaderMap) -> Result<Self, ApiError> {
+        let token = bearer(headers).ok_or_else(|| unauthorized("missing bearer token"))?;
+        if let Some(access) = Self::look_up(api, token)? {
+            return Ok(access);
+        }
+        if !token.starts_with(TOKEN_PREFIX) {
+            return Err(unauthorized("invalid bearer token"));
+        }
+        // The cause may name nodes, and the caller is not authenticated yet.
+        let barrier = api.request_raw(Request::ReadBarrier(vec![GroupId::SYSTEM]), CATCH_UP_MS);
+        barrier.await.map_err(|_cause| {
+            RequestError::Unavailable("this node cannot check the bearer token".to_owned())
+        })?;
+        let unknown = || unauthorized("invalid bearer token: it is unknown or was revoked");
+        Self::look_up(api, token)?.ok_or_else(unknown)
+    }
+
+    fn token(&self) -> Option<&TokenInfo> {
+        if let Self::Token(token) = self { Some(&token.1) } else { None }
+    }
+
+    /// The caller's name in the audit log.
+    pub(crate) fn actor(&self) -> &str {
+        self.token().map_or(ADMIN_ACTOR, |token| &token.name)
+    }
+
+    /// The first namespace that the caller is limited to, or `None` if it is not limited.
+    pub(crate) fn home_namespace(&self) -> Option<&str> {
+        self.token()?.namespaces.first().map(String::as_str)
+    }
+
+    pub(crate) fn is_limited(&self) -> bool {
+        self.home_namespace().is_some()
+    }
+
+    pub(crate) fn allows(&self, namespace: &str) -> bool {
+        self.token().is_none_or(|token| token.allows(namespace))
+    }
+
+    /// Checks the caller's role. `what` names the attempted action in the error.
+    pub(crate) fn check_role(&self, needed: Role, what: &str) -> Result<(), RequestError> {
+        let role = match self {
+            Self::Anonymous => return Err(denied(&format!("{what} needs a token"))),
+            Self::Admin => Role::Admin,
+            Self::Token(token) => token.1.role,
+        };
+        // Each role includes those before it.
+        if role >= needed {
+            return Ok(());
+        }
+        let name = self.actor();
+        Err(denied(&format!("token `{name}` has the role {role}, but {what} needs {needed}")))
+    }
+
+    pub(crate) fn check_namespace(&self, namespace: &str) -> Result<(), RequestError> {
+        if self.allows(namespace) {
+            return Ok(());
+        }
+        Err(self.outside_namespaces(&format!("the request is for namespace `{namespace}`")))
+    }
+
+    /// The error for a request that, as `reason` says, is beyond the caller's namespaces.
+    pub(crate) fn outside_namespaces(&self, reason: &str) -> RequestError {
+        let own = self.token().into_iter().flat_map(|token| &token.namespaces);
+        let own = own.map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
+        denied(&format!("token `{}` is limited to namespace {own}, but {reason}", self.actor()))
+    }
+
+    /// Checks everything about a route that does not depend on the request.
+    pub(crate) fn check_route(&self, route: &Route) -> Result<(), RequestError> {
+        let Some(needed) = route.role else { return Ok(()) };
+        self.check_role(needed, "this route")?;
+        if route.scope == Scope::Cluster && !route.shared && self.is_limited() {
+            return Err(self.outside_namespaces("this route concerns the whole cluster"));
+        }
+        Ok(())
+    }
+
+    /// Fails if the token has been revoked or has expired since the caller was authenticated.
+    pub(crate) fn check_valid(&self, api: &Api) -> Result<(), ApiError> {
+        let Self::Token(token) = self else { return Ok(()) };
+        let revoked = || unauthorized(format!("token `{}` was revoked", token.1.name));
+        check_unexpired(&api.node.token(&token.0).ok_or_else(revoked)?)
+    }
+
+    /// Awaits `work` for as long as the token is valid. A later result is withheld.
+    pub(crate) async fn while_valid<T>(
+        &self,
+        api: &Api,
+        work: impl Future<Output = T>,
+    ) -> Result<T, ApiError> {
+        if self.token().is_none() {
+            return Ok(work.await);
+        }
+        let mut work = std::pin::pin!(work);
+        loop {
+            let done = tokio::time::timeout(RECHECK_INTERVAL, work.as_mut()).await;
+            self.check_valid(api)?;
+            if let Ok(done) = done {
+                return Ok(done);
+            }
+        }
+    }
+
+    /// Makes a streamed response end when the token does: an event stream with a `problem` event,
+    /// and any other by aborting.
+    pub(crate) fn guard(self, api: Shared, response: Response) -> Response {
+        if self.token().is_none() || response.body().size_hint().exact().is_some() {
+            return response;
+        }
+        let is_sse =
+            response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
+        let step = move |state: Option<(Self, Shared, Body)>| async move {
+            let (access, api, mut body) = state?;
+            let frame = access.while_valid(&api, body.frame()).await;
+            match frame {
+                Ok(frame) => Some((frame?.map_err(io::Error::other), Some((access, api, body)))),
+                Err(error) if is_sse => {
+                    let data = serde_json::to_string(error.problem()).unwrap_or_default();
+                    let event = Bytes::from(format!("event: problem\ndata: {data}\n\n"));
+                    Some((Ok(Frame::data(event)), None))
+                }
+                Err(error) => Some((Err(io::Error::other(error.problem().detail.clone())), None)),
+            }
+        };
+        response.map(|body| {
+            Body::new(StreamBody::new(futures::stream::unfold(Some((self, api, body)), step)))
+        })
+    }
+}
