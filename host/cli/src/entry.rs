@@ -70,7 +70,7 @@ fn report_usage(mut error: clap::Error) -> ExitCode {
 }
 
 fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
-    logging::init(matches!(cli.command, Command::Node(_)))?;
+    logging::init(matches!(cli.command, Command::Node(_)) && !cli.command.uses_cluster())?;
     cli.unused_flags().iter().for_each(warn);
     if let Some(name) = cli.global.given_namespace().filter(|name| name.trim() != *name) {
         warn(format!(
@@ -92,6 +92,9 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
     let online = || commands::run(cli, launch, output);
     match &cli.command {
         Command::Node(NodeCommand::Run(args)) => node::run(args, launch, output),
+        Command::Node(NodeCommand::Start(args)) => node::start(args, launch, output),
+        Command::Node(NodeCommand::Check(args)) => node::check(args, output),
+        Command::Context(cmd) => commands::context::run(cmd, &cli.global, output),
         Command::Node(NodeCommand::Key { file }) => cluster::membership::key(file, output),
         Command::Node(NodeCommand::Compile { order }) => {
             quorate_node::run_compile_subprocess(order).map_err(anyhow::Error::msg)
@@ -105,7 +108,9 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         Command::Cluster(ClusterCommand::Restore(args)) => cluster::restore::restore(args, output),
         Command::Cluster(ClusterCommand::Recover(args)) => cluster::restore::recover(args, output),
         Command::Bft(cmd) => cmd.run_offline(output).unwrap_or_else(online),
-        Command::Task(_)
+        Command::Node(NodeCommand::Drain(_))
+        | Command::Token(_)
+        | Command::Task(_)
         | Command::Call(_)
         | Command::Kv(_)
         | Command::Lock(_)

@@ -136,6 +136,11 @@ pub(crate) const CHECK_NODES: &str = "check that a majority of the nodes is runn
 fn classify_client_error(error: &ClientError, list_hint: &str) -> (Exit, String) {
     const CHECK_URL: &str = "check that a node is running at --url or QUORATE_URL, or start a \
         local cluster with `quorate dev`";
+    if error.is_tls() {
+        let next = "check the URL's scheme and host name, and pass the cluster's `ca.pem` with \
+                    --ca-cert or QUORATE_CA_CERT";
+        return (Exit::Denied, next.to_owned());
+    }
     match error {
         ClientError::Refused(problem) => (exit_for(problem.kind), hint(problem, list_hint)),
         ClientError::Unreachable { .. } | ClientError::Broken { .. } => {
@@ -172,6 +177,10 @@ fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String
     if detail.contains("no such route") || detail.contains("no such method") {
         return "check that --url is a Quorate node, and that it is not older than this CLI".into();
     }
+    if detail.starts_with("permission denied") {
+        return "pass a namespace that the token may use with -n, or ask an admin for another token; \
+                `quorate token create --help` lists the roles".into();
+    }
     // The server has listed the valid names.
     if next.contains("known are: ") {
         return next.clone();
@@ -184,8 +193,9 @@ fn hint(Problem { kind, detail, next, .. }: &Problem, list_hint: &str) -> String
     }
     match kind {
         ProblemKind::Unauthorized => {
-            "pass the token with --token or QUORATE_TOKEN; `quorate dev` prints it, and \
-             `api.token_file` in a node's config names its file"
+            "pass the token with --token or QUORATE_TOKEN; `quorate dev` prints it, \
+             `quorate node start` writes it to DIR/admin-token, and an admin can create one with \
+             `quorate token create`"
         }
         ProblemKind::NotFound => return format!("list what exists with {list_hint}"),
         ProblemKind::Conflict => return format!("check the current state with {list_hint}"),

@@ -1,12 +1,15 @@
 //! Arguments of `quorate cluster` and `quorate member`.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use quorate_types::address::Address;
 use quorate_types::parse::{self, ParseError};
 use quorate_types::{Generation, GroupId, NodeId};
+
+use super::value::{self, HOUR, MILLISECOND, SECOND};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterCommand {
@@ -27,6 +30,8 @@ Examples:
         #[arg(long, value_name = "ID|TIME|now", value_parser = parse_event_position)]
         after: Option<u64>,
     },
+    /// Print a join token for `quorate node start --join`, or list and revoke invitations.
+    Invite(InviteArgs),
     /// Back up the cluster to a file.
     ///
     /// The backup holds a point-in-time snapshot of each group and the blobs that it refers to.
@@ -66,6 +71,61 @@ Examples, on the stopped survivors:
     /// Raise the level after upgrading every node. Older binaries can then no longer join.
     #[command(subcommand)]
     FeatureLevel(FeatureLevelCommand),
+}
+
+#[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
+#[command(after_help = "\
+Examples:
+  quorate cluster invite --uses 2
+  quorate cluster invite --ttl 10m -o json
+  quorate cluster invite ls")]
+pub(crate) struct InviteArgs {
+    #[command(subcommand)]
+    pub(crate) subcommand: Option<InviteCommand>,
+    /// Number of nodes that may join with the token.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(crate) uses: u32,
+    /// Expire the invitation after this long, 30 days at most. A bare number is seconds.
+    #[arg(
+        long, default_value = "1h", value_name = "DURATION",
+        value_parser = value::duration(SECOND, MILLISECOND..=30 * 24 * HOUR)
+    )]
+    pub(crate) ttl: Duration,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum InviteCommand {
+    /// List invitations, and the nodes that have joined with each.
+    #[command(visible_alias = "list", after_help = "Example:\n  quorate cluster invite ls")]
+    Ls,
+    /// Revoke an invitation. Nodes that have joined with it remain members.
+    #[command(
+        visible_alias = "rm",
+        after_help = "Example:\n  quorate cluster invite revoke 3f9a61c07b2e"
+    )]
+    Revoke {
+        /// Invitation id, as `quorate cluster invite ls` shows it.
+        id: String,
+    },
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quorate node drain
+  quorate node drain 2 --timeout 10m
+  quorate node drain 2 --undo
+
+The command returns once the node leads no group and its hosted agents hold no task. The node stays
+drained, also after a restart, until --undo.")]
+pub(crate) struct DrainArgs {
+    /// The node's id or name. Defaults to the node at --url, or the one started on this machine.
+    #[arg(value_name = "NODE")]
+    pub(crate) node: Option<String>,
+    /// Let the node lead and take work again.
+    #[arg(long)]
+    pub(crate) undo: bool,
 }
 
 /// An event's id is its time in microseconds, so a time is also a position.
@@ -163,7 +223,7 @@ pub(crate) struct RecoverArgs {
 #[derive(Debug, Args)]
 pub(crate) struct NewMemberArgs {
     /// Node id and peer address. The id must be higher than every id used before.
-    #[arg(value_name = "ID@IP:PORT")]
+    #[arg(value_name = "ID@HOST:PORT")]
     pub(crate) endpoint: NodeAddress,
     /// Peer id, as printed by `quorate node key FILE` on the new node.
     #[arg(long, value_name = "PEER_ID")]
@@ -173,22 +233,20 @@ pub(crate) struct NewMemberArgs {
     pub(crate) name: Option<String>,
 }
 
-/// A node id and its peer address, written `ID@IP:PORT`.
-#[derive(Clone, Copy, Debug)]
+/// A node id and its peer address, written `ID@HOST:PORT`.
+#[derive(Clone, Debug)]
 pub(crate) struct NodeAddress {
     pub(crate) id: NodeId,
-    pub(crate) address: SocketAddr,
+    pub(crate) address: Address,
 }
 
 impl FromStr for NodeAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let (id, address) = text.split_once('@').ok_or("expected ID@IP:PORT")?;
+        let (id, address) = text.split_once('@').ok_or("expected ID@HOST:PORT")?;
         let id = id.parse().map_err(|error| format!("invalid node id `{id}`: {error}"))?;
-        let address = address
-            .parse()
-            .map_err(|_error| format!("invalid address `{address}`; expected IP:PORT"))?;
+        let address = address.parse::<Address>().map_err(|error| format!("{error}"))?;
         Ok(Self { id, address })
     }
 }
@@ -198,10 +256,12 @@ pub(crate) enum MemberCommand {
     /// List members and their status, as seen by the node that answers.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate member ls")]
     Ls,
-    /// Add a node as a learner. It may then connect and replicate, but does not vote.
+    /// Add a node with a hand-written config file as a learner, which does not vote.
+    ///
+    /// `quorate cluster invite` needs fewer steps.
     #[command(after_help = "\
 Example:
-  quorate cluster member add 4@10.0.0.4:7000 --peer 12D3KooW…
+  quorate cluster member add 4@node-4:7401 --peer 12D3KooW…
 Then start the node with `join = true` under [node] and at least one existing [[member]]
 in its config file. To make it a voter: quorate cluster voters set …")]
     Add(NewMemberArgs),

@@ -1,9 +1,11 @@
 //! Command-line definitions. Doc comments on commands and fields become the `--help` text, and the
 //! help of every leaf command ends with examples.
 
+pub(crate) mod access;
 pub(crate) mod bft;
 pub(crate) mod cluster;
 pub(crate) mod kv;
+pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod policy;
 pub(crate) mod run;
@@ -22,6 +24,7 @@ use clap::{Args, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::task::NAMESPACE_DEFAULT;
 
+use self::access::{ContextCommand, TokenCommand};
 use self::bft::{BftCommand, DecideArgs};
 use self::cluster::{ClusterCommand, MemberCommand};
 use self::kv::{ElectArgs, KvCommand, LockArgs};
@@ -48,6 +51,7 @@ static VERSION: LazyLock<String> =
 Examples:
   quorate demo                              Run a sample job through failures and verify it
   quorate dev                               Start a local cluster
+  quorate node start --dir DIR              Create a cluster on this machine's network
   quorate task submit -c echo -i hello      Submit a task
   quorate plugin new crier --world agent    Create an agent; `quorate dev --plugin crier` runs it
   quorate call shout --input hello          Call that agent's `shout` capability
@@ -80,8 +84,10 @@ impl Cli {
         let matches = Self::definition().try_get_matches_from(arguments)?;
         let mut cli = Self::from_arg_matches(&matches)?;
         let is_flag = |id: &&str| matches.value_source(id) == Some(ValueSource::CommandLine);
-        cli.global.flags =
-            ["url", "token", "namespace", "timeout"].into_iter().filter(is_flag).collect();
+        cli.global.flags = ["url", "token", "ca_cert", "context", "namespace", "timeout"]
+            .into_iter()
+            .filter(is_flag)
+            .collect();
         Ok(cli)
     }
 }
@@ -96,6 +102,16 @@ pub(crate) struct Global {
     /// API token of the cluster.
     #[arg(long, global = true, env = "QUORATE_TOKEN", hide_env_values = true)]
     pub(crate) token: Option<String>,
+    /// Trust only the certificates in this PEM file, such as a node's `ca.pem`. With it, a URL
+    /// without a scheme is HTTPS.
+    #[arg(
+        long, global = true, env = "QUORATE_CA_CERT", value_name = "FILE",
+        value_parser = value::path_or_name
+    )]
+    pub(crate) ca_cert: Option<String>,
+    /// Use this saved context instead of the current one.
+    #[arg(long, global = true, value_name = "NAME", value_parser = crate::context::store::name)]
+    pub(crate) context: Option<String>,
     /// Namespace of tasks, agents, keys and locks. Defaults to `default`.
     #[arg(short, long, global = true, env = "QUORATE_NAMESPACE")]
     namespace: Option<String>,
@@ -168,7 +184,13 @@ pub(crate) enum Command {
     /// Manage the council (the BFT validator set), and list or verify its decisions.
     #[command(subcommand)]
     Bft(BftCommand),
-    /// Run a node, or create its key.
+    /// Create, list and revoke API tokens.
+    #[command(subcommand)]
+    Token(TokenCommand),
+    /// Save clusters under names, and select the one that commands use.
+    #[command(subcommand)]
+    Context(ContextCommand),
+    /// Start, check or drain a node.
     #[command(subcommand)]
     Node(NodeCommand),
     /// Run a local cluster until interrupted.
@@ -196,6 +218,9 @@ impl Command {
             Self::Policy(_) => "`quorate policy ls`, `quorate policy history`, `quorate plugin ls`",
             Self::Plugin(_) => "`quorate plugin ls`",
             Self::Decide(_) | Self::Bft(_) => "`quorate bft status`, `quorate bft ls`",
+            Self::Token(_) => "`quorate token ls`",
+            Self::Context(_) => "`quorate context ls`",
+            Self::Cluster(ClusterCommand::Invite(_)) => "`quorate cluster invite ls`",
             Self::Cluster(_)
             | Self::Member(_)
             | Self::Events(_)

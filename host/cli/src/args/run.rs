@@ -7,9 +7,15 @@ use quorate_types::quorum::check_voters;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
-    /// Run a node in this process until SIGTERM or SIGINT.
+    /// Create a cluster, join one, or restart the node in a directory. Runs until SIGTERM or SIGINT.
+    Start(Box<super::node::NodeStartArgs>),
+    /// Run a node from a config file until SIGTERM or SIGINT.
     #[command(after_help = "Example:\n  quorate node run -f node.toml")]
     Run(NodeRunArgs),
+    /// Validate a node's config and the files that it names. Exits 7 on failure.
+    Check(super::node::NodeCheckArgs),
+    /// Move leadership and work away from a node before maintenance.
+    Drain(super::cluster::DrainArgs),
     /// Print the peer id of a node key. Creates the key file if it is missing.
     #[command(after_help = "Example:\n  quorate node key node.key")]
     Key {

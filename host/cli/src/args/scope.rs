@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::access::{ContextCommand, TokenCommand};
 use super::bft::BftCommand;
 use super::cluster::ClusterCommand;
 use super::kv::{ElectCommand, KvCommand, LeaseCommand, LockCommand};
@@ -24,8 +25,12 @@ pub(crate) enum Scope {
 impl Command {
     pub(crate) fn scope(&self) -> Scope {
         match self {
-            Self::Node(NodeCommand::Run(_)) | Self::Dev(_) | Self::Demo(_) => Scope::Server,
+            Self::Node(NodeCommand::Run(_) | NodeCommand::Start(_))
+            | Self::Dev(_)
+            | Self::Demo(_) => Scope::Server,
+            Self::Node(NodeCommand::Drain(_)) | Self::Token(_) => Scope::Request,
             Self::Node(_)
+            | Self::Context(_)
             | Self::Sim(_)
             | Self::Storage(_)
             | Self::Cluster(ClusterCommand::Restore(_) | ClusterCommand::Recover(_))
@@ -71,7 +76,9 @@ impl Command {
 
     fn has_namespace(&self) -> bool {
         match self {
-            Self::Agent(AgentCommand::Apply { .. } | AgentCommand::Rollback { .. })
+            Self::Token(cmd) => matches!(cmd, TokenCommand::Create(_) | TokenCommand::Ls),
+            Self::Context(_)
+            | Self::Agent(AgentCommand::Apply { .. } | AgentCommand::Rollback { .. })
             | Self::Policy(_)
             | Self::Plugin(_)
             | Self::Cluster(_)
@@ -111,15 +118,21 @@ impl Cli {
     /// Explains each global flag that cannot affect this command. These are not errors, because an
     /// alias may pass the same flags to every command.
     pub(crate) fn unused_flags(&self) -> Vec<String> {
+        let takes_cluster = self.command.uses_cluster()
+            || matches!(self.command, Command::Context(ContextCommand::Add { .. }));
         let offline = "this command does not connect to a cluster";
         [
             ("namespace", self.command.has_namespace(), "this command has no namespace"),
-            ("url", self.command.uses_cluster(), offline),
-            ("token", self.command.uses_cluster(), offline),
+            ("url", takes_cluster, offline),
+            ("token", takes_cluster, offline),
+            ("ca_cert", takes_cluster, offline),
+            ("context", self.command.uses_cluster(), offline),
         ]
         .into_iter()
         .filter(|(flag, is_used, _reason)| !is_used && self.global.is_flag(flag))
-        .map(|(flag, _is_used, reason)| format!("--{flag} has no effect: {reason}"))
+        .map(|(flag, _is_used, reason)| {
+            format!("--{} has no effect: {reason}", flag.replace('_', "-"))
+        })
         .collect()
     }
 }

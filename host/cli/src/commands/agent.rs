@@ -1,7 +1,5 @@
 //! `quorate agent`: lists, inspects, promotes, upgrades, rolls back and removes agents.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
 use quorate_types::agent::{AgentDetail, Promoted};
 use quorate_types::http::AgentDetails;
 use quorate_types::service::Consistency;
@@ -200,8 +198,7 @@ fn fields(detail: &AgentDetail) -> Table {
 
 /// The age of a time on this machine's clock, such as `12s ago`.
 fn ago(time: Time) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    match now.saturating_sub(Duration::from_micros(time.0)).as_secs() {
+    match super::now().since(time).as_secs() {
         seconds @ ..120 => format!("{seconds}s ago"),
         seconds @ ..7_200 => format!("{}m ago", seconds / 60),
         seconds => format!("{}h ago", seconds / 3_600),

@@ -1,22 +1,29 @@
 //! `quorate audit ls`: prints the audit log.
 
+use quorate_types::access::AuditRecord;
 use quorate_types::plugin::AuditEntry;
 
-use super::Session;
+use super::{Session, or_dash};
 use crate::output::Table;
 
 impl Session<'_> {
     pub(super) async fn audit(&self, limit: u32) -> anyhow::Result<()> {
-        let entries = self.client.audit(limit).await?;
+        let entries = self.client.audit_records(limit).await?;
         self.output.list(&entries, &entries, rows)
     }
 }
 
-fn rows(entries: &[AuditEntry]) -> Table {
-    let mut table = Table::new(&["INDEX", "OPERATION", "SUBJECT", "DENIED"]);
-    for AuditEntry { index, act, subject, denied, .. } in entries {
+fn rows(entries: &[AuditRecord]) -> Table {
+    let mut table = Table::new(&["INDEX", "OPERATION", "SUBJECT", "DENIED", "ACTOR"]);
+    for AuditRecord { entry: AuditEntry { index, act, subject, denied, .. }, actor } in entries {
         let denied = denied.clone().unwrap_or_default();
-        table.row([index.to_string(), act.clone(), subject.clone(), denied]);
+        table.row([
+            index.to_string(),
+            act.clone(),
+            subject.clone(),
+            denied,
+            or_dash(actor.as_ref()),
+        ]);
     }
     table
 }

@@ -5,6 +5,7 @@ mod audit;
 mod bft;
 mod call;
 pub(crate) mod cluster;
+pub(crate) mod context;
 pub(crate) mod demo;
 pub(crate) mod dev;
 mod events;
@@ -15,18 +16,20 @@ mod policy;
 pub(crate) mod sim;
 pub(crate) mod storage;
 mod task;
+mod token;
 mod wait_hint;
 
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use quorate_client::{Client, ClientOptions};
+use quorate_client::Client;
 use quorate_types::Time;
 use quorate_types::http::{DEADLINE_MS_MAX, capability_warning};
 use quorate_types::service::Consistency;
 
+use crate::args::run::NodeCommand;
 use crate::args::{AuditCommand, Cli, Command, Global};
 use crate::context::Context;
 use crate::exit::{Exit, fatal};
@@ -36,6 +39,8 @@ use crate::{deadline, input};
 
 /// The timeout of each request if `--timeout` is not given.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time that a finished command still gives its context to learn the members' addresses.
+const LEARN_GRACE: Duration = Duration::from_millis(250);
 
 struct Session<'a> {
     client: Client,
@@ -50,8 +55,16 @@ pub(crate) fn run(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<
         .enable_all()
         .build()
         .context("cannot start the async runtime")?;
-    let session = Session { client: client(&cli.global)?, output, global: &cli.global, launch };
-    let result = runtime.block_on(deadline::bound(session.run(&cli.command)));
+    let context = resolve_context(&cli.global)?;
+    let client = context.client(timeout(&cli.global))?;
+    let session = Session { client: client.clone(), output, global: &cli.global, launch };
+    let result = runtime.block_on(async {
+        let learning = tokio::spawn(context.learn(client));
+        deadline::bound(session.run(&cli.command)).await?;
+        // The addresses only help later commands, so an error is ignored.
+        tokio::time::timeout(LEARN_GRACE, learning).await.ok();
+        anyhow::Ok(())
+    });
     // Do not wait for a name lookup that has outlived its request.
     runtime.shutdown_background();
     result
@@ -59,13 +72,11 @@ pub(crate) fn run(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<
 
 /// Creates a client from the flags, the environment and the context file.
 pub(crate) fn client(global: &Global) -> anyhow::Result<Client> {
-    let context = resolve_context(global)?;
-    let timeout = timeout(global);
-    Ok(Client::new(ClientOptions { urls: context.urls, token: context.token, timeout })?)
+    Ok(resolve_context(global)?.client(timeout(global))?)
 }
 
 fn resolve_context(global: &Global) -> anyhow::Result<Context> {
-    Context::find(&global.url, global.token.as_deref())
+    Context::find(global)
 }
 
 /// The timeout of one request.
@@ -89,7 +100,10 @@ impl Session<'_> {
             Command::Decide(args) => self.decide(args).await,
             Command::Bft(cmd) => self.bft(cmd).await,
             Command::Audit(AuditCommand::Ls { limit }) => self.audit(*limit).await,
+            Command::Token(cmd) => self.token(cmd).await,
+            Command::Node(NodeCommand::Drain(args)) => self.drain(args).await,
             Command::Node(_)
+            | Command::Context(_)
             | Command::Dev(_)
             | Command::Demo(_)
             | Command::Sim(_)
@@ -119,6 +133,11 @@ impl Session<'_> {
 
 fn warn_of_capabilities(capabilities: &[String]) {
     capabilities.iter().filter_map(|name| capability_warning(name)).for_each(warn);
+}
+
+/// This machine's wall-clock time.
+fn now() -> Time {
+    Time::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Formats a wall-clock time in RFC 3339, with milliseconds.

@@ -1,98 +1,174 @@
-//! `quorate node run`: runs a node and its API server until a shutdown request or a fatal error.
+//! `quorate node run`, `start` and `check`. The first two run a node and its API server until a
+//! shutdown request or a fatal error.
 
-use std::collections::BTreeMap;
+mod api;
+mod start;
+
+use std::convert::Infallible;
 use std::io::Read as _;
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
-use bytes::Bytes;
-use quorate_api::{ApiOptions, ServeError, serve};
-use quorate_node::{Node, NodeConfig};
-use quorate_types::{ByzantineBehaviour, NodeId};
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use quorate_node::{
+    Credentials, Node, NodeConfig, NodeDirectory, StartupState, environment_overrides,
+};
+use quorate_types::{ByzantineBehaviour, Faults, NodeId};
+use sd_notify::NotifyState;
 use serde::Serialize;
-use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 
+use self::api::ApiServer;
+use crate::args::node::{NodeCheckArgs, NodeStartArgs};
 use crate::args::run::NodeRunArgs;
-use crate::exit::{Exit, fatal};
+use crate::exit::{Exit, fatal, with_details};
 use crate::launch::Launch;
 use crate::output::Output;
 use crate::signals::Signals;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Printed once the node accepts requests.
+/// A node's id and URL, printed once it accepts requests or its config has passed the check.
 #[derive(Serialize)]
 struct Serving {
     node: NodeId,
     api: String,
 }
 
-/// Raises the soft limit on open files, often 1,024, to the hard limit, because each connection
-/// needs one. Returns the resulting limit.
-fn raise_open_files() -> usize {
-    let limits = getrlimit(Resource::Nofile);
-    let raised = Rlimit { current: limits.maximum, ..limits };
-    if let Err(error) = setrlimit(Resource::Nofile, raised) {
-        tracing::debug!(%error, "cannot raise the open file limit");
-    }
-    let open = getrlimit(Resource::Nofile).current;
-    open.and_then(|open| usize::try_from(open).ok()).unwrap_or(usize::MAX)
+/// Everything that a node needs to start.
+struct Prepared {
+    config: NodeConfig,
+    credentials: Credentials,
+    listener: std::net::TcpListener,
+    /// The directory of `quorate node start`.
+    dir: Option<NodeDirectory>,
 }
 
 pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
-    let result = runtime.block_on(run_node(args, launch, output));
-    // After a second signal, do not wait for a stuck disk.
-    runtime.shutdown_background();
-    result
-}
-
-async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
-    if launch.faults().needs_simulator() {
-        let message = "this fault needs a simulated disk or network, which a real node lacks";
-        let next = "quorate sim run --seeds 1..1000 --fault NAME";
-        return Err(fatal(Exit::Usage, message, next));
-    }
-    let mut shutdown = Shutdown { signals: Signals::listen()?, parent: watch_parent(args.tied)? };
-    let config = NodeConfig::read(&args.file)?;
-    config.check_initial_voters(&args.file)?;
-    let token = quorate_node::read_token(&config.api.token_file)?;
-    let listen = config.api.listen;
-    let listener = TcpListener::bind(listen).await.with_context(|| {
-        format!("cannot bind api.listen {listen}; choose another port in {}", args.file.display())
-    })?;
-    let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
     let mut faults = launch.faults().clone();
     if args.byzantine {
         faults.inject().byzantine.get_or_insert(ByzantineBehaviour::Equivocator);
     }
     faults.inject().forges_results |= args.byzantine;
-    let files = raise_open_files();
+    block_on(launch, async {
+        let shutdown = Shutdown { signals: Signals::listen()?, parent: watch_parent(args.tied)? };
+        // The nodes of `quorate dev` share one environment, but need different settings.
+        let overrides = if args.tied { Vec::new() } else { environment_overrides() };
+        let mut config = NodeConfig::read_with(&args.file, &overrides)?;
+        config.check_initial_voters(&args.file)?;
+        let credentials = Credentials::read(&config)?;
+        let in_file = || format!("cannot start the node of {}", args.file.display());
+        let listener = api::bind(&mut config).await.with_context(in_file)?;
+        let prepared = Prepared { config, credentials, listener, dir: None };
+        serve(prepared, &faults, launch, shutdown, output).await
+    })
+}
+
+pub(crate) fn start(args: &NodeStartArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
+    block_on(launch, async {
+        let mut shutdown = Shutdown { signals: Signals::listen()?, parent: ParentWatch(None) };
+        let Some(prepared) = start::prepare(args, &mut shutdown).await? else { return Ok(()) };
+        serve(prepared, launch.faults(), launch, shutdown, output).await
+    })
+}
+
+pub(crate) fn check(args: &NodeCheckArgs, output: Output) -> anyhow::Result<()> {
+    let in_dir = args.dir.as_ref().map(|dir| dir.join("node.toml"));
+    let file = args.file.clone().or(in_dir).unwrap_or_default();
+    let failed = |message: String| fatal(Exit::CheckFailed, message, "");
+    let config = NodeConfig::read_with(&file, &environment_overrides());
+    let config = config.map_err(|error| failed(error.to_string()))?;
+    let problems = problems(&config, &file);
+    if !problems.is_empty() {
+        let message = format!("the node of {} cannot start", file.display());
+        return Err(with_details(failed(message), problems));
+    }
+    let valid = Serving { node: config.id(), api: config.api_url() };
+    output.emit(&valid, |it| format!("the config is valid: {} would serve on {}", it.node, it.api))
+}
+
+fn problems(config: &NodeConfig, file: &Path) -> Vec<String> {
+    let api = || {
+        let Some(mut certificates) = Credentials::read(config)?.certificates else { return Ok(()) };
+        let (_tls, pair) = api::load_tls(&mut certificates)?;
+        pair.check_expiry(SystemTime::now()).map_err(anyhow::Error::msg)
+    };
+    let errors = [config.check_initial_voters(file).map_err(anyhow::Error::from), api()];
+    let errors = errors.into_iter().filter_map(Result::err).map(|error| format!("{error:#}"));
+    errors.chain(config.file_problems()).collect()
+}
+
+fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+    if launch.faults().needs_simulator() {
+        let message = "this fault needs a simulated disk or network, which a real node lacks";
+        let next = "quorate sim run --seeds 1..1000 --fault NAME";
+        return Err(fatal(Exit::Usage, message, next));
+    }
+    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    let result = runtime.block_on(node);
+    // After a second signal, do not wait for a stuck disk.
+    runtime.shutdown_background();
+    result
+}
+
+/// Tells the service manager, if there is one.
+fn notify(state: &[NotifyState<'_>]) {
+    if let Err(error) = sd_notify::notify(state) {
+        tracing::warn!(%error, "cannot notify the service manager");
+    }
+}
+
+/// Keeps the service manager informed of what the node waits for.
+async fn notify_status(startup: &StartupState) -> Infallible {
+    let mut reported = String::new();
+    loop {
+        let reason = startup.reason();
+        if reason != reported {
+            notify(&[NotifyState::Status(&quorate_types::text::escaped(&reason))]);
+            reported = reason;
+        }
+        tokio::time::sleep(STATUS_INTERVAL).await;
+    }
+}
+
+async fn serve(
+    Prepared { config, credentials, listener, dir }: Prepared,
+    faults: &Faults,
+    launch: &Launch,
+    mut shutdown: Shutdown,
+    output: Output,
+) -> anyhow::Result<()> {
+    let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
+    let (startup, ca_pem) = (StartupState::default(), credentials.ca_pem());
+    let mut server = ApiServer::open(listener, &config, credentials, startup.clone())?;
     let node = tokio::select! {
-        started = Node::start(&config, &faults, compiler) => started?,
+        started = Node::start_reporting(&config, faults, compiler, startup.clone()) => started?,
+        never = notify_status(&startup) => match never {},
         reason = shutdown.next() => {
             tracing::info!(reason, "node stopped during startup");
             return Ok(());
         }
     };
-    tracing::info!(node = %config.id(), api = %listen, "node started");
-    let api = &config.api;
-    let mut options = ApiOptions::new(&token).with_limits(
-        files,
-        api.connections_max,
-        api.watches_max,
-        api.sessions_max,
-    );
-    options.builtins = builtin_policies();
-    let server = ApiServer::open(listener, &node, options);
-    let serving = Serving { node: config.id(), api: format!("http://{}", listen) };
-    output.emit(&serving, |serving| format!("{} is serving on {}", serving.node, serving.api))?;
+    match (dir, ca_pem) {
+        (Some(dir), _) => dir.mark_started()?,
+        (None, Some(pem)) => {
+            if let Err(error) = std::fs::write(config.node.data_dir.join("ca.pem"), pem) {
+                tracing::warn!(%error, "cannot write ca.pem into the data directory");
+            }
+        }
+        (None, None) => {}
+    }
+    server.attach(node.service());
+    tracing::info!(node = %config.id(), api = %config.api.listen, "node started");
+    let serving = Serving { node: config.id(), api: config.api_url() };
+    let line = format!("{} is serving on {}", serving.node, serving.api);
+    notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
+    output.emit(&serving, |_serving| line.clone())?;
 
     let reason = until_stopped(&node, &mut shutdown).await;
     tracing::info!(reason, "node is shutting down");
+    notify(&[NotifyState::Stopping]);
     let failure = node.failure();
     let stop = async {
         let closed = server.close().await;
@@ -112,28 +188,6 @@ async fn run_node(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
     match failure.or(last_failure) {
         Some(failure) => anyhow::bail!("node failed: {failure}"),
         None => Ok(()),
-    }
-}
-
-struct ApiServer {
-    close: oneshot::Sender<()>,
-    served: JoinHandle<Result<(), ServeError>>,
-}
-
-impl ApiServer {
-    fn open(listener: TcpListener, node: &Node, options: ApiOptions) -> Self {
-        let (close, closing) = oneshot::channel();
-        let stopped = Box::pin(async {
-            // Dropping the sender is the shutdown signal.
-            closing.await.ok();
-        });
-        let served = tokio::spawn(serve(listener, node.service(), options, stopped));
-        Self { close, served }
-    }
-
-    async fn close(self) -> anyhow::Result<()> {
-        drop(self.close);
-        Ok(self.served.await.context("the API server task failed")??)
     }
 }
 
@@ -193,10 +247,4 @@ impl ParentWatch {
             None => std::future::pending().await,
         }
     }
-}
-
-fn builtin_policies() -> BTreeMap<String, Bytes> {
-    quorate_node::builtin_policies()
-        .map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes)))
-        .collect()
 }

@@ -24,6 +24,10 @@ use crate::keys::read_or_create_key;
 use crate::launch::Launch;
 use crate::ports;
 
+/// Prefixes of the config overrides that describe one real node. Local nodes do not inherit them.
+const OWN_SETTINGS: [&str; 6] =
+    ["NODE_", "CLUSTER_", "DISCOVERY_", "API_LISTEN", "API_TOKEN", "API_TLS"];
+
 /// An agent for a node to host.
 #[derive(Clone, Debug)]
 pub struct LocalAgent {
@@ -138,6 +142,12 @@ impl LocalCluster {
             .stderr(log)
             // Ctrl-C must reach only this process, which then stops its nodes.
             .process_group(0);
+        for (variable, _value) in std::env::vars_os() {
+            let setting = variable.to_str().and_then(|name| name.strip_prefix("QUORATE_"));
+            if setting.is_some_and(|name| OWN_SETTINGS.iter().any(|own| name.starts_with(own))) {
+                command.env_remove(&variable);
+            }
+        }
         let child = command.spawn().context("cannot start a node process")?;
         node.child = Some(child);
         Ok(())

@@ -3,26 +3,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
-use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_raft::Profile;
-use quorate_types::http::capability_warning;
+use quorate_types::address::Address;
 use quorate_types::quorum::{VotersError, check_voters};
 use quorate_types::sharding::SHARDS_MAX;
-use quorate_types::{CapabilitySet, NodeId, ShardLayout};
-use quorate_wasm::{AgentLimits, Grant, Grants};
-use serde::Deserialize;
+use quorate_types::{NodeId, ShardLayout};
+use quorate_wasm::AgentLimits;
+use serde::{Deserialize, Serialize};
 
-use crate::toml_file::{self, TomlError};
+use crate::toml_file::{self, Override, TomlError};
 
+mod agents;
+mod api;
+mod check;
+mod environment;
 mod paths;
 #[cfg(test)]
 mod tests;
 mod values;
 
+pub use agents::{AgentSection, RestartName, SupervisorSection};
+pub use api::ApiSection;
+pub use environment::environment_overrides;
 pub use paths::expand_path;
 
 /// The largest agent weight that policies accept.
@@ -74,6 +78,9 @@ pub struct NodeConfig {
     pub members: Vec<MemberSection>,
     /// The HTTP API.
     pub api: ApiSection,
+    /// Further ways to find the members.
+    #[serde(default)]
+    pub discovery: DiscoverySection,
     /// Raft timing.
     #[serde(default)]
     pub raft: RaftSection,
@@ -100,6 +107,10 @@ pub struct ClusterSection {
     /// bootstrap. With one shard, a single Raft group holds everything.
     #[serde(default = "one_shard")]
     pub shards: u16,
+    /// The number of voters up to which members that have caught up are promoted. None by default.
+    pub voters: Option<u8>,
+    /// The secret from which the cluster's CA and the default admin token derive.
+    pub secret_file: Option<PathBuf>,
 }
 
 /// `[node]`
@@ -112,8 +123,12 @@ pub struct NodeSection {
     /// The node's ed25519 seed: 64 hexadecimal digits in a file of mode 0600.
     pub key_file: PathBuf,
     /// The listen address for peers.
-    #[serde(deserialize_with = "values::address")]
+    #[serde(deserialize_with = "values::listen_address")]
     pub listen: SocketAddr,
+    /// The address at which peers reach this node. It replaces the node's own `[[member]]` address,
+    /// also in the cluster's member list.
+    #[serde(default, deserialize_with = "values::advertise")]
+    pub advertise: Option<Address>,
     /// Whether the node joins an existing cluster, before or after being added to it. The listed
     /// members are then only peers to contact, not the voters of a new cluster.
     #[serde(default, alias = "joins")]
@@ -131,23 +146,18 @@ pub struct MemberSection {
     pub peer: String,
     /// The member's peer address.
     #[serde(deserialize_with = "values::address")]
-    pub address: SocketAddr,
+    pub address: Address,
 }
 
-/// `[api]`
-#[derive(Clone, Debug, Deserialize)]
-pub struct ApiSection {
-    /// The listen address of the HTTP API, which must be loopback.
-    #[serde(deserialize_with = "values::address")]
-    pub listen: SocketAddr,
-    /// The bearer token, in a file of mode 0600.
-    pub token_file: PathBuf,
-    /// The limit on client connections of all kinds. The limit on open files may lower it.
-    pub connections_max: Option<NonZeroUsize>,
-    /// The limit on HTTP watches and event streams.
-    pub watches_max: Option<NonZeroUsize>,
-    /// The limit on native streams.
-    pub sessions_max: Option<NonZeroUsize>,
+/// `[discovery]`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct DiscoverySection {
+    /// Addresses at which members may be found. Every record of a name is tried.
+    #[serde(deserialize_with = "values::seeds")]
+    pub seeds: Vec<Address>,
+    /// Whether to announce this node, and look for members, on the local network.
+    pub mdns: bool,
 }
 
 /// `[plugins]`
@@ -188,7 +198,7 @@ pub struct RaftSection {
 }
 
 /// A Raft timing profile.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ProfileName {
     /// Heartbeat 50 ms, election 150–300 ms.
@@ -210,122 +220,27 @@ impl From<ProfileName> for Profile {
     }
 }
 
-/// `[[agent]]`
-#[derive(Clone, Debug, Deserialize)]
-pub struct AgentSection {
-    /// The agent's name, unique in the cluster.
-    pub name: String,
-    /// A built-in agent's name, or the path of a component.
-    pub plugin: String,
-    /// The number of calls and tasks that the agent runs concurrently.
-    #[serde(default = "one")]
-    pub slots: u32,
-    /// The agent's share of work under weighted policies. With 0 it is used only as a last resort.
-    #[serde(default = "one")]
-    pub weight: u32,
-    /// The agent's namespace.
-    #[serde(default = "default_namespace")]
-    pub namespace: String,
-    /// Overrides the capabilities that the component declares.
-    #[serde(default)]
-    pub capabilities: Option<CapabilitySet>,
-    /// The `quorate:host` interfaces that the agent may import; all of them by default.
-    #[serde(default)]
-    pub grants: Option<Vec<String>>,
-    /// The hosts that the agent may send HTTP requests to. `*.example.org` matches all subdomains.
-    #[serde(default)]
-    pub http: Vec<String>,
-    /// Whether every call and task gets a new instance, so that no memory carries over.
-    #[serde(default)]
-    pub fresh: bool,
-    /// The name of the agent, on any node, whose place this agent takes when that one is down.
-    #[serde(default)]
-    pub standby_for: Option<String>,
-}
-
-impl AgentSection {
-    pub(crate) fn grants(&self) -> Result<Grants, String> {
-        let Some(names) = &self.grants else { return Ok(Grants::ALL) };
-        let grants = names.iter().map(|name| name.trim().to_lowercase().parse::<Grant>());
-        grants.map(|grant| grant.map_err(|error| error.to_string())).collect()
-    }
-
-    /// Warns of values that are valid, but will never match what their author meant.
-    fn warn(&self) {
-        let capabilities = self.capabilities.iter().flat_map(CapabilitySet::names);
-        let capabilities = capabilities.filter_map(|name| capability_warning(name));
-        let hosts = self.http.iter().filter_map(|rule| quorate_http_egress::rule_warning(rule));
-        for warning in capabilities.chain(hosts) {
-            tracing::warn!(agent = self.name, "{warning}");
-        }
-    }
-}
-
-/// `[[supervisor]]`
-#[derive(Clone, Debug, Deserialize)]
-pub struct SupervisorSection {
-    /// The names of the supervised agents, in start order.
-    pub agents: Vec<String>,
-    /// The agents to restart after a crash.
-    #[serde(default)]
-    pub restart: RestartName,
-    /// The number of consecutive crashes that triggers a restart.
-    #[serde(default = "crashes")]
-    pub crashes: u32,
-    /// The window in which those crashes must occur, in milliseconds.
-    #[serde(rename = "within_s", default = "within_ms")]
-    #[serde(deserialize_with = "values::seconds_as_millis")]
-    pub within_ms: u64,
-}
-
-/// The agents that a supervisor restarts after a crash.
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum RestartName {
-    /// The crashed agent.
-    #[default]
-    One,
-    /// All of the supervisor's agents.
-    All,
-    /// The crashed agent and those that start after it.
-    Rest,
-}
-
-impl From<RestartName> for RestartRule {
-    fn from(name: RestartName) -> Self {
-        match name {
-            RestartName::One => Self::One,
-            RestartName::All => Self::All,
-            RestartName::Rest => Self::Rest,
-        }
-    }
-}
-
-const fn crashes() -> u32 {
-    CRASHES_MAX
-}
-
-const fn within_ms() -> u64 {
-    CRASH_WINDOW.as_secs() * 1000
-}
-
-fn one_shard() -> u16 {
+const fn one_shard() -> u16 {
     1
-}
-
-fn one() -> u32 {
-    1
-}
-
-fn default_namespace() -> String {
-    quorate_types::task::NAMESPACE_DEFAULT.to_owned()
 }
 
 impl NodeConfig {
     /// Reads and validates a config file. Paths in it are relative to its directory.
     pub fn read(file: &Path) -> Result<Self, ConfigError> {
-        let mut config =
-            Self::parse(file, &toml_file::read_text(file).map_err(ConfigError::File)?)?;
+        Self::read_with(file, &[])
+    }
+
+    /// Like [`Self::read`], but `overrides` take precedence over the file.
+    pub fn read_with(file: &Path, overrides: &[Override]) -> Result<Self, ConfigError> {
+        Self::from_text(file, &toml_file::read_text(file).map_err(ConfigError::File)?, overrides)
+    }
+
+    pub(crate) fn from_text(
+        file: &Path,
+        text: &str,
+        overrides: &[Override],
+    ) -> Result<Self, ConfigError> {
+        let mut config = Self::parse(file, text, overrides)?;
         let folder = file.parent().unwrap_or(Path::new("."));
         paths::resolve(&mut config, folder, &paths::process_environment)
             .map_err(|reason| ConfigError::Invalid { file: file.to_owned(), reason })?;
@@ -344,9 +259,17 @@ impl NodeConfig {
         Ok(())
     }
 
-    fn parse(file: &Path, text: &str) -> Result<Self, ConfigError> {
-        let config: Self = toml_file::parse(file, text).map_err(ConfigError::File)?;
+    fn parse(file: &Path, text: &str, overrides: &[Override]) -> Result<Self, ConfigError> {
+        let mut config: Self =
+            toml_file::parse_with(file, text, overrides).map_err(ConfigError::File)?;
+        let port = config.node.listen.port();
+        let with_port = |it: &Address| if it.port() == 0 { it.with_port(port) } else { it.clone() };
+        config.discovery.seeds = config.discovery.seeds.iter().map(with_port).collect();
+        // The check comes first, because another member's outdated entry may show this address.
         config.check(file)?;
+        if let Some(address) = config.node.advertise.as_ref().map(with_port) {
+            config.advertise(address);
+        }
         Ok(config)
     }
 
@@ -362,7 +285,8 @@ impl NodeConfig {
             return invalid(format!("member `{}` has id 0; ids start at 1", member.name));
         }
         let mut addresses = BTreeSet::new();
-        if let Some(member) = self.members.iter().find(|member| !addresses.insert(member.address)) {
+        if let Some(member) = self.members.iter().find(|member| !addresses.insert(&member.address))
+        {
             return invalid(format!("two members have the address {}", member.address));
         }
         if ShardLayout::new(self.cluster.shards).is_none() {
@@ -376,12 +300,10 @@ impl NodeConfig {
             let reason = "`join = true` needs at least one other [[member]] to contact";
             return invalid(reason.to_owned());
         }
-        if !self.api.listen.ip().is_loopback() {
-            return invalid(format!(
-                "api.listen is {}, which is not loopback; the API has no TLS, so use 127.0.0.1",
-                self.api.listen
-            ));
+        if let Some(Err(error)) = self.cluster.voters.map(|voters| check_voters(voters.into())) {
+            return invalid(format!("cluster.voters: {error}"));
         }
+        self.api.check(self.cluster.secret_file.is_some()).or_else(invalid)?;
         if self.plugins.memory_bytes >> 20 < AGENT_MIB_MAX {
             return invalid(format!(
                 "plugins.memory_mib is {}; it must be at least {AGENT_MIB_MAX}",
@@ -400,46 +322,18 @@ impl NodeConfig {
         self.check_supervisors().and_then(|()| self.check_standbys()).or_else(invalid)
     }
 
-    /// Refuses cycles among this file's agents. The cluster refuses those that span nodes.
-    fn check_standbys(&self) -> Result<(), String> {
-        let primary = |standby: &&AgentSection| {
-            self.agents.iter().find(|agent| standby.standby_for.as_ref() == Some(&agent.name))
-        };
-        for agent in &self.agents {
-            let chain = std::iter::successors(Some(agent), primary).take(self.agents.len() + 1);
-            let names: Vec<&str> = chain.map(|agent| agent.name.as_str()).collect();
-            if let Some(end) = (1..names.len()).find(|at| names[*at] == agent.name) {
-                let cycle = names[..=end].join("` -> `");
-                return Err(format!("`standby_for` forms a cycle: `{cycle}`"));
-            }
+    /// Sets the address at which peers reach this node.
+    pub(crate) fn advertise(&mut self, address: Address) {
+        if let Some(own) = self.members.iter_mut().find(|member| member.id == self.node.id) {
+            own.address = address.clone();
         }
-        Ok(())
+        self.node.advertise = Some(address);
     }
 
-    fn check_supervisors(&self) -> Result<(), String> {
-        let mut supervised = BTreeSet::new();
-        for name in self.supervisors.iter().flat_map(|one| &one.agents) {
-            if !self.agents.iter().any(|agent| agent.name == *name) {
-                return Err(format!(
-                    "a [[supervisor]] lists agent `{name}`, but no [[agent]] has that name"
-                ));
-            }
-            if !supervised.insert(name) {
-                return Err(format!("agent `{name}` is supervised twice"));
-            }
-        }
-        Ok(())
-    }
-
-    pub(crate) fn supervisors(&self) -> Vec<Supervisor> {
-        let index_of = |name: &String| self.agents.iter().position(|agent| agent.name == *name);
-        let one = |section: &SupervisorSection| Supervisor {
-            agents: section.agents.iter().filter_map(index_of).collect(),
-            rule: section.restart.into(),
-            crashes_max: section.crashes.max(1),
-            window: Duration::from_millis(section.within_ms),
-        };
-        self.supervisors.iter().map(one).collect()
+    /// Returns this node's `[[member]]` table.
+    pub fn own_member(&self) -> &MemberSection {
+        let own = self.members.iter().find(|member| member.id == self.node.id);
+        own.unwrap_or_else(|| unreachable!("a checked config lists its own node"))
     }
 
     /// Returns the shard layout.

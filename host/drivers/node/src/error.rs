@@ -15,6 +15,12 @@ pub enum StartError {
         /// The cause.
         reason: String,
     },
+    /// The settings contradict each other or the directory.
+    #[error("{0}")]
+    Setup(String),
+    /// The cluster's CA cannot issue the node's certificate.
+    #[error("cannot issue the API's certificate")]
+    Certificate(#[source] rcgen::Error),
     /// The data directory cannot be used.
     #[error("cannot use the data directory `{}`", dir.display())]
     DataDir {

@@ -1,6 +1,7 @@
 //! The production node: connects the runtime crate to tokio, files, libp2p and wasmtime.
 //!
 //! * [`node`]: start and stop. [`config`]: the config file. `secrets`: keys and tokens.
+//! * `directory`: the files of `quorate node start`. `credentials`, `certificates`: the API's.
 //! * [`toml_file`]: the reader of every TOML file.
 //! * `disk`, `network`, `runtime_thread`: the I/O and the thread that the runtime uses.
 //! * `plugins`: WebAssembly agents and policies.
@@ -14,11 +15,15 @@
 
 #![forbid(unsafe_code)]
 
+mod certificates;
 pub mod config;
 pub mod council;
+mod credentials;
+mod directory;
 pub mod disaster_recovery;
 mod disk;
 mod error;
+mod machine;
 mod metrics;
 mod network;
 pub mod node;
@@ -29,9 +34,13 @@ mod state_file;
 pub mod storage;
 pub mod toml_file;
 
-pub use config::{ConfigError, NodeConfig, expand_path};
+pub use certificates::{Certificates, PemPair};
+pub use config::{ConfigError, NodeConfig, environment_overrides, expand_path};
+pub use credentials::Credentials;
+pub use directory::{NodeDirectory, SetupError};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
+pub use network::{JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, join, resolve};
 pub use node::{Node, builtin_balancers, builtin_policies};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;

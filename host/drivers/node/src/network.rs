@@ -1,25 +1,64 @@
 //! Connects the runtime to the libp2p transport.
 
-use std::collections::BTreeMap;
+mod join;
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
 use quorate_runtime::boot::{Connector, OnFormerMembers};
 use quorate_runtime::{Contact, Dial};
-use quorate_transport::{PeerAddress, StartError, Transport, TransportOptions};
+pub use quorate_transport::resolve;
+use quorate_transport::{PeerAddress, Peers, StartError, Transport, TransportOptions};
 use quorate_types::{Inbox, NodeId};
+use tokio::sync::watch;
 
 use crate::config::NodeConfig;
+pub use join::{JoinCredential, JoinError, Welcome, WelcomeMember, join};
+pub(crate) use join::{JoinOffer, serve_joins};
+
+/// The progress of a starting node, for health probes. Clones share state.
+#[derive(Clone, Debug, Default)]
+pub struct StartupState(Arc<Mutex<Progress>>);
+
+#[derive(Debug, Default)]
+struct Progress {
+    step: Option<String>,
+    peers: Option<watch::Receiver<Peers>>,
+}
+
+impl StartupState {
+    /// Records the step that the node has reached. Anybody who reaches the API can read it.
+    pub fn set(&self, step: impl Into<String>) {
+        self.0.lock().step = Some(step.into());
+    }
+
+    /// What the node waits for, and why each missing peer cannot be reached.
+    pub fn reason(&self) -> String {
+        let progress = self.0.lock();
+        let mut reason = progress.step.as_deref().unwrap_or("reading the configuration").to_owned();
+        let peers = progress.peers.as_ref().map(|peers| peers.borrow().clone()).unwrap_or_default();
+        for (node, status) in peers {
+            if let Some(problem) = status.problem {
+                reason += &format!("; {node}: {problem}");
+            }
+        }
+        reason
+    }
+}
 
 /// Opens transports to the configured members, using the node's key.
 pub(crate) struct TransportConnector<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) key: &'a [u8; 32],
+    pub(crate) startup: &'a StartupState,
 }
 
 impl TransportConnector<'_> {
     fn addresses(&self) -> impl Iterator<Item = (NodeId, PeerAddress)> {
         self.config.members.iter().map(|member| {
-            let peer = PeerAddress { peer_id: member.peer.clone(), address: member.address };
-            (NodeId(member.id), peer)
+            let (peer_id, address) = (member.peer.clone(), member.address.clone());
+            (NodeId(member.id), PeerAddress { peer_id, address })
         })
     }
 }
@@ -40,10 +79,17 @@ impl Connector for TransportConnector<'_> {
         on_former_members: OnFormerMembers,
     ) -> Result<(Transport, Dial), StartError> {
         let (own, peers) = (&self.config.node, self.addresses().collect());
-        let options = TransportOptions::new(*self.key, self.config.id(), own.listen, peers);
+        let mut options = TransportOptions::new(*self.key, self.config.id(), own.listen, peers);
+        options.seeds = self.config.discovery.seeds.clone();
+        options.mdns = self.config.discovery.mdns;
         let transport = Transport::start_on_current_runtime(options, inbox).await?;
+        self.startup.0.lock().peers = Some(transport.watch_peers());
         let former_members = crate::disaster_recovery::former_members(&own.data_dir);
         Ok((transport.clone(), dial(transport, former_members, on_former_members)))
+    }
+
+    fn report_wait(&self, reason: String) {
+        self.startup.set(reason);
     }
 
     async fn disconnect(&self, transport: Transport) {

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_bft_runtime::{CouncilInbox, CouncilQueue};
-use quorate_kernel::{Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo};
+use quorate_kernel::{Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo};
 use quorate_raft::{Profile, RaftOptions};
 use quorate_runtime::admission::Admission;
 use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
@@ -24,7 +24,7 @@ use crate::council::CouncilReplica;
 use crate::disk::FileDisk;
 use crate::error::StartError;
 use crate::metrics::MetricSources;
-use crate::network::TransportConnector;
+use crate::network::{StartupState, TransportConnector, serve_joins};
 use crate::plugins::Components;
 use crate::plugins::agent_env::SharedEnv;
 use crate::plugins::hosted_agent::HostedAgent;
@@ -86,11 +86,21 @@ impl Node {
         faults: &'a Faults,
         compiler: Option<CompilerCommand>,
     ) -> BorrowedFuture<'a, Result<Self, StartError>> {
+        Self::start_reporting(config, faults, compiler, StartupState::default())
+    }
+
+    /// Like [`Self::start`], and keeps `startup` informed of what the node waits for.
+    pub fn start_reporting<'a>(
+        config: &'a NodeConfig,
+        faults: &'a Faults,
+        compiler: Option<CompilerCommand>,
+        startup: StartupState,
+    ) -> BorrowedFuture<'a, Result<Self, StartError>> {
         Box::pin(async move {
             let thread =
                 RuntimeThread::start("quorate-home", QUEUE_INTERVAL).map_err(StartError::Thread)?;
             let (config, faults) = (config.clone(), faults.clone());
-            let start = async move { NodeParts::start(&config, &faults, compiler).await };
+            let start = async move { NodeParts::start(&config, &faults, compiler, &startup).await };
             let parts = thread.run(start).await.map_err(StartError::Thread)??;
             Ok(Self { parts, thread })
         })
@@ -143,9 +153,10 @@ impl NodeParts {
         config: &NodeConfig,
         faults: &Faults,
         compiler: Option<CompilerCommand>,
+        startup: &StartupState,
     ) -> Result<Self, StartError> {
         let key = read_key(&config.node.key_file)?;
-        let connector = TransportConnector { config, key: &key };
+        let connector = TransportConnector { config, key: &key, startup };
         let (disk, storage) = open(&connector, faults).await?;
         let shared_env = Arc::new(SharedEnv::default());
         let threads = AgentThreads::start(config.plugins.threads)?;
@@ -209,6 +220,10 @@ impl NodeParts {
         handle.add_metrics(Box::new(move |page| sources.write(page)));
         let service: Arc<dyn NodeService> = Arc::new(handle.clone());
         shared_env.open(&service);
+        match crate::directory::join_offer(config) {
+            Ok(offer) => serve_joins(&transport, Arc::clone(&service), offer),
+            Err(error) => tracing::warn!(%error, "this node cannot admit joining nodes"),
+        }
         Ok(Self { handle, disk, admission, log, transport, council, service, threads })
     }
 }
@@ -300,8 +315,10 @@ fn engines(
     });
     let cache = cache.ok().map(Arc::new);
     let policies = PolicyHosts::new(cache.as_ref(), compiler).map_err(|error| engine(&error))?;
-    let agents = AgentHosts::new(config.plugins.memory_bytes, cache.as_ref(), compiler)
-        .map_err(|error| engine(&error))?;
+    let slots = config.agents.iter().fold(0, |sum: u32, agent| sum.saturating_add(agent.slots));
+    let agents =
+        AgentHosts::for_slots(slots, config.plugins.memory_bytes, cache.as_ref(), compiler)
+            .map_err(|error| engine(&error))?;
     Ok((Policies::new(policies), agents))
 }
 
@@ -368,7 +385,11 @@ fn kernel_config(
         node: config.id(),
         layout: config.layout(),
         members: members.collect(),
-        api: Some(format!("http://{}", config.api.listen)),
+        api: Some(config.api_url()),
+        autopilot: Autopilot {
+            voters: config.cluster.voters,
+            advertise: config.node.advertise.as_ref().map(ToString::to_string),
+        },
         boot: u64::from_le_bytes(entropy()),
         seed: u64::from_le_bytes(entropy()),
         agents: agents.collect(),

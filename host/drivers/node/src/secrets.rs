@@ -1,4 +1,5 @@
-//! Generates keys from system entropy, and reads keys and tokens from owner-only files.
+//! Generates keys from system entropy, and reads keys and tokens from files that other users
+//! cannot read.
 
 use std::path::Path;
 
@@ -35,20 +36,24 @@ pub(crate) fn read_key(file: &Path) -> Result<Zeroizing<[u8; 32]>, StartError> {
     })
 }
 
-fn read_secret<T>(file: &Path, read: fn(&str) -> Result<T, String>) -> Result<T, StartError> {
+pub(crate) fn read_secret<T>(
+    file: &Path,
+    read: fn(&str) -> Result<T, String>,
+) -> Result<T, StartError> {
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
     refuse_open_file(file)?;
     let bytes = Zeroizing::new(std::fs::read(file).map_err(|error| bad(error.to_string()))?);
     read(&parse::text(&bytes).map_err(|error| bad(error.to_string()))?).map_err(bad)
 }
 
-/// Rejects a secret file that other users can access.
-fn refuse_open_file(file: &Path) -> Result<(), StartError> {
+/// Rejects a secret file that users outside its group can access. The group may, because that is
+/// how Kubernetes mounts secrets and volumes.
+pub(crate) fn refuse_open_file(file: &Path) -> Result<(), StartError> {
     use std::os::unix::fs::PermissionsExt as _;
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
     let mode =
         std::fs::metadata(file).map_err(|error| bad(error.to_string()))?.permissions().mode();
-    if mode & 0o077 == 0 {
+    if mode & 0o007 == 0 {
         return Ok(());
     }
     Err(bad(format!(
@@ -58,7 +63,7 @@ fn refuse_open_file(file: &Path) -> Result<(), StartError> {
     )))
 }
 
-/// Reads a bearer token from a file that only its owner can read.
+/// Reads a bearer token from a file that only its owner and group can read.
 pub fn read_token(file: &Path) -> Result<String, StartError> {
     read_secret(file, |text| match parse::token(text).map_err(|error| error.to_string())? {
         short if short.len() < 16 => Err("a token must have at least 16 characters".to_owned()),

@@ -70,8 +70,40 @@ fn check_size(file: &Path, bytes: usize) -> Result<(), TomlError> {
 
 /// Deserializes `text`. The path only appears in errors.
 pub fn parse<T: DeserializeOwned>(file: &Path, text: &str) -> Result<T, TomlError> {
-    let source = Source { file, text: parse::strip_bom(text) };
-    let table = source.table()?;
+    parse_with(file, text, &[])
+}
+
+/// A value for `table.key` that takes precedence over the file's.
+#[derive(Clone, Debug)]
+pub struct Override {
+    /// The flag or environment variable that gave the value. Errors name it.
+    pub source: String,
+    /// The table's name.
+    pub table: &'static str,
+    /// The key's name.
+    pub key: &'static str,
+    /// The value, as text.
+    pub value: String,
+}
+
+/// Like [`parse()`], but applies `overrides`, of which the last for a key wins.
+pub(crate) fn parse_with<T: DeserializeOwned>(
+    file: &Path,
+    text: &str,
+    overrides: &[Override],
+) -> Result<T, TomlError> {
+    let source = Source { file, text: parse::strip_bom(text), overrides };
+    let mut table = source.table()?;
+    // Each override gets an offset beyond the text, by which an error finds it again.
+    for (offset, given) in (source.text.len() + 1..).zip(overrides) {
+        let name = |name: &'static str| Spanned::new(offset..offset, name.into());
+        let empty = || Spanned::new(offset..offset, DeValue::Table(DeTable::new()));
+        let section = table.get_mut().entry(name(given.table)).or_insert_with(empty);
+        if let DeValue::Table(section) = section.get_mut() {
+            let value = DeValue::String(given.value.clone().into());
+            section.insert(name(given.key), Spanned::new(offset..offset + 1, value));
+        }
+    }
     let (fields, mut unknown) = (Cell::new(FieldNames::default()), None);
     let input = parse::strict(Deserializer::from(table.clone())).noting_fields(&fields);
     let result = serde_ignored::deserialize(input, |path| {
@@ -90,10 +122,16 @@ type Value<'a> = Spanned<DeValue<'a>>;
 struct Source<'a> {
     file: &'a Path,
     text: &'a str,
+    overrides: &'a [Override],
 }
 
 impl<'a> Source<'a> {
     fn error(&self, offset: Option<usize>, cause: String) -> TomlError {
+        let beyond = offset.and_then(|offset| offset.checked_sub(self.text.len() + 1));
+        let cause = match beyond.and_then(|index| self.overrides.get(index)) {
+            Some(given) => format!("with {}: {cause}", given.source),
+            None => cause,
+        };
         let before = offset.and_then(|offset| self.text.as_bytes().get(..offset));
         let line = before.map(|before| before.split(|byte| *byte == b'\n').count());
         TomlError { line, ..TomlError::new(self.file, cause) }

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_types::http::Cluster;
-use quorate_types::member::NewMember;
 use quorate_types::view::NodeView;
 use quorate_types::{GroupId, NodeId};
 use serde::Serialize;
@@ -38,19 +37,16 @@ struct PeerIdReport {
     peer: String,
 }
 
-impl From<&NewMemberArgs> for NewMember {
-    fn from(args: &NewMemberArgs) -> Self {
-        let id = args.endpoint.id;
-        let name = args.name.clone().unwrap_or_else(|| format!("node-{}", id.0));
-        Self { id, name, peer: args.peer.clone(), address: args.endpoint.address }
-    }
-}
-
 impl Session<'_> {
+    async fn admit(&self, new: &NewMemberArgs) -> anyhow::Result<NodeId> {
+        let id = new.endpoint.id;
+        let name = new.name.clone().unwrap_or_else(|| format!("node-{}", id.0));
+        self.client.add_member_at(id, &name, &new.peer, &new.endpoint.address).await?;
+        Ok(id)
+    }
+
     pub(crate) async fn add_member(&self, new: &NewMemberArgs) -> anyhow::Result<()> {
-        let member = NewMember::from(new);
-        self.client.add_member(&member).await?;
-        let node = member.id;
+        let node = self.admit(new).await?;
         self.output.emit(&MemberChanged { node, member: true }, |_| {
             format!("{node} added; start it, then make it a voter: quorate cluster voters set …")
         })
@@ -67,9 +63,8 @@ impl Session<'_> {
         old: NodeId,
         new: &NewMemberArgs,
     ) -> anyhow::Result<()> {
-        let member = NewMember::from(new);
-        self.client.replace_member(old, &member).await?;
-        let node = member.id;
+        let node = self.admit(new).await?;
+        self.client.hand_over(old, node).await?;
         let replaced = MemberChanged { node, member: true };
         self.output.emit(&replaced, |_| format!("{node} replaced {old}"))
     }

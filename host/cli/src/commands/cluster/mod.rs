@@ -1,6 +1,8 @@
 //! `quorate cluster` and `quorate member`: subcommand dispatch, and the status and member listings.
 
 mod backup;
+mod drain;
+mod invite;
 pub(crate) mod membership;
 pub(crate) mod restore;
 
@@ -37,6 +39,7 @@ impl Session<'_> {
             ClusterCommand::Restore(_) | ClusterCommand::Recover(_) => {
                 unreachable!("restore and recover run offline")
             }
+            ClusterCommand::Invite(args) => self.invite(args).await,
             ClusterCommand::Backup(args) => self.backup(args).await,
             ClusterCommand::Member(cmd) => self.member(cmd).await,
             ClusterCommand::Voters(cmd) => self.voters(cmd).await,

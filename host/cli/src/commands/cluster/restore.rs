@@ -22,7 +22,7 @@ fn runtime() -> anyhow::Result<Runtime> {
 }
 
 pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> {
-    let config = NodeConfig::read(&args.file)?;
+    let config = NodeConfig::read_with(&args.file, &quorate_node::environment_overrides())?;
     config.check_initial_voters(&args.file)?;
     let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
@@ -45,7 +45,7 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
 }
 
 pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
-    let config = NodeConfig::read(&args.file)?;
+    let config = NodeConfig::read_with(&args.file, &quorate_node::environment_overrides())?;
     let runtime = runtime()?;
     if !args.accept_loss {
         let survivor = runtime.block_on(inspect_survivor(&config));
@@ -70,7 +70,7 @@ pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> 
     output.item(&reset, |reset| {
         let mut table = reset_table(reset);
         table.note(format!("then: quorate node run -f {}", quote(args.file.display())));
-        table.note("add nodes: quorate cluster member add ID@IP:PORT --peer PEER_ID".to_owned());
+        table.note("add nodes: quorate cluster member add ID@HOST:PORT --peer PEER_ID".to_owned());
         table.note("make them voters: quorate cluster voters set ID,ID,…".to_owned());
         table
     })

@@ -76,7 +76,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     };
     if ready.is_some() {
         let (urls, token) = (cluster.urls(), Some(cluster.token().to_owned()));
-        let own = Context { urls, token, before: None };
+        let own = Context { urls, token, ..Context::default() };
         // The cluster is usable without a context file, for example by a user without a home.
         let guard =
             ContextGuard::write(own.clone()).inspect_err(|error| warn(format!("{error:#}"))).ok();
@@ -143,7 +143,7 @@ fn is_stopped(cluster: &Context) -> bool {
 /// The newest context in the chain whose cluster may still be running.
 fn newest_running(mut cluster: Option<Box<Context>>) -> Option<Context> {
     while let Some(found) = cluster {
-        if !is_stopped(&found) {
+        if found.name.is_some() || !is_stopped(&found) {
             return Some(*found);
         }
         cluster = found.before;
@@ -195,7 +195,7 @@ fn print_info(
         context: guard.map(|guard| guard.path.clone()),
     };
     if let Some(before) = guard.and_then(|guard| guard.current.before.as_ref()) {
-        let before = before.urls.join(",");
+        let before = before.name.clone().unwrap_or_else(|| before.urls.join(","));
         notice(&format!("note: commands now use this cluster instead of {before}, until it stops"));
     }
     output.emit_lines(&info, |info| {

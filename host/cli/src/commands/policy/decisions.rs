@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_balancer_sim::stats::latency;
 use quorate_balancer_sim::{ComparedPolicy, Replay};
-use quorate_client::{Client, ClientError, ClientOptions};
+use quorate_client::{Client, ClientError};
 use quorate_types::replay::{EndpointSnapshot, FailureDecision, RecordedDecision};
 use serde::Serialize;
 
@@ -123,9 +123,7 @@ async fn gather<T>(
 ) -> anyhow::Result<Vec<History<T>>> {
     let (mut nodes, mut failed) = (Vec::new(), Vec::new());
     for url in &context.urls {
-        let options =
-            ClientOptions { urls: vec![url.clone()], token: context.token.clone(), timeout };
-        match read(&Client::new(options)?).await {
+        match read(&context.client_of(vec![url.clone()], timeout)?).await {
             Ok((decisions, failures)) => {
                 nodes.push(History { url: url.clone(), decisions, failures })
             }

@@ -148,12 +148,15 @@ pub(super) fn resolve(
 ) -> Result<(), String> {
     let resolver = Resolver { folder, environment };
     config.node.data_dir = resolver.data_dir(&config.node.data_dir)?;
-    let files = [
-        ("node.key_file", &mut config.node.key_file),
-        ("api.token_file", &mut config.api.token_file),
+    let optional = [
+        ("cluster.secret_file", config.cluster.secret_file.as_mut()),
+        ("node.key_file", Some(&mut config.node.key_file)),
+        ("api.token_file", config.api.token_file.as_mut()),
+        ("api.tls_cert", config.api.tls_cert.as_mut()),
+        ("api.tls_key", config.api.tls_key.as_mut()),
+        ("council.dir", config.council.as_mut().map(|council| &mut council.dir)),
     ];
-    let council = config.council.as_mut().map(|council| ("council.dir", &mut council.dir));
-    for (key, path) in files.into_iter().chain(council) {
+    for (key, path) in optional.into_iter().filter_map(|(key, path)| Some((key, path?))) {
         *path = resolver.resolve(key, path, Path::exists)?;
     }
     for agent in config.agents.iter_mut().filter(|agent| builtin::find(&agent.plugin).is_none()) {

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use super::*;
 
 const GOOD: &str = r#"
@@ -19,7 +21,7 @@ const GOOD: &str = r#"
 "#;
 
 fn refused(text: &str) -> String {
-    NodeConfig::parse(Path::new("node.toml"), text).expect_err("must be refused").to_string()
+    NodeConfig::parse(Path::new("node.toml"), text, &[]).expect_err("must be refused").to_string()
 }
 
 #[test]
@@ -42,8 +44,8 @@ fn invalid_values_are_reported() {
     assert!(message.contains("weight 1000001; it must be from 0 to 1000000"), "{message}");
     let message = refused(&format!("{GOOD}\n[plugins]\nmemory_mib = 100"));
     assert!(message.contains("memory_mib is 100; it must be at least 256"), "{message}");
-    let message = refused(&GOOD.replace("127.0.0.1:2", "0.0.0.0:2"));
-    assert!(message.contains("not loopback"), "{message}");
+    let message = refused(&GOOD.replace("[api]", "[api]\ntls_cert = 'cert.pem'"));
+    assert!(message.contains("must be set together"), "{message}");
     let message = refused(&GOOD.replace("id = 1", "id = 0"));
     assert!(message.contains("`one` has id 0"), "{message}");
     let same = "\n[[member]]\nid = 2\nname = \"two\"\npeer = \"q\"\naddress = \"127.0.0.1:1\"\n";
@@ -78,18 +80,18 @@ fn join_and_its_alias_are_read() {
 
 #[test]
 fn valid_file_is_accepted() {
-    let config = NodeConfig::parse(Path::new("node.toml"), GOOD).expect("valid");
+    let config = NodeConfig::parse(Path::new("node.toml"), GOOD, &[]).expect("valid");
     assert_eq!((config.id(), config.members.len()), (NodeId(1), 1));
 }
 
 /// A file that sets every table.
 fn complete() -> String {
     let agent = "[[agent]]\nname = \"a\"\nplugin = \"a.wasm\"\n[[supervisor]]\nagents = [\"a\"]";
-    format!("{GOOD}\n[raft]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n")
+    format!("{GOOD}\n[raft]\n[discovery]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n")
 }
 
 fn parsed(text: &str) -> NodeConfig {
-    NodeConfig::parse(Path::new("node.toml"), text).expect(text)
+    NodeConfig::parse(Path::new("node.toml"), text, &[]).expect(text)
 }
 
 /// The complete file with `key` set in `table`, in place of any earlier value.
@@ -113,8 +115,9 @@ fn valid_keys(text: &str) -> Vec<String> {
 
 #[test]
 fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
-    const COUNTS: [&str; 9] = [
+    const COUNTS: [&str; 10] = [
         "id",
+        "voters",
         "shards",
         "threads",
         "slots",
@@ -134,7 +137,8 @@ fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
     for table in valid_keys(&format!("qqqqqqqq = 1\n{GOOD}")) {
         for key in valid_keys(&with(&table, "qqqqqqqq", "1")) {
             let Some((_, forms)) = spellings.iter().find(|(unit, _)| key.ends_with(unit)) else {
-                let number = NodeConfig::parse(Path::new("node.toml"), &with(&table, &key, "1"));
+                let number =
+                    NodeConfig::parse(Path::new("node.toml"), &with(&table, &key, "1"), &[]);
                 let message = number.err().map(|error| error.to_string()).unwrap_or_default();
                 let is_numeric = !message.contains("invalid type");
                 assert!(!is_numeric || COUNTS.contains(&key.as_str()), "{table}.{key} has no unit");
@@ -175,8 +179,8 @@ fn names_and_addresses_accept_ordinary_spellings() {
     assert!(grants("['log']").is_ok());
     let message = refused(&with("raft", "profile", "'lam'"));
     assert!(message.contains("did you mean `lan`?"), "{message}");
-    let message = refused(&with("node", "listen", "'db1:7000'"));
-    assert!(message.contains("host names are not resolved"), "{message}");
+    let message = refused(&with("node", "listen", "'db1'"));
+    assert!(message.contains("the port is missing"), "{message}");
     let message = refused(&format!("raft = ['lan']\n{GOOD}"));
     assert!(message.contains("node.toml:1: `raft`: invalid type: array"), "{message}");
     parsed(&format!("\u{feff}{}", complete().replace('\n', "\r\n")));
@@ -210,10 +214,11 @@ fn resolved(dir: &Path, table: &str, key: &str, path: &str) -> Result<NodeConfig
 #[test]
 fn every_path_is_expanded_or_its_shell_syntax_is_named() {
     type Read = fn(NodeConfig) -> PathBuf;
-    let keys: [(&str, &str, Read); 5] = [
+    let keys: [(&str, &str, Read); 6] = [
+        ("cluster", "secret_file", |config| config.cluster.secret_file.expect("set")),
         ("node", "data_dir", |config| config.node.data_dir),
         ("node", "key_file", |config| config.node.key_file),
-        ("api", "token_file", |config| config.api.token_file),
+        ("api", "token_file", |config| config.api.token_file.expect("set")),
         ("council", "dir", |config| config.council.expect("set").dir),
         ("agent", "plugin", |config| config.agents[0].plugin.clone().into()),
     ];
@@ -273,4 +278,68 @@ fn plugin_is_found_in_the_working_directory_or_beside_the_file() {
     assert_eq!(plugin("no-such-plugin").plugin, "no-such-plugin");
     std::fs::write(dir.path().join("a.wasm"), "").expect("writable");
     assert_eq!(Path::new(&plugin("a.wasm").plugin), dir.path().join("a.wasm"));
+}
+
+fn with_variables(text: &str, variables: &[(&str, &str)]) -> Result<NodeConfig, String> {
+    let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
+    let overrides = environment::overrides(variables);
+    NodeConfig::parse(Path::new("node.toml"), text, &overrides).map_err(|error| error.to_string())
+}
+
+#[test]
+fn every_key_of_a_single_table_has_a_variable() {
+    let single = |table: &String| !["member", "agent", "supervisor"].contains(&table.as_str());
+    let mut checked = 0;
+    for table in valid_keys(&format!("qqqqqqqq = 1\n{GOOD}")).into_iter().filter(single) {
+        for key in valid_keys(&with(&table, "qqqqqqqq", "1")) {
+            if key == "joins" {
+                continue;
+            }
+            // The variable has the effect of the same text in the file, be that an error or not.
+            let variable = format!("QUORATE_{table}_{key}").to_uppercase();
+            let outcome =
+                |config: Result<NodeConfig, String>| config.ok().map(|it| format!("{it:?}"));
+            let mut has_effect = false;
+            for value in ["3", "true", "false", "512", "lan", "127.0.0.9:9", "https://a"] {
+                let from_file = with_variables(&with(&table, &key, &format!("'{value}'")), &[]);
+                let from_variable = outcome(with_variables(&complete(), &[(&variable, value)]));
+                assert_eq!(from_variable, outcome(from_file), "{variable}={value}");
+                has_effect |= from_variable != outcome(with_variables(&complete(), &[]));
+            }
+            assert!(has_effect, "{variable}");
+            checked += 1;
+        }
+    }
+    assert!(checked >= 28, "{checked} keys were checked");
+}
+
+#[test]
+fn variables_add_tables_and_are_named_in_errors() {
+    let variables = [
+        ("QUORATE_DISCOVERY_SEEDS", "a, b:9"),
+        ("QUORATE_DISCOVERY_MDNS", "Yes"),
+        ("QUORATE_NODE_ID", ""),
+        ("QUORATE_API_PORT", "tcp://10.0.0.1:7400"),
+        ("QUORATE_API_SERVICE_HOST", "10.0.0.1"),
+    ];
+    let discovery = with_variables(GOOD, &variables).expect("valid").discovery;
+    assert_eq!(discovery.seeds.iter().map(Address::to_string).collect::<Vec<_>>(), ["a:1", "b:9"]);
+    assert!(discovery.mdns);
+    let message = with_variables(GOOD, &[("QUORATE_NODE_ID", "one")]).expect_err("no number");
+    assert!(message.contains("node.toml: with QUORATE_NODE_ID: `node.id`: invalid"), "{message}");
+}
+
+#[test]
+fn api_uses_tls_off_loopback_and_advertises_the_node() {
+    let config = |variables: &[(&str, &str)]| with_variables(GOOD, variables).expect("valid");
+    assert_eq!(config(&[]).api_url(), "http://127.0.0.1:2");
+    assert_eq!(config(&[]).api_hosts(), ["localhost", "127.0.0.1", "::1"]);
+    let open = [("QUORATE_API_LISTEN", "10.0.0.1:2"), ("QUORATE_NODE_ADVERTISE", "Node-1")];
+    assert_eq!(config(&open).api_url(), "https://node-1:2");
+    assert_eq!(config(&open).own_member().address.to_string(), "node-1:1");
+    let more =
+        [("QUORATE_API_TLS", "false"), ("QUORATE_API_ALLOWED_HOSTS", "*.a.org, [fd00::1]:8")];
+    let proxied = config(&[open, more].concat());
+    assert_eq!(proxied.api_url(), "http://node-1:2");
+    assert_eq!(proxied.api_hosts()[3..], ["node-1", "10.0.0.1", "*.a.org", "fd00::1"]);
 }

@@ -1,10 +1,12 @@
 //! Deserializers for the config values that the shared adapters do not cover.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
+use quorate_types::address::Address;
 use quorate_types::parse::{self, Unit};
-use serde::de::Error as _;
-use serde::{Deserialize as _, Deserializer};
+use serde::de::value::SeqAccessDeserializer;
+use serde::de::{Error, SeqAccess, Visitor};
+use serde::{Deserialize, Deserializer};
 
 /// Reads a size whose bare unit is MiB, as bytes.
 pub(super) fn mib_as_bytes<'de, D: Deserializer<'de>>(input: D) -> Result<usize, D::Error> {
@@ -19,16 +21,85 @@ pub(super) fn seconds_as_millis<'de, D: Deserializer<'de>>(input: D) -> Result<u
     })
 }
 
-/// Reads `IP:PORT`, also when it is written as an HTTP URL or with `localhost`.
-pub(super) fn address<'de, D: Deserializer<'de>>(input: D) -> Result<SocketAddr, D::Error> {
+/// Removes the scheme and slash of an address that is written as a URL.
+fn without_scheme(text: &str) -> String {
+    let lower = parse::trim(text).to_ascii_lowercase();
+    lower.trim_start_matches("http://").trim_start_matches("https://").trim_end_matches('/').into()
+}
+
+/// Reads a listen address. A host name is resolved at once, and `:PORT` means every interface.
+pub(super) fn listen_address<'de, D: Deserializer<'de>>(input: D) -> Result<SocketAddr, D::Error> {
+    let mut text = without_scheme(&String::deserialize(input)?);
+    if text.strip_prefix(':').is_some_and(|port| port.parse::<u16>().is_ok()) {
+        text.insert_str(0, "0.0.0.0");
+    }
+    let address: Address = text.parse().map_err(D::Error::custom)?;
+    if let Some(address) = address.socket_addr() {
+        return Ok(address);
+    }
+    if address.host() == "localhost" {
+        return Ok((Ipv4Addr::LOCALHOST, address.port()).into());
+    }
+    let unresolved = |cause| D::Error::custom(format!("cannot resolve {address}: {cause}"));
+    let found = text.to_socket_addrs().map_err(|error| unresolved(error.to_string()))?;
+    found.min_by_key(SocketAddr::is_ipv6).ok_or_else(|| unresolved("no address".to_owned()))
+}
+
+/// Reads `HOST:PORT`.
+pub(super) fn address<'de, D: Deserializer<'de>>(input: D) -> Result<Address, D::Error> {
+    without_scheme(&String::deserialize(input)?).parse().map_err(D::Error::custom)
+}
+
+/// Parses `HOST[:PORT]`. A missing port is 0, which later becomes the node's own.
+fn host_or_address<E: Error>(text: &str) -> Result<Address, E> {
+    Address::parse_or_port(&without_scheme(text), 0).map_err(E::custom)
+}
+
+pub(super) fn advertise<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Address>, D::Error> {
+    let address = host_or_address::<D::Error>(&String::deserialize(input)?)?;
+    if address.is_unspecified() {
+        return Err(D::Error::custom("other machines cannot reach this address; name the host"));
+    }
+    Ok(Some(address))
+}
+
+pub(super) fn seeds<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Address>, D::Error> {
+    input.deserialize_any(List)?.iter().map(|text| host_or_address(text)).collect()
+}
+
+/// Reads host names and the patterns `*` and `*.suffix`. Ports are dropped.
+pub(super) fn hosts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    let host = |text: &String| match text.strip_prefix("*.") {
+        _ if text == "*" => Ok(text.clone()),
+        Some(suffix) => host_or_address(suffix).map(|address| format!("*.{}", address.host())),
+        None => host_or_address(text).map(|address| address.host()),
+    };
+    input.deserialize_any(List)?.iter().map(host).collect()
+}
+
+pub(super) fn url<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     let text = String::deserialize(input)?;
-    let lower = parse::trim(&text).to_ascii_lowercase();
-    let plain = lower.trim_start_matches("http://").trim_end_matches('/');
-    let local = plain.strip_prefix("localhost:").map(|port| format!("127.0.0.1:{port}"));
-    local.as_deref().unwrap_or(plain).parse().map_err(|_syntax| {
-        D::Error::custom(format!(
-            "invalid address {text:?}: write an IP address and a port up to 65535, such as \
-             10.0.0.1:7000 or [::1]:7000; host names are not resolved"
-        ))
-    })
+    if !text.contains("://") {
+        return Err(D::Error::custom("write a URL that starts with https:// or http://"));
+    }
+    parse::base_url(&text).map(Some).map_err(D::Error::custom)
+}
+
+/// An array of strings, or one string in which commas separate them.
+struct List;
+
+impl<'de> Visitor<'de> for List {
+    type Value = Vec<String>;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("an array of strings")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Vec<String>, E> {
+        Ok(text.split(',').map(str::trim).filter(|it| !it.is_empty()).map(str::to_owned).collect())
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Vec<String>, A::Error> {
+        Deserialize::deserialize(SeqAccessDeserializer::new(items))
+    }
 }

@@ -7,7 +7,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader};
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -113,7 +112,7 @@ pub enum RestoreError {
         /// The running member.
         member: NodeId,
         /// The member's address.
-        address: SocketAddr,
+        address: String,
         /// This node.
         node: NodeId,
     },
@@ -250,8 +249,8 @@ async fn check_empty(dir: &Path) -> Result<(), RestoreError> {
 async fn check_members_stopped(config: &NodeConfig) -> Result<(), RestoreError> {
     let node = config.id();
     for member in config.members.iter().filter(|member| NodeId(member.id) != node) {
-        let address = member.address;
-        let connecting = tokio::net::TcpStream::connect(address);
+        let address = member.address.to_string();
+        let connecting = tokio::net::TcpStream::connect(address.clone());
         if let Ok(Ok(_answers)) = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await {
             return Err(RestoreError::Running { member: NodeId(member.id), address, node });
         }

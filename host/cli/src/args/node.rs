@@ -1,0 +1,73 @@
+//! Arguments of `quorate node start` and `quorate node check`.
+
+use std::path::PathBuf;
+
+use clap::{ArgGroup, Args};
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  quorate node start --dir /var/lib/quorate
+  quorate node start --dir /var/lib/quorate --advertise node-2.example.org --join TOKEN
+  quorate node start --dir node --secret-file secret --seed quorate.internal --name a --first a
+
+The first start writes DIR/node.toml. At a later start, flags and QUORATE_<TABLE>_<KEY> variables
+override that file without changing it.")]
+pub(crate) struct NodeStartArgs {
+    /// The directory for the node's config, keys and data. It is created if it is missing.
+    #[arg(long, env = "QUORATE_DIR", value_name = "DIR")]
+    pub(crate) dir: PathBuf,
+    /// Join a cluster with a token from `quorate cluster invite`.
+    #[arg(long, env = "QUORATE_JOIN", hide_env_values = true, value_name = "TOKEN")]
+    pub(crate) join: Option<String>,
+    /// Read the join token from this file.
+    #[arg(long, env = "QUORATE_JOIN_FILE", value_name = "FILE")]
+    pub(crate) join_file: Option<PathBuf>,
+    /// The address on which to accept peers. Defaults to 0.0.0.0:7401.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) listen: Option<String>,
+    /// The host name or address at which other machines reach this one. Defaults to its IP address.
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub(crate) advertise: Option<String>,
+    /// The address of the API, which serves TLS. Defaults to 0.0.0.0:7400.
+    #[arg(long, value_name = "ADDRESS")]
+    pub(crate) api_listen: Option<String>,
+    /// The node's display name. Defaults to its host name.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// The id of a new cluster. Defaults to a generated one.
+    #[arg(long, value_name = "ID")]
+    pub(crate) cluster: Option<String>,
+    /// Number of shards of a new cluster. Defaults to 1, and cannot change later.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=64))]
+    pub(crate) shards: Option<u16>,
+    /// Number of voters up to which joining nodes are promoted: 1, 3, 5 or 7. Defaults to 3.
+    #[arg(long)]
+    pub(crate) voters: Option<u8>,
+    /// An address at which members can be found. Every record of a name is tried. Repeatable.
+    #[arg(long = "seed", value_name = "HOST[:PORT]", value_delimiter = ',')]
+    pub(crate) seeds: Vec<String>,
+    /// Find the members' addresses on the local network by mDNS.
+    #[arg(long)]
+    pub(crate) mdns: bool,
+    /// A secret that all nodes share. With --seed, the node joins with it instead of a token.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) secret_file: Option<PathBuf>,
+    /// The name of the node that creates the cluster if no seed answers.
+    #[arg(long, env = "QUORATE_FIRST", value_name = "NAME")]
+    pub(crate) first: Option<String>,
+}
+
+#[derive(Debug, Args)]
+#[command(group = ArgGroup::new("config").required(true), after_help = "\
+Examples:
+  quorate node check -f node.toml
+  quorate node check --dir /var/lib/quorate")]
+pub(crate) struct NodeCheckArgs {
+    /// The node's TOML config file.
+    #[arg(short, long, value_name = "FILE", group = "config")]
+    pub(crate) file: Option<PathBuf>,
+    /// The directory of a node that `quorate node start` created.
+    #[arg(long, value_name = "DIR", group = "config")]
+    pub(crate) dir: Option<PathBuf>,
+}

@@ -1,0 +1,61 @@
+//! `quorate cluster invite`: creates, lists and revokes invitations to join the cluster.
+
+use quorate_types::access::InvitationInfo;
+use quorate_types::http::Invitations;
+use serde_json::json;
+
+use crate::args::cluster::{InviteArgs, InviteCommand};
+use crate::commands::{Session, now, or_dash, time_text};
+use crate::output::{Table, comma_list, notice};
+
+impl Session<'_> {
+    pub(super) async fn invite(&self, args: &InviteArgs) -> anyhow::Result<()> {
+        match &args.subcommand {
+            None => {
+                let issued = self.client.invite(args.uses, args.ttl).await?;
+                // Print only the join token, for use in shell substitutions.
+                self.output.emit(&issued, |issued| issued.token.clone())?;
+                let InvitationInfo { id, uses, expires, .. } = &issued.info;
+                let (nodes, expires) =
+                    (if *uses == 1 { "node" } else { "nodes" }, time_text(*expires));
+                notice(&format!(
+                    "note: invitation {id} admits {uses} {nodes} until {expires}; keep it secret"
+                ));
+                notice("next, on each new machine: quorate node start --dir DIR --join TOKEN");
+                Ok(())
+            }
+            Some(InviteCommand::Ls) => {
+                let all = Invitations { invitations: self.client.invitations().await? };
+                self.output.list(&all, &all.invitations, rows)
+            }
+            Some(InviteCommand::Revoke { id }) => {
+                self.client.revoke_invitation(id).await?;
+                let revoked = json!({ "id": id, "revoked": true });
+                self.output.emit(&revoked, |_| format!("invitation {id} revoked"))
+            }
+        }
+    }
+}
+
+fn rows(invitations: &[InvitationInfo]) -> Table {
+    let mut table = Table::new(&["ID", "STATE", "USED", "JOINED", "EXPIRES"]);
+    for InvitationInfo { id, uses, joined, expires, revoked, .. } in invitations {
+        let state = if *revoked {
+            "revoked"
+        } else if joined.len() as u64 >= u64::from(*uses) {
+            "used up"
+        } else if *expires <= now() {
+            "expired"
+        } else {
+            "open"
+        };
+        table.row([
+            id.clone(),
+            state.to_owned(),
+            format!("{}/{uses}", joined.len()),
+            or_dash((!joined.is_empty()).then(|| comma_list(joined))),
+            time_text(*expires),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,182 @@
+//! `quorate node start`: creates a cluster, joins one, or restarts the node in a directory.
+
+use std::path::absolute;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use quorate_node::toml_file::Override;
+use quorate_node::{Credentials, JoinError, NodeConfig, NodeDirectory, SetupError, StartupState};
+use quorate_types::join::JoinToken;
+use quorate_types::parse;
+
+use super::api::{self, ApiServer};
+use super::{Prepared, Shutdown, notify_status};
+use crate::args::node::NodeStartArgs;
+use crate::exit::{Exit, fatal};
+
+/// Time to join by invitation. It outlasts an election and a slow name lookup.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time of one attempt to join through the seeds. The first node waits this long for a cluster.
+const SEED_TIMEOUT: Duration = Duration::from_secs(5);
+/// A join that takes longer answers health checks, with a certificate that may be provisional.
+const QUIET_JOIN: Duration = Duration::from_millis(500);
+
+/// Turns the flags into overrides, which follow those of the environment.
+fn overrides(args: &NodeStartArgs) -> anyhow::Result<Vec<Override>> {
+    let secret_file = args.secret_file.as_deref().map(absolute).transpose()?;
+    let flags = [
+        ("--listen", "node", "listen", args.listen.clone()),
+        ("--advertise", "node", "advertise", args.advertise.clone()),
+        ("--api-listen", "api", "listen", args.api_listen.clone()),
+        ("--cluster", "cluster", "id", args.cluster.clone()),
+        ("--shards", "cluster", "shards", args.shards.map(|shards| shards.to_string())),
+        ("--voters", "cluster", "voters", args.voters.map(|voters| voters.to_string())),
+        ("--secret-file", "cluster", "secret_file", secret_file.map(|it| it.display().to_string())),
+        ("--seed", "discovery", "seeds", Some(args.seeds.join(",")).filter(|it| !it.is_empty())),
+        ("--mdns", "discovery", "mdns", args.mdns.then(|| "true".to_owned())),
+    ];
+    let mut overrides = quorate_node::environment_overrides();
+    overrides.extend(flags.into_iter().filter_map(|(flag, table, key, value)| {
+        Some(Override { source: flag.to_owned(), table, key, value: value? })
+    }));
+    Ok(overrides)
+}
+
+fn join_token(args: &NodeStartArgs) -> anyhow::Result<Option<JoinToken>> {
+    let usage = |message: String| fatal(Exit::Usage, message, "quorate cluster invite");
+    let text = match (&args.join, &args.join_file) {
+        (None, None) => return Ok(None),
+        (Some(text), None) => text.clone(),
+        (None, Some(file)) => parse::text(&crate::exit::read(file, "")?)?.into_owned(),
+        (Some(_), Some(_)) => return Err(usage("pass --join or --join-file, not both".to_owned())),
+    };
+    text.parse::<JoinToken>().map(Some).map_err(|error| usage(error.to_string()))
+}
+
+fn explain(error: SetupError) -> anyhow::Error {
+    match &error {
+        SetupError::Join(JoinError::Refused(_)) => fatal(Exit::Denied, error.to_string(), ""),
+        SetupError::Join(_) => fatal(Exit::NoQuorum, error.to_string(), ""),
+        SetupError::Config(_) | SetupError::Start(_) => error.into(),
+    }
+}
+
+/// Brings the directory to the point where the node can start. Returns `None` after a stop request.
+pub(super) async fn prepare(
+    args: &NodeStartArgs,
+    shutdown: &mut Shutdown,
+) -> anyhow::Result<Option<Prepared>> {
+    let path = absolute(&args.dir).context("--dir is empty")?;
+    let dir = NodeDirectory::new(path, overrides(args)?);
+    let (config, listener) = if let Some(mut config) = dir.config().map_err(explain)? {
+        check_restart(args, &config)?;
+        let listener = api::bind(&mut config).await?;
+        (config, listener)
+    } else {
+        let token = join_token(args)?;
+        let mut draft = dir.draft(args.name.as_deref()).map_err(explain)?;
+        check_first_start(args, &dir, &draft, token.is_some())?;
+        let listener = api::bind(&mut draft).await?;
+        let (startup, credentials) = (StartupState::default(), Credentials::provisional(&draft)?);
+        startup.set("joining the cluster");
+        let health = async {
+            tokio::time::sleep(QUIET_JOIN).await;
+            let socket = listener.try_clone()?;
+            let _server = ApiServer::open(socket, &draft, credentials, startup.clone())?;
+            anyhow::Ok(notify_status(&startup).await)
+        };
+        let config = tokio::select! {
+            config = enter(args, &dir, &draft, token, &startup) => config.map_err(explain)?,
+            Err(error) = health => return Err(error),
+            reason = shutdown.next() => {
+                tracing::info!(reason, "node stopped before it joined");
+                return Ok(None);
+            }
+        };
+        (config, listener)
+    };
+    config.check_initial_voters(&dir.config_file())?;
+    let credentials = Credentials::read(&config)?;
+    dir.export(&config, &credentials)?;
+    if let Err(error) = save_context(&config, &credentials) {
+        tracing::warn!(error = format!("{error:#}"), "cannot save a CLI context");
+    }
+    Ok(Some(Prepared { config, credentials, listener, dir: Some(dir) }))
+}
+
+/// A member needs no token, so one that is unreadable by now does not matter. A foreign one does.
+fn check_restart(args: &NodeStartArgs, config: &NodeConfig) -> anyhow::Result<()> {
+    if let Ok(Some(token)) = join_token(args)
+        && token.cluster != config.cluster.id
+    {
+        let message = format!(
+            "{} holds a node of cluster `{}`, but the join token is for cluster `{}`",
+            args.dir.display(),
+            config.cluster.id,
+            token.cluster
+        );
+        return Err(fatal(Exit::Conflict, message, "use an empty --dir, or leave the token out"));
+    }
+    let name = &config.own_member().name;
+    if args.name.as_ref().is_some_and(|given| given != name) {
+        tracing::warn!(name, "--name has no effect after the first start");
+    }
+    Ok(())
+}
+
+fn check_first_start(
+    args: &NodeStartArgs,
+    dir: &NodeDirectory,
+    draft: &NodeConfig,
+    has_token: bool,
+) -> anyhow::Result<()> {
+    let has_seeds = dir.has_shared_secret() && !draft.discovery.seeds.is_empty();
+    let message = if has_token && (args.cluster.is_some() || args.shards.is_some()) {
+        "--cluster and --shards describe a new cluster; a joining node learns them"
+    } else if args.first.is_some() && !has_seeds {
+        "--first needs --secret-file and --seed"
+    } else {
+        return Ok(());
+    };
+    Err(fatal(Exit::Usage, message, "quorate node start --help"))
+}
+
+/// Joins a cluster or creates one, and returns the node's config.
+async fn enter(
+    args: &NodeStartArgs,
+    dir: &NodeDirectory,
+    draft: &NodeConfig,
+    token: Option<JoinToken>,
+    startup: &StartupState,
+) -> Result<NodeConfig, SetupError> {
+    if token.is_some() {
+        return dir.join(draft, token, JOIN_TIMEOUT).await;
+    }
+    if !dir.has_shared_secret() || draft.discovery.seeds.is_empty() {
+        return dir.create(draft);
+    }
+    let mut may_create = args.first.as_ref() == Some(&draft.own_member().name);
+    loop {
+        let error = match dir.join(draft, None, SEED_TIMEOUT).await {
+            Err(SetupError::Join(JoinError::NoAnswer(_))) if may_create => {
+                return dir.create(draft);
+            }
+            Err(SetupError::Join(JoinError::NoAnswer(why) | JoinError::NotReady(why))) => why,
+            done => return done,
+        };
+        // A cluster has answered, or this is not the node that creates it.
+        may_create = false;
+        tracing::info!(error, "waiting to join the cluster");
+        startup.set(format!("joining the cluster: {error}"));
+    }
+}
+
+fn save_context(config: &NodeConfig, credentials: &Credentials) -> anyhow::Result<()> {
+    let (ca, listen) = (credentials.ca_pem().unwrap_or_default(), config.api.listen);
+    // The advertised name need not resolve on this machine.
+    let local = format!("https://127.0.0.1:{}", listen.port());
+    let local = (listen.ip().is_unspecified() && !ca.is_empty()).then_some(local);
+    local.into_iter().chain([config.api_url()]).try_for_each(|url| {
+        crate::context::save_started(&config.cluster.id, &url, &credentials.token, &ca)
+    })
+}

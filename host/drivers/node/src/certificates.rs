@@ -1,0 +1,225 @@
+//! The API's certificate: issued by the cluster's CA and renewed, or read from the operator's files.
+//!
+//! The CA's key is derived from the cluster secret, and its signatures are deterministic, so
+//! every node computes the same CA certificate and can renew its own without a quorum. A node's key
+//! exists only in memory.
+
+mod ca_key;
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use quorate_types::{Digest, parse};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
+    KeyPair, KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
+};
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::pem::Pem;
+use zeroize::Zeroizing;
+
+use self::ca_key::CaKey;
+use crate::error::StartError;
+
+const DAY: Duration = Duration::from_secs(86_400);
+const VALID_FOR: Duration = DAY.saturating_mul(90);
+const RENEW_AFTER: Duration = DAY.saturating_mul(30);
+/// A certificate is dated back by this much, for clients whose clocks are behind.
+const CLOCK_SKEW: Duration = DAY;
+
+/// A certificate chain and its key, in PEM.
+pub struct PemPair {
+    /// The server's certificate, and then its issuers.
+    pub chain: String,
+    /// The private key.
+    pub key: Zeroizing<String>,
+}
+
+impl std::fmt::Debug for PemPair {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("PemPair").finish_non_exhaustive()
+    }
+}
+
+impl PemPair {
+    fn inspect<T>(&self, read: impl FnOnce(&X509Certificate<'_>) -> Option<T>) -> Option<T> {
+        let mut blocks = Pem::iter_from_buffer(self.chain.as_bytes()).map_while(Result::ok);
+        let block = blocks.find(|block| block.label == "CERTIFICATE")?;
+        let certificate = block.parse_x509().ok()?;
+        read(&certificate)
+    }
+
+    /// Fails if the server's certificate has expired at `now`.
+    pub fn check_expiry(&self, now: SystemTime) -> Result<(), String> {
+        match self.inspect(|certificate| Some(certificate.validity().not_after)) {
+            Some(end) if end.timestamp() < since_epoch(now).as_secs().cast_signed() => {
+                Err(format!("the certificate in api.tls_cert expired on {end}; replace it"))
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns the host names and IP addresses that the server's certificate is for.
+    pub fn names(&self) -> Vec<String> {
+        let text = |name: &GeneralName<'_>| {
+            if let GeneralName::DNSName(name) = name {
+                return Some((*name).to_owned());
+            }
+            let GeneralName::IPAddress(bytes) = name else { return None };
+            let v4 = <[u8; 4]>::try_from(*bytes).map(std::net::IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(*bytes).map(std::net::IpAddr::from));
+            ip.ok().map(|ip| ip.to_string())
+        };
+        let names = self.inspect(|certificate| {
+            let names = certificate.subject_alternative_name().ok()??;
+            Some(names.value.general_names.iter().filter_map(text).collect())
+        });
+        names.unwrap_or_default()
+    }
+}
+
+/// The source of the API's certificates.
+pub struct Certificates(Source);
+
+enum Source {
+    Authority { ca: Box<CertifiedIssuer<'static, CaKey>>, names: Vec<String>, issued: Duration },
+    Files { chain: PathBuf, key: PathBuf, seen: Digest },
+}
+
+impl std::fmt::Debug for Certificates {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Certificates").finish_non_exhaustive()
+    }
+}
+
+impl Certificates {
+    /// Certificates for `names` from the CA whose key has this seed.
+    pub(crate) fn issued(seed: &Digest, names: Vec<String>) -> Result<Self, StartError> {
+        let ca = Box::new(authority(seed).map_err(StartError::Certificate)?);
+        Ok(Self(Source::Authority { ca, names, issued: Duration::ZERO }))
+    }
+
+    pub(crate) fn from_files(chain: &Path, key: &Path) -> Self {
+        if let Err(error) = crate::secrets::refuse_open_file(key)
+            && key.exists()
+        {
+            tracing::warn!(%error, "the TLS key is not private");
+        }
+        Self(Source::Files { chain: chain.into(), key: key.into(), seen: Digest::default() })
+    }
+
+    /// Returns the CA's certificate in PEM, unless the operator supplies the certificates.
+    pub fn ca_pem(&self) -> Option<String> {
+        match &self.0 {
+            Source::Authority { ca, .. } => Some(ca.pem()),
+            Source::Files { .. } => None,
+        }
+    }
+
+    /// Issues a certificate, or reads the files. Blocks.
+    pub fn load(&mut self, now: SystemTime) -> Result<PemPair, StartError> {
+        match &mut self.0 {
+            Source::Authority { ca, names, issued } => {
+                let pair = issue(ca, names, since_epoch(now)).map_err(StartError::Certificate)?;
+                *issued = since_epoch(now);
+                Ok(pair)
+            }
+            Source::Files { chain, key, seen } => {
+                let pair = PemPair { chain: read(chain)?, key: Zeroizing::new(read(key)?) };
+                let parts = [&pair.chain, &*pair.key].map(|text| Digest::of(text.as_bytes()).0);
+                *seen = Digest::of(parts.as_flattened());
+                Ok(pair)
+            }
+        }
+    }
+
+    /// Returns a new pair if the last one is due for renewal, or if the files have changed. Blocks.
+    pub fn refresh(&mut self, now: SystemTime) -> Result<Option<PemPair>, StartError> {
+        match self.0 {
+            Source::Authority { issued, .. } => {
+                // A clock that was set back can make the certificate invalid too.
+                let usable = issued.saturating_sub(CLOCK_SKEW / 2)..issued + RENEW_AFTER;
+                (!usable.contains(&since_epoch(now))).then(|| self.load(now)).transpose()
+            }
+            Source::Files { seen: before, .. } => {
+                let pair = self.load(now)?;
+                Ok(matches!(self.0, Source::Files { seen, .. } if seen != before).then_some(pair))
+            }
+        }
+    }
+}
+
+fn since_epoch(now: SystemTime) -> Duration {
+    now.duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+fn read(file: &Path) -> Result<String, StartError> {
+    let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
+    let bytes = Zeroizing::new(std::fs::read(file).map_err(|error| bad(error.to_string()))?);
+    parse::text(&bytes).map(String::from).map_err(|_binary| bad("the file is not PEM".to_owned()))
+}
+
+/// Every field is fixed, because clients hold the certificate that an earlier version computed.
+fn authority(seed: &Digest) -> Result<CertifiedIssuer<'static, CaKey>, rcgen::Error> {
+    let key = CaKey::from_seed(seed);
+    let mut params = CertificateParams::default();
+    let name = format!("Quorate CA {}", Digest::of(key.der_bytes()).short());
+    params.distinguished_name.push(DnType::CommonName, name);
+    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2120, 1, 1));
+    params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    CertifiedIssuer::self_signed(params, key)
+}
+
+fn issue(
+    ca: &CertifiedIssuer<'static, CaKey>,
+    names: &[String],
+    now: Duration,
+) -> Result<PemPair, rcgen::Error> {
+    let mut params = CertificateParams::new(names.to_vec())?;
+    params.distinguished_name.push(DnType::CommonName, "Quorate node");
+    let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(now.as_secs());
+    (params.not_before, params.not_after) = (now - CLOCK_SKEW, now + VALID_FOR);
+    params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    params.use_authority_key_identifier_extension = true;
+    let key = KeyPair::generate()?;
+    let chain = params.signed_by(&key, ca)?.pem();
+    Ok(PemPair { chain, key: Zeroizing::new(key.serialize_pem()) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn issued(seed: u8) -> Certificates {
+        let names = ["node-1", "::1", "10.0.0.1"].map(str::to_owned).into();
+        Certificates::issued(&Digest([seed; 32]), names).expect("a CA")
+    }
+
+    fn day(number: u32) -> SystemTime {
+        UNIX_EPOCH + DAY * (21_000 + number)
+    }
+
+    #[test]
+    fn ca_depends_only_on_the_secret() {
+        assert_eq!(issued(1).ca_pem(), issued(1).ca_pem());
+        assert_ne!(issued(1).ca_pem(), issued(2).ca_pem());
+        assert!(issued(0xff).ca_pem().is_some(), "this seed exceeds the order of the curve");
+    }
+
+    #[test]
+    fn certificate_is_renewed_long_before_it_expires() {
+        let mut certificates = issued(1);
+        let first = certificates.load(day(10)).expect("issued");
+        assert_eq!(first.names(), ["node-1", "::1", "10.0.0.1"]);
+        assert_eq!(first.check_expiry(day(99)), Ok(()));
+        assert!(first.check_expiry(day(101)).is_err_and(|error| error.contains("expired on")));
+        let mut refresh = |number| certificates.refresh(day(number)).expect("no error");
+        assert!(refresh(39).is_none());
+        assert_eq!(refresh(40).expect("renewed").check_expiry(day(129)), Ok(()));
+        assert!(refresh(41).is_none());
+        assert!(refresh(0).is_some(), "the clock was set back");
+    }
+}

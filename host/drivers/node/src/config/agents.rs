@@ -1,0 +1,163 @@
+//! The `[[agent]]` and `[[supervisor]]` tables.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
+use quorate_types::CapabilitySet;
+use quorate_types::http::capability_warning;
+use quorate_wasm::{Grant, Grants};
+use serde::Deserialize;
+
+use super::{NodeConfig, values};
+
+/// `[[agent]]`
+#[derive(Clone, Debug, Deserialize)]
+pub struct AgentSection {
+    /// The agent's name, unique in the cluster.
+    pub name: String,
+    /// A built-in agent's name, or the path of a component.
+    pub plugin: String,
+    /// The number of calls and tasks that the agent runs concurrently.
+    #[serde(default = "one")]
+    pub slots: u32,
+    /// The agent's share of work under weighted policies. With 0 it is used only as a last resort.
+    #[serde(default = "one")]
+    pub weight: u32,
+    /// The agent's namespace.
+    #[serde(default = "default_namespace")]
+    pub namespace: String,
+    /// Overrides the capabilities that the component declares.
+    #[serde(default)]
+    pub capabilities: Option<CapabilitySet>,
+    /// The `quorate:host` interfaces that the agent may import; all of them by default.
+    #[serde(default)]
+    pub grants: Option<Vec<String>>,
+    /// The hosts that the agent may send HTTP requests to. `*.example.org` matches all subdomains.
+    #[serde(default)]
+    pub http: Vec<String>,
+    /// Whether every call and task gets a new instance, so that no memory carries over.
+    #[serde(default)]
+    pub fresh: bool,
+    /// The name of the agent, on any node, whose place this agent takes when that one is down.
+    #[serde(default)]
+    pub standby_for: Option<String>,
+}
+
+impl AgentSection {
+    pub(crate) fn grants(&self) -> Result<Grants, String> {
+        let Some(names) = &self.grants else { return Ok(Grants::ALL) };
+        let grants = names.iter().map(|name| name.trim().to_lowercase().parse::<Grant>());
+        grants.map(|grant| grant.map_err(|error| error.to_string())).collect()
+    }
+
+    /// Warns of values that are valid, but will never match what their author meant.
+    pub(super) fn warn(&self) {
+        let capabilities = self.capabilities.iter().flat_map(CapabilitySet::names);
+        let capabilities = capabilities.filter_map(|name| capability_warning(name));
+        let hosts = self.http.iter().filter_map(|rule| quorate_http_egress::rule_warning(rule));
+        for warning in capabilities.chain(hosts) {
+            tracing::warn!(agent = self.name, "{warning}");
+        }
+    }
+}
+
+/// `[[supervisor]]`
+#[derive(Clone, Debug, Deserialize)]
+pub struct SupervisorSection {
+    /// The names of the supervised agents, in start order.
+    pub agents: Vec<String>,
+    /// The agents to restart after a crash.
+    #[serde(default)]
+    pub restart: RestartName,
+    /// The number of consecutive crashes that triggers a restart.
+    #[serde(default = "crashes")]
+    pub crashes: u32,
+    /// The window in which those crashes must occur, in milliseconds.
+    #[serde(rename = "within_s", default = "within_ms")]
+    #[serde(deserialize_with = "values::seconds_as_millis")]
+    pub within_ms: u64,
+}
+
+/// The agents that a supervisor restarts after a crash.
+#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RestartName {
+    /// The crashed agent.
+    #[default]
+    One,
+    /// All of the supervisor's agents.
+    All,
+    /// The crashed agent and those that start after it.
+    Rest,
+}
+
+impl From<RestartName> for RestartRule {
+    fn from(name: RestartName) -> Self {
+        match name {
+            RestartName::One => Self::One,
+            RestartName::All => Self::All,
+            RestartName::Rest => Self::Rest,
+        }
+    }
+}
+
+const fn crashes() -> u32 {
+    CRASHES_MAX
+}
+
+const fn within_ms() -> u64 {
+    CRASH_WINDOW.as_secs() * 1000
+}
+
+fn one() -> u32 {
+    1
+}
+
+fn default_namespace() -> String {
+    quorate_types::task::NAMESPACE_DEFAULT.to_owned()
+}
+
+impl NodeConfig {
+    /// Refuses cycles among this file's agents. The cluster refuses those that span nodes.
+    pub(super) fn check_standbys(&self) -> Result<(), String> {
+        let primary = |standby: &&AgentSection| {
+            self.agents.iter().find(|agent| standby.standby_for.as_ref() == Some(&agent.name))
+        };
+        for agent in &self.agents {
+            let chain = std::iter::successors(Some(agent), primary).take(self.agents.len() + 1);
+            let names: Vec<&str> = chain.map(|agent| agent.name.as_str()).collect();
+            if let Some(end) = (1..names.len()).find(|at| names[*at] == agent.name) {
+                let cycle = names[..=end].join("` -> `");
+                return Err(format!("`standby_for` forms a cycle: `{cycle}`"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_supervisors(&self) -> Result<(), String> {
+        let mut supervised = BTreeSet::new();
+        for name in self.supervisors.iter().flat_map(|one| &one.agents) {
+            if !self.agents.iter().any(|agent| agent.name == *name) {
+                return Err(format!(
+                    "a [[supervisor]] lists agent `{name}`, but no [[agent]] has that name"
+                ));
+            }
+            if !supervised.insert(name) {
+                return Err(format!("agent `{name}` is supervised twice"));
+            }
+        }
+        Ok(())
+    }
+
+    pub(crate) fn supervisors(&self) -> Vec<Supervisor> {
+        let index_of = |name: &String| self.agents.iter().position(|agent| agent.name == *name);
+        let one = |section: &SupervisorSection| Supervisor {
+            agents: section.agents.iter().filter_map(index_of).collect(),
+            rule: section.restart.into(),
+            crashes_max: section.crashes.max(1),
+            window: Duration::from_millis(section.within_ms),
+        };
+        self.supervisors.iter().map(one).collect()
+    }
+}

@@ -1,0 +1,121 @@
+//! A node's admin token and certificates, and the cluster secret that they derive from by default.
+
+use std::path::Path;
+
+use quorate_types::{Digest, parse};
+use zeroize::Zeroizing;
+
+use crate::certificates::Certificates;
+use crate::config::NodeConfig;
+use crate::error::StartError;
+use crate::secrets::{new_key, read_secret, read_token};
+
+/// Anyone who sees a certificate can test guesses of the secret, so it must be long.
+const SECRET_BYTES_MIN: usize = 32;
+
+/// The text from which a cluster's CA key, admin token and join secret are derived.
+pub(crate) struct ClusterSecret(Zeroizing<String>);
+
+impl ClusterSecret {
+    pub(crate) fn generate() -> Self {
+        Self(Zeroizing::new(new_key()))
+    }
+
+    /// Returns `None` if the text is too short.
+    pub(crate) fn new(text: &str) -> Option<Self> {
+        let text = parse::trim(text);
+        (text.len() >= SECRET_BYTES_MIN).then(|| Self(Zeroizing::new(text.to_owned())))
+    }
+
+    pub(crate) fn read(file: &Path) -> Result<Self, StartError> {
+        read_secret(file, |text| {
+            Self::new(text).ok_or_else(|| {
+                format!(
+                    "a cluster secret must have at least {SECRET_BYTES_MIN} characters; create one \
+                     with `openssl rand -hex 32`"
+                )
+            })
+        })
+    }
+
+    pub(crate) fn of(config: &NodeConfig) -> Result<Option<Self>, StartError> {
+        config.cluster.secret_file.as_deref().map(Self::read).transpose()
+    }
+
+    pub(crate) fn text(&self) -> &str {
+        &self.0
+    }
+
+    /// The purposes are part of the format: changing one changes every cluster's credentials.
+    fn derive(&self, purpose: &str) -> Digest {
+        Digest::of(Zeroizing::new(format!("quorate {purpose} 1\0{}", self.text())).as_bytes())
+    }
+
+    pub(crate) fn join_secret(&self) -> Digest {
+        self.derive("join secret")
+    }
+
+    pub(crate) fn cluster_id(&self) -> String {
+        format!("quorate-{}", self.derive("cluster id").short())
+    }
+}
+
+/// The secrets of a node's API.
+pub struct Credentials {
+    /// The admin token.
+    pub token: String,
+    /// The certificates, if the API uses TLS.
+    pub certificates: Option<Certificates>,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+impl Credentials {
+    /// Reads the files that `config` names.
+    pub fn read(config: &NodeConfig) -> Result<Self, StartError> {
+        Self::with(config, ClusterSecret::of(config)?)
+    }
+
+    /// Like [`Self::read`], but makes up a secret for a node that has yet to receive one.
+    pub fn provisional(config: &NodeConfig) -> Result<Self, StartError> {
+        let secret = ClusterSecret::of(config).ok().flatten();
+        Self::with(config, Some(secret.unwrap_or_else(ClusterSecret::generate)))
+    }
+
+    fn with(config: &NodeConfig, secret: Option<ClusterSecret>) -> Result<Self, StartError> {
+        let api = &config.api;
+        let token = match (&api.token_file, &secret) {
+            (Some(file), _) => read_token(file)?,
+            (None, Some(secret)) => secret.derive("admin token").to_string(),
+            (None, None) => return Err(StartError::Setup("api.token_file is not set".to_owned())),
+        };
+        let certificates = match (&api.tls_cert, &api.tls_key) {
+            _ if !api.uses_tls() => None,
+            (Some(chain), Some(key)) => Some(Certificates::from_files(chain, key)),
+            _ => {
+                let secret = secret.or_else(|| ClusterSecret::new(&token)).ok_or_else(|| {
+                    StartError::Setup(format!(
+                        "the API on {} needs TLS, and the token is shorter than the \
+                         {SECRET_BYTES_MIN} characters that the cluster's CA needs. Set \
+                         cluster.secret_file, or api.tls_cert and api.tls_key, or behind a proxy \
+                         `tls = false` under [api]",
+                        api.listen
+                    ))
+                })?;
+                let mut names = config.api_hosts();
+                names.retain(|name| name != "*");
+                Some(Certificates::issued(&secret.derive("CA key"), names)?)
+            }
+        };
+        Ok(Self { token, certificates })
+    }
+
+    /// Returns the certificate of the cluster's CA, if the API uses it.
+    pub fn ca_pem(&self) -> Option<String> {
+        self.certificates.as_ref()?.ca_pem()
+    }
+}

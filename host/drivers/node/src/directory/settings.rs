@@ -1,0 +1,104 @@
+//! The settings that a member hands to a joining node, and the config file made from them.
+
+use std::fmt::Write as _;
+
+use quorate_types::cbor;
+use serde::{Deserialize, Serialize};
+use toml::Value;
+
+use crate::config::{NodeConfig, ProfileName};
+use crate::credentials::ClusterSecret;
+use crate::error::StartError;
+use crate::network::JoinOffer;
+use crate::secrets::read_token;
+
+/// The settings that every node of a cluster shares. Unknown fields are ignored, so that a newer
+/// node can admit an older one.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct SharedSettings {
+    pub(super) secret: Option<String>,
+    /// The admin token, unless it derives from the secret.
+    pub(super) token: Option<String>,
+    pub(super) profile: ProfileName,
+    pub(super) voters: Option<u8>,
+    pub(super) unsigned: bool,
+}
+
+/// Returns what this node gives to a node that it admits.
+pub(crate) fn join_offer(config: &NodeConfig) -> Result<JoinOffer, StartError> {
+    let secret = ClusterSecret::of(config)?;
+    let settings = SharedSettings {
+        secret: secret.as_ref().map(|secret| secret.text().to_owned()),
+        token: config.api.token_file.as_deref().map(read_token).transpose()?,
+        profile: config.raft.profile,
+        voters: config.cluster.voters,
+        unsigned: config.plugins.unsigned,
+    };
+    Ok(JoinOffer {
+        cluster: config.cluster.id.clone(),
+        shards: config.cluster.shards,
+        shared_secret: secret.map(|secret| secret.join_secret()),
+        settings: cbor::encode(&settings),
+    })
+}
+
+/// Writes the keys of `config` that `quorate node start` decides. Paths in `dir` become relative.
+pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String {
+    let text = |value: &dyn std::fmt::Display| Some(Value::from(value.to_string()));
+    let number = |value: u64| Some(Value::from(value.cast_signed()));
+    let path = |path: &std::path::PathBuf| text(&path.strip_prefix(dir).unwrap_or(path).display());
+    let NodeConfig { cluster, node, api, discovery, .. } = config;
+    let seeds: Vec<String> = discovery.seeds.iter().map(ToString::to_string).collect();
+    let mut tables = vec![
+        (
+            "[cluster]",
+            vec![
+                ("id", text(&cluster.id)),
+                ("shards", number(cluster.shards.into())),
+                ("voters", cluster.voters.and_then(|voters| number(voters.into()))),
+                ("secret_file", cluster.secret_file.as_ref().and_then(path)),
+            ],
+        ),
+        (
+            "[node]",
+            vec![
+                ("id", number(node.id)),
+                ("data_dir", path(&node.data_dir)),
+                ("key_file", path(&node.key_file)),
+                ("listen", text(&node.listen)),
+                ("advertise", node.advertise.as_ref().and_then(|address| text(address))),
+                ("join", Some(node.join.into())),
+            ],
+        ),
+        (
+            "[api]",
+            vec![
+                ("listen", text(&api.listen)),
+                ("tls", api.tls.map(Value::from)),
+                ("token_file", api.token_file.as_ref().and_then(path)),
+            ],
+        ),
+        ("[discovery]", vec![("seeds", Some(seeds.into())), ("mdns", Some(discovery.mdns.into()))]),
+        ("[raft]", vec![("profile", Value::try_from(config.raft.profile).ok())]),
+        ("[plugins]", vec![("unsigned", Some(config.plugins.unsigned.into()))]),
+    ];
+    tables.extend(config.members.iter().map(|member| {
+        let keys = vec![
+            ("id", number(member.id)),
+            ("name", text(&member.name)),
+            ("peer", text(&member.peer)),
+            ("address", text(&member.address)),
+        ];
+        ("[[member]]", keys)
+    }));
+    let mut file =
+        "# Written once by `quorate node start`. Edits take effect at the next start.\n".to_owned();
+    for (header, keys) in tables {
+        writeln!(file, "\n{header}").ok();
+        for (key, value) in keys.into_iter().filter_map(|(key, value)| Some((key, value?))) {
+            writeln!(file, "{key} = {value}").ok();
+        }
+    }
+    file
+}
