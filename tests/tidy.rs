@@ -82,7 +82,7 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("wit-component", &["wasm"]),
     ("axum", &["api"]),
     ("reqwest", &["client"]),
-    ("rustls", &["http-egress", "registry"]),
+    ("rustls", &["http-egress", "registry", "api", "client"]),
     ("hyper-rustls", &["http-egress"]),
     ("clap", &["cli"]),
     ("anyhow", &["cli"]),

@@ -1,8 +1,10 @@
-//! Every route that writes honours `Idempotency-Key` on a real cluster with several shards.
+//! Every route that writes honours `Idempotency-Key` on a real cluster with several shards, and an
+//! issued token works on every node until it is revoked.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 
+use quorate_types::join::JoinToken;
 use serde_json::{Value, json};
 
 use crate::harness::{TIMEOUT, create_sharded_cluster, http, until_async};
@@ -85,6 +87,7 @@ impl Walk {
             ("locks", "seats", &["name", "holder"]),
             ("elections", "seats", &["name", "holder"]),
             ("policies", "policies", &["name", "epoch"]),
+            ("tokens", "tokens", &["name", "created"]),
             ("audit", "entries", &["index"]),
             ("decisions", "decisions", &["height"]),
         ] {
@@ -241,6 +244,18 @@ async fn administration(walk: &mut Walk, silent: &TcpListener) {
     let amend = r#"POST /v1/council/members {"amendment": "x"}"#;
     assert_eq!(walk.attempt("POST /v1/council/members", amend, ["x", "y"]).await.0, 400);
 
+    let issue = r#"POST /v1/tokens {"name": "x", "role": "viewer"}"#;
+    walk.write("POST /v1/tokens", issue, ["x", "y"]).await;
+    walk.write("DELETE /v1/tokens/{name}", "DELETE /v1/tokens/x", ["x", "y"]).await;
+    walk.plain(issue).await;
+    let invite = r#"POST /v1/cluster/invitations {"uses": 2}"#;
+    let id = text(&walk.write("POST /v1/cluster/invitations", invite, ["2", "3"]).await["id"]);
+    let revoke = format!("DELETE /v1/cluster/invitations/{id}");
+    walk.write("DELETE /v1/cluster/invitations/{id}", &revoke, [&id, "other"]).await;
+    for route in ["POST /v1/cluster/members/{id}/drain", "DELETE /v1/cluster/members/{id}/drain"] {
+        walk.write(route, &route.replace("{id}", "4"), ["4", "3"]).await;
+    }
+
     let peer = "12D3KooWDpJ7As7BWAwRMfu1VU2WCqNjvq387JEYKDBj4kx6nXTN";
     let address = silent.local_addr().expect("bound");
     let add = json!({ "id": 9, "name": "ninth", "peer": peer, "address": address });
@@ -252,6 +267,33 @@ async fn administration(walk: &mut Walk, silent: &TcpListener) {
         walk.write(route, &format!("{route} {body}"), change).await;
     }
     walk.write("DELETE /v1/cluster/members/{id}", "DELETE /v1/cluster/members/9", ["9", "4"]).await;
+}
+
+/// Issues a token at one node, uses it at the others at once, and revokes it.
+async fn token_lifetime(admin: &Walk) {
+    let issued = admin.plain(r#"POST /v1/tokens {"name": "ops", "role": "operator"}"#).await;
+    let (urls, token) = (admin.urls.clone(), text(&issued["token"]));
+    let ops = Walk { http: http(), urls, token, writes: Vec::new() };
+    let apply = r#"POST /v1/policies/balancer {"builtin": "round-robin", "allow_slow": true}"#;
+    let (status, body) = ops.send(3, None, &split(apply)).await;
+    assert_eq!(status, 200, "{body}");
+    assert_eq!(ops.send(2, None, &split("GET /v1/tokens")).await.0, 403);
+    for (query, expected) in [("", &["ops"][..]), ("?actors=true", &["admin", "ops"])] {
+        let audit = admin.plain(&format!("GET /v1/audit{query}")).await;
+        let entries = audit["entries"].as_array().expect("a list");
+        let actors: BTreeSet<_> =
+            entries.iter().filter_map(|entry| entry["actor"].as_str()).collect();
+        assert!(actors.iter().eq(expected), "{audit}");
+    }
+    let events = ops.http.get(format!("{}/v1/events", ops.urls[3])).bearer_auth(&ops.token);
+    let events = events.send().await.expect("the node answers");
+    admin.plain("DELETE /v1/tokens/ops").await;
+    assert!(events.text().await.expect("the stream ends").contains("was revoked"));
+    for node in 0..ops.urls.len() {
+        let rejected =
+            async || (ops.send(node, None, &split("GET /v1/members")).await.0 == 401).then_some(());
+        until_async("the token is rejected", rejected).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -283,6 +325,12 @@ async fn repeated_key_gets_the_recorded_answer_on_every_route() {
         let key = format!("\"k{number}\"");
         let (status, body) = walk.send(1, Some(&key), request).await;
         match *route {
+            // The seeds in a join token follow the member list.
+            "POST /v1/cluster/invitations" => {
+                let secret =
+                    |body: &Value| text(&body["token"]).parse::<JoinToken>().expect("valid").secret;
+                assert_eq!((status, secret(&body)), (201, secret(&answer.1)));
+            }
             "POST /v1/tasks" => {
                 let first = answer.1.to_string().replace("false", "true");
                 assert_eq!((status, body.to_string()), (200, first), "the task existed");
@@ -295,4 +343,5 @@ async fn repeated_key_gets_the_recorded_answer_on_every_route() {
         assert!(status == 409 && names_key, "{other:?}: {body}");
     }
     assert_eq!(walk.state().await, before, "no repeat took effect");
+    token_lifetime(&walk).await;
 }

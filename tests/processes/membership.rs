@@ -434,7 +434,7 @@ async fn invalid_membership_changes_are_rejected_with_next_step() {
     env.refused("cluster voters set 1,2,9", 4, &["n9 is not a member"]);
     env.refused("cluster member remove 3", 4, &["votes in group", "set the voters without it"]);
     env.refused("cluster member remove 9", 3, &["n9"]);
-    env.refused("cluster member add 4@nowhere --peer x", 2, &["IP:PORT"]);
+    env.refused("cluster member add 4@nowhere --peer x", 2, &["HOST:PORT"]);
     env.refused("cluster member add 4@127.0.0.1:9 --peer 12D3KooW", 2, &["quorate node key"]);
     let new = env.newcomer(4, 1);
     env.refused(

@@ -1,5 +1,6 @@
 //! The command line as a user runs it: output, exit codes and plugin toolchains.
 
+mod access;
 mod commands;
 mod input;
 mod locks;

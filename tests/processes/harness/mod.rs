@@ -86,7 +86,14 @@ pub(crate) fn client_with_timeout(
 
 /// A plain HTTP client without a proxy, for requests that our client cannot make.
 pub(crate) fn http() -> reqwest::Client {
-    reqwest::Client::builder().no_proxy().timeout(TIMEOUT).build().expect("a client")
+    https(None)
+}
+
+/// Like `http`, and trusts the CA certificate `ca_pem`.
+pub(crate) fn https(ca_pem: Option<&[u8]>) -> reqwest::Client {
+    let tls = quorate_client::tls_config(ca_pem).expect("a CA certificate");
+    let builder = reqwest::Client::builder().tls_backend_preconfigured(tls);
+    builder.no_proxy().timeout(TIMEOUT).build().expect("a client")
 }
 
 /// The term of each group on each node. Unchanged terms show that no election happened.

@@ -46,6 +46,11 @@ pub enum Invariant {
     OnePrimary,
     /// An agent gets waiting tasks by priority, and then in order of arrival.
     Priority,
+    /// A node gets one id however often it joins, an invitation admits no more than its uses, and
+    /// voters grow to the configured odd count unless an operator has chosen them.
+    Join,
+    /// A drained node leads no group and gets no work.
+    Drain,
     /// A leader transfer does not extend a lease.
     LeaseTime,
     /// An acknowledged write has been applied, and later reads see it.
@@ -92,6 +97,8 @@ impl fmt::Display for Invariant {
             Self::Adoption => "adoption",
             Self::OnePrimary => "one primary",
             Self::Priority => "priority",
+            Self::Join => "join",
+            Self::Drain => "drain",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",
             Self::Call => "call",

@@ -16,7 +16,8 @@ use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
     PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, idle_elections, run_backlog,
-    run_batch, run_failover, run_partition, run_rolling_upgrade, run_seed, run_transfers, shrink,
+    run_batch, run_failover, run_growth, run_partition, run_rolling_upgrade, run_seed,
+    run_transfers, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -73,6 +74,7 @@ sweeps! {
     jitter_causes_no_election_in_an_idle_cluster,
     backlog_is_leased_in_priority_order_across_shards,
     leader_transfers_do_not_extend_leases,
+    invited_nodes_become_voters_and_a_drained_node_stays_idle,
 }
 
 /// Held by each test, so that they run one after another.
@@ -331,5 +333,12 @@ fn leader_transfers_do_not_extend_leases(tier: Tier) {
     let _serial = serialize();
     for (seed, shards) in (1..=tier.pick(2, 40)).zip([1, 3].into_iter().cycle()) {
         assert_eq!(run_transfers(seed, shards).violations, [], "seed {seed}");
+    }
+}
+
+fn invited_nodes_become_voters_and_a_drained_node_stays_idle(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 2].into_iter().cycle()) {
+        assert_eq!(run_growth(seed, shards).violations, [], "seed {seed}");
     }
 }

@@ -217,6 +217,10 @@ impl NodeIncarnation {
             spans_sites: self.env.knobs.profile == Profile::Wan,
             raise_level_on_bootstrap: true,
             balance_leaders: true,
+            autopilot: quorate_kernel::Autopilot {
+                voters: self.env.knobs.auto_voters,
+                advertise: None,
+            },
             records_decisions: true,
             signer: signer_of(self.id),
             policy_state: Vec::new(),

@@ -119,6 +119,8 @@ pub(crate) struct Knobs {
     pub(crate) wall_off_ms: u64,
     /// The most voters that membership changes may reach. With 0, only nodes that lost data change.
     pub(crate) voters_max: u64,
+    /// The count up to which members become voters by themselves.
+    pub(crate) auto_voters: Option<u8>,
     /// If set, some nodes start on an older binary with this feature level and are upgraded later.
     pub(crate) older: Option<u32>,
     /// How many KV changes are retained. In half of the seeds, some watchers fall behind.
@@ -188,6 +190,7 @@ impl Knobs {
             wall_off_ms: pick([0, 20, 5_000]),
             log_size,
             voters_max: voters_max.min(plan.nodes.unwrap_or(NODES_MAX)),
+            auto_voters: None,
             older,
             changes_kept,
         };
@@ -214,6 +217,7 @@ impl Knobs {
             skew_ppm: 0,
             wall_off_ms: 0,
             voters_max: 0,
+            auto_voters: None,
             older: None,
             changes_kept: None,
         }

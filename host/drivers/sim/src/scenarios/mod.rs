@@ -1,6 +1,7 @@
 //! Scripted scenarios, which draw no random faults, and the cluster fixture that they share.
 
 pub(crate) mod failover;
+pub(crate) mod growth;
 pub(crate) mod ordering;
 pub(crate) mod partition;
 pub(crate) mod rolling_upgrade;

@@ -7,15 +7,19 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use quorate_ledger::FEATURE_LEVEL_ACCESS;
+use quorate_types::access::{AccessChange, Joiner, NewInvitation};
 use quorate_types::member::{MemberRequest, NewMember, NewVoters};
 use quorate_types::rng::Rng;
-use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
+use quorate_types::{Digest, GroupId, NodeId, Reply, Request, RequestError};
 
 use crate::cluster::Cluster;
 use crate::cluster::node::{ClusterEnv, SimHandle, SimNode, address_of, peer_of};
 use crate::config::Knobs;
+use crate::invariant::Invariant;
 use crate::runtime::{SimRuntime, elapsed};
 use crate::workload::Api;
+use crate::workload::rolling_upgrade::level;
 
 /// A voter change waits for the new voters to catch up, and then for two commits.
 const TIMEOUT_MS: u64 = 12_000;
@@ -40,6 +44,37 @@ pub(crate) struct Operator {
 pub(crate) fn may_change(knobs: &Knobs, cluster: &Cluster) -> bool {
     let came_or_lost = cluster.ids_where(|node| node.is_unrecoverable() || node.id.0 > knobs.nodes);
     knobs.voters_max > 0 || !came_or_lost.is_empty()
+}
+
+/// Creates an invitation for one node, and redeems it repeatedly on random nodes with the key of
+/// `expected`. Returns the id that the node was given.
+pub(crate) async fn invite(api: &Api, rng: &mut Rng, expected: NodeId) -> Option<NodeId> {
+    let hash = Digest::of(&expected.0.to_be_bytes());
+    let invitation = NewInvitation { hash, uses: 1, ttl_ms: 3_600_000 };
+    let join = |id: NodeId| {
+        let joiner =
+            Joiner { name: id.to_string(), peer: peer_of(id), address: address_of(id).to_string() };
+        Request::Join(Some(hash), joiner)
+    };
+    let mut given = BTreeSet::new();
+    for _ in 0..3 {
+        for request in [Request::ChangeAccess(AccessChange::Invite(invitation)), join(expected)] {
+            if let Some(Ok(Reply::Joined(id))) = api.request_any(rng, "join", request).await {
+                given.insert(id);
+            }
+        }
+    }
+    let first = *given.first()?;
+    if let Some(Ok(Reply::Joined(id))) =
+        api.request_any(rng, "join", join(NodeId(expected.0 + 1_000))).await
+    {
+        given.insert(id);
+    }
+    if given.len() > 1 {
+        api.world()
+            .report(Invariant::Join, format!("an invitation for one node admitted {given:?}"));
+    }
+    Some(first)
 }
 
 /// The membership as the leaders see it.
@@ -211,7 +246,16 @@ impl Operator {
         self.next += 1;
         let member =
             NewMember { id, name: id.to_string(), peer: peer_of(id), address: address_of(id) };
-        if !self.request("add a member", MemberRequest::Add(member), TRIES).await {
+        let invites = id.0 == current.next_id
+            && level(&self.cluster) >= FEATURE_LEVEL_ACCESS
+            && self.rng.bernoulli(500_000);
+        let is_member = if invites {
+            // A node's key follows from its id here, so a member with another id is removed later.
+            invite(&self.api, &mut self.rng, id).await == Some(id)
+        } else {
+            self.request("add a member", MemberRequest::Add(member), TRIES).await
+        };
+        if !is_member {
             return None;
         }
         let (env, rng) = (self.env.clone(), self.rng.fork());

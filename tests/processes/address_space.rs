@@ -1,0 +1,54 @@
+//! A node reserves address space in proportion to its config, and runs under low memory limits.
+
+use std::fs;
+
+use quorate_client::{CallRequest, PolicySource};
+use quorate_types::rollout::Plan;
+
+use crate::harness::{Program, QUORATE, TIMEOUT, agent, client, create_cluster, until_async};
+
+/// Starts a node after the shell command `setup`, and has it compile and run an agent and a policy.
+/// Returns the size of its address space in GiB.
+async fn serves_under(setup: &str, slots: u32) -> u64 {
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = create_cluster(dir.path(), 1, vec![vec![agent("echo", "dev-echo", slots)]]);
+    let file = cluster.dir().join("node-1/node.toml").display().to_string();
+    let script = format!("{setup} && exec \"$0\" node run -f \"$1\" -o json");
+    let log = cluster.dir().join("log.jsonl");
+    let mut node = Program::start_program("sh", &["-c", &script, QUORATE, &file], log, &[]);
+    let url = node.first_json()["api"].as_str().expect("an address").to_owned();
+    let client = client([url], cluster.token());
+    until_async("the node is ready and runs a new balancer", async || {
+        let source = PolicySource::Builtin("round-robin".to_owned());
+        client.apply_policy("balancer", source, Plan::default()).await.ok()
+    })
+    .await;
+    // The input is large enough to make the agent's memory grow.
+    let mut call = CallRequest::new("echo", vec![7; 512 << 10]);
+    call.deadline = TIMEOUT;
+    for reply in futures::future::join_all((0..8).map(|_nth| client.call(&call))).await {
+        assert!(reply.expect("a reply").body == vec![7; 512 << 10], "{setup}");
+    }
+    let metrics = client.metrics().await.expect("a page");
+    let mut fallbacks = metrics.lines().filter(|line| line.starts_with("quorate_policy_fallbacks"));
+    assert!(fallbacks.all(|line| line.ends_with(" 0")), "{setup}: {metrics}");
+    let status = fs::read_to_string(format!("/proc/{}/status", node.pid())).expect("on Linux");
+    let size = status.lines().find_map(|line| line.strip_prefix("VmSize:")).expect("a size");
+    size.trim_end_matches("kB").trim().parse::<u64>().expect("KiB") >> 20
+}
+
+#[tokio::test]
+async fn reservation_follows_the_configured_slots() {
+    let gib = serves_under("true", 4).await;
+    assert!(gib < 512, "a node with four slots reserves {gib} GiB");
+}
+
+#[tokio::test]
+async fn node_runs_in_an_address_space_of_512_gib() {
+    serves_under("ulimit -v 536870912", 1_000).await;
+}
+
+#[tokio::test]
+async fn node_runs_with_a_data_limit_of_3_gib() {
+    serves_under("ulimit -d 3145728", 1_000).await;
+}

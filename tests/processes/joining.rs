@@ -1,0 +1,223 @@
+//! `quorate node start` on loopback: creating, joining and restarting, and bad join tokens.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Instant;
+
+use quorate_node::NodeDirectory;
+use quorate_node::toml_file::Override;
+use quorate_types::join::JoinToken;
+use serde_json::Value;
+
+use crate::harness::{Program, QUORATE, TIMEOUT, until};
+
+/// One machine with one home directory, on which all nodes and commands run.
+struct Machine(tempfile::TempDir);
+
+/// The flags of one node, which stay the same at every start.
+struct Flags {
+    name: &'static str,
+    listen: String,
+    api: String,
+}
+
+impl Flags {
+    fn new(name: &'static str) -> Self {
+        let free = || quorate_cli::ports::free().expect("a port").to_string();
+        Self { name, listen: free(), api: free() }
+    }
+}
+
+impl Machine {
+    fn new() -> Self {
+        Self(tempfile::tempdir().expect("a folder"))
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).expect(name).trim().to_owned()
+    }
+
+    fn spawn(&self, node: &Flags, more: &[&str], variables: &[(&str, &str)]) -> Program {
+        let (dir, home) = (self.path(node.name), self.0.path().to_str().expect("UTF-8"));
+        let mut arguments =
+            vec!["node", "start", "-o", "json", "--dir", dir.to_str().expect("UTF-8")];
+        arguments.extend([
+            "--name",
+            node.name,
+            "--listen",
+            &node.listen,
+            "--api-listen",
+            &node.api,
+        ]);
+        arguments.extend(more);
+        let variables = [variables, &[("XDG_STATE_HOME", home), ("QUORATE_CONTEXT", "")]].concat();
+        Program::start(&arguments, self.path(&format!("{}.log", node.name)), &variables)
+    }
+
+    /// Starts a node, and checks that it serves under this id.
+    fn start(&self, node: &Flags, more: &[&str], id: u64) -> Program {
+        let mut program = self.spawn(node, more, &[]);
+        let serving = program.first_json();
+        assert_eq!(serving["node"], id);
+        assert_eq!(serving["api"], format!("https://{}", node.api));
+        program
+    }
+
+    /// Checks that a start fails with this exit code and cause.
+    #[track_caller]
+    fn refused(&self, node: &Flags, more: &[&str], code: i32, cause: &str) {
+        let mut program = self.spawn(node, more, &[]);
+        let (status, log) = (program.end(), fs::read_to_string(&program.log).expect("a log"));
+        let error = log.rsplit("error: ").next().unwrap_or_default();
+        assert_eq!(status.code(), Some(code), "{log}");
+        assert!(error.contains(cause), "no `{cause}` in: {error}");
+    }
+
+    /// Runs a command with the saved context, and returns its JSON if it succeeds.
+    fn try_run(&self, line: &str) -> Result<Value, String> {
+        let mut command = Command::new(QUORATE);
+        command.env_clear().env("XDG_STATE_HOME", self.0.path()).args(line.split(' '));
+        let output = command.args(["-o", "json", "--timeout", "60"]).output().expect("spawned");
+        if output.status.success() {
+            return Ok(serde_json::from_slice(&output.stdout).unwrap_or_default());
+        }
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+
+    fn run(&self, line: &str) -> Value {
+        self.try_run(line).unwrap_or_else(|error| panic!("{line}: {error}"))
+    }
+
+    fn invite(&self, flags: &str) -> (String, String) {
+        let invitation = self.run(format!("cluster invite {flags}").trim());
+        let text = |key: &str| invitation[key].as_str().expect("text").to_owned();
+        (text("token"), text("id"))
+    }
+
+    fn wait_for_voters(&self, count: usize) {
+        until("the nodes become voters", || {
+            let status = self.try_run("cluster status").ok()?;
+            let nodes = status["nodes"].as_array()?;
+            let voters = |node: &Value| node["groups"][0]["voters"].as_array().map(Vec::len);
+            nodes.iter().all(|node| voters(node) == Some(count)).then_some(())
+        });
+    }
+
+    /// Leaves a node's directory as a kill would: admitted by the cluster, but without a config.
+    fn interrupt_join(&self, node: &Flags, token: &str) {
+        let listen = Override {
+            source: String::new(),
+            table: "node",
+            key: "listen",
+            value: node.listen.clone(),
+        };
+        let dir = NodeDirectory::new(self.path(node.name), vec![listen]);
+        let draft = dir.draft(Some(node.name)).expect("valid");
+        let joined = dir.join(&draft, token.parse().ok(), TIMEOUT);
+        tokio::runtime::Runtime::new().expect("a runtime").block_on(joined).expect("admitted");
+        let file = |name| self.path(node.name).join(name);
+        fs::remove_file(file("secret")).expect("written");
+        fs::rename(file("node.toml"), file("node.toml.new")).expect("written");
+        fs::write(file("joining"), "").expect("writable");
+    }
+}
+
+#[test]
+fn invited_nodes_form_a_cluster_and_bad_tokens_change_nothing() {
+    let machine = Machine::new();
+    let [a, b, c, late] = ["a", "b", "c", "late"].map(Flags::new);
+    let first = machine.start(&a, &[], 1);
+    let (expired, _id) = machine.invite("--ttl 1ms");
+    let (revoked, id) = machine.invite("");
+    machine.run(&format!("cluster invite revoke {id}"));
+    let (token, _id) = machine.invite("--uses 2");
+
+    machine.refused(&late, &["--join", &token[..token.len() - 3]], 2, "truncated");
+    assert!(!machine.path("late").exists());
+    machine.refused(&late, &["--join", &revoked], 5, "revoked");
+    machine.refused(&late, &["--join", &expired], 5, "expired");
+    let mut foreign: JoinToken = token.parse().expect("a join token");
+    foreign.cluster = "other".to_owned();
+    foreign.secret.0[0] ^= 1;
+    machine.refused(&late, &["--join", &foreign.encode()], 5, "cannot join");
+
+    machine.interrupt_join(&b, &token);
+    machine.refused(&b, &[], 1, "unfinished");
+    let mut third = machine.spawn(&c, &[], &[("QUORATE_JOIN", &token)]);
+    fs::write(machine.path("token"), format!("\u{feff}{token}\r\n")).expect("writable");
+    let file = machine.path("token").display().to_string();
+    let _second = machine.start(&b, &["--join-file", &file], 2);
+    assert_eq!(third.first_json()["node"], 3);
+    machine.refused(&late, &["--join", &token], 5, "used");
+    assert_eq!(fs::read_dir(machine.path("late")).expect("exists").count(), 0);
+    machine.wait_for_voters(3);
+    assert_eq!(machine.read("b/ca.pem"), machine.read("a/ca.pem"));
+    assert!(!machine.path("b/admin-token").exists());
+
+    drop(first);
+    machine.run("kv put app/key after-the-first-node");
+    let _first = machine.start(&a, &[], 1);
+    drop(third);
+    machine.refused(&c, &["--join", &foreign.encode()], 4, "is for cluster `other`");
+    fs::rename(machine.path("c/data"), machine.path("c/moved")).expect("movable");
+    machine.refused(&c, &[], 1, "is missing");
+    fs::rename(machine.path("c/moved"), machine.path("c/data")).expect("movable");
+    let _third = machine.start(&c, &["--join", &token], 3);
+    machine.run("kv put app/key after-the-restarts");
+
+    let secrets = ["a/secret", "a/admin-token", "a/key"].map(|name| machine.read(name));
+    for name in ["a.log", "b.log", "c.log", "late.log", "a/node.toml", "b/node.toml"] {
+        let text = machine.read(name);
+        let mut secrets = secrets.iter().chain([&token, &revoked, &expired]);
+        assert!(!secrets.any(|secret| text.contains(&secret[..40])), "a secret is in {name}");
+    }
+}
+
+#[test]
+fn join_that_is_killed_after_each_file_uses_one_invitation() {
+    let machine = Machine::new();
+    let [a, b] = ["a", "b"].map(Flags::new);
+    let _first = machine.start(&a, &[], 1);
+    let (token, _id) = machine.invite("--uses 1");
+    for file in ["joining", "key", "secret", "node.toml", "data", "data/identity", "started"] {
+        let killed = machine.spawn(&b, &["--join", &token], &[]);
+        let (path, start) = (machine.path("b").join(file), Instant::now());
+        // The usual polling is too slow to stop a node between two files.
+        while !path.exists() && !machine.path("b/started").exists() {
+            assert!(start.elapsed() < TIMEOUT, "no {file}: {}", machine.read("b.log"));
+            std::thread::yield_now();
+        }
+        drop(killed);
+    }
+    let _second = machine.start(&b, &["--join", &token], 2);
+    assert_eq!(machine.run("cluster member ls")["members"].as_array().map(Vec::len), Some(2));
+    machine.run("kv put app/key joined");
+}
+
+#[test]
+fn nodes_with_a_shared_secret_form_one_cluster() {
+    let machine = Machine::new();
+    let secret = |name: &str| {
+        fs::write(machine.path(name), quorate_node::new_key()).expect("writable");
+        fs::set_permissions(machine.path(name), fs::Permissions::from_mode(0o440)).expect("ours");
+        machine.path(name).display().to_string()
+    };
+    let (right, wrong) = (secret("right"), secret("wrong"));
+    let nodes = ["a", "b", "c"].map(Flags::new);
+    let seeds = nodes.each_ref().map(|node| node.listen.as_str()).join(",");
+    let flags = ["--secret-file", &right, "--seed", &seeds, "--first", "a"];
+    let mut programs = nodes.each_ref().map(|node| machine.spawn(node, &flags, &[]));
+    let mut ids = programs.each_mut().map(|program| program.first_json()["node"].as_u64());
+    ids[1..].sort_unstable();
+    assert_eq!(ids, [1, 2, 3].map(Some));
+    machine.wait_for_voters(3);
+    assert_eq!(machine.read("c/admin-token"), machine.read("a/admin-token"));
+    let flags = ["--secret-file", &wrong, "--seed", &seeds, "--first", "stranger"];
+    machine.refused(&Flags::new("stranger"), &flags, 5, "secret");
+}
