@@ -103,6 +103,7 @@ async fn every_subsystem_exports_well_formed_metrics() {
         idempotent: true,
         trace: quorate_types::TraceId(1),
         key: None,
+        broadcast: None,
     };
     let ended = api.call(call).next().await.expect("an end");
     assert!(ended.is_err(), "the agent rejects an invalid query");

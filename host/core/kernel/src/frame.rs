@@ -12,8 +12,10 @@ use quorate_types::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use crate::agents::RelayFrame;
 use crate::agents::Sighting;
 use crate::leader::LeaseTimes;
+use crate::swarms::SwarmFrame;
 
 /// The protocol version at the start of every kernel frame.
 pub const FRAME_VERSION: u16 = 1;
@@ -121,6 +123,8 @@ pub(crate) enum ControlFrame {
     LeaseTimes(LeaseTimes),
     /// To all nodes: the external workers that recently contacted the sender. Needs feature level 11.
     Seen(Vec<Sighting>),
+    /// Between a worker node and a server. Needs feature level 13.
+    Mirror(crate::cluster::MirrorFrame),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -135,6 +139,8 @@ pub(crate) enum CallFrame {
         timeout_ms: u64,
         spec: Box<CallSpec>,
     },
+    /// Moves an external worker's calls to the node that it polls. Needs feature level 13.
+    Relay(RelayFrame),
     /// The caller no longer waits for this attempt.
     Abandon { call: CallId, attempt: u32 },
     #[serde(rename = "Said")]
@@ -144,6 +150,8 @@ pub(crate) enum CallFrame {
         #[serde(rename = "said")]
         update: CallUpdate,
     },
+    /// A broadcast or a direct call. Needs feature level 14.
+    Swarm(SwarmFrame),
 }
 
 /// The serialized form of [`Delivery`].

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_ledger::{Ledger, Outcome};
 use quorate_policy::Snapshot;
 use quorate_signing::council::Signer;
+use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::health::ClusterEventKind;
 use quorate_types::plugin::{PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::AgentUpdate;
@@ -17,6 +18,8 @@ use quorate_types::{
     NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Term, Time,
     TraceId,
 };
+
+use crate::hosting::{DeploymentLoad, Hosting};
 
 /// Both clocks, read once per step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -74,6 +77,12 @@ pub struct LocalAgent {
     pub fixed_capabilities: bool,
     /// The name of the agent that this one is a standby for.
     pub standby_for: Option<String>,
+    /// The swarms that the agent joins.
+    pub swarms: BTreeSet<String>,
+    /// The version of `plugin` in the plugin registry, if the config names that instead of a file.
+    pub release: Option<quorate_types::plugin::Version>,
+    /// The deployment of which the agent is a replica.
+    pub deployment: Option<String>,
 }
 
 /// The agents that restart when one agent of a supervision group keeps crashing.
@@ -144,6 +153,8 @@ pub struct KernelConfig {
     pub balance_leaders: bool,
     /// The membership changes that this node makes by itself.
     pub autopilot: Autopilot,
+    /// This node's role and labels.
+    pub member: crate::MemberConfig,
     /// Whether recent balancer decisions are recorded for inspection and replay.
     pub records_decisions: bool,
     /// Signs attested results with the key behind this node's peer id.
@@ -160,7 +171,7 @@ pub const LEASE_TTL_DEFAULT: Duration = Duration::from_secs(10);
 /// One attempt of a task or call, for a hosted agent to run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WorkOrder {
-    /// The agent's index in `KernelConfig::agents`.
+    /// The agent's index in `KernelConfig::agents`, or a replica's number from [`Hosting::Add`].
     pub agent: usize,
     /// The component to run. All zeros means the component in the config file.
     pub version: Digest,
@@ -266,6 +277,8 @@ pub struct Preparation {
     /// Components that must stay cached: those in the slot, those it may roll back to, and those
     /// that hosted agents still run. Of the rest, the newest `PREPARED_CACHE_SIZE` are enough.
     pub in_use: BTreeSet<Digest>,
+    /// Set if the component is for a deployment instead of a slot.
+    pub deployment: Option<Box<DeploymentLoad>>,
 }
 
 impl Preparation {
@@ -292,6 +305,8 @@ pub const PREPARED_CACHE_SIZE: usize = 4;
 pub struct PreparedComponent {
     /// The publisher, name and version, if the component is signed.
     pub origin: Option<PluginOrigin>,
+    /// The name that the component declares, if it is for a deployment.
+    pub name: String,
     /// The capabilities, if the component is an agent.
     pub capabilities: CapabilitySet,
 }
@@ -385,6 +400,8 @@ pub enum Input {
     Prepared(Ticket, Digest, Result<PreparedComponent, PreparationError>),
     /// Local blobs that have looked unreferenced for their whole grace period.
     UnusedBlobs(Vec<Digest>),
+    /// The result of `Effect::ReadLogs`.
+    Logs(Ticket, Vec<LogLine>),
 }
 
 /// An action for the event loop to execute, in order. No effect waits for a disk: state that must
@@ -408,6 +425,10 @@ pub enum Effect {
     StartWork(WorkId, Box<WorkOrder>),
     /// Cancel work, and report nothing.
     CancelWork(WorkId),
+    /// Add or remove a replica of a deployment.
+    Host(Hosting),
+    /// Read the log lines of hosted agents, and report `Input::Logs`.
+    ReadLogs(Ticket, LogQuery),
     /// Fetch, check and compile a component, and report `Input::Prepared`.
     Prepare(Ticket, Preparation),
     /// Stop the node for this reason.

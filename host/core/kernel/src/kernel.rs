@@ -3,32 +3,32 @@
 //! This file alone decides the order in which subsystems run. That order determines the order of
 //! effects, so changing it changes the run that a simulator seed produces.
 
+mod deliver;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_dispatch::{CallEffect, FailureControl, FailureEvent, PolicySource};
-use quorate_ledger::{Agent, Ledger, Views};
+use quorate_dispatch::{FailureControl, PolicySource};
+use quorate_ledger::{Ledger, Views};
 use quorate_types::rng::Rng;
-use quorate_types::view::NodeView;
 use quorate_types::{
-    DisconnectReason, EventKind, GroupId, Index, Lane, NetworkEvent, NodeId, Reply, Time,
+    DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Request, Time,
 };
 
-use crate::agents::{Agents, CallKey};
+use self::deliver::{deliver, forget_departed_agents, on_call_effect, on_failure_event, on_frame};
+use crate::agents::Agents;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, Leadership, LedgerClock, NodeState, Outbox};
-use crate::frame::{self, CallFrame, ControlFrame};
 use crate::io::{Effect, Input, KernelConfig, Now};
 use crate::leader::Leader;
-use crate::message::{Message, PolicySlot, ToAgents};
+use crate::message::PolicySlot;
 use crate::metrics::KernelMetrics;
 use crate::plugins::Plugins;
 use crate::request::Requests;
 use crate::routing::Routing;
+use crate::swarms::Swarms;
 
 /// The state machine of one node.
 pub struct Kernel {
@@ -45,6 +45,7 @@ struct Subsystems {
     cluster: Cluster,
     plugins: Plugins,
     routing: Routing,
+    swarms: Swarms,
 }
 
 impl std::fmt::Debug for Kernel {
@@ -68,6 +69,7 @@ impl Kernel {
         let balancer = plugins.versions(PolicySlot::Balancer);
         let subsystems = Subsystems {
             requests: Requests::new(config.boot),
+            swarms: Swarms::new(config.boot),
             cluster: Cluster::new(&config, now, rng.next_u64()),
             routing: Routing::new(&config, balancer, rng.next_u64(), &policy_state),
             leader: Leader::new(&config, balancer),
@@ -91,11 +93,19 @@ impl Kernel {
     /// Processes one input.
     pub fn handle(&mut self, now: Now, input: Input) {
         match input {
+            Input::Request { id, request: Request::Swarm(request, consistency), timeout } => {
+                let request = (request, consistency);
+                self.run(now, |s, cx| s.swarms.on_request(cx, &s.cluster, id, request, timeout));
+            }
             Input::Request { id, request, timeout } => self.run(now, |s, cx| {
+                s.swarms.observe_request(cx, id, &request);
                 let request = s.agents.complete_request(cx, request);
                 s.requests.on_client_request(cx, id, request, timeout);
             }),
-            Input::CancelRequest(id) => self.run(now, |s, cx| s.requests.cancel(cx, id)),
+            Input::CancelRequest(id) => self.run(now, |s, cx| {
+                s.swarms.cancel(cx, id);
+                s.requests.cancel(cx, id);
+            }),
             Input::Call { id, spec } => self.run(now, |s, cx| {
                 s.routing.refresh(cx, &s.cluster);
                 s.routing.start(cx, id, *spec);
@@ -140,12 +150,19 @@ impl Kernel {
             Input::Prepared(ticket, digest, result) => {
                 self.run(now, |s, cx| s.plugins.on_prepared(cx, &s.agents, ticket, digest, result));
             }
+            Input::Logs(ticket, lines) => {
+                self.run(now, |s, cx| s.agents.on_logs(cx, ticket, lines))
+            }
             Input::UnusedBlobs(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
         }
     }
 
     /// Runs due timers and flushes batches. Call it after the inputs of each step.
     pub fn tick(&mut self, now: Now) {
+        // On a worker node, a server's updates take the place of Raft's notifications.
+        while let Some(input) = self.run(now, |s, cx| s.cluster.poll_input(cx)) {
+            self.handle(now, input);
+        }
         self.failures.tick(now.mono);
         self.drain_failure_events(now);
         self.run(now, |s, cx| {
@@ -156,6 +173,7 @@ impl Kernel {
             }
         });
         while self.run(now, |s, cx| s.requests.handle_next_due(cx)) {}
+        self.run(now, |s, cx| s.swarms.tick(cx, &s.cluster, &mut s.agents));
         self.run(now, |s, cx| s.requests.request_read_indexes(cx));
         self.run(now, |s, cx| s.agents.tick(cx));
         self.run(now, |s, cx| s.agents.send_updates(cx));
@@ -173,6 +191,7 @@ impl Kernel {
             self.run(now, |s, cx| on_call_effect(s, cx, effect));
         }
         self.run(now, |s, cx| s.agents.tick_calls(cx));
+        self.run(now, |s, cx| s.swarms.flush(cx));
         self.run(now, |s, cx| s.routing.save_policy_state(cx));
         self.drain_failure_events(now);
     }
@@ -203,9 +222,15 @@ impl Kernel {
             s.cluster.poll_timeout(),
             s.plugins.poll_timeout(),
             s.routing.poll_timeout(),
+            s.swarms.poll_timeout(),
             self.failures.poll_timeout(),
         ];
         timeouts.into_iter().flatten().min()
+    }
+
+    /// The servers as a worker node knows them, or `None` on a server.
+    pub fn upstream(&self) -> Option<&crate::Upstream> {
+        self.subsystems.cluster.upstream()
     }
 
     /// This node's id.
@@ -222,7 +247,8 @@ impl Kernel {
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
         let epoch = s.plugins.versions(PolicySlot::Balancer).active.epoch;
-        KernelMetrics::collect(&self.state, &s.routing, &s.leader, &self.failures, epoch)
+        let swarms = s.swarms.counts();
+        KernelMetrics::collect(&self.state, &s.routing, &s.leader, &self.failures, swarms, epoch)
     }
 
     /// Checks that this node can serve requests: every group has a known leader, the node is
@@ -265,12 +291,10 @@ impl Kernel {
         let previous = self.state.applied.insert(group, index).unwrap_or(Index(0));
         assert!(index >= previous, "entries must be applied in order");
         let same_agents = self.state.view.group(group).is_some_and(|old| old.has_agents_of(&view));
+        self.run(now, |s, cx| s.cluster.before_applied(cx, &view));
         self.state.view.set(group, view);
-        // Snapshots and entries that only change keys carry no events.
-        let agents_changed = events
-            .iter()
-            .any(|event| matches!(event, EventKind::AgentUp { .. } | EventKind::AgentDown { .. }))
-            || events.is_empty() && !same_agents;
+        self.run(now, |s, cx| s.cluster.on_applied(cx, events));
+        let agents_changed = !same_agents;
         if agents_changed {
             self.subsystems.routing.invalidate();
             self.run(now, |_s, cx| forget_departed_agents(cx));
@@ -340,151 +364,11 @@ impl Kernel {
             s.routing.refresh(cx, &s.cluster);
             s.agents.cancel_calls_from(cx, peer);
             s.routing.on_peer_gone(cx, peer);
+            s.swarms.on_peer_gone(cx, peer);
         });
         for id in self.subsystems.requests.sent_to(peer) {
             self.run(now, |s, cx| s.requests.on_target_gone(cx, id, peer));
         }
         self.run(now, |s, cx| s.requests.cancel_from(cx, peer));
-    }
-}
-
-/// Hands a message to its recipient, and lends it the subsystems that it depends on.
-fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
-    let own = cx.config.node;
-    match message {
-        Message::Requests(message) => s.requests.receive(cx, message),
-        Message::Agents(message) => s.agents.receive(cx, &s.cluster, message),
-        Message::Leader(message) => s.leader.receive(cx, &s.cluster, message),
-        Message::Cluster(message) => s.cluster.receive(cx, &s.requests, message),
-        Message::Plugins(message) => s.plugins.receive(cx, &s.agents, &mut s.routing, message),
-        Message::Effect(effect) => cx.emit(effect),
-        Message::Control(frame) => on_control_frame(s, cx, own, frame),
-        Message::Call(frame) => on_call_frame(s, cx, own, frame),
-        Message::RequestClosed(id) => {
-            s.agents.on_request_closed(cx, id);
-            s.plugins.on_request_closed(id);
-        }
-        Message::ReachabilityChanged => {
-            s.routing.invalidate();
-            s.leader.invalidate_placement();
-        }
-        Message::LoadChanged(agent) => s.routing.on_load_changed(agent),
-        Message::NodeSuspected(node) => {
-            s.routing.refresh(cx, &s.cluster);
-            s.routing.on_node_suspected(cx, node);
-        }
-        Message::PolicyChanged(slot @ PolicySlot::Balancer) => {
-            s.routing.set_versions(cx, s.plugins.versions(slot));
-            s.leader.set_versions(cx, s.plugins.versions(slot));
-        }
-        Message::PolicyChanged(PolicySlot::Failure) => s.plugins.switch_failure_policy(cx),
-        Message::PolicyLoaded(PolicySlot::Failure) => {
-            cx.failures.reopen(cx.now.mono, &*cx.state.source);
-        }
-        Message::PolicyLoaded(PolicySlot::Balancer) => {
-            s.routing.reopen_pools();
-            s.leader.reopen_pools();
-        }
-        Message::NodeStatus(id) => cx.reply(id, Reply::Node(node_status(s, cx))),
-        Message::ClusterStatus(id) => {
-            let local = node_status(s, cx);
-            s.cluster.gather_status(cx, &s.requests, id, local);
-        }
-        Message::ListDecisions(id, limit) => {
-            let decisions = s.routing.decisions(cx, s.leader.recorder(), limit);
-            cx.reply(id, Reply::Decisions(decisions));
-        }
-        Message::ListFailureDecisions(id, limit) => {
-            cx.reply(id, Reply::FailureDecisions(cx.failures.decisions(cx.now.mono, limit)));
-        }
-    }
-}
-
-fn on_failure_event(s: &mut Subsystems, cx: &mut Ctx<'_>, event: &FailureEvent) {
-    s.leader.invalidate_placement();
-    s.cluster.on_failure_event(cx, event);
-    if matches!(event, FailureEvent::BreakerHalfOpen { .. }) {
-        forget_departed_agents(cx);
-    } else if let FailureEvent::Promote { agent, policy, epoch } = event {
-        let reason = format!("decided by failure policy {policy} (epoch {epoch})");
-        cx.post(ToAgents::PromoteStandby(*agent, reason));
-    }
-}
-
-fn forget_departed_agents(cx: &mut Ctx<'_>) {
-    let is_present = |agent| cx.view.agent(agent).is_some_and(Agent::is_active);
-    cx.failures.retain_agents(cx.now.mono, is_present);
-}
-
-fn node_status(s: &Subsystems, cx: &Ctx<'_>) -> NodeView {
-    s.cluster.node_status(cx, s.plugins.slot_status(cx, &s.agents))
-}
-
-fn on_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, lane: Lane, bytes: &[u8]) {
-    match lane {
-        Lane::Gossip => s.cluster.on_gossip(cx, from, bytes),
-        Lane::Control => match frame::decode(bytes) {
-            Ok(frame) => on_control_frame(s, cx, from, frame),
-            Err(error) => tracing::warn!(%from, error, "dropping a malformed control frame"),
-        },
-        Lane::Call => match frame::decode(bytes) {
-            Ok(frame) => on_call_frame(s, cx, from, frame),
-            Err(error) => tracing::warn!(%from, error, "dropping a malformed call frame"),
-        },
-        Lane::Append | Lane::Vote | Lane::Snapshot | Lane::Blob => {
-            unreachable!("the runtime sends {lane:?} frames to Raft or the blob service")
-        }
-    }
-}
-
-fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: ControlFrame) {
-    match frame {
-        ControlFrame::Request { id, group, operation, timeout_ms } => {
-            s.requests.on_peer_request(cx, (from, id), group, operation, timeout_ms);
-        }
-        ControlFrame::Response { id, result } => s.requests.on_response(cx, from, id, result),
-        ControlFrame::Alive(agents) => s.leader.on_heartbeat(cx, &agents),
-        ControlFrame::Started(leases) => s.leader.on_started(cx, &leases),
-        ControlFrame::Offer { agent, incarnation, open, as_of } => {
-            s.leader.on_offer(cx, agent, (incarnation, open), &as_of);
-        }
-        ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
-        ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
-        ControlFrame::Seen(workers) => s.agents.on_seen(cx, &workers),
-    }
-}
-
-fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: CallFrame) {
-    match frame {
-        CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec } => {
-            let (key, timeout) =
-                (CallKey { from, call, attempt }, Duration::from_millis(timeout_ms));
-            s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
-        }
-        CallFrame::Abandon { call, attempt } => {
-            s.agents.cancel_call(cx, CallKey { from, call, attempt });
-        }
-        CallFrame::Update { call, attempt, update } => {
-            s.routing.deliver(cx, from, (call, attempt), update.into());
-        }
-    }
-}
-
-fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallEffect) {
-    match effect {
-        CallEffect::Reply { call, event } => cx.emit(Effect::CallEvent(call, event)),
-        CallEffect::Abandon { call, attempt, node } => {
-            cx.send_call(node, CallFrame::Abandon { call, attempt });
-        }
-        CallEffect::Dispatch { call, attempt, agent, incarnation, node, timeout, spec } => {
-            // A local call bypasses the frame, which would round its timeout to milliseconds.
-            if node == cx.config.node {
-                let key = CallKey { from: node, call, attempt };
-                return s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
-            }
-            let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-            let start = CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec };
-            cx.send_call(node, start);
-        }
     }
 }

@@ -15,6 +15,7 @@
 //! | `cluster` | Gossip, membership changes, the feature level and leader balancing |
 //! | `plugins` | Activation, download and staged rollout of components |
 //! | `routing` | Calls made at this node, and the index of agents that can serve them |
+//! | `swarms` | Broadcasts and direct calls in flight, and the mailboxes of this node's agents |
 //!
 //! Subsystems borrow a `context`, which also lends them the failure policy, and request work with a
 //! `message`. Only `kernel` knows them all.
@@ -25,6 +26,7 @@ mod agents;
 mod cluster;
 mod context;
 mod frame;
+mod hosting;
 pub mod io;
 mod kernel;
 mod leader;
@@ -33,8 +35,11 @@ mod metrics;
 mod plugins;
 mod request;
 mod routing;
+mod swarms;
 
+pub use cluster::{MemberConfig, Upstream};
 pub use frame::FRAME_VERSION;
+pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{
     ApiRequestId, Autopilot, CRASH_WINDOW, CRASHES_MAX, DryRun, Effect, GroupChange,
     GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberInfo,

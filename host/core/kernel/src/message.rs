@@ -13,6 +13,7 @@ use quorate_types::service::{AgentFilter, RolloutAction};
 use quorate_types::{AgentId, Digest, GroupId, LoadSample, NodeId, PolicyEpoch, RequestError};
 
 pub(crate) use crate::agents::ToAgents;
+pub(crate) use crate::cluster::ToWorkers;
 use crate::frame::{CallFrame, ControlFrame, OpResult, Operation};
 use crate::io::{Effect, Ticket, WorkId};
 pub(crate) use crate::leader::ToLeader;
@@ -59,6 +60,10 @@ pub(crate) enum Purpose {
     Autopilot,
     Prepare(PendingId, NodeId),
     CanaryStats(PolicySlot, NodeId),
+    /// A read barrier for a worker node, in this session.
+    WorkerBarrier(NodeId, u64),
+    SwarmBarrier,
+    SwarmStepDown,
 }
 
 impl Purpose {
@@ -70,6 +75,9 @@ impl Purpose {
             Self::Report => ToAgents::Reported(operation, result).into(),
             Self::RecordResult(work) => ToAgents::ResultRecorded(work, result).into(),
             Self::CheckLeave(id, node) => ToCluster::LeaveChecked(id, node, result).into(),
+            Self::WorkerBarrier(node, session) => {
+                ToWorkers::BarrierFinished(node, session, result.is_ok()).into()
+            }
             Self::Status(id) => ToCluster::StatusReceived(id, result).into(),
             Self::ReserveVoters(id) => ToCluster::VotersReserved(id, result).into(),
             Self::TrimReservation(id) => ToCluster::ReservationTrimmed(id, result).into(),
@@ -77,6 +85,8 @@ impl Purpose {
             Self::Autopilot => ToCluster::AutopilotFinished(result).into(),
             Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
             Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
+            Self::SwarmBarrier => Message::SwarmBarrier(result),
+            Self::SwarmStepDown => Message::SwarmSteppedDown(result),
         }
     }
 }
@@ -96,6 +106,7 @@ pub(crate) enum Message {
     RequestClosed(PendingId),
     /// The set of nodes that can take work changed, or an agent's weight did.
     ReachabilityChanged,
+    WeightChanged(AgentId),
     LoadChanged(AgentId),
     /// A node that is still connected has stopped responding.
     NodeSuspected(NodeId),
@@ -103,6 +114,9 @@ pub(crate) enum Message {
     PolicyChanged(PolicySlot),
     /// The active policy's component is now available, and replaces the native fallback.
     PolicyLoaded(PolicySlot),
+    /// The result of the read barrier that requests on swarms wait for.
+    SwarmBarrier(OpResult),
+    SwarmSteppedDown(OpResult),
     NodeStatus(PendingId),
     ClusterStatus(PendingId),
     /// Reply with at most this many recent decisions of the balancer.
@@ -127,12 +141,17 @@ pub(crate) enum ToRequests {
     RejectAtDeadline(PendingId, RequestError),
     /// Report this error instead of success once the request's audit entry commits.
     RejectOnCommit(PendingId, RequestError),
+    /// This worker node now follows this server, or none.
+    Upstream(Option<NodeId>),
+    /// Answer the request once these nodes have every write acknowledged so far.
+    CatchUp(PendingId, Vec<NodeId>),
 }
 
 #[derive(Debug)]
 pub(crate) enum ToCluster {
     Change(PendingId, GroupId, MemberRequest),
     ListMembers(PendingId),
+    Workers(ToWorkers),
     ListAgents(PendingId, AgentFilter),
     PublishLoad(AgentId, LoadSample),
     PublishWeight(AgentId, u32),

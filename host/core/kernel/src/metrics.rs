@@ -6,6 +6,7 @@ use quorate_types::{GroupId, PolicyEpoch};
 use crate::context::NodeState;
 use crate::leader::Leader;
 use crate::routing::Routing;
+use crate::swarms::SwarmCounts;
 
 /// One sample. A metric whose name ends in `_total` is a counter that resets on restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,7 +29,7 @@ pub struct KernelMetrics {
     by_version: Vec<(PolicyEpoch, VersionTotals)>,
 }
 
-const UNLABELLED: [(&str, &str); 17] = [
+const UNLABELLED: [(&str, &str); 20] = [
     ("quorate_calls_total", "Calls received by this node's API."),
     ("quorate_call_retries_total", "Call attempts after the first."),
     ("quorate_calls_in_flight", "Calls received by this node's API that have not finished."),
@@ -52,6 +53,15 @@ const UNLABELLED: [(&str, &str); 17] = [
     ("quorate_breakers_opened_total", "Times that a circuit breaker opened on this node."),
     ("quorate_breaker_probes_total", "Attempts sent as probes of a half-open circuit breaker."),
     ("quorate_nodes_isolated", "Nodes whose agents get no work from this node."),
+    ("quorate_broadcasts_total", "Broadcasts that this node has sent."),
+    (
+        "quorate_mailbox_messages_total",
+        "Broadcasts and direct calls that the mailboxes of this node's agents have accepted.",
+    ),
+    (
+        "quorate_mailbox_dropped_total",
+        "Accepted messages whose deadline passed, or whose agent ended, before they finished.",
+    ),
 ];
 
 impl KernelMetrics {
@@ -60,6 +70,7 @@ impl KernelMetrics {
         routing: &Routing,
         leader: &Leader,
         failures: &FailureControl,
+        swarms: SwarmCounts,
         epoch: PolicyEpoch,
     ) -> Self {
         let (calls, failure) = (routing.calls(), failures.counts());
@@ -81,6 +92,9 @@ impl KernelMetrics {
             failure.breakers_opened,
             failure.probes,
             failure.nodes_isolated,
+            swarms.broadcasts,
+            swarms.accepted,
+            swarms.dropped,
         ];
         let by_version =
             calls.version_stats.totals().iter().map(|(epoch, counters)| (*epoch, *counters));

@@ -5,6 +5,8 @@ mod autopilot;
 mod blob_gc;
 mod compat;
 mod completion;
+mod deployments;
+mod exchange;
 mod external;
 mod failure_slot;
 mod handover;
@@ -16,12 +18,17 @@ mod lifecycle;
 mod liveness;
 mod membership;
 mod priority;
+mod queues;
 mod recovery;
 mod registration;
+mod registry;
 mod retries;
 mod rollout;
 mod shards;
+mod swarms;
 mod weights;
+mod worker_calls;
+mod worker_nodes;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -86,6 +93,7 @@ struct Harness {
     /// Whether work stays queued until the test starts it.
     queue_work: bool,
     dropped: Vec<Digest>,
+    hosting: Vec<crate::Hosting>,
     policy_state: Option<Bytes>,
     /// Frames sent to other nodes, except gossip.
     sent: Vec<(NodeId, Lane, Bytes)>,
@@ -141,6 +149,9 @@ impl Harness {
             plugin: (*capability).to_owned(),
             signature: SignatureStatus::NotRequired,
             fixed_capabilities: false,
+            swarms: std::collections::BTreeSet::new(),
+            release: None,
+            deployment: None,
             standby_for: None,
         });
         let config = KernelConfig {
@@ -157,6 +168,7 @@ impl Harness {
             raise_level_on_bootstrap: false,
             balance_leaders: true,
             autopilot: crate::Autopilot::default(),
+            member: crate::MemberConfig::default(),
             records_decisions: true,
             signer: signer(NODE),
             policy_state: Vec::new(),
@@ -180,6 +192,7 @@ impl Harness {
             work: Vec::new(),
             queue_work: false,
             dropped: Vec::new(),
+            hosting: Vec::new(),
             policy_state: None,
             sent: Vec::new(),
             prepare_error: None,
@@ -254,13 +267,17 @@ impl Harness {
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
                 Effect::SavePolicyState(state) => self.policy_state = Some(state),
-                Effect::Prepare(ticket, Preparation { digest, slot, .. }) => {
+                Effect::Host(change) => self.hosting.push(change),
+                Effect::ReadLogs(ticket, _query) => inputs.push(Input::Logs(ticket, Vec::new())),
+                Effect::Prepare(ticket, Preparation { digest, slot, deployment, .. }) => {
                     self.prepared += 1;
                     // An agent's plugin is named after its capability. The test may add another.
                     let name = slot.strip_prefix("agent:").unwrap_or_default().to_owned();
-                    let capabilities = [name].into_iter().chain(self.extra_capability.clone());
+                    let name = deployment.map_or(name, |load| load.id.name);
+                    let capabilities =
+                        [name.clone()].into_iter().chain(self.extra_capability.clone());
                     let capabilities = CapabilitySet::from(capabilities.collect::<Vec<_>>());
-                    let fit = PreparedComponent { origin: None, capabilities };
+                    let fit = PreparedComponent { origin: None, name, capabilities };
                     let result = self.prepare_error.clone().map_or(Ok(fit), Err);
                     inputs.push(Input::Prepared(ticket, digest, result));
                 }
@@ -400,8 +417,7 @@ impl Harness {
         standby_for: Option<&str>,
     ) -> (AgentId, Incarnation) {
         let (spec, standby_for) = (worker_spec(name, capabilities), standby_for.map(str::to_owned));
-        let reply =
-            self.reply(Request::RegisterAgent(Registration { spec, standby_for, plugin: None }));
+        let reply = self.reply(Request::RegisterAgent(Registration { standby_for, ..spec.into() }));
         let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
         (agent, incarnation)
     }
@@ -698,6 +714,7 @@ fn call(capability: &str) -> CallSpec {
         idempotent: true,
         trace: TraceId(1),
         key: None,
+        broadcast: None,
     }
 }
 

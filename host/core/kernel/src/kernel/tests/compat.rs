@@ -27,10 +27,84 @@ use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Te
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
 use crate::agents::Sighting;
+use crate::agents::{Pull, RelayFrame};
 use crate::frame::{
     Abort, CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
 };
 use crate::leader::{LeaseTimes, Timer};
+use crate::swarms::{Content, MemberOutcome, Refusal, SwarmFrame};
+use quorate_types::deployment::{DeploymentRequest, Replicas};
+use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
+use quorate_types::worker::{AttemptEnd, Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
+
+const WORKER_CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
+
+fn worker_call() -> WorkerCall {
+    WorkerCall {
+        id: WORKER_CALL,
+        input: inline(),
+        content_type: "text/plain".into(),
+        capabilities: vec!["echo".into()],
+        deadline_ms: 500,
+        attempt: 2,
+        trace: TRACE,
+        reply: true,
+        swarm: Some("team".into()),
+    }
+}
+
+fn worker_requests() -> Samples<WorkerRequest> {
+    let end = AttemptEnd { task: task(), token: TOKEN, result: Ok(inline()), signature: None };
+    variants!(WorkerRequest;
+        "poll" => Poll(WorkPoll {
+            agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30,
+            holding: Some(vec![TOKEN]), running: vec![WORKER_CALL],
+        }),
+        "finish" => Finish { namespace: Some("team".into()), attempts: vec![end] },
+        "reply" => Reply(vec![(WORKER_CALL, failure())]),
+    )
+}
+
+fn relay_frames() -> Samples<RelayFrame> {
+    let worker = (AGENT, INCARNATION);
+    variants!(RelayFrame;
+        "pull" => Pull(Pull { poll: 1, worker, max: 2, running: vec![WORKER_CALL], confirm: true }),
+        "withdraw" => Withdraw(1, worker),
+        "hand" => Hand { poll: 1, calls: vec![worker_call()], cancelled: vec![WORKER_CALL] },
+        "taken" => Taken(vec![WORKER_CALL]),
+        "return" => Return(vec![WORKER_CALL]),
+    )
+}
+
+fn swarm_frames() -> Samples<SwarmFrame> {
+    let content = Box::new(Content {
+        node_incarnation: INCARNATION,
+        namespace: "team".into(),
+        swarm: Some("reviewers".into()),
+        leader: Some(TOKEN),
+        wants_reply: true,
+        capability: Some("echo".into()),
+        content_type: "text/plain".into(),
+        body: "hello".into(),
+        trace: TRACE,
+    });
+    let refusals =
+        variants!(Refusal; "ended" => Ended, "full" => MailboxFull, "deposed" => Deposed);
+    let outcomes = variants!(MemberOutcome;
+        "replied" => Replied("hello".into()),
+        "failed" => Failed("why".into()),
+        "refused" => Refused(Refusal::Ended),
+    );
+    variants!(SwarmFrame;
+        "deliver" => Deliver {
+            message: 7, members: vec![(AGENT, INCARNATION)], timeout_ms: 500, content,
+        },
+        "accepted" => Accepted {
+            message: 7, refused: all(refusals).into_iter().map(|one| (AGENT, one)).collect(),
+        },
+        "finished" => Finished(all(outcomes).into_iter().map(|one| (7, AGENT, one)).collect()),
+    )
+}
 
 fn requests() -> Samples<Request> {
     let (stale, slot) = (Consistency::Stale, || "balancer".to_owned());
@@ -61,6 +135,7 @@ fn requests() -> Samples<Request> {
         "take" => Take {
             agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30, holding: Some(vec![TOKEN]),
         },
+        "worker" => Worker(WorkerRequest::Reply(Vec::new())),
         "renew" => Renew(task(), TOKEN),
         "complete" => Complete(task(), TOKEN, inline()),
         "attest" => Attest(task(), TOKEN, failure(), SIGNATURE),
@@ -103,10 +178,13 @@ fn requests() -> Samples<Request> {
         "retry-tasks" => RetryTasks(TaskSelector::Id(task())),
         "remove-tasks" => RemoveTasks(task_filter_page()),
         "register-agent" => RegisterAgent(registration()),
+        "change-swarm" => ChangeSwarm(SwarmChange::StepDown(AGENT, TOKEN)),
+        "swarm" => Swarm(SwarmRequest::List(None), stale),
         "set-liveness" => SetLiveness(liveness_changes()),
         "promote-standby" => Promote(Promotion::Standby(AGENT), "why".into()),
         "replace-primary" => Promote(Promotion::Replace(AGENT, INCARNATION), "why".into()),
         "agent-details" => AgentDetails(AgentFilter::default(), stale),
+        "find-agents" => FindAgents(quorate_types::agent::AgentQuery::default(), stale),
         "agent" => Agent(AGENT, stale),
         "agent-kv" => AgentKv(AGENT, INCARNATION, kv_request()),
         "failure-decisions" => FailureDecisions { limit: 100 },
@@ -121,6 +199,17 @@ fn requests() -> Samples<Request> {
         "set-address" => SetAddress(NODE, "node-3:7401".into()),
         "drain" => Drain(NODE, true),
         "grow-voters" => GrowVoters(GROUP),
+        "list-nodes" => Nodes(quorate_types::member::NodeRequest::List),
+        "join-worker" => Nodes(quorate_types::member::NodeRequest::Join(Some(DIGEST), joiner())),
+        "admit-worker" => Nodes(quorate_types::member::NodeRequest::Admit(NODE, joiner())),
+        "set-labels" => Nodes(quorate_types::member::NodeRequest::SetLabels(NODE, [("zone".into(), "a".into())].into())),
+        "deploy" => Deployment(DeploymentRequest::Deploy(deployment_name(), DIGEST, Box::new(deployment_spec()))),
+        "scale" => Deployment(DeploymentRequest::Scale(deployment_name(), Replicas::EveryNode)),
+        "undeploy" => Deployment(DeploymentRequest::Undeploy(deployment_name())),
+        "deployment-report" => Deployment(DeploymentRequest::Report(deployment_name(), node_report())),
+        "deployments" => Deployment(DeploymentRequest::List(Some("team".into()), stale)),
+        "deployment" => Deployment(DeploymentRequest::Get(deployment_name(), stale)),
+        "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
     );
     let voters = || NewVoters { group: GROUP, voters: [NODE].into() };
@@ -134,6 +223,7 @@ fn requests() -> Samples<Request> {
         "reserve" => Reserve(voters()),
     );
     requests.extend(wrap("membership", membership, Request::Membership));
+    requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
 }
 
@@ -323,6 +413,7 @@ fn replies() -> Samples<Reply> {
         role: Some("primary".into()),
         keys: None,
         reason: None,
+        options: Default::default(),
     };
     variants!(Reply;
         "submitted" => Submitted(submitted()),
@@ -333,6 +424,10 @@ fn replies() -> Samples<Reply> {
         "progress" => Progress(Some(Progress { done_ppm: 500_000, note: "half".into() })),
         "agents" => Agents(vec![agent]),
         "leases" => Leases(vec![LeaseGrant { lease: lease_view(), spec: task_spec() }]),
+        "work" => Work(Work {
+            leases: Vec::new(), calls: vec![worker_call()], cancelled: vec![WORKER_CALL],
+        }),
+        "reported" => Reported(vec![Ok(()), Err(error())]),
         "renewed" => Renewed(10_000),
         "kv" => Kv(vec![kv_answer()]),
         "kv-found" => KvRead(kv_found(), true),
@@ -350,12 +445,20 @@ fn replies() -> Samples<Reply> {
         "invitation" => Invitation(invitation_info()),
         "access" => Access(AccessList { tokens: vec![token_info()], invitations: vec![invitation_info()] }),
         "joined" => Joined(NODE),
+        "member-details" => MemberDetails(Vec::new()),
+        "deployments" => Deployments(vec![deployment_view()]),
+        "agent-logs" => AgentLogs(vec![log_line()]),
         "done" => Done,
         "recorded" => Recorded(Some("answer".into())),
         "explanation" => Explanation(Box::new(explanation)),
         "tasks-changed" => TasksChanged(tasks_changed()),
         "promoted" => Promoted(promoted()),
+        "swarm" => Swarm(SwarmReply::Leader(None)),
         "agent-details" => AgentDetails(vec![detail.clone()]),
+        "agent-page" => AgentPage(quorate_types::agent::AgentPage {
+            agents: vec![AgentDetail { options: agent_options(), ..detail.clone() }],
+            cursor: Some(AGENT),
+        }),
         "agent" => Agent(Box::new(detail)),
         "failure-decisions" => FailureDecisions(Vec::new()),
     )
@@ -404,6 +507,7 @@ fn control_frames_match_frozen_samples() {
             agent: AGENT, incarnation: INCARNATION, open: 2, as_of: vec![(GROUP, INDEX)],
         },
         "leader-pinned" => Pin(GROUP),
+        "mirror" => Mirror(crate::cluster::MirrorFrame::Ping(TIME)),
         "lease-times" => LeaseTimes(LeaseTimes { group: GROUP, term: Term(4), left_ms }),
         "seen" => Seen(vec![Sighting { agent: AGENT, incarnation: INCARNATION, ago_ms: 20, at: TIME }]),
     );
@@ -429,12 +533,15 @@ fn call_frames_match_frozen_samples() {
         trace: TRACE,
         // The routing key stays on the caller's node.
         key: None,
+        broadcast: None,
     });
     let mut frames = variants!(CallFrame;
         "start" => Start {
             call, attempt, agent: AGENT, incarnation: INCARNATION, timeout_ms: 500, spec,
         },
         "abandon" => Abandon { call, attempt },
+        "swarm" => Swarm(SwarmFrame::Finished(Vec::new())),
+        "relay" => Relay(RelayFrame::Return(Vec::new())),
         "response" => Update { call, attempt, update: CallUpdate::Done(0) },
     );
     let responses = variants!(CallUpdate;
@@ -445,6 +552,8 @@ fn call_frames_match_frozen_samples() {
         "failed" => Failed("why".into()),
         "faulted" => Faulted { message: "why".into(), crashed: true },
     );
+    frames.extend(wrap("swarm", swarm_frames(), CallFrame::Swarm));
+    frames.extend(wrap("relay", relay_frames(), CallFrame::Relay));
     let frame = |update| CallFrame::Update { call, attempt, update };
     frames.extend(wrap("response", responses, frame));
     check("call-frames", &frames, encode, |frame| decode(frame).expect("a frame"));

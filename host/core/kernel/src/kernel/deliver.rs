@@ -1,0 +1,176 @@
+//! Hands messages, frames and failure events to the subsystems that they are for.
+
+use std::time::Duration;
+
+use quorate_dispatch::{CallEffect, FailureEvent};
+use quorate_ledger::Agent;
+use quorate_types::view::NodeView;
+use quorate_types::{Lane, NodeId, Reply};
+
+use super::Subsystems;
+use crate::agents::CallKey;
+use crate::context::Ctx;
+use crate::frame::{self, CallFrame, ControlFrame};
+use crate::io::Effect;
+use crate::message::{Message, PolicySlot, ToAgents};
+use crate::swarms::Swarms;
+
+/// Hands a message to its recipient, and lends it the subsystems that it depends on.
+pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
+    let own = cx.config.node;
+    match message {
+        Message::Requests(message) => s.requests.receive(cx, message),
+        Message::Agents(message) => s.agents.receive(cx, &s.cluster, message),
+        Message::Leader(message) => s.leader.receive(cx, &s.cluster, message),
+        Message::Cluster(message) => s.cluster.receive(cx, &s.requests, message),
+        Message::Plugins(message) => s.plugins.receive(cx, &s.agents, &mut s.routing, message),
+        Message::Effect(effect) => cx.emit(effect),
+        Message::Control(frame) => on_control_frame(s, cx, own, frame),
+        Message::Call(frame) => on_call_frame(s, cx, own, frame),
+        Message::RequestClosed(id) => {
+            s.agents.on_request_closed(cx, id);
+            s.plugins.on_request_closed(id);
+        }
+        Message::WeightChanged(agent) => s.routing.on_weight_changed(agent),
+        Message::ReachabilityChanged => {
+            s.routing.invalidate();
+            s.leader.invalidate_placement();
+        }
+        Message::LoadChanged(agent) => s.routing.on_load_changed(agent),
+        Message::NodeSuspected(node) => {
+            s.routing.refresh(cx, &s.cluster);
+            s.routing.on_node_suspected(cx, node);
+            s.swarms.on_node_suspected(cx, node);
+        }
+        Message::PolicyChanged(slot @ PolicySlot::Balancer) => {
+            s.routing.set_versions(cx, s.plugins.versions(slot));
+            s.leader.set_versions(cx, s.plugins.versions(slot));
+        }
+        Message::PolicyChanged(PolicySlot::Failure) => s.plugins.switch_failure_policy(cx),
+        Message::PolicyLoaded(PolicySlot::Failure) => {
+            cx.failures.reopen(cx.now.mono, &*cx.state.source);
+        }
+        Message::PolicyLoaded(PolicySlot::Balancer) => {
+            s.routing.reopen_pools();
+            s.leader.reopen_pools();
+        }
+        Message::SwarmBarrier(result) => s.swarms.on_barrier(cx, &s.cluster, &result),
+        // If this has failed, the worker's silence moves its leadership a few seconds later.
+        Message::SwarmSteppedDown(result) => {
+            tracing::debug!(?result, "a swarm's leader stepped down")
+        }
+        Message::NodeStatus(id) => cx.reply(id, Reply::Node(node_status(s, cx))),
+        Message::ClusterStatus(id) => {
+            let local = node_status(s, cx);
+            s.cluster.gather_status(cx, &s.requests, id, local);
+        }
+        Message::ListDecisions(id, limit) => {
+            let decisions = s.routing.decisions(cx, s.leader.recorder(), limit);
+            cx.reply(id, Reply::Decisions(decisions));
+        }
+        Message::ListFailureDecisions(id, limit) => {
+            cx.reply(id, Reply::FailureDecisions(cx.failures.decisions(cx.now.mono, limit)));
+        }
+    }
+}
+
+pub(super) fn on_failure_event(s: &mut Subsystems, cx: &mut Ctx<'_>, event: &FailureEvent) {
+    s.leader.invalidate_placement();
+    s.cluster.on_failure_event(cx, event);
+    if matches!(event, FailureEvent::BreakerHalfOpen { .. }) {
+        forget_departed_agents(cx);
+    } else if let FailureEvent::Promote { agent, policy, epoch } = event {
+        let reason = format!("decided by failure policy {policy} (epoch {epoch})");
+        cx.post(ToAgents::PromoteStandby(*agent, reason));
+    }
+}
+
+pub(super) fn forget_departed_agents(cx: &mut Ctx<'_>) {
+    let is_present = |agent| cx.view.agent(agent).is_some_and(Agent::is_active);
+    cx.failures.retain_agents(cx.now.mono, is_present);
+}
+
+fn node_status(s: &Subsystems, cx: &Ctx<'_>) -> NodeView {
+    s.cluster.node_status(cx, s.plugins.slot_status(cx, &s.agents))
+}
+
+pub(super) fn on_frame(
+    s: &mut Subsystems,
+    cx: &mut Ctx<'_>,
+    from: NodeId,
+    lane: Lane,
+    bytes: &[u8],
+) {
+    match lane {
+        Lane::Gossip => s.cluster.on_gossip(cx, from, bytes),
+        Lane::Control => match frame::decode(bytes) {
+            Ok(frame) => on_control_frame(s, cx, from, frame),
+            Err(error) => tracing::warn!(%from, error, "dropping a malformed control frame"),
+        },
+        Lane::Call => match frame::decode(bytes) {
+            Ok(frame) => on_call_frame(s, cx, from, frame),
+            Err(error) => tracing::warn!(%from, error, "dropping a malformed call frame"),
+        },
+        Lane::Append | Lane::Vote | Lane::Snapshot | Lane::Blob => {
+            unreachable!("the runtime sends {lane:?} frames to Raft or the blob service")
+        }
+    }
+}
+
+fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: ControlFrame) {
+    match frame {
+        ControlFrame::Request { id, group, operation, timeout_ms } => {
+            s.requests.on_peer_request(cx, (from, id), group, operation, timeout_ms);
+        }
+        ControlFrame::Response { id, result } => s.requests.on_response(cx, from, id, result),
+        ControlFrame::Alive(agents) => s.leader.on_heartbeat(cx, &agents),
+        ControlFrame::Started(leases) => s.leader.on_started(cx, &leases),
+        ControlFrame::Offer { agent, incarnation, open, as_of } => {
+            s.leader.on_offer(cx, agent, (incarnation, open), &as_of);
+        }
+        ControlFrame::Mirror(frame) => s.cluster.on_mirror_frame(cx, from, frame),
+        ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
+        ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
+        ControlFrame::Seen(workers) => s.agents.on_seen(cx, &workers),
+    }
+}
+
+fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: CallFrame) {
+    match frame {
+        CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec } => {
+            let (key, timeout) =
+                (CallKey { from, call, attempt }, Duration::from_millis(timeout_ms));
+            s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
+        }
+        CallFrame::Relay(frame) => s.agents.on_relay_frame(cx, from, frame),
+        CallFrame::Abandon { call, attempt } => {
+            s.agents.cancel_call(cx, CallKey { from, call, attempt });
+        }
+        CallFrame::Swarm(frame) => s.swarms.on_frame(cx, &mut s.agents, from, frame),
+        CallFrame::Update { call, update, .. } if from == cx.config.node && Swarms::owns(call) => {
+            s.swarms.on_call_update(cx, &mut s.agents, call, update);
+        }
+        CallFrame::Update { call, attempt, update } => {
+            s.routing.deliver(cx, from, (call, attempt), update.into());
+        }
+    }
+}
+
+pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallEffect) {
+    match effect {
+        CallEffect::Reply { call, event } => cx.emit(Effect::CallEvent(call, event)),
+        CallEffect::Abandon { call, attempt, node } => {
+            cx.send_call(node, CallFrame::Abandon { call, attempt });
+        }
+        CallEffect::Dispatch { call, attempt, agent, incarnation, node, timeout, spec } => {
+            // A local call bypasses the frame, which would round its timeout to milliseconds.
+            if node == cx.config.node {
+                let key = CallKey { from: node, call, attempt };
+                return s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
+            }
+            let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+            let start = CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec };
+            cx.send_call(node, start);
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! Broadcasts, mailboxes, direct calls and the leaders of swarms.
+
+use quorate_ledger::{FEATURE_LEVEL_SWARMS, NodeUp};
+use quorate_membership::Config;
+use quorate_types::DisconnectReason;
+use quorate_types::agent::AgentOptions;
+use quorate_types::swarm::{
+    BroadcastReport, Envelope, Gather, MissingMember, Recipients, SwarmChange, SwarmLeader,
+    SwarmReply, SwarmRequest,
+};
+
+use super::*;
+use crate::frame::CallFrame;
+use crate::io::WorkFailure;
+use crate::swarms::{Content, MemberOutcome, Refusal, SwarmFrame};
+
+const PEER: NodeId = NodeId(2);
+
+type Id = (AgentId, Incarnation);
+
+/// A leader whose hosted agents, with two slots each, have joined the swarm `s`.
+fn cluster(agents: &[&str], members: &[NodeId]) -> Harness {
+    let hosted: Vec<_> = agents.iter().map(|capability| ("default", *capability)).collect();
+    let mut env = Harness::with_members(&hosted, members);
+    env.lead(true);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SWARMS));
+    for capability in agents {
+        env.reply(change(true, &format!("{capability}-agent")));
+    }
+    env
+}
+
+fn change(joins: bool, agent: &str) -> Request {
+    let (namespace, swarm, agents) = ("default".to_owned(), "s".to_owned(), vec![agent.to_owned()]);
+    Request::ChangeSwarm(match joins {
+        true => SwarmChange::Join { namespace, swarm, agents },
+        false => SwarmChange::Leave { namespace, swarm, agents },
+    })
+}
+
+fn member(spec: AgentSpec) -> Registration {
+    let options = AgentOptions { swarms: ["s".to_owned()].into(), ..AgentOptions::default() };
+    Registration { options, ..spec.into() }
+}
+
+/// Connects node 2, which hosts these members.
+fn add_peer(env: &mut Harness, names: &[&str]) -> Vec<AgentId> {
+    let mut peer = Membership::new(Config::new(PEER, [NODE, PEER].into(), Incarnation(1)), 2);
+    peer.peer_up(env.now, NODE);
+    env.peers.insert(PEER, peer);
+    env.feed(Input::Network(NetworkEvent::PeerUp(PEER)));
+    env.advance(SECOND);
+    let up = NodeUp { node: PEER, name: "node-2".to_owned(), api: None, shards: 1, boot: 2 };
+    env.apply(SystemCommand::NodeUp(up));
+    let register = |name: &&str| {
+        let (node, node_incarnation) = (PEER, Incarnation(1));
+        let spec = AgentSpec { node, node_incarnation, hosted: true, ..worker_spec(name, &["x"]) };
+        let outcome = env.apply(SystemCommand::Register(member(spec)));
+        let Outcome::Registered(agent, _incarnation) = outcome else { panic!("{outcome:?}") };
+        agent
+    };
+    names.iter().map(register).collect()
+}
+
+fn message(to: Recipients, body: &'static str) -> Request {
+    let envelope = Envelope {
+        namespace: "default".to_owned(),
+        to,
+        capability: None,
+        content_type: "text/plain".to_owned(),
+        body: body.into(),
+        trace: TraceId::default(),
+    };
+    Request::Swarm(SwarmRequest::Send(Box::new(envelope)), Consistency::Linearizable)
+}
+
+fn broadcast(env: &mut Harness, gather: Gather, body: &'static str) -> ApiRequestId {
+    env.request(message(Recipients::Swarm("s".to_owned(), gather), body))
+}
+
+fn report(env: &mut Harness, id: ApiRequestId) -> BroadcastReport {
+    let reply = env.response(id).expect("answered").expect("not refused");
+    let Reply::Swarm(SwarmReply::Broadcast(report)) = reply else { panic!("{reply:?}") };
+    *report
+}
+
+fn notify(env: &mut Harness, body: &'static str) -> BroadcastReport {
+    let id = broadcast(env, Gather::Nothing, body);
+    report(env, id)
+}
+
+fn names(members: &[MissingMember]) -> Vec<&str> {
+    members.iter().map(|member| member.name.as_str()).collect()
+}
+
+/// Ends the oldest work for a capability, and returns its input.
+fn finish(env: &mut Harness, capability: &str, result: Result<&'static str, &str>) -> Payload {
+    let at = env.work.iter().position(|(_work, order)| order.capability == capability);
+    let (work, order) = env.work.remove(at.expect("running work"));
+    let result = result.map(|body| Payload::Inline(body.into()));
+    env.feed(Input::WorkEnded(work, result.map_err(|why| WorkFailure::retryable(why.to_owned()))));
+    order.input
+}
+
+fn leader(env: &mut Harness) -> SwarmLeader {
+    let request = SwarmRequest::Leader("default".to_owned(), "s".to_owned());
+    let reply = env.reply(Request::Swarm(request, Consistency::Linearizable));
+    let Reply::Swarm(SwarmReply::Leader(Some(leader))) = reply else { panic!("{reply:?}") };
+    leader
+}
+
+fn from_peer(env: &mut Harness, frame: SwarmFrame) {
+    let frame = frame::encode(&CallFrame::Swarm(frame));
+    env.feed(Input::Network(NetworkEvent::Frame { from: PEER, lane: Lane::Call, frame }));
+}
+
+fn swarm_frames(env: &mut Harness) -> Vec<SwarmFrame> {
+    let calls = env.sent.drain(..).filter(|(_to, lane, _frame)| *lane == Lane::Call);
+    let frames = calls.filter_map(|(_to, _lane, frame)| frame::decode::<CallFrame>(&frame).ok());
+    frames
+        .filter_map(|one| if let CallFrame::Swarm(one) = one { Some(one) } else { None })
+        .collect()
+}
+
+#[test]
+fn slow_member_fills_only_its_own_mailbox() {
+    let mut env = cluster(&["fast", "slow"], &[NODE]);
+    let entries = env.index(GroupId::SYSTEM);
+    for body in ["1", "2", "3"].into_iter().chain(["more"; 1021]) {
+        assert_eq!(notify(&mut env, body), BroadcastReport { delivered: 2, ..Default::default() });
+        assert_eq!(finish(&mut env, "fast", Ok("")), Payload::Inline(body.into()));
+    }
+    let full = notify(&mut env, "refused");
+    assert_eq!((full.delivered, names(&full.missing)), (1, vec!["slow-agent"]));
+    assert_eq!(full.missing[0].reason, "its mailbox is full");
+    for body in ["1", "2", "3"] {
+        assert_eq!(finish(&mut env, "slow", Err("crashed")), Payload::Inline(body.into()));
+    }
+    env.advance(TIMEOUT + SECOND);
+    assert!(env.work.is_empty(), "expired messages never start");
+    assert_eq!(notify(&mut env, "later").delivered, 2);
+    assert_eq!((env.work.len(), env.index(GroupId::SYSTEM)), (2, entries));
+}
+
+#[test]
+fn mailbox_keeps_a_message_while_routed_calls_fill_the_agent() {
+    let mut env = cluster(&["echo"], &[NODE]);
+    for id in 1..=8 {
+        env.feed(Input::Call { id: CallId(id), spec: Box::new(call("echo")) });
+    }
+    assert_eq!((notify(&mut env, "kept").delivered, env.work.len()), (1, 8));
+    (0..8).for_each(|_call| _ = finish(&mut env, "echo", Ok("")));
+    env.advance(SECOND);
+    assert_eq!(finish(&mut env, "echo", Ok("")), Payload::Inline("kept".into()));
+    assert!(env.work.is_empty(), "the message runs once");
+}
+
+#[test]
+fn replies_are_gathered_until_the_deadline_or_the_first_n() {
+    let mut env = cluster(&["a", "b", "c"], &[NODE]);
+    let id = broadcast(&mut env, Gather::All, "?");
+    finish(&mut env, "b", Ok("yes"));
+    finish(&mut env, "a", Err("broken"));
+    assert!(env.response(id).is_none());
+    env.advance(TIMEOUT);
+    let all = report(&mut env, id);
+    assert_eq!((all.delivered, all.missing.len(), names(&all.unanswered)), (3, 0, vec!["c-agent"]));
+    let replies = all.replies.into_iter().flatten().map(|reply| (reply.result, reply.error));
+    let expected = [(Some(Payload::Inline("yes".into())), None), (None, Some("broken".to_owned()))];
+    assert_eq!(replies.collect::<Vec<_>>(), expected);
+
+    let id = broadcast(&mut env, Gather::First(1), "?");
+    finish(&mut env, "a", Err("broken"));
+    assert!(env.response(id).is_none(), "an error is not one of the first N");
+    finish(&mut env, "c", Ok("yes"));
+    assert_eq!(names(&report(&mut env, id).unanswered), ["b-agent"]);
+    assert_eq!(env.work.len(), 1, "the other member still gets the message");
+}
+
+#[test]
+fn each_node_gets_one_frame_and_a_lost_node_is_reported() {
+    let mut env = cluster(&["local"], &[NODE, PEER]);
+    let remote = add_peer(&mut env, &["r1", "r2", "r3"]);
+    let id = broadcast(&mut env, Gather::All, "?");
+    let frames = swarm_frames(&mut env);
+    let [SwarmFrame::Deliver { message, members, .. }] = &frames[..] else { panic!("{frames:?}") };
+    assert_eq!((members.len(), env.work.len()), (3, 1), "the local member does not wait");
+    let (message, refused) = (*message, vec![(remote[0], Refusal::MailboxFull)]);
+    from_peer(&mut env, SwarmFrame::Accepted { message, refused });
+    let outcome = (message, remote[1], MemberOutcome::Replied("yes".into()));
+    from_peer(&mut env, SwarmFrame::Finished(vec![outcome.clone(), outcome]));
+    finish(&mut env, "local", Ok("yes"));
+    let unconfirmed = broadcast(&mut env, Gather::Nothing, "!");
+    assert!(env.response(id).is_none() && env.response(unconfirmed).is_none());
+
+    env.peers.clear();
+    env.feed(Input::Network(NetworkEvent::PeerDown(PEER, DisconnectReason::Refused)));
+    let all = report(&mut env, id);
+    assert_eq!((all.delivered, names(&all.missing)), (3, vec!["r1"]));
+    assert_eq!((all.replies.expect("replies").len(), names(&all.unanswered)), (2, vec!["r3"]));
+    for lost in [report(&mut env, unconfirmed), notify(&mut env, "!")] {
+        assert_eq!((lost.delivered, names(&lost.missing)), (1, vec!["r1", "r2", "r3"]));
+    }
+}
+
+#[test]
+fn deposed_leader_refuses_a_call_and_the_next_one_gets_it() {
+    let mut env = cluster(&["a", "b"], &[NODE, PEER]);
+    add_peer(&mut env, &[]);
+    let first = leader(&mut env);
+    let request = SwarmRequest::AwaitLeader("default".into(), "s".into(), Some(first.token));
+    let watch = env.request(Request::Swarm(request, Consistency::Stale));
+    // Two calls take both slots, so the third waits in the mailbox.
+    let calls =
+        ["1", "2", "3"].map(|body| env.request(message(Recipients::Leader("s".into()), body)));
+    assert!(env.response(watch).is_none());
+    env.reply(change(false, "a-agent"));
+    let second = leader(&mut env);
+    assert!(second.name == "b-agent" && second.token > first.token);
+    let seen = Reply::Swarm(SwarmReply::Leader(Some(second.clone())));
+    assert_eq!(env.response(watch), Some(Ok(seen)));
+
+    finish(&mut env, "a", Ok("old"));
+    env.advance(SECOND);
+    assert_eq!(finish(&mut env, "b", Ok("new")), Payload::Inline("3".into()));
+    for (id, leader) in [(calls[0], &first), (calls[2], &second)] {
+        let Some(Ok(Reply::Swarm(SwarmReply::Answer(answer)))) = env.response(id) else {
+            panic!("an answer")
+        };
+        assert_eq!((answer.agent, answer.token), (leader.agent, Some(leader.token)));
+    }
+
+    let content = Box::new(Content {
+        node_incarnation: Incarnation(1),
+        namespace: "default".to_owned(),
+        swarm: Some("s".to_owned()),
+        leader: Some(first.token),
+        wants_reply: true,
+        capability: None,
+        content_type: String::new(),
+        body: Bytes::new(),
+        trace: TraceId::default(),
+    });
+    let members = vec![(first.agent, first.incarnation)];
+    from_peer(&mut env, SwarmFrame::Deliver { message: 1, members, timeout_ms: 100, content });
+    let frames = swarm_frames(&mut env);
+    let [SwarmFrame::Accepted { refused, .. }] = &frames[..] else { panic!("{frames:?}") };
+    assert_eq!(refused, &[(first.agent, Refusal::Deposed)]);
+}
+
+#[test]
+fn direct_call_names_its_error() {
+    let mut env = cluster(&["echo"], &[NODE]);
+    env.register_as("tasks-only", &["echo"], None);
+    let to = |agent: &str| message(Recipients::Agent(agent.to_owned()), "hello");
+    assert!(matches!(env.error(to("nobody")), RequestError::NotFound(_)));
+    assert!(matches!(env.error(to("tasks-only")), RequestError::Conflict(_)));
+    let unknown = message(Recipients::Swarm("other".to_owned(), Gather::Nothing), "");
+    assert!(matches!(env.error(unknown), RequestError::NotFound(_)));
+    let id = env.request(to("a1"));
+    finish(&mut env, "echo", Err("broken"));
+    assert_eq!(env.response(id), Some(Err(RequestError::Agent("broken".to_owned()))));
+    let id = env.request(to("echo-agent"));
+    env.advance(TIMEOUT);
+    assert!(env.response(id).is_some_and(|result| result.is_err_and(|error| error.is_in_doubt())));
+    assert!(env.work.is_empty(), "a call that has started is not repeated");
+}
+
+#[test]
+fn messages_need_the_feature_level_but_no_quorum() {
+    let mut old = Harness::with_failure_handling(&["echo"]);
+    for request in [change(true, "echo-agent"), message(Recipients::Agent("a1".into()), "")] {
+        assert!(old.error(request).to_string().contains("feature level"));
+    }
+    let mut env = cluster(&["echo"], &[NODE]);
+    env.lead(false);
+    assert_eq!(notify(&mut env, "hello").delivered, 1);
+    let id = env.request(Request::Swarm(SwarmRequest::List(None), Consistency::Linearizable));
+    env.advance(TIMEOUT);
+    assert!(matches!(env.response(id), Some(Err(RequestError::Unavailable(_)))));
+}
+
+#[test]
+fn external_leader_steps_down_when_its_poll_is_cut_off() {
+    let mut env = cluster(&[], &[NODE]);
+    let [one, _two]: [Id; 2] = ["one", "two"].map(|name| {
+        let reply = env.reply(Request::RegisterAgent(member(worker_spec(name, &["echo"]))));
+        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+        (agent, incarnation)
+    });
+    let first = leader(&mut env);
+    let poll = env.take(one, 3_000);
+    env.feed(Input::CancelRequest(poll));
+    let poll = env.take(one, 3_000);
+    env.advance(SECOND);
+    assert_eq!(leader(&mut env), first, "a worker that polls again keeps its leadership");
+    env.feed(Input::CancelRequest(poll));
+    env.advance(Duration::from_millis(20));
+    assert_eq!(leader(&mut env).name, "two");
+}
