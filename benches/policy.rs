@@ -1,5 +1,5 @@
 //! Routing cost: a pick through a policy component compared with the native implementation, and a
-//! whole router, including leased batches and revision checks.
+//! whole router, including leased batches and in-flight counts.
 //!
 //! Single picks are also reported in bare WebAssembly calls, timed just before each case, because
 //! that unit depends less on the machine's speed than nanoseconds do.
@@ -16,7 +16,7 @@ use component::{Component, candidates};
 use criterion::Criterion;
 use quorate_benches::{Case, Report};
 use quorate_dispatch::{
-    Endpoints, GuardedPolicy, NativeSource, PolicyRef, PolicySource as _, Router, SlotTable,
+    Endpoints, GuardedPolicy, NativeSource, PolicyRef, PolicySource as _, Router,
 };
 use quorate_policy::native::NAMES;
 use quorate_policy::{Balancer, Feature, Outcome, Slot, by_name};
@@ -112,29 +112,30 @@ fn picks(criterion: &mut Criterion, report: &mut Report, host: &PolicyHost) {
 /// A router with picks in flight. The oldest pick completes before each new one.
 struct LoadedRouter {
     router: Router,
-    table: Arc<Endpoints>,
+    table: Endpoints,
     open: [Option<Slot>; IN_FLIGHT],
     oldest: usize,
 }
 
 impl LoadedRouter {
     fn new(policy: Box<dyn GuardedPolicy>, batch: u32) -> Self {
-        Self {
-            router: Router::new(policy, batch),
-            table: Arc::new(SlotTable::default().table(candidates(100))),
-            open: [None; IN_FLIGHT],
-            oldest: 0,
-        }
+        let mut table = Endpoints::default();
+        table.set(candidates(100));
+        let router = Router::new(policy, batch, &table);
+        Self { router, table, open: [None; IN_FLIGHT], oldest: 0 }
     }
 
     fn route(&mut self, iterations: u64) {
         for _ in 0..iterations {
-            self.router.refresh(&self.table);
             let oldest = &mut self.open[self.oldest];
             if let Some(slot) = oldest.take() {
-                self.router.close(slot, 700, Outcome::Ok);
+                self.table.count(slot, -1);
+                self.router.on_count(slot, &self.table);
+                self.router.learn(slot, 700, Outcome::Ok);
             }
-            let pick = self.router.pick(None).unwrap();
+            let pick = self.router.pick(None, &self.table).unwrap();
+            self.table.count(pick.slot, 1);
+            self.router.on_count(pick.slot, &self.table);
             *oldest = Some(black_box(pick).slot);
             self.oldest = (self.oldest + 1) % IN_FLIGHT;
         }

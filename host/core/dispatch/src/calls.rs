@@ -176,6 +176,8 @@ pub struct Calls {
     deadlines: Deadlines<CallId>,
     /// The time at which each waiting call is rerouted.
     waiting: Deadlines<CallId>,
+    /// The requirements of the latest call, which the next one usually shares.
+    latest: Arc<Requirements>,
     pools: Pools,
     states: PolicyStates,
     /// Call statistics for each policy version.
@@ -203,6 +205,7 @@ impl Calls {
             calls: BTreeMap::new(),
             deadlines: Deadlines::default(),
             waiting: Deadlines::default(),
+            latest: Arc::default(),
             pools: Versions::from(policy).into(),
             states: PolicyStates::default(),
             version_stats: StatsByVersion::default(),
@@ -227,17 +230,16 @@ impl Calls {
     /// pool, because saving may take as long as opening a policy.
     pub fn poll_saved_state(&mut self, now: Time) -> Option<Vec<u8>> {
         if self.states.is_due(now) {
-            self.states.start_save(self.pools.each_mut().map(|(wanted, ..)| Arc::clone(wanted)));
+            self.states.start_save(self.pools.each_mut().map(|(key, id, _)| (Arc::clone(key), id)));
         }
         if !self.states.is_saving() {
             return None;
         }
-        let next = self.states.next_to_save();
-        let found = self.pools.each_mut().find(|(wanted, ..)| Some(*wanted) == next.as_ref());
-        let saved = found.and_then(|(wanted, id, pool)| {
+        let saved = self.states.next_to_save().and_then(|(wanted, id)| {
             let attempts = self.calls.values().filter_map(|call| call.current.as_ref());
             let open = attempts.filter(|attempt| attempt.pool == id);
-            Some((Arc::clone(wanted), pool.save_state(open.filter_map(|attempt| attempt.decided))?))
+            let open = open.filter_map(|attempt| attempt.decided);
+            Some((wanted, self.pools.of(id)?.save_state(open)?))
         });
         self.states.record(now, saved).then(|| self.states.encode())
     }
@@ -287,7 +289,11 @@ impl Calls {
         }
         self.started += 1;
         let deadline = now + Duration::from_millis(spec.deadline_ms);
-        let wanted = Arc::new(spec.requirements());
+        let latest = &self.latest;
+        if latest.namespace != spec.namespace || latest.capabilities.names() != spec.capabilities {
+            self.latest = Arc::new(spec.requirements());
+        }
+        let wanted = Arc::clone(&self.latest);
         let call = Call {
             key: key_of(id, &spec),
             spec,
@@ -404,7 +410,7 @@ impl Calls {
         self.recorder.ended(attempt.recorded, took_us, outcome);
         let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
         // If the pool has been closed, no policy is left to observe the outcome.
-        if let Some(pool) = self.pools.of(&call.wanted, attempt.pool) {
+        if let Some(pool) = self.pools.of(attempt.pool) {
             pool.close(decided, took_us, outcome);
         }
         if ran {

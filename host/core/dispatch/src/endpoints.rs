@@ -1,10 +1,7 @@
-//! The immutable endpoint table that a router chooses from. It is replaced when an agent joins,
-//! leaves or reports new load. In-flight counts are shared atomics that survive the replacement, so
-//! all workers of a node update the same counts.
+//! The endpoint table that a router chooses from. An agent keeps its slot and its in-flight count
+//! while it is away, so that work which ends in the meantime is still counted.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::collections::BTreeMap;
 
 use quorate_policy::{Feature, Slot};
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId};
@@ -42,167 +39,178 @@ impl Candidate {
 }
 
 /// A row of the table.
-#[derive(Clone, Debug)]
-pub struct Endpoint {
-    /// The endpoint's index in the policy's pool.
-    pub slot: Slot,
-    /// The agent.
-    pub candidate: Candidate,
-    /// Open picks, as counted by this node.
-    pub in_flight: Arc<AtomicI64>,
-}
-
-/// Assigns each known agent a stable slot, and carries its in-flight count across tables.
-#[derive(Debug, Default)]
-pub struct SlotTable {
-    slots: BTreeMap<AgentId, (Slot, Arc<AtomicI64>)>,
-    vacant: Vec<Slot>,
-    next: Slot,
-    revision: u64,
-}
-
-impl SlotTable {
-    /// Restores the slot assignments that were saved before a restart.
-    pub fn restore(assignments: &[(AgentId, Slot)]) -> Self {
-        let own = |(agent, slot): &(AgentId, Slot)| (*agent, (*slot, Arc::default()));
-        let slots: BTreeMap<_, (Slot, Arc<AtomicI64>)> = assignments.iter().map(own).collect();
-        let taken: BTreeSet<Slot> = slots.values().map(|(slot, _count)| *slot).collect();
-        let next = taken.last().map_or(0, |last| last.saturating_add(1));
-        let vacant = (0..next).filter(|slot| !taken.contains(slot)).collect();
-        Self { slots, vacant, next, revision: 0 }
-    }
-
-    /// Each agent with its slot.
-    pub fn assignments(&self) -> impl Iterator<Item = (AgentId, Slot)> + '_ {
-        self.slots.iter().map(|(agent, (slot, _count))| (*agent, *slot))
-    }
-
-    /// Builds a new table from `candidates`, which must be sorted by agent.
-    pub fn table(&mut self, candidates: Vec<Candidate>) -> Endpoints {
-        self.revision += 1;
-        let mut rows: Vec<_> = candidates.into_iter().map(|agent| self.row(agent)).collect();
-        rows.sort_unstable_by_key(|row| row.slot);
-        let slot_count = rows.last().map_or(0, |row| index(row.slot) + 1);
-        let mut position = vec![None; slot_count];
-        for (at, row) in rows.iter().enumerate() {
-            position[index(row.slot)] = Some(at);
-        }
-        let counts = self.counts();
-        Endpoints { revision: self.revision, rows, position, counts }
-    }
-
-    /// Overrides an agent's in-flight count, for work that the ledger counts more accurately.
-    pub fn set_in_flight(&mut self, agent: AgentId, count: u32) {
-        let (_slot, own) = self.assign(agent);
-        own.store(i64::from(count), Ordering::Relaxed);
-    }
-
-    fn counts(&self) -> Vec<Option<Arc<AtomicI64>>> {
-        let mut counts = vec![None; index(self.next)];
-        for (slot, count) in self.slots.values() {
-            counts[index(*slot)] = Some(Arc::clone(count));
-        }
-        counts
-    }
-
-    /// Forgets an agent that will not return, so that its slot can be reused.
-    pub fn forget(&mut self, agent: AgentId) {
-        if let Some((slot, _count)) = self.slots.remove(&agent) {
-            self.vacant.push(slot);
-        }
-    }
-
-    /// The agents that have a slot.
-    pub fn agents(&self) -> impl Iterator<Item = AgentId> + '_ {
-        self.slots.keys().copied()
-    }
-
-    /// The agent's number of open picks.
-    pub fn in_flight(&self, agent: AgentId) -> i64 {
-        self.slots.get(&agent).map_or(0, |(_slot, count)| count.load(Ordering::Relaxed))
-    }
-
-    fn row(&mut self, candidate: Candidate) -> Endpoint {
-        let (slot, in_flight) = self.assign(candidate.agent);
-        Endpoint { slot, candidate, in_flight }
-    }
-
-    fn assign(&mut self, agent: AgentId) -> (Slot, Arc<AtomicI64>) {
-        let (vacant, next) = (&mut self.vacant, &mut self.next);
-        let (slot, count) = self.slots.entry(agent).or_insert_with(|| {
-            let slot = vacant.pop().unwrap_or_else(|| {
-                *next += 1;
-                *next - 1
-            });
-            (slot, Arc::new(AtomicI64::new(0)))
-        });
-        (*slot, Arc::clone(count))
-    }
-}
-
-/// The immutable table.
 #[derive(Clone, Debug, Default)]
+struct Row {
+    /// The agent, unless the slot is vacant or its agent is away.
+    candidate: Option<Candidate>,
+    /// Open picks, as counted by this node.
+    in_flight: i64,
+}
+
+/// The effect of [`Endpoints::set`].
+#[derive(Debug, PartialEq, Eq)]
+pub enum TableChange {
+    /// Agents joined, left or changed, so a policy needs the whole table.
+    Replaced,
+    /// Only the load samples of these slots changed. There may be none.
+    Resampled(Vec<Slot>),
+}
+
+/// The agents of a pool, each with a stable slot.
+#[derive(Debug, Default)]
 pub struct Endpoints {
+    slots: BTreeMap<AgentId, Slot>,
+    /// Indexed by slot.
+    rows: Vec<Row>,
+    vacant: Vec<Slot>,
+    /// The slots of the agents that can be chosen, ascending.
+    members: Vec<Slot>,
     revision: u64,
-    rows: Vec<Endpoint>,
-    /// The row index of each slot.
-    position: Vec<Option<usize>>,
-    /// The counts of all known slots, because a pick may end after its endpoint has left.
-    counts: Vec<Option<Arc<AtomicI64>>>,
 }
 
 impl Endpoints {
-    /// The slot's counter of open picks.
-    pub fn count(&self, slot: Slot) -> Option<&AtomicI64> {
-        self.counts.get(index(slot))?.as_deref()
+    /// Restores the slot assignments that were saved before a restart.
+    pub fn restore(assignments: &[(AgentId, Slot)]) -> Self {
+        let mut taken: Vec<Slot> = assignments.iter().map(|(_agent, slot)| *slot).collect();
+        taken.sort_unstable();
+        let next = taken.last().map_or(0, |last| last.saturating_add(1));
+        Self {
+            slots: assignments.iter().copied().collect(),
+            rows: vec![Row::default(); index(next)],
+            vacant: (0..next).filter(|slot| taken.binary_search(slot).is_err()).collect(),
+            ..Self::default()
+        }
     }
 
-    /// A number that increases with each table built by the same `SlotTable`.
-    pub fn revision(&self) -> u64 {
+    /// Each known agent with its slot.
+    pub fn assignments(&self) -> impl Iterator<Item = (AgentId, Slot)> + '_ {
+        self.slots.iter().map(|(agent, slot)| (*agent, *slot))
+    }
+
+    /// Makes `candidates` the agents that can be chosen.
+    pub fn set(&mut self, candidates: Vec<Candidate>) -> TableChange {
+        let (mut members, mut resampled) = (Vec::with_capacity(candidates.len()), Vec::new());
+        let mut is_replaced = candidates.len() != self.members.len();
+        for new in candidates {
+            let slot = self.assign(new.agent);
+            let row = &mut self.rows[index(slot)].candidate;
+            match row.as_ref() {
+                Some(old) if *old == new => {}
+                Some(old) if *old == (Candidate { reading: old.reading, ..new.clone() }) => {
+                    resampled.push(slot);
+                }
+                Some(_) | None => is_replaced = true,
+            }
+            *row = Some(new);
+            members.push(slot);
+        }
+        if !is_replaced {
+            return TableChange::Resampled(resampled);
+        }
+        members.sort_unstable();
+        for left in self.members.iter().filter(|slot| members.binary_search(slot).is_err()) {
+            self.rows[index(*left)].candidate = None;
+        }
+        self.members = members;
+        self.revision += 1;
+        TableChange::Replaced
+    }
+
+    /// Stores a load sample. Returns the agent's slot if the agent can be chosen.
+    pub fn set_reading(&mut self, agent: AgentId, reading: LoadSample) -> Option<Slot> {
+        let slot = self.slot_of(agent)?;
+        self.rows[index(slot)].candidate.as_mut()?.reading = reading;
+        Some(slot)
+    }
+
+    /// Overrides an agent's in-flight count, for work that the ledger counts more accurately.
+    /// Returns the agent's slot if the count changed.
+    pub fn set_in_flight(&mut self, agent: AgentId, count: u32) -> Option<Slot> {
+        let (slot, count) = (self.assign(agent), i64::from(count));
+        (std::mem::replace(&mut self.rows[index(slot)].in_flight, count) != count).then_some(slot)
+    }
+
+    /// Adds to a slot's number of open picks.
+    pub fn count(&mut self, slot: Slot, change: i64) {
+        if let Some(row) = self.rows.get_mut(index(slot)) {
+            row.in_flight += change;
+        }
+    }
+
+    /// Frees the slots of the agents that are away and for which `known`, given the number of open
+    /// picks, returns false.
+    pub fn retain(&mut self, known: impl Fn(AgentId, i64) -> bool) {
+        self.slots.retain(|agent, slot| {
+            let row = &self.rows[index(*slot)];
+            let stays = row.candidate.is_some() || known(*agent, row.in_flight);
+            self.vacant.extend((!stays).then_some(*slot));
+            stays
+        });
+    }
+
+    fn assign(&mut self, agent: AgentId) -> Slot {
+        *self.slots.entry(agent).or_insert_with(|| {
+            let slot = self.vacant.pop().unwrap_or_else(|| {
+                self.rows.push(Row::default());
+                Slot::try_from(self.rows.len() - 1).unwrap_or(Slot::MAX)
+            });
+            self.rows[index(slot)] = Row::default();
+            slot
+        })
+    }
+
+    /// A number that increases whenever the table is replaced.
+    pub const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The rows, by ascending slot.
-    pub fn rows(&self) -> &[Endpoint] {
-        &self.rows
+    /// The slots of the agents that can be chosen, ascending.
+    pub fn members(&self) -> &[Slot] {
+        &self.members
     }
 
-    /// The table's size in entries, including the counts of slots without a row.
+    /// The number of agents that have a slot, whether or not they can be chosen.
+    pub fn known(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// The number of slots, including vacant ones.
     pub fn width(&self) -> usize {
-        self.rows.len().max(self.counts.len())
+        self.rows.len()
     }
 
-    /// The row of this slot, if it is in the table.
-    pub fn at(&self, slot: Slot) -> Option<&Endpoint> {
-        self.position.get(index(slot)).copied().flatten().map(|at| &self.rows[at])
+    /// The agent in this slot, if it can be chosen.
+    pub fn at(&self, slot: Slot) -> Option<&Candidate> {
+        self.rows.get(index(slot))?.candidate.as_ref()
     }
 
-    /// The row of this agent, if it is in the table.
-    pub fn of(&self, agent: AgentId) -> Option<&Endpoint> {
-        self.rows.iter().find(|row| row.candidate.agent == agent)
+    /// The slot of a known agent.
+    pub fn slot_of(&self, agent: AgentId) -> Option<Slot> {
+        self.slots.get(&agent).copied()
     }
 
-    /// Appends one column: this feature of every row.
-    pub fn column(&self, feature: Feature, out: &mut Vec<i64>) {
-        out.extend(self.rows.iter().map(|row| row.value(feature)));
+    /// The agents that can be chosen, by ascending slot, each with its number of open picks.
+    pub fn rows(&self) -> impl Iterator<Item = (&Candidate, i64)> {
+        self.members.iter().filter_map(|slot| Some((self.at(*slot)?, self.in_flight(*slot))))
     }
-}
 
-impl Endpoint {
-    /// The value of `feature` for this endpoint, in the unit that `Feature` documents.
-    pub fn value(&self, feature: Feature) -> i64 {
-        let own = self.in_flight.load(Ordering::Relaxed);
-        let reading = &self.candidate.reading;
+    /// The slot's number of open picks.
+    pub fn in_flight(&self, slot: Slot) -> i64 {
+        self.rows.get(index(slot)).map_or(0, |row| row.in_flight)
+    }
+
+    /// The value of `feature` for the agent in `slot`, in the unit that `Feature` documents.
+    pub fn value(&self, slot: Slot, feature: Feature) -> i64 {
+        let Some(Candidate { capacity, weight, reading, .. }) = self.at(slot) else { return 0 };
+        let own = self.in_flight(slot);
         match feature {
             Feature::InFlight => own,
             // Gossiped load is delayed and the local count is partial, so use the larger.
-            Feature::Load => {
-                i64::from(reading.load).max(10 * own / i64::from(self.candidate.capacity.max(1)))
-            }
+            Feature::Load => i64::from(reading.load).max(10 * own / i64::from(*capacity).max(1)),
             Feature::LatencyUs => i64::try_from(reading.latency_us).unwrap_or(i64::MAX),
             Feature::SuccessPpm => i64::from(reading.success_ppm),
-            Feature::Weight => i64::from(self.candidate.weight),
-            Feature::Capacity => i64::from(self.candidate.capacity),
+            Feature::Weight => i64::from(*weight),
+            Feature::Capacity => i64::from(*capacity),
         }
     }
 }

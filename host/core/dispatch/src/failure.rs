@@ -38,7 +38,7 @@ pub enum Subject {
 }
 
 /// A failed attempt of a call or task.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub struct FailedAttempt<'a> {
     /// The call or task.
     pub subject: Subject,
@@ -58,8 +58,8 @@ pub struct FailedAttempt<'a> {
     pub repeatable: bool,
     /// Whether the attempt was a probe, as [`FailureControl::started`] returned.
     pub probe: bool,
-    /// The agents that can do this work.
-    pub pool: &'a [Member],
+    /// Lists the agents that can do this work. Only an ejection or an isolation needs them.
+    pub pool: &'a dyn Fn() -> Vec<Member>,
 }
 
 /// The part of a decision that the owner of the attempt must carry out.

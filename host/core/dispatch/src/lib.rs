@@ -1,7 +1,7 @@
 //! Chooses an agent for each call or task, tracks in-flight calls, and handles failed attempts.
 //!
 //! * [`policy_loader`]: opens policy instances, each with a native fallback.
-//! * [`endpoints`]: the immutable table of agents that a router chooses from.
+//! * [`endpoints`]: the table of agents that a router chooses from.
 //! * [`router`]: leases batches of picks from a policy instance, and reports each outcome once.
 //! * [`pool`], [`pools`]: the table and routers of each set of interchangeable agents.
 //! * [`registry`]: the live index of agents by namespace and capability.
@@ -30,15 +30,15 @@ pub mod versions;
 
 pub use calls::{CallCtx, CallEffect, Calls, Delivery};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
-pub use endpoints::{Candidate, Endpoint, Endpoints, SlotTable};
+pub use endpoints::{Candidate, Endpoints, TableChange};
 pub use failure::{
     FailedAttempt, FailureControl, FailureCounts, FailureEvent, Member, Planned, Subject,
 };
 pub use policy_loader::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, PolicySource};
 pub use pool::{Choice, ChoiceToken, Pool, ShadowPick};
-pub use pools::{POOLS_MAX, PoolId, Pools};
+pub use pools::{CachedPool, OPEN_POOLS_MAX, POOLS_MAX, PoolId, Pools};
 pub use recorder::Recorder;
-pub use registry::{Entry, Registry};
+pub use registry::{Cursor, Entry, Registry};
 pub use router::{Pick, Router};
 pub use version_stats::{StatsByVersion, VersionTotals};
 pub use versions::{CONTROL_PPM, SecondaryVersion, Versions};

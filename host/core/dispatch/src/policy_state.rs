@@ -17,7 +17,7 @@ use quorate_types::{AgentId, Requirements, Time, cbor};
 
 use crate::endpoints::Candidate;
 use crate::pool::PoolState;
-use crate::pools::POOLS_MAX;
+use crate::pools::{POOLS_MAX, PoolId};
 
 const CALLS_PER_SAVE: u32 = 1000;
 /// No save happens this soon after a start, because known agents may still be returning.
@@ -29,10 +29,15 @@ const BYTES_PER_SECOND: usize = 400 << 10;
 /// needs about 400 bytes per agent.
 const BYTES_MAX: usize = 4 << 20;
 
+/// An upper bound on the encoded size of a pool's state, apart from its requirements.
+fn size(saved: &PoolState) -> usize {
+    64 + saved.state.body.len() + 16 * saved.assignments.len() + 5 * saved.open.len()
+}
+
 /// A save in progress, which visits one pool at a time.
 #[derive(Debug, Default)]
 struct SaveRound {
-    left: Vec<Arc<Requirements>>,
+    left: Vec<(Arc<Requirements>, PoolId)>,
     collected: BTreeMap<Arc<Requirements>, PoolState>,
 }
 
@@ -68,7 +73,7 @@ impl PolicyStates {
         self.round.is_none() && self.finished >= CALLS_PER_SAVE && now >= self.due
     }
 
-    pub(crate) fn start_save(&mut self, pools: impl Iterator<Item = Arc<Requirements>>) {
+    pub(crate) fn start_save(&mut self, pools: impl Iterator<Item = (Arc<Requirements>, PoolId)>) {
         self.round = Some(SaveRound { left: pools.collect(), collected: BTreeMap::new() });
     }
 
@@ -76,7 +81,7 @@ impl PolicyStates {
         self.round.is_some()
     }
 
-    pub(crate) fn next_to_save(&mut self) -> Option<Arc<Requirements>> {
+    pub(crate) fn next_to_save(&mut self) -> Option<(Arc<Requirements>, PoolId)> {
         self.round.as_mut()?.left.pop()
     }
 
@@ -104,7 +109,7 @@ impl PolicyStates {
         rest.retain(|wanted, _saved| !self.saved.contains_key(wanted));
         let capacity = POOLS_MAX.saturating_sub(self.saved.len());
         self.saved.extend(rest.into_iter().take(capacity));
-        let bytes: usize = self.saved.values().map(|saved| saved.state.body.len()).sum();
+        let bytes: usize = self.saved.values().map(size).sum();
         let seconds = bytes.min(BYTES_MAX).div_ceil(BYTES_PER_SECOND);
         let seconds = u64::try_from(seconds).unwrap_or(u64::MAX);
         self.due = now + INTERVAL_MIN.max(Duration::from_secs(seconds));
@@ -112,8 +117,9 @@ impl PolicyStates {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut left = BYTES_MAX;
-        let fits = self.saved.iter().filter(|(_wanted, saved)| {
-            let bytes = saved.state.body.len();
+        let fits = self.saved.iter().filter(|(wanted, saved)| {
+            let names = wanted.capabilities.names().iter().chain([&wanted.namespace]);
+            let bytes = size(saved) + names.map(|name| name.len() + 2).sum::<usize>();
             let fits = bytes <= left;
             left -= if fits { bytes } else { 0 };
             fits

@@ -3,14 +3,12 @@
 
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use quorate_policy::{Outcome, Slot, Snapshot};
 use quorate_types::{AgentId, LoadSample, PolicyEpoch};
 use serde::{Deserialize, Serialize};
 
-use crate::endpoints::{Candidate, Endpoints, SlotTable};
+use crate::endpoints::{Candidate, Endpoints, TableChange};
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::router::{Pick, Router};
 use crate::versions::{Versions, is_in_share};
@@ -102,20 +100,24 @@ impl Version {
     }
 }
 
+/// The approximate memory of a pool without its instances, and of each of its slots, in bytes.
+const POOL_BYTES: usize = 2048;
+const SLOT_BYTES: usize = 160;
+
 /// A set of agents under one policy, or two.
 #[derive(Debug)]
 pub struct Pool {
-    slots: SlotTable,
-    table: Arc<Endpoints>,
+    table: Endpoints,
     /// The active version, then the secondary one.
     versions: Vec<Version>,
     /// The share of keys that the secondary version decides.
     share: Range<u32>,
     marks: u32,
     batch: u32,
-    /// Choices made from the current table.
+    /// Choices made since the table last changed.
     table_uses: u32,
-    shown: Vec<Candidate>,
+    /// The number of known agents after the last search for those that are gone.
+    retained: usize,
 }
 
 impl Pool {
@@ -132,14 +134,13 @@ impl Pool {
 
     fn empty(batch: u32) -> Self {
         Self {
-            slots: SlotTable::default(),
-            table: Arc::default(),
+            table: Endpoints::default(),
             versions: Vec::new(),
             share: 0..0,
             marks: 0,
             batch,
             table_uses: 0,
-            shown: Vec::new(),
+            retained: 0,
         }
     }
 
@@ -151,10 +152,9 @@ impl Pool {
         saved: &PoolState,
         agents: Vec<Candidate>,
     ) -> Self {
-        let mut slots = SlotTable::restore(&saved.assignments);
-        let table = Arc::new(slots.table(agents.clone()));
-        let share = versions.share();
-        let mut pool = Self { slots, table, share, shown: agents, ..Self::empty(batch) };
+        let mut table = Endpoints::restore(&saved.assignments);
+        table.set(agents);
+        let mut pool = Self { table, share: versions.share(), ..Self::empty(batch) };
         let before = pool.mark();
         let state = (saved.state.clone(), BTreeSet::from([before]));
         for policy in versions.all() {
@@ -176,8 +176,9 @@ impl Pool {
     ) -> Option<PoolState> {
         let active = self.versions.first_mut().filter(|it| !it.router.is_using_fallback())?;
         let state = active.router.save()?;
-        let open = open.filter(|token| active.knows_of(token)).map(|token| token.slot).collect();
-        Some(PoolState { assignments: self.slots.assignments().collect(), open, state })
+        let open = open.filter(|token| active.knows_of(token)).map(|token| token.slot);
+        let open = open.chain(active.router.unobserved().iter().map(|end| end.slot)).collect();
+        Some(PoolState { assignments: self.table.assignments().collect(), open, state })
     }
 
     /// Switches to `versions`. A version that is already open keeps its instance; a new one starts
@@ -195,11 +196,21 @@ impl Pool {
             let mark = self.mark();
             here.first_mut().and_then(|active| Some((active.save(mark)?, active.earlier.clone())))
         };
+        let unobserved = here.first().map(|active| active.router.unobserved().to_vec());
         for policy in versions.all() {
             let index = here.iter().position(|one| one.policy.is_same_as(policy));
             let version = match index {
                 Some(index) => Version { policy: policy.clone(), ..here.remove(index) },
-                None => self.open_version(policy, saved.as_ref(), &open),
+                None => {
+                    let mut version = self.open_version(policy, saved.as_ref(), &open);
+                    // The state of a parked predecessor lacks the outcomes since it was parked.
+                    let inherits = !version.earlier.is_empty();
+                    for end in unobserved.iter().flatten().filter(|_end| inherits) {
+                        version.router.learn(end.slot, end.latency_us, end.outcome);
+                        version.router.on_count(end.slot, &self.table);
+                    }
+                    version
+                }
             };
             self.versions.push(version);
         }
@@ -217,8 +228,7 @@ impl Pool {
         let instance = open(policy, saved.map(|(state, _marks)| state));
         let inherited = saved.filter(|_saved| instance.restored_state());
         let earlier = inherited.map(|(_state, marks)| marks.clone()).unwrap_or_default();
-        let mut router = Router::new(instance, self.batch);
-        router.refresh(&self.table);
+        let router = Router::new(instance, self.batch, &self.table);
         Version { id: self.mark(), earlier, policy: policy.clone(), router }
     }
 
@@ -227,27 +237,52 @@ impl Pool {
         self.marks
     }
 
-    /// Replaces the agents, which must be sorted by ID. Does nothing if they are unchanged.
+    /// Replaces the policy instances with their saved state. Choices can still be closed. Returns
+    /// the approximate size of the parked pool in bytes.
+    pub(crate) fn park(&mut self) -> usize {
+        let saved: usize = self.versions.iter_mut().map(|version| version.router.park()).sum();
+        POOL_BYTES + SLOT_BYTES * self.table.width() + saved
+    }
+
+    /// Reopens the instances of a parked pool.
+    pub(crate) fn resume(
+        &mut self,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
+    ) {
+        for Version { id, earlier, policy, router } in &mut self.versions {
+            if !router.resume(&self.table, |saved| open(policy, saved)) {
+                self.marks += 1;
+                (*id, *earlier) = (self.marks, BTreeSet::new());
+            }
+        }
+    }
+
+    /// Replaces the agents. The policies get a whole table only if more than the load has changed.
     pub fn set(&mut self, candidates: Vec<Candidate>) {
-        if candidates == self.shown {
-            return;
+        match self.table.set(candidates) {
+            TableChange::Replaced => {
+                self.table_uses = 0;
+                self.versions.iter_mut().for_each(|version| version.router.replace(&self.table));
+            }
+            TableChange::Resampled(slots) => slots.into_iter().for_each(|slot| self.resample(slot)),
         }
-        self.shown.clone_from(&candidates);
+    }
+
+    /// Stores a load sample, if its agent is in the table.
+    pub fn set_reading(&mut self, agent: AgentId, reading: LoadSample) {
+        if let Some(slot) = self.table.set_reading(agent, reading) {
+            self.resample(slot);
+        }
+    }
+
+    fn resample(&mut self, slot: Slot) {
         self.table_uses = 0;
-        self.table = Arc::new(self.slots.table(candidates));
-        for version in &mut self.versions {
-            version.router.refresh(&self.table);
-        }
+        self.versions.iter_mut().for_each(|version| version.router.on_sample(slot, &self.table));
     }
 
     /// The table that choices are made from.
-    pub fn table(&self) -> &Arc<Endpoints> {
+    pub const fn table(&self) -> &Endpoints {
         &self.table
-    }
-
-    /// The current table's revision.
-    pub fn revision(&self) -> u64 {
-        self.table.revision()
     }
 
     /// Sets the batch size, so that the next `choices` choices need only one policy call.
@@ -259,8 +294,8 @@ impl Pool {
     }
 
     /// Leases single picks until the table has served `batch` choices, and then whole batches.
-    /// A new table voids the rest of a batch. If that happened after every choice, a rotating policy
-    /// would advance by whole batches and could pick the same agent each time.
+    /// A change to the table voids the rest of a batch. If that happened after every choice, a
+    /// rotating policy would advance by whole batches and could pick the same agent each time.
     pub(crate) fn pace(&mut self, batch: u32) {
         let batch = if self.table_uses < batch { 1 } else { batch };
         if batch != self.batch {
@@ -268,24 +303,25 @@ impl Pool {
         }
     }
 
-    /// Forgets the agents for which `known`, given the number of open choices, returns false.
+    /// Forgets the agents for which `known`, given the number of open choices, returns false. The
+    /// search runs only once the number of agents has doubled, so its cost per agent is constant.
     pub fn retain_agents(&mut self, known: impl Fn(AgentId, i64) -> bool) {
-        let is_gone = |agent: &AgentId| !known(*agent, self.slots.in_flight(*agent));
-        let gone: Vec<AgentId> = self.slots.agents().filter(is_gone).collect();
-        for agent in gone {
-            self.slots.forget(agent);
+        if self.table.known() > 2 * self.retained {
+            self.table.retain(known);
+            self.retained = self.table.known();
         }
     }
 
-    /// Overrides an agent's in-flight count with the ledger's. Later choices add to it. Call this
-    /// before `set`, so that the new table uses the count.
+    /// Overrides an agent's in-flight count with the ledger's. Later choices add to it.
     pub fn set_in_flight(&mut self, agent: AgentId, count: u32) {
-        self.slots.set_in_flight(agent, count);
+        if let Some(slot) = self.table.set_in_flight(agent, count) {
+            self.count(slot, 0);
+        }
     }
 
     /// The agent's number of open picks.
     pub fn in_flight(&self, agent: AgentId) -> i64 {
-        self.slots.in_flight(agent)
+        self.table.slot_of(agent).map_or(0, |slot| self.table.in_flight(slot))
     }
 
     /// Chooses an agent, or `None` if the pool is empty. The secondary version decides for its
@@ -300,9 +336,8 @@ impl Pool {
             [] => unreachable!("a pool always has an active version"),
         };
         let key = key.map(|key| key.wrapping_add(passed));
-        // Ask before the pick counts as in flight, or count-based policies would always differ.
-        let shadow = other.and_then(|other| Some((other.router.suggest(key)?, other)));
-        let picked = by.router.pick(key);
+        let shadow = other.and_then(|other| Some((other.router.pick(key, &self.table)?, other)));
+        let picked = by.router.pick(key, &self.table);
         let secondary = shadow.map(|(shadow, other)| {
             let same = picked.is_some_and(|pick| pick.slot == shadow.slot);
             if !same {
@@ -314,27 +349,31 @@ impl Pool {
         let pick = picked?;
         self.table_uses = self.table_uses.saturating_add(1);
         let also = secondary.filter(|(_id, shadow)| shadow.same).map(|(id, _shadow)| id);
-        let row = self.table.at(pick.slot)?;
-        let own = row.in_flight.load(Ordering::Relaxed);
-        let mut reading = row.candidate.reading;
-        reading.in_flight = u32::try_from(own - 1).unwrap_or(0);
-        Some(Choice {
-            candidate: row.candidate.clone(),
+        let candidate = self.table.at(pick.slot)?.clone();
+        let in_flight = u32::try_from(self.table.in_flight(pick.slot)).unwrap_or(0);
+        let reading = LoadSample { in_flight, ..candidate.reading };
+        let choice = Choice {
+            candidate,
             decided: ChoiceToken { slot: pick.slot, by: by.id, also },
             epoch: by.policy.epoch,
             fallback: pick.fallback,
             failed: pick.failed,
             shadow: secondary.map(|(_id, shadow)| shadow),
-            candidates: u32::try_from(self.table.rows().len()).unwrap_or(u32::MAX),
+            candidates: u32::try_from(self.table.members().len()).unwrap_or(u32::MAX),
             reading,
-        })
+        };
+        self.count(pick.slot, 1);
+        Some(choice)
+    }
+
+    fn count(&mut self, slot: Slot, change: i64) {
+        self.table.count(slot, change);
+        self.versions.iter_mut().for_each(|version| version.router.on_count(slot, &self.table));
     }
 
     /// Closes a choice. Each version that knows the choice observes its outcome once.
     pub fn close(&mut self, decided: ChoiceToken, latency_us: u64, outcome: Outcome) {
-        if let Some(count) = self.table.count(decided.slot) {
-            count.fetch_sub(1, Ordering::Relaxed);
-        }
+        self.count(decided.slot, -1);
         for version in &mut self.versions {
             if version.knows_of(&decided) {
                 version.router.learn(decided.slot, latency_us, outcome);

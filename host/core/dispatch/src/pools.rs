@@ -1,10 +1,13 @@
-//! The cache of open pools, one for each set of requirements. Callers choose the requirements, so
-//! the cache is bounded: the least recently used pool is evicted, and its policy state is lost.
+//! The cache of pools, one for each set of requirements. Callers choose the requirements, so the
+//! cache is bounded in two steps. Only the recently used pools are *open* and have policy instances.
+//! The others are *parked*: they keep their tables and their policies' saved state, and get new
+//! instances at their next use. When the parked pools exceed their limits, the one that was parked
+//! first is evicted, and its policy state is lost.
 //!
 //! A new policy version is opened once per pool, and each open may use its whole budget. So pools
-//! switch gradually: each on its next use, or one at a time on a timer.
+//! switch gradually: each on its next use, or, if it is open, one at a time on a timer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,41 +16,66 @@ use quorate_types::{Requirements, Time};
 
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::pool::Pool;
+use crate::registry::Cursor;
 use crate::versions::Versions;
 
-/// Limit of open pools. Each holds one component instance, or two during a rollout. A node has 128
-/// instances, and pools use their fallback when those run out. A leader has two caches, for calls
-/// and for the tasks of all its shards, so 24 each leaves 32 instances for checking components. A
-/// premature eviction costs a new instance, about 30 µs.
-pub const POOLS_MAX: usize = 24;
+/// Limit of open pools. Each holds one component instance, or two during a rollout. A leader has two
+/// caches, for calls and for the tasks of all its shards. A node has 288 instances, which leaves 32
+/// for checking components. Reopening a parked pool costs tens of microseconds.
+pub const OPEN_POOLS_MAX: usize = 64;
+
+/// Limit of pools, open or parked.
+pub const POOLS_MAX: usize = 4096;
+
+/// Limit of the memory of the parked pools: enough for 1,000 pools of 500 agents each.
+const PARKED_BYTES_MAX: usize = 96 << 20;
 
 /// Interval between the switches of idle pools, which lets the thread do other work.
 const SWITCH_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Identifies the pool that made a pick. A reopened pool has a new ID and knows no earlier picks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Identifies the pool that made a pick. A pool that replaces an evicted one has a new ID.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PoolId(u64);
 
+#[derive(Clone, Copy, Debug)]
+enum State {
+    /// `is_used` tells whether the pool was used since it was last considered for parking.
+    Open { is_used: bool },
+    /// The key in `Pools::parked`, and the pool's size.
+    Parked { order: u64, bytes: usize },
+}
+
+/// A pool in the cache.
 #[derive(Debug)]
-struct OpenPool {
-    pool: Pool,
-    id: PoolId,
-    used: u64,
-    seen: u64,
+pub struct CachedPool {
+    /// The pool's ID.
+    pub id: PoolId,
+    /// The pool.
+    pub pool: Pool,
+    /// The position in the registry, and the revision of the ejections, that the table reflects.
+    pub(crate) seen: Option<(Cursor, u64)>,
+    wanted: Arc<Requirements>,
+    state: State,
     /// The revision of the versions that the pool uses.
     versions_revision: u64,
 }
 
-/// Open pools, keyed by their requirements.
+/// Pools, keyed by their requirements.
 #[derive(Debug, Default)]
 pub struct Pools {
-    pools: BTreeMap<Arc<Requirements>, OpenPool>,
-    /// A logical clock that increases with each use.
-    uses: u64,
+    ids: BTreeMap<Arc<Requirements>, PoolId>,
+    pools: BTreeMap<PoolId, CachedPool>,
+    /// The open pools, in the order in which they are considered for parking (the clock algorithm).
+    open: VecDeque<PoolId>,
+    /// The parked pools, in the order in which they were parked.
+    parked: BTreeMap<u64, PoolId>,
+    parked_bytes: usize,
+    /// The source of IDs and of keys in `parked`.
+    counter: u64,
     versions: Versions,
     /// Increases with each change of the versions.
     versions_revision: u64,
-    /// The time at which the next outdated pool switches, or `None` if none is outdated.
+    /// The time at which the next outdated pool switches, or `None` if no open pool is outdated.
     next: Option<Time>,
 }
 
@@ -58,12 +86,12 @@ impl From<Versions> for Pools {
 }
 
 impl Pools {
-    /// Number of open pools.
+    /// Number of pools, open or parked.
     pub fn len(&self) -> usize {
         self.pools.len()
     }
 
-    /// Whether no pool is open.
+    /// Whether there is no pool.
     pub fn is_empty(&self) -> bool {
         self.pools.is_empty()
     }
@@ -75,19 +103,27 @@ impl Pools {
 
     /// Closes all pools.
     pub fn clear(&mut self) {
-        self.pools.clear();
+        *self = Self { counter: self.counter, ..std::mem::take(&mut self.versions).into() };
     }
 
-    /// Closes the pool for `wanted`.
-    pub fn close(&mut self, wanted: &Requirements) {
-        self.pools.remove(wanted);
+    /// Closes a pool.
+    pub fn close(&mut self, id: PoolId) {
+        let Some(cached) = self.pools.remove(&id) else { return };
+        self.ids.remove(&cached.wanted);
+        match cached.state {
+            State::Open { .. } => self.open.retain(|open| *open != id),
+            State::Parked { order, bytes } => {
+                self.parked.remove(&order);
+                self.parked_bytes -= bytes;
+            }
+        }
     }
 
     /// Iterates over the pools that use the current versions.
     pub fn each_mut(&mut self) -> impl Iterator<Item = (&Arc<Requirements>, PoolId, &mut Pool)> {
-        let is_current = |opened: &OpenPool| opened.versions_revision == self.versions_revision;
-        let current = self.pools.iter_mut().filter(move |(_wanted, opened)| is_current(opened));
-        current.map(|(wanted, opened)| (wanted, opened.id, &mut opened.pool))
+        let revision = self.versions_revision;
+        let current = self.pools.values_mut().filter(move |it| it.versions_revision == revision);
+        current.map(|cached| (&cached.wanted, cached.id, &mut cached.pool))
     }
 
     /// Sets the versions for all future choices, and schedules the pools to switch.
@@ -97,27 +133,12 @@ impl Pools {
         self.next = Some(now);
     }
 
-    /// Switches the pool for `wanted` to the current versions. Call before using it.
-    pub fn switch_if_outdated(
-        &mut self,
-        wanted: &Requirements,
-        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
-    ) {
-        if self.next.is_some()
-            && let Some(opened) = self.pools.get_mut(wanted)
-            && opened.versions_revision != self.versions_revision
-        {
-            opened.pool.set_versions(&self.versions, open);
-            opened.versions_revision = self.versions_revision;
-        }
-    }
-
     /// The time at which `tick` must next be called.
     pub const fn poll_timeout(&self) -> Option<Time> {
         self.next
     }
 
-    /// Switches the most recently used outdated pool, if one is due. Returns whether it did.
+    /// Switches the most recently opened outdated pool, if one is due. Returns whether it did.
     pub fn tick(
         &mut self,
         now: Time,
@@ -126,56 +147,95 @@ impl Pools {
         if self.next.is_none_or(|next| next > now) {
             return false;
         }
-        let is_outdated = |opened: &OpenPool| opened.versions_revision != self.versions_revision;
-        let behind = self.pools.iter().filter(|(_wanted, opened)| is_outdated(opened));
-        let Some((wanted, _opened)) = behind.max_by_key(|(_wanted, opened)| opened.used) else {
-            self.next = None;
-            return false;
-        };
-        self.switch_if_outdated(&Arc::clone(wanted), open);
-        self.next = Some(now + SWITCH_INTERVAL);
-        true
+        let is_outdated =
+            |id: &&PoolId| self.pools[*id].versions_revision != self.versions_revision;
+        let outdated = self.open.iter().rev().find(is_outdated).copied();
+        self.next = outdated.map(|_id| now + SWITCH_INTERVAL);
+        outdated.is_some_and(|id| self.activate(id, open).is_some())
     }
 
-    /// Returns the pool for `wanted` if it is open and up to date with registry `revision`.
-    pub fn current(&mut self, wanted: &Requirements, revision: u64) -> Option<(PoolId, &mut Pool)> {
-        let opened = self.pools.get_mut(wanted).filter(|opened| opened.seen == revision)?;
-        self.uses += 1;
-        opened.used = self.uses;
-        Some((opened.id, &mut opened.pool))
+    /// The ID of the pool for `wanted`, if there is one.
+    pub fn find(&self, wanted: &Requirements) -> Option<PoolId> {
+        self.ids.get(wanted).copied()
     }
 
-    /// Returns or opens the pool for `wanted`. The caller must set the agents of `revision`.
-    pub fn open(
+    /// Creates the pool for `wanted`, which must have none.
+    pub fn create(
         &mut self,
         wanted: &Arc<Requirements>,
-        revision: u64,
-        open: impl FnOnce(&Versions) -> Pool,
-    ) -> (PoolId, &mut Pool) {
-        if !self.pools.contains_key(wanted) {
-            self.evict();
+        create: impl FnOnce(&Versions) -> Pool,
+    ) -> PoolId {
+        self.park_one_if_full();
+        self.counter += 1;
+        let (id, pool, state) =
+            (PoolId(self.counter), create(&self.versions), State::Open { is_used: false });
+        let (wanted, versions_revision) = (Arc::clone(wanted), self.versions_revision);
+        self.ids.insert(Arc::clone(&wanted), id);
+        self.pools
+            .insert(id, CachedPool { id, pool, seen: None, wanted, state, versions_revision });
+        self.open.push_back(id);
+        self.evict();
+        id
+    }
+
+    /// Returns a pool that is ready to choose: open, and on the current versions.
+    pub fn activate(
+        &mut self,
+        id: PoolId,
+        open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
+    ) -> Option<&mut CachedPool> {
+        let was_parked = match self.pools.get(&id)?.state {
+            State::Open { .. } => false,
+            State::Parked { order, bytes } => {
+                self.parked.remove(&order);
+                self.parked_bytes -= bytes;
+                self.park_one_if_full();
+                self.open.push_back(id);
+                self.evict();
+                true
+            }
+        };
+        let cached = self.pools.get_mut(&id)?;
+        cached.state = State::Open { is_used: !was_parked };
+        if cached.versions_revision != self.versions_revision {
+            cached.pool.set_versions(&self.versions, &open);
+            cached.versions_revision = self.versions_revision;
         }
-        self.uses += 1;
-        let (used, id, versions_revision) = (self.uses, PoolId(self.uses), self.versions_revision);
-        let fresh =
-            || OpenPool { pool: open(&self.versions), id, used, seen: revision, versions_revision };
-        let opened = self.pools.entry(Arc::clone(wanted)).or_insert_with(fresh);
-        (opened.used, opened.seen) = (used, revision);
-        (opened.id, &mut opened.pool)
+        if was_parked {
+            cached.pool.resume(open);
+        }
+        Some(cached)
+    }
+
+    fn park_one_if_full(&mut self) {
+        while self.open.len() >= OPEN_POOLS_MAX
+            && let Some(id) = self.open.pop_front()
+            && let Some(cached) = self.pools.get_mut(&id)
+        {
+            if let State::Open { is_used: true } = cached.state {
+                cached.state = State::Open { is_used: false };
+                self.open.push_back(id);
+                continue;
+            }
+            self.counter += 1;
+            let (order, bytes) = (self.counter, cached.pool.park());
+            cached.state = State::Parked { order, bytes };
+            self.parked.insert(order, id);
+            self.parked_bytes += bytes;
+        }
     }
 
     fn evict(&mut self) {
-        while self.pools.len() >= POOLS_MAX {
-            let idle = self.pools.iter().min_by_key(|(_wanted, opened)| opened.used);
-            let Some(wanted) = idle.map(|(wanted, _opened)| Arc::clone(wanted)) else { return };
-            self.pools.remove(&wanted);
+        while (self.pools.len() > POOLS_MAX || self.parked_bytes > PARKED_BYTES_MAX)
+            && let Some((_order, &id)) = self.parked.first_key_value()
+        {
+            self.close(id);
         }
     }
 
-    /// Returns the pool that made a pick, if it is still open.
-    pub fn of(&mut self, wanted: &Requirements, id: PoolId) -> Option<&mut Pool> {
-        let opened = self.pools.get_mut(wanted).filter(|opened| opened.id == id)?;
-        Some(&mut opened.pool)
+    /// Returns the pool that made a pick, unless it was evicted. The pool may be parked.
+    pub fn of(&mut self, id: PoolId) -> Option<&mut Pool> {
+        self.pools.get_mut(&id).map(|cached| &mut cached.pool)
     }
 }
 
@@ -183,35 +243,46 @@ impl Pools {
 mod tests {
     use std::cell::Cell;
 
+    use quorate_policy::Outcome;
     use quorate_types::{CapabilitySet, PolicyEpoch};
 
     use super::*;
+    use crate::endpoints::Candidate;
     use crate::policy_loader::{NativeSource, PolicySource as _};
+
+    fn wanted(number: usize) -> Arc<Requirements> {
+        let capabilities = CapabilitySet::from(vec![format!("kind-{number}")]);
+        Arc::new(Requirements { capabilities, ..Requirements::default() })
+    }
+
+    fn native(policy: &PolicyRef, saved: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
+        NativeSource.open(policy, 7, saved)
+    }
+
+    fn create(pools: &mut Pools, number: usize, agents: u64) -> PoolId {
+        pools.create(&wanted(number), |versions| {
+            let mut pool = Pool::new(versions, 1, native);
+            pool.set((1..=agents).map(Candidate::plain).collect());
+            pool
+        })
+    }
 
     #[test]
     fn pools_switch_version_on_use_or_one_at_a_time() {
         let opened = Cell::new(0);
         let open = |policy: &PolicyRef, saved: Option<&Snapshot>| {
             opened.set(opened.get() + 1);
-            NativeSource.open(policy, 7, saved)
+            native(policy, saved)
         };
-        let wanted = ["a", "b", "c"].map(|name| {
-            let capabilities = CapabilitySet::from(vec![name.to_owned()]);
-            let namespace = "default".to_owned();
-            Arc::new(Requirements { namespace, capabilities, ..Requirements::default() })
-        });
         let mut pools = Pools::default();
-        for wanted in &wanted {
-            pools.open(wanted, 1, |versions| Pool::new(versions, 1, open));
-        }
+        let ids = [0, 1, 2].map(|number| create(&mut pools, number, 1));
         let newer =
             PolicyRef { epoch: PolicyEpoch(2), config: b"{}".to_vec(), ..PolicyRef::default() };
         let now = Time::from_millis(1);
         pools.set_versions(now, &newer.into());
-        let counts = (opened.replace(0), pools.each_mut().count());
-        assert_eq!(counts, (3, 0), "no pool has switched yet");
-        pools.switch_if_outdated(&wanted[0], open);
-        pools.switch_if_outdated(&wanted[0], open);
+        assert_eq!(pools.each_mut().count(), 0, "no pool has switched yet");
+        pools.activate(ids[0], open);
+        pools.activate(ids[0], open);
         assert_eq!((opened.get(), pools.each_mut().count()), (1, 1));
         for (at, switched) in [(now, 2), (now, 2), (now + SWITCH_INTERVAL, 3)] {
             let before = opened.get();
@@ -220,5 +291,39 @@ mod tests {
         }
         pools.tick(now + 2 * SWITCH_INTERVAL, open);
         assert_eq!((opened.get(), pools.poll_timeout()), (3, None));
+    }
+
+    #[test]
+    fn parked_pool_passes_its_state_to_the_next_version() {
+        let policy = PolicyRef { name: "round-robin".to_owned(), ..PolicyRef::default() };
+        let mut pools = Pools::from(Versions::from(policy.clone()));
+        let id = create(&mut pools, 0, 3);
+        let first = pools.of(id).and_then(|pool| pool.choose(None, 0)).expect("a choice");
+        (1..=OPEN_POOLS_MAX).for_each(|number| _ = create(&mut pools, number, 1));
+        assert!(!pools.open.contains(&id));
+        pools.of(id).expect("parked").close(first.decided, 100, Outcome::Ok);
+        let newer = PolicyRef { epoch: PolicyEpoch(2), config: b"{}".to_vec(), ..policy };
+        pools.set_versions(Time::ZERO, &newer.into());
+        let pool = &mut pools.activate(id, native).expect("parked").pool;
+        let second = pool.choose(None, 0).expect("a choice");
+        assert_eq!((first.candidate.agent.0, second.candidate.agent.0, second.epoch.0), (1, 2, 2));
+        assert_eq!(pool.in_flight(first.candidate.agent), 0);
+    }
+
+    #[test]
+    fn pools_are_bounded_in_number_and_size_and_a_busy_one_stays_open() {
+        for (count, agents) in [(POOLS_MAX + 100, 1), (OPEN_POOLS_MAX + 70, 10_000)] {
+            let mut pools = Pools::default();
+            let busy = create(&mut pools, 0, 1);
+            for number in 1..count {
+                create(&mut pools, number, agents);
+                pools.activate(busy, |_policy, _saved| panic!("the busy pool was parked"));
+                assert!(pools.len() <= POOLS_MAX && pools.open.len() <= OPEN_POOLS_MAX);
+                assert!(pools.parked_bytes <= PARKED_BYTES_MAX);
+            }
+            assert_eq!(pools.find(&wanted(1)), None, "the oldest pool was evicted");
+            assert!(pools.find(&wanted(count - 1)).is_some() && pools.of(busy).is_some());
+            assert_eq!(pools.ids.len(), pools.open.len() + pools.parked.len());
+        }
     }
 }

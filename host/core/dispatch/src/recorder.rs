@@ -2,33 +2,32 @@
 //! against another policy.
 //!
 //! The sample covers ten minutes at any call rate: when it is full, it keeps every second decision,
-//! then every fourth, and so on. Decisions made from the same endpoint table share that table.
+//! then every fourth, and so on.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_policy::{Feature, Outcome};
+use quorate_policy::Outcome;
 use quorate_types::replay::{
     AttemptOutcome, EndpointSnapshot, FinishedAttempt, RecordedDecision, WorkKind,
 };
 use quorate_types::{AgentId, PolicyEpoch, Requirements, Time};
 
-use crate::endpoints::Endpoints;
+use crate::endpoints::Candidate;
 use crate::pool::{Choice, Pool};
 
 const WINDOW: Duration = Duration::from_secs(600);
 const RECORDS_MAX: usize = 2048;
-/// Limit of table entries across all records: 30 MiB at about 150 bytes each, if none is shared.
+/// Limit of table entries across all records: 10 MiB at 48 bytes each.
 const ROWS_MAX: usize = 200_000;
 
 #[derive(Debug)]
 struct Record {
     at: Time,
     wanted: Arc<Requirements>,
-    table: Arc<Endpoints>,
-    /// The in-flight count of each row at the time of the decision.
-    in_flight: Vec<i64>,
+    /// The table at the time of the decision.
+    endpoints: Vec<EndpointSnapshot>,
     epoch: PolicyEpoch,
     chosen: AgentId,
     ended: Option<FinishedAttempt>,
@@ -77,16 +76,17 @@ impl Recorder {
         if self.off || !self.is_sampled(number) {
             return None;
         }
-        let table = Arc::clone(pool.table());
         let chosen = choice.candidate.agent;
-        // The count already includes this choice, which the policy did not see.
-        let shown = |row: &crate::endpoints::Endpoint| {
-            row.value(Feature::InFlight) - i64::from(row.candidate.agent == chosen)
-        };
-        let in_flight: Vec<i64> = table.rows().iter().map(shown).collect();
-        self.rows += table.width();
+        let shown =
+            |(&Candidate { agent, capacity, reading, .. }, in_flight): (&Candidate, i64)| {
+                // The count already includes this choice, which the policy did not see.
+                let in_flight = in_flight - i64::from(agent == chosen);
+                EndpointSnapshot { agent, capacity, in_flight, reading }
+            };
+        let endpoints: Vec<_> = pool.table().rows().map(shown).collect();
+        self.rows += endpoints.len();
         let (wanted, epoch) = (Arc::clone(wanted), choice.epoch);
-        let record = Record { at, wanted, table, in_flight, epoch, chosen, ended: None };
+        let record = Record { at, wanted, endpoints, epoch, chosen, ended: None };
         self.records.insert(number, record);
         while self.records.len() > RECORDS_MAX || self.rows > ROWS_MAX {
             self.evict(at);
@@ -119,7 +119,7 @@ impl Recorder {
 
     fn forget_oldest(&mut self) {
         if let Some((_number, record)) = self.records.pop_first() {
-            self.rows -= record.table.width();
+            self.rows -= record.endpoints.len();
         }
     }
 
@@ -130,7 +130,7 @@ impl Recorder {
         self.thinned += 1;
         let thinned = self.thinned;
         self.records.retain(|number, _record| number.trailing_zeros() >= thinned);
-        self.rows = self.records.values().map(|record| record.table.width()).sum();
+        self.rows = self.records.values().map(|record| record.endpoints.len()).sum();
     }
 
     /// Returns up to `most` of the newest decisions, oldest first.
@@ -143,15 +143,7 @@ impl Recorder {
 
 impl Record {
     fn to_recorded(&self, work: WorkKind, now: Time) -> RecordedDecision {
-        let rows = self.table.rows().iter().zip(&self.in_flight);
-        let mut endpoints: Vec<EndpointSnapshot> = rows
-            .map(|(row, in_flight)| EndpointSnapshot {
-                agent: row.candidate.agent,
-                capacity: row.candidate.capacity,
-                in_flight: *in_flight,
-                reading: row.candidate.reading,
-            })
-            .collect();
+        let mut endpoints = self.endpoints.clone();
         endpoints.sort_unstable_by_key(|seen| seen.agent);
         RecordedDecision {
             ago_ms: u64::try_from(now.since(self.at).as_millis()).unwrap_or(u64::MAX),
@@ -168,7 +160,6 @@ impl Record {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::endpoints::Candidate;
     use crate::policy_loader::{NativeSource, PolicyRef, PolicySource as _};
 
     fn pool() -> Pool {

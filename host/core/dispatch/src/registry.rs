@@ -1,11 +1,17 @@
-//! The live index of agents that can take work, by namespace and capability. The kernel fills it by
-//! joining the ledger's agents with reachability from membership and load from gossip.
+//! The live index of agents that can take calls, by namespace and capability. The kernel fills it
+//! by joining the ledger's agents with reachability from membership and load from gossip.
+//!
+//! Every change to an agent is noted in the list of each of its capabilities. A pool therefore
+//! follows one list, with a [`Cursor`], and never sees the changes to unrelated agents.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use quorate_types::{AgentId, CapabilitySet, LoadSample, Requirements};
 
 use crate::endpoints::Candidate;
+
+/// The key of the list of all agents in a namespace. No capability has an empty name.
+const ALL: &str = "";
 
 /// An agent that can be given work.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,44 +24,101 @@ pub struct Entry {
     pub candidate: Candidate,
 }
 
+impl Entry {
+    fn keys(&self) -> impl Iterator<Item = &str> {
+        self.capabilities.names().iter().map(String::as_str).chain([ALL])
+    }
+}
+
+/// The agents that have one capability.
+#[derive(Clone, Debug, Default)]
+struct List {
+    agents: BTreeSet<AgentId>,
+    /// The registry's membership revision at the last change to one of these agents.
+    revision: u64,
+    /// The latest load samples, at most as many as there are agents. A reader that has missed more
+    /// reads all agents instead, which then costs no more.
+    recent: VecDeque<(AgentId, LoadSample)>,
+    /// The number of samples ever appended.
+    samples: usize,
+}
+
+/// A pool's position in the changes to its agents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    /// The index of the required capability whose list the pool follows.
+    capability: usize,
+    revision: u64,
+    samples: usize,
+}
+
 /// The index of available agents.
 #[derive(Clone, Debug, Default)]
 pub struct Registry {
     entries: BTreeMap<AgentId, Entry>,
-    revision: u64,
+    /// By namespace, then by capability. Empty lists are removed.
+    lists: BTreeMap<String, BTreeMap<String, List>>,
     membership_revision: u64,
 }
 
 impl Registry {
-    /// A number that increases with every change.
-    pub fn revision(&self) -> u64 {
-        self.revision
-    }
-
     /// A number that increases when agents join, leave or change, but not with load samples.
     pub fn membership_revision(&self) -> u64 {
         self.membership_revision
     }
 
-    /// Replaces all entries.
-    pub fn set(&mut self, entries: BTreeMap<AgentId, Entry>) {
-        if self.entries != entries {
-            self.entries = entries;
-            self.revision += 1;
-            self.membership_revision += 1;
+    /// Adds an agent, or replaces its entry.
+    pub fn insert(&mut self, entry: Entry) {
+        let agent = entry.candidate.agent;
+        if self.entries.get(&agent) == Some(&entry) {
+            return;
+        }
+        self.remove(agent);
+        self.membership_revision += 1;
+        let lists = self.lists.entry(entry.namespace.clone()).or_default();
+        for key in entry.keys() {
+            let list = lists.entry(key.to_owned()).or_default();
+            list.agents.insert(agent);
+            list.revision = self.membership_revision;
+        }
+        self.entries.insert(agent, entry);
+    }
+
+    /// Removes an agent, if it is in the index.
+    pub fn remove(&mut self, agent: AgentId) {
+        let Some(entry) = self.entries.remove(&agent) else { return };
+        self.membership_revision += 1;
+        let Some(lists) = self.lists.get_mut(&entry.namespace) else { return };
+        for key in entry.keys() {
+            let Some(list) = lists.get_mut(key) else { continue };
+            list.agents.remove(&agent);
+            list.revision = self.membership_revision;
+            if list.agents.is_empty() {
+                lists.remove(key);
+            }
+        }
+        if lists.is_empty() {
+            self.lists.remove(&entry.namespace);
         }
     }
 
     /// Updates load samples, ignoring agents that are not in the index.
     pub fn set_readings(&mut self, readings: impl IntoIterator<Item = (AgentId, LoadSample)>) {
-        let mut changed = false;
         for (agent, reading) in readings {
-            if let Some(entry) = self.entries.get_mut(&agent) {
-                changed |= entry.candidate.reading != reading;
-                entry.candidate.reading = reading;
+            let Some(entry) = self.entries.get_mut(&agent) else { continue };
+            if std::mem::replace(&mut entry.candidate.reading, reading) == reading {
+                continue;
+            }
+            let Some(lists) = self.lists.get_mut(&entry.namespace) else { continue };
+            for key in entry.keys() {
+                let Some(list) = lists.get_mut(key) else { continue };
+                while list.recent.len() >= list.agents.len().max(1) {
+                    list.recent.pop_front();
+                }
+                list.recent.push_back((agent, reading));
+                list.samples = list.samples.wrapping_add(1);
             }
         }
-        self.revision += u64::from(changed);
     }
 
     /// Whether the agent is in the index.
@@ -68,19 +131,61 @@ impl Registry {
         self.entries.get(&agent)
     }
 
+    /// The list of the required capability with this index, or of the namespace if there is none.
+    fn list(&self, wanted: &Requirements, capability: usize) -> Option<&List> {
+        let key = wanted.capabilities.names().get(capability).map_or(ALL, String::as_str);
+        self.lists.get(&wanted.namespace)?.get(key)
+    }
+
+    /// The shortest list that has every eligible agent, and the index of its capability.
+    fn shortest(&self, wanted: &Requirements) -> Option<(usize, &List)> {
+        let all =
+            (0..wanted.capabilities.names().len().max(1)).map(|at| (at, self.list(wanted, at)));
+        let (at, list) = all.min_by_key(|(_at, list)| list.map_or(0, |list| list.agents.len()))?;
+        Some((at, list?))
+    }
+
     /// The agents that meet the requirements, sorted by ID.
     pub fn eligible<'a>(
         &'a self,
         wanted: &'a Requirements,
     ) -> impl Iterator<Item = &'a Candidate> + 'a {
-        let Requirements { namespace, capabilities, excluded_nodes } = wanted;
-        self.entries
-            .values()
-            .filter(move |entry| {
-                entry.namespace == *namespace
-                    && entry.capabilities.covers(capabilities)
-                    && !excluded_nodes.contains(&entry.candidate.node)
-            })
-            .map(|entry| &entry.candidate)
+        let listed = self.shortest(wanted).into_iter().flat_map(|(_at, list)| &list.agents);
+        let entries = listed.filter_map(|agent| self.entries.get(agent));
+        let eligible = entries.filter(move |entry| {
+            entry.capabilities.covers(&wanted.capabilities)
+                && !wanted.excluded_nodes.contains(&entry.candidate.node)
+        });
+        eligible.map(|entry| &entry.candidate)
+    }
+
+    /// The position of a reader that has just read [`Self::eligible`].
+    pub fn cursor(&self, wanted: &Requirements) -> Option<Cursor> {
+        let (capability, list) = self.shortest(wanted)?;
+        Some(Cursor { capability, revision: list.revision, samples: list.samples })
+    }
+
+    /// Advances a cursor, and returns the load samples that it passed, oldest first. Some may be of
+    /// agents that are not eligible. Returns `None` if the reader must read the agents again.
+    pub fn samples_since(
+        &self,
+        wanted: &Requirements,
+        cursor: &mut Cursor,
+    ) -> Option<impl Iterator<Item = (AgentId, LoadSample)> + use<'_>> {
+        let list = self.list(wanted, cursor.capability)?;
+        let first = list.recent.len().checked_sub(list.samples.wrapping_sub(cursor.samples))?;
+        if list.revision != cursor.revision {
+            return None;
+        }
+        cursor.samples = list.samples;
+        Some(list.recent.range(first..).copied())
+    }
+
+    /// Replaces all entries.
+    #[cfg(test)]
+    pub(crate) fn set(&mut self, entries: BTreeMap<AgentId, Entry>) {
+        let gone = self.entries.keys().filter(|agent| !entries.contains_key(agent));
+        gone.copied().collect::<Vec<_>>().into_iter().for_each(|agent| self.remove(agent));
+        entries.into_values().for_each(|entry| self.insert(entry));
     }
 }

@@ -1,17 +1,17 @@
-//! The routing hot path. Each worker has one router, and each router has one policy instance.
+//! The routing hot path: one policy instance over one endpoint table.
 //!
-//! A router leases picks from its policy in batches and hands them out one by one. A new table
-//! voids the batch. Before each batch, the in-flight column is patched from the shared counts, so
-//! the policy sees other workers' picks and voided batches. Batched picks get sequential keys; a
-//! policy with a batch size of one gets the work's own key. Every pick is closed exactly once: by
-//! `close`, or as `Unused` if it was leased but never handed out.
+//! A router leases picks from its policy in batches and hands them out one by one. A new table or
+//! load sample voids the batch. Before each batch, the rows that have changed are patched, so the
+//! cost does not depend on the size of the table. Batched picks get sequential keys; a policy with
+//! a batch size of one gets the work's own key. Every pick is closed exactly once: by `learn`, or as
+//! `Unused` if it was leased but never handed out.
+//!
+//! A *parked* router has given up its instance, and keeps the instance's saved state instead.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use quorate_policy::{Descriptor, Feature, Observation, Outcome, Slot, Snapshot};
 
 use crate::endpoints::Endpoints;
 use crate::policy_loader::GuardedPolicy;
-use quorate_policy::{Descriptor, Feature, Observation, Outcome, Slot, Snapshot};
 
 /// One pick from a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,20 +27,77 @@ pub struct Pick {
 /// Observations are buffered up to this count, or until the next batch.
 const OBSERVE_BATCH: usize = 64;
 
+/// The features that follow from a slot's open picks, and those that follow from its load sample.
+const COUNTED: &[Feature] = &[Feature::InFlight, Feature::Load];
+const SAMPLED: &[Feature] = &[Feature::Load, Feature::LatencyUs, Feature::SuccessPpm];
+
+/// The slots for which the policy has outdated values of some features.
+struct Outdated {
+    /// Those of the features that the policy reads.
+    features: Vec<Feature>,
+    slots: Vec<Slot>,
+}
+
+impl Outdated {
+    fn new(features: &[Feature], policy: &Descriptor) -> Self {
+        let read = features.iter().filter(|feature| policy.features.contains(feature));
+        Self { features: read.copied().collect(), slots: Vec::new() }
+    }
+
+    fn add(&mut self, slot: Slot, table: &Endpoints) {
+        if self.features.is_empty() {
+            return;
+        }
+        if self.slots.len() > 2 * table.width() + OBSERVE_BATCH {
+            self.compact(table);
+        }
+        self.slots.push(slot);
+    }
+
+    fn compact(&mut self, table: &Endpoints) {
+        self.slots.sort_unstable();
+        self.slots.dedup();
+        self.slots.retain(|slot| table.at(*slot).is_some());
+    }
+
+    fn patch(&mut self, policy: &mut dyn GuardedPolicy, table: &Endpoints, values: &mut Vec<i64>) {
+        self.compact(table);
+        if self.slots.is_empty() {
+            return;
+        }
+        for feature in &self.features {
+            values.clear();
+            values.extend(self.slots.iter().map(|slot| table.value(*slot, *feature)));
+            if let Err(fault) = policy.balancer().patch(*feature, &self.slots, values) {
+                let policy = &policy.balancer().describe().name;
+                tracing::warn!(policy, %fault, "the policy failed to update a column");
+            }
+        }
+        self.slots.clear();
+    }
+}
+
+enum Instance {
+    Open(Box<dyn GuardedPolicy>),
+    /// The saved state, if saving succeeded, and whether the native fallback was answering.
+    Parked(Option<Snapshot>, bool),
+}
+
 /// A policy instance over a table.
 pub struct Router {
-    policy: Box<dyn GuardedPolicy>,
-    /// The policy's descriptor, cached at creation.
+    instance: Instance,
+    /// The policy's descriptor, cached when the instance was opened.
     descriptor: Descriptor,
-    table: Arc<Endpoints>,
     batch: u32,
     /// Leased picks in reverse order.
     leased: Vec<Slot>,
     leased_by_fallback: bool,
     key: u64,
+    /// Outcomes that the policy has not observed. Parking leaves at most one for each open pick.
     ended: Vec<Observation>,
-    slots: Vec<Slot>,
-    columns: Vec<i64>,
+    counts: Outdated,
+    samples: Outdated,
+    values: Vec<i64>,
 }
 
 impl std::fmt::Debug for Router {
@@ -50,22 +107,23 @@ impl std::fmt::Debug for Router {
 }
 
 impl Router {
-    /// Creates a router that leases `batch` picks at a time (at least 1).
-    pub fn new(mut policy: Box<dyn GuardedPolicy>, batch: u32) -> Self {
+    /// Creates a router over `table` that leases `batch` picks at a time (at least 1).
+    pub fn new(mut policy: Box<dyn GuardedPolicy>, batch: u32, table: &Endpoints) -> Self {
         let descriptor = policy.balancer().describe().clone();
         let mut router = Self {
-            policy,
+            instance: Instance::Open(policy),
+            counts: Outdated::new(COUNTED, &descriptor),
+            samples: Outdated::new(SAMPLED, &descriptor),
             descriptor,
-            table: Arc::new(Endpoints::default()),
             batch,
             leased: Vec::new(),
             leased_by_fallback: false,
             key: 0,
             ended: Vec::new(),
-            slots: Vec::new(),
-            columns: Vec::new(),
+            values: Vec::new(),
         };
         router.set_batch(batch);
+        router.replace(table);
         router
     }
 
@@ -81,102 +139,74 @@ impl Router {
 
     /// Whether the native fallback is answering for the policy.
     pub fn is_using_fallback(&self) -> bool {
-        self.policy.fell_back()
-    }
-
-    /// The current endpoint table.
-    pub fn table(&self) -> &Arc<Endpoints> {
-        &self.table
-    }
-
-    /// Switches to `table` if it differs from the current one, which voids all leased picks.
-    #[inline]
-    pub fn refresh(&mut self, table: &Arc<Endpoints>) {
-        if !Arc::ptr_eq(&self.table, table) {
-            self.reload(Arc::clone(table));
+        match &self.instance {
+            Instance::Open(policy) => policy.fell_back(),
+            Instance::Parked(_saved, fell_back) => *fell_back,
         }
     }
 
-    fn reload(&mut self, table: Arc<Endpoints>) {
+    /// Gives the policy the whole table, which voids all leased picks.
+    pub fn replace(&mut self, table: &Endpoints) {
         self.void();
         self.flush();
-        self.table = table;
-        self.slots.clear();
-        self.slots.extend(self.table.rows().iter().map(|row| row.slot));
-        self.columns.clear();
+        self.counts.slots.clear();
+        self.samples.slots.clear();
+        let Instance::Open(policy) = &mut self.instance else { return };
+        self.values.clear();
         for feature in &self.descriptor.features {
-            self.table.column(*feature, &mut self.columns);
+            self.values.extend(table.members().iter().map(|slot| table.value(*slot, *feature)));
         }
-        let revision = self.table.revision();
-        let replaced = self.policy.balancer().replace(revision, &self.slots, &self.columns);
+        let replaced = policy.balancer().replace(table.revision(), table.members(), &self.values);
         if let Err(fault) = replaced {
             // The policy has already fallen back, so the fallback makes the next pick.
             tracing::warn!(policy = self.policy(), %fault, "the policy failed to update endpoints");
         }
     }
 
-    /// Picks an endpoint, or `None` if the table is empty. `key` is the work's affinity key.
-    #[inline]
-    pub fn pick(&mut self, key: Option<u64>) -> Option<Pick> {
-        let pick = self.suggest(key)?;
-        if let Some(count) = self.table.count(pick.slot) {
-            count.fetch_add(1, Ordering::Relaxed);
-        }
-        Some(pick)
+    /// Notes that a slot has a new load sample, which voids all leased picks.
+    pub fn on_sample(&mut self, slot: Slot, table: &Endpoints) {
+        self.void();
+        self.samples.add(slot, table);
     }
 
-    /// Picks like [`Router::pick`] without counting the pick as in flight, for a version that does
-    /// not decide. Close the pick with [`Router::learn`].
+    /// Notes that a slot's number of open picks has changed, in the table or in the policy.
     #[inline]
-    pub fn suggest(&mut self, key: Option<u64>) -> Option<Pick> {
-        let mut failed = false;
-        if self.leased.is_empty() {
-            self.lease(key);
-            failed = self.policy.failed();
-        }
+    pub fn on_count(&mut self, slot: Slot, table: &Endpoints) {
+        self.counts.add(slot, table);
+    }
+
+    /// Picks an endpoint, or `None` if the table is empty or the router is parked. `key` is the
+    /// work's affinity key. The caller counts the pick in the table if it uses the pick.
+    #[inline]
+    pub fn pick(&mut self, key: Option<u64>, table: &Endpoints) -> Option<Pick> {
+        let failed = self.leased.is_empty() && self.lease(key, table);
         let slot = self.leased.pop()?;
         Some(Pick { slot, fallback: self.leased_by_fallback, failed })
     }
 
-    fn lease(&mut self, key: Option<u64>) {
+    /// Leases the next batch. Returns whether the component failed.
+    fn lease(&mut self, key: Option<u64>, table: &Endpoints) -> bool {
         self.flush();
-        if self.table.rows().is_empty() {
-            return;
+        let Instance::Open(policy) = &mut self.instance else { return false };
+        if table.members().is_empty() {
+            return policy.failed();
         }
-        if self.batch > 1 || self.key > 0 {
-            self.patch_in_flight();
-        }
+        self.samples.patch(policy.as_mut(), table, &mut self.values);
+        self.counts.patch(policy.as_mut(), table, &mut self.values);
         let first = key.filter(|_key| self.descriptor.batch_max == 1).unwrap_or(self.key);
-        let answered = self.policy.balancer().pick_batch(first, self.batch, &mut self.leased);
+        if let Err(fault) = policy.balancer().pick_batch(first, self.batch, &mut self.leased) {
+            let policy = &self.descriptor.name;
+            tracing::warn!(policy, %fault, "the policy failed to pick an endpoint");
+        }
         self.key = self.key.wrapping_add(u64::from(self.batch));
-        self.leased_by_fallback = self.policy.fell_back();
-        if let Err(fault) = answered {
-            tracing::warn!(policy = self.policy(), %fault, "the policy failed to pick an endpoint");
-        }
+        self.leased_by_fallback = policy.fell_back();
         self.leased.reverse();
+        // The policy counts these picks from now on, and the table only those that are used.
+        self.leased.iter().for_each(|slot| self.counts.add(*slot, table));
+        policy.failed()
     }
 
-    fn patch_in_flight(&mut self) {
-        if !self.descriptor.features.contains(&Feature::InFlight) {
-            return;
-        }
-        self.columns.clear();
-        self.table.column(Feature::InFlight, &mut self.columns);
-        let patched = self.policy.balancer().patch(Feature::InFlight, &self.slots, &self.columns);
-        if let Err(fault) = patched {
-            tracing::warn!(policy = self.policy(), %fault, "the policy failed to update a column");
-        }
-    }
-
-    /// Closes a pick and decrements its in-flight count.
-    pub fn close(&mut self, slot: Slot, latency_us: u64, outcome: Outcome) {
-        if let Some(count) = self.table.count(slot) {
-            count.fetch_sub(1, Ordering::Relaxed);
-        }
-        self.learn(slot, latency_us, outcome);
-    }
-
-    /// Reports a pick's outcome to the policy without changing the in-flight count.
+    /// Reports a pick's outcome to the policy.
     pub fn learn(&mut self, slot: Slot, latency_us: u64, outcome: Outcome) {
         self.ended.push(Observation { slot, latency_us, outcome });
         if self.ended.len() >= OBSERVE_BATCH {
@@ -184,11 +214,50 @@ impl Router {
         }
     }
 
-    /// Saves the policy's state for a successor. Returns `None` if saving fails.
+    /// Saves the policy's state for a successor, or returns `None` if saving fails. The state of a
+    /// parked router lacks the [`Self::unobserved`] outcomes.
     pub fn save(&mut self) -> Option<Snapshot> {
         self.void();
         self.flush();
-        self.policy.balancer().save().ok()
+        match &mut self.instance {
+            Instance::Open(policy) => policy.balancer().save().ok(),
+            Instance::Parked(saved, _fell_back) => saved.clone(),
+        }
+    }
+
+    /// The outcomes that the policy has yet to observe.
+    pub fn unobserved(&self) -> &[Observation] {
+        &self.ended
+    }
+
+    /// Replaces the instance with its saved state. Returns the size of that state in bytes.
+    pub fn park(&mut self) -> usize {
+        let (fell_back, saved) = (self.is_using_fallback(), self.save());
+        let bytes = saved.as_ref().map_or(0, |saved| saved.body.len());
+        self.instance = Instance::Parked(saved, fell_back);
+        self.values = Vec::new();
+        bytes
+    }
+
+    /// Opens an instance from the saved state, if the router is parked. Returns false if the new
+    /// instance starts without that state, and so knows none of the open picks.
+    pub fn resume(
+        &mut self,
+        table: &Endpoints,
+        open: impl FnOnce(Option<&Snapshot>) -> Box<dyn GuardedPolicy>,
+    ) -> bool {
+        let Instance::Parked(saved, _fell_back) = &self.instance else { return true };
+        let policy = open(saved.as_ref());
+        let is_restored = policy.restored_state();
+        // Saved state has no table, so the outcomes must follow the table.
+        let resumed = Self::new(policy, self.batch, table);
+        let before = std::mem::replace(self, resumed);
+        self.key = before.key;
+        for end in before.ended.into_iter().filter(|_end| is_restored) {
+            self.on_count(end.slot, table);
+            self.ended.push(end);
+        }
+        is_restored
     }
 
     fn void(&mut self) {
@@ -197,10 +266,11 @@ impl Router {
     }
 
     fn flush(&mut self) {
+        let Instance::Open(policy) = &mut self.instance else { return };
         if self.ended.is_empty() {
             return;
         }
-        if let Err(fault) = self.policy.balancer().observe(&self.ended) {
+        if let Err(fault) = policy.balancer().observe(&self.ended) {
             tracing::warn!(policy = self.policy(), %fault, "the policy failed to observe outcomes");
         }
         self.ended.clear();

@@ -11,11 +11,13 @@
 //! clock jumps do not affect them.
 
 mod attempts;
+mod candidates;
 mod credits;
 mod duties;
 mod handover;
 mod kv_leases;
 mod placement;
+mod results;
 mod round;
 mod turns;
 
@@ -23,11 +25,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{Recorder, Versions};
-use quorate_ledger::{Command, FEATURE_LEVEL_IDEMPOTENCY};
+use quorate_ledger::{Adoptions, Command, FEATURE_LEVEL_IDEMPOTENCY};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{LeaseId, group_of_lease};
 use quorate_types::view::LeaseView;
+use quorate_types::worker::AttemptEnd;
 use quorate_types::{
     AgentId, AgentSpec, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request,
     RequestError, TaskId, TaskState, Term, Time, Token,
@@ -59,6 +62,8 @@ pub(crate) enum ToLeader {
     /// Renew a KV lease, and answer the request if one is given.
     RenewKvLease(Option<PendingId>, LeaseId),
     EndAttempt(AttemptReport),
+    /// End these attempts of a shard's tasks, if they are in the namespace.
+    FinishAttempts((PendingId, GroupId), Option<String>, Vec<AttemptEnd>),
     /// Propose the command that registers this agent. The entry's outcome answers the request.
     Register(PendingId, Box<(AgentSpec, Command)>),
     /// This node has started to transfer the group's leadership.
@@ -90,6 +95,7 @@ struct LedGroup {
     transferring_until: Time,
     plans: Plans,
     proposals: BTreeMap<Ticket, Proposal>,
+    adoptions: Adoptions,
     adopting: bool,
     /// Whether the system group may have decided something that this shard has not adopted.
     adoption_stale: bool,
@@ -239,6 +245,9 @@ impl Leader {
                 (None, _) => {}
             },
             ToLeader::EndAttempt(report) => self.end_attempt(cx, report),
+            ToLeader::FinishAttempts(request, namespace, attempts) => {
+                self.finish_attempts(cx, request, namespace, attempts);
+            }
             ToLeader::Register(id, registration) => {
                 duties::register(cx, cluster, id, *registration);
             }
@@ -277,7 +286,7 @@ impl Leader {
         }
         self.invalidate_placement();
         if self.groups.is_empty() {
-            (self.offers, self.turns) = Default::default();
+            (self.offers, self.turns, self.placement.vacancies) = Default::default();
             // The policy state would go stale while another node sees the outcomes.
             self.reopen_pools();
         }
@@ -398,6 +407,7 @@ impl Leader {
     ) {
         if !self.groups.is_empty() {
             self.offers.replace(cx.now.mono, agent, offer, as_of);
+            self.placement.vacancies.reconsider(agent);
             self.invalidate_placement();
         }
     }
@@ -433,6 +443,12 @@ impl Leader {
         led.kv_leases.sync(cx.now.mono, ledger);
         led.renewals.note(cx.now.mono, Timer::Key(lease));
         if led.kv_leases.renew(cx.now.mono, lease, ttl_ms) { Ok(ttl_ms) } else { Err(gone()) }
+    }
+
+    /// The number of times that placement has computed an agent's capacity since the last call.
+    #[cfg(test)]
+    pub(crate) fn take_examined(&mut self) -> usize {
+        std::mem::take(&mut self.placement.vacancies.examined)
     }
 
     #[cfg(test)]

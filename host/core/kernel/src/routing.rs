@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate_dispatch::{
     CallCtx, CallEffect, Calls, Choice, Delivery, Entry, Recorder, Registry, Versions,
 };
+use quorate_ledger::{AgentFeed, Tag};
 use quorate_policy::Snapshot;
 use quorate_types::replay::RecordedDecision;
 use quorate_types::view::CallSpec;
@@ -26,7 +27,13 @@ type Attempt = (CallId, u32);
 pub(crate) struct Routing {
     calls: Calls,
     registry: Registry,
+    /// Whether the agent records or the nodes may have changed since the last refresh.
     stale: bool,
+    agents: AgentFeed,
+    /// The reachable nodes at the last refresh, and whether each was drained.
+    nodes: BTreeSet<(NodeId, bool)>,
+    /// Agents whose entries the next refresh recomputes.
+    outdated: BTreeSet<AgentId>,
     /// Agents with a load sample that the registry lacks; merged at `merge_load_at`.
     load_changed: BTreeSet<AgentId>,
     merge_load_at: Time,
@@ -43,8 +50,16 @@ impl Routing {
         if !config.records_decisions {
             calls.recorder.disable();
         }
-        let (registry, load_changed) = (Registry::default(), BTreeSet::new());
-        Self { calls, registry, stale: true, load_changed, merge_load_at: Time::ZERO }
+        Self {
+            calls,
+            registry: Registry::default(),
+            stale: true,
+            agents: AgentFeed::default(),
+            nodes: BTreeSet::new(),
+            outdated: BTreeSet::new(),
+            load_changed: BTreeSet::new(),
+            merge_load_at: Time::ZERO,
+        }
     }
 
     pub(crate) fn calls(&self) -> &Calls {
@@ -128,31 +143,49 @@ impl Routing {
     }
 
     pub(crate) fn on_load_changed(&mut self, agent: AgentId) {
-        self.load_changed.insert(agent);
+        if self.registry.contains(agent) {
+            self.load_changed.insert(agent);
+        }
     }
 
-    /// Rebuilds the registry if agents or nodes came or went, and otherwise merges load samples.
-    /// Merging is rate-limited because each change makes every pool rebuild its table.
+    /// Updates an agent's entry at the next refresh, because its weight has changed.
+    pub(crate) fn on_weight_changed(&mut self, agent: AgentId) {
+        self.outdated.insert(agent);
+    }
+
+    /// Updates the entries of the agents that have changed, and merges load samples. Merging is
+    /// rate-limited because each sample voids the picks that the agent's pools have leased.
     pub(crate) fn refresh(&mut self, cx: &Ctx<'_>, cluster: &Cluster) {
+        let system = cx.view.system();
         if std::mem::take(&mut self.stale) {
-            self.load_changed.clear();
-            let agents = cx.view.agents();
-            let usable = agents.filter(|agent| {
-                agent.spec.hosted
+            let nodes = cx.state.connected.iter().copied().chain([cx.config.node]);
+            let reachable = nodes.filter(|node| cluster.is_reachable(cx, *node));
+            let nodes: BTreeSet<_> =
+                reachable.map(|node| (node, system.is_drained(node))).collect();
+            for (node, _is_drained) in nodes.symmetric_difference(&self.nodes) {
+                let agents = system.find_agents(&[Tag::Node(*node), Tag::Callable]);
+                self.outdated.extend(agents.map(|agent| agent.id));
+            }
+            self.nodes = nodes;
+            self.outdated.extend(self.agents.poll(system).iter().map(|change| change.id));
+        }
+        while let Some(id) = self.outdated.pop_first() {
+            let usable = system.agent(id).filter(|agent| {
+                agent.takes_calls()
                     && agent.is_active()
-                    && !cx.view.system().is_draining(agent)
+                    && !system.is_draining(agent)
                     && cluster.is_reachable(cx, agent.spec.node)
             });
-            let entries = usable.map(|agent| {
-                let entry = Entry {
+            match usable {
+                Some(agent) => self.registry.insert(Entry {
                     namespace: agent.spec.namespace.clone(),
                     capabilities: agent.spec.capabilities.clone(),
                     candidate: cluster.candidate(agent),
-                };
-                (agent.id, entry)
-            });
-            self.registry.set(entries.collect());
-        } else if self.merge_load_at <= cx.now.mono && !self.load_changed.is_empty() {
+                }),
+                None => self.registry.remove(id),
+            }
+        }
+        if self.merge_load_at <= cx.now.mono && !self.load_changed.is_empty() {
             self.merge_load_at = cx.now.mono + LOAD_INTERVAL;
             let changed = std::mem::take(&mut self.load_changed).into_iter();
             self.registry.set_readings(changed.map(|agent| (agent, cluster.load_or_idle(agent))));

@@ -1,6 +1,8 @@
 //! The commands that can be proposed to a group. Each kind has its own number and version in the
 //! log (see [`crate::entry`]). A released encoding never changes without a new version.
 
+mod shard;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -8,16 +10,19 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
 use quorate_types::agent::{LivenessChange, Promote, Registration};
-use quorate_types::attestation::{AttemptResult, Attester};
+use quorate_types::attestation::AttemptResult;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::{PluginOrigin, RegistryChange};
-use quorate_types::recovery::{Loss, RecoveryPlan, TaskSelector};
+use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::rollout::Plan;
+use quorate_types::worker::AttemptEnd;
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, LoadSample, NodeId,
-    Payload, PolicyEpoch, Submission, TaskId, Token,
+    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, NodeId, Payload,
+    PolicyEpoch, Submission, TaskId, Token,
 };
+
+pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";
@@ -130,8 +135,12 @@ pub enum SystemCommand {
     },
     /// Promotes a standby, with a reason. Returns `Outcome::Promoted`.
     Promote(Promote, String),
+    /// Changes a swarm's members or leader. Requires feature level 14.
+    Swarm(quorate_types::swarm::SwarmChange),
     /// Changes access to the cluster, or a member's place in it. Requires feature level 12.
     Cluster(ClusterCommand),
+    /// Changes the deployments or their replicas. Requires feature level 13.
+    Deployment(crate::system::deployments::DeploymentCommand),
 }
 
 /// A change to the tokens, the invitations or the members.
@@ -148,6 +157,12 @@ pub enum ClusterCommand {
     Drain(NodeId, bool),
     /// Like `ReserveVoters`. From now on, only members that join later become voters by themselves.
     ReserveChosen(Reservation),
+    /// Like `Join` without an invitation, for a worker. Requires feature level 13, like the next two.
+    JoinWorker(ClusterMember),
+    /// Like `AdmitMember`, for a worker.
+    AdmitWorker(ClusterMember),
+    /// Replaces a member's labels.
+    SetLabels(NodeId, quorate_types::member::Labels),
 }
 
 /// A change to the tasks, leases or keys of one shard.
@@ -196,6 +211,13 @@ pub enum ShardCommand {
         /// The reason to record.
         reason: String,
     },
+    /// Ends attempts independently. Returns `Outcome::Finished`. Requires feature level 13.
+    Finish {
+        /// The namespace that the tasks must be in, if any.
+        namespace: Option<String>,
+        /// The attempts. A retryable failure has the failure policy's plan.
+        attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
+    },
     /// Cancels a task.
     Cancel(TaskId),
     /// Copies agent incarnations from the system state machine. Returns `Outcome::Requeued`.
@@ -242,24 +264,6 @@ pub enum ShardCommand {
         /// The write.
         request: KvRequest,
     },
-}
-
-/// An attempt that ended without a report from its agent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct LostAttempt {
-    /// The task.
-    pub task: TaskId,
-    /// The lease's fencing token.
-    pub token: Token,
-    /// The cause.
-    pub loss: Loss,
-    /// The reason to record.
-    pub reason: String,
-    /// Whether the agent also holds leases in other shards.
-    pub shared: bool,
-    /// The failure policy's plan, if the policy was asked.
-    pub plan: Option<RecoveryPlan>,
 }
 
 /// A member of the cluster.
@@ -409,76 +413,4 @@ pub struct Revert {
     /// Whether measurements triggered the rollback, rather than an operator.
     #[serde(rename = "measured")]
     pub automatic: bool,
-}
-
-/// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Assignment {
-    /// The task.
-    pub task: TaskId,
-    /// The chosen agent.
-    pub agent: AgentId,
-    /// The agent's incarnation, which must match the one that the shard has adopted.
-    pub incarnation: Incarnation,
-    /// The balancer's epoch, which must match the one that the shard has adopted.
-    pub policy_epoch: PolicyEpoch,
-    /// The policy's name.
-    pub policy: String,
-    /// Whether the native fallback made the decision.
-    pub fallback: bool,
-    /// The number of eligible agents.
-    pub candidates: u32,
-    /// The chosen agent's load, as the policy saw it.
-    #[serde(rename = "reading")]
-    pub load: LoadSample,
-    /// The lease's term, in milliseconds.
-    pub term_ms: u64,
-    /// The node that must sign the result, if results are compared. Requires feature level 9.
-    #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
-    pub attester: Option<Attester>,
-}
-
-/// The status that a shard records for an agent's incarnation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum AdoptedStatus {
-    /// The incarnation may hold leases.
-    Live,
-    /// The incarnation has ended and has no successor.
-    Retired,
-    /// The system state machine has evicted the agent, so the shard drops it too.
-    #[serde(rename = "Forgotten")]
-    Evicted,
-    /// The incarnation may hold leases only after a promotion. Requires feature level 11.
-    Standby,
-}
-
-/// An agent incarnation for a shard to adopt. Leases of all other incarnations are requeued.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct AgentAdoption {
-    /// The agent.
-    pub agent: AgentId,
-    /// The incarnation. The shard ignores it if it has adopted a newer one.
-    pub incarnation: Incarnation,
-    /// The incarnation's status.
-    #[serde(rename = "standing")]
-    pub status: AdoptedStatus,
-    /// The reason recorded on requeued leases.
-    pub reason: String,
-    /// The cause that those leases are lost with. Requires feature level 11.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub loss: Option<Loss>,
-}
-
-/// A slot's policy for a shard to adopt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct PolicyAdoption {
-    /// The slot.
-    pub slot: String,
-    /// The policy's epoch. The shard ignores it if it has adopted a newer one.
-    pub epoch: PolicyEpoch,
-    /// The policy's name.
-    pub name: String,
 }

@@ -39,6 +39,8 @@ mod kind {
     pub(super) const REMOVE_AGENTS: u16 = 19;
     pub(super) const PROMOTE: u16 = 20;
     pub(super) const CLUSTER: u16 = 21;
+    pub(super) const DEPLOYMENT: u16 = 23;
+    pub(super) const SWARM: u16 = 26;
     pub(super) const SUBMIT: u16 = 101;
     pub(super) const ASSIGN: u16 = 102;
     pub(super) const COMPLETE: u16 = 103;
@@ -56,6 +58,7 @@ mod kind {
     pub(super) const RETRY_TASKS: u16 = 115;
     pub(super) const REMOVE_TASKS: u16 = 116;
     pub(super) const AGENT_KV: u16 = 117;
+    pub(super) const FINISH: u16 = 118;
     pub(super) const KEYED: u16 = 201;
     pub(super) const CLAIM_KEY: u16 = 202;
     pub(super) const RECORD_KEY: u16 = 203;
@@ -145,6 +148,8 @@ impl Command {
                 SystemCommand::Promote(promote, reason).into()
             }
             kind::CLUSTER => SystemCommand::Cluster(read(kind, body)?).into(),
+            kind::DEPLOYMENT => SystemCommand::Deployment(read(kind, body)?).into(),
+            kind::SWARM => SystemCommand::Swarm(read(kind, body)?).into(),
             kind::SUBMIT => ShardCommand::Submit(read(kind, body)?).into(),
             kind::ASSIGN => ShardCommand::Assign(read(kind, body)?).into(),
             kind::COMPLETE => {
@@ -184,6 +189,10 @@ impl Command {
             kind::LOSE => ShardCommand::Lose(read(kind, body)?).into(),
             kind::RETRY_TASKS => ShardCommand::RetryTasks(read(kind, body)?).into(),
             kind::REMOVE_TASKS => ShardCommand::RemoveTasks(read(kind, body)?).into(),
+            kind::FINISH => {
+                let (namespace, attempts) = read(kind, body)?;
+                ShardCommand::Finish { namespace, attempts }.into()
+            }
             kind::AGENT_KV => {
                 let (agent, incarnation, request) = read(kind, body)?;
                 ShardCommand::AgentKv { agent, incarnation, request }.into()
@@ -241,8 +250,10 @@ fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
         SystemCommand::Audit(note) => write(kind::NOTE, at, note),
         SystemCommand::SetCapabilities(change) => write(kind::SET_CAPABILITIES, at, change),
         SystemCommand::Cluster(command) => write(kind::CLUSTER, at, command),
+        SystemCommand::Deployment(command) => write(kind::DEPLOYMENT, at, command),
         SystemCommand::Register(registration) => write(kind::REGISTER, at, registration),
         SystemCommand::SetLiveness(changes) => write(kind::SET_LIVENESS, at, changes),
+        SystemCommand::Swarm(change) => write(kind::SWARM, at, change),
         SystemCommand::RemoveAgents { absent_ms } => write(kind::REMOVE_AGENTS, at, absent_ms),
         SystemCommand::Promote(promote, reason) => write(kind::PROMOTE, at, &(promote, reason)),
     }
@@ -262,6 +273,9 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
             write(kind::FAIL, at, &(task, token, error, retry))
         }
         ShardCommand::Expire { leases, reason } => write(kind::EXPIRE, at, &(leases, reason)),
+        ShardCommand::Finish { namespace, attempts } => {
+            write(kind::FINISH, at, &(namespace, attempts))
+        }
         ShardCommand::Cancel(task) => write(kind::CANCEL, at, task),
         ShardCommand::AdoptAgents { from, agents } => {
             write(kind::ADOPT_AGENTS, at, &(from, agents))

@@ -2,11 +2,13 @@
 
 pub use quorate_types::limits::{
     FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
+    FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
 };
 
+use quorate_types::access::AccessChange;
 use quorate_types::plugin::RegistryChange;
 
-use crate::command::{AdoptedStatus, Command, ShardCommand, SystemCommand};
+use crate::command::{AdoptedStatus, ClusterCommand, Command, ShardCommand, SystemCommand};
 
 /// The feature level of a new cluster.
 pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
@@ -27,7 +29,9 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 10 | idempotency keys for every write; a leader transfer carries the remaining time of leases |
 /// | 11 | failure policies, agent liveness, standbys, backoff after lost attempts, task retry and removal |
 /// | 12 | API tokens, invitations, the actor in the audit log, automatic voters and draining |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 12;
+/// | 13 | worker nodes, deployments, and external workers that take calls or name their queues |
+/// | 14 | swarms and gossip keys |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 14;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -70,14 +74,23 @@ impl Command {
                 FEATURE_LEVEL_REGISTRY
             }
             Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
+            Self::System(SystemCommand::Deployment(command)) => command.level(),
             Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
+            Self::Shard(ShardCommand::Finish { .. }) => FEATURE_LEVEL_WORKERS,
             Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
             Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
+            Self::System(SystemCommand::Cluster(
+                ClusterCommand::JoinWorker(_)
+                | ClusterCommand::AdmitWorker(_)
+                | ClusterCommand::SetLabels(..)
+                | ClusterCommand::ChangeAccess(AccessChange::InviteWorkers(_)),
+            )) => FEATURE_LEVEL_WORKERS,
             Self::System(SystemCommand::Cluster(_)) => FEATURE_LEVEL_ACCESS,
             Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::System(SystemCommand::Swarm(_)) => FEATURE_LEVEL_SWARMS,
+            Self::System(SystemCommand::Register(registration)) => registration.level(),
             Self::System(
-                SystemCommand::Register(_)
-                | SystemCommand::SetLiveness(_)
+                SystemCommand::SetLiveness(_)
                 | SystemCommand::RemoveAgents { .. }
                 | SystemCommand::Promote(..),
             )

@@ -37,7 +37,9 @@ impl Ledger {
         self.index = Index(last.0 + GENERATION_GAP);
         let at = ApplyAt { now: self.time, index: self.index };
         if self.group() == GroupId::SYSTEM {
+            let review = self.system.review_swarms(None);
             self.system.reset_generation(at, reset);
+            self.system.settle_swarms(at, &review);
         }
         self.shard.reset_generation(at, &reset.reason);
         self

@@ -3,15 +3,15 @@
 
 use quorate_types::idempotency::Idempotency;
 use quorate_types::{
-    AgentId, Digest, Faults, GroupId, GroupRole, Index, RequestError, ShardLayout, Time, cbor,
+    Digest, Faults, GroupId, GroupRole, Index, RequestError, ShardLayout, Time, cbor,
 };
 
-use crate::command::{
-    AdoptedStatus, AgentAdoption, Command, PolicyAdoption, ShardCommand, SystemCommand,
-};
+use crate::adoptions::Adoptions;
+use crate::command::{Command, ShardCommand, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
-use crate::limits::{ADOPTIONS_MAX, Limits};
+use crate::limits::Limits;
+use crate::mirror::Journal;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
 use crate::set_hash::{RecordHash, SetHash};
 use crate::shard::Shard;
@@ -24,6 +24,7 @@ pub struct Ledger {
     pub(crate) time: Time,
     pub(crate) system: System,
     pub(crate) shard: Shard,
+    pub(crate) journal: Journal,
     role: GroupRole,
     /// The highest feature level that this binary supports. Not part of the replicated state.
     known: u32,
@@ -50,6 +51,7 @@ impl Ledger {
             time: Time::ZERO,
             system: System::new(faults, limits),
             shard: Shard::new(group, faults, limits),
+            journal: Journal::default(),
             role: GroupRole::Both,
             known: faults.injected().feature_level_known.unwrap_or(FEATURE_LEVEL_SUPPORTED),
         }
@@ -83,6 +85,7 @@ impl Ledger {
         self.check_role(&command)?;
         self.index = index;
         self.advance(stamp);
+        self.retain_for_workers(&command);
         let at = ApplyAt { now: self.time, index };
         let mut events = Vec::new();
         let outcome = self.execute(at, command, &mut events).unwrap_or_else(Outcome::Rejected);
@@ -195,59 +198,9 @@ impl Ledger {
         sum.digest()
     }
 
-    /// Returns the commands that bring `shard` up to date with `system`: usually none, and none if
-    /// `system` is older than the last adoption. Scans every agent. The shard's leader proposes
-    /// them until none are left, which can take several rounds because entries are limited in size.
+    /// Returns the commands that bring `shard` up to date with `system`. Scans every agent, unlike
+    /// [`Adoptions`], which a leader uses.
     pub fn adoptions(system: &Self, shard: &Self) -> Vec<ShardCommand> {
-        let from = system.index;
-        let (system, shard) = (&system.system, &shard.shard);
-        let mut commands = Vec::new();
-        if from < shard.counters.adopted_from {
-            return commands;
-        }
-        let evicted = shard.agents.keys().filter(|agent| !system.agents.contains_key(*agent));
-        let agents = system.agents.keys().chain(evicted);
-        let agents = agents.filter_map(|agent| adoption(system, shard, *agent));
-        let mut agents: Vec<_> = agents.collect();
-        if agents.len() > ADOPTIONS_MAX || !system.roles.is_empty() {
-            // A previous primary is fenced no later than its successor is admitted.
-            agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Live);
-            agents.truncate(ADOPTIONS_MAX);
-        }
-        if !agents.is_empty() {
-            commands.push(ShardCommand::AdoptAgents { from, agents });
-        }
-        let newer = system.policies.values();
-        let newer = newer.filter(|policy| policy.epoch > shard.adopted_epoch(&policy.slot));
-        commands.extend(newer.map(|policy| {
-            let (slot, name) = (policy.slot.clone(), policy.name.clone());
-            ShardCommand::AdoptPolicy(PolicyAdoption { slot, epoch: policy.epoch, name })
-        }));
-        commands
+        Adoptions::default().poll(system, shard)
     }
-}
-
-/// Returns the adoption that the shard is missing for an agent, if any.
-fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption> {
-    let recorded = shard.agents.get(&id);
-    let Some(agent) = system.agents.get(&id) else {
-        return recorded.map(|recorded| AgentAdoption {
-            agent: id,
-            incarnation: recorded.incarnation,
-            status: AdoptedStatus::Evicted,
-            reason: "its agent is no longer of record".to_owned(),
-            loss: None,
-        });
-    };
-    let (status, reason) = match &agent.retired {
-        Some(retired) => (AdoptedStatus::Retired, retired.reason.as_str()),
-        None if agent.is_standby() => (AdoptedStatus::Standby, "its agent became a standby"),
-        None => (AdoptedStatus::Live, "its agent registered again"),
-    };
-    let incarnation = agent.incarnation;
-    if recorded.is_some_and(|known| (known.incarnation, known.status()) == (incarnation, status)) {
-        return None;
-    }
-    let (reason, loss) = (reason.to_owned(), agent.ended);
-    Some(AgentAdoption { agent: id, incarnation, status, reason, loss })
 }

@@ -17,13 +17,17 @@
 
 #![forbid(unsafe_code)]
 
+mod adoptions;
+mod agent_set;
 mod command;
 mod entry;
 mod feature_level;
+mod feeds;
 mod generation_reset;
 mod kv;
 mod ledger;
 mod limits;
+mod mirror;
 mod outcome;
 mod query;
 mod set_hash;
@@ -35,6 +39,8 @@ mod views;
 #[cfg(test)]
 mod tests;
 
+pub use adoptions::Adoptions;
+pub use agent_set::AgentSet;
 pub use command::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
     ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, PolicyAdoption, Reservation,
@@ -44,13 +50,23 @@ pub use feature_level::{
     FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES,
     FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
     FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
-    FEATURE_LEVEL_SUPPORTED,
+    FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
 };
+pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;
-pub use limits::{GENERATION_GAP, check_agent, check_payload, check_plan, check_task};
+pub use limits::{
+    GENERATION_GAP, check_agent, check_options, check_payload, check_plan, check_task,
+};
+pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
+pub use query::PlacementInputs;
 pub use query::{AttemptInfo, ReadyTask};
+pub use system::agent_index::Tag;
+pub use system::deployments::{
+    Deployment, DeploymentCommand, NewDeployment, Placement, REPLICA_STOPPED, Replica,
+    check_deployment,
+};
 pub use system::members::MemberList;
 pub use system::rollout::{Rollout, SlotHistory};
 pub use system::standby::Role;

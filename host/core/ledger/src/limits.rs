@@ -3,6 +3,7 @@
 //! Limits are replicated rules: a node with different limits would diverge. They are therefore
 //! constants, and change only with a feature level.
 
+use quorate_types::agent::AgentOptions;
 use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
@@ -45,6 +46,8 @@ pub const GENERATION_GAP: u64 = 1 << 36;
 
 const NAME_BYTES_MAX: usize = 128;
 const CAPABILITIES_MAX: usize = 64;
+const AGENT_QUEUES_MAX: usize = 64;
+const AGENT_SWARMS_MAX: usize = 64;
 const LABELS_MAX: usize = 32;
 const TEXT_BYTES_MAX: usize = 256;
 const SLOTS_PER_AGENT_MAX: u32 = 10_000;
@@ -148,6 +151,23 @@ pub fn check_agent(spec: &AgentSpec) -> Result<(), RequestError> {
         return invalid(format!("slots must be from 1 to {SLOTS_PER_AGENT_MAX}"));
     }
     Ok(())
+}
+
+/// Validates the optional parts of an agent's registration.
+///
+/// # Errors
+/// `Invalid` or `TooLarge`, naming the field.
+pub fn check_options(options: &AgentOptions) -> Result<(), RequestError> {
+    let AgentOptions { calls: _, queues, deployment, swarms } = options;
+    for (what, names, limit) in
+        [("queue", queues, AGENT_QUEUES_MAX), ("swarm", swarms, AGENT_SWARMS_MAX)]
+    {
+        if names.len() > limit {
+            return invalid(format!("too many {what}s: {}; the limit is {limit}", names.len()));
+        }
+        names.iter().try_for_each(|one| name(&format!("a {what}"), one))?;
+    }
+    deployment.as_deref().map_or(Ok(()), |deployment| name("deployment", deployment))
 }
 
 /// Validates the size of an inline payload or a blob.

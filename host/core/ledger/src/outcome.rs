@@ -55,6 +55,8 @@ pub enum Outcome {
     Recorded(Option<Bytes>),
     /// The response to `RetryTasks` and `RemoveTasks`.
     TasksChanged(TasksChanged),
+    /// One answer per attempt, in response to `Finish`.
+    Finished(Vec<Result<(), RequestError>>),
     /// The response to `Promote`.
     Promoted(Promoted),
     /// The token that was created.

@@ -1,13 +1,15 @@
 //! Read-only queries on one group's ledger, for the leader, lease keepalives and the API.
 
+mod agents;
 mod cluster;
+mod deployments;
 mod kv;
+mod placement;
 mod work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_types::agent::Promoted;
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
@@ -15,10 +17,11 @@ use quorate_types::service::TaskFilter;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView, TaskPage, TaskView};
 use quorate_types::{
-    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, Requirements, TaskId, TaskState, Time,
-    Timeouts, Token, TraceId, cbor,
+    AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token,
+    TraceId, cbor,
 };
 
+pub use self::placement::PlacementInputs;
 pub use self::work::{AttemptInfo, ReadyTask};
 use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
@@ -29,7 +32,7 @@ use crate::system::{Agent, Node, Policy};
 
 const PAGE_MAX: usize = 1000;
 /// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
-const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
+pub(crate) const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 const _: () = assert!(2 * INLINE_BYTES_MAX < PAGE_BYTES_MAX);
 /// Records scanned per page, so that a selective filter gives short pages rather than slow ones.
 const SCAN_MAX: usize = 10_000;
@@ -113,14 +116,21 @@ impl Ledger {
         self.shard.indexes.blobs.keys().copied().chain(self.components())
     }
 
-    /// The components that are active, in a rollout, kept for rollback or stored as releases.
+    /// The components that are active, in a rollout, kept for rollback, released or deployed.
     fn components(&self) -> impl Iterator<Item = Digest> {
         let rollouts = self.system.rollouts.values().flat_map(|history| {
             let offered = history.rollout.as_ref().map(|rollout| rollout.policy.digest);
             offered.into_iter().chain(history.before.as_ref().map(|before| before.digest))
         });
         let now = self.system.policies.values().map(|policy| policy.digest);
-        let held = self.system.releases().map(|release| release.digest);
+        let deployed = self.system.deployments().flat_map(|deployment| {
+            deployment
+                .previous
+                .map(|(digest, _version)| digest)
+                .into_iter()
+                .chain([deployment.digest])
+        });
+        let held = self.system.releases().map(|release| release.digest).chain(deployed);
         // The native default has no component.
         now.chain(rollouts).chain(held).filter(|digest| *digest != Digest::default())
     }
@@ -214,9 +224,10 @@ impl Ledger {
 
 /// Nodes, agents and slots.
 impl Ledger {
-    /// The agents that are not retired, ordered by id. Some may be down or standbys.
+    /// The agents that are not retired, ordered by id. Some may be down or standbys. A cluster may
+    /// have tens of thousands, so frequent callers use [`Self::find_agents`] or an agent feed.
     pub fn agents(&self) -> impl Iterator<Item = &Agent> {
-        self.system.live.iter().filter_map(|id| self.agent(*id))
+        self.find_agents(&[])
     }
 
     /// Looks up a live or retired agent.
@@ -230,13 +241,6 @@ impl Ledger {
         self.system.names.get(&named).and_then(|id| self.agent(*id))
     }
 
-    /// The active agents that are in the required namespace and have all required capabilities.
-    pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
-        self.agents().filter(|agent| {
-            agent.is_active() && agent.spec.satisfies(wanted) && !self.is_draining(agent)
-        })
-    }
-
     /// The time since which the longest-absent agent has been down or retired.
     pub fn oldest_absence(&self) -> Option<Time> {
         self.system.oldest_absence().map(|(since, _agent)| since)
@@ -246,12 +250,6 @@ impl Ledger {
     pub fn has_standby(&self, agent: AgentId) -> bool {
         self.agent(agent)
             .is_some_and(|agent| !agent.is_standby() && self.system.successor(agent).is_some())
-    }
-
-    /// The latest promotion of each agent that was ever promoted in its role.
-    pub fn promotions(&self) -> impl Iterator<Item = &Promoted> {
-        let members = self.system.roles.values().flatten().filter_map(|id| self.agent(*id));
-        members.filter_map(|agent| agent.role.as_ref()?.promoted.as_ref())
     }
 
     /// The registered nodes, up or down, ordered by id.

@@ -130,6 +130,7 @@ impl Ledger {
             return Err(RestoreError::Level { agreed, known });
         }
         ledger.index = head.index;
+        ledger.journal = crate::mirror::Journal::restored(head.index);
         ledger.advance(head.time);
         ledger.system.counters = head.system;
         ledger.system.store_member_list(head.member_list);

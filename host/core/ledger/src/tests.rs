@@ -1,5 +1,6 @@
 //! Scenario tests of the ledger, and random histories checked against an oracle.
 
+mod agent_index;
 mod compat;
 pub(crate) mod digests;
 mod edges;
@@ -14,3 +15,4 @@ mod oracle;
 mod shard;
 mod system;
 mod views;
+mod workers;

@@ -20,6 +20,7 @@ use quorate_types::{
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::query::{TaskPageBudget, namespace_of};
+use crate::system::agent_index::Tag;
 use crate::system::members::MemberList;
 use crate::system::rollout::Rollout;
 use crate::system::{Agent, Node, Policy};
@@ -211,6 +212,11 @@ impl Views {
     /// The active agents that meet the requirements.
     pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
         self.system().agents_for(wanted)
+    }
+
+    /// The agents that are not retired and have all `tags`, ordered by id.
+    pub fn find_agents(&self, tags: &[Tag<'_>]) -> impl Iterator<Item = &Agent> + use<'_> {
+        self.system().find_agents(tags)
     }
 
     /// The registered nodes, up or down, ordered by id.

@@ -34,8 +34,10 @@ impl Call {
     ) -> Planned {
         let attempt = self.failures + 1;
         self.failures += u32::from(cause != Cause::Refused);
-        let eligible = cx.registry.eligible(&self.wanted);
-        let pool: Vec<Member> = eligible.map(|one| (one.agent, one.node)).collect();
+        let registry = cx.registry;
+        let pool = || -> Vec<Member> {
+            registry.eligible(&self.wanted).map(|one| (one.agent, one.node)).collect()
+        };
         let failed = FailedAttempt {
             subject: Subject::Call(id),
             agent,

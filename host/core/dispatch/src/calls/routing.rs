@@ -7,14 +7,15 @@ use quorate_types::{AgentId, CallId, Digest, Time, TraceId};
 use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target};
 use crate::endpoints::Candidate;
 use crate::failure::{FailureControl, Member};
-use crate::policy_loader::PolicyRef;
+use crate::policy_loader::{GuardedPolicy, PolicyRef};
 use crate::policy_state::PolicyStates;
-use crate::pool::{Choice, Pool, PoolState};
-use crate::pools::{PoolId, Pools};
-use crate::versions::Versions;
+use crate::pool::{Choice, Pool};
+use crate::pools::{CachedPool, PoolId, Pools};
 
-/// Picks leased from a policy at a time. Small, because each load sample replaces the table.
+/// Picks leased from a policy at a time. Small, because each load sample voids them.
 const PICKS_LEASED: u32 = 8;
+/// Agents that a call tries in one round. In a larger pool, so many refusals mean that it is busy.
+const REFUSALS_MAX: usize = 128;
 
 impl Calls {
     /// Sends the next attempt and returns true, or else lets the call wait for an agent.
@@ -23,16 +24,8 @@ impl Calls {
         let (source, seed) = (cx.source, self.seed);
         let instance =
             |policy: &PolicyRef, saved: Option<&Snapshot>| source.open(policy, seed, saved);
-        let open =
-            |versions: &Versions, eligible: &[Candidate], saved: Option<&PoolState>| match saved {
-                Some(saved) => {
-                    Pool::restore(versions, PICKS_LEASED, instance, saved, eligible.to_vec())
-                }
-                None => Pool::new(versions, PICKS_LEASED, instance),
-            };
-        self.pools.switch_if_outdated(&call.wanted, instance);
         let active = self.pools.versions().active.epoch;
-        let pool = pool_for(now, (&mut self.pools, &mut self.states), call, cx, open);
+        let pool = pool_for(now, (&mut self.pools, &mut self.states), call, cx, instance);
         let chosen = pool.and_then(|(id, pool)| {
             let (candidate, choice) = call.choose(now, pool, cx.failures)?;
             let record = |choice| self.recorder.decided(now, &call.wanted, pool, choice);
@@ -83,16 +76,21 @@ fn pool_for<'a>(
     (pools, states): (&'a mut Pools, &mut PolicyStates),
     call: &mut Call,
     CallCtx { registry, failures, .. }: &CallCtx<'_>,
-    open: impl FnOnce(&Versions, &[Candidate], Option<&PoolState>) -> Pool,
+    open: impl Fn(&PolicyRef, Option<&Snapshot>) -> Box<dyn GuardedPolicy> + Copy,
 ) -> Option<(PoolId, &'a mut Pool)> {
     if call.no_agents_at == Some(registry.membership_revision()) {
         return None;
     }
-    // Both revisions only increase, so their sum changes with either.
-    let (wanted, revision) = (&call.wanted, registry.revision() + failures.revision());
-    // Look up twice, because a conditionally returned borrow lasts for the whole function.
-    if pools.current(wanted, revision).is_some() {
-        return pools.current(wanted, revision);
+    let (wanted, mut found) = (&call.wanted, pools.find(&call.wanted));
+    if let Some(id) = found
+        && let CachedPool { pool, seen: Some((cursor, ejections)), .. } =
+            pools.activate(id, open)?
+        && *ejections == failures.revision()
+        && let Some(samples) = registry.samples_since(wanted, cursor)
+    {
+        samples.for_each(|(agent, reading)| pool.set_reading(agent, reading));
+        // Look up again, because a conditionally returned borrow lasts for the whole function.
+        return Some((id, pools.of(id)?));
     }
     let mut eligible: Vec<Candidate> = registry.eligible(wanted).cloned().collect();
     if eligible.is_empty() {
@@ -104,11 +102,19 @@ fn pool_for<'a>(
         let excluded = failures.excluded(now, &members);
         eligible.retain(|candidate| !excluded.contains(&candidate.agent));
     }
-    if states.mark_returned(wanted, &eligible) {
-        pools.close(wanted);
+    if states.mark_returned(wanted, &eligible)
+        && let Some(id) = found.take()
+    {
+        pools.close(id);
     }
-    let (id, pool) =
-        pools.open(wanted, revision, |versions| open(versions, &eligible, states.get(wanted)));
+    let id = found.unwrap_or_else(|| {
+        pools.create(wanted, |versions| match states.get(wanted) {
+            Some(saved) => Pool::restore(versions, PICKS_LEASED, open, saved, eligible.clone()),
+            None => Pool::new(versions, PICKS_LEASED, open),
+        })
+    });
+    let CachedPool { pool, seen, .. } = pools.activate(id, open)?;
+    *seen = registry.cursor(wanted).map(|cursor| (cursor, failures.revision()));
     pool.set(eligible);
     // Keep the slot of an agent with open calls, so that its count is right if it returns.
     pool.retain_agents(|agent, open| open > 0 || registry.contains(agent));
@@ -141,7 +147,7 @@ fn choose_among(pool: &mut Pool, key: u64, is_allowed: impl Fn(AgentId) -> bool)
             found = Some(choice);
             break;
         }
-        let enough = skipped.len() >= 4 * usize::try_from(choice.candidates).unwrap_or(1);
+        let enough = skipped.len() >= 4 * REFUSALS_MAX.min(choice.candidates as usize);
         skipped.push(choice.decided);
         if enough {
             break;
@@ -161,17 +167,20 @@ impl Call {
         pool: &mut Pool,
         failures: &FailureControl,
     ) -> Option<(Candidate, Option<Choice>)> {
-        let avoid = self.avoid.filter(|_agent| pool.table().rows().len() > 1);
+        if self.refused_by.len() >= REFUSALS_MAX {
+            return None;
+        }
+        let avoid = self.avoid.filter(|_agent| pool.table().members().len() > 1);
         let is_allowed = |agent| Some(agent) != avoid && !self.refused_by.contains(&agent);
-        let find = |pool: &Pool, matches: &dyn Fn(AgentId) -> bool| {
-            let mut all = pool.table().rows().iter().map(|row| &row.candidate);
-            all.find(|one| is_allowed(one.agent) && matches(one.agent)).cloned()
+        let probe = |agent| {
+            let candidate = pool.table().at(pool.table().slot_of(agent)?)?;
+            (is_allowed(agent) && failures.is_probing(now, agent)).then(|| candidate.clone())
         };
         // A balancer may shun a half-open agent for its past errors, so the host sends the probes.
         if failures.restricts()
             && self.failures == 0
             && self.spec.key.is_none()
-            && let Some(probed) = find(pool, &|agent| failures.is_probing(now, agent))
+            && let Some(probed) = failures.ejected().find_map(probe)
         {
             return Some((probed, None));
         }
@@ -179,7 +188,10 @@ impl Call {
         match choose_among(pool, self.key, is_allowed) {
             Some(choice) => Some((choice.candidate.clone(), Some(choice))),
             // The balancer insists on the agent that just failed.
-            None if avoid.is_some() => Some((find(pool, &|_any| true)?, None)),
+            None if avoid.is_some() => {
+                let other = pool.table().rows().find(|(one, _open)| is_allowed(one.agent));
+                other.map(|(one, _open)| (one.clone(), None))
+            }
             None => None,
         }
     }
@@ -188,8 +200,8 @@ impl Call {
         let wanted = &self.wanted;
         match self.attempts {
             0 => format!(
-                "no reachable hosted agent has {wanted} (external workers take tasks only); check \
-                 `quorate agent list`"
+                "no reachable agent that takes calls has {wanted} (an external worker must register \
+                 with `calls`); check `quorate agent ls`"
             ),
             attempts => format!("no reply after {attempts} attempt(s) on agents with {wanted}"),
         }

@@ -2,6 +2,7 @@
 
 mod compat;
 mod retries;
+mod scale;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -11,7 +12,7 @@ use super::*;
 use crate::endpoints::Candidate;
 use crate::failure::tests::handler;
 use crate::policy_loader::{GuardedPolicy, NativeSource};
-use crate::pools::POOLS_MAX;
+use crate::pools::OPEN_POOLS_MAX;
 use crate::registry::Entry;
 use crate::versions::is_in_share;
 
@@ -63,6 +64,7 @@ fn spec(idempotent: bool) -> CallSpec {
         idempotent,
         trace: TraceId::default(),
         key: None,
+        broadcast: None,
     }
 }
 
@@ -268,7 +270,7 @@ fn policy_instances_are_bounded() {
         );
     }
     assert_eq!(effects(&mut calls).1.len(), 200, "every call is routed");
-    assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX);
+    assert_eq!(source.0.load(Ordering::Relaxed), OPEN_POOLS_MAX);
 
     for number in 0..200 {
         calls.deliver(
@@ -279,14 +281,14 @@ fn policy_instances_are_bounded() {
             &mut ctx(&registry, &source, &mut handler()),
         );
     }
-    assert_eq!(effects(&mut calls).0.len(), 200, "calls of evicted pools also end");
+    assert_eq!(effects(&mut calls).0.len(), 200, "calls of parked pools also end");
     calls.start(
         NOW,
         CallId(900),
         wanting("x199".to_owned()),
         &mut ctx(&registry, &source, &mut handler()),
     );
-    assert_eq!(source.0.load(Ordering::Relaxed), POOLS_MAX, "the latest pool is still open");
+    assert_eq!(source.0.load(Ordering::Relaxed), OPEN_POOLS_MAX, "the latest pool is still open");
 }
 
 #[test]

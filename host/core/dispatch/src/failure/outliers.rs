@@ -40,7 +40,7 @@ impl Outliers {
         let (now_ms, mut refused) = (now.as_millis(), None);
         // The failed agent may already have left the pool.
         let ids = |id: fn(&Member) -> u64| {
-            let all: BTreeSet<u64> = pool.iter().chain([&(agent, node)]).map(id).collect();
+            let all: BTreeSet<u64> = pool().iter().chain([&(agent, node)]).map(id).collect();
             all.into_iter().collect::<Vec<_>>()
         };
         if probe {

@@ -107,7 +107,7 @@ fn fail(handler: &mut FailureControl, call: u64, (agent, node): Member) -> Plann
         left: None,
         repeatable: true,
         probe: false,
-        pool: &POOL,
+        pool: &|| POOL.to_vec(),
     };
     handler.plan(NOW, &failed)
 }

@@ -1,7 +1,8 @@
 //! Tests of version changes in a pool, and of the outcomes that each version observes.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicI64;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation};
 
@@ -199,6 +200,7 @@ fn each_version_observes_known_choices_once() {
     let mut running = Vec::new();
     for versions in rollouts.iter().cycle().take(10 * rollouts.len()) {
         pool.set_versions(versions, open);
+        pool.resume(open);
         for key in 0..60 {
             running.push(pool.choose(Some(key), 0).expect("non-empty pool").decided);
             if running.len() > 40 {
@@ -206,7 +208,13 @@ fn each_version_observes_known_choices_once() {
                 pool.close(running.swap_remove(at), 100, Outcome::Ok);
             }
         }
+        if rng.below(2) == 0 {
+            pool.park();
+            running.drain(..5).for_each(|decided| pool.close(decided, 100, Outcome::Ok));
+        }
     }
+    pool.resume(open);
+    running.extend((0..5).map(|key| pool.choose(Some(key), 0).expect("non-empty pool").decided));
     assert!(open_picks.load(Ordering::Relaxed) >= 40, "picks stayed in flight");
     running.into_iter().for_each(|decided| pool.close(decided, 100, Outcome::Ok));
     pool.versions.iter_mut().for_each(|version| _ = version.router.save());
@@ -232,7 +240,7 @@ fn restored_pool_closes_open_choices_as_unused() {
     drop(pool);
     next.versions.iter_mut().for_each(|version| _ = version.router.save());
     assert_eq!(open_picks.load(Ordering::Relaxed), 0);
-    let slot_of = |pool: &Pool, agent| pool.table.of(AgentId(agent)).map(|row| row.slot);
+    let slot_of = |pool: &Pool, agent| pool.table.slot_of(AgentId(agent));
     let assignments = [3, 4, 5, 6].map(|agent| slot_of(&next, agent));
     assert_eq!(assignments, [2, 3, 4, 5].map(Some), "known agents keep their slots");
 }

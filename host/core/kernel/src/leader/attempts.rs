@@ -51,8 +51,8 @@ impl Plans {
             return Some((plan.clone(), Duration::ZERO));
         }
         let agent = cx.view.agent(info.lease.agent)?;
-        let pool = cx.view.agents_for(&info.wanted).map(|agent| (agent.id, agent.spec.node));
-        let pool: Vec<_> = pool.collect();
+        let view = cx.view;
+        let pool = || view.agents_for(&info.wanted).map(|one| (one.id, one.spec.node)).collect();
         let counts = match ending {
             Ending::Failed(_) => true,
             Ending::Silent(loss) | Ending::Lost(loss) => {

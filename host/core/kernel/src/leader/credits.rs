@@ -70,6 +70,11 @@ impl Offers {
         })
     }
 
+    /// Whether the agent has an offer that opens once this node has caught up.
+    pub(super) fn is_early(&self, agent: AgentId) -> bool {
+        self.ahead.contains_key(&agent)
+    }
+
     /// Drops expired offers, and opens those that this node has caught up with.
     pub(super) fn tick(&mut self, now: Time, applied: &BTreeMap<GroupId, Index>) {
         let is_ahead =

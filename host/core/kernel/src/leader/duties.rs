@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use quorate_ledger::{
-    Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, LostAttempt, NodeDown, Outcome, RetireAgent,
+    Command, FEATURE_LEVEL_FAILURE_HANDLING, LostAttempt, NodeDown, Outcome, RetireAgent,
     ShardCommand, SystemCommand,
 };
 use quorate_types::agent::AGENT_RETENTION_MS;
@@ -59,7 +59,10 @@ impl Leader {
             }
             let role = cx.config.layout.role(group);
             if role != GroupRole::Shard {
-                led.declare_down(cx, group, cluster);
+                // Every change to a node's status or record also invalidates placement.
+                if self.turns.is_stale() || !led.declaring_down.is_empty() {
+                    led.declare_down(cx, group, cluster);
+                }
                 led.remove_absent_agents(cx, group);
             }
             if role == GroupRole::System {
@@ -201,7 +204,7 @@ impl LedGroup {
             return;
         }
         let Some(shard) = cx.view.group(group) else { return };
-        let Some(command) = Ledger::adoptions(cx.view.system(), shard).into_iter().next() else {
+        let Some(command) = self.adoptions.poll(cx.view.system(), shard).into_iter().next() else {
             self.adoption_stale = false;
             return;
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{
-    Candidate, Choice, ChoiceToken, PolicyRef, Pool, PoolId, Pools, Recorder, Versions,
+    CachedPool, Candidate, Choice, ChoiceToken, PolicyRef, Pool, PoolId, Pools, Recorder, Versions,
 };
 use quorate_ledger::{AssignError, Assignment, Ledger, ReadyTask};
 use quorate_policy::{Outcome, Snapshot};
@@ -19,6 +19,7 @@ use quorate_types::replay::WorkKind;
 use quorate_types::time::micros;
 use quorate_types::{AgentId, GroupId, NodeId, Requirements, TaskId, TaskState, Time, Token};
 
+use super::candidates::Vacancies;
 use crate::context::Ctx;
 use crate::io::KernelConfig;
 use crate::routing::Routing;
@@ -31,7 +32,6 @@ struct Pick {
     slots: u32,
     /// Whether the attempt is a probe of a half-open breaker, whose result is still to be reported.
     probe: bool,
-    wanted: Arc<Requirements>,
     pool: PoolId,
     decided: ChoiceToken,
     /// The choice's number in the recorder, if it was recorded.
@@ -49,6 +49,7 @@ pub(super) struct Placement {
     policy: PolicyRef,
     pub(super) pools: Pools,
     pub(super) recorder: Recorder,
+    pub(super) vacancies: Vacancies,
     /// Tasks whose assignment is proposed. The view still shows them as ready.
     in_flight: BTreeSet<TaskId>,
     /// Slots that the assignments in flight will take.
@@ -67,6 +68,7 @@ impl Placement {
             policy: versions.active.clone(),
             pools: versions.clone().into(),
             recorder,
+            vacancies: Vacancies::default(),
             in_flight: BTreeSet::new(),
             reserved: BTreeMap::new(),
             running: BTreeMap::new(),
@@ -106,10 +108,9 @@ impl Placement {
         let instance = |policy: &PolicyRef, state: Option<&Snapshot>| {
             cx.state.source.open(policy, cx.config.seed, state)
         };
-        self.pools.switch_if_outdated(wanted, instance);
-        // Every round rebuilds the table, so its revision does not matter.
-        let (id, pool) =
-            self.pools.open(wanted, 0, |versions: &Versions| Pool::new(versions, 1, instance));
+        let create = |versions: &Versions| Pool::new(versions, 1, instance);
+        let id = self.pools.find(wanted).unwrap_or_else(|| self.pools.create(wanted, create));
+        let Some(CachedPool { pool, .. }) = self.pools.activate(id, instance) else { return id };
         for (candidate, free) in &agents {
             pool.set_in_flight(candidate.agent, candidate.capacity.saturating_sub(*free));
         }
@@ -122,10 +123,10 @@ impl Placement {
     /// Asks the policy for one of the agents last shown. Returns `None` unless that agent `fits`.
     pub(super) fn choose(
         &mut self,
-        (wanted, id): (&Requirements, PoolId),
+        id: PoolId,
         fits: impl FnOnce(AgentId) -> bool,
     ) -> Option<Choice> {
-        let pool = self.pools.of(wanted, id)?;
+        let pool = self.pools.of(id)?;
         // Only the active version places tasks, never a canary. The shard enforces this.
         let choice = pool.choose(None, 0)?;
         if fits(choice.candidate.agent) {
@@ -144,7 +145,7 @@ impl Placement {
         choice: &Choice,
         batch: &mut AssignBatch,
     ) {
-        let Some(pool) = self.pools.of(wanted, id) else { return };
+        let Some(pool) = self.pools.of(id) else { return };
         let Candidate { agent, incarnation, node, capacity, .. } = choice.candidate;
         let is_compared = shard.is_compared(task.id);
         let attester = is_compared.then(|| attester(cx, node)).flatten();
@@ -171,8 +172,7 @@ impl Placement {
         let recorded = self.recorder.decided(cx.now.mono, wanted, pool, choice);
         let (probe, decided) = (cx.failures.started(cx.now.mono, agent), choice.decided);
         batch.assignments.push(assignment);
-        let wanted = Arc::clone(wanted);
-        batch.picks.push(Pick { agent, slots, probe, wanted, pool: id, decided, recorded });
+        batch.picks.push(Pick { agent, slots, probe, pool: id, decided, recorded });
     }
 
     /// Handles the result of a proposed batch. `tokens` is empty if the proposal failed.
@@ -185,6 +185,7 @@ impl Placement {
         for (at, (assignment, pick)) in batch.assignments.iter().zip(batch.picks).enumerate() {
             let task = assignment.task;
             self.in_flight.remove(&task);
+            self.vacancies.reconsider(pick.agent);
             if let Some(count) = self.reserved.get_mut(&pick.agent) {
                 *count -= pick.slots;
                 if *count == 0 {
@@ -244,7 +245,7 @@ impl Placement {
             cx.failures.unused(cx.now.mono, pick.agent, true);
         }
         self.recorder.ended(pick.recorded, took_us, outcome);
-        if let Some(pool) = self.pools.of(&pick.wanted, pick.pool) {
+        if let Some(pool) = self.pools.of(pick.pool) {
             pool.close(pick.decided, took_us, outcome);
         }
     }

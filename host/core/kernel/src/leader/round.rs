@@ -2,7 +2,7 @@
 //!
 //! An agent is a candidate while it has a free slot. A hosted agent always offers all of its slots,
 //! and an external worker offers as many as it polls for. Committed leases and assignments in
-//! flight each take one.
+//! flight each take one. [`super::candidates`] finds these agents.
 //!
 //! Every node replicates every shard, so all leaders walk the same order and need no messages to
 //! agree on it. An agent belongs to the leader of the first task that the agent can take. Other
@@ -17,9 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::PoolId;
-use quorate_ledger::{Agent, Ledger, ReadyTask};
+use quorate_ledger::{AgentSet, Ledger, ReadyTask};
 use quorate_types::{AgentId, GroupId, Requirements};
 
+use super::candidates::{Candidates, Capacity, TaskKind, Window};
 use super::credits::Offers;
 use super::placement::{AssignBatch, Placement};
 use super::turns::Turns;
@@ -38,23 +39,6 @@ const AVOID_MAX: Duration = Duration::from_secs(2);
 /// A suspected task waits this long for an agent to drain, then joins the tasks that still run.
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 
-/// An agent's capacity during the round.
-#[derive(Debug)]
-struct Capacity<'a> {
-    agent: &'a Agent,
-    free: u32,
-    /// Leases and assignments in flight.
-    held: u32,
-    /// The shards that have placed a task that this agent could have taken, one bit each.
-    in_turn: u128,
-    /// The shards that may still assign to this agent.
-    allowed: u128,
-    /// The lowest priority that may still be assigned to this agent.
-    floor: u8,
-    /// Whether the agent is set aside for a suspected task.
-    draining: bool,
-}
-
 impl Capacity<'_> {
     fn fits(&self, shard: &Ledger, task: &ReadyTask) -> bool {
         self.free > 0 && self.allowed & bit(shard) != 0 && task.priority >= self.floor
@@ -70,26 +54,28 @@ fn bit(shard: &Ledger) -> u128 {
     1 << (shard.group().0 % u128::BITS)
 }
 
-/// The first ready tasks of one shard that have the same requirements.
+/// The first ready tasks of one shard that the same agents can take.
 struct Queue<'a> {
     shard: &'a Ledger,
     /// Whether this round assigns the shard's tasks.
     is_own: bool,
-    wanted: &'a Arc<Requirements>,
+    kind: TaskKind<'a>,
     agents: Vec<AgentId>,
+    /// Whether more agents than these may have a free slot.
+    is_partial: bool,
     tasks: VecDeque<ReadyTask>,
-    has_placed: bool,
+    placed: usize,
 }
 
 /// The table that the policy was last shown.
 struct Shown<'a> {
-    wanted: &'a Arc<Requirements>,
-    /// All tasks of a kind share one pool and its state, whichever nodes they exclude.
+    kind: TaskKind<'a>,
+    /// Tasks share one pool and its state, whatever their queues and the nodes that they exclude.
     key: Arc<Requirements>,
     pool: PoolId,
     /// The number of its agents that still have a free slot.
     open: u32,
-    /// Whether the table suits other tasks with these requirements.
+    /// Whether the table suits other tasks of this kind.
     is_reusable: bool,
 }
 
@@ -97,10 +83,9 @@ pub(super) struct Round<'a> {
     /// The shards whose tasks this round assigns.
     own: &'a [GroupId],
     cluster: &'a Cluster,
-    offers: &'a Offers,
     placement: &'a mut Placement,
     turns: &'a mut Turns,
-    agents: BTreeMap<AgentId, Capacity<'a>>,
+    found: Candidates<'a>,
     queues: Vec<Queue<'a>>,
     shown: Option<Shown<'a>>,
     withheld: BTreeSet<AgentId>,
@@ -118,10 +103,9 @@ impl<'a> Round<'a> {
         Self {
             own,
             cluster,
-            offers,
             placement,
             turns,
-            agents: BTreeMap::new(),
+            found: Candidates::new(own, cluster, offers),
             queues: Vec::new(),
             shown: None,
             withheld: BTreeSet::new(),
@@ -143,6 +127,7 @@ impl<'a> Round<'a> {
         let heads = self.queues.iter().enumerate().filter_map(|(at, queue)| head(at, queue));
         let mut heads: BinaryHeap<_> = heads.collect();
         let mut own_left = self.queues.iter().filter(|queue| queue.is_own).count();
+        let mut previous = None;
         while own_left > 0
             && self.placement.in_flight() < IN_FLIGHT_MAX * self.own.len()
             && let Some(Reverse((_order, at))) = heads.pop()
@@ -154,12 +139,23 @@ impl<'a> Round<'a> {
                 // The entry's result starts the next round.
                 break;
             }
-            let goes_on =
-                if is_own { self.place(cx, routing, at, &task) } else { self.pass(cx, at, &task) };
+            // A task of a named queue comes up twice, the first time with all of its agents.
+            let goes_on = previous.replace(task.id) == Some(task.id)
+                || if is_own {
+                    self.place(cx, routing, at, &task)
+                } else {
+                    self.pass(cx, at, &task)
+                };
             match head(at, &self.queues[at]).filter(|_head| goes_on) {
                 Some(next) => heads.push(next),
+                // Later tasks must not take the agents that the queue's next window will hold.
+                None if self.has_used_window(at) => break,
                 None => own_left -= usize::from(is_own),
             }
+        }
+        for queue in self.queues.iter().filter(|queue| queue.is_partial && queue.placed > 0) {
+            let next = queue.agents[queue.placed.min(queue.agents.len() - 1)];
+            self.placement.vacancies.slide(queue.kind, next);
         }
         self.batches.retain(|_group, batch| !batch.assignments.is_empty());
         self.turns.end_round(cx.now.mono, &self.withheld, !self.batches.is_empty());
@@ -176,89 +172,93 @@ impl<'a> Round<'a> {
         };
         let (first, others): (Vec<_>, Vec<_>) =
             view.shards().filter(is_led).partition(|shard| own.contains(&shard.group()));
-        for shard in first.into_iter().chain(others) {
-            let (is_own, now) = (own.contains(&shard.group()), cx.ledger_time(shard.group()));
-            if !is_own && self.queues.is_empty() {
-                break;
-            }
-            for wanted in shard.ready_queues(now) {
-                is_any_ready |= is_own;
-                let agents = self.agents_for(cx, wanted, is_own);
-                let free = agents.iter().map(|agent| self.agents[agent].free);
-                let free = usize::try_from(free.fold(0, u32::saturating_add)).unwrap_or(usize::MAX);
-                let (mut plain, mut selective) = (free.min(ASSIGN_BATCH), SELECTIVE_MAX);
-                let mut tasks = VecDeque::new();
-                let ready = shard.ready(wanted, now);
-                let mut ready = ready.filter(|task| !self.placement.is_in_flight(task.id));
-                while plain > 0
-                    && let Some(task) = ready.next()
-                {
-                    let is_selective = (task.alone || task.avoid.is_some()) && selective > 0;
-                    *(if is_selective { &mut selective } else { &mut plain }) -= 1;
-                    tasks.push_back(task);
+        for shard in first {
+            for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
+                if !std::mem::replace(&mut is_any_ready, true) {
+                    self.placement.vacancies.catch_up(view);
                 }
-                if !tasks.is_empty() {
-                    let has_placed = false;
-                    self.queues.push(Queue { shard, is_own, wanted, agents, tasks, has_placed });
+                self.collect_kinds(cx, shard, wanted, None);
+            }
+        }
+        if !self.queues.is_empty() && !others.is_empty() {
+            let vacant = self.found.vacant();
+            for shard in others {
+                for wanted in shard.ready_queues(cx.ledger_time(shard.group())) {
+                    self.collect_kinds(cx, shard, wanted, Some(&vacant));
                 }
             }
         }
         is_any_ready
     }
 
-    /// The agents that may get work with these requirements. Another leader's task matters only to
-    /// the agents that this round's own tasks could use.
-    fn agents_for<'c: 'a>(
+    /// Reads a shard's tasks with these requirements: those of each queue that a free agent names,
+    /// and then all of them, for the agents that serve every queue. `vacant` is given for the shard
+    /// of another leader.
+    fn collect_kinds<'c: 'a>(
         &mut self,
         cx: &Ctx<'c>,
-        wanted: &Requirements,
-        is_own: bool,
-    ) -> Vec<AgentId> {
-        let view = cx.view;
-        let reachable = view.agents_for(wanted);
-        let mut agents: Vec<&Agent> =
-            reachable.filter(|agent| self.cluster.is_reachable(cx, agent.spec.node)).collect();
-        if cx.failures.restricts() {
-            let pool: Vec<_> = agents.iter().map(|agent| (agent.id, agent.spec.node)).collect();
-            let excluded = cx.failures.excluded(cx.now.mono, &pool);
-            agents.retain(|agent| !excluded.contains(&agent.id));
-        }
-        agents.retain(|agent| is_own || self.agents.contains_key(&agent.id));
-        for agent in &agents {
-            if !self.agents.contains_key(&agent.id) {
-                self.agents.insert(agent.id, self.capacity(cx, agent));
+        shard: &'a Ledger,
+        wanted: &'a Arc<Requirements>,
+        vacant: Option<&AgentSet>,
+    ) {
+        let search = |round: &mut Self, kind: TaskKind<'_>| match vacant {
+            Some(vacant) => round.found.search_among(cx, kind, vacant),
+            None => round.found.search(cx, round.placement, kind),
+        };
+        let any = TaskKind { wanted, queue: None };
+        let (general, mut named_free) = (search(self, any), 0);
+        for name in shard.named_queues(wanted, cx.view.system()) {
+            let kind = TaskKind { wanted, queue: Some(name) };
+            let mut window = search(self, kind);
+            if !window.agents.is_empty() {
+                named_free += self.found.free(&window.agents);
+                window.agents.extend(&general.agents);
+                self.collect_tasks(cx, shard, kind, window, 0);
             }
         }
-        agents.iter().map(|agent| agent.id).collect()
+        self.collect_tasks(cx, shard, any, general, named_free);
     }
 
-    fn capacity(&self, cx: &Ctx<'_>, agent: &'a Agent) -> Capacity<'a> {
-        let leases = u32::try_from(cx.view.leases_count(agent.id)).unwrap_or(u32::MAX);
-        let reserved = self.placement.reserved(agent.id);
-        let open = if agent.spec.hosted {
-            agent.spec.slots.saturating_sub(leases)
-        } else {
-            self.offers.remaining(agent.id, agent.incarnation)
-        };
-        let mut free = open.saturating_sub(reserved);
-        // A new agent waits until all these shards know it, or the fastest would skip the order.
-        let mut own = self.own.iter().filter_map(|group| cx.view.group(*group));
-        let is_adopted = own.all(|shard| shard.assignable(agent.id) == Some(agent.incarnation));
-        if !is_adopted || free > 0 && leases > 0 && cx.view.runs_suspect(agent.id) {
-            free = 0;
+    /// Reads as many tasks as the window has free slots, and `more` that other agents may take.
+    fn collect_tasks<'c: 'a>(
+        &mut self,
+        cx: &Ctx<'c>,
+        shard: &'a Ledger,
+        kind: TaskKind<'a>,
+        Window { mut agents, is_partial }: Window,
+        more: usize,
+    ) {
+        self.found.drop_excluded(cx, kind, &mut agents);
+        if agents.is_empty() {
+            return;
         }
-        if cx.failures.restricts() && cx.failures.is_probing(cx.now.mono, agent.id) {
-            free = free.min(1);
+        let mut plain = (self.found.free(&agents) + more).min(ASSIGN_BATCH);
+        let (mut selective, mut tasks) = (SELECTIVE_MAX, VecDeque::new());
+        let ready = shard.ready_in(kind.wanted, kind.queue, cx.ledger_time(shard.group()));
+        for task in ready.filter(|task| !self.placement.is_in_flight(task.id)) {
+            let is_selective = (task.alone || task.avoid.is_some()) && selective > 0;
+            *(if is_selective { &mut selective } else { &mut plain }) -= 1;
+            tasks.push_back(task);
+            if plain == 0 {
+                break;
+            }
         }
-        let held = leases.saturating_add(reserved);
-        Capacity { agent, free, held, in_turn: 0, allowed: u128::MAX, floor: 0, draining: false }
+        if selective < SELECTIVE_MAX {
+            self.found.add_full(cx, self.placement, kind, &mut agents);
+            self.found.drop_excluded(cx, kind, &mut agents);
+        }
+        if !tasks.is_empty() {
+            let is_own = self.own.contains(&shard.group());
+            self.queues.push(Queue { shard, is_own, kind, agents, is_partial, tasks, placed: 0 });
+        }
     }
 
     /// Narrows a queue's agents to those that one task wants now. Empty if the task waits.
     fn select(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> Vec<AgentId> {
         let (mut agents, now) = (self.queues[at].agents.clone(), cx.now.mono);
         if let Some(failed) = task.avoid.filter(|failed| agents.contains(failed)) {
-            let others = || agents.iter().filter(|id| **id != failed).map(|id| &self.agents[id]);
+            let others =
+                || agents.iter().filter(|id| **id != failed).map(|id| &self.found.capacities[id]);
             if others().any(|other| other.free > 0)
                 || others().any(Capacity::is_present)
                     && self.turns.may_wait(now, task.id, AVOID_MAX)
@@ -269,14 +269,16 @@ impl<'a> Round<'a> {
         if !task.alone {
             return agents;
         }
-        let is_idle = |id: &AgentId| self.agents[id].held == 0 && self.agents[id].free > 0;
+        let is_idle = |id: &AgentId| {
+            self.found.capacities[id].held == 0 && self.found.capacities[id].free > 0
+        };
         if agents.iter().any(is_idle) {
             agents.retain(is_idle);
         } else if self.turns.may_wait(now, task.id, DRAIN_MAX) {
-            let busy = agents.iter().map(|id| &self.agents[id]);
+            let busy = agents.iter().map(|id| &self.found.capacities[id]);
             let busy = busy.filter(|one| one.held > 0 && !one.draining);
             let nearest = busy.map(|one| (one.held, one.agent.id)).min();
-            if let Some(one) = nearest.and_then(|(_held, id)| self.agents.get_mut(&id)) {
+            if let Some(one) = nearest.and_then(|(_held, id)| self.found.capacities.get_mut(&id)) {
                 (one.free, one.draining) = (0, true);
             }
             agents.clear();
@@ -285,14 +287,20 @@ impl<'a> Round<'a> {
     }
 
     fn has_free_slot(&self, at: usize) -> bool {
-        self.queues[at].agents.iter().any(|agent| self.agents[agent].free > 0)
+        self.queues[at].agents.iter().any(|agent| self.found.capacities[agent].free > 0)
+    }
+
+    fn has_used_window(&self, at: usize) -> bool {
+        self.queues[at].is_partial && self.queues[at].placed > 0 && !self.has_free_slot(at)
     }
 
     /// Leaves a slot to a task of another leader. Returns whether its queue still matters.
     fn pass(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask) -> bool {
         let (now, mut emptiest) = (cx.now.mono, None);
         for id in self.select(cx, at, task) {
-            let Some(one) = self.agents.get_mut(&id).filter(|one| one.free > 0) else { continue };
+            let Some(one) = self.found.capacities.get_mut(&id).filter(|one| one.free > 0) else {
+                continue;
+            };
             if self.turns.is_unclaimed(now, id) {
                 continue;
             }
@@ -303,7 +311,7 @@ impl<'a> Round<'a> {
             }
             emptiest = emptiest.max(Some((one.free, id)));
         }
-        match emptiest.and_then(|(_free, id)| self.agents.get_mut(&id)) {
+        match emptiest.and_then(|(_free, id)| self.found.capacities.get_mut(&id)) {
             Some(one) => one.free = if task.alone { 0 } else { one.free - 1 },
             None => return (task.alone || task.avoid.is_some()) && self.has_free_slot(at),
         }
@@ -318,9 +326,9 @@ impl<'a> Round<'a> {
         at: usize,
         task: &ReadyTask,
     ) -> bool {
-        let Queue { shard, wanted, .. } = self.queues[at];
+        let Queue { shard, kind, .. } = self.queues[at];
         let is_selective = task.alone || task.avoid.is_some();
-        self.shown.take_if(|shown| is_selective || !shown.is_reusable || shown.wanted != wanted);
+        self.shown.take_if(|shown| is_selective || !shown.is_reusable || shown.kind != kind);
         let mut choice = self.choose(shard, task);
         if choice.is_none() {
             // The chosen agent filled up during this round, or no table was shown yet.
@@ -335,14 +343,15 @@ impl<'a> Round<'a> {
         let (batch, pool) =
             (self.batches.entry(shard.group()).or_default(), (&shown.key, shown.pool));
         self.placement.assign((cx, routing), (shard, task), pool, &choice, batch);
-        if let Some(one) = self.agents.get_mut(&choice.candidate.agent) {
+        if let Some(one) = self.found.capacities.get_mut(&choice.candidate.agent) {
             (one.free, one.held) = (if task.alone { 0 } else { one.free - 1 }, one.held + 1);
             shown.open -= u32::from(one.free == 0);
         }
         let queue = &mut self.queues[at];
-        if !std::mem::replace(&mut queue.has_placed, true) {
+        queue.placed += 1;
+        if queue.placed == 1 {
             for id in &queue.agents {
-                self.agents.entry(*id).and_modify(|one| one.in_turn |= bit(shard));
+                self.found.capacities.entry(*id).and_modify(|one| one.in_turn |= bit(shard));
             }
         }
         true
@@ -350,14 +359,16 @@ impl<'a> Round<'a> {
 
     fn choose(&mut self, shard: &Ledger, task: &ReadyTask) -> Option<quorate_dispatch::Choice> {
         let shown = self.shown.as_ref().filter(|shown| shown.open > 0)?;
-        let fits = |id| self.agents.get(&id).is_some_and(|one| one.fits(shard, task));
-        self.placement.choose((&shown.key, shown.pool), fits)
+        let fits = |id| self.found.capacities.get(&id).is_some_and(|one| one.fits(shard, task));
+        self.placement.choose(shown.pool, fits)
     }
 
     /// Shows the policy those of these agents that fit the task.
     fn show(&mut self, cx: &Ctx<'_>, at: usize, task: &ReadyTask, agents: &[AgentId]) {
-        let Queue { shard, wanted, .. } = self.queues[at];
-        let fitting = agents.iter().map(|id| &self.agents[id]).filter(|one| one.fits(shard, task));
+        let Queue { shard, kind, .. } = self.queues[at];
+        let wanted = kind.wanted;
+        let fitting =
+            agents.iter().map(|id| &self.found.capacities[id]).filter(|one| one.fits(shard, task));
         let table: Vec<_> =
             fitting.map(|one| (self.cluster.candidate(one.agent), one.free)).collect();
         if table.is_empty() {
@@ -365,7 +376,7 @@ impl<'a> Round<'a> {
             return;
         }
         let is_reusable = !task.alone && task.avoid.is_none();
-        let alike = self.queues.iter().filter(|queue| queue.is_own && queue.wanted == wanted);
+        let alike = self.queues.iter().filter(|queue| queue.is_own && queue.kind == kind);
         let later: usize = alike.map(|queue| queue.tasks.len()).sum();
         let free = table.iter().fold(0, |sum: u32, (_candidate, free)| sum.saturating_add(*free));
         let free = usize::try_from(free).unwrap_or(usize::MAX);
@@ -377,6 +388,6 @@ impl<'a> Round<'a> {
         };
         let open = u32::try_from(table.len()).unwrap_or(u32::MAX);
         let pool = self.placement.show(cx, &key, table, tasks);
-        self.shown = Some(Shown { wanted, key, pool, open, is_reusable });
+        self.shown = Some(Shown { kind, key, pool, open, is_reusable });
     }
 }

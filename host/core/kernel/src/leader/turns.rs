@@ -38,6 +38,10 @@ impl Turns {
         self.stale = true;
     }
 
+    pub(super) const fn is_stale(&self) -> bool {
+        self.stale
+    }
+
     /// Returns whether a round is due, and marks it as started.
     pub(super) fn start_round(&mut self, now: Time) -> bool {
         let is_due = self.stale || self.wake_at.is_some_and(|at| at <= now);

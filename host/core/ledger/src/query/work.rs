@@ -4,11 +4,15 @@ use std::cmp::Reverse;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use imbl::OrdMap;
+
 use quorate_types::view::LeaseView;
 use quorate_types::{AgentId, Requirements, TaskId, Time};
 
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
+use crate::system::Agent;
+use crate::system::agent_index::Kind;
 
 /// A task that may be leased.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,11 +55,29 @@ pub struct AttemptInfo {
     pub backoff_ms: u64,
 }
 
+fn common_names<'a, A, B>(
+    few: &'a OrdMap<Arc<str>, A>,
+    many: &OrdMap<Arc<str>, B>,
+) -> Vec<&'a str> {
+    few.keys().map(|name| &**name).filter(|name| many.contains_key(*name)).collect()
+}
+
 impl Ledger {
     /// The requirements of each queue that has a task ready at `now`.
     pub fn ready_queues(&self, now: Time) -> impl Iterator<Item = &Arc<Requirements>> {
         let queues = self.shard.indexes.queues.iter();
         queues.filter(move |(_wanted, queue)| queue.is_ready(now)).map(|(wanted, _queue)| wanted)
+    }
+
+    /// The queues that have waiting tasks with these requirements, and that an agent of `system`
+    /// names. The cost depends on the smaller of the two numbers of names.
+    pub fn named_queues<'a>(&'a self, wanted: &Requirements, system: &'a Self) -> Vec<&'a str> {
+        let served = system.system.index.names(Kind::Queue);
+        match self.shard.indexes.named.get(wanted) {
+            Some(waiting) if waiting.len() < served.len() => common_names(waiting, served),
+            Some(waiting) => common_names(served, waiting),
+            None => Vec::new(),
+        }
     }
 
     /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
@@ -70,13 +92,22 @@ impl Ledger {
         wanted: &Requirements,
         now: Time,
     ) -> impl Iterator<Item = ReadyTask> + use<'_> {
-        let ids = self
-            .shard
-            .indexes
-            .queues
-            .get(wanted)
-            .into_iter()
-            .flat_map(move |queue| queue.ready(now));
+        self.ready_in(wanted, None, now)
+    }
+
+    /// Like [`Self::ready`], but only the tasks of `queue` if one is named.
+    pub fn ready_in(
+        &self,
+        wanted: &Requirements,
+        queue: Option<&str>,
+        now: Time,
+    ) -> impl Iterator<Item = ReadyTask> + use<'_> {
+        let indexes = &self.shard.indexes;
+        let queue = match queue {
+            Some(name) => indexes.named.get(wanted).and_then(|named| named.get(name)),
+            None => indexes.queues.get(wanted),
+        };
+        let ids = queue.into_iter().flat_map(move |queue| queue.ready(now));
         let is_ignored = self.shard.kv.faults.injected().priority_ignored;
         ids.filter_map(|id| self.shard.task(id)).map(move |task| ReadyTask {
             id: task.id,
@@ -84,6 +115,20 @@ impl Ledger {
             created: task.created,
             alone: task.recovery().suspected,
             avoid: task.avoid(),
+        })
+    }
+
+    /// The first task of each queue that is ready at `now` and that the agent could take.
+    pub fn first_ready_for<'a>(
+        &'a self,
+        agent: &'a Agent,
+        now: Time,
+    ) -> impl Iterator<Item = ReadyTask> + use<'a> {
+        let kinds = self.ready_queues(now).filter(|wanted| agent.spec.satisfies(wanted));
+        kinds.flat_map(move |wanted| {
+            let named = agent.options.queues.iter().map(|name| Some(name.as_str()));
+            let queues = named.chain(agent.options.queues.is_empty().then_some(None));
+            queues.filter_map(move |queue| self.ready_in(wanted, queue, now).next())
         })
     }
 

@@ -22,6 +22,27 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
+    /// Adds a task that is ready from `from`, given that ledger time is `now`.
+    fn insert(&mut self, task: &Task, from: Time, now: Time) {
+        let priority = Reverse(task.spec.priority);
+        if from <= now {
+            self.ready.insert((priority, task.id));
+        } else {
+            self.waiting.insert((from, priority, task.id));
+        }
+    }
+
+    /// Removes a task, and returns whether that emptied the queue.
+    fn remove(&mut self, task: &Task, from: Time, now: Time) -> bool {
+        let priority = Reverse(task.spec.priority);
+        if from <= now {
+            self.ready.remove(&(priority, task.id));
+        } else {
+            self.waiting.remove(&(from, priority, task.id));
+        }
+        self.is_empty()
+    }
+
     fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.waiting.is_empty()
     }
@@ -82,6 +103,8 @@ pub(crate) struct TaskIndex {
     /// One queue per set of requirements, ordered by namespace first. Tasks that need different
     /// agents never share a queue. Empty queues are removed.
     pub(crate) queues: OrdMap<Arc<Requirements>, Queue>,
+    /// The same tasks, divided further by the name of their queue, for agents that serve only some.
+    pub(crate) named: OrdMap<Arc<Requirements>, OrdMap<Arc<str>, Queue>>,
     /// All delayed tasks, by the time that they become ready.
     pub(crate) wakes: OrdSet<(Time, TaskId)>,
     /// Tasks with a deadline or a queue timeout, by the time that it passes.
@@ -161,15 +184,34 @@ impl TaskIndex {
     pub(super) fn advance(&mut self, now: Time, find: impl Fn(TaskId) -> Option<Arc<Task>>) {
         let until = (now, TaskId(u64::MAX));
         let woken: Vec<_> = self.wakes.range(..=until).copied().collect();
-        self.now = now;
+        let before = std::mem::replace(&mut self.now, now);
         for (from, id) in woken {
             self.wakes.remove(&(from, id));
             let Some(task) = find(id) else { continue };
-            let priority = Reverse(task.spec.priority);
-            if let Some(queue) = self.queues.get_mut(&task.wanted) {
-                queue.waiting.remove(&(from, priority, id));
-                queue.ready.insert((priority, id));
-            }
+            self.enqueue(&task, from, now);
+            self.dequeue(&task, from, before);
+        }
+    }
+
+    fn enqueue(&mut self, task: &Task, from: Time, now: Time) {
+        self.queues.entry(Arc::clone(&task.wanted)).or_default().insert(task, from, now);
+        let named = self.named.entry(Arc::clone(&task.wanted)).or_default();
+        let name = task.spec.queue.as_str();
+        match named.get_mut(name) {
+            Some(queue) => queue.insert(task, from, now),
+            None => named.entry(name.into()).or_default().insert(task, from, now),
+        }
+    }
+
+    fn dequeue(&mut self, task: &Task, from: Time, now: Time) {
+        let name = task.spec.queue.as_str();
+        if self.queues.get_mut(&task.wanted).is_some_and(|all| all.remove(task, from, now)) {
+            self.queues.remove(&task.wanted);
+            self.named.remove(&task.wanted);
+        } else if let Some(named) = self.named.get_mut(&task.wanted)
+            && named.get_mut(name).is_some_and(|queue| queue.remove(task, from, now))
+        {
+            named.remove(name);
         }
     }
 
@@ -204,12 +246,8 @@ impl TaskIndex {
 
     fn put(&mut self, task: &Task, keys: &IndexKeys) {
         if let Some(from) = keys.ready_from {
-            let priority = Reverse(task.spec.priority);
-            let queue = self.queues.entry(Arc::clone(&task.wanted)).or_default();
-            if from <= self.now {
-                queue.ready.insert((priority, task.id));
-            } else {
-                queue.waiting.insert((from, priority, task.id));
+            self.enqueue(task, from, self.now);
+            if from > self.now {
                 self.wakes.insert((from, task.id));
             }
         }
@@ -242,18 +280,9 @@ impl TaskIndex {
 
     fn take(&mut self, task: &Task, keys: &IndexKeys) {
         if let Some(from) = keys.ready_from {
-            let priority = Reverse(task.spec.priority);
-            let emptied = self.queues.get_mut(&task.wanted).is_some_and(|queue| {
-                if from <= self.now {
-                    queue.ready.remove(&(priority, task.id));
-                } else {
-                    queue.waiting.remove(&(from, priority, task.id));
-                    self.wakes.remove(&(from, task.id));
-                }
-                queue.is_empty()
-            });
-            if emptied {
-                self.queues.remove(&task.wanted);
+            self.dequeue(task, from, self.now);
+            if from > self.now {
+                self.wakes.remove(&(from, task.id));
             }
         }
         if let Some(due) = keys.due {

@@ -12,6 +12,7 @@
 mod adopt;
 mod attestation;
 mod expiry;
+mod finish;
 mod index;
 mod lease;
 pub(crate) mod recovery;
@@ -186,6 +187,9 @@ impl Shard {
                 self.check_primary(agent, incarnation).map(|()| self.kv.apply(at, vec![request]))
             }
             ShardCommand::Expire { leases, reason } => Ok(self.expire(at, leases, reason, events)),
+            ShardCommand::Finish { namespace, attempts } => {
+                Ok(self.finish_attempts(at, namespace.as_deref(), attempts, events))
+            }
             ShardCommand::Cancel(task) => self.cancel(at, task, events),
             ShardCommand::AdoptAgents { from, agents } => {
                 Ok(self.adopt_agents(at, from, agents, events))
@@ -242,7 +246,7 @@ impl Shard {
         self.store(task);
     }
 
-    fn purge(&mut self, id: TaskId) {
+    pub(crate) fn purge(&mut self, id: TaskId) {
         if let Some(entry) = self.tasks.remove(&id) {
             self.sum.remove(entry.hash);
             self.indexes.remove(&entry.task);

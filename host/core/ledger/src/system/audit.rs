@@ -43,6 +43,7 @@ pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<Aud
             ("admit member", format!("{} ({}) at {}", member.id, member.name, member.address))
         }
         SystemCommand::Cluster(command) => system.describe(command)?,
+        SystemCommand::Deployment(command) => command.describe()?,
         SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
         SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
         SystemCommand::Promote(Promote::Standby(agent), _) => {
@@ -51,6 +52,7 @@ pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<Aud
         SystemCommand::Promote(Promote::Replace(..), _)
         | SystemCommand::Register(_)
         | SystemCommand::SetLiveness(_)
+        | SystemCommand::Swarm(_)
         | SystemCommand::RemoveAgents { .. }
         | SystemCommand::NodeUp(_)
         | SystemCommand::NodeDown(_)

@@ -4,8 +4,10 @@
 //! the earlier ones. Tasks are affected only once their shard adopts the new epoch.
 
 mod access;
+pub(crate) mod agent_index;
 mod audit;
 mod council;
+pub(crate) mod deployments;
 mod joining;
 mod liveness;
 pub(crate) mod members;
@@ -13,6 +15,7 @@ pub(crate) mod plugin_registry;
 mod registration;
 pub(crate) mod rollout;
 pub(crate) mod standby;
+mod swarms;
 
 use std::sync::Arc;
 
@@ -20,6 +23,7 @@ use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
+use quorate_types::agent::AgentOptions;
 use quorate_types::recovery::Loss;
 use quorate_types::rollout::Plan;
 use quorate_types::{
@@ -27,6 +31,7 @@ use quorate_types::{
     PolicyEpoch, RequestError, Time,
 };
 
+use self::agent_index::AgentIndex;
 use self::members::MemberList;
 use self::plugin_registry::{Item, ItemKey};
 use self::rollout::SlotHistory;
@@ -92,11 +97,16 @@ pub struct Agent {
     /// The cause that ended the latest incarnation that has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Loss>,
+    /// The optional parts of the registration.
+    #[serde(default, skip_serializing_if = "AgentOptions::is_default")]
+    pub options: AgentOptions,
 }
+
+canonical!(AgentOptions { calls, queues, deployment, swarms });
 
 impl Canonical for Agent {
     fn write(&self, out: &mut HashWriter) {
-        let Self { id, incarnation, spec, retired, down, role, plugin, ended } = self;
+        let Self { id, incarnation, spec, retired, down, role, plugin, ended, options } = self;
         (*id, *incarnation).write(out);
         spec.write(out);
         retired.write(out);
@@ -105,6 +115,11 @@ impl Canonical for Agent {
             (*down, *ended).write(out);
             role.write(out);
             plugin.write(out);
+        }
+        // The same holds for the options below feature level 13.
+        if !options.is_default() {
+            "options".write(out);
+            options.write(out);
         }
     }
 }
@@ -157,8 +172,15 @@ pub(crate) struct System {
     pub(crate) member_list: Arc<MemberList>,
     /// Derived: agents by namespace and name.
     pub(crate) names: OrdMap<Arc<(String, String)>, AgentId>,
-    /// Derived: the live agents.
-    pub(crate) live: OrdSet<AgentId>,
+    /// Derived: the agents that are not retired, by their properties.
+    pub(crate) index: AgentIndex,
+    /// Derived: the primaries that a promotion has fenced.
+    pub(crate) fenced: OrdSet<AgentId>,
+    /// Derived: the agents that were promoted, by the index of their latest promotion.
+    pub(crate) promoted: OrdSet<(Index, AgentId)>,
+    /// Derived: the roles that may need a promotion, because they changed since they were checked.
+    unchecked_roles: OrdSet<(String, String)>,
+    pub(crate) swarms: swarms::SwarmIndex,
     /// Derived: the retired agents, longest retired first.
     retired: OrdSet<(Time, AgentId)>,
     /// Derived: the agents that are down but not retired, longest silent first.
@@ -187,12 +209,14 @@ impl System {
         let is_direct = matches!(command, SystemCommand::ActivatePolicy(_));
         let audit_from = if is_direct { FEATURE_LEVEL_COUNCIL } else { FEATURE_LEVEL_REGISTRY };
         let entry = audit::audit_note(self, &command);
+        let review = self.review_swarms(Some(&command));
         let result = match command {
             SystemCommand::NodeUp(up) => self.node_up(at, up, events),
             SystemCommand::NodeDown(down) => self.node_down(at, down, events),
             SystemCommand::RegisterAgent(spec) => self.register(spec.into(), events),
             SystemCommand::Register(registration) => self.register(registration, events),
             SystemCommand::SetLiveness(changes) => Ok(self.set_liveness(at, &changes)),
+            SystemCommand::Swarm(change) => self.change_swarm(at, change),
             SystemCommand::RemoveAgents { absent_ms } => {
                 Ok(self.remove_agents(at, absent_ms, events))
             }
@@ -211,12 +235,14 @@ impl System {
             SystemCommand::RevertPolicy(revert) => self.revert(at, revert, events),
             SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
             SystemCommand::Cluster(command) => self.change_cluster(at.now, command),
+            SystemCommand::Deployment(command) => self.change_deployments(at, command, events),
             SystemCommand::Audit(note) => self.audit(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
         if result.is_ok() {
             self.replace_absent_primaries(at, events);
         }
+        self.settle_swarms(at, &review);
         // Use the level after the command, as the first releases with an audit log did.
         let entry = entry.filter(|_note| self.counters.feature_level >= audit_from);
         let result = match (result, entry) {
@@ -301,20 +327,23 @@ impl System {
     pub(crate) fn store_agent(&mut self, agent: Agent) {
         self.sum.add(RecordHash::of("agent", &agent));
         let agent = Arc::new(agent);
-        if let Some(before) = self.agents.insert(agent.id, Arc::clone(&agent)) {
+        let before = self.agents.insert(agent.id, Arc::clone(&agent));
+        self.index.update(agent.id, before.as_deref(), Some(&agent));
+        if let Some(before) = before {
             self.sum.remove(RecordHash::of("agent", &*before));
             self.unindex(&before);
         } else {
             self.names.insert(Arc::new(name_of(&agent)), agent.id);
         }
-        match &agent.retired {
-            Some(retired) => self.retired.insert((retired.at, agent.id)).is_some(),
-            None => self.live.insert(agent.id).is_some(),
-        };
+        self.retired.extend(agent.retired.as_ref().map(|retired| (retired.at, agent.id)));
+        self.fenced.extend(agent.is_fenced().then_some(agent.id));
+        self.promoted.extend(agent.promotion().map(|promoted| (promoted.index, agent.id)));
+        self.swarms.insert(&agent);
         if let (Some(seen), None) = (agent.down, &agent.retired) {
             self.down.insert((seen, agent.id));
         }
         if let Some(role) = agent.role_key() {
+            self.unchecked_roles.insert(role.clone());
             self.roles.entry(role).or_default().insert(agent.id);
         }
     }
@@ -322,16 +351,21 @@ impl System {
     fn remove_agent(&mut self, id: AgentId) -> Option<Arc<Agent>> {
         let agent = self.agents.remove(&id)?;
         self.sum.remove(RecordHash::of("agent", &*agent));
+        self.index.update(id, Some(&agent), None);
         self.unindex(&agent);
         self.names.remove(&name_of(&agent));
         Some(agent)
     }
 
     fn unindex(&mut self, agent: &Agent) {
-        match &agent.retired {
-            Some(retired) => self.retired.remove(&(retired.at, agent.id)).is_some(),
-            None => self.live.remove(&agent.id).is_some(),
-        };
+        self.swarms.remove(agent);
+        if let Some(retired) = &agent.retired {
+            self.retired.remove(&(retired.at, agent.id));
+            self.fenced.remove(&agent.id);
+        }
+        if let Some(promoted) = agent.promotion() {
+            self.promoted.remove(&(promoted.index, agent.id));
+        }
         if let Some(seen) = agent.down {
             self.down.remove(&(seen, agent.id));
         }
@@ -342,6 +376,7 @@ impl System {
             if members.is_empty() {
                 self.roles.remove(&role);
             }
+            self.unchecked_roles.insert(role);
         }
     }
 
@@ -362,6 +397,7 @@ impl System {
 
     pub(crate) fn store_item(&mut self, item: Item) {
         self.sum.add(RecordHash::of("library", &item));
+        self.recheck_roles_if_drain(&item.key());
         if let Some(before) = self.registry.insert(item.key(), Arc::new(item)) {
             self.sum.remove(RecordHash::of("library", &*before));
         }
@@ -369,6 +405,7 @@ impl System {
 
     pub(crate) fn remove_item(&mut self, key: &ItemKey) -> Option<Arc<Item>> {
         let item = self.registry.remove(key)?;
+        self.recheck_roles_if_drain(key);
         self.sum.remove(RecordHash::of("library", &*item));
         Some(item)
     }

@@ -6,11 +6,12 @@ use quorate_types::agent::Registration;
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
+use super::agent_index::Tag;
 use super::{Agent, Node, Retired, System};
 use crate::command::{NodeDown, NodeUp, RetireAgent, SetCapabilities};
 use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
-use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, clip};
+use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, check_options, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 
 /// Returns whether a running hosted agent registered without its plugin's name, before the feature
@@ -75,8 +76,7 @@ impl System {
         reason: &str,
         events: &mut Events,
     ) {
-        let agents = self.live.iter().filter_map(|id| self.agents.get(id));
-        let hosted: Vec<_> = agents.filter(|agent| agent.spec.node == node).cloned().collect();
+        let hosted: Vec<_> = self.find_agents(&[Tag::Node(node)]).cloned().collect();
         for agent in hosted {
             self.retire(at, &agent, Loss::Node, reason.to_owned(), events);
         }
@@ -110,17 +110,22 @@ impl System {
         registration: Registration,
         events: &mut Events,
     ) -> StepResult {
-        let Registration { spec, standby_for, plugin } = registration;
+        if self.counters.feature_level >= crate::FEATURE_LEVEL_WORKERS {
+            self.check_replica(&registration)?;
+        }
+        let Registration { spec, standby_for, plugin, options } = registration;
         check_agent(&spec)?;
+        check_options(&options)?;
         plugin.as_deref().map_or(Ok(()), |plugin| check_name("plugin", plugin))?;
         self.check_node_is_up(&spec)?;
+        let options = self.with_joined_swarms(&spec, options)?;
         let before = self.named(&spec.namespace, &spec.name).cloned();
         if let Some(before) = &before
             && standby_for.is_none()
             && plugin.is_some()
             && predates_plugin_names(before, &spec)
         {
-            self.store_registered(Agent { plugin, ..Agent::clone(before) });
+            self.store_registered(Agent { plugin, options, ..Agent::clone(before) });
             return Ok(Outcome::Registered(before.id, before.incarnation));
         }
         let role = self.role_for(&spec, before.as_deref(), standby_for)?;
@@ -151,6 +156,7 @@ impl System {
             role,
             plugin,
             ended,
+            options,
         });
         Ok(Outcome::Registered(id, incarnation))
     }

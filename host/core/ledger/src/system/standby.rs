@@ -15,6 +15,7 @@ use quorate_types::agent::{Promote, Promoted};
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentSpec, CapabilitySet, EventKind, RequestError};
 
+use super::plugin_registry::ItemKey;
 use super::{Agent, System};
 use crate::entry::ApplyAt;
 use crate::limits::{ROLE_AGENTS_MAX, check_name, clip};
@@ -64,6 +65,10 @@ impl Agent {
     /// Whether a promotion ended the agent's incarnation, and the agent has not returned or left.
     pub(crate) fn is_fenced(&self) -> bool {
         self.retired.as_ref().is_some_and(|retired| retired.reason.starts_with(FENCED))
+    }
+
+    pub(crate) fn promotion(&self) -> Option<&Promoted> {
+        self.role.as_ref()?.promoted.as_ref()
     }
 
     fn own_keys(&self) -> &str {
@@ -297,9 +302,17 @@ impl System {
         Ok(Outcome::Promoted(self.take_over(at, standby, clip(reason), events)))
     }
 
+    /// A drain and its end change which agents are usable, without changing their records.
+    pub(super) fn recheck_roles_if_drain(&mut self, changed: &ItemKey) {
+        if matches!(changed, ItemKey::Drained(_)) {
+            self.unchecked_roles.extend(self.roles.keys().cloned());
+        }
+    }
+
     /// Promotes a standby in every role whose primary is down, retired, removed or drained.
     pub(super) fn replace_absent_primaries(&mut self, at: ApplyAt, events: &mut Events) {
-        for ids in self.roles.clone().values() {
+        for role in std::mem::take(&mut self.unchecked_roles) {
+            let Some(ids) = self.roles.get(&role).cloned() else { continue };
             let members = || ids.iter().filter_map(|id| self.agents.get(id));
             let primary = members().find(|member| !member.is_standby());
             let is_usable = |member: &&Arc<Agent>| member.is_present() && !self.is_draining(member);

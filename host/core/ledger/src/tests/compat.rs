@@ -14,6 +14,7 @@ use quorate_types::{RequestError, Submission, cbor};
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
+use crate::DeploymentCommand;
 use crate::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
     ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption,
@@ -76,8 +77,20 @@ fn system_commands() -> Samples<SystemCommand> {
             agent: AGENT, incarnation: INCARNATION, capabilities: capabilities(),
         }),
         "cluster" => Cluster(ClusterCommand::Drain(NODE, false)),
+        "deployment" => Deployment(crate::DeploymentCommand::Place(Vec::new())),
         "register" => Register(registration()),
+        "register-with-options" => Register(quorate_types::agent::Registration {
+            options: agent_options(),
+            ..registration()
+        }),
         "set-liveness" => SetLiveness(liveness_changes()),
+        "swarm-join" => Swarm(quorate_types::swarm::SwarmChange::Join {
+            namespace: "team".into(), swarm: "reviewers".into(), agents: vec!["a7".into()],
+        }),
+        "swarm-leave" => Swarm(quorate_types::swarm::SwarmChange::Leave {
+            namespace: "team".into(), swarm: "reviewers".into(), agents: vec!["a7".into()],
+        }),
+        "swarm-step-down" => Swarm(quorate_types::swarm::SwarmChange::StepDown(AGENT, TOKEN)),
         "remove-agents" => RemoveAgents { absent_ms: 86_400_000 },
         "promote-standby" => Promote(Promote::Standby(AGENT), "why".into()),
         "replace-primary" => Promote(Promote::Replace(AGENT, INCARNATION), "why".into()),
@@ -87,10 +100,31 @@ fn system_commands() -> Samples<SystemCommand> {
         "join" => Join(Some(DIGEST), member()),
         "set-address" => SetAddress(NODE, "node-3:7401".into()),
         "drain" => Drain(NODE, true),
+        "join-worker" => JoinWorker(member()),
+        "admit-worker" => AdmitWorker(member()),
+        "set-labels" => SetLabels(NODE, [("zone".into(), "a".into())].into()),
         "reserve-chosen" => ReserveChosen(Reservation { group: GROUP, voters: [NODE].into() }),
     );
     cluster.extend(wrap("change-access", access_changes(), ClusterCommand::ChangeAccess));
     commands.extend(wrap("cluster", cluster, SystemCommand::Cluster));
+    let (id, replicas) = (deployment_name, quorate_types::deployment::Replicas::EveryNode);
+    let deployments = variants!(DeploymentCommand;
+        "deploy" => Deploy(Box::new(crate::NewDeployment {
+            id: id(),
+            plugin: "crier".into(),
+            digest: DIGEST,
+            origin: Some(PluginOrigin { publisher: PUBLISHER, name: "crier".into(), version: version() }),
+            spec: deployment_spec(),
+        })),
+        "deny" => Deny(id(), "why".into()),
+        "scale" => Scale(id(), replicas),
+        "undeploy" => Undeploy(id()),
+        "report" => Report(id(), node_report()),
+        "place" => Place(vec![crate::Placement {
+            id: id(), base: quorate_types::Index(9), remove: vec![1], stop: vec![2], add: vec![NODE],
+        }]),
+    );
+    commands.extend(wrap("deployment", deployments, SystemCommand::Deployment));
     commands.extend(wrap("change-library", library_changes(), SystemCommand::ChangeRegistry));
     commands
 }
@@ -164,6 +198,15 @@ fn shard_commands() -> Samples<ShardCommand> {
         "lose" => Lose(all(losses).into_iter().map(lost).collect()),
         "retry-tasks" => RetryTasks(TaskSelector::Id(task())),
         "remove-tasks" => RemoveTasks(task_filter_page()),
+        "finish" => Finish {
+            namespace: Some("team".into()),
+            attempts: vec![(
+                quorate_types::worker::AttemptEnd {
+                    task: task(), token: TOKEN, result: failure(), signature: Some(SIGNATURE),
+                },
+                Some(recovery_plan(NextAttempt::After(5))),
+            )],
+        },
         "agent-kv" => AgentKv { agent: AGENT, incarnation: INCARNATION, request: kv_request() },
     )
 }
@@ -205,6 +248,7 @@ fn outcomes_match_frozen_samples() {
         "recorded" => Recorded(Some("answer".into())),
         "tasks-changed" => TasksChanged(tasks_changed()),
         "promoted" => Promoted(promoted()),
+        "finished" => Finished(vec![Ok(()), Err(RequestError::Conflict("why".into()))]),
         "token" => Token(token_info()),
         "invitation" => Invitation(invitation_info()),
         "joined" => Joined(NODE),

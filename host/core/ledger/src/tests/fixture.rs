@@ -48,7 +48,11 @@ impl World {
         let restored = Ledger::restore(Ledger::new(&Faults::none()), &self.ledger.snapshot());
         let restored = restored.expect("a valid snapshot");
         assert_eq!(restored.shard.indexes, self.ledger.shard.indexes);
+        assert_eq!(restored.system.index, self.ledger.system.index);
+        assert_eq!(restored.system.fenced, self.ledger.system.fenced);
+        assert_eq!(restored.system.promoted, self.ledger.system.promoted);
         assert_eq!(restored.system.roles, self.ledger.system.roles);
+        assert_eq!(restored.system.swarms, self.ledger.system.swarms);
         assert_eq!(restored.oldest_absence(), self.ledger.oldest_absence());
         self.ledger = restored;
     }

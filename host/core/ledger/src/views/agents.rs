@@ -1,28 +1,63 @@
 //! The API's views of agents, as far as the ledger knows them. The kernel adds what gossip knows.
 
-use quorate_types::agent::{AgentDetail, AgentStatus};
+use quorate_types::agent::{AgentDetail, AgentPage, AgentQuery, AgentStatus};
 use quorate_types::kv::AGENT_KEY_PREFIX;
 use quorate_types::service::AgentFilter;
 use quorate_types::view::AgentView;
-use quorate_types::{AgentId, CapabilitySet};
+use quorate_types::{AgentId, CapabilitySet, cbor};
 
 use super::Views;
+use crate::agent_set::AgentSet;
+use crate::query::PAGE_BYTES_MAX;
 use crate::system::Agent;
+use crate::system::agent_index::Tag;
 
 impl Views {
     /// The agents that match the filter and are not retired, without their load.
     pub fn agent_views(&self, filter: &AgentFilter) -> Vec<AgentView> {
-        matching(self.agents(), filter).map(|agent| self.agent_view(agent)).collect()
+        let capabilities = CapabilitySet::from(filter.capabilities.clone());
+        let tags = Tag::all_of(filter.namespace.as_deref(), &capabilities);
+        self.find_agents(&tags).map(|agent| self.agent_view(agent)).collect()
     }
 
     /// The same agents and the primaries that a promotion has fenced, each with its replicated
     /// status: up, down or standby.
     pub fn agent_details(&self, filter: &AgentFilter) -> Vec<AgentDetail> {
-        let members = self.system().system.roles.values().flatten();
-        let fenced = members.filter_map(|id| self.agent(*id)).filter(|agent| agent.is_fenced());
-        let mut agents: Vec<_> = matching(self.agents().chain(fenced), filter).collect();
+        let AgentFilter { namespace, capabilities } = filter.clone();
+        let capabilities = capabilities.into();
+        self.agent_page(&AgentQuery { namespace, capabilities, ..AgentQuery::default() }).agents
+    }
+
+    /// One page of those agents, ordered by id. A page of large records may be short.
+    pub fn agent_page(&self, query: &AgentQuery) -> AgentPage {
+        let AgentQuery { namespace, capabilities, callable, after, limit } = query;
+        let limit = limit.map_or(usize::MAX, |limit| (limit as usize).max(1));
+        let from = after.map_or(AgentId(0), |after| AgentId(after.0.saturating_add(1)));
+        let mut tags = Tag::all_of(namespace.as_deref(), capabilities);
+        tags.extend(callable.then_some(Tag::Callable));
+        let system = self.system();
+        let registered = system.find_agents_from(&tags, from, &AgentSet::default());
+        let fenced = system.system.fenced.range(from..).filter_map(|id| self.agent(*id));
+        let fenced = fenced.filter(|agent| {
+            namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
+                && agent.spec.capabilities.covers(capabilities)
+                && (!callable || agent.takes_calls())
+        });
+        // One more than the limit shows whether another page follows.
+        let ahead = limit.saturating_add(1);
+        let mut agents: Vec<_> = registered.take(ahead).chain(fenced.take(ahead)).collect();
         agents.sort_by_key(|agent| agent.id);
-        agents.into_iter().map(|agent| self.detail(agent)).collect()
+        let (mut page, mut bytes) = (AgentPage::default(), 0);
+        for agent in agents {
+            if page.agents.len() == limit || bytes > PAGE_BYTES_MAX {
+                page.cursor = page.agents.last().map(|last| last.agent.id);
+                break;
+            }
+            let detail = self.detail(agent);
+            bytes += if query.limit.is_some() { cbor::length(&detail) } else { 0 };
+            page.agents.push(detail);
+        }
+        page
     }
 
     /// One agent with its replicated status. A retired agent is down.
@@ -55,17 +90,7 @@ impl Views {
             role: agent.role.as_ref().map(|role| role.name.clone()),
             keys: agent.role.as_ref().map(|role| format!("{AGENT_KEY_PREFIX}{}/", role.keys)),
             reason: agent.retired.as_ref().map(|retired| retired.reason.clone()),
+            options: agent.options.clone(),
         }
     }
-}
-
-fn matching<'a>(
-    agents: impl Iterator<Item = &'a Agent>,
-    filter: &AgentFilter,
-) -> impl Iterator<Item = &'a Agent> {
-    let wanted = CapabilitySet::from(filter.capabilities.clone());
-    agents.filter(move |agent| {
-        filter.namespace.as_ref().is_none_or(|named| *named == agent.spec.namespace)
-            && agent.spec.capabilities.covers(&wanted)
-    })
 }

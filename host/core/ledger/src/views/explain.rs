@@ -8,6 +8,7 @@ use super::Views;
 use crate::ledger::Ledger;
 use crate::shard::task::{Phase, Task};
 use crate::system::Agent;
+use crate::system::agent_index::Tag;
 
 impl Views {
     /// A task's routing history together with the failure policy's decisions.
@@ -35,9 +36,18 @@ impl Views {
                 format!("it may not start for another {until} ms")
             });
         }
-        let eligible: Vec<&Agent> = self.agents_for(&task.wanted).collect();
+        let mut eligible: Vec<&Agent> = self.agents_for(&task.wanted).collect();
         if eligible.is_empty() {
             return Some(self.no_agent_reason(&task.wanted));
+        }
+        let (capable, queue) = (eligible.len(), &task.spec.queue);
+        eligible.retain(|agent| agent.serves(queue));
+        if eligible.is_empty() {
+            return Some(format!(
+                "no live agent with {} serves queue `{queue}`; matching agents that name other \
+                 queues: {capable}",
+                task.wanted
+            ));
         }
         let until = if task.recovery().suspected {
             "with no other task, because a worker was lost with this one"
@@ -56,11 +66,9 @@ impl Views {
     }
 
     fn no_agent_reason(&self, wanted: &Requirements) -> String {
-        let foreign = self.agents().filter(|agent| {
-            agent.spec.namespace != wanted.namespace
-                && agent.spec.capabilities.covers(&wanted.capabilities)
-        });
-        let matching = || self.agents().filter(|agent| agent.spec.satisfies(wanted));
+        let capable = || self.find_agents(&Tag::all_of(None, &wanted.capabilities));
+        let foreign = capable().filter(|agent| agent.spec.namespace != wanted.namespace);
+        let matching = || capable().filter(|agent| agent.spec.satisfies(wanted));
         let counts = [
             ("in other namespaces, which cannot take it", foreign.count()),
             ("that are down", matching().filter(|agent| agent.down.is_some()).count()),

@@ -183,36 +183,24 @@ impl Breakers {
 /// Successes that the policy has not seen yet, so that a healthy attempt does not enter the
 /// sandbox. It has one entry per agent.
 #[derive(Clone, Debug, Default)]
-pub struct SuccessBatch(Vec<Successes>);
+pub struct SuccessBatch(BTreeMap<u64, Successes>);
 
 impl SuccessBatch {
     /// Counts a successful attempt.
     pub fn record(&mut self, agent: u64, probe: bool) {
-        let found = self.0.binary_search_by_key(&agent, |successes| successes.agent);
-        let index = found.unwrap_or_else(|index| {
-            self.0.insert(index, Successes { agent, count: 0, probes: 0 });
-            index
-        });
-        let successes = &mut self.0[index];
+        let successes = self.0.entry(agent).or_insert(Successes { agent, count: 0, probes: 0 });
         successes.count = successes.count.saturating_add(1);
         successes.probes = successes.probes.saturating_add(probe.into());
     }
 
-    /// Returns the successes in pieces of a size that a policy accepts in one call.
-    pub fn chunks(&self) -> impl Iterator<Item = &[Successes]> {
-        self.0.chunks(BATCH_MAX)
-    }
-
-    /// Forgets the successes.
-    pub fn clear(&mut self) {
-        self.0.clear();
+    /// Removes and returns the successes, ordered by agent.
+    pub fn take(&mut self) -> Vec<Successes> {
+        std::mem::take(&mut self.0).into_values().collect()
     }
 
     /// Reports the successes to `policy`, and forgets them even if the policy fails.
     pub fn flush(&mut self, now_ms: u64, policy: &mut dyn FailurePolicy) -> Result<(), Fault> {
-        let reported = self.chunks().try_for_each(|batch| policy.succeeded(now_ms, batch));
-        self.clear();
-        reported
+        self.take().chunks(BATCH_MAX).try_for_each(|batch| policy.succeeded(now_ms, batch))
     }
 
     /// Whether there is nothing to report.
@@ -276,6 +264,7 @@ mod tests {
             Successes { agent: 3, count: 1, probes: 1 },
             Successes { agent: 7, count: 2, probes: 0 },
         ];
-        assert_eq!(batch.chunks().collect::<Vec<_>>(), [expected]);
+        assert_eq!(batch.take(), expected);
+        assert!(batch.is_empty());
     }
 }

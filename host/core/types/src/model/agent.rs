@@ -1,8 +1,11 @@
 //! Agents: the logical workers that tasks are leased to and calls are routed to.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AgentId, Incarnation, Index, NodeId};
+use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::time::Time;
 use crate::view::AgentView;
 
@@ -100,7 +103,31 @@ impl AgentSpec {
     }
 }
 
-/// An agent's registration, with the parts that require feature level 11.
+/// The optional parts of an agent's registration. Each registration replaces them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentOptions {
+    /// Whether an external worker takes calls. A hosted agent always does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub calls: bool,
+    /// The queues whose tasks the agent takes. An agent that names none serves every queue.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub queues: BTreeSet<String>,
+    /// The deployment, in the agent's namespace, of which the agent is a replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub deployment: Option<String>,
+    /// The swarms, in the agent's namespace, of which the agent is a member.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub swarms: BTreeSet<String>,
+}
+
+impl AgentOptions {
+    /// Whether no option is set.
+    pub fn is_default(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// An agent's registration, with the parts that require feature level 11 or higher.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
@@ -110,11 +137,27 @@ pub struct Registration {
     pub standby_for: Option<String>,
     /// The name of a hosted agent's plugin, under which its durable keys are stored.
     pub plugin: Option<String>,
+    /// The optional parts.
+    #[serde(default, skip_serializing_if = "AgentOptions::is_default")]
+    pub options: AgentOptions,
+}
+
+impl Registration {
+    /// The feature level from which every member can decode the registration.
+    pub fn level(&self) -> u32 {
+        if !self.options.swarms.is_empty() {
+            FEATURE_LEVEL_SWARMS
+        } else if self.options.is_default() {
+            FEATURE_LEVEL_FAILURE_HANDLING
+        } else {
+            FEATURE_LEVEL_WORKERS
+        }
+    }
 }
 
 impl From<AgentSpec> for Registration {
     fn from(spec: AgentSpec) -> Self {
-        Self { spec, standby_for: None, plugin: None }
+        Self { spec, standby_for: None, plugin: None, options: AgentOptions::default() }
     }
 }
 
@@ -217,6 +260,34 @@ pub struct AgentDetail {
     /// The reason why the agent's registration ended, if it has.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
+    /// The optional parts of the registration.
+    #[serde(flatten)]
+    pub options: AgentOptions,
+}
+
+/// A query for one page of agents. The default matches every agent.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentQuery {
+    /// In this namespace. `None` matches every namespace.
+    pub namespace: Option<String>,
+    /// With all of these capabilities.
+    pub capabilities: CapabilitySet,
+    /// Only agents that take calls.
+    pub callable: bool,
+    /// After this agent: the cursor of the previous page.
+    pub after: Option<AgentId>,
+    /// Maximum agents to return. `None` returns all of them.
+    pub limit: Option<u32>,
+}
+
+/// A page of agents, ordered by id.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AgentPage {
+    /// The agents.
+    pub agents: Vec<AgentDetail>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<AgentId>,
 }
 
 /// A sample of an agent's load. Samples travel by gossip and may be stale.

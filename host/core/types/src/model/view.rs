@@ -268,6 +268,9 @@ pub struct CallSpec {
     /// Only the routing node reads the key; it is not forwarded.
     #[serde(skip)]
     pub key: Option<String>,
+    /// Set by the mailbox of the agent's own node, so it is never forwarded either.
+    #[serde(skip)]
+    pub broadcast: Option<crate::swarm::BroadcastInfo>,
 }
 
 impl CallSpec {
@@ -311,6 +314,7 @@ mod tests {
             idempotent: false,
             trace: TraceId::default(),
             key: None,
+            broadcast: None,
         };
         assert_eq!(call.requirements().to_string(), "[a, b] in namespace `a`");
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use quorate_dispatch::{GuardedPolicy, POOLS_MAX, PolicyRef, PolicySource};
+use quorate_dispatch::{GuardedPolicy, OPEN_POOLS_MAX, PolicyRef, PolicySource};
 use quorate_ledger::{Activate, FEATURE_LEVEL_REGISTRY, SystemCommand};
 use quorate_policy::Snapshot;
 use quorate_types::{DisconnectReason, NetworkEvent};
@@ -282,7 +282,8 @@ impl PolicySource for Held {
 
 #[test]
 fn task_pools_are_bounded() {
-    let kinds: Vec<String> = (0..2 * POOLS_MAX).map(|number| format!("kind{number}")).collect();
+    let kinds: Vec<String> =
+        (0..2 * OPEN_POOLS_MAX).map(|number| format!("kind{number}")).collect();
     let agents: Vec<&str> = kinds.iter().map(String::as_str).collect();
     let mut env = Harness::with_agents(&agents);
     let held = Arc::new(());
@@ -292,9 +293,9 @@ fn task_pools_are_bounded() {
     }
     assert_eq!(env.work.len(), kinds.len(), "every task is placed");
     let open = Arc::strong_count(&held) - 2;
-    assert_eq!(open, POOLS_MAX, "the oldest pools were evicted");
+    assert_eq!(open, OPEN_POOLS_MAX, "the oldest pools were parked");
     while let Some((work, _order)) = env.work.pop() {
         env.feed(Input::WorkEnded(work, Ok(Payload::default())));
     }
-    assert_eq!(Arc::strong_count(&held) - 2, POOLS_MAX, "a completion opens no pool");
+    assert_eq!(Arc::strong_count(&held) - 2, OPEN_POOLS_MAX, "a completion opens no pool");
 }

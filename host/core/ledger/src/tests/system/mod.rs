@@ -2,8 +2,10 @@
 
 mod access;
 mod council;
+pub(super) mod deployments;
 mod members;
 mod plugin_registry;
 mod registration;
 mod rollouts;
 mod standby;
+mod swarms;

@@ -84,9 +84,9 @@ fn promotion_moves_role_work_and_keys_and_fences_the_primary() {
     let hosted = |name, capability, plugin: &str, primary: Option<&str>| {
         let spec = agent(name, N1, Incarnation(1), &[capability]);
         SystemCommand::Register(Registration {
-            spec,
             standby_for: primary.map(str::to_owned),
             plugin: Some(plugin.to_owned()),
+            ..Registration::from(spec)
         })
     };
     // The primary has been running since before plugin names were recorded.

@@ -1,0 +1,90 @@
+//! Searches of the agent registry: `GET /v1/agents`, and the check behind a call's `?wait=false`.
+
+use axum::response::IntoResponse;
+use quorate_types::Request;
+use quorate_types::agent::AgentQuery;
+use quorate_types::http::AgentDetails;
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::service::Consistency;
+use quorate_types::view::CallSpec;
+
+use crate::server::{ApiError, ApiResult, Input, reply};
+
+/// Agents that the API asks the node for at a time, so that no reply exceeds a frame.
+const BATCH: u32 = 1000;
+/// Time for which a call waits for the leader to confirm that no agent exists, milliseconds.
+const CONFIRM_MS: u64 = 1000;
+
+/// Lists one page if `limit` or `cursor` is given, and otherwise all matching agents.
+pub(crate) async fn list(input: &Input) -> ApiResult {
+    let (params, consistency) = (&input.params, input.params.consistency()?);
+    let capabilities = params.all("capability");
+    input.warn_of_capabilities(&capabilities);
+    let is_paged = params.text("limit").is_some() || params.text("cursor").is_some();
+    let limit = is_paged.then(|| params.page_size()).transpose()?;
+    let mut query = AgentQuery {
+        namespace: input.named_namespace().map(str::to_owned),
+        capabilities: capabilities.into(),
+        callable: params.flag("callable")?.unwrap_or(false),
+        after: params.one("cursor")?,
+        // A token that is limited to some namespaces may see only a few agents of each batch.
+        limit: limit.filter(|_limit| !input.access.is_limited()).or(Some(BATCH)),
+    };
+    let (mut agents, limit) = (Vec::new(), limit.map_or(usize::MAX, |limit| limit as usize));
+    loop {
+        let request = Request::FindAgents(query.clone(), consistency);
+        let page = reply!(AgentPage, input.request(request));
+        let found = page.agents.into_iter();
+        agents.extend(found.filter(|one| input.access.allows(&one.agent.spec.namespace)));
+        query.after = page.cursor;
+        if query.after.is_none() || agents.len() >= limit {
+            break;
+        }
+    }
+    if agents.len() > limit {
+        agents.truncate(limit);
+        query.after = agents.last().map(|last| last.agent.id);
+    }
+    let (cursor, stale) = (query.after.map(|id| id.to_string()), consistency == Consistency::Stale);
+    Ok(input.with_warnings(AgentDetails { agents, cursor, stale }).into_response())
+}
+
+/// Fails if no registered agent could ever serve the call. An agent that is busy, down or a standby
+/// may still serve it. So may one that cannot be ruled out because no quorum answers.
+pub(crate) async fn check_servable(input: &Input, call: &CallSpec) -> Result<(), ApiError> {
+    let exists = |callable, consistency| has_agent(input, call, callable, consistency);
+    // This node's state may lack a registration that another node has just acknowledged.
+    if exists(true, Consistency::Stale).await.unwrap_or(true)
+        || exists(true, Consistency::Linearizable).await.unwrap_or(true)
+    {
+        return Ok(());
+    }
+    let wanted = call.requirements();
+    let (reason, next) = if exists(false, Consistency::Stale).await.unwrap_or(false) {
+        let reason = format!("the external workers that have {wanted} take only tasks");
+        (reason, "submit a task instead, or register a worker with `\"calls\": true`")
+    } else {
+        let reason = format!("no registered agent has {wanted}");
+        (reason, "check `quorate agent ls`, or deploy an agent with these capabilities")
+    };
+    let detail = format!("no agent can serve this call: {reason}");
+    Err(Problem::new(ProblemKind::NotFound, detail, next).into())
+}
+
+async fn has_agent(
+    input: &Input,
+    call: &CallSpec,
+    callable: bool,
+    consistency: Consistency,
+) -> Result<bool, ApiError> {
+    let query = AgentQuery {
+        namespace: Some(call.namespace.clone()),
+        capabilities: call.capabilities.clone().into(),
+        callable,
+        after: None,
+        limit: Some(1),
+    };
+    let request = Request::FindAgents(query, consistency);
+    let page = reply!(AgentPage, input.api.request(request, call.deadline_ms.min(CONFIRM_MS)));
+    Ok(!page.agents.is_empty())
+}

@@ -1,0 +1,82 @@
+//! Finds the changes of the system group that a shard has not adopted yet.
+
+use std::collections::BTreeSet;
+
+use imbl::OrdMap;
+
+use quorate_types::AgentId;
+
+use crate::command::{AdoptedStatus, AgentAdoption, PolicyAdoption, ShardCommand};
+use crate::feeds::{AgentFeed, catch_up};
+use crate::ledger::Ledger;
+use crate::limits::ADOPTIONS_MAX;
+use crate::shard::{AdoptedAgent, Shard};
+use crate::system::System;
+
+/// The adoptions of one shard. Each poll compares only the agents that have changed on either side.
+#[derive(Debug, Default)]
+pub struct Adoptions {
+    registered: AgentFeed,
+    adopted: OrdMap<AgentId, AdoptedAgent>,
+    /// The agents whose two records may differ.
+    pending: BTreeSet<AgentId>,
+}
+
+impl Adoptions {
+    /// Returns the commands that bring `shard` up to date with `system`: usually none, and none if
+    /// `system` is older than the last adoption. The shard's leader proposes them until none are
+    /// left, which can take several rounds because entries are limited in size.
+    pub fn poll(&mut self, system: &Ledger, shard: &Ledger) -> Vec<ShardCommand> {
+        let (from, mut commands) = (system.index, Vec::new());
+        if from < shard.shard.counters.adopted_from {
+            return commands;
+        }
+        self.pending.extend(self.registered.poll(system).iter().map(|change| change.id));
+        let (system, shard) = (&system.system, &shard.shard);
+        self.pending.extend(catch_up(&mut self.adopted, &shard.agents, |id, _before, _after| id));
+        let agents = self.pending.iter().filter_map(|agent| adoption(system, shard, *agent));
+        let mut agents: Vec<_> = agents.collect();
+        self.pending = agents.iter().map(|adoption| adoption.agent).collect();
+        agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Evicted);
+        if agents.len() > ADOPTIONS_MAX || !system.roles.is_empty() {
+            // A previous primary is fenced no later than its successor is admitted.
+            agents.sort_by_key(|adoption| adoption.status == AdoptedStatus::Live);
+            agents.truncate(ADOPTIONS_MAX);
+        }
+        if !agents.is_empty() {
+            commands.push(ShardCommand::AdoptAgents { from, agents });
+        }
+        let newer = system.policies.values();
+        let newer = newer.filter(|policy| policy.epoch > shard.adopted_epoch(&policy.slot));
+        commands.extend(newer.map(|policy| {
+            let (slot, name) = (policy.slot.clone(), policy.name.clone());
+            ShardCommand::AdoptPolicy(PolicyAdoption { slot, epoch: policy.epoch, name })
+        }));
+        commands
+    }
+}
+
+/// Returns the adoption that the shard is missing for an agent, if any.
+fn adoption(system: &System, shard: &Shard, id: AgentId) -> Option<AgentAdoption> {
+    let recorded = shard.agents.get(&id);
+    let Some(agent) = system.agents.get(&id) else {
+        return recorded.map(|recorded| AgentAdoption {
+            agent: id,
+            incarnation: recorded.incarnation,
+            status: AdoptedStatus::Evicted,
+            reason: "its agent is no longer of record".to_owned(),
+            loss: None,
+        });
+    };
+    let (status, reason) = match &agent.retired {
+        Some(retired) => (AdoptedStatus::Retired, retired.reason.as_str()),
+        None if agent.is_standby() => (AdoptedStatus::Standby, "its agent became a standby"),
+        None => (AdoptedStatus::Live, "its agent registered again"),
+    };
+    let incarnation = agent.incarnation;
+    if recorded.is_some_and(|known| (known.incarnation, known.status()) == (incarnation, status)) {
+        return None;
+    }
+    let (reason, loss) = (reason.to_owned(), agent.ended);
+    Some(AgentAdoption { agent: id, incarnation, status, reason, loss })
+}

@@ -1,0 +1,97 @@
+//! The bodies of a shard's commands: assignments, lost attempts and adoptions.
+
+use serde::{Deserialize, Serialize};
+
+use quorate_types::attestation::Attester;
+use quorate_types::recovery::{Loss, RecoveryPlan};
+use quorate_types::{AgentId, Incarnation, LoadSample, PolicyEpoch, TaskId, Token};
+
+/// An attempt that ended without a report from its agent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LostAttempt {
+    /// The task.
+    pub task: TaskId,
+    /// The lease's fencing token.
+    pub token: Token,
+    /// The cause.
+    pub loss: Loss,
+    /// The reason to record.
+    pub reason: String,
+    /// Whether the agent also holds leases in other shards.
+    pub shared: bool,
+    /// The failure policy's plan, if the policy was asked.
+    pub plan: Option<RecoveryPlan>,
+}
+
+/// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Assignment {
+    /// The task.
+    pub task: TaskId,
+    /// The chosen agent.
+    pub agent: AgentId,
+    /// The agent's incarnation, which must match the one that the shard has adopted.
+    pub incarnation: Incarnation,
+    /// The balancer's epoch, which must match the one that the shard has adopted.
+    pub policy_epoch: PolicyEpoch,
+    /// The policy's name.
+    pub policy: String,
+    /// Whether the native fallback made the decision.
+    pub fallback: bool,
+    /// The number of eligible agents.
+    pub candidates: u32,
+    /// The chosen agent's load, as the policy saw it.
+    #[serde(rename = "reading")]
+    pub load: LoadSample,
+    /// The lease's term, in milliseconds.
+    pub term_ms: u64,
+    /// The node that must sign the result, if results are compared. Requires feature level 9.
+    #[serde(rename = "witness", default, skip_serializing_if = "Option::is_none")]
+    pub attester: Option<Attester>,
+}
+
+/// The status that a shard records for an agent's incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdoptedStatus {
+    /// The incarnation may hold leases.
+    Live,
+    /// The incarnation has ended and has no successor.
+    Retired,
+    /// The system state machine has evicted the agent, so the shard drops it too.
+    #[serde(rename = "Forgotten")]
+    Evicted,
+    /// The incarnation may hold leases only after a promotion. Requires feature level 11.
+    Standby,
+}
+
+/// An agent incarnation for a shard to adopt. Leases of all other incarnations are requeued.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AgentAdoption {
+    /// The agent.
+    pub agent: AgentId,
+    /// The incarnation. The shard ignores it if it has adopted a newer one.
+    pub incarnation: Incarnation,
+    /// The incarnation's status.
+    #[serde(rename = "standing")]
+    pub status: AdoptedStatus,
+    /// The reason recorded on requeued leases.
+    pub reason: String,
+    /// The cause that those leases are lost with. Requires feature level 11.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss: Option<Loss>,
+}
+
+/// A slot's policy for a shard to adopt.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PolicyAdoption {
+    /// The slot.
+    pub slot: String,
+    /// The policy's epoch. The shard ignores it if it has adopted a newer one.
+    pub epoch: PolicyEpoch,
+    /// The policy's name.
+    pub name: String,
+}

@@ -1,0 +1,66 @@
+//! Lookups of agents through the index.
+
+use std::sync::Arc;
+
+use quorate_types::agent::Promoted;
+use quorate_types::{AgentId, Index, Requirements};
+
+use crate::agent_set::{AgentSet, intersection};
+use crate::ledger::Ledger;
+use crate::system::Agent;
+use crate::system::agent_index::{Kind, Tag};
+
+impl Ledger {
+    /// The agents that are not retired and have all `tags`, ordered by id.
+    pub fn find_agents(&self, tags: &[Tag<'_>]) -> impl Iterator<Item = &Agent> + use<'_> {
+        self.system.find_agents(tags)
+    }
+
+    /// Like [`Self::find_agents`], starting at id `from` and skipping the agents in `except`.
+    pub fn find_agents_from(
+        &self,
+        tags: &[Tag<'_>],
+        from: AgentId,
+        except: &AgentSet,
+    ) -> impl Iterator<Item = &Agent> + use<'_> {
+        let ids = self.system.index.find(tags, Some(except.clone()), from);
+        ids.filter_map(|id| self.agent(id))
+    }
+
+    /// Like [`Self::find_agents`], but only the agents in `among`, and at most `limit` of them.
+    pub fn find_agents_among(
+        &self,
+        tags: &[Tag<'_>],
+        among: &AgentSet,
+        limit: usize,
+    ) -> Vec<&Agent> {
+        let Some(mut sets) = self.system.index.sets(tags) else { return Vec::new() };
+        sets.push(among);
+        intersection(sets, None, AgentId(0)).take(limit).filter_map(|id| self.agent(id)).collect()
+    }
+
+    /// The number of agents that [`Self::find_agents`] finds.
+    pub fn count_agents(&self, tags: &[Tag<'_>]) -> usize {
+        self.system.index.find(tags, None, AgentId(0)).count()
+    }
+
+    /// The active agents that are in the required namespace and have all required capabilities.
+    pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
+        let mut tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
+        tags.push(Tag::Active);
+        self.find_agents(&tags).filter(|agent| {
+            !wanted.excluded_nodes.contains(&agent.spec.node) && !self.is_draining(agent)
+        })
+    }
+
+    /// The names of the swarms that have a member in any namespace, sorted.
+    pub fn swarm_names(&self) -> impl Iterator<Item = &str> {
+        self.system.index.names(Kind::Swarm).keys().map(Arc::as_ref)
+    }
+
+    /// Each agent's latest promotion, if it came after the entry at `index`, oldest first.
+    pub fn promotions_after(&self, index: Index) -> impl Iterator<Item = &Promoted> {
+        let later = self.system.promoted.range((Index(index.0 + 1), AgentId(0))..);
+        later.filter_map(|(_index, id)| self.agent(*id)?.promotion())
+    }
+}
