@@ -24,7 +24,7 @@ impl AllowList {
     /// decides then, and a replica that is catching up has not applied the list yet.
     pub fn admits(&self, node: NodeId) -> bool {
         let roster = self.0.load();
-        !roster.is_seeded() || roster.get(node).is_some()
+        !roster.is_seeded() || roster.role(node).is_some_and(|role| role.is_server())
     }
 
     /// Whether `node` is or ever was a member, and so may appear as a voter in a log entry.

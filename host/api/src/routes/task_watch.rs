@@ -61,7 +61,7 @@ pub(crate) async fn watch(input: &Input) -> ApiResult {
         api: Arc::clone(api),
     };
     // The first read determines the status code, so it precedes the headers.
-    watcher.source = Some(api.node.events(None));
+    watcher.source = Some(watcher.subscribe().await);
     let first = read(api, id, Consistency::Linearizable, watcher.deadline_ms).await?;
     Ok(sse(futures::stream::unfold((Some(watcher), Some(first)), step)))
 }
@@ -86,11 +86,20 @@ async fn step((watcher, first): Step) -> Option<(Result<SseEvent, axum::Error>, 
 }
 
 impl Watcher {
+    async fn subscribe(&mut self) -> Box<dyn Source<Result<Event, RequestError>>> {
+        let mut source = self.api.node.task_events(self.id);
+        source.opened().await;
+        source
+    }
+
     /// Returns the next state not yet sent, or `None` at shutdown.
     async fn change(&mut self) -> Option<Result<TaskResponse, ApiError>> {
         loop {
             let resubscribed = self.source.is_none();
-            let mut source = self.source.take().unwrap_or_else(|| self.api.node.events(None));
+            let mut source = match self.source.take() {
+                Some(source) => source,
+                None => self.subscribe().await,
+            };
             if !resubscribed {
                 let event = tokio::select! {
                     event = source.next() => event,

@@ -53,6 +53,7 @@ impl<T> SseSource<T> {
     ) -> Result<Self, ApiError> {
         let permit = api.stream_permit()?;
         let mut source = open(api.node.as_ref());
+        source.opened().await;
         let mut first = None;
         if may_fail {
             first = tokio::time::timeout(EARLY_ERROR_WAIT, source.next()).await.ok();

@@ -1,15 +1,19 @@
 //! Cluster management: liveness, health, membership, automatic voters, draining, the feature level,
-//! status and leader balancing.
+//! status, leader balancing and worker nodes.
 
 mod autopilot;
 mod drain;
 mod feature_level;
+mod feed;
 mod health;
 mod leader_balance;
+mod lease_clock;
 mod liveness;
 mod membership;
+mod mirror;
 mod status;
 mod voter_reservation;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,11 +24,15 @@ use quorate_types::{AgentId, GroupId, NodeId, Reply, Time};
 use self::autopilot::Attempts;
 use self::drain::Drains;
 use self::feature_level::Bootstrap;
+use self::feed::Feed;
 use self::health::Health;
 use self::leader_balance::LeaderBalance;
 use self::liveness::Sweep;
 use self::membership::Members;
+use self::mirror::Mirror;
 use self::status::StatusQuery;
+pub use self::workers::{MemberConfig, Upstream};
+pub(crate) use self::workers::{MirrorFrame, ToWorkers};
 use crate::context::Ctx;
 use crate::io::{ChangeResult, KernelConfig, Now, Ticket};
 use crate::message::{PendingId, ToCluster};
@@ -46,6 +54,11 @@ pub(crate) struct Cluster {
     bootstrap: Bootstrap,
     balance: LeaderBalance,
     status_queries: BTreeMap<PendingId, StatusQuery>,
+    /// The members whose status is down, which a leader asks about in every step.
+    down: BTreeSet<NodeId>,
+    feed: Feed,
+    /// Present on a worker node.
+    mirror: Option<Mirror>,
 }
 
 impl Cluster {
@@ -63,6 +76,9 @@ impl Cluster {
             bootstrap: Bootstrap::default(),
             balance: LeaderBalance::default(),
             status_queries: BTreeMap::new(),
+            down: BTreeSet::new(),
+            feed: Feed::default(),
+            mirror: config.member.role.is_worker().then(|| Mirror::new(config)),
         }
     }
 
@@ -76,6 +92,8 @@ impl Cluster {
             balance,
             self.autopilot.poll_timeout(),
             self.drains.poll_timeout(),
+            self.feed.poll_timeout(),
+            self.mirror.as_ref().and_then(Mirror::poll_timeout),
         ]
         .into_iter()
         .flatten()
@@ -91,6 +109,7 @@ impl Cluster {
                 agents.iter_mut().for_each(|agent| agent.reading = self.load(agent.id));
                 cx.reply(id, Reply::Agents(agents));
             }
+            ToCluster::Workers(message) => self.on_worker_message(cx, message),
             ToCluster::PublishLoad(agent, load) => self.gossip.publish_reading(agent, load),
             ToCluster::PublishWeight(agent, weight) => self.publish_weight(cx, agent, weight),
             ToCluster::LeaveChecked(id, node, result) => {

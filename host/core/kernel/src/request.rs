@@ -11,8 +11,11 @@ mod keyed;
 mod kv;
 mod pending;
 mod poll;
+mod read;
 mod read_index;
 mod route;
+mod worker;
+mod worker_nodes;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -52,6 +55,8 @@ pub(crate) struct Requests {
     reads: Reads,
     fan_outs: BTreeMap<PendingId, FanOut>,
     kv: KvBatches,
+    /// The server that this worker node follows.
+    upstream: Option<NodeId>,
 }
 
 impl Requests {
@@ -89,6 +94,8 @@ impl Requests {
                 self.start(cx, Origin::Internal(purpose), target, operation, timeout);
             }
             ToRequests::Finish(id, result) => self.finish(cx, id, result),
+            ToRequests::Upstream(server) => self.set_upstream(cx, server),
+            ToRequests::CatchUp(id, workers) => self.fan_out_barrier(cx, id, workers),
             ToRequests::Bind(ticket, id) => _ = self.tickets.insert(ticket, id),
             ToRequests::Propose(id, command) => self.propose(cx, id, GroupId::SYSTEM, *command),
             ToRequests::NotLeader(id) => self.on_log_failure(cx, id, LogFailure::NotLeader),
@@ -112,8 +119,12 @@ impl Requests {
         mut request: Request,
         timeout: Duration,
     ) {
-        let target =
-            if cx.state.is_removed() { Err(removed()) } else { route::admit(cx, &mut request) };
+        let target = if cx.state.is_removed() {
+            Err(removed())
+        } else {
+            worker_nodes::check_caught_up(cx, &request)
+                .and_then(|()| route::admit(cx, &mut request))
+        };
         match target {
             Ok(target) => self.start(cx, Origin::Client(id), target, request.into(), timeout),
             Err(error) => cx.emit(Effect::Respond(id, Err(error))),
@@ -218,7 +229,9 @@ impl Requests {
                 self.pending.set_stage(id, Stage::Sent(node, cx.now.mono));
                 cx.send_control(node, &ControlFrame::Request { id, group, operation, timeout_ms });
             }
-            (Some(node), _) if pending.target == Target::Node(node) => {
+            (Some(node), _)
+                if pending.target == Target::Node(node) && !pending.follows_upstream =>
+            {
                 let reason = format!("node {node} is not connected");
                 self.finish(cx, id, reject(RequestError::Unavailable(reason)));
             }
@@ -286,7 +299,7 @@ impl Requests {
     /// Fails a request whose recipient disconnected, or parks it if another leader can take it.
     pub(crate) fn on_target_gone(&mut self, cx: &mut Ctx<'_>, id: PendingId, peer: NodeId) {
         let Some(pending) = self.pending.get_mut(id) else { return };
-        if let Target::Node(_) = pending.target {
+        if matches!(pending.target, Target::Node(_)) && !pending.follows_upstream {
             let reason = format!("node {peer} disconnected");
             return self.finish(cx, id, reject(RequestError::Unavailable(reason)));
         }

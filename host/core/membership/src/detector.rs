@@ -7,8 +7,14 @@
 //! The failure policy must agree to both steps. It is asked only about peers whose probes failed,
 //! and a peer is not down before Lifeguard's timeout, so no policy adds false positives.
 //!
+//! Probes between a server and a worker are slower. Workers do not probe each other periodically,
+//! which would cost each of them a ping per member: the servers' accusations tell them whom to
+//! probe. Only servers relay probes, because only they can carry a vote.
+//!
 //! Timeouts change a status only in `tick`. A late tick probes again first, because half of all
 //! false positives come from the observer's own stall.
+
+mod timing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -53,6 +59,7 @@ pub(crate) struct Detector {
     timing: Detection,
     period: Duration,
     peers: BTreeMap<NodeId, Peer>,
+    workers: BTreeSet<NodeId>,
     accusations: Accusations,
     relayed_probes: RelayedProbes,
     health: Health,
@@ -62,7 +69,7 @@ pub(crate) struct Detector {
 }
 
 impl Detector {
-    pub(crate) fn new(config: &Config, now: Time, mut rng: Rng) -> Self {
+    pub(crate) fn new(config: &Config, workers: BTreeSet<NodeId>, now: Time, mut rng: Rng) -> Self {
         let timing = config.detection;
         let last_nonce = rng.next_u64() >> 1;
         let mut detector = Self {
@@ -70,6 +77,7 @@ impl Detector {
             timing,
             period: Duration::ZERO,
             peers: BTreeMap::new(),
+            workers,
             accusations: Accusations::default(),
             relayed_probes: RelayedProbes::default(),
             health: Health::default(),
@@ -82,7 +90,8 @@ impl Detector {
     }
 
     pub(crate) fn set_members(&mut self, members: &BTreeSet<NodeId>, now: Time) {
-        let rounds = members.len().saturating_sub(1).div_ceil(PINGS_MAX).max(1);
+        let rounds =
+            members.difference(&self.workers).count().saturating_sub(1).div_ceil(PINGS_MAX).max(1);
         let rounds = u32::try_from(rounds).unwrap_or(u32::MAX);
         self.period = self.timing.probe_every.saturating_mul(rounds);
         let micros = quorate_types::time::micros(self.period).max(1);
@@ -91,7 +100,7 @@ impl Detector {
             if !self.peers.contains_key(node) {
                 let probe_at = now + Duration::from_micros(self.rng.below(micros));
                 let down_at = now + self.timing.suspicion_max;
-                let peer = Peer::initial(now, down_at, probe_at, self.period);
+                let peer = Peer::initial(now, down_at, probe_at, self.paced(*node, self.period));
                 self.peers.insert(*node, peer);
             }
         }
@@ -154,12 +163,12 @@ impl Detector {
 
     /// Records a frame from this peer. Frames of a disconnected peer may be stale and are ignored.
     pub(crate) fn on_frame(&mut self, now: Time, node: NodeId) {
-        let silence = self.silence(node);
+        let next = (!self.is_passive(node)).then(|| now + self.silence(node));
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.connected) else { return };
         peer.last_frame_at = Some(now);
         peer.stall_excused = false;
         if peer.probe.in_flight() {
-            peer.probe = Probe::Idle(Some(now + silence));
+            peer.probe = Probe::Idle(next);
         }
         self.set_link(node, Link::Direct);
         self.on_alive(now, node, Reason::FrameReceived);
@@ -183,7 +192,7 @@ impl Detector {
 
     pub(crate) fn on_ping_req(&mut self, now: Time, requester: NodeId, request: PingReq) {
         let target = NodeId(request.target);
-        let until = now + self.timing.ping_timeout;
+        let until = now + self.paced(target, self.timing.ping_timeout);
         let relayed = RelayedProbe { requester, nonce: request.nonce, target, until };
         let ping = self.next_nonce();
         let reachable = self.peers.get(&target).is_some_and(|peer| peer.connected);
@@ -196,6 +205,7 @@ impl Detector {
 
     pub(crate) fn on_ping_req_reply(&mut self, now: Time, from: NodeId, answer: PingReqReply) {
         let node = NodeId(answer.target);
+        let period = self.paced(node, self.period);
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let (relays, until) = match &mut peer.probe {
             Probe::Indirect { nonce, relays, until } if *nonce == answer.nonce => (relays, until),
@@ -212,7 +222,7 @@ impl Detector {
             }
             return;
         }
-        peer.probe = Probe::Idle(Some(now + self.period));
+        peer.probe = Probe::Idle(Some(now + period));
         peer.stall_excused = false;
         self.degrade_link(node, Link::Relayed);
         self.on_alive(now, node, Reason::IndirectAck);
@@ -300,9 +310,11 @@ impl Detector {
 
     /// Records a heartbeat, which ends any suspicion.
     fn on_alive(&mut self, now: Time, node: NodeId, reason: Reason) {
+        let (period, is_passive) = (self.paced(node, self.period), self.is_passive(node));
         let Some(peer) = self.peers.get_mut(&node) else { return };
-        if peer.suspicion.take().is_none() && peer.status == Status::Alive {
-            return peer.heartbeats.record(now, self.period);
+        // The pauses of a peer that is not probed say nothing about its health.
+        if peer.suspicion.take().is_none() && peer.status == Status::Alive && !is_passive {
+            return peer.heartbeats.record(now, period);
         }
         peer.heartbeats.resume(now);
         if peer.status != Status::Alive {
@@ -333,7 +345,7 @@ impl Detector {
 
     /// The transition table of one peer's probe.
     fn probe(&mut self, now: Time, node: NodeId) {
-        let silence = self.silence(node);
+        let silence = if self.is_passive(node) { Duration::ZERO } else { self.silence(node) };
         let Some(peer) = self.peers.get_mut(&node) else { return };
         match &peer.probe {
             // SWIM 3.1: the periodic ping, skipped if a frame arrived within the period.
@@ -344,7 +356,7 @@ impl Detector {
                     return;
                 }
                 let nonce = self.next_nonce();
-                let until = now + self.health.stretch(self.timing.ping_timeout);
+                let until = now + self.timeout(node, self.timing.ping_timeout);
                 self.actions.push_back(Action::Send(node, Message::Ping(Nonce { nonce })));
                 self.set_probe(node, Probe::Direct { nonce, until });
             }
@@ -360,11 +372,6 @@ impl Detector {
         }
     }
 
-    /// The silence after which this node pings. The lower ID pings first, so its peer need not.
-    fn silence(&self, node: NodeId) -> Duration {
-        if self.me < node { self.period * 7 / 8 } else { self.period }
-    }
-
     fn probe_indirectly(&mut self, now: Time, node: NodeId) {
         let relays = self.choose_relays(node);
         if relays.is_empty() {
@@ -372,7 +379,7 @@ impl Detector {
             return;
         }
         let nonce = self.next_nonce();
-        let until = now + self.health.stretch(self.timing.indirect_timeout);
+        let until = now + self.timeout(node, self.timing.indirect_timeout);
         for other in &relays {
             let request = Message::PingReq(PingReq { nonce, target: node.0 });
             self.actions.push_back(Action::Send(*other, request));
@@ -381,10 +388,10 @@ impl Detector {
     }
 
     fn failed(&mut self, now: Time, node: NodeId) {
-        let down_at = now + self.suspicion_timeout(node);
+        let (down_at, period) = (now + self.suspicion_timeout(node), self.paced(node, self.period));
         let Some(peer) = self.peers.get_mut(&node) else { return };
         let abandoned = peer.status == Status::Down && !peer.connected;
-        peer.probe = Probe::Idle((!abandoned).then(|| now + self.period));
+        peer.probe = Probe::Idle((!abandoned).then(|| now + period));
         if peer.status == Status::Alive && peer.suspicion.is_none() {
             let accused = Some(peer.version);
             peer.suspicion = Some(Suspicion { accused, started: now, down_at, assess_at: now });
@@ -431,7 +438,8 @@ impl Detector {
     /// Picks up to k reachable relays at random.
     fn choose_relays(&mut self, target: NodeId) -> Vec<NodeId> {
         let eligible = |(node, peer): (&NodeId, &Peer)| {
-            (*node != target && peer.connected && peer.status != Status::Down).then_some(*node)
+            let is_usable = peer.connected && peer.status != Status::Down;
+            (*node != target && is_usable && !self.workers.contains(node)).then_some(*node)
         };
         let mut others: Vec<NodeId> = self.peers.iter().filter_map(eligible).collect();
         let count = self.timing.indirect_probes.min(others.len());

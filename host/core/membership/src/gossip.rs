@@ -5,6 +5,9 @@
 //! records of any owner that the other lacks. A peer that cannot reach an owner thus gets its
 //! records one sync interval later.
 //!
+//! A flush sends a frame to every peer, so flushes to and from workers are less frequent, and those
+//! between workers slow down as their number grows.
+//!
 //! A node that sees forged records of its own republishes its real ones under a higher incarnation,
 //! which replaces the forgery everywhere.
 
@@ -32,6 +35,19 @@ const REPLIES_PER_SYNC_MAX: u32 = 20;
 /// Above this many tombstones, a node starts a new incarnation without them.
 const DELETED_MAX: usize = KEYS_MAX / 4;
 
+/// The flush interval of a pair with a worker is at least this many times that of two servers.
+const WORKER_FLUSH_FACTOR: u32 = 10;
+/// A worker sends digests this many times less often than a server.
+const WORKER_SYNC_FACTOR: u32 = 5;
+
+/// The state of the flushes to one class of peers.
+#[derive(Clone, Copy, Debug, Default)]
+struct Flush {
+    at: Option<Time>,
+    /// Whether some peer has unsent records.
+    is_due: bool,
+}
+
 #[derive(Debug, Default)]
 struct PeerSync {
     /// The counter up to which the peer was sent this incarnation's records.
@@ -50,9 +66,9 @@ pub(crate) struct Gossip {
     links: BTreeMap<NodeId, PeerSync>,
     flush_every: Duration,
     sync_every: Duration,
-    flushed: Option<Time>,
-    /// Whether some peer has unsent records.
-    dirty: bool,
+    workers: BTreeSet<NodeId>,
+    /// To servers, and to workers.
+    flushes: [Flush; 2],
     sync_at: Option<Time>,
     incarnation_raised_at: Option<Time>,
     rng: Rng,
@@ -70,8 +86,8 @@ impl Gossip {
             links: BTreeMap::new(),
             flush_every: config.flush_every,
             sync_every: config.sync_every,
-            flushed: None,
-            dirty: false,
+            workers: BTreeSet::new(),
+            flushes: [Flush::default(); 2],
             sync_at: None,
             incarnation_raised_at: None,
             rng,
@@ -87,7 +103,33 @@ impl Gossip {
             self.tables.entry(*node).or_default();
         }
         // Watermarks are per owner, so flush again.
-        self.dirty = !self.links.is_empty();
+        self.mark_unsent();
+    }
+
+    pub(crate) fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
+        self.workers = workers;
+        self.mark_unsent();
+    }
+
+    fn mark_unsent(&mut self) {
+        self.flushes[0].is_due = !self.links.is_empty();
+        self.flushes[1].is_due = !self.links.is_empty() && !self.workers.is_empty();
+    }
+
+    /// The time of the next flush to the workers, or to the servers, if one is needed.
+    fn flush_at(&self, to_workers: bool) -> Option<Time> {
+        let Flush { at, is_due } = self.flushes[usize::from(to_workers)];
+        is_due.then(|| {
+            let factor = match (self.workers.contains(&self.me), to_workers) {
+                (false, false) => 1,
+                (true, false) | (false, true) => WORKER_FLUSH_FACTOR,
+                // A worker sends at most 50 frames a second to the others together.
+                (true, true) => u32::try_from(2 * self.workers.len())
+                    .unwrap_or(u32::MAX)
+                    .max(WORKER_FLUSH_FACTOR),
+            };
+            at.map_or(Time::ZERO, |at| at + self.flush_every.saturating_mul(factor))
+        })
     }
 
     pub(crate) fn table(&self, node: NodeId) -> Option<&Table> {
@@ -100,8 +142,7 @@ impl Gossip {
 
     /// When the next flush or digest is due.
     pub(crate) fn deadline(&self) -> Option<Time> {
-        let flush = self.dirty.then(|| self.flushed.map_or(Time::ZERO, |at| at + self.flush_every));
-        [flush, self.sync_at].into_iter().flatten().min()
+        [self.flush_at(false), self.flush_at(true), self.sync_at].into_iter().flatten().min()
     }
 
     pub(crate) fn write(&mut self, key: Key, value: Option<&[u8]>) -> Result<(), PublishError> {
@@ -111,7 +152,7 @@ impl Gossip {
             let next = Incarnation(own.incarnation().0 + 1);
             self.start_incarnation(next);
         }
-        self.dirty = !self.links.is_empty();
+        self.mark_unsent();
         Ok(())
     }
 
@@ -131,7 +172,7 @@ impl Gossip {
     /// Registers a connected peer. It may have restarted, so it is sent every record.
     pub(crate) fn link_up(&mut self, peer: NodeId) {
         self.links.insert(peer, PeerSync::default());
-        self.dirty = true;
+        self.mark_unsent();
         if self.me < peer {
             self.send_digest(peer, true);
         }
@@ -192,7 +233,7 @@ impl Gossip {
         if claimed < own {
             let same_incarnation = claimed.incarnation == own.incarnation;
             link.sent = if same_incarnation { link.sent.min(claimed.counter) } else { 0 };
-            self.dirty = true;
+            self.flushes[usize::from(self.workers.contains(&from))].is_due = true;
         }
         if link.served.is_some_and(|at| now < at + min_interval) {
             return;
@@ -220,16 +261,18 @@ impl Gossip {
     }
 
     pub(crate) fn tick(&mut self, now: Time) {
-        let flush_due = self.flushed.is_none_or(|at| now >= at + self.flush_every);
-        if self.dirty && flush_due {
-            self.flushed = Some(now);
-            self.flush();
+        for to_workers in [false, true] {
+            if self.flush_at(to_workers).is_some_and(|at| at <= now) {
+                self.flushes[usize::from(to_workers)] = Flush { at: Some(now), is_due: false };
+                self.flush(to_workers);
+            }
         }
         match self.sync_at {
             // A random first deadline staggers the nodes' digests.
             None => self.sync_at = Some(now + self.jitter()),
             Some(at) if now >= at => {
-                self.sync_at = Some(now + self.sync_every);
+                let factor = if self.workers.contains(&self.me) { WORKER_SYNC_FACTOR } else { 1 };
+                self.sync_at = Some(now + self.sync_every * factor);
                 if let Some(peer) = self.random_link() {
                     self.send_digest(peer, true);
                 }
@@ -238,22 +281,23 @@ impl Gossip {
         }
     }
 
-    fn flush(&mut self) {
-        self.dirty = false;
-        let own = self.own();
+    fn flush(&mut self, to_workers: bool) {
+        let own = &self.tables[&self.me];
         let top = own.top();
         // Peers at one mark share the encoded frames: a change costs one encoding.
         let mut frames: BTreeMap<u64, Vec<Bytes>> = BTreeMap::new();
-        for link in self.links.values().filter(|link| link.sent < top) {
-            frames.entry(link.sent).or_insert_with(|| {
-                let mut packer = FramePacker::new(usize::MAX);
-                packer.add(self.me, own, link.sent);
-                packer.finish().map(|deltas| Message::Push(deltas).encode()).collect()
-            });
-        }
         for (peer, link) in &mut self.links {
-            let frames = frames.get(&link.sent).into_iter().flatten();
-            self.outbox.extend(frames.map(|frame| (*peer, frame.clone())));
+            if self.workers.contains(peer) != to_workers {
+                continue;
+            }
+            if link.sent < top {
+                let frames = frames.entry(link.sent).or_insert_with(|| {
+                    let mut packer = FramePacker::new(usize::MAX);
+                    packer.add(self.me, own, link.sent);
+                    packer.finish().map(|deltas| Message::Push(deltas).encode()).collect()
+                });
+                self.outbox.extend(frames.iter().map(|frame| (*peer, frame.clone())));
+            }
             link.sent = top;
         }
     }
@@ -272,7 +316,7 @@ impl Gossip {
         for link in self.links.values_mut() {
             link.sent = 0;
         }
-        self.dirty = !self.links.is_empty();
+        self.mark_unsent();
     }
 
     fn own(&self) -> &Table {

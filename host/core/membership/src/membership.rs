@@ -39,6 +39,7 @@ pub struct Membership {
     /// Present from the first step on.
     detector: Option<Detector>,
     gossip: Gossip,
+    workers: BTreeSet<NodeId>,
     presences: BTreeMap<NodeId, Presence>,
     readings: LoadSamples,
     /// Emptied after each step; a step adds at most what one frame or one tick causes.
@@ -55,6 +56,7 @@ impl Membership {
             rng,
             now: Time::ZERO,
             detector: None,
+            workers: BTreeSet::new(),
             presences: BTreeMap::new(),
             readings: LoadSamples::default(),
             effects: VecDeque::new(),
@@ -191,6 +193,17 @@ impl Membership {
             detector.set_members(members, now);
         }
         self.drain();
+    }
+
+    /// Names the members that are workers, which may include this node. Call it before
+    /// `set_members` adds them. Servers probe workers and send to them less often than to each
+    /// other, and a worker probes another only after an accusation or a lost connection.
+    pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
+        self.gossip.set_workers(workers.clone());
+        if let Some(detector) = &mut self.detector {
+            detector.set_workers(workers.clone());
+        }
+        self.workers = workers;
     }
 
     /// Handles a peer's connection.
@@ -375,8 +388,8 @@ impl Membership {
     }
 
     fn detector(&mut self, now: Time) -> &mut Detector {
-        let (config, rng) = (&self.config, &mut self.rng);
-        self.detector.get_or_insert_with(|| Detector::new(config, now, rng.fork()))
+        let (config, workers, rng) = (&self.config, &self.workers, &mut self.rng);
+        self.detector.get_or_insert_with(|| Detector::new(config, workers.clone(), now, rng.fork()))
     }
 
     /// Converts the outputs of the detector and of gossip into effects and records.

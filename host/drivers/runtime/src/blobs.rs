@@ -3,7 +3,7 @@
 //! All content is pulled one chunk at a time (`pull`), so a transfer never blocks the connection's
 //! other lanes. A writer stores a blob locally and offers it to a peer, which pulls it (small blobs
 //! travel inside the offer), stores it durably and confirms (`server`). `put` returns only when two
-//! nodes hold the blob, or one in a single-node cluster.
+//! servers hold the blob, or one if there is only one.
 //!
 //! `replication` replaces lost copies, and `gc` deletes unreferenced blobs.
 
@@ -86,6 +86,8 @@ struct ExchangeShared<RT: AsyncRuntime, D: Disk, W: Network> {
 
 struct ExchangeState<RT: AsyncRuntime> {
     up: BTreeSet<NodeId>,
+    /// The worker nodes, which only cache blobs: they are never asked for one, or counted.
+    workers: BTreeSet<NodeId>,
     pending: BTreeMap<u64, (NodeId, OutcomeSender<RT>)>,
     next: u64,
     serving: usize,
@@ -115,6 +117,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     pub fn new(node: NodeId, members: usize, store: Blobs<D>, network: W) -> Self {
         let state = ExchangeState {
             up: BTreeSet::new(),
+            workers: BTreeSet::new(),
             pending: BTreeMap::new(),
             next: 0,
             serving: 0,
@@ -127,7 +130,20 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         Self(Arc::new(ExchangeShared { node, members, store, network, state: Mutex::new(state) }))
     }
 
-    /// Updates the cluster size.
+    pub(crate) fn set_workers(&self, workers: BTreeSet<NodeId>) {
+        self.lock().workers = workers;
+    }
+
+    fn is_worker(&self) -> bool {
+        self.lock().workers.contains(&self.0.node)
+    }
+
+    fn reachable_servers(&self) -> Vec<NodeId> {
+        let state = self.lock();
+        state.up.difference(&state.workers).copied().collect()
+    }
+
+    /// Updates the number of servers.
     pub fn set_members(&self, members: usize) {
         self.0.members.store(members, Ordering::Relaxed);
     }
@@ -142,8 +158,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
 
     /// Whether a copy on `node` counts towards the required number.
     fn is_holder(&self, node: NodeId) -> bool {
-        let holders = &self.lock().holders.nodes;
-        holders.is_empty() || holders.contains(&node)
+        let ExchangeState { holders, workers, .. } = &*self.lock();
+        holders.nodes.is_empty() && !workers.contains(&node) || holders.nodes.contains(&node)
     }
 
     /// Marks a peer as reachable.
@@ -358,9 +374,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
         read_error(blob, error)
     }
 
-    /// Returns the reachable peers, in an order that spreads blobs across them.
+    /// Returns the reachable servers, in an order that spreads blobs across them.
     fn peers_for(&self, digest: Digest) -> Vec<NodeId> {
-        let mut peers: Vec<NodeId> = self.lock().up.iter().copied().collect();
+        let mut peers = self.reachable_servers();
         if !peers.is_empty() {
             let first = usize::from(digest.0[0]) % peers.len();
             peers.rotate_left(first);

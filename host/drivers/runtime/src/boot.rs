@@ -3,18 +3,22 @@
 //! 1. [`OpenedDir::open`] validates the directory and repairs corruption from peers. Until then the
 //!    node neither votes nor acknowledges anything.
 //! 2. [`OpenedDir::admit`] presents the directory to the peers, which may reject it.
-//! 3. [`Admitted::start`] starts the Raft groups behind the admission fence.
+//! 3. [`Admitted::start`] starts the Raft groups behind the admission fence. A worker node has
+//!    none, and its log stays empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use openraft_rt::AsyncRuntime;
+use quorate_kernel::Upstream;
+use quorate_ledger::Ledger;
 use quorate_raft::{Observer, Raft, RaftOptions};
 use quorate_storage::{
     BlobError, Blobs, BootCounterError, DataDir, DataDirError, Identity, Log, LogOptions,
     OpenError, Salvage, SnapshotError, Snapshots, VoterDirectories, VoterDirectoriesError,
     increment_boot_count,
 };
+use quorate_types::member::NodeRole;
 use quorate_types::{Disk, Faults, Inbox, Network, NodeId};
 
 use crate::blobs::BlobExchange;
@@ -26,6 +30,9 @@ use crate::recovery::admission::{Admission, AdmissionError, AdmissionFilter, Fen
 use crate::recovery::repair::{
     ClusterIdentity, RepairClient, RepairError, RepairFilter, RepairInbox, RepairServer,
 };
+
+/// The segment size of a worker's log, to which nothing is appended.
+const WORKER_SEGMENT_BYTES: u32 = 64 << 10;
 
 /// Receives the peers that belonged to an earlier generation and are no longer members.
 pub type OnFormerMembers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
@@ -39,6 +46,11 @@ pub trait Connector: Sync {
 
     /// Returns the members in the config file, including this node.
     fn configured_members(&self) -> BTreeMap<NodeId, Contact>;
+
+    /// Returns the role in the config file.
+    fn role(&self) -> NodeRole {
+        NodeRole::Server
+    }
 
     /// Connects to the configured members and delivers their events to `inbox`. Also returns the
     /// callback that changes the set of peers.
@@ -123,6 +135,8 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let identity = data_dir.identity().clone();
         let directories = VoterDirectories::open(disk.clone()).await?.with_faults(faults);
         let boot_count = increment_boot_count(&disk).await?;
+        let most = if connector.role().is_worker() { WORKER_SEGMENT_BYTES } else { u32::MAX };
+        let segment_bytes = segment_bytes.min(most);
         let options = LogOptions { directory: identity.directory, segment_bytes };
         let snapshots = Snapshots::open(disk.clone()).await?;
         let connect = || {
@@ -186,6 +200,8 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let local_node =
             LocalNode { node, cluster, directory, boot_count, boot, generation, position, voters };
         let admission = Admission::new(local_node, directories);
+        let (role, listed) = (connector.role(), discovery.clone());
+        admission.set_roles(role, Box::new(move || listed.workers()));
         let mailbox = Mailbox::default();
         let router = Router::new(mailbox.clone());
         let inner = RepairFilter { server: server.clone(), inner: wrap(router.clone()) };
@@ -200,14 +216,17 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
             connector.disconnect(network).await;
             return Err(AdmitError::Refused(error));
         }
-        connector.report_wait("replaying the log".to_owned());
+        let step = if role.is_worker() { "starting the worker" } else { "replaying the log" };
+        connector.report_wait(step.to_owned());
         let blobs = BlobExchange::new(node, file.len(), blobs, network.clone());
+        blobs.set_workers(role.is_worker().then_some(node).into_iter().collect());
         Ok(Admitted {
             log,
             admission,
             network,
             mailbox,
             blobs,
+            role,
             snapshots,
             discovery,
             server,
@@ -256,6 +275,7 @@ pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Network> {
     pub mailbox: Mailbox,
     /// The blob exchange.
     pub blobs: BlobExchange<RT, D, W>,
+    role: NodeRole,
     snapshots: Snapshots<D>,
     discovery: Discovery<W>,
     server: RepairServer<RT, D, W>,
@@ -264,12 +284,29 @@ pub struct Admitted<RT: AsyncRuntime, D: Disk, W: Network> {
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Admitted<RT, D, W> {
     /// Starts every group of the layout in `options`; call it once. No group has received a frame
-    /// when this returns. `observe` can wrap the observer of the groups.
+    /// when this returns. `observe` can wrap the observer of the groups. A worker starts none.
     pub async fn start<O: Observer + 'static>(
         &self,
         options: RaftOptions,
         observe: impl FnOnce(DiscoveryObserver<W>) -> O,
     ) -> Result<Groups<RT, D>, quorate_raft::StartError> {
+        let counted = self.blobs.clone();
+        self.discovery.on_members(move |list| {
+            counted.set_members(list.servers().count());
+            counted.set_workers(list.workers().clone());
+        });
+        if self.role.is_worker() {
+            let (discovery, blobs) = (self.discovery.clone(), self.blobs.clone());
+            let tunnel = self.mailbox.tunnel.clone();
+            let on_change = move |system: &Ledger, upstream: &Upstream| {
+                discovery.follow_server(system, upstream);
+                blobs.set_holders(upstream.voters.iter().copied().collect());
+                tunnel.follow(upstream.server);
+            };
+            let groups = Groups::of_worker(options.layout, Box::new(on_change));
+            self.router.open(groups.clone(), self.blobs.clone());
+            return Ok(groups);
+        }
         let listener =
             DiscoveryObserver { discovery: self.discovery.clone(), inner: self.mailbox.clone() };
         let observer: Arc<dyn Observer> = Arc::new(observe(listener));
@@ -281,8 +318,6 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admitted<RT, D, W> {
             rafts.push(Raft::start(options, log, snapshots, fence, Arc::clone(&observer)).await?);
         }
         let groups = Groups::new(options.layout, rafts);
-        let counted = self.blobs.clone();
-        self.discovery.on_member_count(move |members| counted.set_members(members));
         self.router.open(groups.clone(), self.blobs.clone());
         self.server.open(self.network.clone(), groups.clone());
         Ok(groups)

@@ -28,6 +28,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant};
 use parking_lot::{Mutex, MutexGuard};
+use quorate_kernel::Upstream;
 use quorate_ledger::{ClusterMember, Ledger, MemberList};
 use quorate_storage::{load_members, save_members};
 use quorate_types::limits::FRAME_BYTES_MAX;
@@ -71,7 +72,7 @@ pub struct Contact {
 
 /// Replaces the set of peers that the network connects to.
 pub type Dial = Box<dyn Fn(BTreeMap<NodeId, Contact>) + Send + Sync>;
-type OnMemberCount = Box<dyn Fn(usize) + Send + Sync>;
+type OnMembers = Box<dyn Fn(&MemberList) + Send + Sync>;
 
 /// A member list as sent and persisted, with the generation and log index that it reflects.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -80,6 +81,19 @@ struct PeerList {
     generation: Option<Generation>,
     at: Index,
     members: Vec<ClusterMember>,
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    workers: BTreeSet<NodeId>,
+}
+
+impl PeerList {
+    fn of(generation: Option<Generation>, at: Index, list: &MemberList) -> Self {
+        Self {
+            generation,
+            at,
+            members: list.members().cloned().collect(),
+            workers: list.workers().clone(),
+        }
+    }
 }
 
 /// The status of a node's key in the newest known member list.
@@ -87,7 +101,7 @@ struct PeerList {
 pub enum Listing {
     /// The key is not listed, or only the config file is known.
     Unknown,
-    /// The key is listed under the node's id, among these members.
+    /// The key is listed under the node's id, and these members are the servers.
     Among(BTreeSet<NodeId>),
     /// The key is listed under this different id.
     As(NodeId),
@@ -103,7 +117,7 @@ struct DiscoveryShared<W> {
     file: BTreeMap<NodeId, Contact>,
     state: Mutex<DiscoveryState>,
     network: OnceLock<(W, Dial)>,
-    count: OnceLock<OnMemberCount>,
+    on_members: OnceLock<OnMembers>,
     has_unlisted: AtomicBool,
 }
 
@@ -118,7 +132,9 @@ struct DiscoveryState {
     unsaved: Option<PeerList>,
     /// The members of the list in use.
     listed: BTreeMap<NodeId, Contact>,
-    /// The last known leader of the system group.
+    /// The workers among them.
+    workers: Arc<BTreeSet<NodeId>>,
+    /// The last known leader of the system group, or the server that this worker follows.
     leader: Option<NodeId>,
     /// Whether the members in the config file are dialled too.
     is_isolated: bool,
@@ -153,8 +169,7 @@ impl DiscoveryState {
         if generation.is_some() && self.received.generation == generation && self.received.at > at {
             return Some(self.received.clone());
         }
-        let members = || self.seen.members().cloned().collect();
-        self.seen.is_seeded().then(|| PeerList { generation, at, members: members() })
+        self.seen.is_seeded().then(|| PeerList::of(generation, at, &self.seen))
     }
 }
 
@@ -174,10 +189,10 @@ impl<W: Network> Discovery<W> {
     /// Starts from the members in the config file.
     pub fn new(node: NodeId, generation: LocalGeneration, file: BTreeMap<NodeId, Contact>) -> Self {
         let state = DiscoveryState { listed: file.clone(), ..DiscoveryState::default() };
-        let (state, network, count) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
+        let (state, network, on_members) = (Mutex::new(state), OnceLock::new(), OnceLock::new());
         let has_unlisted = AtomicBool::new(false);
         let shared =
-            DiscoveryShared { node, generation, file, state, network, count, has_unlisted };
+            DiscoveryShared { node, generation, file, state, network, on_members, has_unlisted };
         Self(Arc::new(shared))
     }
 
@@ -196,13 +211,13 @@ impl<W: Network> Discovery<W> {
         drop(RT::spawn(refresh::<RT, W, D>(Arc::downgrade(&self.0), disk)));
     }
 
-    /// Registers the callback that receives the member count.
-    pub fn on_member_count(&self, callback: impl Fn(usize) + Send + Sync + 'static) {
+    /// Registers the callback that receives each applied member list.
+    pub fn on_members(&self, callback: impl Fn(&MemberList) + Send + Sync + 'static) {
         let seen = Arc::clone(&self.0.state().seen);
         if seen.is_seeded() {
-            callback(seen.members().count());
+            callback(&seen);
         }
-        let is_first = self.0.count.set(Box::new(callback)).is_ok();
+        let is_first = self.0.on_members.set(Box::new(callback)).is_ok();
         assert!(is_first, "the callback is registered only once");
     }
 
@@ -211,13 +226,18 @@ impl<W: Network> Discovery<W> {
         self.0.state().listed.keys().copied().collect()
     }
 
+    /// Returns the known members that are workers.
+    pub(crate) fn workers(&self) -> Arc<BTreeSet<NodeId>> {
+        Arc::clone(&self.0.state().workers)
+    }
+
     pub(crate) fn listing(&self, peer: &str) -> Listing {
-        let PeerList { members, .. } =
+        let PeerList { members, workers, .. } =
             self.0.state().newest_list(&self.0.generation).unwrap_or_default();
         match members.iter().find(|member| member.peer == peer) {
-            Some(own) if own.id == self.0.node => {
-                Listing::Among(members.iter().map(|one| one.id).collect())
-            }
+            Some(own) if own.id == self.0.node => Listing::Among(
+                members.iter().map(|one| one.id).filter(|id| !workers.contains(id)).collect(),
+            ),
             Some(other) => Listing::As(other.id),
             None => Listing::Unknown,
         }
@@ -226,6 +246,13 @@ impl<W: Network> Discovery<W> {
     /// Returns the system group's voters, or an empty set before the log has reported them.
     pub fn voters(&self) -> BTreeSet<NodeId> {
         self.0.state().voters.clone()
+    }
+
+    /// Gives a worker what Raft gives a server.
+    pub(crate) fn follow_server(&self, system: &Ledger, Upstream { server, voters }: &Upstream) {
+        self.follow(system);
+        let mut state = self.0.state();
+        (state.leader, state.voters) = (*server, voters.iter().copied().collect());
     }
 
     fn follow(&self, view: &Ledger) {
@@ -244,10 +271,10 @@ impl<W: Network> Discovery<W> {
             passed
         };
         if passed {
-            self.0.connect(applied.members(), BTreeMap::new());
+            self.0.connect(applied.members(), applied.workers(), BTreeMap::new());
         }
-        if let Some(count) = self.0.count.get() {
-            count(applied.members().count());
+        if let Some(callback) = self.0.on_members.get() {
+            callback(applied);
         }
     }
 }
@@ -260,6 +287,7 @@ impl<W: Network> DiscoveryShared<W> {
     fn connect<'m>(
         &self,
         members: impl Iterator<Item = &'m ClusterMember>,
+        workers: &BTreeSet<NodeId>,
         mut list: BTreeMap<NodeId, Contact>,
     ) {
         let contact = |member: &ClusterMember| Contact {
@@ -267,6 +295,7 @@ impl<W: Network> DiscoveryShared<W> {
             address: member.address.clone(),
         };
         list.extend(members.map(|member| (member.id, contact(member))));
+        self.state().workers = Arc::new(workers.clone());
         self.state().listed = list;
         self.dial();
     }
@@ -307,7 +336,7 @@ impl<W: Network> DiscoveryShared<W> {
         // A joining node may see a foreign list first, so it retains the configured members.
         let is_joining = self.generation.get().is_none();
         let retained = if is_joining { self.file.clone() } else { BTreeMap::new() };
-        self.connect(list.members.iter(), retained);
+        self.connect(list.members.iter(), &list.workers, retained);
     }
 
     /// Records a connection. Returns whether the peer is an unlisted one, dialled as a fallback.
@@ -408,7 +437,7 @@ async fn refresh<RT: AsyncRuntime, W: Network, D: Disk>(node: Weak<DiscoveryShar
     for round in 0_usize.. {
         let (has_list, unsaved) = {
             let Some(node) = node.upgrade() else { return };
-            let (has_list, has_leader, up, unsaved) = {
+            let (has_list, has_leader, mut up, unsaved) = {
                 let mut state = node.state();
                 let has_leader = state.has_leader(node.node);
                 (state.seen.is_seeded(), has_leader, state.up.clone(), state.unsaved.take())
@@ -417,7 +446,13 @@ async fn refresh<RT: AsyncRuntime, W: Network, D: Disk>(node: Weak<DiscoveryShar
             *(if has_leader { &mut led_at } else { &mut lost_at }) = now;
             node.set_isolated(now - led_at >= ISOLATED_AFTER, now - lost_at >= RECONNECTED_AFTER);
             // The leader's log delivers the list, but it may be stale, so ask one peer per round.
-            let count = if has_list && has_leader { 1 } else { up.len() };
+            // Workers get the list from their servers, and are asked only if there is no leader.
+            let workers = Arc::clone(&node.state().workers);
+            let is_settled = has_list && has_leader;
+            up.retain(|peer| {
+                !is_settled || !workers.contains(peer) && !workers.contains(&node.node)
+            });
+            let count = if is_settled { 1 } else { up.len() };
             let in_turn = up.iter().cycle().skip(round % up.len().max(1));
             in_turn.take(count).for_each(|peer| node.request(*peer));
             (has_list, unsaved)
@@ -435,7 +470,6 @@ async fn refresh<RT: AsyncRuntime, W: Network, D: Disk>(node: Weak<DiscoveryShar
 
 #[cfg(test)]
 pub(crate) fn list_frame(generation: Generation, log: &Ledger) -> Bytes {
-    let members = log.member_list().members().cloned().collect();
-    let list = PeerList { generation: Some(generation), at: log.index(), members };
+    let list = PeerList::of(Some(generation), log.index(), log.member_list());
     [&frame_prefix(LIST)[..], &cbor::encode(&list)].concat().into()
 }

@@ -68,6 +68,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let handle = Handle::new(parts.clone(), Arc::clone(&waiters));
         let (_running, ended) = <RT::Oneshot as Oneshot>::channel();
         drop(RT::spawn(scan_blobs(parts.clone(), ended)));
+        let (tunnel, events) = (parts.mailbox.tunnel.clone(), parts.mailbox.events.clone());
+        if parts.groups.is_worker() {
+            tunnel.start_ids_at((parts.wall)().0);
+        } else {
+            let (network, service) = (parts.network.clone(), Arc::new(handle.clone()));
+            drop(RT::spawn(crate::tunnel::serve::<RT, W>(tunnel, network, service, events)));
+        }
         let running_work = BTreeMap::new();
         let backlog = Backlog::default();
         let event_loop =
@@ -98,6 +105,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                 self.feed(now, input);
             }
             self.kernel.tick(now);
+            // Before the responses, so that a client finds what it has waited for.
+            if let Some(upstream) = self.kernel.upstream() {
+                self.parts.groups.publish(self.kernel.view(), upstream);
+            }
             while let Some(effect) = self.kernel.poll_effect() {
                 self.execute(effect);
             }
@@ -190,6 +201,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                     // The send fails if the work has just finished.
                     cancel.send(()).ok();
                 }
+            }
+            Effect::Host(change) => self.parts.plugins.host(change),
+            Effect::ReadLogs(ticket, query) => {
+                let lines = self.parts.plugins.logs(&query);
+                self.parts.mailbox.inputs.push_always(Input::Logs(ticket, lines));
             }
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
             Effect::ClusterEvent(kind) => {
@@ -295,6 +311,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
 
     fn end(&mut self) {
         self.running_work.clear();
+        self.parts.mailbox.tunnel.close();
         self.parts.blobs.stop_replication();
         self.with_waiters(Waiters::end);
     }

@@ -20,16 +20,17 @@ use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
 use quorate_types::metrics::Page;
-use quorate_types::service::{BorrowedFuture, ReplyFuture, Source};
+use quorate_types::service::{BorrowedFuture, GossipKeys, ReplyFuture, Source};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
-    CallId, Digest, Disk, Event, EventRevision, GroupId, Network, NodeService, Reply, Request,
-    RequestError, ShardLayout,
+    CallId, Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply,
+    Request, RequestError, ShardLayout, TaskId,
 };
 
 use crate::groups::Groups;
 use crate::parts::Parts;
 use crate::queue::Queue;
+use crate::tunnel::Client;
 use backup::Backup;
 pub use backup::Origin;
 use kv_watch::KvWatchStream;
@@ -214,6 +215,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
         self.parts.groups.views()
     }
 
+    /// The server that this node follows, if it is a worker and has one.
+    pub fn server(&self) -> Option<NodeId> {
+        self.parts.mailbox.tunnel.server()
+    }
+
+    /// Opens streams at a server, if this node is a worker.
+    fn remote(&self) -> Option<Client<RT, W>> {
+        let Parts { groups, mailbox, network, .. } = &self.parts;
+        groups.is_worker().then(|| Client::new(mailbox.tunnel.clone(), network.clone()))
+    }
+
     /// The replicated groups.
     pub fn groups(&self) -> &Groups<RT, D> {
         &self.parts.groups
@@ -232,7 +244,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     /// Shuts down gracefully: fails pending requests and stops the Raft groups.
     pub async fn stop(&self) {
         self.parts.mailbox.inputs.close();
+        self.parts.mailbox.gossip.close();
         self.parts.mailbox.changed.close();
+        self.parts.mailbox.tunnel.close();
         if RT::timeout(STOP_TIMEOUT, self.parts.groups.shutdown()).await.is_err() {
             tracing::warn!("timed out shutting down the Raft groups");
         }
@@ -292,9 +306,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         request: CouncilRequest,
         deadline_ms: u64,
     ) -> ReplyFuture<Result<CouncilReply, RequestError>> {
-        match self.council.get() {
-            Some(callback) => callback(request, deadline_ms),
-            None => Box::pin(std::future::ready(Err(no_council()))),
+        match (self.council.get(), self.remote()) {
+            (Some(callback), _) => callback(request, deadline_ms),
+            (None, Some(remote)) => {
+                let servers =
+                    self.views().member_list().servers().map(|server| server.id).collect();
+                Box::pin(remote.council(servers, request, deadline_ms))
+            }
+            (None, None) => Box::pin(std::future::ready(Err(no_council()))),
         }
     }
 
@@ -353,7 +372,14 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     }
 
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>> {
-        Box::new(self.parts.mailbox.events.watch(after))
+        match self.remote() {
+            Some(remote) => remote.events(after, None),
+            None => Box::new(self.parts.mailbox.events.watch(after)),
+        }
+    }
+
+    fn task_events(&self, task: TaskId) -> Box<dyn Source<Result<Event, RequestError>>> {
+        self.remote().map_or_else(|| self.events(None), |remote| remote.events(None, Some(task)))
     }
 
     fn cluster_events(
@@ -367,18 +393,28 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         self.parts.groups.view(GroupId::SYSTEM).token(hash)
     }
 
+    fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {
+        self.parts.mailbox.gossip.keys(|| self.views().system().feature_level())
+    }
+
     fn layout(&self) -> ShardLayout {
         self.parts.groups.layout()
     }
 
     fn kv_watch(&self, watch: KvWatch) -> Box<dyn Source<Result<Changes, RequestError>>> {
+        if let Some(remote) = self.remote() {
+            return remote.kv_watch(watch);
+        }
         let (groups, changed) = (self.parts.groups.clone(), self.parts.mailbox.changed.clone());
         let group = watch.group(self.layout());
         Box::new(KvWatchStream::new(watch, changed, move || groups.view(group)))
     }
 
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {
-        Box::new(Backup::new(self.clone(), blobs))
+        match self.remote() {
+            Some(remote) => remote.backup(blobs),
+            None => Box::new(Backup::new(self.clone(), blobs)),
+        }
     }
 
     fn ready(&self) -> Result<(), String> {
@@ -413,6 +449,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         }
         let inputs = self.parts.mailbox.inputs.len();
         page.gauge("quorate_kernel_inputs_waiting", "Inputs queued for the kernel.", inputs);
+        self.parts.mailbox.gossip.write_metrics(&mut page);
         if let Some(more) = self.more_metrics.get() {
             more(&mut page);
         }

@@ -19,8 +19,10 @@ use quorate_types::{
 };
 
 use crate::blobs::BlobExchange;
+use crate::gossip::GossipPort;
 use crate::groups::Groups;
 use crate::queue::Queue;
+use crate::tunnel::Tunnel;
 use cluster_events::ClusterEventLog;
 use events::EventLog;
 use notify::Notifier;
@@ -37,6 +39,8 @@ pub struct Mailbox {
     pub(crate) events: EventLog,
     pub(crate) cluster_events: ClusterEventLog,
     pub(crate) changed: Notifier,
+    pub(crate) tunnel: Tunnel,
+    pub(crate) gossip: GossipPort,
     failed: Arc<OnceLock<String>>,
 }
 
@@ -47,6 +51,8 @@ impl Default for Mailbox {
             events: EventLog::default(),
             cluster_events: ClusterEventLog::default(),
             changed: Notifier::default(),
+            tunnel: Tunnel::default(),
+            gossip: GossipPort::default(),
             failed: Arc::new(OnceLock::new()),
         }
     }
@@ -180,6 +186,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Router<RT, D, W> {
 impl<RT: AsyncRuntime, D: Disk, W: Network> Inbox for Router<RT, D, W> {
     async fn deliver(&self, event: NetworkEvent) {
         let state = &self.0;
+        if state.mailbox.gossip.inbox.intercept(&event) {
+            return;
+        }
         if let NetworkEvent::Frame { from, lane, frame } = &event
             && let Err((error, is_new)) = state.version_filter.check(*from, *lane, frame)
         {
@@ -195,6 +204,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Inbox for Router<RT, D, W> {
                         groups.deliver(from, lane, frame).await;
                     }
                 }
+                Lane::Blob if state.mailbox.tunnel.deliver(from, &frame) => {}
                 Lane::Blob => {
                     if let Some(blobs) = state.blobs.get() {
                         blobs.deliver(from, &frame);
@@ -216,6 +226,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Inbox for Router<RT, D, W> {
             }
             NetworkEvent::PeerDown(peer, how) => {
                 state.version_filter.forget(peer);
+                state.mailbox.tunnel.peer_gone(peer);
                 self.peer(peer, false);
                 if let Some(groups) = state.groups.get() {
                     groups.peer_gone(peer, how);

@@ -8,6 +8,8 @@
 //! * [`recovery`]: admission of data directories, and repair of corrupt logs and snapshots.
 //! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
 //! * [`blobs`]: blob transfer, replication and garbage collection.
+//! * [`gossip`]: the gossip keys, which run beside the kernel.
+//! * `tunnel`: the watches, backups and council requests that servers run for worker nodes.
 //! * [`plugin_host`]: the interface to agents and policies.
 //! * [`queue`]: a bounded queue for any async runtime.
 
@@ -18,6 +20,7 @@ pub mod boot;
 pub mod discovery;
 pub mod event_loop;
 pub mod generation;
+pub mod gossip;
 pub mod groups;
 pub mod handle;
 pub mod inbox;
@@ -28,6 +31,7 @@ pub mod recovery;
 #[cfg(test)]
 #[path = "../../../../tests/fixtures/samples.rs"]
 mod samples;
+mod tunnel;
 
 pub use blobs::BlobExchange;
 pub use discovery::{Contact, Dial, DiscoveryObserver};

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::{ClusterCommand, SystemCommand};
+use quorate_ledger::{ClusterCommand, SystemCommand, Tag};
 use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
 use super::Cluster;
@@ -106,7 +106,7 @@ impl Cluster {
 fn answer(cx: &mut Ctx<'_>, id: PendingId, node: NodeId, time_left: Duration) -> bool {
     let is_unmoved = |group: &GroupId| cx.state.leader(*group).is_none_or(|leader| leader == node);
     let groups = cx.config.layout.groups().filter(is_unmoved).count();
-    let hosted = cx.view.agents().filter(|agent| agent.spec.hosted && agent.spec.node == node);
+    let hosted = cx.view.find_agents(&[Tag::Node(node), Tag::Hosted]);
     let tasks: usize = hosted.map(|agent| cx.view.leases_count(agent.id)).sum();
     let unfinished = || {
         RequestError::Timeout(format!(

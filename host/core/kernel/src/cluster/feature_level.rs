@@ -2,8 +2,8 @@
 //!
 //! The level is raised once all members report support, either on request or by the first leader of
 //! a new cluster, which has no older binary to roll back to. It is never lowered. A binary below
-//! the level halts at the entry or snapshot that raises it, so an outdated or silent member blocks
-//! the raise and is named in the error.
+//! the level halts at the entry or snapshot that raises it, so an outdated member or a silent server
+//! blocks the raise and is named in the error.
 
 use std::time::Duration;
 
@@ -86,7 +86,8 @@ impl Cluster {
         to: Option<u32>,
         nodes: &[NodeView],
     ) {
-        let members = cx.view.member_list().members().map(|member| member.id);
+        // A worker that is away has no log to halt, and checks the level when it returns.
+        let members = cx.view.member_list().servers().map(|member| member.id);
         let silent = members.filter(|id| nodes.iter().all(|view| view.node != *id)).collect();
         let current = cx.view.system().feature_level();
         match choose_level(nodes, silent, current, to) {

@@ -60,6 +60,10 @@ impl Health {
         self.check_at
     }
 
+    pub(super) fn is_serving(&self, group: GroupId) -> bool {
+        self.serving.contains_key(&group)
+    }
+
     /// Makes the next tick check again, after a link, a leader or the membership changed.
     pub(super) fn invalidate(&mut self, now: Time) {
         self.check_at = Some(now);
@@ -67,9 +71,12 @@ impl Health {
 }
 
 impl Cluster {
-    /// Checks that every group has a leader, or is about to elect one. The error gives the reason.
+    /// Checks that every group has a leader or is about to elect one, that a worker's copy of the
+    /// state is current, and that the labels are committed. The error gives the reason.
     pub(crate) fn check_leaders(&self) -> Result<(), String> {
-        self.health.readiness.clone()
+        self.mirror.iter().try_for_each(super::mirror::Mirror::check_fresh)?;
+        self.health.readiness.clone()?;
+        self.autopilot.check_labels()
     }
 
     /// A group's leader, unless this node has lost that leader or the group's quorum.
@@ -93,6 +100,7 @@ impl Cluster {
                 self.health.readiness = Err(reason);
             }
         }
+        self.publish_leaders(cx);
         let Health { report_at, quiet_until, serving, .. } = &self.health;
         let timers = serving.values().chain([report_at, quiet_until]);
         self.health.check_at = timers.flatten().min().copied();

@@ -112,7 +112,7 @@ impl Cluster {
             balance.check_at = None;
             return;
         }
-        let rank = cx.config.members.keys().filter(|id| **id < cx.config.node).count();
+        let rank = self.members.servers().iter().filter(|id| **id < cx.config.node).count();
         let due = balance.due(u32::try_from(rank).unwrap_or(u32::MAX));
         if due > now {
             balance.check_at = Some(due);

@@ -33,7 +33,10 @@ pub(super) struct Sweep {
 pub(super) fn new_gossip(config: &KernelConfig, now: Now, seed: u64) -> Membership {
     let members = config.members.keys().copied().collect();
     let local = gossip::Config::new(config.node, members, Incarnation(now.wall.0));
-    Membership::new(if config.spans_sites { local.across_sites() } else { local }, seed)
+    let mut gossip =
+        Membership::new(if config.spans_sites { local.across_sites() } else { local }, seed);
+    gossip.set_workers(config.member.role.is_worker().then_some(config.node).into_iter().collect());
+    gossip
 }
 
 /// Asks the failure policy about silent nodes.
@@ -56,14 +59,20 @@ fn assess(cx: &mut Ctx<'_>, silent: &[Silence]) -> Vec<Status> {
 
 impl Cluster {
     pub(crate) fn on_peer_up(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
-        self.balance.on_change(cx.now.mono);
+        if !cx.view.member_list().is_worker(peer) {
+            self.balance.on_change(cx.now.mono);
+        }
         cx.post(Message::ReachabilityChanged);
         self.health.invalidate(cx.now.mono);
         self.gossip.peer_up(cx.now.mono, peer);
     }
 
     pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId, how: DisconnectReason) {
-        self.balance.on_change(cx.now.mono);
+        if !cx.view.member_list().is_worker(peer) {
+            self.balance.on_change(cx.now.mono);
+        }
+        self.feed.on_peer_gone(peer);
+        self.mirror.iter_mut().for_each(|mirror| mirror.on_peer_gone(peer));
         cx.post(Message::ReachabilityChanged);
         self.health.invalidate(cx.now.mono);
         self.gossip.peer_gone(cx.now.mono, peer, how);
@@ -71,6 +80,10 @@ impl Cluster {
     }
 
     pub(crate) fn on_gossip(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: &[u8]) {
+        // A worker connects to a new member before it has applied that member's admission.
+        if cx.is_worker() && !cx.config.members.contains_key(&from) {
+            return;
+        }
         if let Err(error) = self.gossip.handle_frame(cx.now.mono, from, frame) {
             tracing::warn!(%from, %error, "dropping a malformed gossip frame");
         }
@@ -81,6 +94,7 @@ impl Cluster {
         self.gossip.tick_with(cx.now.mono, |silent| assess(cx, silent));
         self.drain_gossip(cx);
         self.tick_health(cx);
+        self.tick_workers(cx);
         self.sweep_records(cx);
     }
 
@@ -105,13 +119,18 @@ impl Cluster {
                 gossip::Effect::StatusChanged { node, from, to, reason, .. } => {
                     tracing::info!(at = %cx.config.node, %node, ?from, ?to, %reason, "member status");
                     cx.post(Message::ReachabilityChanged);
+                    if to == Status::Down {
+                        self.down.insert(node);
+                    } else {
+                        self.down.remove(&node);
+                    }
                     self.report_status(cx, node, to, reason);
                 }
                 gossip::Effect::LinkChanged(_node) => self.health.invalidate(cx.now.mono),
                 gossip::Effect::ReadingChanged { agent, .. } => {
                     cx.post(Message::LoadChanged(agent))
                 }
-                gossip::Effect::WeightChanged(_agent) => cx.post(Message::ReachabilityChanged),
+                gossip::Effect::WeightChanged(agent) => cx.post(Message::WeightChanged(agent)),
             }
         }
     }
@@ -166,12 +185,12 @@ impl Cluster {
     pub(super) fn publish_weight(&mut self, cx: &mut Ctx<'_>, agent: AgentId, weight: u32) {
         if weight != self.gossip.weight(cx.config.node, agent).unwrap_or(WEIGHT_DEFAULT) {
             self.gossip.publish_weight(agent, weight);
-            cx.post(Message::ReachabilityChanged);
+            cx.post(Message::WeightChanged(agent));
         }
     }
 
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
-        self.gossip.status(node) == Some(Status::Down)
+        self.down.contains(&node) && self.gossip.status(node) == Some(Status::Down)
     }
 
     /// Whether a node should get new work: it is connected and not suspected.
@@ -182,6 +201,11 @@ impl Cluster {
 
     pub(crate) fn load(&self, agent: AgentId) -> Option<LoadSample> {
         self.gossip.reading(agent).map(|(load, _received)| load)
+    }
+
+    /// An agent's latest load sample, and the time at which this node received it.
+    pub(crate) fn load_with_time(&self, agent: AgentId) -> Option<(LoadSample, Time)> {
+        self.gossip.reading(agent)
     }
 
     pub(crate) fn load_or_idle(&self, agent: AgentId) -> LoadSample {

@@ -1,7 +1,7 @@
 //! Membership requests, and reconciliation of the Raft groups with the member list in the log.
 //!
 //! If the log has no list, the system group's leader seeds it from its own configuration. Every
-//! node adopts the list once applied. Each group's leader adds missing members as learners and
+//! node adopts the list once applied. Each group's leader adds missing servers as learners and
 //! removes learners that are no longer members, so a leader that fails halfway through an admission
 //! leaves nothing undone. Voters change only on request, which [`super::autopilot`] may send.
 
@@ -34,6 +34,8 @@ enum Step {
 #[derive(Debug, Default)]
 pub(super) struct Members {
     adopted: Arc<MemberList>,
+    /// The servers in that list.
+    servers: Vec<NodeId>,
     /// The voters and learners of each group, according to this node's Raft log.
     groups: BTreeMap<GroupId, (Vec<NodeId>, Vec<NodeId>)>,
     in_flight: BTreeMap<Ticket, Step>,
@@ -43,6 +45,10 @@ pub(super) struct Members {
 impl Members {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
         self.paused.values().min().copied()
+    }
+
+    pub(super) fn servers(&self) -> &[NodeId] {
+        &self.servers
     }
 
     pub(super) fn voters(&self, group: GroupId) -> Vec<NodeId> {
@@ -65,7 +71,7 @@ impl Members {
     /// The next change that brings a group closer to the member list.
     fn next_change(&self, list: &MemberList, group: GroupId) -> Option<GroupChange> {
         let (voters, learners) = self.groups.get(&group)?;
-        let mut listed = list.members().map(|member| member.id);
+        let mut listed = self.servers.iter().copied();
         let missing = listed.find(|id| !voters.contains(id) && !learners.contains(id));
         let removed = || learners.iter().find(|id| list.get(**id).is_none()).copied();
         missing.map(GroupChange::AddLearner).or_else(|| removed().map(GroupChange::RemoveLearner))
@@ -99,8 +105,8 @@ impl Cluster {
                     );
                     return cx.reject(id, RequestError::Conflict(reason));
                 }
-                // Only a connected node can hand over its blobs.
-                if node != cx.config.node && cx.state.connected.contains(&node) {
+                // Only a connected server can hand over its blobs. A worker's are mere copies.
+                if cx.servers().any(|server| server == node) {
                     let timeout = requests.time_left(cx, id).unwrap_or_default();
                     let purpose = Purpose::CheckLeave(id, node);
                     return cx.request(purpose, Target::Node(node), Operation::Leave, timeout);
@@ -144,6 +150,10 @@ impl Cluster {
             voters.iter().find(|voter| cx.view.member_list().get(**voter).is_none())
         {
             let reason = format!("{unknown} is not a member of the cluster; add it first");
+            return cx.reject(id, RequestError::Conflict(reason));
+        }
+        if let Some(worker) = voters.iter().find(|voter| cx.view.member_list().is_worker(**voter)) {
+            let reason = format!("{worker} is a worker, and never votes; choose among the servers");
             return cx.reject(id, RequestError::Conflict(reason));
         }
         let old = self.members.voters(*group);
@@ -228,6 +238,10 @@ impl Cluster {
             members.extend(known.get(&own).map(|info| (own, info.clone())));
         }
         self.members.adopted = Arc::clone(list);
+        self.members.servers = list.servers().map(|server| server.id).collect();
+        let workers = list.workers().iter().copied().chain(cx.is_worker().then_some(own));
+        self.gossip.set_workers(workers.collect());
+        self.down.retain(|node| members.contains_key(node));
         self.gossip.set_members(cx.now.mono, members.keys().copied().collect());
         self.reported_failed.retain(|node| members.contains_key(node));
         self.health.invalidate(cx.now.mono);

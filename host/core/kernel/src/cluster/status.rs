@@ -40,7 +40,7 @@ impl Cluster {
         };
         NodeView {
             node: cx.config.node,
-            groups: cx.config.layout.groups().map(group).collect(),
+            groups: cx.config.layout.groups().filter(|_group| !cx.is_worker()).map(group).collect(),
             feature_level: cx.view.system().feature_level(),
             knows_level: cx.view.system().supported_level(),
             policies: slots,

@@ -1,6 +1,6 @@
 //! The actor of a request, and requests to join the cluster.
 
-use quorate_ledger::{FEATURE_LEVEL_ACCESS, SystemCommand};
+use quorate_ledger::{FEATURE_LEVEL_ACCESS, Ledger, SystemCommand};
 use quorate_types::access::Joiner;
 use quorate_types::{Digest, GroupId, Request};
 
@@ -49,11 +49,12 @@ impl Requests {
         &mut self,
         cx: &mut Ctx<'_>,
         id: PendingId,
-        invitation: Option<Digest>,
-        joiner: Joiner,
+        (invitation, joiner): (Option<Digest>, Joiner),
+        as_worker: bool,
     ) {
         let group = GroupId::SYSTEM;
-        match cx.view.system().join(cx.ledger_time(group), invitation, joiner) {
+        let join = if as_worker { Ledger::join_worker } else { Ledger::join };
+        match join(cx.view.system(), cx.ledger_time(group), invitation, joiner) {
             Ok(command) => self.propose(cx, id, group, SystemCommand::Cluster(command)),
             Err(error) => self.finish(cx, id, reject(error)),
         }

@@ -4,27 +4,25 @@
 use std::iter::once;
 
 use quorate_ledger::{
-    Agent, ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome,
+    ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome,
     Reservation, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
 };
 use quorate_types::access::Joiner;
+use quorate_types::deployment::DeploymentRequest::{Get, List};
 use quorate_types::idempotency::Idempotency;
-use quorate_types::member::NewVoters;
+use quorate_types::member::{NewVoters, NodeRequest};
 use quorate_types::service::Consistency;
-use quorate_types::view::TaskPage;
-use quorate_types::{
-    AgentId, AgentSpec, GroupId, Incarnation, LoadSample, NodeId, Reply, Request, RequestError,
-    TaskId,
-};
+use quorate_types::{AgentSpec, GroupId, NodeId, Reply, Request, RequestError};
 
 use super::pending::Origin;
-use super::{Requests, blob_gc, kv, route};
-use crate::context::{Ctx, needs_upgrade, registration_ended};
-use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, reject, reply};
+use super::read::task_not_found;
+use super::{Requests, kv, route, worker_nodes};
+use crate::context::{Ctx, needs_upgrade};
+use crate::frame::{ControlFrame, Operation, OperationError, Response, reject, reply};
 use crate::io::{Effect, GroupChange};
 use crate::leader::AttemptReport;
 use crate::message::{
-    ApplySpec, Message, PendingId, PolicySlot, ToAgents, ToCluster, ToLeader, ToPlugins,
+    ApplySpec, Message, PendingId, PolicySlot, ToAgents, ToCluster, ToLeader, ToPlugins, ToWorkers,
 };
 
 impl Requests {
@@ -32,6 +30,12 @@ impl Requests {
         let Some(pending) = self.pending.get(id) else { return };
         let group = pending.target.group();
         let from = if let Origin::Peer(peer, _) = pending.origin { peer } else { cx.config.node };
+        if let (Some(request), Some(group)) = (pending.operation.as_request(), group)
+            && cx.view.member_list().is_worker(from)
+            && let Err(error) = worker_nodes::check_quota(cx, group, request)
+        {
+            return self.finish(cx, id, reject(error));
+        }
         // KV writes are the hot path, so they skip the clone below.
         if let (Some(Request::Kv(_)), Some(group)) = (pending.operation.as_request(), group) {
             return self.kv.enqueue(group, id);
@@ -46,6 +50,7 @@ impl Requests {
             (Operation::Barrier, Some(group)) => {
                 self.tickets.insert(cx.emit_ticketed(|ticket| Effect::Barrier(ticket, group)), id);
             }
+            (Operation::Barrier, None) if cx.is_worker() => cx.post(ToWorkers::CatchUp(id)),
             (Operation::Unused(_), _) => self.reads.enqueue(id, cx.config.layout.groups()),
             (Operation::Api(request), None) => self.execute_api(cx, id, from, None, *request),
             (Operation::Api(request), Some(group)) if route::belongs_to(cx, &request, group) => {
@@ -105,6 +110,10 @@ impl Requests {
             (Request::As(..), _) => {
                 cx.reject(id, RequestError::Invalid("an actor must be outermost".to_owned()));
             }
+            (Request::Swarm(..), _) => {
+                let reason = "only the receiving node serves a swarm's messages".to_owned();
+                cx.reject(id, RequestError::Invalid(reason));
+            }
             (Request::Keyed(..), None) => self.start_keyed(cx, id),
             (Request::Keyed(_key, inner), group) => self.execute_api(cx, id, from, group, *inner),
             // Below their feature level, these requests stay on the receiving node.
@@ -136,6 +145,7 @@ impl Requests {
             (
                 Request::Agents(_, consistency)
                 | Request::AgentDetails(_, consistency)
+                | Request::FindAgents(_, consistency)
                 | Request::Agent(_, consistency)
                 | Request::Policies(consistency),
                 _,
@@ -144,6 +154,7 @@ impl Requests {
             }
             (
                 Request::Registry(consistency)
+                | Request::Deployment(List(_, consistency) | Get(_, consistency))
                 | Request::Audit(_, consistency)
                 | Request::AuditLog(_, consistency)
                 | Request::Access(consistency),
@@ -158,7 +169,14 @@ impl Requests {
                 }
             }
             (Request::Take { .. }, _) => self.prepare_poll(cx, id, None),
-            (Request::Progress(task), _) => cx.post(ToAgents::Progress(id, task)),
+            (Request::Worker(request), group) => self.execute_worker(cx, id, group, request),
+            (Request::Deployment(request), group) if group.is_some() || !request.is_write() => {
+                cx.post(ToAgents::Deployment(id, request));
+            }
+            (Request::Progress(task), _) => self.read_progress(cx, id, task),
+            (Request::Nodes(request), None) if !request.is_write() => {
+                self.execute_node_request(cx, id, request)
+            }
             (Request::Members, _) => cx.post(ToCluster::ListMembers(id)),
             (Request::NodeStatus, _) => cx.post(Message::NodeStatus(id)),
             (Request::Cluster, _) => cx.post(Message::ClusterStatus(id)),
@@ -226,6 +244,7 @@ impl Requests {
                 let spec = registration.spec.clone();
                 self.register(cx, id, spec, SystemCommand::Register(registration));
             }
+            (Request::ChangeSwarm(change), _) => cx.propose_for(id, SystemCommand::Swarm(change)),
             (Request::SetLiveness(changes), Some(group)) => {
                 self.propose(cx, id, group, SystemCommand::SetLiveness(changes));
             }
@@ -287,6 +306,7 @@ impl Requests {
                 let command = ClusterCommand::ReserveChosen(Reservation { group, voters });
                 cx.propose_for(id, SystemCommand::Cluster(command));
             }
+            (Request::Nodes(request), _) => self.execute_node_request(cx, id, request),
             (Request::Drain(node, drain), _) => cx.post(ToCluster::Drain(id, node, drain)),
             (Request::GrowVoters(group), _) => cx.post(ToCluster::GrowVoters(id, group)),
             (Request::Membership(request), Some(group)) => {
@@ -301,22 +321,8 @@ impl Requests {
             }
             (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id, PolicySlot::Balancer)),
             (Request::FailureTrial, _) => cx.post(ToPlugins::ClusterStats(id, PolicySlot::Failure)),
+            (Request::Deployment(request), _) => cx.post(ToAgents::Deployment(id, request)),
             (Request::ChangeRegistry(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),
-        }
-    }
-
-    fn read(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        consistency: Consistency,
-        groups: impl Iterator<Item = GroupId>,
-    ) {
-        let mut groups = groups.peekable();
-        match consistency {
-            Consistency::Linearizable if groups.peek().is_some() => self.reads.enqueue(id, groups),
-            Consistency::Linearizable => self.answer_read(cx, id, false),
-            Consistency::Stale => self.answer_read(cx, id, true),
         }
     }
 
@@ -327,7 +333,10 @@ impl Requests {
                 return cx.post(ToCluster::AwaitDrain(id, node));
             }
             // Another node took the id first.
-            (Some(Request::Join(..)), Outcome::Rejected(RequestError::Busy { .. })) => {
+            (
+                Some(Request::Join(..) | Request::Nodes(NodeRequest::Join(..))),
+                Outcome::Rejected(RequestError::Busy { .. }),
+            ) => {
                 return self.park(cx, id);
             }
             _ => {}
@@ -351,6 +360,7 @@ impl Requests {
             Outcome::Recorded(answer) => reply(Reply::Recorded(answer)),
             Outcome::TasksChanged(changed) => reply(Reply::TasksChanged(changed)),
             Outcome::Promoted(promoted) => reply(Reply::Promoted(promoted)),
+            Outcome::Finished(each) => reply(Reply::Reported(each)),
             Outcome::Kv(mut responses) => {
                 kv::truncate_values(&mut responses);
                 reply(Reply::Kv(responses))
@@ -361,98 +371,4 @@ impl Requests {
         };
         self.finish(cx, id, result);
     }
-
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only reads are queued for a read index")]
-    pub(super) fn answer_read(&mut self, cx: &mut Ctx<'_>, id: PendingId, stale: bool) {
-        let Some(pending) = self.pending.get(id) else { return };
-        let request = match &pending.operation {
-            Operation::Api(request) => request,
-            Operation::Unused(blobs) => return self.finish(cx, id, Ok(blob_gc::unused(cx, blobs))),
-            _ => unreachable!("request {id} is not a read"),
-        };
-        let result = match request.as_ref() {
-            Request::Task(task, _) => match cx.view.task(*task) {
-                Some(view) => reply(Reply::Task(Box::new(view), stale)),
-                None if cx.view.was_purged(*task) => reject(RequestError::NotFound(format!(
-                    "task {task} (finished, record expired)"
-                ))),
-                None => task_not_found(*task),
-            },
-            Request::Tasks(filter, _) => match cx.view.tasks(filter) {
-                Ok(page) => reply(Reply::Tasks(TaskPage { stale, ..page })),
-                Err(error) => reject(error),
-            },
-            Request::RoutingHistory(task, _) => cx
-                .view
-                .explain(*task)
-                .map_or_else(|| task_not_found(*task), |why| reply(Reply::RoutingHistory(why))),
-            Request::Explain(task, _) => match cx.view.explanation(*task) {
-                Some(explanation) => reply(Reply::Explanation(Box::new(explanation))),
-                None => task_not_found(*task),
-            },
-            Request::AgentDetails(filter, _) => {
-                return cx.post(ToAgents::List(id, filter.clone()));
-            }
-            Request::Agent(agent, _) => return cx.post(ToAgents::Describe(id, *agent)),
-            Request::Registry(_) => reply(Reply::Registry(cx.view.system().plugin_registry())),
-            Request::Audit(limit, _) => {
-                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
-                reply(Reply::Audit(cx.view.system().audit(limit)))
-            }
-            Request::AuditLog(limit, _) => {
-                let limit = usize::try_from(*limit).unwrap_or(usize::MAX);
-                reply(Reply::AuditLog(cx.view.system().audit_records(limit)))
-            }
-            Request::Access(_) => reply(Reply::Access(cx.view.system().access_list())),
-            Request::Join(invitation, joiner) => {
-                let (invitation, joiner) = (*invitation, joiner.clone());
-                return self.propose_join(cx, id, invitation, joiner);
-            }
-            Request::KvRead(reads, _) => reply(kv::read(cx, reads, stale)),
-            Request::ReadBarrier(_) => reply(Reply::Done),
-            Request::Agents(filter, _) => {
-                return cx.post(ToCluster::ListAgents(id, filter.clone()));
-            }
-            Request::Policies(_) => return cx.post(ToPlugins::ListPolicies(id)),
-            Request::KeepAlive(lease) => return cx.post(ToLeader::RenewKvLease(Some(id), *lease)),
-            &Request::Heartbeat(agent, incarnation, load) => {
-                return self.heartbeat(cx, id, (agent, incarnation), load, true);
-            }
-            _ => unreachable!("request {id} is not a read"),
-        };
-        self.finish(cx, id, result);
-    }
-
-    /// Validates an external worker's heartbeat and forwards it to all shard leaders.
-    fn heartbeat(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        (agent, incarnation): (AgentId, Incarnation),
-        load: Option<LoadSample>,
-        after_barrier: bool,
-    ) {
-        let has_ended = |record: &Agent| {
-            record.incarnation > incarnation
-                || record.incarnation == incarnation && record.retired.is_some()
-        };
-        match cx.view.agent(agent) {
-            Some(record) if record.incarnation == incarnation && !has_ended(record) => {
-                if let Some(load) = load {
-                    cx.post(ToCluster::PublishLoad(agent, load));
-                }
-                self.fan_out_heartbeat(cx, id, agent, incarnation);
-            }
-            // This node may not have applied the registration yet.
-            record if !after_barrier && !record.is_some_and(has_ended) => {
-                self.reads.enqueue(id, once(GroupId::SYSTEM));
-            }
-            None => self.finish(cx, id, reject(RequestError::NotFound(format!("agent {agent}")))),
-            Some(_) => self.finish(cx, id, reject(registration_ended(agent, incarnation))),
-        }
-    }
-}
-
-fn task_not_found(task: TaskId) -> OpResult {
-    reject(RequestError::NotFound(format!("task {task}")))
 }

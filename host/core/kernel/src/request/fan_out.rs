@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use quorate_types::kv::{self, KvOperation, KvRequest};
 use quorate_types::view::Submitted;
-use quorate_types::{AgentId, GroupId, Incarnation, Reply, Request, RequestError, Submission};
+use quorate_types::{
+    AgentId, GroupId, Incarnation, NodeId, Reply, Request, RequestError, Submission,
+};
 
 use super::pending::Origin;
 use super::{Requests, into_reply};
@@ -53,7 +55,8 @@ enum Collected {
     Submit(ItemResults<Submitted>),
     /// The result of each operation, and the number of operations in each KV request.
     Kv(ItemResults<kv::OperationResult>, Vec<usize>),
-    Heartbeat(Option<RequestError>),
+    /// The first error of parts that have no result.
+    Done(Option<RequestError>),
 }
 
 #[derive(Debug)]
@@ -73,13 +76,13 @@ impl FanOut {
             (Collected::Kv(all, _), Ok(Reply::Kv(each))) => {
                 all.fill(indexes, Ok(each.into_iter().flatten().collect()));
             }
-            (Collected::Heartbeat(_), Ok(Reply::Done)) => {}
+            (Collected::Done(_), Ok(Reply::Done)) => {}
             (collected, failed) => {
                 let error = failed.map_or_else(|error| error, |other| unexpected(&other));
                 match collected {
                     Collected::Submit(all) => all.fill(indexes, Err(error)),
                     Collected::Kv(all, _) => all.fill(indexes, Err(error)),
-                    Collected::Heartbeat(first) => _ = first.get_or_insert(error),
+                    Collected::Done(first) => _ = first.get_or_insert(error),
                 }
             }
         }
@@ -92,14 +95,14 @@ impl FanOut {
                 let mut all = all.in_order();
                 Reply::Kv(lengths.into_iter().map(|len| all.by_ref().take(len).collect()).collect())
             }
-            Collected::Heartbeat(Some(error)) => return reject(error),
-            Collected::Heartbeat(None) => Reply::Done,
+            Collected::Done(Some(error)) => return reject(error),
+            Collected::Done(None) => Reply::Done,
         })
     }
 }
 
-/// A group, the indexes of its items, and the request that carries them.
-type Part = (GroupId, Vec<usize>, Request);
+/// A target, the indexes of its items, and the request that carries them.
+type Part = (Target, Vec<usize>, Request);
 
 impl Requests {
     pub(super) fn fan_out_tasks(
@@ -116,7 +119,9 @@ impl Requests {
             indexes.push(at);
             part.push(submission);
         }
-        let parts = parts.into_iter().map(|(group, (at, part))| (group, at, Request::Submit(part)));
+        let parts = parts
+            .into_iter()
+            .map(|(group, (at, part))| (Target::Leader(group), at, Request::Submit(part)));
         self.fan_out(cx, id, collected, parts.collect());
     }
 
@@ -140,7 +145,9 @@ impl Requests {
                 parts.entry(group).or_default().1.push(part);
             }
         }
-        let parts = parts.into_iter().map(|(group, (at, part))| (group, at, Request::Kv(part)));
+        let parts = parts
+            .into_iter()
+            .map(|(group, (at, part))| (Target::Leader(group), at, Request::Kv(part)));
         self.fan_out(cx, id, Collected::Kv(ItemResults::new(count), lengths), parts.collect());
     }
 
@@ -151,18 +158,27 @@ impl Requests {
         agent: AgentId,
         incarnation: Incarnation,
     ) {
-        let part = |group| (group, Vec::new(), Request::Heartbeat(agent, incarnation, None));
+        let part = |group| {
+            (Target::Leader(group), Vec::new(), Request::Heartbeat(agent, incarnation, None))
+        };
         let parts = cx.config.layout.shards().map(part).collect();
-        self.fan_out(cx, id, Collected::Heartbeat(None), parts);
+        self.fan_out(cx, id, Collected::Done(None), parts);
+    }
+
+    /// Runs a read barrier of the system group on each of these nodes.
+    pub(super) fn fan_out_barrier(&mut self, cx: &mut Ctx<'_>, id: PendingId, nodes: Vec<NodeId>) {
+        let part =
+            |node| (Target::Node(node), Vec::new(), Request::ReadBarrier(vec![GroupId::SYSTEM]));
+        self.fan_out(cx, id, Collected::Done(None), nodes.into_iter().map(part).collect());
     }
 
     fn fan_out(&mut self, cx: &mut Ctx<'_>, id: PendingId, collected: Collected, parts: Vec<Part>) {
         let Some(timeout) = self.time_left(cx, id) else { return };
         let (parts, requests): (Vec<_>, Vec<_>) =
-            parts.into_iter().map(|(group, at, request)| (at, (group, request))).unzip();
+            parts.into_iter().map(|(target, at, request)| (at, (target, request))).unzip();
         self.fan_outs.insert(id, FanOut { waiting: parts.len(), parts, collected });
-        for (part, (group, request)) in requests.into_iter().enumerate() {
-            self.start(cx, Origin::Part(id, part), Target::Leader(group), request.into(), timeout);
+        for (part, (target, request)) in requests.into_iter().enumerate() {
+            self.start(cx, Origin::Part(id, part), target, request.into(), timeout);
         }
         self.try_finish_fan_out(cx, id);
     }

@@ -89,6 +89,8 @@ pub(super) struct Pending {
     pub(super) unrecorded: Option<Box<Reply>>,
     /// The token that sent the request, if the audit log can record it.
     pub(super) actor: Option<String>,
+    /// Whether this is a worker node's stale read, which goes to the server that it follows.
+    pub(super) follows_upstream: bool,
 }
 
 impl Pending {
@@ -201,6 +203,7 @@ impl PendingTable {
             error_on_commit: None,
             unrecorded: None,
             actor: None,
+            follows_upstream: false,
         };
         self.last_id += 1;
         let id = self.last_id;

@@ -75,7 +75,10 @@ impl Requests {
                 continue;
             }
             queue.in_flight = Some(std::mem::take(&mut queue.next));
-            let (origin, target) = (Origin::ReadIndex(group), Target::Leader(group));
+            // A worker node has no log, so its own copy of the state reports when it is current.
+            let target =
+                if cx.is_worker() { Target::Node(cx.config.node) } else { Target::Leader(group) };
+            let origin = Origin::ReadIndex(group);
             self.start(cx, origin, target, Operation::Barrier, READ_INDEX_TIMEOUT);
         }
     }

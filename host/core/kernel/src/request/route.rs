@@ -5,8 +5,10 @@ use quorate_ledger::{
     FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING,
     FEATURE_LEVEL_IDEMPOTENCY,
 };
+use quorate_types::deployment::DeploymentRequest;
 use quorate_types::kv::{KvRequest, group_of_lease};
 use quorate_types::limits::KV_READS_MAX;
+use quorate_types::member::NodeRequest;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::{GroupId, Request, RequestError};
 
@@ -23,7 +25,9 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
     if let Request::As(_actor, inner) = request {
         return admit(cx, inner);
     }
-    if matches!(request, Request::Join(..)) && !cx.supports(request.level()) {
+    if matches!(request, Request::Join(..) | Request::Nodes(NodeRequest::Join(..)))
+        && !cx.supports(request.level())
+    {
         // A cluster that has just been created raises its level in a moment, so the node may retry.
         return Err(RequestError::Unavailable(needs_upgrade("joining").to_string()));
     }
@@ -54,11 +58,16 @@ const fn feature_of(request: &Request) -> &'static str {
     match request {
         Request::RetryTasks(_) => "retrying tasks",
         Request::RemoveTasks(_) => "removing tasks",
+        Request::ChangeSwarm(_) => "a swarm",
+        Request::Worker(_) => "a worker's exchange or reply",
         Request::RegisterAgent(_) | Request::Promote(..) => "a standby agent",
         Request::FailureStats | Request::FailureTrial => "a failure policy",
         Request::ChangeAccess(_) => "a token or an invitation",
         Request::AdmitMember(..) => "a member with a host name",
         Request::Drain(..) => "draining a node",
+        Request::Nodes(_) => "a worker node or a label",
+        Request::Deployment(DeploymentRequest::Logs(..)) => "reading the logs of agents",
+        Request::Deployment(_) => "this deployment",
         _ => "this request",
     }
 }
@@ -104,6 +113,12 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         Request::As(..) => {
             return Err(RequestError::Invalid("an actor must be outermost".to_owned()));
         }
+        Request::Worker(request) => super::worker::target_of(cx, request)?,
+        Request::Deployment(DeploymentRequest::Logs(node, _query)) => Target::Node(*node),
+        Request::Deployment(request) if request.is_write() => Target::SYSTEM,
+        Request::Deployment(_) => local,
+        Request::Nodes(request) if request.is_write() => Target::SYSTEM,
+        Request::Nodes(_) => local,
         Request::KeepAlive(lease) => Target::Leader(group_of_lease(layout, *lease)),
         Request::Cancel(task)
         | Request::Renew(task, _)
@@ -141,6 +156,7 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         Request::Register(_)
         | Request::RegisterAgent(_)
         | Request::SetLiveness(_)
+        | Request::ChangeSwarm(_)
         | Request::Promote(..)
         | Request::FailureTrial
         | Request::ChangeAccess(_)
@@ -166,6 +182,7 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         | Request::Tasks(..)
         | Request::Agents(..)
         | Request::AgentDetails(..)
+        | Request::FindAgents(..)
         | Request::Agent(..)
         | Request::RoutingHistory(..)
         | Request::Explain(..)
@@ -184,6 +201,7 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         | Request::Members
         | Request::Cluster
         | Request::NodeStatus
+        | Request::Swarm(..)
         | Request::PolicyStats
         | Request::PreparePolicy { .. } => local,
     })

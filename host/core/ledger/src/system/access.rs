@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_types::access::{
     ADMIN_ACTOR, AccessChange, AccessList, InvitationInfo, NewInvitation, NewToken, TokenInfo,
 };
+use quorate_types::member::NodeRole;
 use quorate_types::{Digest, NodeId, RequestError, Time};
 
 use super::System;
@@ -21,6 +22,7 @@ const NAMESPACES_MAX: usize = 64;
 const INVITATIONS_MAX: usize = 256;
 /// No cluster has more members.
 const USES_MAX: u32 = 64;
+const WORKER_USES_MAX: u32 = 256;
 const INVITATION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
 
 const FIRST: Digest = Digest([0; 32]);
@@ -57,7 +59,7 @@ impl System {
         if let Some(Item::Token(_hash, token)) = item { Some(token) } else { None }
     }
 
-    fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
+    pub(super) fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
         self.invitations().find(|(known, _)| *known == hash).map(|(_hash, invitation)| invitation)
     }
 
@@ -72,7 +74,8 @@ impl System {
     pub(super) fn change_access(&mut self, now: Time, change: AccessChange) -> StepResult {
         match change {
             AccessChange::CreateToken(token) => return self.create_token(now, token),
-            AccessChange::Invite(invitation) => return self.invite(now, invitation),
+            AccessChange::Invite(new) => return self.invite(now, new, NodeRole::Server),
+            AccessChange::InviteWorkers(new) => return self.invite(now, new, NodeRole::Worker),
             AccessChange::RevokeToken(name) => {
                 let found = self.tokens().find(|(_hash, token)| token.name == name);
                 let (hash, _token) =
@@ -126,10 +129,12 @@ impl System {
         &mut self,
         now: Time,
         NewInvitation { hash, uses, ttl_ms }: NewInvitation,
+        role: NodeRole,
     ) -> StepResult {
-        if !(1..=USES_MAX).contains(&uses) {
+        let most = if role.is_worker() { WORKER_USES_MAX } else { USES_MAX };
+        if !(1..=most).contains(&uses) {
             return Err(RequestError::Invalid(format!(
-                "an invitation has 1 to {USES_MAX} uses, not {uses}"
+                "an invitation has 1 to {most} uses, not {uses}"
             )));
         }
         if !(1..=INVITATION_MS_MAX).contains(&ttl_ms) {
@@ -154,6 +159,7 @@ impl System {
             created: now,
             expires,
             revoked: false,
+            role,
         };
         self.store_item(Item::Invitation(hash, invitation.clone()));
         Ok(Outcome::Invitation(invitation))

@@ -1,22 +1,53 @@
-//! Nodes that join by invitation, correct their address, are drained, or may become voters.
+//! Nodes that join by invitation, correct their address or labels, are drained, or may become voters.
 
 use std::sync::Arc;
 
 use quorate_types::access::{AccessChange, Joiner};
+use quorate_types::member::NodeRole;
 use quorate_types::{Digest, GroupId, NodeId, RequestError, Time};
 
 use super::members::MemberList;
 use super::plugin_registry::{Item, ItemKey};
 use super::{Agent, System};
 use crate::command::{ClusterCommand, ClusterMember};
+use crate::ledger::Ledger;
 use crate::limits::BUSY_RETRY_MS;
 use crate::outcome::{Outcome, StepResult};
+
+impl Ledger {
+    /// Like [`Ledger::join`], for a node that must become a worker.
+    ///
+    /// # Errors
+    /// Also `Denied` if the invitation is for servers.
+    pub fn join_worker(
+        &self,
+        now: Time,
+        invitation: Option<Digest>,
+        joiner: Joiner,
+    ) -> Result<ClusterCommand, RequestError> {
+        let (member, _list) = self.system.plan_as(now, (invitation, NodeRole::Worker), joiner)?;
+        Ok(match invitation {
+            Some(_hash) => ClusterCommand::Join(invitation, member),
+            None => ClusterCommand::JoinWorker(member),
+        })
+    }
+}
 
 impl System {
     pub(super) fn change_cluster(&mut self, now: Time, command: ClusterCommand) -> StepResult {
         match command {
             ClusterCommand::ChangeAccess(change) => return self.change_access(now, change),
-            ClusterCommand::Join(invitation, member) => return self.join(now, invitation, member),
+            ClusterCommand::Join(invitation, member) => {
+                return self.join(now, (invitation, self.invited_role(invitation)), member);
+            }
+            ClusterCommand::JoinWorker(member) => {
+                return self.join(now, (None, NodeRole::Worker), member);
+            }
+            ClusterCommand::AdmitWorker(member) => return self.admit_as(member, NodeRole::Worker),
+            ClusterCommand::SetLabels(node, labels) => {
+                let list = self.member_list.with_labels(node, labels)?;
+                self.store_member_list(list);
+            }
             ClusterCommand::SetAddress(node, address) => {
                 let list = self.member_list.with_address(node, address)?;
                 self.store_member_list(list);
@@ -41,11 +72,30 @@ impl System {
         &self,
         now: Time,
         invitation: Option<Digest>,
+        joiner: Joiner,
+    ) -> Result<(ClusterMember, MemberList), RequestError> {
+        self.plan_as(now, (invitation, self.invited_role(invitation)), joiner)
+    }
+
+    fn invited_role(&self, invitation: Option<Digest>) -> NodeRole {
+        invitation.and_then(|hash| self.invitation(hash)).map_or(NodeRole::Server, |one| one.role)
+    }
+
+    fn plan_as(
+        &self,
+        now: Time,
+        (invitation, role): (Option<Digest>, NodeRole),
         Joiner { name, peer, address }: Joiner,
     ) -> Result<(ClusterMember, MemberList), RequestError> {
         let known =
             self.member_list.members().find(|member| member.peer == peer).map(|member| member.id);
         invitation.map_or(Ok(()), |hash| self.check_invitation(hash, known, now))?;
+        if invitation.is_some() && self.invited_role(invitation) != role {
+            return Err(RequestError::Denied(format!(
+                "the invitation is not for a {role}; create one with `quorate cluster invite \
+                 --role {role}`"
+            )));
+        }
         self.check_seeded()?;
         let is_rival = |other: &&ClusterMember| other.address == address && Some(other.id) != known;
         if let Some(ClusterMember { id, .. }) = self.member_list.members().find(is_rival) {
@@ -58,14 +108,19 @@ impl System {
         let member =
             ClusterMember { id: known.unwrap_or(self.member_list.next_id()), name, peer, address };
         let mut list = MemberList::clone(&self.member_list);
-        list.admit(member.clone())?;
+        list.admit(member.clone(), role)?;
         Ok((member, list))
     }
 
-    fn join(&mut self, now: Time, invitation: Option<Digest>, member: ClusterMember) -> StepResult {
+    fn join(
+        &mut self,
+        now: Time,
+        (invitation, role): (Option<Digest>, NodeRole),
+        member: ClusterMember,
+    ) -> StepResult {
         let ClusterMember { id: proposed, name, peer, address } = member;
         let (ClusterMember { id, .. }, list) =
-            self.plan_join(now, invitation, Joiner { name, peer, address })?;
+            self.plan_as(now, (invitation, role), Joiner { name, peer, address })?;
         if self.member_list.get(id).is_none() {
             // Raft learns of a new member from the entry, before it is applied, so the id must match.
             if id != proposed {
@@ -116,6 +171,15 @@ impl System {
             ClusterCommand::ChangeAccess(AccessChange::Invite(new)) => {
                 ("create invitation", format!("{} (uses: {})", new.hash.short(), new.uses))
             }
+            ClusterCommand::ChangeAccess(AccessChange::InviteWorkers(new)) => {
+                ("create invitation", format!("{} (workers, uses: {})", new.hash.short(), new.uses))
+            }
+            ClusterCommand::JoinWorker(ClusterMember { id, name, peer, address })
+            | ClusterCommand::AdmitWorker(ClusterMember { id, name, peer, address })
+                if self.member_list.members().all(|member| member.peer != *peer) =>
+            {
+                ("admit member", format!("{id} ({name}) at {address}, as a worker"))
+            }
             ClusterCommand::ChangeAccess(AccessChange::RevokeInvitation(id)) => {
                 ("revoke invitation", id.clone())
             }
@@ -134,6 +198,9 @@ impl System {
                 (if *drain { "drain node" } else { "undo drain" }, node.to_string())
             }
             ClusterCommand::Join(..)
+            | ClusterCommand::JoinWorker(_)
+            | ClusterCommand::AdmitWorker(_)
+            | ClusterCommand::SetLabels(..)
             | ClusterCommand::Drain(..)
             | ClusterCommand::ReserveChosen(_) => return None,
         })

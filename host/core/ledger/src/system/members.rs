@@ -8,12 +8,15 @@
 //! orders the two. A group's leader reserves the old and new voters before a change, and the new
 //! ones afterwards. A reserved node cannot be removed and a removed node cannot be reserved, so
 //! whichever is logged second is rejected.
+//!
+//! A worker is a member that is in no group. A member's role never changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use quorate_types::member::{Labels, NodeRole, check_labels};
 use quorate_types::{GroupId, NodeId, RequestError};
 
 use super::plugin_registry::ItemKey;
@@ -24,8 +27,12 @@ use crate::limits::check_name;
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
 
-/// The maximum cluster size. Gossip lists all members in one frame, and no transport dials more.
-const MEMBERS_MAX: usize = 64;
+/// A leader sends every entry to every other server.
+const SERVERS_MAX: usize = 64;
+/// Servers and workers together. Every member holds a connection to every other.
+const MEMBERS_MAX: usize = 256;
+
+static NO_LABELS: Labels = Labels::new();
 
 /// The cluster's members and voter reservations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,6 +45,11 @@ pub struct MemberList {
     /// feature level 1, because older binaries reject the field.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     reserved: BTreeMap<GroupId, BTreeSet<NodeId>>,
+    /// The members that are workers. Empty below feature level 13, like the labels.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    workers: BTreeSet<NodeId>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<NodeId, Labels>,
 }
 
 canonical!(ClusterMember { id, name, peer, address });
@@ -45,9 +57,14 @@ canonical!(ClusterMember { id, name, peer, address });
 /// Excludes the reservations, which are hashed separately.
 impl Canonical for MemberList {
     fn write(&self, out: &mut HashWriter) {
-        let Self { members, last_id, reserved: _ } = self;
+        let Self { members, last_id, reserved: _, workers, labels } = self;
         members.write(out);
         last_id.write(out);
+        // Empty sets add nothing, so the digest matches that of older feature levels.
+        if !(workers.is_empty() && labels.is_empty()) {
+            workers.write(out);
+            labels.write(out);
+        }
     }
 }
 
@@ -57,7 +74,7 @@ impl MemberList {
         let members: BTreeMap<_, _> =
             members.into_iter().map(|member| (member.id, member)).collect();
         let last_id = members.keys().copied().fold(max_node_id, NodeId::max);
-        Self { members, last_id, reserved: BTreeMap::new() }
+        Self { members, last_id, ..Self::default() }
     }
 
     /// Returns whether the list is seeded. Until then, the members in the config file apply.
@@ -78,6 +95,32 @@ impl MemberList {
     /// All members, ordered by id.
     pub fn members(&self) -> impl Iterator<Item = &ClusterMember> {
         self.members.values()
+    }
+
+    /// The members that replicate the groups, ordered by id.
+    pub fn servers(&self) -> impl Iterator<Item = &ClusterMember> {
+        self.members().filter(|member| !self.is_worker(member.id))
+    }
+
+    /// The members that are in no group.
+    pub const fn workers(&self) -> &BTreeSet<NodeId> {
+        &self.workers
+    }
+
+    /// Returns whether the node is a member and a worker.
+    pub fn is_worker(&self, id: NodeId) -> bool {
+        self.workers.contains(&id)
+    }
+
+    /// A member's role.
+    pub fn role(&self, id: NodeId) -> Option<NodeRole> {
+        self.get(id)
+            .map(|_member| if self.is_worker(id) { NodeRole::Worker } else { NodeRole::Server })
+    }
+
+    /// A node's labels.
+    pub fn labels(&self, id: NodeId) -> &Labels {
+        self.labels.get(&id).unwrap_or(&NO_LABELS)
     }
 
     /// The reserved voters of a group, if its voters have ever changed.
@@ -124,7 +167,24 @@ impl MemberList {
         Ok(list)
     }
 
-    pub(super) fn admit(&mut self, member: ClusterMember) -> Result<(), RequestError> {
+    pub(super) fn with_labels(&self, id: NodeId, labels: Labels) -> Result<Self, RequestError> {
+        check_labels(&labels).map_err(RequestError::Invalid)?;
+        self.get(id).ok_or_else(|| RequestError::NotFound(format!("node {id}")))?;
+        let mut list = self.clone();
+        list.labels.insert(id, labels);
+        list.labels.retain(|_id, labels| !labels.is_empty());
+        Ok(list)
+    }
+
+    fn server_count(&self) -> usize {
+        self.members.len() - self.workers.len()
+    }
+
+    pub(super) fn admit(
+        &mut self,
+        member: ClusterMember,
+        role: NodeRole,
+    ) -> Result<(), RequestError> {
         self.check(&member)?;
         match self.members.get(&member.id) {
             Some(known) if known.peer != member.peer => {
@@ -136,6 +196,13 @@ impl MemberList {
                     self.next_id()
                 )));
             }
+            Some(_known) if self.is_worker(member.id) != role.is_worker() => {
+                return Err(RequestError::Conflict(format!(
+                    "node {} is already a member, but not as a {role}; a role never changes, so \
+                     remove the member and join with an empty directory",
+                    member.id
+                )));
+            }
             Some(_known) => {}
             None if self.is_former(member.id) => {
                 return Err(RequestError::Conflict(format!(
@@ -145,6 +212,20 @@ impl MemberList {
                     self.next_id()
                 )));
             }
+            None if self.workers.is_empty()
+                && role.is_server()
+                && self.members.len() >= SERVERS_MAX =>
+            {
+                // This text predates workers, and is stored under idempotency keys.
+                return Err(RequestError::Invalid(format!(
+                    "a cluster has at most {SERVERS_MAX} members; remove one first"
+                )));
+            }
+            None if role.is_server() && self.server_count() >= SERVERS_MAX => {
+                return Err(RequestError::Invalid(format!(
+                    "a cluster has at most {SERVERS_MAX} servers; add this node as a worker"
+                )));
+            }
             None if self.members.len() >= MEMBERS_MAX => {
                 return Err(RequestError::Invalid(format!(
                     "a cluster has at most {MEMBERS_MAX} members; remove one first"
@@ -152,6 +233,7 @@ impl MemberList {
             }
             None => self.last_id = member.id,
         }
+        self.workers.extend(role.is_worker().then_some(member.id));
         self.members.insert(member.id, member);
         Ok(())
     }
@@ -196,10 +278,16 @@ impl System {
         Ok(Outcome::Done)
     }
 
+    /// Adds a server, or changes the name or address of a member of either role.
     pub(crate) fn admit_member(&mut self, member: ClusterMember) -> StepResult {
+        let role = self.member_list.role(member.id).unwrap_or_default();
+        self.admit_as(member, role)
+    }
+
+    pub(super) fn admit_as(&mut self, member: ClusterMember, role: NodeRole) -> StepResult {
         self.check_seeded()?;
         let mut list = MemberList::clone(&self.member_list);
-        list.admit(member)?;
+        list.admit(member, role)?;
         if list != *self.member_list {
             self.store_member_list(list);
         }
@@ -220,7 +308,7 @@ impl System {
         if self.member_list.get(id).is_none() {
             return Ok(Outcome::Done);
         }
-        if self.member_list.members.len() == 1 {
+        if self.member_list.server_count() == 1 && !self.member_list.is_worker(id) {
             return Err(RequestError::Conflict(format!(
                 "node {id} is the last member and cannot be removed"
             )));
@@ -233,6 +321,8 @@ impl System {
         }
         let mut list = MemberList::clone(&self.member_list);
         list.members.remove(&id);
+        list.workers.remove(&id);
+        list.labels.remove(&id);
         self.store_member_list(list);
         self.remove_item(&ItemKey::Drained(id));
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
@@ -251,6 +341,9 @@ impl System {
             return Err(RequestError::Conflict(format!(
                 "{unknown} is not a member of the cluster; add it first"
             )));
+        }
+        if let Some(worker) = voters.intersection(&self.member_list.workers).next() {
+            return Err(RequestError::Conflict(format!("{worker} is a worker, and never votes")));
         }
         if self.member_list.reserved(group) != Some(&voters) {
             let mut list = MemberList::clone(&self.member_list);

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Digest, NodeId};
+use crate::member::NodeRole;
 use crate::plugin::AuditEntry;
 use crate::time::Time;
 
@@ -111,7 +112,7 @@ impl TokenInfo {
 pub struct NewInvitation {
     /// The [`hash_secret`] of the join token's secret.
     pub hash: Digest,
-    /// The number of nodes that may join, 1–64.
+    /// The number of nodes that may join: 1–64 servers, or 1–256 workers.
     pub uses: u32,
     /// The invitation's lifetime in milliseconds, at most 30 days.
     pub ttl_ms: u64,
@@ -132,6 +133,9 @@ pub struct InvitationInfo {
     pub expires: Time,
     /// Whether the invitation was revoked.
     pub revoked: bool,
+    /// The role of the nodes that join.
+    #[serde(default, skip_serializing_if = "NodeRole::is_server")]
+    pub role: NodeRole,
 }
 
 /// A change to the tokens or invitations.
@@ -141,10 +145,12 @@ pub enum AccessChange {
     CreateToken(NewToken),
     /// Deletes the token with this name.
     RevokeToken(String),
-    /// Creates an invitation.
+    /// Creates an invitation for servers.
     Invite(NewInvitation),
     /// Ends the invitation with this id.
     RevokeInvitation(String),
+    /// Creates an invitation for workers. Requires feature level 13.
+    InviteWorkers(NewInvitation),
 }
 
 /// All tokens by name, and all invitations by age.

@@ -91,7 +91,7 @@ pub struct ReconfigureRequest {
 }
 
 /// A request to the council.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CouncilRequest {
     /// Submits a proposal.
     Decide(Proposal),

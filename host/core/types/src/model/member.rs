@@ -1,11 +1,143 @@
-//! Requests that change a cluster's members, voters and leaders, and the encoding of peer ids.
+//! The roles and labels of members, requests that change members, voters and leaders, and the
+//! encoding of peer ids.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::SocketAddr;
+use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::Joiner;
 use crate::id::{Digest, GroupId, NodeId};
+use crate::limits::FEATURE_LEVEL_WORKERS;
+use crate::view::MemberView;
+
+const LABELS_MAX: usize = 32;
+const LABEL_KEY_BYTES_MAX: usize = 63;
+const LABEL_VALUE_BYTES_MAX: usize = 128;
+
+/// A member's part in the cluster, which is fixed when the member is admitted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeRole {
+    /// Replicates every Raft group, and may vote.
+    #[default]
+    Server,
+    /// Hosts agents and serves the API, but is in no Raft group.
+    Worker,
+}
+
+impl NodeRole {
+    /// Whether this is [`Self::Server`].
+    pub const fn is_server(&self) -> bool {
+        matches!(self, Self::Server)
+    }
+
+    /// Whether this is [`Self::Worker`].
+    pub const fn is_worker(&self) -> bool {
+        matches!(self, Self::Worker)
+    }
+}
+
+impl fmt::Display for NodeRole {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(if self.is_worker() { "worker" } else { "server" })
+    }
+}
+
+impl FromStr for NodeRole {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let mut roles = [Self::Server, Self::Worker].into_iter();
+        let found = roles.find(|role| text.eq_ignore_ascii_case(&role.to_string()));
+        found.ok_or_else(|| format!("unknown node role `{text}`; choose server or worker"))
+    }
+}
+
+/// A node's labels, by which deployments select it.
+pub type Labels = BTreeMap<String, String>;
+
+/// Validates the number and the form of a node's labels.
+pub fn check_labels(labels: &Labels) -> Result<(), String> {
+    if labels.len() > LABELS_MAX {
+        return Err(format!("a node has at most {LABELS_MAX} labels, not {}", labels.len()));
+    }
+    labels.iter().try_for_each(|(key, value)| check_label(key, value))
+}
+
+/// Parses and validates `KEY=VALUE`.
+pub fn parse_label(text: &str) -> Result<(String, String), String> {
+    let invalid = || format!("invalid label {text:?}; write KEY=VALUE, such as zone=a");
+    let (key, value) = text.split_once('=').ok_or_else(invalid)?;
+    check_label(key, value).map(|()| (key.to_owned(), value.to_owned()))
+}
+
+fn check_label(key: &str, value: &str) -> Result<(), String> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._/-".contains(&byte);
+    if !(1..=LABEL_KEY_BYTES_MAX).contains(&key.len()) || !key.bytes().all(is_allowed) {
+        return Err(format!(
+            "invalid label key {key:?}; use 1 to {LABEL_KEY_BYTES_MAX} letters, digits, `.`, `_`, \
+             `/` and `-`"
+        ));
+    }
+    if value.len() > LABEL_VALUE_BYTES_MAX || value.chars().any(char::is_control) {
+        return Err(format!(
+            "invalid value of label `{key}`; use at most {LABEL_VALUE_BYTES_MAX} bytes, and no \
+             control characters"
+        ));
+    }
+    Ok(())
+}
+
+/// A member with its role and labels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberDetail {
+    /// The member's identity and status.
+    #[serde(flatten)]
+    pub member: MemberView,
+    /// The member's role.
+    #[serde(default)]
+    pub role: NodeRole,
+    /// The member's labels.
+    #[serde(default)]
+    pub labels: Labels,
+}
+
+/// The response to `GET /v1/members`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberDetails {
+    /// The members, ordered by id.
+    pub members: Vec<MemberDetail>,
+}
+
+/// A request about worker nodes or labels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeRequest {
+    /// Lists the members as this node sees them, with their roles and labels.
+    List,
+    /// Like `Request::Join`, but admits a worker.
+    Join(Option<Digest>, Joiner),
+    /// Admits a worker under a chosen id.
+    Admit(NodeId, Joiner),
+    /// Replaces a member's labels. The member sends this.
+    SetLabels(NodeId, Labels),
+    /// Waits until every reachable worker has the writes that were acknowledged so far.
+    Sync,
+}
+
+impl NodeRequest {
+    /// Whether the system group's leader executes the request, rather than the receiving node.
+    pub const fn is_write(&self) -> bool {
+        !matches!(self, Self::List | Self::Sync)
+    }
+
+    /// The feature level that the request needs.
+    pub const fn level(&self) -> u32 {
+        if self.is_write() { FEATURE_LEVEL_WORKERS } else { 1 }
+    }
+}
 
 /// A node to add to the cluster, or a member's new address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -142,6 +274,16 @@ pub fn check_peer_id(text: &str) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn labels_are_validated() {
+        assert_eq!(parse_label("zone=a=b"), Ok(("zone".to_owned(), "a=b".to_owned())));
+        for bad in ["zone", "=a", "zo ne=a", "zone=a\n", &format!("k={}", "v".repeat(129))] {
+            assert!(parse_label(bad).is_err(), "{bad:?}");
+        }
+        let labels = |count| (0..count).map(|n| (format!("k{n}"), String::new())).collect();
+        assert!(check_labels(&labels(32)).is_ok() && check_labels(&labels(33)).is_err());
+    }
 
     #[test]
     fn peer_id_round_trips_and_rejects_corruption() {

@@ -33,7 +33,8 @@ pub(super) enum Pulled {
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     pub(super) async fn fetch(&self, digest: Digest) -> Result<Bytes, RequestError> {
         let mut received = BytesMut::new();
-        let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from([self.0.node]));
+        let own = (!self.is_worker()).then_some(self.0.node);
+        let (mut silent, mut without) = (BTreeSet::new(), BTreeSet::from_iter(own));
         for round in 1..=ROUNDS {
             for peer in self.peers_for(digest) {
                 match self.pull(peer, digest, &mut received).await {

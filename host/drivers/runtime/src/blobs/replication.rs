@@ -41,11 +41,12 @@ pub(super) struct Holders {
 impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
     /// Sets the holders. If any was removed, starts re-replication in the background.
     pub(crate) fn set_holders(&self, nodes: BTreeSet<NodeId>) {
+        let is_worker = self.is_worker();
         let round = {
             let holders = &mut self.lock().holders;
             let lost = holders.nodes.is_empty() || !holders.nodes.is_subset(&nodes);
             holders.nodes = nodes;
-            if !lost {
+            if !lost || is_worker {
                 return;
             }
             holders.round += 1;
@@ -85,8 +86,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> BlobExchange<RT, D, W> {
                 unknown.push(digest);
             }
         }
-        let peers: Vec<NodeId> = self.lock().up.iter().copied().collect();
-        for peer in peers {
+        for peer in self.reachable_servers() {
             let pending = std::mem::take(&mut unknown);
             let mut is_silent = false;
             for some in pending.chunks(BATCH_MAX) {

@@ -28,6 +28,12 @@ fn frames_match_frozen_samples() {
         address: "192.0.2.3:7000".into(),
     };
     check_frame("member-list-request", REQUEST, (GENERATION, Index(60)));
-    let list = PeerList { generation: GENERATION, at: Index(70_000), members: vec![member] };
-    check_frame("member-list", LIST, list);
+    let list = PeerList {
+        generation: GENERATION,
+        at: Index(70_000),
+        members: vec![member],
+        workers: [].into(),
+    };
+    check_frame("member-list", LIST, list.clone());
+    check_frame("member-list-with-workers", LIST, PeerList { workers: [NodeId(3)].into(), ..list });
 }

@@ -35,7 +35,9 @@ impl<I: Inbox, W: Network> Inbox for DiscoveryFilter<I, W> {
             }
             NetworkEvent::PeerUp(peer) => {
                 let is_unlisted = discovery.peer_up(*peer);
-                discovery.request(*peer);
+                if !discovery.state().workers.contains(peer) {
+                    discovery.request(*peer);
+                }
                 if is_unlisted {
                     return;
                 }

@@ -112,7 +112,7 @@ impl EventLog {
 }
 
 /// The error that ends a watch whose next event was dropped before it was read.
-pub(super) fn too_slow() -> RequestError {
+pub(crate) fn too_slow() -> RequestError {
     RequestError::Full {
         what: "the watch's buffer".to_owned(),
         next: "the reader was too slow and missed events, so list again and start a new watch"
@@ -139,6 +139,11 @@ impl std::fmt::Debug for Watch {
 }
 
 impl Watch {
+    /// The revision after which the next event follows.
+    pub(crate) const fn position(&self) -> &EventRevision {
+        &self.seen
+    }
+
     fn try_next(&mut self) -> Option<Item> {
         let history = self.history.lock();
         if !history.has_all_after(&self.seen) {

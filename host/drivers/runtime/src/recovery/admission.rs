@@ -29,6 +29,7 @@ mod foreign_cluster;
 mod message;
 #[cfg(test)]
 mod tests;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
@@ -38,6 +39,7 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Instant, Mutex, Select2};
 use parking_lot::Mutex as BlockingMutex;
 use quorate_storage::{ClaimVerdict, DirectoryId, VoterClaim, VoterDirectories};
+use quorate_types::member::NodeRole;
 use quorate_types::quorum::majority;
 use quorate_types::{DisconnectReason, Disk, Lane, Network, NodeId};
 
@@ -134,6 +136,8 @@ struct AdmissionState<RT: AsyncRuntime, D: Disk, W> {
     foreign: BlockingMutex<ForeignPeers<RT::Instant>>,
     /// Former members, which may connect only to learn of the new generation.
     former: Arc<BlockingMutex<BTreeSet<NodeId>>>,
+    roles: OnceLock<(NodeRole, workers::Workers)>,
+    worker_boots: BlockingMutex<workers::Boots>,
 }
 
 impl<RT: AsyncRuntime, D: Disk, W> Clone for Admission<RT, D, W> {
@@ -164,6 +168,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
             heartbeats: BlockingMutex::default(),
             foreign,
             former: Arc::default(),
+            roles: OnceLock::new(),
+            worker_boots: BlockingMutex::default(),
         }))
     }
 
@@ -202,6 +208,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
         // A quorum, counting this node, is all that it ever needs.
         let quorum = majority(voters.len().max(1)) - 1;
         let needed = if is_known { quorum } else { witnesses(voters.len()) };
+        let needed = if self.0.is_worker() { 1 } else { needed };
         let started = RT::Instant::now();
         let mut log_at = started + LOG_INTERVAL;
         loop {
@@ -212,7 +219,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
             let listed = listing();
             let is_challenged = self.0.foreign.lock().is_challenged();
             let missing: Vec<NodeId> = {
-                let accepted = self.0.accepted.lock();
+                let workers = self.0.workers();
+                let accepted = &*self.0.accepted.lock() - &*workers;
                 let enough = accepted.len() >= needed || has_enough_witnesses(&accepted, &listed);
                 if !is_challenged && (enough || (is_known && now >= started + REJECTION_WINDOW)) {
                     break;
@@ -241,6 +249,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admission<RT, D, W> {
                 Select2::First(_) | Select2::Second(()) => {}
             }
         }
+        self.0.check_role(&listing())?;
         if !is_known {
             // Peers identify a node by its key alone, and send their member list before accepting.
             if let Listing::As(listed) = listing() {
@@ -320,6 +329,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
         from: NodeId,
         claim: VoterClaim,
     ) -> Option<(ClaimVerdict, VoterClaim)> {
+        if let Some(verdict) = self.worker_verdict(from, &claim) {
+            return Some((verdict, claim));
+        }
         let mut directories = self.directories.lock().await;
         let known = directories.get(from);
         if let Some(known) =
@@ -439,15 +451,14 @@ async fn send_heartbeats<RT: AsyncRuntime, D: Disk, W: Network>(
     if let Some(admission) = admission.upgrade() {
         admission.load_rejected().await;
     }
-    loop {
+    for round in 0.. {
         RT::sleep(HEARTBEAT).await;
         let Some(admission) = admission.upgrade() else { return };
         let now = RT::Instant::now();
         let has_quorum = admission.has_quorum();
         admission.foreign.lock().record_quorum(now, has_quorum);
         admission.fail_if_challenge_expired(now);
-        let peers: Vec<NodeId> = admission.up.lock().iter().copied().collect();
-        peers.into_iter().for_each(|peer| admission.send_claim(peer));
+        admission.heartbeat_peers(round).into_iter().for_each(|peer| admission.send_claim(peer));
         if now >= flushed_at + FLUSH_INTERVAL {
             flushed_at = now;
             if let Err(error) = admission.directories.lock().await.flush().await {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_storage::{DirectoryId, DiskError, VoterClaim, rejoin_hint};
+use quorate_types::member::NodeRole;
 use quorate_types::{Generation, NodeId};
 
 /// The reason that a node may not vote.
@@ -120,6 +121,17 @@ pub enum AdmissionError {
         node: NodeId,
         /// The id in the member list.
         listed: NodeId,
+    },
+    /// The members list this node under the other role.
+    #[error(
+        "node {node} was admitted as a {listed}, and a member's role never changes. Set `role = \
+         \"{listed}\"` under [node], or remove the member and join again with an empty directory"
+    )]
+    OtherRole {
+        /// This node.
+        node: NodeId,
+        /// The role in the member list.
+        listed: NodeRole,
     },
     /// The admission could not be persisted.
     #[error("cannot persist this node's admission: {0}")]

@@ -11,6 +11,7 @@ use crate::queue::Queue;
 
 mod generations;
 mod partition;
+mod worker_nodes;
 
 const FIRST: DirectoryId = DirectoryId([1; 16]);
 const SECOND: DirectoryId = DirectoryId([2; 16]);

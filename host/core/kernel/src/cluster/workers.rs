@@ -1,0 +1,227 @@
+//! Worker nodes: members that run this kernel without any Raft group.
+//!
+//! A worker follows one server. It asks that server for one update at a time ([`super::mirror`]),
+//! and the server answers as soon as something has changed, or else after a second
+//! ([`super::feed`]). Changes that occur meanwhile share the next update, so a slow worker costs
+//! no queue. After a lost frame or a silent server, the worker starts a new session, in which the
+//! server sends the system commands that the worker lacks, and all of its tasks.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_ledger::{Ledger, TaskRecord};
+use quorate_types::member::{Labels, MemberDetail, NodeRole};
+use quorate_types::{
+    AgentId, Digest, EventKind, GroupId, Index, NodeId, Reply, TaskId, Term, Time,
+};
+use serde::{Deserialize, Serialize};
+
+use super::Cluster;
+use super::mirror::Mirror;
+use crate::context::Ctx;
+use crate::frame::ControlFrame;
+use crate::io::Input;
+use crate::message::{Message, PendingId, ToCluster, ToRequests};
+
+/// A server answers within this time, even if nothing has changed.
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
+
+/// A node's role and labels, and how it treats workers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberConfig {
+    /// The role under which this node was admitted.
+    pub role: NodeRole,
+    /// The labels that this node writes into the member list.
+    pub labels: Labels,
+    /// While this node leads the system group, it removes workers that have been down this long.
+    pub remove_workers_after: Option<Duration>,
+}
+
+/// The servers as a worker knows them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Upstream {
+    /// The server that sends updates to this worker now.
+    pub server: Option<NodeId>,
+    /// The system group's voters.
+    pub voters: Vec<NodeId>,
+}
+
+/// A frame between a worker and a server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum MirrorFrame {
+    /// To the followed server.
+    Fetch(Fetch),
+    /// To a worker: a part of an encoded [`Update`].
+    Part { session: u64, sequence: u64, bytes: Bytes, is_last: bool },
+    /// To shard leaders, from a worker that holds leases: its monotonic time.
+    Ping(Time),
+    /// The answer to a ping, with the groups that the sender leads.
+    Pong(Time, Vec<GroupId>),
+}
+
+/// A request for the next part. A worker repeats it when it has more to ask.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Fetch {
+    pub(super) session: u64,
+    pub(super) sequence: u64,
+    /// The index of the worker's copy of each group. A server that is behind it sends nothing.
+    pub(super) indexes: Vec<Index>,
+    /// Whether the worker has a copy of the system state at all.
+    pub(super) has_system: bool,
+    /// The number of the latest read barrier that the worker waits for, or 0.
+    pub(super) barrier: u64,
+    /// Agents that have begun a poll, which must see whether a task is ready for them.
+    pub(super) polling: Vec<AgentId>,
+    /// Agents that poll at the worker, although they registered at another node.
+    pub(super) guests: Vec<AgentId>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct GroupLeader {
+    pub(super) leader: Option<NodeId>,
+    pub(super) term: Term,
+    pub(super) voters: Vec<NodeId>,
+}
+
+/// The changes since the previous update of a session.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Update {
+    /// For each group: the index and the time of the server's view, and the index up to which the
+    /// update reflects every lease.
+    pub(super) positions: Vec<(Index, Time, Index)>,
+    /// One for each group, or none if they have not changed.
+    pub(super) leaders: Vec<GroupLeader>,
+    pub(super) snapshot: Option<Bytes>,
+    pub(super) entries: Vec<(Index, Bytes)>,
+    /// The digest of the system state after the entries, if there are any.
+    pub(super) digest: Option<Digest>,
+    /// Tasks to store, or to drop. The first update of a session lists all that the worker keeps.
+    pub(super) tasks: Vec<(TaskId, Option<TaskRecord>)>,
+    /// The latest of the worker's read barriers that this update satisfies.
+    pub(super) barrier: u64,
+}
+
+#[derive(Debug)]
+pub(crate) enum ToWorkers {
+    /// On a worker: finish this barrier once the copy has every write acknowledged so far.
+    CatchUp(PendingId),
+    /// An agent has begun a poll, and a barrier follows.
+    Polling(AgentId),
+    /// On a server: the barrier of this worker's session succeeded, or failed.
+    BarrierFinished(NodeId, u64, bool),
+    List(PendingId),
+    Sync(PendingId),
+}
+
+impl From<ToWorkers> for Message {
+    fn from(message: ToWorkers) -> Self {
+        ToCluster::Workers(message).into()
+    }
+}
+
+impl<'a> Ctx<'a> {
+    pub(crate) const fn is_worker(&self) -> bool {
+        self.config.member.role.is_worker()
+    }
+
+    /// The connected peers that are not workers.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<'a> {
+        let (state, view) = (self.state, self.view);
+        state.connected.iter().copied().filter(move |peer| !view.member_list().is_worker(*peer))
+    }
+}
+
+pub(super) fn send(cx: &mut Ctx<'_>, to: NodeId, frame: MirrorFrame) {
+    cx.send_control(to, &ControlFrame::Mirror(frame));
+}
+
+/// A group's position in the lists that have one item per group.
+pub(super) fn slot(group: GroupId) -> usize {
+    usize::try_from(group.0).unwrap_or(usize::MAX)
+}
+
+impl Cluster {
+    pub(crate) fn upstream(&self) -> Option<&Upstream> {
+        self.mirror.as_ref().map(Mirror::upstream)
+    }
+
+    /// Returns the next input that an update has caused. The kernel handles it before asking again.
+    pub(crate) fn poll_input(&mut self, cx: &mut Ctx<'_>) -> Option<Input> {
+        self.mirror.as_mut()?.poll_input(cx)
+    }
+
+    /// Sees a group's next view before it replaces the current one.
+    pub(crate) fn before_applied(&mut self, cx: &Ctx<'_>, next: &Ledger) {
+        if cx.view.group(next.group()).is_some_and(|old| old.restored_at() != next.restored_at()) {
+            self.feed.on_restored();
+        }
+    }
+
+    pub(crate) fn on_applied(&mut self, cx: &Ctx<'_>, events: &[EventKind]) {
+        self.feed.on_events(cx, events);
+    }
+
+    pub(super) fn on_worker_message(&mut self, cx: &mut Ctx<'_>, message: ToWorkers) {
+        match (message, &mut self.mirror) {
+            (ToWorkers::CatchUp(id), Some(mirror)) => mirror.catch_up(id),
+            (ToWorkers::Polling(agent), Some(mirror)) => mirror.on_polling(agent),
+            (ToWorkers::BarrierFinished(worker, session, is_ok), _) => {
+                self.feed.on_barrier(worker, session, is_ok);
+            }
+            (ToWorkers::List(id), _) => {
+                let list = cx.view.member_list();
+                let details = self.member_views(cx).into_iter().map(|member| {
+                    let configured =
+                        (member.node == cx.config.node).then_some(cx.config.member.role);
+                    let role = list.role(member.node).or(configured).unwrap_or_default();
+                    MemberDetail { role, labels: list.labels(member.node).clone(), member }
+                });
+                let details = details.collect();
+                cx.reply(id, Reply::MemberDetails(details));
+            }
+            (ToWorkers::Sync(id), _) => {
+                let workers = cx.view.member_list().workers().iter().copied();
+                let reachable = workers.filter(|worker| self.is_reachable(cx, *worker)).collect();
+                cx.post(ToRequests::CatchUp(id, reachable));
+            }
+            (ToWorkers::CatchUp(_) | ToWorkers::Polling(_), None) => {}
+        }
+    }
+
+    pub(crate) fn on_mirror_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: MirrorFrame) {
+        match (frame, &mut self.mirror) {
+            (MirrorFrame::Fetch(fetch), None) => self.feed.on_fetch(cx, from, fetch),
+            (MirrorFrame::Ping(at), None) => {
+                let led = self.feed.groups_led(cx);
+                send(cx, from, MirrorFrame::Pong(at, led));
+            }
+            (MirrorFrame::Part { session, sequence, bytes, is_last }, Some(mirror)) => {
+                mirror.on_part(cx, (from, session, sequence), &bytes, is_last);
+            }
+            (MirrorFrame::Pong(at, groups), Some(mirror)) => mirror.on_pong(cx, at, &groups),
+            (_, _) => {
+                tracing::warn!(%from, "dropping a frame that is meant for the other node role")
+            }
+        }
+    }
+
+    /// Sends the updates that are due, or on a worker, the request for the next one.
+    pub(super) fn tick_workers(&mut self, cx: &mut Ctx<'_>) {
+        let gossip = &self.gossip;
+        match &mut self.mirror {
+            Some(mirror) => mirror.tick(cx, |server| gossip.status(server)),
+            None => self.feed.tick(cx),
+        }
+    }
+
+    /// Tells the workers of changes to the leaders and voters.
+    pub(super) fn publish_leaders(&mut self, cx: &Ctx<'_>) {
+        let leaders = cx.config.layout.groups().map(|group| GroupLeader {
+            leader: self.live_leader(cx, group),
+            term: cx.state.leadership.get(&group).map_or(Term(0), |known| known.term),
+            voters: self.members.voters(group),
+        });
+        let leaders = leaders.collect();
+        self.feed.set_leaders(leaders);
+    }
+}

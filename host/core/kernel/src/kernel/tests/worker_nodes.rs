@@ -1,0 +1,519 @@
+//! Worker nodes: the kernels of two servers and several workers, over a log that commits at once.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use quorate_ledger::{FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_WORKERS};
+use quorate_types::DisconnectReason;
+use quorate_types::access::Joiner;
+use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, KvRequest, Op, Value};
+use quorate_types::limits::KV_VALUE_BYTES_MAX;
+use quorate_types::member::{MemberRequest, NewLevel, NewVoters, NodeRequest, NodeRole};
+use quorate_types::progress::Progress;
+use quorate_types::service::AgentFilter;
+
+use super::*;
+use crate::MemberConfig;
+
+const SERVERS: [NodeId; 2] = [NODE, NodeId(2)];
+/// Hosts an `echo` agent, and follows server 2 first.
+const HOST: NodeId = NodeId(3);
+/// Hosts no agent, and follows server 1 first.
+const PLAIN: NodeId = NodeId(4);
+const REMOVE_AFTER: Duration = Duration::from_secs(60);
+
+struct Nodes {
+    layout: ShardLayout,
+    kernels: BTreeMap<NodeId, Kernel>,
+    ledgers: BTreeMap<GroupId, Ledger>,
+    now: Time,
+    queue: VecDeque<(NodeId, Input)>,
+    /// Nodes whose frames are lost, in both directions.
+    cut: BTreeSet<NodeId>,
+    last_id: u64,
+    responses: BTreeMap<ApiRequestId, Result<Reply, RequestError>>,
+    work: Vec<(NodeId, WorkId, WorkOrder)>,
+    /// The number of frames from one node to another.
+    frames: BTreeMap<(NodeId, NodeId), u32>,
+    changes: Vec<GroupChange>,
+    prepared: BTreeSet<NodeId>,
+}
+
+impl Nodes {
+    fn new(layout: ShardLayout) -> Self {
+        let ledger = |group| (group, Ledger::for_group(layout, group, &Faults::none()));
+        let mut nodes = Self {
+            layout,
+            kernels: BTreeMap::new(),
+            ledgers: layout.groups().map(ledger).collect(),
+            now: Time::from_millis(1_000),
+            queue: VecDeque::new(),
+            cut: BTreeSet::new(),
+            last_id: 0,
+            responses: BTreeMap::new(),
+            work: Vec::new(),
+            frames: BTreeMap::new(),
+            changes: Vec::new(),
+            prepared: BTreeSet::new(),
+        };
+        SERVERS.into_iter().for_each(|server| nodes.start(server));
+        for server in SERVERS {
+            for group in layout.groups() {
+                let (voters, learners) = (SERVERS.to_vec(), Vec::new());
+                nodes.queue.push_back((server, Input::GroupMembers { group, voters, learners }));
+                nodes.queue.push_back((
+                    server,
+                    Input::Leadership { group, leader: Some(NODE), term: Term(1) },
+                ));
+            }
+        }
+        nodes.advance(SECOND);
+        nodes.raise(FEATURE_LEVEL_WORKERS);
+        nodes.add_worker(HOST);
+        nodes.add_worker(PLAIN);
+        nodes.advance(SECOND);
+        nodes
+    }
+
+    fn raise(&mut self, level: u32) {
+        self.reply(NODE, Request::Membership(MemberRequest::Level(NewLevel { to: Some(level) })));
+    }
+
+    fn config(&self, node: NodeId) -> KernelConfig {
+        let agents: &[_] = if node == HOST { &[("default", "echo")] } else { &[] };
+        let members = [SERVERS[0], SERVERS[1], node];
+        let member = if SERVERS.contains(&node) {
+            MemberConfig { remove_workers_after: Some(REMOVE_AFTER), ..MemberConfig::default() }
+        } else {
+            let labels = [("zone".to_owned(), node.to_string())].into();
+            MemberConfig { role: NodeRole::Worker, labels, remove_workers_after: None }
+        };
+        let base = Harness::with_layout(self.layout, agents, &members).kernel.state.config;
+        let boot = (self.last_id + 1) << 32;
+        KernelConfig {
+            node,
+            member,
+            boot,
+            seed: node.0,
+            signer: signer(node),
+            balance_leaders: false,
+            ..base
+        }
+    }
+
+    fn add_worker(&mut self, node: NodeId) {
+        let MemberInfo { name, peer, address } = self.config(node).members[&node].clone();
+        self.reply(NODE, Request::Nodes(NodeRequest::Admit(node, Joiner { name, peer, address })));
+        self.start(node);
+    }
+
+    fn start(&mut self, node: NodeId) {
+        self.last_id += 1;
+        for peer in self.kernels.keys() {
+            self.queue.push_back((node, Input::Network(NetworkEvent::PeerUp(*peer))));
+            self.queue.push_back((*peer, Input::Network(NetworkEvent::PeerUp(node))));
+        }
+        let now = Now { mono: self.now, wall: self.now };
+        self.kernels.insert(node, Kernel::new(self.config(node), Box::new(NativeSource), now));
+    }
+
+    fn kill(&mut self, node: NodeId) {
+        self.kernels.remove(&node);
+        self.work.retain(|(at, ..)| *at != node);
+        let gone = || Input::Network(NetworkEvent::PeerDown(node, DisconnectReason::Refused));
+        self.queue.extend(self.kernels.keys().map(|peer| (*peer, gone())));
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        while let Some((node, input)) = self.queue.pop_front() {
+            self.step(node, Some(input));
+        }
+    }
+
+    fn step(&mut self, node: NodeId, input: Option<Input>) {
+        let now = Now { mono: self.now, wall: self.now };
+        let Some(kernel) = self.kernels.get_mut(&node) else { return };
+        input.into_iter().for_each(|input| kernel.handle(now, input));
+        kernel.tick(now);
+        for effect in std::iter::from_fn(|| kernel.poll_effect()).collect::<Vec<_>>() {
+            self.execute(node, effect);
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other effects concern no worker")]
+    fn execute(&mut self, node: NodeId, effect: Effect) {
+        let uses_raft =
+            matches!(effect, Effect::Propose(..) | Effect::Barrier(..) | Effect::ChangeGroup(..));
+        assert!(!uses_raft || node == NODE, "{node} has no group to run {effect:?}");
+        match effect {
+            Effect::Propose(ticket, group, entry) => {
+                let ledger = self.ledgers.get_mut(&group).expect("a group");
+                let index = Index(ledger.index().0 + 1);
+                let applied = ledger.apply(index, &entry).expect("a known entry");
+                for server in SERVERS {
+                    let (events, view) = (applied.events.clone(), Arc::new(ledger.clone()));
+                    self.queue.push_back((server, Input::Applied { group, index, events, view }));
+                }
+                self.queue.push_back((node, Input::Proposed(ticket, Ok((index, applied.outcome)))));
+            }
+            Effect::Barrier(ticket, group) => {
+                self.queue
+                    .push_back((node, Input::Barrier(ticket, Ok(self.ledgers[&group].index()))));
+            }
+            Effect::Send(to, lane, frame)
+                if !self.cut.contains(&node) && !self.cut.contains(&to) =>
+            {
+                *self.frames.entry((node, to)).or_default() += 1;
+                self.queue.push_back((
+                    to,
+                    Input::Network(NetworkEvent::Frame { from: node, lane, frame }),
+                ));
+            }
+            Effect::Respond(id, result) => _ = self.responses.insert(id, result),
+            Effect::StartWork(work, order) => {
+                self.work.push((node, work, *order));
+                self.queue.push_back((node, Input::WorkUpdate(work, AgentUpdate::Started)));
+            }
+            Effect::CancelWork(gone) => {
+                self.work.retain(|(at, work, _order)| (*at, *work) != (node, gone))
+            }
+            Effect::Prepare(ticket, Preparation { digest, .. }) => {
+                self.prepared.insert(node);
+                self.queue.push_back((
+                    node,
+                    Input::Prepared(ticket, digest, Ok(PreparedComponent::default())),
+                ));
+            }
+            Effect::ChangeGroup(_ticket, _group, change) => self.changes.push(change),
+            Effect::Stop(reason) => panic!("{node} stopped: {reason}"),
+            _ => {}
+        }
+    }
+
+    fn advance(&mut self, duration: Duration) {
+        let end = self.now + duration;
+        self.settle();
+        while self.now < end {
+            let due = self.kernels.values().filter_map(Kernel::poll_timeout).min().unwrap_or(end);
+            self.now = due.max(self.now + Duration::from_millis(1)).min(end);
+            let is_due = |kernel: &Kernel| kernel.poll_timeout().is_some_and(|at| at <= self.now);
+            let due = self.kernels.iter().filter(|(_node, kernel)| is_due(kernel));
+            for node in due.map(|(node, _kernel)| *node).collect::<Vec<_>>() {
+                self.step(node, None);
+            }
+            self.settle();
+        }
+    }
+
+    fn request(&mut self, node: NodeId, request: Request) -> ApiRequestId {
+        self.last_id += 1;
+        let id = ApiRequestId(self.last_id);
+        self.queue.push_back((node, Input::Request { id, request, timeout: TIMEOUT }));
+        self.settle();
+        id
+    }
+
+    fn wait(&mut self, id: ApiRequestId) -> Result<Reply, RequestError> {
+        loop {
+            match self.responses.remove(&id) {
+                Some(result) => return result,
+                None => self.advance(Duration::from_millis(10)),
+            }
+        }
+    }
+
+    fn result(&mut self, node: NodeId, request: Request) -> Result<Reply, RequestError> {
+        let id = self.request(node, request);
+        self.wait(id)
+    }
+
+    fn reply(&mut self, node: NodeId, request: Request) -> Reply {
+        self.result(node, request).expect("not refused")
+    }
+
+    fn submit(&mut self, node: NodeId, capability: &str) -> TaskId {
+        let submission = Submission::new(task(capability), (node.0, 1, self.last_id));
+        let reply = self.reply(node, Request::Submit(vec![submission]));
+        let Reply::Submitted(each) = reply else { panic!("{reply:?}") };
+        each[0].as_ref().expect("accepted").id
+    }
+
+    fn state(&mut self, node: NodeId, task: TaskId, consistency: Consistency) -> TaskState {
+        let reply = self.reply(node, Request::Task(task, consistency));
+        let Reply::Task(view, _stale) = reply else { panic!("{reply:?}") };
+        view.state
+    }
+
+    fn finish_work(&mut self) {
+        for (node, work, _order) in std::mem::take(&mut self.work) {
+            self.queue.push_back((node, Input::WorkEnded(work, Ok(Payload::default()))));
+        }
+        self.settle();
+    }
+
+    fn register(&mut self, node: NodeId, name: &str) -> (AgentId, Incarnation) {
+        let reply = self.reply(node, Request::Register(worker_spec(name, &["outside"])));
+        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+        (agent, incarnation)
+    }
+
+    fn take(
+        &mut self,
+        node: NodeId,
+        (agent, incarnation): (AgentId, Incarnation),
+        holding: Option<Vec<quorate_types::Token>>,
+    ) -> Vec<LeaseGrant> {
+        let reply =
+            self.reply(node, Request::Take { agent, incarnation, max: 1, wait_ms: 0, holding });
+        let Reply::Leases(grants) = reply else { panic!("{reply:?}") };
+        grants
+    }
+
+    fn followed(&self, worker: NodeId) -> Option<NodeId> {
+        self.kernels[&worker].upstream().expect("a worker").server
+    }
+
+    fn system(&self) -> &Ledger {
+        &self.ledgers[&GroupId::SYSTEM]
+    }
+}
+
+fn layouts() -> [ShardLayout; 2] {
+    [ShardLayout::ONE, ShardLayout::new(3).expect("a layout")]
+}
+
+#[test]
+fn worker_runs_tasks_and_holds_only_the_system_state_and_its_leases() {
+    for layout in layouts() {
+        let mut nodes = Nodes::new(layout);
+        assert!(nodes.kernels.values().all(|kernel| kernel.ready().is_ok()));
+        assert_eq!(nodes.changes, [], "a worker is never a learner");
+        let (waiting, running) = (nodes.submit(PLAIN, "nobody"), nodes.submit(PLAIN, "echo"));
+        assert_eq!(
+            nodes.work.iter().map(|(node, _, order)| (*node, order.task)).collect::<Vec<_>>(),
+            [(HOST, Some(running))]
+        );
+        let held = |nodes: &Nodes, node| {
+            [waiting, running].map(|task| nodes.kernels[&node].view().task(task).is_some())
+        };
+        assert_eq!((held(&nodes, HOST), held(&nodes, PLAIN)), ([false, true], [false, false]));
+
+        let progress = Progress::default();
+        nodes.queue.push_back((
+            HOST,
+            Input::WorkUpdate(nodes.work[0].1, AgentUpdate::Progress(progress.clone())),
+        ));
+        assert_eq!(nodes.reply(PLAIN, Request::Progress(running)), Reply::Progress(Some(progress)));
+        // The lease outlives its term, because the heartbeats and the worker's pings are answered.
+        nodes.advance(3 * LEASE_TTL);
+        assert_eq!(nodes.work.iter().map(|(_, _, order)| order.attempt).collect::<Vec<_>>(), [1]);
+        nodes.finish_work();
+        for consistency in [Consistency::Linearizable, Consistency::Stale] {
+            assert_eq!(nodes.state(PLAIN, running, consistency), TaskState::Completed);
+        }
+        assert_eq!(held(&nodes, HOST), [false, false]);
+        let digest = nodes.system().system_digest();
+        assert!(
+            nodes.kernels.values().all(|kernel| kernel.view().system().system_digest() == digest)
+        );
+    }
+}
+
+#[test]
+fn worker_serves_nothing_before_it_has_caught_up() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    // The snapshot takes several parts.
+    let capabilities: Vec<String> = (0..16).map(|n| format!("{n}{}", "c".repeat(100))).collect();
+    let capabilities: Vec<&str> = capabilities.iter().map(String::as_str).collect();
+    for n in 0..400 {
+        nodes.reply(NODE, Request::Register(worker_spec(&format!("w{n}"), &capabilities)));
+    }
+    let late = NodeId(5);
+    nodes.cut.insert(late);
+    nodes.add_worker(late);
+    let early = nodes.result(late, Request::Agents(AgentFilter::default(), Consistency::Stale));
+    assert!(matches!(early, Err(RequestError::Unavailable(_))), "{early:?}");
+    assert!(nodes.kernels[&late].ready().is_err());
+    nodes.cut.clear();
+    nodes.advance(3 * SECOND);
+    assert_eq!(nodes.kernels[&late].ready(), Ok(()));
+    assert_eq!(
+        nodes.kernels[&late].view().system().system_digest(),
+        nodes.system().system_digest()
+    );
+}
+
+#[test]
+fn worker_keeps_its_work_when_the_server_that_it_follows_dies_or_falls_silent() {
+    for is_silent in [false, true] {
+        let mut nodes = Nodes::new(ShardLayout::ONE);
+        assert_eq!(nodes.followed(HOST), Some(SERVERS[1]));
+        // The log of this fixture needs no second voter.
+        nodes.queue.push_back((
+            NODE,
+            Input::GroupMembers {
+                group: GroupId::SYSTEM,
+                voters: vec![NODE],
+                learners: vec![SERVERS[1]],
+            },
+        ));
+        let (kept, cancelled) = (nodes.submit(HOST, "echo"), nodes.submit(HOST, "echo"));
+        let first = nodes.work[0].1;
+        nodes.cut.insert(SERVERS[1]);
+        nodes.reply(NODE, Request::Cancel(cancelled));
+        let read = nodes.request(HOST, Request::Task(kept, Consistency::Stale));
+        if !is_silent {
+            nodes.kill(SERVERS[1]);
+        }
+        assert!(matches!(nodes.wait(read), Ok(Reply::Task(..))));
+        nodes.advance(SECOND);
+        assert_eq!(nodes.followed(HOST), Some(NODE));
+        assert_eq!(nodes.work.iter().map(|(_, work, _)| *work).collect::<Vec<_>>(), [first]);
+        nodes.finish_work();
+        assert_eq!(nodes.state(HOST, kept, Consistency::Linearizable), TaskState::Completed);
+    }
+}
+
+#[test]
+fn cut_off_worker_stops_its_work_when_the_lease_runs_out_and_recovers() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    let task = nodes.submit(NODE, "echo");
+    let lease = nodes.system().lease(task).expect("a lease");
+    nodes.cut.insert(HOST);
+    nodes.advance(LEASE_TTL - SECOND);
+    assert_eq!(nodes.work.len(), 1);
+    assert!(nodes.kernels[&HOST].ready().is_err());
+    nodes.advance(SECOND + SECOND / 5);
+    assert_eq!(nodes.work.len(), 0);
+    let agents = nodes.result(HOST, Request::Agents(AgentFilter::default(), Consistency::Stale));
+    assert!(matches!(agents, Ok(Reply::Agents(_))), "{agents:?}");
+
+    nodes.advance(LEASE_TTL);
+    nodes.cut.clear();
+    nodes.advance(LEASE_TTL);
+    let late = nodes.result(HOST, Request::Complete(task, lease.token, Payload::default()));
+    assert!(matches!(late, Err(RequestError::Conflict(_))), "{late:?}");
+    assert_eq!(nodes.work.iter().map(|(_, _, order)| order.attempt).collect::<Vec<_>>(), [2]);
+    assert_eq!(nodes.kernels[&HOST].ready(), Ok(()));
+}
+
+#[test]
+fn external_worker_gets_each_lease_once_at_any_worker_node() {
+    for layout in layouts() {
+        let mut nodes = Nodes::new(layout);
+        let agent = nodes.register(PLAIN, "outside");
+        let first = nodes.submit(NODE, "outside");
+        // A poll that does not wait still gets a task that is ready.
+        let [grant] = nodes.take(PLAIN, agent, None).try_into().expect("one lease");
+        assert_eq!(grant.lease.task, first);
+        let (second, holding) = (nodes.submit(NODE, "outside"), Some(vec![grant.lease.token]));
+        let [elsewhere] = nodes.take(HOST, agent, holding).try_into().expect("one lease");
+        assert_eq!(elsewhere.lease.task, second);
+        nodes.reply(HOST, Request::Heartbeat(agent.0, agent.1, None));
+        for lease in [grant.lease, elsewhere.lease] {
+            nodes.reply(HOST, Request::Complete(lease.task, lease.token, Payload::default()));
+        }
+        assert_eq!(nodes.take(PLAIN, agent, None), []);
+    }
+}
+
+#[test]
+fn absent_worker_blocks_nothing_and_is_removed_in_time() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    nodes.kill(PLAIN);
+    nodes.cut.insert(HOST);
+    let before = nodes.now;
+    nodes.reply(NODE, apply_policy("balancer", "round-robin", Plan::default(), false));
+    assert_eq!((nodes.now, &nodes.prepared), (before, &SERVERS.into()));
+    nodes.raise(FEATURE_LEVEL_SUPPORTED);
+    nodes.cut.clear();
+    nodes.advance(REMOVE_AFTER - 5 * SECOND);
+    assert_eq!(nodes.kernels[&HOST].view().policy("balancer"), nodes.system().policy("balancer"));
+    assert!(nodes.system().member_list().is_worker(PLAIN));
+    nodes.advance(10 * SECOND);
+    assert_eq!(nodes.system().member_list().workers(), &[HOST].into());
+    assert!(nodes.kernels[&HOST].view().member_list().is_former(PLAIN));
+}
+
+#[test]
+fn worker_is_listed_and_drained_but_never_votes() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    let Reply::MemberDetails(members) = nodes.reply(PLAIN, Request::Nodes(NodeRequest::List))
+    else {
+        panic!("expected members")
+    };
+    let listed: Vec<_> = members
+        .iter()
+        .map(|one| (one.role.is_worker(), one.labels.len(), one.member.status.as_str()))
+        .collect();
+    assert_eq!(
+        listed,
+        [(false, 0, "alive"), (false, 0, "alive"), (true, 1, "alive"), (true, 1, "alive")]
+    );
+    let Reply::Cluster(views) = nodes.reply(PLAIN, Request::Cluster) else {
+        panic!("expected nodes")
+    };
+    assert_eq!(views.iter().map(|view| view.groups.len()).collect::<Vec<_>>(), [1, 1, 0, 0]);
+    assert_eq!(nodes.reply(PLAIN, Request::Nodes(NodeRequest::Sync)), Reply::Done);
+
+    let voters = NewVoters { group: GroupId::SYSTEM, voters: [NODE, SERVERS[1], HOST].into() };
+    let refused = nodes.result(PLAIN, Request::Membership(MemberRequest::Voters(voters)));
+    assert!(refused.is_err_and(|error| error.to_string().contains("never votes")));
+
+    nodes.submit(NODE, "echo");
+    let drain = nodes.request(HOST, Request::Drain(HOST, true));
+    nodes.advance(SECOND);
+    assert!(!nodes.responses.contains_key(&drain), "a task is still running");
+    nodes.finish_work();
+    assert_eq!(nodes.wait(drain), Ok(Reply::Done));
+    let later = nodes.submit(NODE, "echo");
+    assert_eq!(nodes.state(HOST, later, Consistency::Linearizable), TaskState::Queued);
+}
+
+#[test]
+fn leader_enforces_the_key_quota_of_a_workers_agents() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    let value = Value(vec![0; KV_VALUE_BYTES_MAX].into());
+    let refused = (0..600).find_map(|n| {
+        let put = Op::Put {
+            key: format!("{AGENT_KEY_PREFIX}echo/{n}"),
+            value: value.clone(),
+            lease: None,
+            expect: None,
+        };
+        let write = KvRequest {
+            namespace: "default".to_owned(),
+            request_id: None,
+            operations: vec![KvOperation::Op(put)],
+        };
+        nodes.result(HOST, Request::Kv(vec![write])).err()
+    });
+    assert!(matches!(refused, Some(RequestError::Full { .. })), "{refused:?}");
+}
+
+#[test]
+fn idle_workers_exchange_few_frames_whatever_the_servers_commit() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    (5..=20).for_each(|id| nodes.add_worker(NodeId(id)));
+    nodes.advance(5 * SECOND);
+    nodes.frames.clear();
+    for _ in 0..200 {
+        nodes.submit(NODE, "nobody");
+        nodes.advance(SECOND / 20);
+    }
+    let of_plain =
+        nodes.frames.iter().filter(|((from, to), _count)| *from == PLAIN || *to == PLAIN);
+    let frames: u32 = of_plain.map(|(_pair, count)| count).sum();
+    assert!(frames <= 90, "{frames} frames in ten seconds");
+
+    // The servers' accusations make a worker probe a silent one.
+    nodes.cut.insert(HOST);
+    nodes.advance(5 * SECOND);
+    let Reply::Members(members) = nodes.reply(PLAIN, Request::Members) else {
+        panic!("expected members")
+    };
+    assert!(
+        members.iter().all(|member| (member.status == "alive") == (member.node != HOST)),
+        "{members:?}"
+    );
+}

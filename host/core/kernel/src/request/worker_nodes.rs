@@ -1,0 +1,155 @@
+//! The requests that a worker node cannot answer from its copy of the state, and those about
+//! worker nodes.
+//!
+//! Writes need nothing special, because every node sends them to their group's leader.
+
+use quorate_ledger::{ClusterCommand, ClusterMember, SystemCommand};
+use quorate_types::access::Joiner;
+use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, Op};
+use quorate_types::member::NodeRequest;
+use quorate_types::service::Consistency;
+use quorate_types::{GroupId, NodeId, Request, RequestError, TaskId};
+
+use super::pending::Origin;
+use super::{Requests, keyed};
+use crate::context::Ctx;
+use crate::message::{PendingId, Target, ToAgents, ToWorkers};
+
+/// Rejects what a starting worker would answer from an empty state.
+pub(super) fn check_caught_up(cx: &Ctx<'_>, request: &Request) -> Result<(), RequestError> {
+    let is_status = matches!(
+        request,
+        Request::Members
+            | Request::Cluster
+            | Request::NodeStatus
+            | Request::Nodes(NodeRequest::List)
+    );
+    if !cx.is_worker() || cx.view.member_list().is_seeded() || is_status {
+        return Ok(());
+    }
+    Err(RequestError::Unavailable(
+        "this worker has not received the cluster's state yet".to_owned(),
+    ))
+}
+
+/// Checks a worker's writes against the agents' key quotas, which a server checks before it sends
+/// a write. An agent writes one key per request.
+pub(super) fn check_quota(
+    cx: &Ctx<'_>,
+    group: GroupId,
+    request: &Request,
+) -> Result<(), RequestError> {
+    let write = if let Request::Kv(requests) = request {
+        requests.first().filter(|_first| requests.len() == 1)
+    } else if let Request::AgentKv(_agent, _incarnation, write) = request {
+        Some(write)
+    } else {
+        None
+    };
+    if let (Some(write), Some(ledger)) = (write, cx.view.group(group))
+        && let [KvOperation::Op(Op::Put { key, value, .. })] = write.operations.as_slice()
+        && key.starts_with(AGENT_KEY_PREFIX)
+    {
+        return ledger.kv_check_quota(&write.namespace, key, value.0.len());
+    }
+    Ok(())
+}
+
+impl Requests {
+    /// Sends a worker's read to a server, unless the worker's copy can answer it. Returns whether
+    /// it did. `group` is the group whose leader should answer a linearizable read.
+    pub(super) fn forward_read(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        consistency: Consistency,
+        group: GroupId,
+    ) -> bool {
+        let Some(pending) = self.pending.get_mut(id) else { return false };
+        let Some(request) = pending.operation.as_request() else { return false };
+        if matches!(
+            request,
+            Request::ReadBarrier(_)
+                | Request::Registry(_)
+                | Request::Audit(..)
+                | Request::AuditLog(..)
+                | Request::Access(_)
+                | Request::Deployment(_)
+        ) {
+            return false;
+        }
+        // The other reads take only counts from the shards, and a stale answer can do without them.
+        let needs_shards = matches!(
+            request,
+            Request::Task(..)
+                | Request::Tasks(..)
+                | Request::RoutingHistory(..)
+                | Request::Explain(..)
+                | Request::KvRead(..)
+        );
+        pending.target = match (consistency, self.upstream) {
+            (Consistency::Stale, Some(server)) => Target::Node(server),
+            (Consistency::Stale, None) if !needs_shards => return false,
+            (Consistency::Stale, None) | (Consistency::Linearizable, _) => Target::Leader(group),
+        };
+        pending.follows_upstream = consistency == Consistency::Stale;
+        self.dispatch(cx, id);
+        true
+    }
+
+    /// Starts the stale reads again, because this worker follows another server or none.
+    pub(super) fn set_upstream(&mut self, cx: &mut Ctx<'_>, server: Option<NodeId>) {
+        self.upstream = server;
+        let reads = self.pending.iter_mut().filter(|(_id, pending)| pending.follows_upstream);
+        for id in reads.map(|(id, _pending)| id).collect::<Vec<_>>() {
+            self.pending.update(id, |pending| pending.target = Target::Node(cx.config.node));
+            self.dispatch(cx, id);
+        }
+    }
+
+    /// Reads a task's progress at the node of its agent. A worker knows only its own leases, so it
+    /// asks the shard's leader, which passes the request on.
+    pub(super) fn read_progress(&mut self, cx: &mut Ctx<'_>, id: PendingId, task: TaskId) {
+        let Some(pending) = self.pending.get_mut(id) else { return };
+        let holder = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+        let holder = holder.map(|agent| agent.spec.node);
+        let peer = if let Origin::Peer(peer, _id) = pending.origin { Some(peer) } else { None };
+        match (holder, peer, cx.config.layout.group_of_task(task)) {
+            (None, None, Some(group)) if cx.is_worker() => {
+                pending.target = Target::Leader(group);
+                self.dispatch(cx, id);
+            }
+            (Some(node), Some(_worker), _)
+                if node != cx.config.node && pending.target.group().is_some() =>
+            {
+                self.start_step(
+                    cx,
+                    (id, keyed::Step::Run),
+                    Target::Node(node),
+                    Request::Progress(task),
+                );
+            }
+            _ => cx.post(ToAgents::Progress(id, task)),
+        }
+    }
+
+    pub(super) fn execute_node_request(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        request: NodeRequest,
+    ) {
+        let command = match request {
+            NodeRequest::List => return cx.post(ToWorkers::List(id)),
+            NodeRequest::Sync => return cx.post(ToWorkers::Sync(id)),
+            NodeRequest::Join(..) => {
+                return self.reads.enqueue(id, std::iter::once(GroupId::SYSTEM));
+            }
+            NodeRequest::Admit(node, Joiner { name, peer, address }) => {
+                ClusterCommand::AdmitWorker(ClusterMember { id: node, name, peer, address })
+            }
+            NodeRequest::SetLabels(node, labels) => ClusterCommand::SetLabels(node, labels),
+        };
+        cx.propose_for(id, SystemCommand::Cluster(command));
+    }
+}

@@ -1,0 +1,180 @@
+//! The partial copy of the state that a worker node holds, and the changes that update it.
+//!
+//! A worker has the whole system state. It starts from a snapshot without tasks and keys, and then
+//! applies the same system commands as the servers, which retain the recent ones in a [`Journal`].
+//! Of a shard it has single tasks, which arrive as whole records.
+
+use bytes::Bytes;
+use imbl::OrdMap;
+use serde::{Deserialize, Serialize};
+
+use quorate_types::{Digest, EventKind, Faults, Index, TaskId, Time};
+
+use crate::command::Command;
+use crate::ledger::Ledger;
+use crate::limits::Limits;
+use crate::outcome::{ApplyError, RestoreError};
+use crate::shard::Shard;
+use crate::shard::task::{Phase, Task};
+
+/// Bytes of retained commands: about 20,000 registrations. A worker that has missed more gets a
+/// snapshot.
+const JOURNAL_BYTES_MAX: usize = 4 << 20;
+
+/// The latest system commands, retained while the cluster has workers. Not replicated state.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Journal {
+    entries: OrdMap<Index, Bytes>,
+    bytes: usize,
+    /// Every system command after this index is in `entries`.
+    start: Index,
+    restored_at: Index,
+}
+
+impl Journal {
+    pub(crate) fn restored(index: Index) -> Self {
+        Self { start: index, restored_at: index, ..Self::default() }
+    }
+
+    fn push(&mut self, index: Index, entry: Bytes) {
+        self.bytes += entry.len();
+        self.entries.insert(index, entry);
+        while self.bytes > JOURNAL_BYTES_MAX
+            && let Some((oldest, entry)) = self.entries.get_min().cloned()
+        {
+            self.entries.remove(&oldest);
+            (self.start, self.bytes) = (oldest, self.bytes - entry.len());
+        }
+    }
+
+    fn skip_to(&mut self, index: Index) {
+        *self = Self { start: index, restored_at: self.restored_at, ..Self::default() };
+    }
+}
+
+/// A task as it is sent to a worker.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TaskRecord(Box<Task>);
+
+/// The server's side.
+impl Ledger {
+    /// Retains a command that is about to be executed, if it is for the system state machine.
+    pub(crate) fn retain_for_workers(&mut self, command: &Command) {
+        if !matches!(command.inner(), Command::System(_)) {
+            return;
+        }
+        if self.system.member_list.workers().is_empty() {
+            return self.journal.skip_to(self.index);
+        }
+        // A worker has no idempotency keys, so it gets only the commands that execute.
+        let entry = if let Command::Keyed(key, inner) = command {
+            matches!(self.shard.kv.recorded(key), Ok(None)).then(|| inner.encode(self.time))
+        } else {
+            Some(command.encode(self.time))
+        };
+        if let Some(entry) = entry {
+            // The encoder's buffer has spare capacity.
+            self.journal.push(self.index, Bytes::copy_from_slice(&entry));
+        }
+    }
+
+    /// The system commands after an index, or `None` if some of them are no longer retained.
+    pub fn system_entries_after(&self, index: Index) -> Option<Vec<(Index, Bytes)>> {
+        let later = self.journal.entries.range(Index(index.0.saturating_add(1))..);
+        (index >= self.journal.start)
+            .then(|| later.map(|(at, entry)| (*at, entry.clone())).collect())
+    }
+
+    /// An index after which the system state has not changed.
+    pub fn system_changed_at(&self) -> Index {
+        self.journal.entries.get_max().map_or(self.journal.start, |(index, _entry)| *index)
+    }
+
+    /// The index of the snapshot that this state was restored from, or 0.
+    pub const fn restored_at(&self) -> Index {
+        self.journal.restored_at
+    }
+
+    /// A snapshot without tasks and keys.
+    pub fn system_snapshot(&self) -> Bytes {
+        let mut system = self.clone();
+        system.shard = Shard::new(self.group(), &Faults::none(), Limits::default());
+        system.snapshot()
+    }
+
+    /// The digest of the system state alone, which does not depend on the index.
+    pub fn system_digest(&self) -> Digest {
+        self.system.sum().digest()
+    }
+
+    /// A task's record, without its routing history.
+    pub fn task_record(&self, id: TaskId) -> Option<TaskRecord> {
+        let mut task = Task::clone(self.shard.task(id)?);
+        task.decisions.clear();
+        Some(TaskRecord(Box::new(task)))
+    }
+}
+
+/// The worker's side.
+impl Ledger {
+    /// Replaces the system state by a [`Ledger::system_snapshot`], and keeps the tasks. `empty` is
+    /// a new ledger of the same group.
+    ///
+    /// # Errors
+    /// The same as [`Ledger::restore`].
+    pub fn mirror_snapshot(&mut self, empty: Self, snapshot: &[u8]) -> Result<(), RestoreError> {
+        let restored = Self::restore(empty, snapshot)?;
+        self.mirror_position(restored.index, restored.time);
+        self.system = restored.system;
+        Ok(())
+    }
+
+    /// Applies one of [`Ledger::system_entries_after`], and returns its events.
+    ///
+    /// # Errors
+    /// The same as [`Ledger::apply`].
+    pub fn mirror_entry(
+        &mut self,
+        index: Index,
+        entry: &[u8],
+    ) -> Result<Vec<EventKind>, ApplyError> {
+        let applied = self.apply(index, entry)?;
+        self.journal.skip_to(index);
+        Ok(applied.events)
+    }
+
+    /// Records that the copy is current up to this index and time.
+    pub fn mirror_position(&mut self, index: Index, time: Time) {
+        self.index = self.index.max(index);
+        self.advance(time);
+    }
+
+    /// Stores a task, or drops it if there is no record. Adds an event for the lease that this ends,
+    /// whose state is always `Queued`, and one for the lease that it starts.
+    pub fn mirror_task(
+        &mut self,
+        id: TaskId,
+        record: Option<TaskRecord>,
+        events: &mut Vec<EventKind>,
+    ) {
+        let task = record.map(|TaskRecord(task)| *task).filter(|task| task.id == id);
+        let before = self.shard.task(id).cloned();
+        let old = before.as_ref().and_then(|task| Some((task, task.lease()?)));
+        let new = task.as_ref().and_then(|task| Some((task, task.lease()?)));
+        if old.map(|(_task, lease)| lease.token) != new.map(|(_task, lease)| lease.token) {
+            events.extend(old.map(|(task, lease)| {
+                Task { stage: Phase::Queued, ..Task::clone(task) }.event(Some(lease), None)
+            }));
+            events.extend(new.map(|(task, lease)| task.event(Some(lease), None)));
+        }
+        self.shard.purge(id);
+        if let Some(task) = task {
+            self.shard.restore_task(task);
+        }
+    }
+
+    /// The ids of all tasks.
+    pub fn task_ids(&self) -> impl Iterator<Item = TaskId> {
+        self.shard.tasks.keys().copied()
+    }
+}

@@ -1,0 +1,192 @@
+//! The server's end of a stream: one task, which reads a local source when the worker pulls.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use openraft_rt::{AsyncRuntime, Select2};
+use quorate_types::council::CouncilReply;
+use quorate_types::kv::Changes;
+use quorate_types::service::{ReplyFuture, Source};
+use quorate_types::{
+    EventKind, Network, NodeId, NodeService, RequestError, SendError, TaskId, cbor,
+};
+
+use super::message::{Message, Open, WireEvent, revision};
+use super::{Frame, Part, Tunnel, send};
+use crate::inbox::events::{EventLog, Watch};
+use crate::queue::Queue;
+
+const PART_BYTES: usize = 256 << 10;
+/// A stream that is not pulled for this long is dropped. A watch then resumes at its next pull.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// The network does not signal free capacity, so a full lane is polled.
+const FULL_PAUSE: Duration = Duration::from_millis(5);
+
+type Items<T> = Box<dyn Source<Result<T, RequestError>>>;
+
+enum Producer {
+    Events(Watch, Option<TaskId>),
+    Keys(Items<Changes>),
+    Backup(Items<Bytes>),
+    Council(ReplyFuture<Result<CouncilReply, RequestError>>),
+    /// Only the end of the stream is left.
+    Ended(Option<RequestError>),
+}
+
+fn message<T>(item: Option<Result<T, RequestError>>, wrap: fn(T) -> Message) -> Message {
+    item.map_or(Message::End(None), |item| {
+        item.map_or_else(|error| Message::End(Some(error)), wrap)
+    })
+}
+
+impl Producer {
+    /// Starts the source. A watch also returns its first message, which must not wait for a change.
+    fn open(open: Open, service: &dyn NodeService, events: &EventLog) -> (Self, Option<Message>) {
+        match open {
+            Open::Events { after, task } => {
+                let watch = events.watch(after.map(revision));
+                let start = Message::Opened(watch.position().positions().collect());
+                (Self::Events(watch, task), Some(start))
+            }
+            Open::Keys(watch) => {
+                let mut source = service.kv_watch(watch);
+                let first =
+                    source.next().now_or_never().map(|item| message(item, Message::Changes));
+                (Self::Keys(source), Some(first.unwrap_or(Message::Opened(Vec::new()))))
+            }
+            Open::Backup { blobs } => (Self::Backup(service.backup(blobs)), None),
+            Open::Council { request, deadline_ms } => {
+                (Self::Council(service.council(request, deadline_ms)), None)
+            }
+        }
+    }
+
+    async fn next(&mut self) -> Message {
+        let (message, end) = match self {
+            Self::Keys(source) => return message(source.next().await, Message::Changes),
+            Self::Backup(source) => return message(source.next().await, Message::Chunk),
+            Self::Ended(error) => return Message::End(error.take()),
+            Self::Council(reply) => {
+                (message(Some(reply.await), |reply| Message::Council(reply.into())), None)
+            }
+            Self::Events(watch, task) => match events(watch, *task).await {
+                (batch, None) => return Message::Events(batch),
+                (batch, Some(end)) => (Message::Events(batch), end),
+            },
+        };
+        *self = Self::Ended(end);
+        message
+    }
+}
+
+/// Waits for an event, and adds those that are ready. Also returns the stream's end, if it came.
+async fn events(
+    watch: &mut Watch,
+    only: Option<TaskId>,
+) -> (Vec<WireEvent>, Option<Option<RequestError>>) {
+    let (mut batch, mut bytes) = (Vec::new(), 0);
+    while bytes < PART_BYTES {
+        let item =
+            if batch.is_empty() { Some(watch.next().await) } else { watch.next().now_or_never() };
+        let event = match item {
+            None => break,
+            Some(None) => return (batch, Some(None)),
+            Some(Some(Err(error))) => return (batch, Some(Some(error))),
+            Some(Some(Ok(event))) => event,
+        };
+        if only
+            .is_none_or(|only| matches!(event.kind, EventKind::Task { task, .. } if task == only))
+        {
+            let event = WireEvent::from(event);
+            bytes += cbor::length(&event);
+            batch.push(event);
+        }
+    }
+    (batch, None)
+}
+
+/// Starts a task for each stream that a worker opens, until the tunnel is closed.
+pub(crate) async fn serve<RT: AsyncRuntime, W: Network>(
+    tunnel: Tunnel,
+    network: W,
+    service: Arc<dyn NodeService>,
+    events: EventLog,
+) {
+    while let Some((worker, id, stream)) = tunnel.accepted.pop().await {
+        let Some((open, pulls)) = stream else {
+            send(&network, worker, &Frame::Gone { id }).ok();
+            continue;
+        };
+        let (producer, first) = Producer::open(open, &*service, &events);
+        let mut sender = Sender { network: network.clone(), worker, id, pulls, last: None };
+        let tunnel = tunnel.clone();
+        drop(RT::spawn(async move {
+            sender.run::<RT>(producer, first).await;
+            tunnel.streams.lock().served.remove(&(worker, id));
+        }));
+    }
+}
+
+struct Sender<W> {
+    network: W,
+    worker: NodeId,
+    id: u64,
+    pulls: Queue<u64>,
+    /// The part that was sent last, in case it was lost.
+    last: Option<Part>,
+}
+
+impl<W: Network> Sender<W> {
+    /// Runs until the worker closes the stream, disconnects or stops pulling.
+    async fn run<RT: AsyncRuntime>(
+        &mut self,
+        mut producer: Producer,
+        mut first: Option<Message>,
+    ) -> Option<()> {
+        let mut rest = Bytes::new();
+        for sequence in 0.. {
+            while self.pull::<RT>().await? != sequence {
+                self.send_last::<RT>().await;
+            }
+            if rest.is_empty() {
+                let message = match first.take() {
+                    Some(message) => message,
+                    None => self.produce::<RT>(&mut producer).await?,
+                };
+                rest = cbor::encode(&message).into();
+            }
+            let bytes = rest.split_to(rest.len().min(PART_BYTES));
+            self.last = Some(Part { sequence, bytes, is_last: rest.is_empty() });
+            self.send_last::<RT>().await;
+        }
+        None
+    }
+
+    async fn pull<RT: AsyncRuntime>(&self) -> Option<u64> {
+        RT::timeout(IDLE_TIMEOUT, self.pulls.pop()).await.ok().flatten()
+    }
+
+    /// Waits for the next message, while repeated pulls show that the worker still wants it.
+    async fn produce<RT: AsyncRuntime>(&self, producer: &mut Producer) -> Option<Message> {
+        let mut next = pin!(producer.next());
+        loop {
+            match RT::select2(&mut next, self.pull::<RT>()).await {
+                Select2::First(message) => return Some(message),
+                Select2::Second(pull) => _ = pull?,
+            }
+        }
+    }
+
+    async fn send_last<RT: AsyncRuntime>(&self) {
+        let Some(part) = self.last.clone() else { return };
+        let frame = Frame::Part { id: self.id, part };
+        while send(&self.network, self.worker, &frame) == Err(SendError::Full)
+            && !self.pulls.is_closed()
+        {
+            RT::sleep(FULL_PAUSE).await;
+        }
+    }
+}
