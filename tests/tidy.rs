@@ -14,6 +14,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("host/core/bft", &["types", "signing"]),
     ("host/core/policy", &["types"]),
     ("host/core/membership", &["types"]),
+    ("host/core/gossip", &["types"]),
     ("host/core/ledger", &["types", "signing"]),
     ("host/core/dispatch", &["types", "policy"]),
     ("host/core/balancer-sim", &["types", "policy"]),
@@ -26,7 +27,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("host/adapters/registry", &["types"]),
     (
         "host/drivers/runtime",
-        &["types", "policy", "ledger", "kernel", "dispatch", "storage", "raft"],
+        &["types", "policy", "gossip", "ledger", "kernel", "dispatch", "storage", "raft"],
     ),
     ("host/drivers/bft-runtime", &["types", "signing", "bft", "storage", "runtime"]),
     (

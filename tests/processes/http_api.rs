@@ -1,13 +1,16 @@
 //! Every route that writes honours `Idempotency-Key` on a real cluster with several shards, and an
-//! issued token works on every node until it is revoked.
+//! issued token works on every node until it is revoked. A worker node answers every route as a
+//! server does.
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 
 use quorate_types::join::JoinToken;
+use quorate_types::kv;
+use quorate_types::service::Consistency;
 use serde_json::{Value, json};
 
-use crate::harness::{TIMEOUT, create_sharded_cluster, http, until_async};
+use crate::harness::{TIMEOUT, client, create_sharded_cluster, http, until_async, worker};
 
 /// A request line and a body.
 type Request = (String, String);
@@ -178,6 +181,28 @@ async fn tasks_and_agents(walk: &mut Walk) {
     walk.write("DELETE /v1/agents/{id}", &leave, ["=", "=9"]).await;
 }
 
+async fn gossip_keys(walk: &mut Walk) {
+    for (route, request) in [
+        ("PUT /v1/gossip/{key}", "PUT /v1/gossip/app/k v"),
+        ("DELETE /v1/gossip/{key}", "DELETE /v1/gossip/app/k"),
+        (
+            "POST /v1/gossip:batch",
+            r#"POST /v1/gossip:batch {"writes": [{"key": "app/k", "value": "v"}]}"#,
+        ),
+    ] {
+        walk.write(route, request, ["app", "other"]).await;
+    }
+    // A node knows an idempotency key once the write has reached it.
+    for node in 0..walk.urls.len() {
+        let read = async || {
+            let (_status, entry) = walk.send(node, None, &split("GET /v1/gossip/app/k")).await;
+            (entry["clock"] == walk.writes.last()?.answer.1["results"][0]["done"]["clock"])
+                .then_some(())
+        };
+        until_async("the writes spread", read).await;
+    }
+}
+
 async fn keys_and_locks(walk: &mut Walk) {
     let grant = r#"POST /v1/leases {"segment": "app", "ttl_ms": 600000}"#;
     let lease = text(&walk.write("POST /v1/leases", grant, ["app", "b"]).await["lease"]);
@@ -296,19 +321,92 @@ async fn token_lifetime(admin: &Walk) {
     }
 }
 
+/// The status, the content type and the top-level JSON fields of the response to a GET.
+async fn outline(walk: &Walk, node: usize, path: &str) -> (u16, String, Vec<String>) {
+    until_async(path, async || {
+        let request = walk.http.get(format!("{}{path}", walk.urls[node]));
+        let response = request.bearer_auth(&walk.token).send().await.expect("the node answers");
+        let kind = response.headers().get("content-type").and_then(|kind| kind.to_str().ok());
+        let (status, kind) = (response.status().as_u16(), kind.unwrap_or_default().to_owned());
+        let mut fields = Vec::new();
+        if kind.contains("json") {
+            let body: serde_json::Map<_, _> = response.json().await.expect("an object");
+            fields.extend(body.keys().cloned());
+        } else if kind != "text/event-stream" {
+            response.bytes().await.expect("the whole body");
+        }
+        (status != 503).then_some((status, kind, fields))
+    })
+    .await
+}
+
+/// Compares the first node's answer to every GET route with the second's.
+async fn reads_agree(walk: &Walk) {
+    let task = text(&walk.plain("GET /v1/tasks?state=completed").await["tasks"][0]["id"]);
+    let agent = walk.plain("GET /v1/agents").await["agents"][0]["id"].to_string();
+    let lease = text(&walk.plain("GET /v1/leases").await["leases"][0]["lease"]);
+    let blob = text(&walk.plain("PUT /v1/blobs x").await["sha256"]);
+    let known = [
+        ("tasks/{id}", format!("tasks/{task}")),
+        ("agents/{id}", format!("agents/{agent}")),
+        ("leases/{id}", format!("leases/{lease}")),
+        ("locks/{name}", "locks/app/held".to_owned()),
+        ("elections/{name}", "elections/app/held".to_owned()),
+        ("kv:watch", "kv:watch?prefix=app/".to_owned()),
+        ("{sha256}", blob),
+        ("{slot}", "balancer".to_owned()),
+        ("{height}", "1".to_owned()),
+        ("{key}", "app/k".to_owned()),
+        ("{name}", "x".to_owned()),
+    ];
+    let (routes, mut succeeded) = (walk.plain("GET /v1").await["routes"].take(), 0);
+    for route in routes.as_array().expect("a list").iter().filter(|it| it["method"] == "GET") {
+        let path =
+            known.iter().fold(text(&route["path"]), |path, (from, to)| path.replace(from, to));
+        let answer = outline(walk, 0, &path).await;
+        assert_eq!(answer, outline(walk, 1, &path).await, "{path}");
+        succeeded += usize::from(answer.0 == 200);
+    }
+    assert!(succeeded >= 35, "only {succeeded} routes had something to read");
+
+    let stream = client([walk.urls[0].clone()], &walk.token).connect_stream().await;
+    let (stream, value) = (stream.expect("the native stream opens"), kv::Value("v".into()));
+    stream.put("default", "app/native", value.clone()).await.expect("stored");
+    let read = stream.get("default", "app/native", Consistency::Linearizable).await;
+    assert_eq!(read.expect("an answer").0.map(|record| record.value), Some(value));
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn repeated_key_gets_the_recorded_answer_on_every_route() {
+    walk_every_route(false).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn worker_answers_every_route_as_a_server_does() {
+    walk_every_route(true).await;
+}
+
+/// With `at_worker`, a worker gets the first request of each kind, and servers get the repeats.
+async fn walk_every_route(at_worker: bool) {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_sharded_cluster(dir.path(), 4, 2, Vec::new());
+    if at_worker {
+        cluster.add_workers(&vec![worker(&[], Vec::new()); 2]).expect("the workers' configs");
+    }
     cluster.start().expect("the nodes start");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let (urls, token) = (cluster.urls(), cluster.token().to_owned());
+    let (mut urls, token) = (cluster.urls(), cluster.token().to_owned());
+    if at_worker {
+        urls.swap(0, 4);
+        urls.swap(3, 5);
+    }
     let mut walk = Walk { http: http(), urls, token, writes: Vec::new() };
     let raise = "POST /v1/cluster/feature-level";
     walk.plain(&format!("{raise} {{}}")).await;
     walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
     tasks_and_agents(&mut walk).await;
+    gossip_keys(&mut walk).await;
     keys_and_locks(&mut walk).await;
     administration(&mut walk, &silent).await;
 
@@ -343,5 +441,8 @@ async fn repeated_key_gets_the_recorded_answer_on_every_route() {
         assert!(status == 409 && names_key, "{other:?}: {body}");
     }
     assert_eq!(walk.state().await, before, "no repeat took effect");
+    if at_worker {
+        reads_agree(&walk).await;
+    }
     token_lifetime(&walk).await;
 }

@@ -1,4 +1,5 @@
-//! `quorate node start` on loopback: creating, joining and restarting, and bad join tokens.
+//! `quorate node start` on loopback: creating, joining and restarting servers and workers, and bad
+//! join tokens.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -9,9 +10,9 @@ use std::time::Instant;
 use quorate_node::NodeDirectory;
 use quorate_node::toml_file::Override;
 use quorate_types::join::JoinToken;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use crate::harness::{Program, QUORATE, TIMEOUT, until};
+use crate::harness::{Program, QUORATE, TIMEOUT, https, until};
 
 /// One machine with one home directory, on which all nodes and commands run.
 struct Machine(tempfile::TempDir);
@@ -177,6 +178,77 @@ fn invited_nodes_form_a_cluster_and_bad_tokens_change_nothing() {
         let mut secrets = secrets.iter().chain([&token, &revoked, &expired]);
         assert!(!secrets.any(|secret| text.contains(&secret[..40])), "a secret is in {name}");
     }
+}
+
+#[test]
+fn worker_joins_without_the_secret_and_returns_after_its_removal() {
+    let machine = Machine::new();
+    let [a, w] = ["a", "w"].map(Flags::new);
+    let server = machine.start(&a, &[], 1);
+    let (token, _id) = machine.invite("--role worker --uses 2");
+    assert_eq!(machine.run("cluster invite ls")["invitations"][0]["role"], "worker");
+    machine.refused(&w, &["--join", &token, "--label", "gpu"], 1, "write KEY=VALUE");
+    let flags = ["--join", &token, "--label", "gpu=a100", "--label", "zone=b"];
+    let worker = machine.start(&w, &flags, 2);
+
+    let admin = machine.read("a/admin-token");
+    let at_worker = |line: &str, token: &str| {
+        let ca = machine.path("a/ca.pem");
+        let (url, ca) = (&w.api, ca.display());
+        machine.try_run(&format!("{line} --url https://{url} --ca-cert {ca} --token {token}"))
+    };
+    let await_worker = |id: u64, labels: Value| {
+        until("the worker and its labels", || {
+            let listed = machine.run("member ls")["members"][1].take();
+            let is_listed = listed["node"] == id && listed["role"] == "worker";
+            (is_listed && listed["labels"] == labels).then_some(())
+        });
+        at_worker("kv put app/key value", &admin).expect("the admin token works over TLS");
+    };
+    await_worker(2, json!({ "gpu": "a100", "zone": "b" }));
+    let refusal = at_worker("member ls", &"0".repeat(64)).expect_err("not the admin token");
+    assert!(refusal.contains("invalid bearer token"), "{refusal}");
+    assert_eq!(machine.read("w/ca.pem"), machine.read("a/ca.pem"));
+    for entry in fs::read_dir(machine.path("w")).expect("exists") {
+        let file = entry.expect("readable").path();
+        let text = fs::read_to_string(&file).unwrap_or_default();
+        let has_secret = text.contains(&admin) || text.contains(&machine.read("a/secret"));
+        assert!(!has_secret, "a secret is in {}", file.display());
+    }
+    assert_eq!(
+        machine.run(&format!("node check --dir {}", machine.path("w").display()))["node"],
+        2
+    );
+
+    // A restart changes the labels, and replaces credentials that were lost.
+    drop(worker);
+    fs::remove_file(machine.path("w/credentials")).expect("written");
+    let worker = machine.start(&w, &["--label", "zone=c"], 2);
+    await_worker(2, json!({ "zone": "c" }));
+
+    // Without a server, the worker serves its stored certificate.
+    drop((worker, server));
+    let mut worker = machine.spawn(&w, &[], &[]);
+    let probe = https(Some(machine.read("a/ca.pem").as_bytes()));
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let url = format!("https://{}/healthz", w.api);
+    until("the worker answers", || runtime.block_on(async { probe.get(&url).send().await }).ok());
+    let server = machine.start(&a, &[], 1);
+    assert_eq!(worker.first_json()["node"], 2);
+    await_worker(2, json!({ "gpu": "a100", "zone": "b" }));
+
+    machine.run("member remove 2");
+    assert_eq!(worker.end().code(), Some(5), "a worker that is removed stops");
+    machine.refused(&w, &[], 5, "it was removed");
+    let worker = machine.start(&w, &["--join", &token], 3);
+    await_worker(3, json!({ "gpu": "a100", "zone": "b" }));
+
+    drop((worker, server));
+    let _server = machine.start(&a, &["--remove-worker-after", "1s"], 1);
+    until("the down worker is removed", || {
+        (machine.run("member ls")["members"].as_array()?.len() == 1).then_some(())
+    });
+    machine.refused(&w, &["--join", &token], 5, "used");
 }
 
 #[test]

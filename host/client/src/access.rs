@@ -44,11 +44,22 @@ impl Client {
         self.send_discarding(self.once(request)).await
     }
 
-    /// Creates a join token that admits up to `uses` nodes within `ttl`.
+    /// Creates a join token that admits up to `uses` servers within `ttl`.
     pub async fn invite(&self, uses: u32, ttl: Duration) -> Result<IssuedInvitation, ClientError> {
         let body = json!({ "uses": uses, "ttl_ms": millis(ttl) });
         self.send(self.once(HttpRequest::post(&["v1", "cluster", "invitations"]).json(&body)?))
             .await
+    }
+
+    /// Creates a join token that admits up to `uses` worker nodes within `ttl`.
+    pub async fn invite_workers(
+        &self,
+        uses: u32,
+        ttl: Duration,
+    ) -> Result<IssuedInvitation, ClientError> {
+        let body = json!({ "uses": uses, "ttl_ms": millis(ttl), "role": "worker" });
+        let request = HttpRequest::post(&["v1", "cluster", "invitations"]).json(&body)?;
+        self.send(self.once(request)).await
     }
 
     /// Lists the invitations, without their secrets.

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use quorate_types::address::Address;
 use quorate_types::http::DEADLINE_MS_MAX;
-use quorate_types::member::{NewLeader, NewLevel, NewMember, NewVoters};
+use quorate_types::member::{
+    MemberDetail, MemberDetails, NewLeader, NewLevel, NewMember, NewVoters,
+};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::{GroupView, NodeView};
 use quorate_types::{GroupId, NodeId, RequestError};
@@ -22,6 +24,31 @@ const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Client {
+    /// Like [`Self::members`], with each member's role and labels.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// let members = client.member_details().await?;
+    /// let workers = members.iter().filter(|member| member.role.is_worker()).count();
+    /// # Ok(()) }
+    /// ```
+    pub async fn member_details(&self) -> Result<Vec<MemberDetail>, ClientError> {
+        Ok(self.send::<MemberDetails>(HttpRequest::get(&["v1", "members"])).await?.members)
+    }
+
+    /// Admits a worker node that has a hand-written config file, or updates its address.
+    pub async fn add_worker(
+        &self,
+        id: NodeId,
+        name: &str,
+        peer: &str,
+        address: &Address,
+    ) -> Result<(), ClientError> {
+        let body =
+            json!({ "id": id, "name": name, "peer": peer, "address": address, "role": "worker" });
+        self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(&body)?).await
+    }
+
     /// Admits a node, which may then connect as a learner, or updates a member's address.
     pub async fn add_member(&self, member: &NewMember) -> Result<(), ClientError> {
         self.send_discarding(HttpRequest::post(&["v1", "cluster", "members"]).json(member)?).await

@@ -12,7 +12,7 @@ use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use quorate_cli::Launch;
-use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec};
+use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec, LocalWorker};
 use quorate_client::{Client, ClientOptions};
 use quorate_types::Term;
 use serde_json::Value;
@@ -37,6 +37,17 @@ pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 /// Writes keys, tokens and config files for a cluster, without starting it.
 pub(crate) fn create_cluster(dir: &Path, nodes: u8, agents: Vec<Vec<LocalAgent>>) -> LocalCluster {
     create_sharded_cluster(dir, nodes, 1, agents)
+}
+
+/// Like `create_cluster`, with worker nodes, which `wait_all_ready` admits and starts.
+pub(crate) fn create_cluster_with_workers(
+    dir: &Path,
+    servers: u8,
+    workers: &[LocalWorker],
+) -> LocalCluster {
+    let mut cluster = create_cluster(dir, servers, Vec::new());
+    cluster.add_workers(workers).expect("the workers' configs");
+    cluster
 }
 
 /// Like `create_cluster`, with several shards.
@@ -66,7 +77,18 @@ pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i3
 }
 
 pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
-    LocalAgent { name: name.to_owned(), plugin: plugin.to_owned(), slots, http: Vec::new() }
+    LocalAgent {
+        name: name.to_owned(),
+        plugin: plugin.to_owned(),
+        slots,
+        http: Vec::new(),
+        swarms: Vec::new(),
+    }
+}
+
+pub(crate) fn worker(labels: &[(&str, &str)], agents: Vec<LocalAgent>) -> LocalWorker {
+    let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+    LocalWorker { labels: labels.collect(), agents }
 }
 
 /// A client of these nodes. Its timeout outlasts a stalled machine and leaves a poll time to retry.

@@ -4,8 +4,10 @@ use axum::Json;
 use axum::response::IntoResponse as _;
 use quorate_types::access::Joiner;
 use quorate_types::address::Address;
-use quorate_types::http::{Cluster, Members};
-use quorate_types::member::{MemberRequest, NewMember, check_peer_id};
+use quorate_types::http::Cluster;
+use quorate_types::member::{
+    MemberDetails, MemberRequest, NewMember, NodeRequest, NodeRole, check_peer_id,
+};
 use quorate_types::{NodeId, Request};
 use serde::Deserialize;
 
@@ -18,7 +20,7 @@ const CHANGE_MS_DEFAULT: u64 = 30_000;
 /// A drain waits for running tasks.
 const DRAIN_MS_DEFAULT: u64 = 60_000;
 
-/// A [`NewMember`] whose address may be a host name.
+/// A [`NewMember`] whose address may be a host name, and which may be a worker.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct MemberBody {
@@ -26,11 +28,12 @@ struct MemberBody {
     name: String,
     peer: String,
     address: Address,
+    role: Option<NodeRole>,
 }
 
 pub(crate) async fn members(input: &Input) -> ApiResult {
-    let members = reply!(Members, input.request(Request::Members));
-    Ok(Json(Members { members }).into_response())
+    let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
+    Ok(Json(MemberDetails { members }).into_response())
 }
 
 pub(crate) async fn cluster(input: &Input) -> ApiResult {
@@ -50,9 +53,13 @@ pub(crate) async fn add(input: &Input) -> ApiResult {
             "run `quorate node key FILE` on the new node to print its peer id",
         )
     })?;
-    let MemberBody { id, name, peer, address } = member;
+    let MemberBody { id, name, peer, address, role } = member;
     // An IP address works at every feature level.
     let request = match address.socket_addr() {
+        _ if role == Some(NodeRole::Worker) => {
+            let worker = Joiner { name, peer, address: address.to_string() };
+            Request::Nodes(NodeRequest::Admit(id, worker))
+        }
         Some(address) => {
             Request::Membership(MemberRequest::Add(NewMember { id, name, peer, address }))
         }

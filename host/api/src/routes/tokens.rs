@@ -10,6 +10,7 @@ use axum::response::IntoResponse as _;
 use quorate_types::access::{self, AccessChange, hash_secret};
 use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
 use quorate_types::join::JoinToken;
+use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::NodeView;
 use quorate_types::{Digest, GroupId, Request};
@@ -85,6 +86,10 @@ async fn await_other_nodes(input: &Input) -> Result<(), ApiError> {
         let nodes = reply!(Cluster, input.request(Request::Cluster));
         let target = *target.get_or_insert_with(|| nodes.iter().filter_map(applied).max());
         if nodes.iter().filter_map(applied).all(|index| Some(index) >= target) {
+            // A worker reports no group.
+            if nodes.iter().any(|node| node.groups.is_empty()) {
+                input.request(Request::Nodes(NodeRequest::Sync)).await?;
+            }
             return Ok(());
         }
         tokio::time::sleep(SPREAD_INTERVAL).await;
@@ -93,13 +98,20 @@ async fn await_other_nodes(input: &Input) -> Result<(), ApiError> {
 
 pub(crate) async fn invite(input: &Input) -> ApiResult {
     let body: NewInvitation = input.json().await?;
-    let members = reply!(Members, input.request(Request::Members));
+    let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
+    // Only servers admit new nodes.
+    let servers = members.into_iter().filter(|it| it.role.is_server()).map(|it| it.member);
+    let members: Vec<_> = servers.collect();
     let secret = secret(input, &body).await?;
-    let change = AccessChange::Invite(access::NewInvitation {
+    let invitation = access::NewInvitation {
         hash: hash_secret(&secret.0),
         uses: body.uses.unwrap_or(1),
         ttl_ms: body.ttl_ms.unwrap_or(INVITATION_MS_DEFAULT),
-    });
+    };
+    let change = match body.role.unwrap_or_default() {
+        NodeRole::Server => AccessChange::Invite(invitation),
+        NodeRole::Worker => AccessChange::InviteWorkers(invitation),
+    };
     let info = reply!(Invitation, input.write(Request::ChangeAccess(change), input.deadline()));
     issued(JoinToken::new(input.api.options.cluster.clone(), secret, &members).encode(), info)
 }

@@ -22,6 +22,11 @@ impl Secret {
         Self(Digest::of(parse::trim(token).as_bytes()))
     }
 
+    /// A token that is known only by its SHA-256.
+    pub const fn from_sha256(hash: Digest) -> Self {
+        Self(hash)
+    }
+
     /// Compares whole digests, so that timing reveals neither the length nor a common prefix.
     pub(crate) fn is(&self, token: &[u8]) -> bool {
         self.0.0.ct_eq(&Digest::of(token).0).into()
@@ -77,8 +82,13 @@ pub struct ApiOptions {
 impl ApiOptions {
     /// Default options for a loopback server with this token.
     pub fn new(token: &str) -> Self {
+        Self::with_secret(Secret::new(token))
+    }
+
+    /// Like [`Self::new`], for a token that is already hashed.
+    pub fn with_secret(token: Secret) -> Self {
         Self {
-            token: Secret::new(token),
+            token,
             allowed_hosts: ["127.0.0.1", "localhost", "[::1]"].map(str::to_owned).into(),
             cluster: "local".to_owned(),
             tls: None,

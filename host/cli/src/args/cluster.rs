@@ -4,8 +4,10 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand};
 use quorate_types::address::Address;
+use quorate_types::member::NodeRole;
 use quorate_types::parse::{self, ParseError};
 use quorate_types::{Generation, GroupId, NodeId};
 
@@ -78,13 +80,18 @@ Examples, on the stopped survivors:
 #[command(after_help = "\
 Examples:
   quorate cluster invite --uses 2
+  quorate cluster invite --role worker --uses 50
   quorate cluster invite --ttl 10m -o json
   quorate cluster invite ls")]
 pub(crate) struct InviteArgs {
     #[command(subcommand)]
     pub(crate) subcommand: Option<InviteCommand>,
-    /// Number of nodes that may join with the token.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    /// Role of the nodes that join. A worker hosts agents and serves the API, but stores no shards
+    /// and never votes.
+    #[arg(long, default_value = "server", value_parser = node_role())]
+    pub(crate) role: NodeRole,
+    /// Number of nodes that may join with the token: up to 64 servers, or 256 workers.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=256))]
     pub(crate) uses: u32,
     /// Expire the invitation after this long, 30 days at most. A bare number is seconds.
     #[arg(
@@ -92,6 +99,10 @@ pub(crate) struct InviteArgs {
         value_parser = value::duration(SECOND, MILLISECOND..=30 * 24 * HOUR)
     )]
     pub(crate) ttl: Duration,
+}
+
+fn node_role() -> impl TypedValueParser<Value = NodeRole> {
+    PossibleValuesParser::new(["server", "worker"]).try_map(|name| name.parse::<NodeRole>())
 }
 
 #[derive(Debug, Subcommand)]
@@ -253,10 +264,10 @@ impl FromStr for NodeAddress {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
-    /// List members and their status, as seen by the node that answers.
+    /// List members with their role, status and labels, as seen by the node that answers.
     #[command(visible_alias = "list", after_help = "Example:\n  quorate member ls")]
     Ls,
-    /// Add a node with a hand-written config file as a learner, which does not vote.
+    /// Add a node with a hand-written config file as a learner, which does not vote, or as a worker.
     ///
     /// `quorate cluster invite` needs fewer steps.
     #[command(after_help = "\
@@ -264,7 +275,13 @@ Example:
   quorate cluster member add 4@node-4:7401 --peer 12D3KooW…
 Then start the node with `join = true` under [node] and at least one existing [[member]]
 in its config file. To make it a voter: quorate cluster voters set …")]
-    Add(NewMemberArgs),
+    Add {
+        #[command(flatten)]
+        new: NewMemberArgs,
+        /// Role of the node. A worker's config file needs `role = "worker"` under `[node]`.
+        #[arg(long, default_value = "server", value_parser = node_role())]
+        role: NodeRole,
+    },
     /// Remove a member that is not a voter in any group. Its id is never reused.
     #[command(after_help = "Example:\n  quorate cluster member remove 4")]
     Remove {

@@ -4,6 +4,8 @@
 pub(crate) mod access;
 pub(crate) mod bft;
 pub(crate) mod cluster;
+pub(crate) mod deploy;
+pub(crate) mod gossip;
 pub(crate) mod kv;
 pub(crate) mod node;
 pub(crate) mod plugin;
@@ -11,6 +13,7 @@ pub(crate) mod policy;
 pub(crate) mod run;
 mod scope;
 pub(crate) mod sim;
+pub(crate) mod swarm;
 pub(crate) mod task;
 pub(crate) mod value;
 
@@ -155,6 +158,9 @@ pub(crate) enum Command {
     /// Read, write and watch keys, and manage leases.
     #[command(subcommand)]
     Kv(KvCommand),
+    /// Read, write and watch gossip keys, which every node serves without a quorum.
+    #[command(subcommand)]
+    Gossip(gossip::GossipCommand),
     /// Run a command while holding a lock.
     Lock(LockArgs),
     /// Campaign in a leader election, or observe one.
@@ -162,6 +168,9 @@ pub(crate) enum Command {
     /// List, inspect, promote, upgrade and remove agents.
     #[command(subcommand)]
     Agent(AgentCommand),
+    /// Group agents into swarms, broadcast to them, and find their leader.
+    #[command(subcommand)]
+    Swarm(swarm::SwarmCommand),
     /// Apply, compare and roll back load-balancing and failure policies.
     #[command(subcommand)]
     Policy(PolicyCommand),
@@ -212,7 +221,11 @@ impl Command {
         match self {
             Self::Task(_) => "`quorate task ls`",
             Self::Kv(_) => "`quorate kv ls`, `quorate kv lease ls`",
+            Self::Gossip(_) => "`quorate gossip ls`",
             Self::Lock(_) => "`quorate lock ls`",
+            Self::Swarm(_) | Self::Call(CallArgs { leader: Some(_), .. }) => {
+                "`quorate swarm ls`, `quorate agent ls`"
+            }
             Self::Elect(_) => "`quorate elect ls`",
             Self::Agent(_) | Self::Call(_) => "`quorate agent ls`",
             Self::Policy(_) => "`quorate policy ls`, `quorate policy history`, `quorate plugin ls`",
@@ -239,11 +252,19 @@ impl Command {
 Examples:
   quorate call shout --input hello
   quorate call search --file query.json --deadline 2s
+  quorate call --agent echo-1 --input hello
+  quorate call --leader reviewers --input hello
   quorate call tail --stream")]
 pub(crate) struct CallArgs {
     /// Capabilities that the agent must have.
-    #[arg(required = true)]
+    #[arg(required_unless_present_any = ["agent", "leader"])]
     pub(crate) capabilities: Vec<String>,
+    /// Call this agent, by id or name, instead of one that the balancer picks.
+    #[arg(long, conflicts_with_all = ["leader", "idempotent", "key", "stream"])]
+    pub(crate) agent: Option<String>,
+    /// Call the leader of this swarm.
+    #[arg(long, value_name = "SWARM", conflicts_with_all = ["idempotent", "key", "stream"])]
+    pub(crate) leader: Option<String>,
     /// Request body, as text.
     #[arg(short, long, group = "content")]
     pub(crate) input: Option<String>,
@@ -265,6 +286,9 @@ pub(crate) struct CallArgs {
     /// Affinity key. A policy such as `bounded-hash` routes calls with equal keys to one agent.
     #[arg(long)]
     pub(crate) key: Option<String>,
+    /// Fail at once if no registered agent could serve the call, instead of waiting for one.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
     /// Print the reply as it arrives.
     #[arg(long)]
     pub(crate) stream: bool,
@@ -277,8 +301,15 @@ pub(crate) enum AgentCommand {
     #[command(after_help = "\
 Examples:
   quorate agent ls
-  quorate agent ls --capability index --capability rust")]
+  quorate agent ls --capability index --capability rust
+  quorate agent ls --limit 100 --cursor a100")]
     Ls {
+        /// List one page of at most this many agents. By default, all agents are listed.
+        #[arg(short, long, value_parser = clap::value_parser!(u32).range(1..=1000))]
+        limit: Option<u32>,
+        /// Continue from the cursor printed after the previous page.
+        #[arg(long)]
+        cursor: Option<quorate_types::AgentId>,
         /// List only agents with this capability. Repeat to require several.
         #[arg(short, long = "capability")]
         capabilities: Vec<String>,
@@ -298,6 +329,8 @@ Examples:
         #[arg(long)]
         stale: bool,
     },
+    #[command(flatten)]
+    Deployment(deploy::DeploymentCommand),
     /// Make a standby the primary. The previous primary is fenced, and returns as the standby.
     #[command(
         after_help = "Examples:\n  quorate agent promote a4\n  quorate agent promote indexer-2"

@@ -9,6 +9,7 @@ use clap::{ArgGroup, Args};
 Examples:
   quorate node start --dir /var/lib/quorate
   quorate node start --dir /var/lib/quorate --advertise node-2.example.org --join TOKEN
+  quorate node start --dir /var/lib/quorate --join WORKER_TOKEN --label gpu=a100 --label zone=b
   quorate node start --dir node --secret-file secret --seed quorate.internal --name a --first a
 
 The first start writes DIR/node.toml. At a later start, flags and QUORATE_<TABLE>_<KEY> variables
@@ -17,7 +18,8 @@ pub(crate) struct NodeStartArgs {
     /// The directory for the node's config, keys and data. It is created if it is missing.
     #[arg(long, env = "QUORATE_DIR", value_name = "DIR")]
     pub(crate) dir: PathBuf,
-    /// Join a cluster with a token from `quorate cluster invite`.
+    /// Join a cluster with a token from `quorate cluster invite`. The token decides whether the
+    /// node is a server or a worker.
     #[arg(long, env = "QUORATE_JOIN", hide_env_values = true, value_name = "TOKEN")]
     pub(crate) join: Option<String>,
     /// Read the join token from this file.
@@ -35,6 +37,10 @@ pub(crate) struct NodeStartArgs {
     /// The node's display name. Defaults to its host name.
     #[arg(long)]
     pub(crate) name: Option<String>,
+    /// A label by which deployments can select this node. Repeatable. At a restart, the labels
+    /// given replace all others.
+    #[arg(long = "label", value_name = "KEY=VALUE")]
+    pub(crate) labels: Vec<String>,
     /// The id of a new cluster. Defaults to a generated one.
     #[arg(long, value_name = "ID")]
     pub(crate) cluster: Option<String>,
@@ -44,6 +50,9 @@ pub(crate) struct NodeStartArgs {
     /// Number of voters up to which joining nodes are promoted: 1, 3, 5 or 7. Defaults to 3.
     #[arg(long)]
     pub(crate) voters: Option<u8>,
+    /// Remove a worker node that has been down for this long; 0 means never. Defaults to 24h.
+    #[arg(long, value_name = "DURATION")]
+    pub(crate) remove_worker_after: Option<String>,
     /// An address at which members can be found. Every record of a name is tried. Repeatable.
     #[arg(long = "seed", value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,

@@ -91,7 +91,7 @@ Example:
         /// Display name of the publisher.
         #[arg(long)]
         name: String,
-        /// `quorate:host` interface that the publisher's plugins may use. Repeatable.
+        /// Host interface that the publisher's plugins may use. Repeatable.
         #[arg(long = "grant", value_name = "NAME", value_parser = grant)]
         grants: Vec<Grant>,
     },
@@ -120,7 +120,7 @@ pub(crate) struct SignArgs {
     /// Plugin name. Defaults to an agent's declared name, or the file name without its extension.
     #[arg(long)]
     pub(crate) name: Option<String>,
-    /// `quorate:host` interface to request. Repeatable. Defaults to all that the component imports.
+    /// Host interface to request. Repeatable. Defaults to all that the component imports.
     #[arg(long = "grant", value_name = "NAME", value_parser = grant)]
     pub(crate) grants: Vec<Grant>,
 }

@@ -65,14 +65,18 @@ fn parse_voter_count(text: &str) -> Result<u8, String> {
 Examples:
   quorate dev
   quorate dev --nodes 5 --data ./cluster --port 7400
+  quorate dev --workers 5
   quorate dev --plugin ./fewest
   quorate dev --signed
   quorate dev --plugin fetch --plugin answer --http example.org")]
 pub(crate) struct DevArgs {
-    /// Number of nodes. The largest odd number of them, up to 7, are Raft voters: 3 of 4, for
+    /// Number of servers. The largest odd number of them, up to 7, are Raft voters: 3 of 4, for
     /// example. The rest are learners. 4, 7 or 10 nodes also form a council.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=10))]
     pub(crate) nodes: u8,
+    /// Number of worker nodes beside them, which store no shards and host only deployed agents.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=246))]
+    pub(crate) workers: u8,
     /// Number of shards, each with its own leader. Fixed when the data directory is created.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=64))]
     pub(crate) shards: u16,
@@ -88,8 +92,8 @@ pub(crate) struct DevArgs {
     /// Plugin directory to build, deploy and reload whenever a source changes. Repeatable.
     #[arg(long = "plugin", value_name = "DIR")]
     pub(crate) plugins: Vec<PathBuf>,
-    /// Host to which the agents from --plugin may send HTTP requests. Repeatable.
-    #[arg(long = "http", value_name = "HOST", requires = "plugins")]
+    /// Host to which deployed agents and those from --plugin may send HTTP requests. Repeatable.
+    #[arg(long = "http", value_name = "HOST")]
     pub(crate) http: Vec<String>,
 }
 

@@ -8,6 +8,7 @@ use super::cluster::ClusterCommand;
 use super::kv::{ElectCommand, KvCommand, LeaseCommand, LockCommand};
 use super::plugin::PluginCommand;
 use super::run::NodeCommand;
+use super::swarm::SwarmCommand;
 use super::{AgentCommand, Cli, Command};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +52,12 @@ impl Command {
                 Scope::Request
             }
             Self::Call(args) if args.deadline_ms.is_some() => Scope::Stream,
+            Self::Gossip(super::gossip::GossipCommand::Watch { .. }) => Scope::Stream,
+            Self::Gossip(_) => Scope::Request,
+            Self::Swarm(SwarmCommand::Broadcast(args)) if args.deadline.is_some() => Scope::Stream,
+            Self::Swarm(SwarmCommand::Leader { watch: true, .. }) => Scope::Stream,
+            Self::Swarm(_) => Scope::Request,
+            Self::Agent(AgentCommand::Deployment(cmd)) if cmd.follows() => Scope::Stream,
             Self::Lock(_)
             | Self::Elect(_)
             | Self::Events(_)
@@ -97,6 +104,8 @@ impl Command {
             | Self::Lock(_)
             | Self::Elect(_)
             | Self::Agent(_)
+            | Self::Swarm(_)
+            | Self::Gossip(_)
             | Self::Events(_) => true,
         }
     }

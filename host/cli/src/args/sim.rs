@@ -106,6 +106,10 @@ pub(crate) struct SimPlanArgs {
     /// add more.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..=quorate_sim::NODES_MAX))]
     pub(crate) nodes: Option<u64>,
+    /// Number of worker nodes, which also get deployments. By default, one seed in six has one or
+    /// two, unless --nodes or --store-only is given.
+    #[arg(long, value_parser = clap::value_parser!(u64).range(0..=quorate_sim::WORKERS_MAX))]
+    pub(crate) workers: Option<u64>,
     /// Number of shards. By default, each seed picks 1 to 3.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=8))]
     pub(crate) shards: Option<u16>,

@@ -1,7 +1,7 @@
 //! `quorate call`: sends a call and prints the reply, whole or as a stream.
 
 use bytes::Bytes;
-use quorate_client::CallRequest;
+use quorate_client::{CallReply, CallRequest, CallStream};
 use quorate_types::task::Payload;
 use quorate_types::{AgentId, PolicyEpoch, TraceId};
 use serde::Serialize;
@@ -42,7 +42,12 @@ impl Session<'_> {
             key: args.key.clone(),
         };
         let calling = async {
-            if args.stream { self.stream(&request).await } else { self.unary(&request).await }
+            match (args.stream, args.no_wait) {
+                (false, false) => self.print_reply(self.client.call(&request).await?),
+                (false, true) => self.print_reply(self.client.try_call(&request).await?),
+                (true, false) => self.stream(self.client.call_stream(&request).await?).await,
+                (true, true) => self.stream(self.client.try_call_stream(&request).await?).await,
+            }
         };
         match with_hint(calling, self.hint_no_agent(&request.capabilities)).await {
             Ok(()) => Ok(()),
@@ -50,8 +55,7 @@ impl Session<'_> {
         }
     }
 
-    async fn unary(&self, request: &CallRequest) -> anyhow::Result<()> {
-        let reply = self.client.call(request).await?;
+    fn print_reply(&self, reply: CallReply) -> anyhow::Result<()> {
         if !self.output.is_json() {
             raw(&reply.body)?;
             if output::is_terminal() && !reply.body.ends_with(b"\n") {
@@ -71,8 +75,7 @@ impl Session<'_> {
         self.output.item(&json, |_| Table::fields())
     }
 
-    async fn stream(&self, request: &CallRequest) -> anyhow::Result<()> {
-        let mut parts = self.client.call_stream(request).await?;
+    async fn stream(&self, mut parts: CallStream) -> anyhow::Result<()> {
         while let Some(part) = parts.next().await {
             let part: Bytes = part?;
             if self.output.is_json() {

@@ -9,12 +9,14 @@ pub(crate) mod context;
 pub(crate) mod demo;
 pub(crate) mod dev;
 mod events;
+mod gossip;
 mod kv;
 pub(crate) mod node;
 pub(crate) mod plugin;
 mod policy;
 pub(crate) mod sim;
 pub(crate) mod storage;
+mod swarm;
 mod task;
 mod token;
 mod wait_hint;
@@ -88,8 +90,13 @@ impl Session<'_> {
     async fn run(&self, command: &Command) -> anyhow::Result<()> {
         match command {
             Command::Task(cmd) => self.task(cmd).await,
+            Command::Call(args) if args.agent.is_some() || args.leader.is_some() => {
+                self.call_one(args).await
+            }
             Command::Call(args) => self.call(args).await,
+            Command::Swarm(cmd) => self.swarm(cmd).await,
             Command::Kv(cmd) => self.kv(cmd).await,
+            Command::Gossip(cmd) => self.gossip(cmd).await,
             Command::Lock(args) => self.lock(args).await,
             Command::Elect(args) => self.elect(args).await,
             Command::Agent(cmd) => self.agent(cmd).await,

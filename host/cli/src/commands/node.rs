@@ -7,11 +7,12 @@ mod start;
 use std::convert::Infallible;
 use std::io::Read as _;
 use std::path::Path;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use quorate_node::{
-    Credentials, Node, NodeConfig, NodeDirectory, StartupState, environment_overrides,
+    CheckInError, Credentials, Node, NodeConfig, NodeDirectory, StartupState, environment_overrides,
 };
 use quorate_types::{ByzantineBehaviour, Faults, NodeId};
 use sd_notify::NotifyState;
@@ -27,6 +28,12 @@ use crate::output::Output;
 use crate::signals::Signals;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// A worker has no log whose failure is urgent, and should wake rarely.
+const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time that a restarting worker waits for a server before it uses its stored credentials.
+const CHECK_IN_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a worker that has no usable credentials.
+const FIRST_CHECK_IN_TIMEOUT: Duration = Duration::from_secs(15);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's id and URL, printed once it accepts requests or its config has passed the check.
@@ -57,6 +64,9 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         let overrides = if args.tied { Vec::new() } else { environment_overrides() };
         let mut config = NodeConfig::read_with(&args.file, &overrides)?;
         config.check_initial_voters(&args.file)?;
+        if config.api.credentials_file.is_some() {
+            confirm_worker(&config).await.map_err(|error| start::explain(error.into()))?;
+        }
         let credentials = Credentials::read(&config)?;
         let in_file = || format!("cannot start the node of {}", args.file.display());
         let listener = api::bind(&mut config).await.with_context(in_file)?;
@@ -73,6 +83,23 @@ pub(crate) fn start(args: &NodeStartArgs, launch: &Launch, output: Output) -> an
     })
 }
 
+/// Renews a worker's credentials, if a server answers, and fails if the worker was removed.
+async fn confirm_worker(config: &NodeConfig) -> Result<(), CheckInError> {
+    if !config.is_worker() {
+        return Ok(());
+    }
+    if Credentials::read(config).is_err() {
+        return quorate_node::check_in(config, FIRST_CHECK_IN_TIMEOUT).await;
+    }
+    match quorate_node::check_in(config, CHECK_IN_TIMEOUT).await {
+        Err(error @ CheckInError::NoAnswer(_)) => {
+            tracing::info!(%error, "starting with the stored credentials");
+            Ok(())
+        }
+        done => done,
+    }
+}
+
 pub(crate) fn check(args: &NodeCheckArgs, output: Output) -> anyhow::Result<()> {
     let in_dir = args.dir.as_ref().map(|dir| dir.join("node.toml"));
     let file = args.file.clone().or(in_dir).unwrap_or_default();
@@ -85,11 +112,18 @@ pub(crate) fn check(args: &NodeCheckArgs, output: Output) -> anyhow::Result<()> 
         return Err(with_details(failed(message), problems));
     }
     let valid = Serving { node: config.id(), api: config.api_url() };
-    output.emit(&valid, |it| format!("the config is valid: {} would serve on {}", it.node, it.api))
+    let role = if config.is_worker() { "worker " } else { "" };
+    output.emit(&valid, |Serving { node, api }| {
+        format!("the config is valid: {role}{node} would serve on {api}")
+    })
 }
 
 fn problems(config: &NodeConfig, file: &Path) -> Vec<String> {
     let api = || {
+        // A server issues a worker's credentials at its first start.
+        if config.api.credentials_file.as_ref().is_some_and(|file| !file.exists()) {
+            return Ok(());
+        }
         let Some(mut certificates) = Credentials::read(config)?.certificates else { return Ok(()) };
         let (_tls, pair) = api::load_tls(&mut certificates)?;
         pair.check_expiry(SystemTime::now()).map_err(anyhow::Error::msg)
@@ -142,7 +176,10 @@ async fn serve(
     let compiler = Some(launch.compiler().context("cannot locate the quorate binary")?);
     let (startup, ca_pem) = (StartupState::default(), credentials.ca_pem());
     let mut server = ApiServer::open(listener, &config, credentials, startup.clone())?;
+    let service = OnceLock::new();
+    let mut removal = quorate_node::watch_membership(&config, &service);
     let node = tokio::select! {
+        removed = &mut removal => return Err(start::explain(removed.into())),
         started = Node::start_reporting(&config, faults, compiler, startup.clone()) => started?,
         never = notify_status(&startup) => match never {},
         reason = shutdown.next() => {
@@ -159,14 +196,21 @@ async fn serve(
         }
         (None, None) => {}
     }
-    server.attach(node.service());
+    server.attach(Arc::clone(service.get_or_init(|| node.service())));
     tracing::info!(node = %config.id(), api = %config.api.listen, "node started");
     let serving = Serving { node: config.id(), api: config.api_url() };
     let line = format!("{} is serving on {}", serving.node, serving.api);
     notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
     output.emit(&serving, |_serving| line.clone())?;
 
-    let reason = until_stopped(&node, &mut shutdown).await;
+    let interval = if config.is_worker() { WORKER_CHECK_INTERVAL } else { CHECK_INTERVAL };
+    let (reason, removed) = tokio::select! {
+        reason = until_stopped(&node, interval, &mut shutdown) => (reason, None),
+        removed = &mut removal => ("removed from the cluster", Some(removed)),
+    };
+    // The service keeps the data directory locked.
+    drop(removal);
+    drop(service);
     tracing::info!(reason, "node is shutting down");
     notify(&[NotifyState::Stopping]);
     let failure = node.failure();
@@ -187,7 +231,7 @@ async fn serve(
     };
     match failure.or(last_failure) {
         Some(failure) => anyhow::bail!("node failed: {failure}"),
-        None => Ok(()),
+        None => removed.map_or(Ok(()), |removed| Err(start::explain(removed.into()))),
     }
 }
 
@@ -205,8 +249,8 @@ impl Shutdown {
     }
 }
 
-async fn until_stopped(node: &Node, shutdown: &mut Shutdown) -> &'static str {
-    let mut check = tokio::time::interval(CHECK_INTERVAL);
+async fn until_stopped(node: &Node, interval: Duration, shutdown: &mut Shutdown) -> &'static str {
+    let mut check = tokio::time::interval(interval);
     loop {
         tokio::select! {
             reason = shutdown.next() => return reason,

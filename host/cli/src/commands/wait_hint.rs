@@ -5,9 +5,10 @@ use std::pin::pin;
 use std::time::Duration;
 
 use quorate_client::ClientError;
+use quorate_types::agent::AgentDetail;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::Consistency;
-use quorate_types::view::{AgentView, TaskView};
+use quorate_types::view::TaskView;
 use quorate_types::{TaskSpec, TaskState};
 
 use super::Session;
@@ -64,12 +65,13 @@ impl Session<'_> {
 
     pub(super) async fn hint_no_agent(&self, required: &[String]) {
         if let Some(next) = self.suggest_callable(required).await {
-            notice(&format!("note: no hosted agent can serve this call; {next}"));
+            notice(&format!("note: no agent can serve this call; {next}"));
         }
     }
 
     async fn suggest_callable(&self, required: &[String]) -> Option<String> {
-        self.suggest_capability(self.global.namespace(), required, |agent| agent.spec.hosted).await
+        let takes_calls = |one: &AgentDetail| one.agent.spec.hosted || one.options.calls;
+        self.suggest_capability(self.global.namespace(), required, takes_calls).await
     }
 
     /// Suggests alternatives to a capability that no matching agent has, or `None` if all exist.
@@ -77,12 +79,12 @@ impl Session<'_> {
         &self,
         namespace: &str,
         required: &[String],
-        include: impl Fn(&AgentView) -> bool,
+        include: impl Fn(&AgentDetail) -> bool,
     ) -> Option<String> {
-        let agents = self.client.agents(&[], Consistency::Stale).await.ok()?;
+        let agents = self.client.agent_details(&[], Consistency::Stale).await.ok()?;
         let matching =
-            agents.iter().filter(|agent| agent.spec.namespace == namespace && include(agent));
-        let known = matching.flat_map(|agent| agent.spec.capabilities.names());
+            agents.iter().filter(|one| one.agent.spec.namespace == namespace && include(one));
+        let known = matching.flat_map(|one| one.agent.spec.capabilities.names());
         let known: BTreeSet<&str> = known.map(String::as_str).collect();
         let absent = required.iter().find(|name| !known.contains(name.as_str()))?;
         let known: Vec<&str> = known.into_iter().collect();

@@ -5,6 +5,7 @@
 //! closes and the node shuts down.
 
 mod council;
+mod workers;
 
 use std::fs::{self, File, TryLockError};
 use std::io::Write as _;
@@ -20,6 +21,7 @@ use quorate_types::NodeId;
 use quorate_types::member::NewMember;
 use quorate_types::quorum::check_voters;
 
+pub use self::workers::LocalWorker;
 use crate::keys::read_or_create_key;
 use crate::launch::Launch;
 use crate::ports;
@@ -39,12 +41,14 @@ pub struct LocalAgent {
     pub slots: u32,
     /// Hosts to which the agent may send HTTP requests.
     pub http: Vec<String>,
+    /// The swarms that the agent joins.
+    pub swarms: Vec<String>,
 }
 
 /// The shape of a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalClusterSpec {
-    /// Number of nodes. If this is not a valid voter count, the last nodes join as learners.
+    /// Number of servers. If this is not a valid voter count, the last nodes join as learners.
     pub nodes: u8,
     /// Number of shards.
     pub shards: u16,
@@ -75,7 +79,10 @@ struct NodeProcess {
 pub struct LocalCluster {
     launch: Launch,
     token: String,
+    /// The servers, and then the workers.
     nodes: Vec<NodeProcess>,
+    spec: LocalClusterSpec,
+    servers: Vec<MemberPlan>,
     dir: PathBuf,
     /// The directory lock, held from the first node start.
     dir_lock: Option<File>,
@@ -106,18 +113,38 @@ impl LocalCluster {
             if file.exists() {
                 add_agents(&file, agents)?;
             } else {
-                fs::write(&file, config_text(member, spec, &members, agents, council))?;
+                fs::write(&file, config_text(member, "", spec, &members, agents, council))?;
             }
             let log = node_dir.join("log.jsonl");
             let (api, join) = (member.api, member.join());
             nodes.push(NodeProcess { file, log, api, join, byzantine: false, child: None });
         }
-        Ok(Self { launch, token, nodes, dir, dir_lock: None, _temporary: temporary })
+        let (spec, servers) = (spec.clone(), members);
+        Ok(Self { launch, token, nodes, spec, servers, dir, dir_lock: None, _temporary: temporary })
     }
 
-    /// Starts all nodes.
+    /// Starts the servers. [`Self::wait_all_ready`] admits the workers and starts them.
     pub fn start(&mut self) -> anyhow::Result<()> {
-        (0..self.nodes.len()).try_for_each(|index| self.start_node(index))
+        (0..self.servers()).try_for_each(|index| self.start_node(index))
+    }
+
+    /// Lets deployed agents on every node send HTTP requests to these hosts, from the next start.
+    pub fn allow_http(&self, hosts: &[String]) -> anyhow::Result<()> {
+        for NodeProcess { file, .. } in self.nodes.iter().filter(|_node| !hosts.is_empty()) {
+            let allowed = quorate_node::NodeConfig::read(file)?.plugins.http;
+            let Some(host) = hosts.iter().find(|host| !allowed.contains(host)) else { continue };
+            let text = fs::read_to_string(file)?;
+            ensure!(
+                allowed.is_empty() && text.contains("[plugins]\nunsigned"),
+                "deployed agents have no HTTP access to {host}; add it to `http` under [plugins] in {}",
+                file.display()
+            );
+            fs::write(
+                file,
+                text.replace("[plugins]\n", &format!("[plugins]\nhttp = {hosts:?}\n")),
+            )?;
+        }
+        Ok(())
     }
 
     /// Makes a node Byzantine from its next start.
@@ -258,9 +285,9 @@ impl LocalCluster {
         }
     }
 
-    /// Waits until every node is ready, and adds the late nodes as members.
+    /// Waits until every node is ready, and adds the late nodes and the workers as members.
     pub async fn wait_all_ready(&mut self, timeout: Duration) -> anyhow::Result<()> {
-        for index in 0..self.nodes.len() {
+        for index in 0..self.servers() {
             if let Some(new) = self.nodes[index].join.clone() {
                 let urls = self.urls()[..index].to_vec();
                 let client = Client::new(ClientOptions::new(urls, Some(self.token.clone())))?;
@@ -268,7 +295,7 @@ impl LocalCluster {
             }
             self.wait_ready(index, timeout).await?;
         }
-        Ok(())
+        self.start_workers(timeout).await
     }
 }
 
@@ -307,6 +334,7 @@ fn last_lines(log: &Path) -> Vec<String> {
     lines.split_off(lines.len().saturating_sub(5))
 }
 
+#[derive(Debug)]
 struct MemberPlan {
     id: u64,
     peer: String,
@@ -337,7 +365,7 @@ fn initial_voters(nodes: u8) -> u8 {
 fn members(spec: &LocalClusterSpec, dir: &Path) -> anyhow::Result<Vec<MemberPlan>> {
     let mut members = Vec::new();
     let initial_voters = initial_voters(spec.nodes);
-    let existing = (1..).take_while(|id| dir.join(format!("node-{id}/node.toml")).exists()).count();
+    let existing = workers::count_configs(dir, 1, false);
     for index in 0..spec.nodes {
         let id = u64::from(index) + 1;
         let is_late = index >= initial_voters;
@@ -388,8 +416,10 @@ fn members(spec: &LocalClusterSpec, dir: &Path) -> anyhow::Result<Vec<MemberPlan
     Ok(members)
 }
 
+/// `node_keys` are further lines for the `[node]` table.
 fn config_text(
     node: &MemberPlan,
+    node_keys: &str,
     spec: &LocalClusterSpec,
     members: &[MemberPlan],
     agents: &[LocalAgent],
@@ -401,11 +431,11 @@ fn config_text(
     let mut text = format!(
         "# Generated by quorate. Your edits are kept.\n\
          [cluster]\nid = \"local\"\nshards = {shards}\n\n\
-         [node]\nid = {id}\n{join}data_dir = \"data\"\nkey_file = \"key\"\nlisten = \"{listen}\"\n\n\
+         [node]\nid = {id}\n{join}{node_keys}data_dir = \"data\"\nkey_file = \"key\"\nlisten = \"{listen}\"\n\n\
          [api]\nlisten = \"{api}\"\ntoken_file = \"../token\"\n\n\
          [plugins]\nunsigned = {unsigned}\n\n"
     );
-    let known = members.iter().filter(|member| !member.is_late || member.id == *id);
+    let known = members.iter().filter(|member| !member.is_late).chain(is_late.then_some(node));
     for MemberPlan { id, peer, listen, .. } in known {
         text += &format!(
             "[[member]]\nid = {id}\nname = \"node-{id}\"\npeer = \"{peer}\"\naddress = \"{listen}\"\n\n"
@@ -418,9 +448,11 @@ fn config_text(
     text
 }
 
-fn agent_section(LocalAgent { name, plugin, slots, http }: &LocalAgent) -> String {
+fn agent_section(LocalAgent { name, plugin, slots, http, swarms }: &LocalAgent) -> String {
+    // Older binaries do not know the key.
+    let swarms = if swarms.is_empty() { String::new() } else { format!("swarms = {swarms:?}\n") };
     format!(
-        "[[agent]]\nname = \"{name}\"\nplugin = \"{plugin}\"\nslots = {slots}\nhttp = {http:?}\n\n"
+        "[[agent]]\nname = \"{name}\"\nplugin = \"{plugin}\"\nslots = {slots}\nhttp = {http:?}\n{swarms}\n"
     )
 }
 
@@ -468,6 +500,7 @@ mod tests {
             plugin: "code-indexer".to_owned(),
             slots: 4,
             http: http.iter().map(|host| (*host).to_owned()).collect(),
+            swarms: Vec::new(),
         };
         let mut agents = vec![agent("first", &[])];
         if !http.is_empty() {
@@ -501,10 +534,37 @@ mod tests {
         let agents: Vec<_> =
             config.agents.iter().map(|agent| (agent.name.as_str(), agent.slots)).collect();
         assert_eq!(agents, [("first", 9), ("mine", 4)]);
+        let cluster =
+            LocalCluster::create(&spec(dir.path(), 1, &[]), Launch::plain()).expect("created");
+        let allow = |host: &str| cluster.allow_http(&[host.to_owned()]);
+        allow("a.test").and_then(|()| allow("a.test")).expect("written once");
+        assert_eq!(quorate_node::NodeConfig::read(&file).expect("valid").plugins.http, ["a.test"]);
+        assert!(allow("b.test").is_err_and(|error| error.to_string().contains("under [plugins]")));
         let error = create(1, &["example.net"]).expect_err("the host is not allowed").to_string();
         assert!(error.contains("`mine` has no HTTP access to example.net"), "{error}");
         let error = create(3, &[]).expect_err("the node count differs").to_string();
         assert!(error.contains("pass --nodes 1"), "{error}");
+    }
+
+    #[test]
+    fn existing_directory_keeps_its_workers() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let create = |nodes, workers| {
+            let launch = Launch::with_binary("quorate");
+            let mut cluster = LocalCluster::create(&spec(dir.path(), nodes, &[]), launch)?;
+            let labels = [("zone".to_owned(), "a \"b\"".to_owned())].into();
+            cluster.add_workers(&vec![LocalWorker { labels, agents: Vec::new() }; workers])?;
+            anyhow::Ok(cluster.urls())
+        };
+        let first = create(1, 2).expect("created");
+        assert_eq!(create(1, 3).expect("one more worker")[..3], first);
+        let config = quorate_node::NodeConfig::read(&dir.path().join("node-4/node.toml"));
+        let config = config.expect("valid config");
+        assert!(config.is_worker() && config.node.labels["zone"] == "a \"b\"");
+        for (nodes, workers, next) in [(1, 0, "pass --workers 3"), (3, 1, "pass --nodes 1")] {
+            let error = create(nodes, workers).expect_err("the counts differ").to_string();
+            assert!(error.contains(next), "{error}");
+        }
     }
 
     #[test]

@@ -1,8 +1,10 @@
 //! The API's certificate: issued by the cluster's CA and renewed, or read from the operator's files.
 //!
 //! The CA's key is derived from the cluster secret, and its signatures are deterministic, so
-//! every node computes the same CA certificate and can renew its own without a quorum. A node's key
-//! exists only in memory.
+//! every server computes the same CA certificate and can renew its own without a quorum. A server's
+//! key exists only in memory. A worker has no CA key: a server signs its certificate.
+
+mod ca_key;
 
 mod ca_key;
 
@@ -12,7 +14,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_types::{Digest, parse};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose, PublicKeyData as _, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SubjectPublicKeyInfo, date_time_ymd,
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -20,6 +22,7 @@ use x509_parser::pem::Pem;
 use zeroize::Zeroizing;
 
 use self::ca_key::CaKey;
+use crate::credentials::worker::WorkerCredentials;
 use crate::error::StartError;
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -54,7 +57,9 @@ impl PemPair {
     pub fn check_expiry(&self, now: SystemTime) -> Result<(), String> {
         match self.inspect(|certificate| Some(certificate.validity().not_after)) {
             Some(end) if end.timestamp() < since_epoch(now).as_secs().cast_signed() => {
-                Err(format!("the certificate in api.tls_cert expired on {end}; replace it"))
+                Err(format!(
+                    "the API's certificate expired on {end}; replace api.tls_cert, or on a worker let it reach a server"
+                ))
             }
             Some(_) | None => Ok(()),
         }
@@ -85,6 +90,7 @@ pub struct Certificates(Source);
 enum Source {
     Authority { ca: Box<CertifiedIssuer<'static, CaKey>>, names: Vec<String>, issued: Duration },
     Files { chain: PathBuf, key: PathBuf, seen: Digest },
+    Worker { file: PathBuf, ca: String, seen: String },
 }
 
 impl std::fmt::Debug for Certificates {
@@ -109,10 +115,16 @@ impl Certificates {
         Self(Source::Files { chain: chain.into(), key: key.into(), seen: Digest::default() })
     }
 
+    /// The certificates that servers have signed, from a worker's credentials file.
+    pub(crate) fn of_worker(file: &Path, ca: String) -> Self {
+        Self(Source::Worker { file: file.into(), ca, seen: String::new() })
+    }
+
     /// Returns the CA's certificate in PEM, unless the operator supplies the certificates.
     pub fn ca_pem(&self) -> Option<String> {
         match &self.0 {
             Source::Authority { ca, .. } => Some(ca.pem()),
+            Source::Worker { ca, .. } => Some(ca.clone()),
             Source::Files { .. } => None,
         }
     }
@@ -131,6 +143,13 @@ impl Certificates {
                 *seen = Digest::of(parts.as_flattened());
                 Ok(pair)
             }
+            Source::Worker { file, seen, .. } => {
+                let pair = WorkerCredentials::read(file)?.into_pair();
+                let reason = "it holds no certificate".to_owned();
+                let pair = pair.ok_or_else(|| StartError::File { file: file.clone(), reason })?;
+                seen.clone_from(&pair.chain);
+                Ok(pair)
+            }
         }
     }
 
@@ -138,9 +157,11 @@ impl Certificates {
     pub fn refresh(&mut self, now: SystemTime) -> Result<Option<PemPair>, StartError> {
         match self.0 {
             Source::Authority { issued, .. } => {
-                // A clock that was set back can make the certificate invalid too.
-                let usable = issued.saturating_sub(CLOCK_SKEW / 2)..issued + RENEW_AFTER;
-                (!usable.contains(&since_epoch(now))).then(|| self.load(now)).transpose()
+                is_due(issued, now).then(|| self.load(now)).transpose()
+            }
+            Source::Worker { ref seen, .. } => {
+                let before = seen.clone();
+                Ok(Some(self.load(now)?).filter(|pair| pair.chain != before))
             }
             Source::Files { seen: before, .. } => {
                 let pair = self.load(now)?;
@@ -150,7 +171,25 @@ impl Certificates {
     }
 }
 
-fn since_epoch(now: SystemTime) -> Duration {
+/// Whether a certificate that was issued this long after the Unix epoch should be renewed.
+pub(crate) fn is_due(issued: Duration, now: SystemTime) -> bool {
+    // A clock that was set back can make the certificate invalid too.
+    let usable = issued.saturating_sub(CLOCK_SKEW / 2)..issued.saturating_add(RENEW_AFTER);
+    !usable.contains(&since_epoch(now))
+}
+
+/// Signs a worker's public key, given in PEM. Returns the CA's certificate and the worker's.
+pub(crate) fn sign_worker(
+    seed: &Digest,
+    public_key: &str,
+    names: &[String],
+    now: SystemTime,
+) -> Result<(String, String), rcgen::Error> {
+    let (ca, key) = (authority(seed)?, SubjectPublicKeyInfo::from_pem(public_key)?);
+    Ok((ca.pem(), sign(&ca, &key, names, since_epoch(now))?))
+}
+
+pub(crate) fn since_epoch(now: SystemTime) -> Duration {
     now.duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
@@ -177,6 +216,16 @@ fn issue(
     names: &[String],
     now: Duration,
 ) -> Result<PemPair, rcgen::Error> {
+    let key = KeyPair::generate()?;
+    Ok(PemPair { chain: sign(ca, &key, names, now)?, key: Zeroizing::new(key.serialize_pem()) })
+}
+
+fn sign(
+    ca: &CertifiedIssuer<'static, CaKey>,
+    key: &impl PublicKeyData,
+    names: &[String],
+    now: Duration,
+) -> Result<String, rcgen::Error> {
     let mut params = CertificateParams::new(names.to_vec())?;
     params.distinguished_name.push(DnType::CommonName, "Quorate node");
     let now = date_time_ymd(1970, 1, 1) + Duration::from_secs(now.as_secs());
@@ -184,9 +233,7 @@ fn issue(
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     params.use_authority_key_identifier_extension = true;
-    let key = KeyPair::generate()?;
-    let chain = params.signed_by(&key, ca)?.pem();
-    Ok(PemPair { chain, key: Zeroizing::new(key.serialize_pem()) })
+    Ok(params.signed_by(key, ca)?.pem())
 }
 
 #[cfg(test)]

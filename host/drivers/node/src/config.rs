@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_raft::Profile;
 use quorate_types::address::Address;
+use quorate_types::member::{Labels, NodeRole};
 use quorate_types::quorum::{VotersError, check_voters};
 use quorate_types::sharding::SHARDS_MAX;
 use quorate_types::{NodeId, ShardLayout};
@@ -19,14 +20,18 @@ mod agents;
 mod api;
 mod check;
 mod environment;
+mod gossip;
 mod paths;
 #[cfg(test)]
 mod tests;
 mod values;
+mod worker;
 
+pub(crate) use agents::parse_grants;
 pub use agents::{AgentSection, RestartName, SupervisorSection};
 pub use api::ApiSection;
 pub use environment::environment_overrides;
+pub use gossip::GossipSection;
 pub use paths::expand_path;
 
 /// The largest agent weight that policies accept.
@@ -81,6 +86,9 @@ pub struct NodeConfig {
     /// Further ways to find the members.
     #[serde(default)]
     pub discovery: DiscoverySection,
+    /// The spreading and the limits of gossip keys.
+    #[serde(default)]
+    pub gossip: GossipSection,
     /// Raft timing.
     #[serde(default)]
     pub raft: RaftSection,
@@ -111,6 +119,13 @@ pub struct ClusterSection {
     pub voters: Option<u8>,
     /// The secret from which the cluster's CA and the default admin token derive.
     pub secret_file: Option<PathBuf>,
+    /// The time after which a worker node that is down is removed, milliseconds. 0 means never.
+    #[serde(
+        default = "worker::remove_after_default",
+        rename = "remove_worker_after_s",
+        deserialize_with = "values::seconds_as_millis"
+    )]
+    pub remove_worker_after_ms: u64,
 }
 
 /// `[node]`
@@ -133,6 +148,12 @@ pub struct NodeSection {
     /// members are then only peers to contact, not the voters of a new cluster.
     #[serde(default, alias = "joins")]
     pub join: bool,
+    /// Whether the node is a server or a worker. A worker always joins.
+    #[serde(default)]
+    pub role: NodeRole,
+    /// The labels by which deployments select the node.
+    #[serde(default, deserialize_with = "values::labels")]
+    pub labels: Labels,
 }
 
 /// `[[member]]`
@@ -161,9 +182,12 @@ pub struct DiscoverySection {
 }
 
 /// `[plugins]`
-#[derive(Clone, Copy, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(default)]
 pub struct PluginsSection {
+    /// The hosts that deployed agents may send HTTP requests to. None by default.
+    #[serde(deserialize_with = "values::list")]
+    pub http: Vec<String>,
     /// Whether plugins without a trusted signature are accepted. Meant for development.
     pub unsigned: bool,
     /// Whether to keep routing decisions ten minutes for `quorate policy explain` and `replay`.
@@ -177,7 +201,7 @@ pub struct PluginsSection {
 
 impl Default for PluginsSection {
     fn default() -> Self {
-        Self { unsigned: false, record: true, threads: 0, memory_bytes: 4 << 30 }
+        Self { http: Vec::new(), unsigned: false, record: true, threads: 0, memory_bytes: 4 << 30 }
     }
 }
 
@@ -244,7 +268,7 @@ impl NodeConfig {
         let folder = file.parent().unwrap_or(Path::new("."));
         paths::resolve(&mut config, folder, &paths::process_environment)
             .map_err(|reason| ConfigError::Invalid { file: file.to_owned(), reason })?;
-        config.agents.iter().for_each(AgentSection::warn);
+        config.warn_of_agents();
         Ok(config)
     }
 
@@ -262,6 +286,7 @@ impl NodeConfig {
     fn parse(file: &Path, text: &str, overrides: &[Override]) -> Result<Self, ConfigError> {
         let mut config: Self =
             toml_file::parse_with(file, text, overrides).map_err(ConfigError::File)?;
+        config.node.join |= config.is_worker();
         let port = config.node.listen.port();
         let with_port = |it: &Address| if it.port() == 0 { it.with_port(port) } else { it.clone() };
         config.discovery.seeds = config.discovery.seeds.iter().map(with_port).collect();
@@ -296,6 +321,8 @@ impl NodeConfig {
         if !ids.contains_key(&self.node.id) {
             return invalid(format!("node {} is not among the members", self.node.id));
         }
+        self.check_role().or_else(invalid)?;
+        self.gossip.config().check().or_else(|error| invalid(error.to_string()))?;
         if self.node.join && self.members.len() < 2 {
             let reason = "`join = true` needs at least one other [[member]] to contact";
             return invalid(reason.to_owned());
@@ -319,6 +346,7 @@ impl NodeConfig {
                 "agent `{name}` has weight {weight}; it must be from 0 to {WEIGHT_MAX}"
             ));
         }
+        self.check_swarms().or_else(invalid)?;
         self.check_supervisors().and_then(|()| self.check_standbys()).or_else(invalid)
     }
 

@@ -1,14 +1,17 @@
 //! A node's admin token and certificates, and the cluster secret that they derive from by default.
 
+pub(crate) mod worker;
+
 use std::path::Path;
 
 use quorate_types::{Digest, parse};
 use zeroize::Zeroizing;
 
+use self::worker::WorkerCredentials;
 use crate::certificates::Certificates;
 use crate::config::NodeConfig;
 use crate::error::StartError;
-use crate::secrets::{new_key, read_secret, read_token};
+use crate::secrets::{new_key, read_key, read_secret, read_token};
 
 /// Anyone who sees a certificate can test guesses of the secret, so it must be long.
 const SECRET_BYTES_MIN: usize = 32;
@@ -55,15 +58,39 @@ impl ClusterSecret {
         self.derive("join secret")
     }
 
+    fn ca_seed(&self) -> Digest {
+        self.derive("CA key")
+    }
+
     pub(crate) fn cluster_id(&self) -> String {
         format!("quorate-{}", self.derive("cluster id").short())
     }
 }
 
+fn admin_token(config: &NodeConfig, secret: Option<&ClusterSecret>) -> Result<String, StartError> {
+    match (&config.api.token_file, secret) {
+        (Some(file), _) => read_token(file),
+        (None, Some(secret)) => Ok(secret.derive("admin token").to_string()),
+        (None, None) => Err(StartError::Setup("api.token_file is not set".to_owned())),
+    }
+}
+
+fn hash_token(token: &str) -> Digest {
+    Digest::of(token.as_bytes())
+}
+
+pub(crate) fn certificate_names(config: &NodeConfig) -> Vec<String> {
+    let mut names = config.api_hosts();
+    names.retain(|name| name != "*");
+    names
+}
+
 /// The secrets of a node's API.
 pub struct Credentials {
-    /// The admin token.
-    pub token: String,
+    /// The admin token, unless the node is a worker that knows only its hash.
+    pub token: Option<String>,
+    /// The SHA-256 of the admin token.
+    pub token_hash: Digest,
     /// The certificates, if the API uses TLS.
     pub certificates: Option<Certificates>,
 }
@@ -77,7 +104,28 @@ impl std::fmt::Debug for Credentials {
 impl Credentials {
     /// Reads the files that `config` names.
     pub fn read(config: &NodeConfig) -> Result<Self, StartError> {
-        Self::with(config, ClusterSecret::of(config)?)
+        match &config.api.credentials_file {
+            Some(file) => Self::of_worker(config, file),
+            None => Self::with(config, ClusterSecret::of(config)?),
+        }
+    }
+
+    fn of_worker(config: &NodeConfig, file: &Path) -> Result<Self, StartError> {
+        let (api, issued) = (&config.api, WorkerCredentials::read(file)?);
+        let token = api.token_file.as_deref().map(read_token).transpose()?;
+        let token_hash = token.as_deref().map_or(issued.admin_token_sha256, hash_token);
+        let certificates = match (&api.tls_cert, &api.tls_key, issued.certificate) {
+            _ if !api.uses_tls() => None,
+            (Some(chain), Some(key), _) => Some(Certificates::from_files(chain, key)),
+            (_, _, Some(signed)) => Some(Certificates::of_worker(file, signed.ca)),
+            // The cluster has no CA, so the worker is its own.
+            _ => {
+                let key = Digest(*read_key(&config.node.key_file)?).to_string();
+                let seed = ClusterSecret(Zeroizing::new(key)).ca_seed();
+                Some(Certificates::issued(&seed, certificate_names(config))?)
+            }
+        };
+        Ok(Self { token, token_hash, certificates })
     }
 
     /// Like [`Self::read`], but makes up a secret for a node that has yet to receive one.
@@ -87,12 +135,7 @@ impl Credentials {
     }
 
     fn with(config: &NodeConfig, secret: Option<ClusterSecret>) -> Result<Self, StartError> {
-        let api = &config.api;
-        let token = match (&api.token_file, &secret) {
-            (Some(file), _) => read_token(file)?,
-            (None, Some(secret)) => secret.derive("admin token").to_string(),
-            (None, None) => return Err(StartError::Setup("api.token_file is not set".to_owned())),
-        };
+        let (api, token) = (&config.api, admin_token(config, secret.as_ref())?);
         let certificates = match (&api.tls_cert, &api.tls_key) {
             _ if !api.uses_tls() => None,
             (Some(chain), Some(key)) => Some(Certificates::from_files(chain, key)),
@@ -106,12 +149,10 @@ impl Credentials {
                         api.listen
                     ))
                 })?;
-                let mut names = config.api_hosts();
-                names.retain(|name| name != "*");
-                Some(Certificates::issued(&secret.derive("CA key"), names)?)
+                Some(Certificates::issued(&secret.ca_seed(), certificate_names(config))?)
             }
         };
-        Ok(Self { token, certificates })
+        Ok(Self { token_hash: hash_token(&token), token: Some(token), certificates })
     }
 
     /// Returns the certificate of the cluster's CA, if the API uses it.

@@ -3,7 +3,8 @@
 //! | File | Content |
 //! |---|---|
 //! | `node.toml` | The config. It is written last, so the node is a member exactly if it exists. |
-//! | `key`, `secret` | The node's key and the cluster secret. |
+//! | `key`, `secret` | The node's key and, on a server, the cluster secret. |
+//! | `credentials` | On a worker, what the servers issue in place of the secret. |
 //! | `ca.pem`, `admin-token` | Copies for clients, which are derived from the secret. |
 //! | `joining` | Marks an unfinished join, so that the directory does not start a new cluster. |
 //! | `started` | Marks that `data` has existed, so that its loss does not start a new cluster. |
@@ -11,6 +12,7 @@
 //! Every file is replaced atomically, and the cluster gives the same key the same answer again, so
 //! an interrupted start can be repeated.
 
+mod rejoin;
 mod settings;
 
 use std::fs::{self, DirBuilder, OpenOptions};
@@ -23,6 +25,7 @@ use std::time::Duration;
 use quorate_types::address::Address;
 use quorate_types::cbor;
 use quorate_types::join::JoinToken;
+use quorate_types::member::NodeRole;
 use quorate_types::service::BorrowedFuture;
 
 pub(crate) use self::settings::join_offer;
@@ -30,7 +33,7 @@ use self::settings::{SharedSettings, config_text};
 use crate::config::{ConfigError, MemberSection, NodeConfig};
 use crate::credentials::{ClusterSecret, Credentials};
 use crate::error::StartError;
-use crate::network::{JoinCredential, JoinError, Welcome, join};
+use crate::network::{CheckInError, JoinCredential, JoinError, Welcome, check_in, join};
 use crate::secrets::{new_key, read_key};
 use crate::toml_file::Override;
 use crate::{machine, sync_name};
@@ -39,7 +42,7 @@ const PEER_PORT: u16 = 7401;
 const API_PORT: u16 = 7400;
 const JOINING: &str = "joining";
 const STARTED: &str = "started";
-const PRIVATE: u32 = 0o600;
+pub(crate) const PRIVATE: u32 = 0o600;
 const PUBLIC: u32 = 0o644;
 
 /// A failure to set up a node's directory.
@@ -54,6 +57,15 @@ pub enum SetupError {
     /// The cluster did not admit the node.
     #[error(transparent)]
     Join(#[from] JoinError),
+    /// No server confirmed the worker.
+    #[error(transparent)]
+    CheckIn(#[from] CheckInError),
+}
+
+impl From<StartError> for SetupError {
+    fn from(error: StartError) -> Self {
+        Self::Start(Box::new(error))
+    }
 }
 
 impl From<StartError> for SetupError {
@@ -100,24 +112,28 @@ impl NodeDirectory {
     }
 
     fn read(&self) -> Result<NodeConfig, SetupError> {
-        // The first start fixed the cluster's identity, and chose the ports for port 0.
-        let (fixed, mut overrides): (Vec<_>, Vec<_>) = self
-            .overrides
-            .iter()
-            .cloned()
-            .partition(|it| it.table == "cluster" && matches!(it.key, "id" | "shards"));
+        // The first start fixed the cluster's identity and the role, and chose the ports for port 0.
+        let is_fixed = |it: &Override| {
+            matches!((it.table, it.key), ("cluster", "id" | "shards") | ("node", "role"))
+        };
+        let (fixed, mut overrides): (Vec<_>, Vec<_>) =
+            self.overrides.iter().cloned().partition(is_fixed);
         overrides.retain(|it| !(it.key == "listen" && it.value.trim().ends_with(":0")));
         let mut config = NodeConfig::read_with(&self.config_file(), &overrides)?;
         for Override { source, key, value, .. } in fixed {
-            let cluster = &config.cluster;
-            let fixed = if key == "id" { cluster.id.clone() } else { cluster.shards.to_string() };
+            let (fixed, value) = match key {
+                "id" => (config.cluster.id.clone(), value),
+                "shards" => (config.cluster.shards.to_string(), value),
+                _ => (config.node.role.to_string(), value.to_lowercase()),
+            };
             if value.trim() != fixed {
                 return refuse(format!(
-                    "{source} is {value}, but the cluster's is fixed at {fixed}"
+                    "{source} is {value}, but it was fixed at {fixed} by the first start"
                 ));
             }
         }
-        if self.dir.join(STARTED).exists() && !config.node.data_dir.exists() {
+        if !config.is_worker() && self.dir.join(STARTED).exists() && !config.node.data_dir.exists()
+        {
             return refuse(format!(
                 "the data directory {} is missing. Put it back, finish an interrupted restore, or \
                  remove this member from the cluster and join again with an empty --dir",
@@ -141,7 +157,10 @@ impl NodeDirectory {
              api = {{ listen = '{any}:{API_PORT}', tls = true }}\n\
              member = [{{ id = 1, name = '', peer = '', address = 'localhost:{port}' }}]"
         );
-        let mut config = NodeConfig::from_text(&self.config_file(), &text, &self.overrides)?;
+        // The invitation decides the role.
+        let overrides: Vec<_> =
+            self.overrides.iter().filter(|it| it.key != "role").cloned().collect();
+        let mut config = NodeConfig::from_text(&self.config_file(), &text, &overrides)?;
         if config.node.data_dir.join("identity").exists() {
             let (data, file) = (config.node.data_dir.display(), self.config_file());
             return refuse(format!(
@@ -176,6 +195,7 @@ impl NodeDirectory {
                 self.dir.display()
             ));
         }
+        self.refuse_worker_role()?;
         let secret = match self.shared_secret(draft)? {
             Some(secret) => secret,
             None => self.write_secret(ClusterSecret::generate())?,
@@ -187,6 +207,15 @@ impl NodeDirectory {
         let peer = quorate_transport::peer_id_of(&*self.key(draft)?);
         config.members.iter_mut().for_each(|own| own.peer.clone_from(&peer));
         self.commit(&config)
+    }
+
+    fn refuse_worker_role(&self) -> Result<(), SetupError> {
+        if self.given("node", "role").is_some_and(|role| role.trim().eq_ignore_ascii_case("worker"))
+        {
+            let next = "pass --join with a token from `quorate cluster invite --role worker`";
+            return refuse(format!("only an invitation makes a node a worker; {next}"));
+        }
+        Ok(())
     }
 
     /// Joins a cluster by invitation, or without one through the seeds and the shared secret.
@@ -204,15 +233,22 @@ impl NodeDirectory {
                     write(&marker, "", PUBLIC)?;
                     JoinCredential::Invitation(token)
                 }
-                (None, Some(secret)) => JoinCredential::Shared {
-                    secret: secret.join_secret(),
-                    seeds: draft.discovery.seeds.clone(),
-                },
+                (None, Some(secret)) => {
+                    self.refuse_worker_role()?;
+                    let seeds = draft.discovery.seeds.clone();
+                    JoinCredential::Shared { secret: secret.join_secret(), seeds }
+                }
                 _ => return refuse("pass either a join token or --secret-file".to_owned()),
             };
             let (key, own) = (self.key(draft)?, draft.own_member());
             match join(&credential, &key, &own.name, &own.address, timeout).await {
-                Ok(welcome) => self.adopt(draft, welcome),
+                Ok(welcome) => {
+                    let config = self.adopt(draft, welcome)?;
+                    if config.is_worker() {
+                        check_in(&config, timeout).await?;
+                    }
+                    self.commit(&config)
+                }
                 Err(error) => {
                     // The cluster cannot know a new key that it has refused.
                     if is_new && matches!(error, JoinError::Refused(_)) {
@@ -224,6 +260,7 @@ impl NodeDirectory {
         })
     }
 
+    /// Returns the config that a welcome describes, and writes a server's secrets.
     fn adopt(&self, draft: &NodeConfig, welcome: Welcome) -> Result<NodeConfig, SetupError> {
         let malformed = |cause: String| StartError::Setup(format!("invalid join reply: {cause}"));
         let settings: SharedSettings = cbor::decode(&welcome.settings, welcome.settings.len())
@@ -232,13 +269,21 @@ impl NodeDirectory {
         (config.cluster.id, config.cluster.shards) = (welcome.cluster, welcome.shards);
         (config.node.id, config.node.join) = (welcome.node.0, true);
         (config.raft.profile, config.cluster.voters) = (settings.profile, settings.voters);
-        config.plugins.unsigned = settings.unsigned;
+        (config.node.role, config.plugins.unsigned) = (welcome.role, settings.unsigned);
+        if let Some(millis) = settings.remove_worker_after_ms {
+            config.cluster.remove_worker_after_ms = millis;
+        }
         config.members.clear();
         for member in welcome.members {
             let address = member.address.parse::<Address>();
             let address = address.map_err(|error| malformed(error.to_string()))?;
             let (id, name, peer) = (member.id.0, member.name, member.peer);
             config.members.push(MemberSection { id, name, peer, address });
+        }
+        if welcome.role == NodeRole::Worker {
+            config.cluster.secret_file = None;
+            config.api.credentials_file = Some(self.dir.join("credentials"));
+            return Ok(config);
         }
         if !self.has_shared_secret() {
             // A cluster without a secret derives its CA from its token, if that is long enough.
@@ -249,7 +294,7 @@ impl NodeDirectory {
         if let Some(token) = settings.token.filter(|_| config.api.token_file.is_none()) {
             write(config.api.token_file.insert(self.dir.join("token")), &token, PRIVATE)?;
         }
-        self.commit(&config)
+        Ok(config)
     }
 
     fn commit(&self, config: &NodeConfig) -> Result<NodeConfig, SetupError> {
@@ -278,8 +323,10 @@ impl NodeDirectory {
         if let Some(pem) = credentials.ca_pem() {
             write(&self.dir.join("ca.pem"), &pem, PUBLIC)?;
         }
-        if !config.node.join || self.has_shared_secret() {
-            write(&self.dir.join("admin-token"), &credentials.token, PRIVATE)?;
+        if let Some(token) = &credentials.token
+            && (!config.node.join || self.has_shared_secret())
+        {
+            write(&self.dir.join("admin-token"), token, PRIVATE)?;
         }
         Ok(())
     }
@@ -315,7 +362,7 @@ fn default_name(address: &Address, is_detected: bool) -> String {
 }
 
 /// Durably replaces a file, unless it already has this text.
-fn write(file: &Path, text: &str, mode: u32) -> Result<(), StartError> {
+pub(crate) fn write(file: &Path, text: &str, mode: u32) -> Result<(), StartError> {
     let line = if text.is_empty() || text.ends_with('\n') { "" } else { "\n" };
     let text = zeroize::Zeroizing::new(format!("{text}{line}"));
     let replace = || -> io::Result<()> {

@@ -125,11 +125,16 @@ impl std::fmt::Debug for FileDisk {
 impl FileDisk {
     /// Creates `root` if needed, locks it and starts the I/O threads. Blocks briefly.
     pub fn open(root: &Path) -> Result<Self, FileDiskError> {
+        Self::open_with_threads(root, THREADS)
+    }
+
+    /// Like [`Self::open`], with this many threads besides the log's.
+    pub(crate) fn open_with_threads(root: &Path, threads: usize) -> Result<Self, FileDiskError> {
         make_root(root).map_err(failed("create", root))?;
         let path = root.join(LOCK);
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false).mode(FILE_MODE);
-        Self::locked(root, options.open(&path).map_err(failed("open", &path))?, false)
+        Self::locked(root, options.open(&path).map_err(failed("open", &path))?, threads, false)
     }
 
     /// Drops the disk and waits for the lock, which I/O threads and background work release later.
@@ -148,10 +153,15 @@ impl FileDisk {
     /// Opens an existing, unlocked directory read-only.
     pub fn open_to_read(root: &Path) -> Result<Self, FileDiskError> {
         let path = root.join(LOCK);
-        Self::locked(root, File::open(&path).map_err(failed("open", &path))?, true)
+        Self::locked(root, File::open(&path).map_err(failed("open", &path))?, THREADS, true)
     }
 
-    fn locked(root: &Path, lock: File, read_only: bool) -> Result<Self, FileDiskError> {
+    fn locked(
+        root: &Path,
+        lock: File,
+        threads: usize,
+        read_only: bool,
+    ) -> Result<Self, FileDiskError> {
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -165,7 +175,7 @@ impl FileDisk {
         let start = |name, count| {
             Threads::start(name, count, &lock).map_err(failed("start threads for", root))
         };
-        let (threads, log) = (start("disk", THREADS)?, start("disk-log", 1)?);
+        let (threads, log) = (start("disk", threads)?, start("disk-log", 1)?);
         let guard = Arc::new(WriteGuard { sync: OnceLock::new(), read_only });
         let (root, lock) = (root.to_owned(), Arc::downgrade(&lock));
         let blob_files = Arc::new(Semaphore::new(BLOB_FILES_MAX));

@@ -40,7 +40,10 @@ pub use credentials::Credentials;
 pub use directory::{NodeDirectory, SetupError};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
-pub use network::{JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, join, resolve};
+pub use network::{
+    CheckInError, JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, check_in, join,
+    resolve, watch_membership,
+};
 pub use node::{Node, builtin_balancers, builtin_policies};
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;

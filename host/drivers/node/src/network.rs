@@ -1,21 +1,28 @@
 //! Connects the runtime to the libp2p transport.
 
+mod check_in;
 mod join;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_runtime::boot::{Connector, OnFormerMembers};
 use quorate_runtime::{Contact, Dial};
 pub use quorate_transport::resolve;
 use quorate_transport::{PeerAddress, Peers, StartError, Transport, TransportOptions};
+use quorate_types::member::NodeRole;
 use quorate_types::{Inbox, NodeId};
 use tokio::sync::watch;
 
 use crate::config::NodeConfig;
+pub use check_in::{CheckInError, check_in, watch_membership};
 pub use join::{JoinCredential, JoinError, Welcome, WelcomeMember, join};
 pub(crate) use join::{JoinOffer, serve_joins};
+
+/// A worker is connected to up to 255 others, so it pings rarely. Servers still ping it every second.
+const WORKER_PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The progress of a starting node, for health probes. Clones share state.
 #[derive(Clone, Debug, Default)]
@@ -67,6 +74,10 @@ impl Connector for TransportConnector<'_> {
     type Network = Transport;
     type Error = StartError;
 
+    fn role(&self) -> NodeRole {
+        self.config.node.role
+    }
+
     fn configured_members(&self) -> BTreeMap<NodeId, Contact> {
         let contact =
             |peer: PeerAddress| Contact { peer: peer.peer_id, address: peer.address.to_string() };
@@ -82,6 +93,9 @@ impl Connector for TransportConnector<'_> {
         let mut options = TransportOptions::new(*self.key, self.config.id(), own.listen, peers);
         options.seeds = self.config.discovery.seeds.clone();
         options.mdns = self.config.discovery.mdns;
+        if self.config.is_worker() {
+            options.ping.interval = WORKER_PING_INTERVAL;
+        }
         let transport = Transport::start_on_current_runtime(options, inbox).await?;
         self.startup.0.lock().peers = Some(transport.watch_peers());
         let former_members = crate::disaster_recovery::former_members(&own.data_dir);

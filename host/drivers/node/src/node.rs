@@ -6,7 +6,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
 use quorate_bft_runtime::{CouncilInbox, CouncilQueue};
-use quorate_kernel::{Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo};
+use quorate_kernel::{
+    Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, MemberConfig, MemberInfo,
+};
 use quorate_raft::{Profile, RaftOptions};
 use quorate_runtime::admission::Admission;
 use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
@@ -27,7 +29,7 @@ use crate::metrics::MetricSources;
 use crate::network::{StartupState, TransportConnector, serve_joins};
 use crate::plugins::Components;
 use crate::plugins::agent_env::SharedEnv;
-use crate::plugins::hosted_agent::HostedAgent;
+use crate::plugins::local_agents::LocalAgents;
 use crate::plugins::policies::Policies;
 use crate::plugins::trust::TrustPolicy;
 use crate::runtime_thread::{QUEUE_INTERVAL, RuntimeThread};
@@ -58,6 +60,8 @@ struct NodeParts {
     /// Keeps alive the service that agents hold a weak reference to.
     service: Arc<dyn NodeService>,
     threads: AgentThreads,
+    /// Merges the peers' gossip keys, so that they never delay the failure detector.
+    gossip: RuntimeThread,
 }
 
 impl std::fmt::Debug for Node {
@@ -124,8 +128,17 @@ impl Node {
     pub fn stop(self) -> BorrowedFuture<'static, Option<String>> {
         Box::pin(async move {
             let Self { parts, thread } = self;
-            let NodeParts { handle, disk, admission, log, transport, council, service, threads } =
-                parts;
+            let NodeParts {
+                handle,
+                disk,
+                admission,
+                log,
+                transport,
+                council,
+                service,
+                threads,
+                gossip,
+            } = parts;
             if let Some(council) = &council {
                 council.replica.close();
             }
@@ -135,6 +148,7 @@ impl Node {
                 Ok(Err(error)) => tracing::error!(%error, "cannot close the log cleanly"),
                 Err(_elapsed) => tracing::error!("timed out closing the log"),
             }
+            gossip.stop().await;
             transport.shutdown().await;
             if let Some(council) = council {
                 council.thread.stop().await;
@@ -181,7 +195,7 @@ impl NodeParts {
         let groups =
             admitted.start(options, |listener| listener).await.map_err(StartError::Raft)?;
         let Admitted { log, admission, network: transport, mailbox, blobs, .. } = admitted;
-        let (policies, agents) = (components.policies.clone(), Arc::clone(&components.hosts));
+        let (policies, agents) = (components.policies.clone(), components.agents.hosts());
         let parts = Parts {
             mailbox,
             groups,
@@ -193,6 +207,11 @@ impl NodeParts {
         let plugins = policies.clone();
         let handle =
             EventLoop::start(parts, |now| Kernel::new(kernel_config, Box::new(plugins), now));
+        let (settings, seed) = (config.gossip.config(), u64::from_le_bytes(entropy()));
+        let task = quorate_runtime::gossip::start(&handle, settings, config.id(), seed, faults);
+        let gossip =
+            RuntimeThread::start("quorate-gossip", QUEUE_INTERVAL).map_err(StartError::Thread)?;
+        gossip.run(async { drop(tokio::spawn(task)) }).await.map_err(StartError::Thread)?;
         let (cluster, node, known) = (config.cluster.id.clone(), config.id(), admission.clone());
         handle.set_origin(Box::new(move || Origin {
             cluster: cluster.clone(),
@@ -220,11 +239,15 @@ impl NodeParts {
         handle.add_metrics(Box::new(move |page| sources.write(page)));
         let service: Arc<dyn NodeService> = Arc::new(handle.clone());
         shared_env.open(&service);
-        match crate::directory::join_offer(config) {
-            Ok(offer) => serve_joins(&transport, Arc::clone(&service), offer),
-            Err(error) => tracing::warn!(%error, "this node cannot admit joining nodes"),
+        if !config.is_worker() {
+            let known = handle.clone();
+            let is_former = Box::new(move |node| known.views().member_list().is_former(node));
+            match crate::directory::join_offer(config) {
+                Ok(offer) => serve_joins(&transport, Arc::clone(&service), offer, is_former),
+                Err(error) => tracing::warn!(%error, "this node cannot admit joining nodes"),
+            }
         }
-        Ok(Self { handle, disk, admission, log, transport, council, service, threads })
+        Ok(Self { handle, disk, admission, log, transport, council, service, gossip, threads })
     }
 }
 
@@ -278,7 +301,10 @@ async fn open(
         generation: (!config.node.join).then_some(Generation::FIRST),
     };
     let unusable = |source| StartError::DataDir { dir: dir.clone(), source };
-    let disk = FileDisk::open(dir).map_err(|error| unusable(error.into()))?;
+    // A worker reads and writes only blobs, which rarely overlap.
+    let disk =
+        if config.is_worker() { FileDisk::open_with_threads(dir, 1) } else { FileDisk::open(dir) };
+    let disk = disk.map_err(|error| unusable(error.into()))?;
     let storage = OpenedDir::open(
         (disk.clone(), identity),
         LogOptions::SEGMENT_BYTES,
@@ -336,18 +362,11 @@ fn components(
     let state_file = |name| StateFile::of(&config.node.data_dir, name);
     let trust_policy =
         TrustPolicy::new(config.plugins.unsigned).with_state_file(&state_file("shipped"));
-    let mut agents = Vec::new();
-    for section in &config.agents {
-        let hosted = HostedAgent::new(section, &hosts, &trust_policy, shared_env, &agents);
-        let bad = |reason| StartError::Agent { agent: section.name.clone(), reason };
-        agents.push(hosted.map_err(bad)?);
-    }
-    let (agents, hosts) = (agents.into(), Arc::new(hosts));
+    let agents = Arc::new(LocalAgents::new(config, hosts, &trust_policy, shared_env)?);
     let policy_state = Arc::new(state_file("learnt"));
     Ok(Components {
         agents,
         policies,
-        hosts,
         trust_policy,
         policy_state,
         threads: threads.handle()?,
@@ -369,18 +388,7 @@ fn kernel_config(
         };
         (NodeId(member.id), info)
     });
-    let agents = config.agents.iter().zip(components.agents.iter());
-    let agents = agents.map(|(section, hosted)| LocalAgent {
-        name: section.name.clone(),
-        namespace: section.namespace.clone(),
-        capabilities: section.capabilities.clone().unwrap_or_else(|| hosted.capabilities()),
-        slots: section.slots,
-        weight: section.weight,
-        plugin: hosted.plugin().to_owned(),
-        signature: hosted.signature.clone(),
-        fixed_capabilities: section.capabilities.is_some(),
-        standby_for: section.standby_for.clone(),
-    });
+
     KernelConfig {
         node: config.id(),
         layout: config.layout(),
@@ -390,9 +398,14 @@ fn kernel_config(
             voters: config.cluster.voters,
             advertise: config.node.advertise.as_ref().map(ToString::to_string),
         },
+        member: MemberConfig {
+            role: config.node.role,
+            labels: config.node.labels.clone(),
+            remove_workers_after: config.remove_worker_after(),
+        },
         boot: u64::from_le_bytes(entropy()),
         seed: u64::from_le_bytes(entropy()),
-        agents: agents.collect(),
+        agents: components.agents.configured(config),
         supervisors: config.supervisors(),
         lease_ttl: LEASE_TTL_DEFAULT,
         spans_sites: Profile::from(config.raft.profile) == Profile::Wan,

@@ -2,6 +2,7 @@
 
 use quorate_types::access::InvitationInfo;
 use quorate_types::http::Invitations;
+use quorate_types::member::NodeRole;
 use serde_json::json;
 
 use crate::args::cluster::{InviteArgs, InviteCommand};
@@ -12,14 +13,16 @@ impl Session<'_> {
     pub(super) async fn invite(&self, args: &InviteArgs) -> anyhow::Result<()> {
         match &args.subcommand {
             None => {
-                let issued = self.client.invite(args.uses, args.ttl).await?;
+                let issued = match args.role {
+                    NodeRole::Server => self.client.invite(args.uses, args.ttl).await?,
+                    NodeRole::Worker => self.client.invite_workers(args.uses, args.ttl).await?,
+                };
                 // Print only the join token, for use in shell substitutions.
                 self.output.emit(&issued, |issued| issued.token.clone())?;
-                let InvitationInfo { id, uses, expires, .. } = &issued.info;
-                let (nodes, expires) =
-                    (if *uses == 1 { "node" } else { "nodes" }, time_text(*expires));
+                let InvitationInfo { id, uses, expires, role, .. } = &issued.info;
+                let (plural, expires) = (if *uses == 1 { "" } else { "s" }, time_text(*expires));
                 notice(&format!(
-                    "note: invitation {id} admits {uses} {nodes} until {expires}; keep it secret"
+                    "note: invitation {id} admits {uses} {role}{plural} until {expires}; keep it secret"
                 ));
                 notice("next, on each new machine: quorate node start --dir DIR --join TOKEN");
                 Ok(())
@@ -38,8 +41,8 @@ impl Session<'_> {
 }
 
 fn rows(invitations: &[InvitationInfo]) -> Table {
-    let mut table = Table::new(&["ID", "STATE", "USED", "JOINED", "EXPIRES"]);
-    for InvitationInfo { id, uses, joined, expires, revoked, .. } in invitations {
+    let mut table = Table::new(&["ID", "ROLE", "STATE", "USED", "JOINED", "EXPIRES"]);
+    for InvitationInfo { id, uses, joined, expires, revoked, role, .. } in invitations {
         let state = if *revoked {
             "revoked"
         } else if joined.len() as u64 >= u64::from(*uses) {
@@ -51,6 +54,7 @@ fn rows(invitations: &[InvitationInfo]) -> Table {
         };
         table.row([
             id.clone(),
+            role.to_string(),
             state.to_owned(),
             format!("{}/{uses}", joined.len()),
             or_dash((!joined.is_empty()).then(|| comma_list(joined))),

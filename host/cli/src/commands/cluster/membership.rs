@@ -5,6 +5,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_types::http::Cluster;
+use quorate_types::member::NodeRole;
 use quorate_types::view::NodeView;
 use quorate_types::{GroupId, NodeId};
 use serde::Serialize;
@@ -12,6 +13,7 @@ use serde::Serialize;
 use crate::args::cluster::{FeatureLevelCommand, LeaderCommand, NewMemberArgs, VotersCommand};
 use crate::commands::Session;
 use crate::commands::wait_hint::with_hint;
+use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, comma_list, notice};
 
 #[derive(Serialize)]
@@ -38,17 +40,30 @@ struct PeerIdReport {
 }
 
 impl Session<'_> {
-    async fn admit(&self, new: &NewMemberArgs) -> anyhow::Result<NodeId> {
+    async fn admit(&self, new: &NewMemberArgs, role: NodeRole) -> anyhow::Result<NodeId> {
         let id = new.endpoint.id;
         let name = new.name.clone().unwrap_or_else(|| format!("node-{}", id.0));
-        self.client.add_member_at(id, &name, &new.peer, &new.endpoint.address).await?;
+        let (peer, address) = (&new.peer, &new.endpoint.address);
+        match role {
+            NodeRole::Server => self.client.add_member_at(id, &name, peer, address).await?,
+            NodeRole::Worker => self.client.add_worker(id, &name, peer, address).await?,
+        }
         Ok(id)
     }
 
-    pub(crate) async fn add_member(&self, new: &NewMemberArgs) -> anyhow::Result<()> {
-        let node = self.admit(new).await?;
-        self.output.emit(&MemberChanged { node, member: true }, |_| {
-            format!("{node} added; start it, then make it a voter: quorate cluster voters set …")
+    pub(crate) async fn add_member(
+        &self,
+        new: &NewMemberArgs,
+        role: NodeRole,
+    ) -> anyhow::Result<()> {
+        let node = self.admit(new, role).await?;
+        self.output.emit(&MemberChanged { node, member: true }, |_| match role {
+            NodeRole::Server => {
+                format!(
+                    "{node} added; start it, then make it a voter: quorate cluster voters set …"
+                )
+            }
+            NodeRole::Worker => format!("{node} added as a worker; start it"),
         })
     }
 
@@ -63,7 +78,13 @@ impl Session<'_> {
         old: NodeId,
         new: &NewMemberArgs,
     ) -> anyhow::Result<()> {
-        let node = self.admit(new).await?;
+        let members = self.client.member_details().await?;
+        if members.iter().any(|it| it.member.node == old && it.role.is_worker()) {
+            let message = format!("{old} is a worker, which has no vote to hand over");
+            let next = format!("quorate cluster member remove {}", old.0);
+            return Err(fatal(Exit::Conflict, message, next));
+        }
+        let node = self.admit(new, NodeRole::Server).await?;
         self.client.hand_over(old, node).await?;
         let replaced = MemberChanged { node, member: true };
         self.output.emit(&replaced, |_| format!("{node} replaced {old}"))

@@ -9,8 +9,9 @@ pub(crate) mod restore;
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_types::health::{ClusterEvent, QuorumLoss};
-use quorate_types::http::{Cluster, Members};
-use quorate_types::view::{MemberView, NodeView};
+use quorate_types::http::Cluster;
+use quorate_types::member::{MemberDetail, MemberDetails};
+use quorate_types::view::NodeView;
 use quorate_types::{Digest, GroupId, Index, NodeId};
 
 use super::{Session, or_dash, time_text};
@@ -23,10 +24,8 @@ impl Session<'_> {
         match cmd {
             ClusterCommand::Status => {
                 let response = Cluster { nodes: self.client.cluster().await? };
-                let members = self.client.members().await?;
-                let unresponsive = unresponsive(&response.nodes, &members);
-                self.output
-                    .list(&response, &response.nodes, |nodes| groups(nodes, &unresponsive))?;
+                let members = self.client.member_details().await?;
+                self.output.list(&response, &response.nodes, |nodes| groups(nodes, &members))?;
                 check_health(&response.nodes)
             }
             ClusterCommand::Events { after } => {
@@ -51,10 +50,10 @@ impl Session<'_> {
     pub(super) async fn member(&self, cmd: &MemberCommand) -> anyhow::Result<()> {
         match cmd {
             MemberCommand::Ls => {
-                let response = Members { members: self.client.members().await? };
+                let response = MemberDetails { members: self.client.member_details().await? };
                 self.output.list(&response, &response.members, members)
             }
-            MemberCommand::Add(new) => self.add_member(new).await,
+            MemberCommand::Add { new, role } => self.add_member(new, *role).await,
             MemberCommand::Remove { node } => self.remove_member(*node).await,
             MemberCommand::Replace { old, new } => self.replace_member(*old, new).await,
         }
@@ -86,6 +85,10 @@ fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
             }
         }
     }
+    if !nodes.is_empty() && nodes.iter().all(|node| node.groups.is_empty()) {
+        let next = "check the servers with `quorate member ls`, and their network";
+        return Err(fatal(Exit::NoQuorum, "only workers answered, and no server", next));
+    }
     let answered = |id: NodeId| nodes.iter().any(|node| node.node == id);
     let views = || nodes.iter().flat_map(|node| &node.groups);
     for group in views().map(|view| view.group).collect::<BTreeSet<_>>() {
@@ -107,12 +110,17 @@ fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn unresponsive(nodes: &[NodeView], members: &[MemberView]) -> Vec<(NodeId, String)> {
-    let is_missing = |member: &&MemberView| nodes.iter().all(|node| node.node != member.node);
-    members.iter().filter(is_missing).map(|member| (member.node, member.status.clone())).collect()
+/// Counts the workers by status, or returns `None` if there are none.
+fn workers_line(members: &[MemberDetail]) -> Option<String> {
+    let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+    for worker in members.iter().filter(|member| member.role.is_worker()) {
+        *counts.entry(&worker.member.status).or_default() += 1;
+    }
+    let counts: Vec<_> = counts.iter().map(|(status, count)| format!("{count} {status}")).collect();
+    (!counts.is_empty()).then(|| format!("workers: {}; see `quorate member ls`", counts.join(", ")))
 }
 
-fn groups(nodes: &[NodeView], unresponsive: &[(NodeId, String)]) -> Table {
+fn groups(nodes: &[NodeView], members: &[MemberDetail]) -> Table {
     let headers =
         ["NODE", "GROUP", "LEADER", "TERM", "VOTERS", "LEARNERS", "APPLIED", "STATE DIGEST"];
     let mut table = Table::new(&headers);
@@ -134,18 +142,24 @@ fn groups(nodes: &[NodeView], unresponsive: &[(NodeId, String)]) -> Table {
             ]);
         }
     }
-    for (node, status) in unresponsive {
+    let servers = members.iter().filter(|it| it.role.is_server()).map(|it| &it.member);
+    for silent in servers.filter(|server| nodes.iter().all(|node| node.node != server.node)) {
         let dashes = ["-"; 6].map(str::to_owned);
-        let row = [node.to_string()].into_iter().chain(dashes);
-        table.row(row.chain([format!("no answer: {status}")]));
+        let row = [silent.node.to_string()].into_iter().chain(dashes);
+        table.row(row.chain([format!("no answer: {}", silent.status)]));
+    }
+    if let Some(line) = workers_line(members) {
+        table.note(line);
     }
     table
 }
 
-fn members(members: &[MemberView]) -> Table {
-    let mut table =
-        Table::new(&["NODE", "NAME", "STATUS", "INCARNATION", "ADDRESS", "HTTP", "PEER"]);
-    for member in members {
+fn members(members: &[MemberDetail]) -> Table {
+    let headers =
+        ["NODE", "NAME", "STATUS", "INCARNATION", "ADDRESS", "HTTP", "PEER", "ROLE", "LABELS"];
+    let mut table = Table::new(&headers);
+    for MemberDetail { member, role, labels } in members {
+        let labels: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
         table.row([
             member.node.to_string(),
             member.name.clone(),
@@ -154,6 +168,8 @@ fn members(members: &[MemberView]) -> Table {
             member.address.clone(),
             or_dash(member.api.as_ref()),
             member.peer.clone(),
+            role.to_string(),
+            or_dash((!labels.is_empty()).then(|| labels.join(","))),
         ]);
     }
     table
@@ -194,6 +210,14 @@ mod tests {
         assert_eq!(error.to_string(), "state divergence: n1 and n2 differ in g0 at index 7");
         let behind = [node(1, Some(1), 8, b"a"), node(2, Some(1), 7, b"b")];
         assert!(check_health(&behind).is_ok(), "a lagging replica is not divergent");
+    }
+
+    #[test]
+    fn workers_alone_are_not_a_healthy_cluster() {
+        let worker = || NodeView { groups: Vec::new(), ..node(3, None, 0, b"") };
+        assert!(check_health(&[node(1, Some(1), 7, b"a"), worker()]).is_ok());
+        let error = check_health(&[worker()]).expect_err("no server");
+        assert_eq!(classify(&error).0, Exit::NoQuorum);
     }
 
     #[test]

@@ -21,8 +21,17 @@ fn runtime() -> anyhow::Result<Runtime> {
     builder.worker_threads(1).enable_all().build().context("cannot start the async runtime")
 }
 
+fn server_config(file: &Path) -> anyhow::Result<NodeConfig> {
+    let config = NodeConfig::read_with(file, &quorate_node::environment_overrides())?;
+    if config.is_worker() {
+        let message = format!("{} configures a worker, which stores no shards", file.display());
+        return Err(fatal(Exit::Usage, message, "pass a server's config file"));
+    }
+    Ok(config)
+}
+
 pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> {
-    let config = NodeConfig::read_with(&args.file, &quorate_node::environment_overrides())?;
+    let config = server_config(&args.file)?;
     config.check_initial_voters(&args.file)?;
     let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
@@ -45,7 +54,7 @@ pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> 
 }
 
 pub(crate) fn recover(args: &RecoverArgs, output: Output) -> anyhow::Result<()> {
-    let config = NodeConfig::read_with(&args.file, &quorate_node::environment_overrides())?;
+    let config = server_config(&args.file)?;
     let runtime = runtime()?;
     if !args.accept_loss {
         let survivor = runtime.block_on(inspect_survivor(&config));

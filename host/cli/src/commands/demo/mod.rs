@@ -122,7 +122,13 @@ fn agents(node: u8, byzantine: bool) -> Vec<LocalAgent> {
 }
 
 fn agent(name: String, plugin: &str) -> LocalAgent {
-    LocalAgent { name, plugin: plugin.to_owned(), slots: SLOTS, http: Vec::new() }
+    LocalAgent {
+        name,
+        plugin: plugin.to_owned(),
+        slots: SLOTS,
+        http: Vec::new(),
+        swarms: Vec::new(),
+    }
 }
 
 async fn wait_for_agents(demo: &Demo, expected: usize) -> anyhow::Result<()> {

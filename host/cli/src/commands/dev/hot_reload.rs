@@ -79,6 +79,7 @@ impl LivePlugin {
             plugin: self.file.display().to_string(),
             slots: SLOTS,
             http: http.to_vec(),
+            swarms: Vec::new(),
         })
     }
 

@@ -16,7 +16,7 @@ use crate::args::run::DevArgs;
 use crate::context::{self, Context};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
-use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec};
+use crate::local::{LocalAgent, LocalCluster, LocalClusterSpec, LocalWorker};
 use crate::output::{Output, notice, quote, warn};
 use crate::signals::Signals;
 
@@ -53,9 +53,6 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     args.data.as_deref().map_or(Ok(()), check_data)?;
     let plugins = args.plugins.iter().map(|dir| LivePlugin::build(dir));
     let plugins: Vec<LivePlugin> = plugins.collect::<anyhow::Result<_>>()?;
-    if !args.http.is_empty() && plugins.iter().all(|plugin| plugin.agent(1, &[]).is_none()) {
-        warn("--http has no effect: no --plugin is an agent");
-    }
     let hosted = |node| {
         let own = plugins.iter().filter_map(move |plugin| plugin.agent(node, &args.http));
         agents(node).into_iter().chain(own).collect()
@@ -69,6 +66,8 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
         signed: args.signed,
     };
     let mut cluster = LocalCluster::create(&spec, launch.clone())?;
+    cluster.add_workers(&vec![LocalWorker::default(); args.workers.into()])?;
+    cluster.allow_http(&args.http)?;
     cluster.start()?;
     let ready = tokio::select! {
         ready = cluster.wait_all_ready(READY_TIMEOUT) => Some(ready?),
@@ -203,8 +202,12 @@ fn print_info(
             Some(file) => format!("Both are saved in {}.", file.display()),
             None => "Pass them with --url and --token.".to_owned(),
         };
+        let nodes = match info.urls.len() - cluster.servers() {
+            0 => format!("{} nodes", info.urls.len()),
+            workers => format!("{} servers and {workers} workers", cluster.servers()),
+        };
         vec![
-            format!("{} nodes running locally, data in {}", info.urls.len(), info.data.display()),
+            format!("{nodes} running locally, data in {}", info.data.display()),
             format!("url    {}", info.urls.join(",")),
             format!("token  {}", info.token),
             format!("{saved} In another terminal, try:"),
@@ -235,6 +238,7 @@ fn agents(node: u8) -> Vec<LocalAgent> {
             plugin: plugin.to_owned(),
             slots: 4,
             http: Vec::new(),
+            swarms: Vec::new(),
         })
         .into()
 }

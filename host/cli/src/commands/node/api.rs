@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use quorate_api::{ApiOptions, ServeError, Startup, Tls, serve_starting};
+use quorate_api::{ApiOptions, Secret, ServeError, Startup, Tls, serve_starting};
 use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, StartupState};
 use quorate_types::NodeService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -62,7 +62,8 @@ impl ApiServer {
         startup: StartupState,
     ) -> anyhow::Result<Self> {
         let api = &config.api;
-        let mut options = ApiOptions::new(&credentials.token).with_limits(
+        let token = Secret::from_sha256(credentials.token_hash);
+        let mut options = ApiOptions::with_secret(token).with_limits(
             raise_open_files(),
             api.connections_max,
             api.watches_max,

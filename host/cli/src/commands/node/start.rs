@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use quorate_node::toml_file::Override;
-use quorate_node::{Credentials, JoinError, NodeConfig, NodeDirectory, SetupError, StartupState};
+use quorate_node::{
+    CheckInError, Credentials, JoinError, NodeConfig, NodeDirectory, SetupError, StartupState,
+};
 use quorate_types::join::JoinToken;
 use quorate_types::parse;
 
 use super::api::{self, ApiServer};
-use super::{Prepared, Shutdown, notify_status};
+use super::{Prepared, Shutdown, confirm_worker, notify_status};
 use crate::args::node::NodeStartArgs;
 use crate::exit::{Exit, fatal};
 
@@ -27,6 +29,13 @@ fn overrides(args: &NodeStartArgs) -> anyhow::Result<Vec<Override>> {
     let flags = [
         ("--listen", "node", "listen", args.listen.clone()),
         ("--advertise", "node", "advertise", args.advertise.clone()),
+        ("--label", "node", "labels", (!args.labels.is_empty()).then(|| args.labels.join(","))),
+        (
+            "--remove-worker-after",
+            "cluster",
+            "remove_worker_after_s",
+            args.remove_worker_after.clone(),
+        ),
         ("--api-listen", "api", "listen", args.api_listen.clone()),
         ("--cluster", "cluster", "id", args.cluster.clone()),
         ("--shards", "cluster", "shards", args.shards.map(|shards| shards.to_string())),
@@ -53,11 +62,15 @@ fn join_token(args: &NodeStartArgs) -> anyhow::Result<Option<JoinToken>> {
     text.parse::<JoinToken>().map(Some).map_err(|error| usage(error.to_string()))
 }
 
-fn explain(error: SetupError) -> anyhow::Error {
+pub(super) fn explain(error: SetupError) -> anyhow::Error {
     match &error {
-        SetupError::Join(JoinError::Refused(_)) => fatal(Exit::Denied, error.to_string(), ""),
-        SetupError::Join(_) => fatal(Exit::NoQuorum, error.to_string(), ""),
-        SetupError::Config(_) | SetupError::Start(_) => error.into(),
+        SetupError::Join(JoinError::Refused(_)) | SetupError::CheckIn(CheckInError::Removed(_)) => {
+            fatal(Exit::Denied, error.to_string(), "")
+        }
+        SetupError::Join(_) | SetupError::CheckIn(CheckInError::NoAnswer(_)) => {
+            fatal(Exit::NoQuorum, error.to_string(), "")
+        }
+        SetupError::Config(_) | SetupError::Start(_) | SetupError::CheckIn(_) => error.into(),
     }
 }
 
@@ -71,7 +84,10 @@ pub(super) async fn prepare(
     let (config, listener) = if let Some(mut config) = dir.config().map_err(explain)? {
         check_restart(args, &config)?;
         let listener = api::bind(&mut config).await?;
-        (config, listener)
+        tokio::select! {
+            config = resume(args, &dir, config) => (config?, listener),
+            _reason = shutdown.next() => return Ok(None),
+        }
     } else {
         let token = join_token(args)?;
         let mut draft = dir.draft(args.name.as_deref()).map_err(explain)?;
@@ -102,6 +118,25 @@ pub(super) async fn prepare(
         tracing::warn!(error = format!("{error:#}"), "cannot save a CLI context");
     }
     Ok(Some(Prepared { config, credentials, listener, dir: Some(dir) }))
+}
+
+/// Returns the config of a restarting node. A worker that was removed joins again with the token.
+async fn resume(
+    args: &NodeStartArgs,
+    dir: &NodeDirectory,
+    config: NodeConfig,
+) -> anyhow::Result<NodeConfig> {
+    match confirm_worker(&config).await {
+        Ok(()) => Ok(config),
+        Err(removed @ CheckInError::Removed(_)) => match join_token(args)? {
+            Some(token) => {
+                tracing::warn!(node = %config.id(), "this worker was removed; joining again");
+                dir.rejoin(&config, token, JOIN_TIMEOUT).await.map_err(explain)
+            }
+            None => Err(explain(removed.into())),
+        },
+        Err(error) => Err(explain(error.into())),
+    }
 }
 
 /// A member needs no token, so one that is unreadable by now does not matter. A foreign one does.
@@ -172,11 +207,13 @@ async fn enter(
 }
 
 fn save_context(config: &NodeConfig, credentials: &Credentials) -> anyhow::Result<()> {
+    let Some(token) = &credentials.token else { return Ok(()) };
     let (ca, listen) = (credentials.ca_pem().unwrap_or_default(), config.api.listen);
     // The advertised name need not resolve on this machine.
     let local = format!("https://127.0.0.1:{}", listen.port());
     let local = (listen.ip().is_unspecified() && !ca.is_empty()).then_some(local);
-    local.into_iter().chain([config.api_url()]).try_for_each(|url| {
-        crate::context::save_started(&config.cluster.id, &url, &credentials.token, &ca)
-    })
+    local
+        .into_iter()
+        .chain([config.api_url()])
+        .try_for_each(|url| crate::context::save_started(&config.cluster.id, &url, token, &ca))
 }

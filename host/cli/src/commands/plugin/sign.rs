@@ -6,7 +6,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 use quorate_node::conformance::{agent_name, world_of};
-use quorate_node::{Class, ComponentInfo};
+use quorate_node::{Class, ComponentInfo, Grant};
 use quorate_types::Digest;
 use quorate_types::plugin::Manifest;
 use serde::Serialize;
@@ -47,8 +47,8 @@ pub(super) fn default_plugin_name(component: &[u8], file: &Path) -> Option<Strin
 
 fn required_grants(component: &[u8]) -> BTreeSet<String> {
     let imports = ComponentInfo::read(component).map(|outline| outline.imports).unwrap_or_default();
-    let interfaces = imports.iter().filter_map(|import| import.strip_prefix("quorate:host/"));
-    interfaces.filter_map(|import| Some(import.split('@').next()?.to_owned())).collect()
+    let grants = imports.iter().filter_map(|import| Grant::of_import(import));
+    grants.map(|grant| grant.name().to_owned()).collect()
 }
 
 pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {

@@ -123,6 +123,7 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
         rate: args.rate,
         seconds: seconds.unwrap_or(defaults.seconds),
         nodes: args.nodes,
+        workers: args.workers,
         shards: args.shards,
         profile: args.profile,
         store_only: args.store_only,

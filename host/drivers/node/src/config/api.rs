@@ -21,6 +21,8 @@ pub struct ApiSection {
     pub advertise: Option<String>,
     /// The admin token, in a private file. By default it derives from the cluster secret.
     pub token_file: Option<PathBuf>,
+    /// The file in which a worker keeps the credentials that the servers issue to it.
+    pub credentials_file: Option<PathBuf>,
     /// Whether to serve TLS. By default, with a certificate file or off loopback.
     pub tls: Option<bool>,
     /// The operator's certificate chain, in PEM.
@@ -45,7 +47,8 @@ impl ApiSection {
     }
 
     pub(super) fn check(&self, has_secret: bool) -> Result<(), String> {
-        let reason = if self.token_file.is_none() && !has_secret {
+        let has_token = self.token_file.is_some() || self.credentials_file.is_some() || has_secret;
+        let reason = if !has_token {
             "api.token_file is missing; set it, or cluster.secret_file"
         } else if self.tls_cert.is_some() != self.tls_key.is_some() {
             "api.tls_cert and api.tls_key must be set together"

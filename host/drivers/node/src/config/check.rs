@@ -26,7 +26,10 @@ impl NodeConfig {
         }
         for agent in &self.agents {
             let mut found: Vec<String> = agent.grants().err().into_iter().collect();
-            if builtin::find(&agent.plugin).is_none() && !Path::new(&agent.plugin).is_file() {
+            if builtin::find(&agent.plugin).is_none()
+                && agent.release().is_none()
+                && !Path::new(&agent.plugin).is_file()
+            {
                 found.push(format!("`{}` is neither a built-in plugin nor a file", agent.plugin));
             }
             problems.extend(found.iter().map(|cause| format!("agent `{}`: {cause}", agent.name)));

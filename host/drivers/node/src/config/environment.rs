@@ -12,12 +12,13 @@ use super::{
 use crate::toml_file::Override;
 
 /// Returns each table that occurs once in the file, with its keys.
-pub(super) fn tables() -> [(&'static str, FieldNames); 7] {
+pub(super) fn tables() -> [(&'static str, FieldNames); 8] {
     [
         ("cluster", keys::<ClusterSection>()),
         ("node", keys::<NodeSection>()),
         ("api", keys::<ApiSection>()),
         ("discovery", keys::<DiscoverySection>()),
+        ("gossip", keys::<super::GossipSection>()),
         ("raft", keys::<RaftSection>()),
         ("council", keys::<CouncilSection>()),
         ("plugins", keys::<PluginsSection>()),

@@ -152,6 +152,7 @@ pub(super) fn resolve(
         ("cluster.secret_file", config.cluster.secret_file.as_mut()),
         ("node.key_file", Some(&mut config.node.key_file)),
         ("api.token_file", config.api.token_file.as_mut()),
+        ("api.credentials_file", config.api.credentials_file.as_mut()),
         ("api.tls_cert", config.api.tls_cert.as_mut()),
         ("api.tls_key", config.api.tls_key.as_mut()),
         ("council.dir", config.council.as_mut().map(|council| &mut council.dir)),

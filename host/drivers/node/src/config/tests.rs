@@ -300,7 +300,7 @@ fn every_key_of_a_single_table_has_a_variable() {
             let outcome =
                 |config: Result<NodeConfig, String>| config.ok().map(|it| format!("{it:?}"));
             let mut has_effect = false;
-            for value in ["3", "true", "false", "512", "lan", "127.0.0.9:9", "https://a"] {
+            for value in ["3", "true", "false", "512", "lan", "127.0.0.9:9", "https://a", "a=b"] {
                 let from_file = with_variables(&with(&table, &key, &format!("'{value}'")), &[]);
                 let from_variable = outcome(with_variables(&complete(), &[(&variable, value)]));
                 assert_eq!(from_variable, outcome(from_file), "{variable}={value}");
@@ -327,6 +327,37 @@ fn variables_add_tables_and_are_named_in_errors() {
     assert!(discovery.mdns);
     let message = with_variables(GOOD, &[("QUORATE_NODE_ID", "one")]).expect_err("no number");
     assert!(message.contains("node.toml: with QUORATE_NODE_ID: `node.id`: invalid"), "{message}");
+}
+
+#[test]
+fn labels_are_a_table_or_pairs_and_a_variable_replaces_them() {
+    let expected = Labels::from([("gpu".into(), "a100".into()), ("zone".into(), "b".into())]);
+    for value in ["{ zone = 'b', gpu = 'a100' }", "['zone=b', 'gpu=a100']", "'zone = b, gpu=a100'"]
+    {
+        assert_eq!(parsed(&with("node", "labels", value)).node.labels, expected, "{value}");
+    }
+    let file = with("node", "labels", "{ old = 'x' }");
+    let replaced = with_variables(&file, &[("QUORATE_NODE_LABELS", "gpu=a100,zone=b")]);
+    assert_eq!(replaced.expect("valid").node.labels, expected);
+    for (value, cause) in [("'gpu'", "write KEY=VALUE"), ("'a=1,a=2'", "two values"), ("'=1'", "")]
+    {
+        let message = refused(&with("node", "labels", value));
+        assert!(message.contains("`node.labels`") && message.contains(cause), "{message}");
+    }
+}
+
+#[test]
+fn worker_joins_a_server_and_stays_out_of_the_council() {
+    let worker = GOOD.replace("[node]", "[node]\nrole = 'worker'");
+    assert!(refused(&worker).contains("at least one server"));
+    let worker = worker + "[[member]]\nid = 2\nname = 'two'\npeer = 'q'\naddress = 'two:1'\n";
+    assert!(parsed(&worker.replace("token_file", "credentials_file")).node.join);
+    assert!(refused(&format!("{worker}[council]\ndir = 'c'")).contains("cannot be in the council"));
+    assert!(refused(&GOOD.replace("token_file", "credentials_file")).contains("only for a node"));
+    let after = |value| with("cluster", "remove_worker_after_s", value);
+    assert_eq!(parsed(&after("0")).remove_worker_after(), None);
+    assert_eq!(parsed(&after("'2m'")).remove_worker_after(), Some(Duration::from_secs(120)));
+    assert!(refused(&after("'5ms'")).contains("at least 1 second"));
 }
 
 #[test]

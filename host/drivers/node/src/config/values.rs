@@ -3,9 +3,10 @@
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs as _};
 
 use quorate_types::address::Address;
+use quorate_types::member::{Labels, check_labels};
 use quorate_types::parse::{self, Unit};
-use serde::de::value::SeqAccessDeserializer;
-use serde::de::{Error, SeqAccess, Visitor};
+use serde::de::value::{MapAccessDeserializer, SeqAccessDeserializer};
+use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 /// Reads a size whose bare unit is MiB, as bytes.
@@ -67,6 +68,10 @@ pub(super) fn seeds<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<Address>,
     input.deserialize_any(List)?.iter().map(|text| host_or_address(text)).collect()
 }
 
+pub(super) fn list<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
+    input.deserialize_any(List)
+}
+
 /// Reads host names and the patterns `*` and `*.suffix`. Ports are dropped.
 pub(super) fn hosts<'de, D: Deserializer<'de>>(input: D) -> Result<Vec<String>, D::Error> {
     let host = |text: &String| match text.strip_prefix("*.") {
@@ -83,6 +88,48 @@ pub(super) fn url<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>,
         return Err(D::Error::custom("write a URL that starts with https:// or http://"));
     }
     parse::base_url(&text).map(Some).map_err(D::Error::custom)
+}
+
+pub(super) fn labels<'de, D: Deserializer<'de>>(input: D) -> Result<Labels, D::Error> {
+    let labels = input.deserialize_any(Pairs)?;
+    check_labels(&labels).map_err(D::Error::custom)?;
+    Ok(labels)
+}
+
+/// A table of strings, or a [`List`] of `KEY=VALUE`.
+struct Pairs;
+
+fn split_pairs<E: Error>(pairs: &[String]) -> Result<Labels, E> {
+    let mut labels = Labels::new();
+    for pair in pairs {
+        let malformed = || E::custom(format!("`{pair}` is not a label; write KEY=VALUE"));
+        let (key, value) = pair.split_once('=').ok_or_else(malformed)?;
+        let (key, value) = (key.trim(), value.trim());
+        if labels.insert(key.to_owned(), value.to_owned()).is_some_and(|other| other != value) {
+            return Err(E::custom(format!("the label `{key}` has two values")));
+        }
+    }
+    Ok(labels)
+}
+
+impl<'de> Visitor<'de> for Pairs {
+    type Value = Labels;
+
+    fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("a table of strings such as { zone = \"a\" }")
+    }
+
+    fn visit_str<E: Error>(self, text: &str) -> Result<Labels, E> {
+        split_pairs(&List.visit_str::<E>(text)?)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, items: A) -> Result<Labels, A::Error> {
+        split_pairs(&List.visit_seq(items)?)
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, entries: A) -> Result<Labels, A::Error> {
+        Deserialize::deserialize(MapAccessDeserializer::new(entries))
+    }
 }
 
 /// An array of strings, or one string in which commas separate them.

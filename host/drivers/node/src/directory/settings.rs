@@ -8,6 +8,7 @@ use toml::Value;
 
 use crate::config::{NodeConfig, ProfileName};
 use crate::credentials::ClusterSecret;
+use crate::credentials::worker::Issuer;
 use crate::error::StartError;
 use crate::network::JoinOffer;
 use crate::secrets::read_token;
@@ -23,23 +24,31 @@ pub(super) struct SharedSettings {
     pub(super) profile: ProfileName,
     pub(super) voters: Option<u8>,
     pub(super) unsigned: bool,
+    pub(super) remove_worker_after_ms: Option<u64>,
 }
 
 /// Returns what this node gives to a node that it admits.
 pub(crate) fn join_offer(config: &NodeConfig) -> Result<JoinOffer, StartError> {
     let secret = ClusterSecret::of(config)?;
-    let settings = SharedSettings {
+    let for_workers = SharedSettings {
+        profile: config.raft.profile,
+        unsigned: config.plugins.unsigned,
+        ..SharedSettings::default()
+    };
+    let for_servers = SharedSettings {
         secret: secret.as_ref().map(|secret| secret.text().to_owned()),
         token: config.api.token_file.as_deref().map(read_token).transpose()?,
-        profile: config.raft.profile,
         voters: config.cluster.voters,
-        unsigned: config.plugins.unsigned,
+        remove_worker_after_ms: Some(config.cluster.remove_worker_after_ms),
+        ..for_workers
     };
     Ok(JoinOffer {
         cluster: config.cluster.id.clone(),
         shards: config.cluster.shards,
         shared_secret: secret.map(|secret| secret.join_secret()),
-        settings: cbor::encode(&settings),
+        server_settings: cbor::encode(&for_servers),
+        worker_settings: cbor::encode(&for_workers),
+        issuer: Issuer::of(config)?,
     })
 }
 
@@ -50,6 +59,11 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
     let path = |path: &std::path::PathBuf| text(&path.strip_prefix(dir).unwrap_or(path).display());
     let NodeConfig { cluster, node, api, discovery, .. } = config;
     let seeds: Vec<String> = discovery.seeds.iter().map(ToString::to_string).collect();
+    let remove_after = match cluster.remove_worker_after_ms {
+        _ if config.is_worker() => None,
+        millis if millis % 1_000 == 0 => number(millis / 1_000),
+        millis => text(&format!("{millis}ms")),
+    };
     let mut tables = vec![
         (
             "[cluster]",
@@ -58,6 +72,7 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
                 ("shards", number(cluster.shards.into())),
                 ("voters", cluster.voters.and_then(|voters| number(voters.into()))),
                 ("secret_file", cluster.secret_file.as_ref().and_then(path)),
+                ("remove_worker_after_s", remove_after),
             ],
         ),
         (
@@ -69,6 +84,8 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
                 ("listen", text(&node.listen)),
                 ("advertise", node.advertise.as_ref().and_then(|address| text(address))),
                 ("join", Some(node.join.into())),
+                ("role", text(&node.role)),
+                ("labels", Value::try_from(&node.labels).ok()),
             ],
         ),
         (
@@ -77,6 +94,7 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
                 ("listen", text(&api.listen)),
                 ("tls", api.tls.map(Value::from)),
                 ("token_file", api.token_file.as_ref().and_then(path)),
+                ("credentials_file", api.credentials_file.as_ref().and_then(path)),
             ],
         ),
         ("[discovery]", vec![("seeds", Some(seeds.into())), ("mdns", Some(discovery.mdns.into()))]),

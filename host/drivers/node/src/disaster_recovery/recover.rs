@@ -142,7 +142,7 @@ pub fn recover(config: &NodeConfig) -> BorrowedFuture<'_, Result<NewGeneration, 
 fn plan<'a>(config: &'a NodeConfig, generation: Generation, states: &[GroupState]) -> Plan<'a> {
     let node = config.id();
     let listed: Vec<ClusterMember> = match member_list_of(states).filter(|list| list.is_seeded()) {
-        Some(list) => list.members().cloned().collect(),
+        Some(list) => list.servers().cloned().collect(),
         None => members_of(config),
     };
     let max_node_id = max_node_id(states);

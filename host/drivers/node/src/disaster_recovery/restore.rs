@@ -259,7 +259,7 @@ async fn check_members_stopped(config: &NodeConfig) -> Result<(), RestoreError> 
 }
 
 fn former_members_of(states: &[GroupState], members: &[ClusterMember]) -> Vec<ClusterMember> {
-    let before = states.iter().flat_map(|state| state.ledger.member_list().members());
+    let before = states.iter().flat_map(|state| state.ledger.member_list().servers());
     let is_member =
         |former: &ClusterMember| members.iter().any(|member| member.peer == former.peer);
     before.filter(|former| !is_member(former)).cloned().collect()

@@ -14,10 +14,13 @@ use quorate_transport::{JoinConnection, JoinRequest, Transport, peer_id_of, reso
 use quorate_types::access::{Joiner, hash_secret};
 use quorate_types::address::Address;
 use quorate_types::join::JoinToken;
-use quorate_types::member::peer_of_key;
+use quorate_types::member::{NodeRole, peer_of_key};
 use quorate_types::{Digest, NodeId, NodeService, Reply, Request, RequestError, cbor};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
+
+use super::check_in::{CheckIn, IsFormer, current_members};
+use crate::credentials::worker::Issuer;
 
 /// The pause between two rounds of the seeds.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -47,10 +50,12 @@ pub struct Welcome {
     pub shards: u16,
     /// The id assigned to the new node.
     pub node: NodeId,
+    /// The role that the invitation gives the new node.
+    pub role: NodeRole,
     /// The voters and the new node. Other members are left out, because a new node waits for a
     /// share of those that it is given, and one of them may never have finished its own join.
     pub members: Vec<WelcomeMember>,
-    /// The cluster's settings, which may contain secrets.
+    /// The cluster's settings. A server's contain secrets.
     pub settings: Vec<u8>,
 }
 
@@ -300,20 +305,35 @@ pub(crate) struct JoinOffer {
     pub(crate) shards: u16,
     /// Without one, only an invitation admits a node.
     pub(crate) shared_secret: Option<Digest>,
-    pub(crate) settings: Vec<u8>,
+    pub(crate) server_settings: Vec<u8>,
+    pub(crate) worker_settings: Vec<u8>,
+    pub(crate) issuer: Issuer,
 }
 
-/// Answers join requests on the current runtime until it stops. The transport bounds their number.
-pub(crate) fn serve_joins(transport: &Transport, service: Arc<dyn NodeService>, offer: JoinOffer) {
+/// Answers join requests and workers' check-ins on the current runtime until it stops. The transport
+/// bounds their number.
+pub(crate) fn serve_joins(
+    transport: &Transport,
+    service: Arc<dyn NodeService>,
+    offer: JoinOffer,
+    is_former: IsFormer,
+) {
     let mut requests = transport.join_requests();
-    let member = Arc::new(Sponsor { own: transport.peer_id().to_owned(), service, offer });
+    let member =
+        Arc::new(Sponsor { own: transport.peer_id().to_owned(), service, offer, is_former });
     drop(tokio::spawn(async move {
         while let Some(JoinRequest { peer, body, response }) = requests.recv().await {
             let member = Arc::clone(&member);
             drop(tokio::spawn(async move {
-                let answer = member.answer(peer, &body).await;
+                let answer = match cbor::decode::<CheckIn>(&body, body.len()) {
+                    Ok(check_in) => {
+                        let server = (&member.offer.issuer, &member.is_former);
+                        cbor::encode(&check_in.answer(&peer, &*member.service, server).await)
+                    }
+                    Err(_other) => cbor::encode(&member.answer(peer, &body).await),
+                };
                 // The applicant may have gone. It gets the same answer when it asks again.
-                response.send(cbor::encode(&answer)).ok();
+                response.send(answer).ok();
             }));
         }
     }));
@@ -324,6 +344,7 @@ struct Sponsor {
     own: String,
     service: Arc<dyn NodeService>,
     offer: JoinOffer,
+    is_former: IsFormer,
 }
 
 impl Sponsor {
@@ -364,12 +385,13 @@ impl Sponsor {
             return Err(behind());
         };
         let Reply::Node(status) = request(Request::NodeStatus).await? else { return Err(behind()) };
-        let Reply::Members(all) = request(Request::Members).await? else { return Err(behind()) };
+        let all = current_members(&*self.service).await?;
+        let role = all.iter().find(|it| it.member.node == node).ok_or_else(behind)?.role;
+        let all = all.into_iter().map(|it| it.member);
         let voters =
             status.groups.into_iter().next().map(|system| system.voters).unwrap_or_default();
         let mut members = Vec::new();
-        for view in all.into_iter().filter(|view| view.node != node && voters.contains(&view.node))
-        {
+        for view in all.filter(|view| view.node != node && voters.contains(&view.node)) {
             members.push(WelcomeMember {
                 id: view.node,
                 name: view.name,
@@ -381,13 +403,18 @@ impl Sponsor {
             return Err(behind());
         }
         let Joiner { name, peer, address } = joiner;
-        tracing::info!(%node, %peer, %address, "a node joined");
+        tracing::info!(%node, %role, %peer, %address, "a node joined");
         members.push(WelcomeMember { id: node, name, peer, address });
-        let JoinOffer { cluster, shards, settings, .. } = &self.offer;
+        let JoinOffer { cluster, shards, server_settings, worker_settings, .. } = &self.offer;
+        let settings = match role {
+            NodeRole::Server => server_settings,
+            NodeRole::Worker => worker_settings,
+        };
         Ok(Welcome {
             cluster: cluster.clone(),
             shards: *shards,
             node,
+            role,
             members,
             settings: settings.clone(),
         })
@@ -421,8 +448,9 @@ mod tests {
             while let Some(request) = requests.recv().await {
                 let Application { proof, .. } = cbor::decode(&request.body, 2_048).unwrap();
                 let (Proof::Shared(reflected) | Proof::Invitation(reflected)) = proof;
-                let (cluster, members, settings) = Default::default();
-                let welcome = Welcome { cluster, shards: 1, node: NodeId(2), members, settings };
+                let (cluster, role, members, settings) = Default::default();
+                let welcome =
+                    Welcome { cluster, shards: 1, node: NodeId(2), role, members, settings };
                 request
                     .response
                     .send(cbor::encode(&Answer::Admitted(welcome, Some(reflected))))

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{InvitationInfo, Role, TokenInfo};
+use crate::member::NodeRole;
 
 /// A request for an API token: `POST /v1/tokens`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,6 +31,9 @@ pub struct NewInvitation {
     pub uses: Option<u32>,
     /// Time until the invitation expires, milliseconds. The default is an hour.
     pub ttl_ms: Option<u64>,
+    /// The role of the nodes that join. The default is `server`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub role: Option<NodeRole>,
 }
 
 /// A new secret with its record. The cluster stores only the secret's hash. `Debug` omits it.

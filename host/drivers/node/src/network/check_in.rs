@@ -1,0 +1,260 @@
+//! A worker's check-in: it asks a server whether it is still a member, and for fresh credentials.
+//!
+//! The exchange uses the join protocol, because a worker that was removed gets no other connection.
+//! The transport proves both keys, and the worker believes only a key that it knows as a server's.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, SystemTime};
+
+use quorate_transport::{JoinConnection, resolve};
+use quorate_types::address::Address;
+use quorate_types::member::{MemberDetail, NodeRequest, NodeRole};
+use quorate_types::service::BorrowedFuture;
+use quorate_types::{GroupId, NodeId, NodeService, Reply, Request, RequestError, cbor};
+use rcgen::KeyPair;
+use serde::{Deserialize, Serialize};
+
+use crate::certificates::{is_due, since_epoch};
+use crate::config::NodeConfig;
+use crate::credentials::certificate_names;
+use crate::credentials::worker::{CertificateRequest, Grant, Issuer, WorkerCredentials};
+use crate::error::StartError;
+use crate::secrets::read_key;
+
+/// The pause between two rounds of the servers.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval at which a running worker decides whether to check in.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+/// The time for a server to confirm that its member list is current.
+const BARRIER_TIMEOUT_MS: u64 = 2_000;
+/// The time for one address, so that a silent server leaves time for the others.
+const ADDRESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// The transport's limit on a request.
+const REQUEST_BYTES_MAX: usize = 2 << 10;
+
+/// Whether an id belonged to a member that was removed.
+pub(crate) type IsFormer = Box<dyn Fn(NodeId) -> bool + Send + Sync>;
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct CheckIn {
+    worker: NodeId,
+    certificate: Option<CertificateRequest>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) enum Answer {
+    Member(Option<Grant>),
+    Removed,
+    /// The id has not been assigned: the worker may yet be added, or the cluster was restored.
+    Unknown,
+    Refused(String),
+    Later(String),
+}
+
+/// A failed check-in.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckInError {
+    /// The cluster has no such worker.
+    #[error(
+        "worker {0} is not a member of the cluster: it was removed by command or after being down, \
+         or the cluster was restored. Start it with `--join` and a token from `quorate cluster \
+         invite --role worker`"
+    )]
+    Removed(NodeId),
+    /// No server gave an answer in time.
+    #[error("no server has confirmed this worker: {0}")]
+    NoAnswer(String),
+    /// A file or a setting is unusable.
+    #[error(transparent)]
+    Start(Box<StartError>),
+}
+
+impl From<StartError> for CheckInError {
+    fn from(error: StartError) -> Self {
+        Self::Start(Box::new(error))
+    }
+}
+
+/// Returns the members as of a time after the call.
+pub(super) async fn current_members(
+    service: &dyn NodeService,
+) -> Result<Vec<MemberDetail>, RequestError> {
+    service.request(Request::ReadBarrier(vec![GroupId::SYSTEM]), BARRIER_TIMEOUT_MS).await?;
+    known_members(service).await
+}
+
+async fn known_members(service: &dyn NodeService) -> Result<Vec<MemberDetail>, RequestError> {
+    match service.request(Request::Nodes(NodeRequest::List), BARRIER_TIMEOUT_MS).await? {
+        Reply::MemberDetails(members) => Ok(members),
+        _ => Err(RequestError::Unavailable("the node did not list its members".to_owned())),
+    }
+}
+
+impl CheckIn {
+    /// Answers as a server. The transport has proved that `peer` sent the request.
+    pub(super) async fn answer(
+        self,
+        peer: &str,
+        service: &dyn NodeService,
+        (issuer, is_former): (&Issuer, &IsFormer),
+    ) -> Answer {
+        let members = match current_members(service).await {
+            Ok(members) => members,
+            Err(error) => return Answer::Later(error.to_string()),
+        };
+        let listed = members.iter().find(|it| it.member.node == self.worker);
+        match listed.filter(|it| it.member.peer == peer).map(|member| member.role) {
+            None if listed.is_some() || is_former(self.worker) => Answer::Removed,
+            None => Answer::Unknown,
+            Some(NodeRole::Server) => Answer::Refused(format!(
+                "{} is a server in the cluster's member list, but its config has `role = \"worker\"`",
+                self.worker
+            )),
+            Some(NodeRole::Worker) => {
+                let grant = self.certificate.map(|it| issuer.grant(&it, SystemTime::now()));
+                grant.transpose().map_or_else(
+                    |error| Answer::Refused(format!("cannot sign the API's certificate: {error}")),
+                    Answer::Member,
+                )
+            }
+        }
+    }
+}
+
+/// The servers' addresses, by peer id.
+type Servers = BTreeMap<String, Address>;
+
+fn configured_servers(config: &NodeConfig) -> Servers {
+    let others = config.members.iter().filter(|member| member.id != config.node.id);
+    others.map(|member| (member.peer.clone(), member.address.clone())).collect()
+}
+
+/// Asks the servers in the config until one answers or `timeout` has passed. Writes
+/// `api.credentials_file`, if that is set.
+pub fn check_in(
+    config: &NodeConfig,
+    timeout: Duration,
+) -> BorrowedFuture<'_, Result<(), CheckInError>> {
+    Box::pin(async move {
+        let (servers, mut problem) = (configured_servers(config), "timed out".to_owned());
+        let rounds = async {
+            loop {
+                match ask_all(config, &servers).await {
+                    Err(CheckInError::NoAnswer(cause)) => problem = cause,
+                    done => return done,
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        };
+        let done = tokio::time::timeout(timeout, rounds).await;
+        done.unwrap_or(Err(CheckInError::NoAnswer(problem)))
+    })
+}
+
+/// Checks in whenever the worker is not ready or its credentials are due for renewal. Completes
+/// only if the worker was removed, and never on a server. `service` is set once the node runs.
+pub fn watch_membership<'a>(
+    config: &'a NodeConfig,
+    service: &'a OnceLock<Arc<dyn NodeService>>,
+) -> BorrowedFuture<'a, CheckInError> {
+    Box::pin(async move {
+        if !config.is_worker() {
+            return std::future::pending().await;
+        }
+        let stored = || WorkerCredentials::read(config.api.credentials_file.as_deref()?).ok();
+        let mut issued = stored().map(|credentials| credentials.issued());
+        // A start that reached no server may have missed a new name or a new CA.
+        let started = since_epoch(SystemTime::now()).saturating_sub(WATCH_INTERVAL);
+        let mut is_stale = issued.is_some_and(|issued| issued < started);
+        let mut reported = None;
+        loop {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            let renews = is_stale || issued.is_some_and(|it| is_due(it, SystemTime::now()));
+            if !renews && service.get().is_some_and(|service| service.ready().is_ok()) {
+                continue;
+            }
+            let mut servers = configured_servers(config);
+            if let Some(service) = service.get() {
+                let members = known_members(&**service).await.unwrap_or_default().into_iter();
+                let members = members.filter(|it| it.role == NodeRole::Server).map(|it| it.member);
+                servers.extend(members.filter_map(|it| Some((it.peer, it.address.parse().ok()?))));
+            }
+            match ask_all(config, &servers).await {
+                Ok(()) => (issued, is_stale) = (stored().map(|it| it.issued()), false),
+                Err(removed @ CheckInError::Removed(_)) => return removed,
+                Err(error) => {
+                    let error = error.to_string();
+                    if renews && reported.as_ref() != Some(&error) {
+                        tracing::warn!(error, "cannot renew this worker's credentials");
+                        reported = Some(error);
+                    }
+                }
+            }
+        }
+    })
+}
+
+/// Asks each server and seed once, one at a time, starting where this node's id points so that
+/// workers spread over the servers.
+async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
+    let (node_key, file) = (read_key(&config.node.key_file)?, &config.api.credentials_file);
+    let tls_key = KeyPair::generate().map_err(StartError::Certificate)?;
+    let certificate = file.as_ref().map(|_file| CertificateRequest {
+        public_key: tls_key.public_key_pem(),
+        names: certificate_names(config),
+    });
+    let request = cbor::encode(&CheckIn { worker: config.id(), certificate });
+    if request.len() > REQUEST_BYTES_MAX {
+        let reason = "api.allowed_hosts is too long for a worker's certificate; use `*.suffix`";
+        return Err(StartError::Setup(reason.to_owned()).into());
+    }
+    let mut addresses: Vec<&Address> = servers.values().collect();
+    let first = usize::try_from(config.node.id).unwrap_or(0).checked_rem(addresses.len());
+    addresses.rotate_left(first.unwrap_or(0));
+    let mut problems = Vec::new();
+    for address in addresses.into_iter().chain(&config.discovery.seeds) {
+        let asked =
+            tokio::time::timeout(ADDRESS_TIMEOUT, ask(&node_key, address, servers, &request));
+        match asked.await.unwrap_or_else(|_elapsed| Err("timed out".to_owned())) {
+            Ok(Answer::Member(grant)) => {
+                if let Some((file, grant)) = file.as_deref().zip(grant) {
+                    WorkerCredentials::new(grant, &tls_key, SystemTime::now()).write(file)?;
+                }
+                return Ok(());
+            }
+            // A worker with a hand-written config may start before it is added.
+            Ok(Answer::Unknown) if file.as_ref().is_none_or(|file| !file.exists()) => {
+                problems.push(format!("{address}: this worker has not been added yet"));
+            }
+            Ok(Answer::Removed | Answer::Unknown) => {
+                return Err(CheckInError::Removed(config.id()));
+            }
+            Ok(Answer::Refused(reason)) => return Err(StartError::Setup(reason).into()),
+            Ok(Answer::Later(cause)) | Err(cause) => problems.push(format!("{address}: {cause}")),
+        }
+    }
+    Err(CheckInError::NoAnswer(problems.join("; ")))
+}
+
+/// Sends the request to the first record of `address` at which a known server answers.
+async fn ask(
+    key: &[u8; 32],
+    address: &Address,
+    servers: &Servers,
+    request: &[u8],
+) -> Result<Answer, String> {
+    let mut problem = String::new();
+    for record in resolve(address).await? {
+        match JoinConnection::open(key, record).await {
+            Ok(connection) if servers.contains_key(connection.peer_id()) => {
+                let answer = connection.exchange(request).await.map_err(|it| it.to_string())?;
+                let answer = answer.ok_or("the node is starting")?;
+                return cbor::decode(&answer, answer.len()).map_err(|error| error.to_string());
+            }
+            Ok(_unknown) => "the node there is not a known server".clone_into(&mut problem),
+            Err(error) => problem = error.to_string(),
+        }
+    }
+    Err(problem)
+}
