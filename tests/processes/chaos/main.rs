@@ -11,6 +11,7 @@
 
 mod cluster;
 mod faults;
+mod gossip;
 #[path = "../harness/mod.rs"]
 mod harness;
 #[path = "../history/mod.rs"]

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate_client::{Client, ClusterEventStream};
+use quorate_types::gossip::Clock;
 use quorate_types::health::ClusterEventKind::{
     self, NodeDown, NodeSuspect, NodeUp, PartitionDetected, PartitionHealed,
 };
@@ -12,7 +13,7 @@ use tokio::time::sleep;
 use crate::cluster::ChaosCluster;
 use crate::harness::{self, until_async};
 use crate::switch::LinkState;
-use crate::verify;
+use crate::{gossip, verify};
 
 pub(crate) const NODES: usize = 5;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -51,6 +52,7 @@ pub(crate) async fn check(chaos: &ChaosCluster) {
     let order = leader_first(chaos).await;
     let (minority, majority) = order.split_at(2);
     let mut observers = observe(chaos).await;
+    let read = gossip::write(chaos, &order, &Clock::default(), "whole").await;
     for (from, to) in chaos.network.links() {
         if minority.contains(&from) != minority.contains(&to) {
             chaos.network.set(from, to, LinkState::Cut);
@@ -68,6 +70,8 @@ pub(crate) async fn check(chaos: &ChaosCluster) {
             observer.expect_readiness(quorum).await;
         }
     }
+    gossip::write(chaos, minority, &read, "minority").await;
+    gossip::write(chaos, majority, &read, "majority").await;
     let old_leader = chaos.id(minority[0]);
     let is_down = |event: &_| matches!(event, NodeDown { node, .. } if *node == old_leader);
     observers[majority[0]].expect("failure", is_down).await;
@@ -78,6 +82,8 @@ pub(crate) async fn check(chaos: &ChaosCluster) {
     let (code, output) = status(chaos, majority[0]).await;
     assert_eq!(code, Some(0), "{output}");
     heal(chaos, &mut observers, &order).await;
+    let both = gossip::expect(chaos, &order, &["minority", "majority"]).await;
+    gossip::write(chaos, &order, &both, "merged").await;
     let is_up = |event: &_| matches!(event, NodeUp { node, .. } if *node == old_leader);
     observers[majority[0]].expect("recovery", is_up).await;
 

@@ -2,8 +2,10 @@
 
 pub mod access;
 pub mod agent;
+pub mod agent_log;
 pub mod attestation;
 pub mod council;
+pub mod gossip;
 pub mod health;
 pub mod history;
 pub mod idempotency;
@@ -18,5 +20,7 @@ pub mod replay;
 pub mod revision;
 pub mod rollout;
 pub mod sharding;
+pub mod swarm;
 pub mod task;
 pub mod view;
+pub mod worker;

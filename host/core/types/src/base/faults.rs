@@ -69,6 +69,8 @@ pub struct Bugs {
     pub completion_doubled: Option<u64>,
     /// ledger: a task whose lease is lost is not queued again.
     pub requeue_lost: bool,
+    /// ledger: a replica whose node is down or removed is not replaced.
+    pub replica_not_replaced: bool,
     /// ledger: any token ends a lease.
     pub fence_ignored: bool,
     /// ledger: every lease of a shard has the same token.
@@ -97,6 +99,8 @@ pub struct Bugs {
     pub changes_skipped: bool,
     /// ledger: a watch on a compacted revision continues without an error.
     pub compaction_unreported: bool,
+    /// gossip: a node skips the keys of an anti-entropy page, but records that it has seen them.
+    pub gossip_repair_skipped: bool,
 }
 
 impl Faults {

@@ -86,3 +86,9 @@ pub const FEATURE_LEVEL_FAILURE_HANDLING: u32 = 11;
 
 /// The feature level that adds API tokens, invitations, automatic voters and draining.
 pub const FEATURE_LEVEL_ACCESS: u32 = 12;
+
+/// The feature level that adds worker nodes, deployments, and calls and queues for external workers.
+pub const FEATURE_LEVEL_WORKERS: u32 = 13;
+
+/// The feature level that adds swarms and gossip keys.
+pub const FEATURE_LEVEL_SWARMS: u32 = 14;

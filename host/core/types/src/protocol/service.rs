@@ -4,15 +4,18 @@
 //! Any node accepts any request and forwards it if needed; writes go to their group's leader.
 //! Writes are idempotent, so a node can retry them with a new leader.
 
+mod gossip;
 mod request;
 
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::gossip::{GossipKeys, GossipResults};
 pub use self::request::{AgentFilter, Consistency, Reply, Request, RolloutAction, TaskFilter};
 use crate::access::TokenInfo;
 use crate::council::{CouncilReply, CouncilRequest};
@@ -109,6 +112,12 @@ pub type ReplyFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 pub trait Source<T>: Send {
     /// The next item.
     fn next(&mut self) -> BorrowedFuture<'_, Option<T>>;
+
+    /// Waits until a stream that starts "from now" has fixed its start. A worker node needs a round
+    /// trip to a server for that. If the stream cannot be opened, its next item is the error.
+    fn opened(&mut self) -> BorrowedFuture<'_, ()> {
+        Box::pin(async {})
+    }
 }
 
 /// A boxed future that borrows from its source.
@@ -165,6 +174,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// is too slow or the revision has been compacted.
     fn events(&self, after: Option<EventRevision>) -> Box<dyn Source<Result<Event, RequestError>>>;
 
+    /// Like `events` from now on, but may leave out the events that are not about this task.
+    fn task_events(&self, _task: TaskId) -> Box<dyn Source<Result<Event, RequestError>>> {
+        self.events(None)
+    }
+
     /// Streams this node's failure events: the retained ones after an id (all of them for `None`),
     /// and then new ones. The stream ends with an error if some of those events have been dropped.
     fn cluster_events(
@@ -178,6 +192,11 @@ pub trait NodeService: Send + Sync + 'static {
     /// have expired.
     fn token(&self, _hash: &Digest) -> Option<TokenInfo> {
         None
+    }
+
+    /// Returns this node's gossip keys. Fails if the cluster's feature level is too low for them.
+    fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {
+        Err(RequestError::Conflict("this node serves no gossip keys".to_owned()))
     }
 
     /// Returns the cluster's shard layout.

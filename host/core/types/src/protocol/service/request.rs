@@ -10,7 +10,9 @@ use crate::agent::{
     AgentDetail, AgentSpec, CapabilitySet, LivenessChange, LoadSample, Promote, Promoted,
     Registration,
 };
+use crate::agent_log::LogLine;
 use crate::attestation::AttemptResult;
+use crate::deployment::{DeploymentRequest, DeploymentView};
 use crate::error::RequestError;
 use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
 use crate::idempotency::Idempotency;
@@ -18,17 +20,19 @@ use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
 use crate::limits::{
     FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
 };
-use crate::member::NewVoters;
+use crate::member::{MemberDetail, NewVoters, NodeRequest};
 use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use crate::progress::Progress;
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
 use crate::rollout::{Plan, VersionStats};
+use crate::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use crate::task::{Payload, Submission, TaskState};
 use crate::view::{
     AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskPage,
     TaskView,
 };
+use crate::worker::{Work, WorkerRequest};
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -131,6 +135,8 @@ pub enum Request {
         /// Tokens of the leases that the worker knows about. If set, its other leases are resent.
         holding: Option<Vec<Token>>,
     },
+    /// Polls, reports several results or replies to calls, on behalf of an external worker.
+    Worker(WorkerRequest),
     /// Renews one lease.
     Renew(TaskId, Token),
     /// Completes a task.
@@ -238,12 +244,18 @@ pub enum Request {
     RemoveTasks(TaskSelector),
     /// Registers an agent, possibly as a standby.
     RegisterAgent(Registration),
+    /// Changes a swarm's members or leader.
+    ChangeSwarm(SwarmChange),
+    /// Reads a swarm, or sends a message to it. The receiving node serves this itself.
+    Swarm(SwarmRequest, Consistency),
     /// Marks agents as down, or revives them.
     SetLiveness(Vec<LivenessChange>),
     /// Promotes a standby, with a reason.
     Promote(Promote, String),
     /// Lists registered agents with their status.
     AgentDetails(AgentFilter, Consistency),
+    /// Lists one page of the agents that match a query, with their status.
+    FindAgents(crate::agent::AgentQuery, Consistency),
     /// Reads one agent, even if its registration has ended.
     Agent(AgentId, Consistency),
     /// Changes the durable keys of a role, unless this incarnation is not its primary.
@@ -278,6 +290,10 @@ pub enum Request {
     GrowVoters(GroupId),
     /// Reserves voters that an operator has chosen. The group's leader sends this.
     ReserveChosen(NewVoters),
+    /// Admits a worker node, sets labels, or lists the members with their roles.
+    Nodes(NodeRequest),
+    /// Changes or reads the deployments, or reads the logs of hosted agents.
+    Deployment(DeploymentRequest),
 }
 
 impl Request {
@@ -288,9 +304,16 @@ impl Request {
         match self {
             Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
             Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::ChangeSwarm(_) => crate::limits::FEATURE_LEVEL_SWARMS,
+            Self::Nodes(request) => request.level(),
+            Self::ChangeAccess(AccessChange::InviteWorkers(_)) => {
+                crate::limits::FEATURE_LEVEL_WORKERS
+            }
+            Self::Deployment(request) => request.level(),
+            Self::Worker(_) => crate::limits::FEATURE_LEVEL_WORKERS,
+            Self::RegisterAgent(registration) => registration.level(),
             Self::RetryTasks(_)
             | Self::RemoveTasks(_)
-            | Self::RegisterAgent(_)
             | Self::SetLiveness(_)
             | Self::Promote(..)
             | Self::AgentKv(..)
@@ -316,9 +339,11 @@ impl Request {
         matches!(
             self,
             Self::Membership(_)
+                | Self::Nodes(NodeRequest::Admit(..))
                 | Self::ApplyPolicy { .. }
                 | Self::ControlRollout { .. }
                 | Self::ChangeRegistry(_)
+                | Self::Deployment(_)
                 | Self::Promote(..)
                 | Self::ChangeAccess(_)
                 | Self::AdmitMember(..)
@@ -359,6 +384,10 @@ pub enum Reply {
     Agents(Vec<AgentView>),
     /// To `Take`; empty if the wait timed out.
     Leases(Vec<LeaseGrant>),
+    /// To `Take`, instead of `Leases`, if the worker takes calls.
+    Work(Work),
+    /// To a worker's results or replies: one answer for each, in order.
+    Reported(Vec<Result<(), RequestError>>),
     /// To `Renew` and `KeepAlive`: the lease's TTL from now, milliseconds.
     Renewed(u64),
     /// To `Kv`: one response per request, in order.
@@ -392,8 +421,12 @@ pub enum Reply {
     Explanation(#[serde(with = "crate::recovery::unflattened")] Box<TaskExplanation>),
     /// To `RetryTasks` and `RemoveTasks`.
     TasksChanged(TasksChanged),
+    /// To `Swarm`.
+    Swarm(SwarmReply),
     /// To `Promote`.
     Promoted(Promoted),
+    /// To `FindAgents`.
+    AgentPage(crate::agent::AgentPage),
     /// To `AgentDetails`.
     AgentDetails(Vec<AgentDetail>),
     /// To `Agent`.
@@ -410,6 +443,12 @@ pub enum Reply {
     Access(AccessList),
     /// To `Join`: the node's id.
     Joined(NodeId),
+    /// To `NodeRequest::List`.
+    MemberDetails(Vec<MemberDetail>),
+    /// To a read of deployments.
+    Deployments(Vec<DeploymentView>),
+    /// To a read of agents' logs, oldest first.
+    AgentLogs(Vec<LogLine>),
     /// To every other request: success.
     Done,
 }

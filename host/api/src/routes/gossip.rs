@@ -1,0 +1,96 @@
+//! `/v1/gossip`: gossip keys. Every handler runs on this node alone, so none needs a quorum.
+
+use axum::Json;
+use axum::response::IntoResponse;
+use axum::response::sse::Event as SseEvent;
+use quorate_types::error::check_size;
+use quorate_types::gossip::{GossipEntry, GossipWrite, VALUE_BYTES_MAX};
+use quorate_types::http::{GossipBatch, GossipOutcome, GossipOutcomes, key_warning};
+use quorate_types::kv::key::check_key;
+use quorate_types::limits::KEY_BYTES_MAX;
+use quorate_types::service::GossipResults;
+use quorate_types::{RequestError, parse};
+
+use crate::server::sse::{SseSource, problem_event, sse};
+use crate::server::{ApiError, ApiResult, Input, only};
+
+pub(crate) async fn one(input: &Input) -> ApiResult {
+    let found = input.api.node.gossip()?.get(&input.namespace(), &input.segment)?;
+    let missing = || RequestError::NotFound(format!("gossip key `{}`", input.segment));
+    Ok(Json(found.ok_or_else(missing)?).into_response())
+}
+
+pub(crate) async fn put(input: &Input) -> ApiResult {
+    check_key(&input.segment)?;
+    let ttl_ms = input.params.text("ttl_ms").map(parse::millis).transpose().map_err(|error| {
+        let detail = format!("the query parameter `ttl_ms` is invalid: {error}");
+        ApiError::invalid(detail, "pass a number of milliseconds, or a duration such as 30s")
+    })?;
+    let lww = input.params.flag("lww")?.unwrap_or(false);
+    let value = input.bytes("the value", VALUE_BYTES_MAX as u64).await?;
+    let mut write = GossipWrite::put(input.segment.clone(), value);
+    (write.lww, write.ttl_ms) = (lww, ttl_ms);
+    write_one(input, write)
+}
+
+pub(crate) async fn delete(input: &Input) -> ApiResult {
+    write_one(input, GossipWrite::delete(input.segment.clone()))
+}
+
+fn write_one(input: &Input, mut write: GossipWrite) -> ApiResult {
+    write.clock = input.params.one("clock")?;
+    Ok(Json(only(write_all(input, vec![write])?)??).into_response())
+}
+
+fn write_all(input: &Input, writes: Vec<GossipWrite>) -> Result<GossipResults, ApiError> {
+    let puts = writes.iter().filter(|write| !write.delete);
+    puts.filter_map(|write| key_warning(&write.key)).for_each(|warning| input.warn(warning));
+    let identity = input.identity(&input.key_scope(), &writes);
+    Ok(input.api.node.gossip()?.write(&input.namespace(), writes, identity)?)
+}
+
+pub(crate) async fn batch(input: &Input) -> ApiResult {
+    let GossipBatch { writes } = input.json().await?;
+    let results = write_all(input, writes)?.into_iter().map(|result| match result {
+        Ok(written) => GossipOutcome::Done(written),
+        Err(error) => GossipOutcome::Problem(Box::new(error.into())),
+    });
+    Ok(Json(GossipOutcomes { results: results.collect() }).into_response())
+}
+
+pub(crate) async fn list(input: &Input) -> ApiResult {
+    let (prefix, cursor) = (input.params.text("prefix"), input.params.text("cursor"));
+    let limit = input.params.page_size()? as usize;
+    let keys = input.api.node.gossip()?;
+    let page = keys.list(&input.namespace(), prefix.unwrap_or_default(), cursor, limit)?;
+    Ok(Json(page).into_response())
+}
+
+pub(crate) async fn watch(input: &Input) -> ApiResult {
+    if input.after::<String>()?.is_some() {
+        return Err(ApiError::invalid(
+            "gossip keys have no history, so a watch cannot resume at a Last-Event-ID",
+            "pass initial=true to get the current state of every key first",
+        ));
+    }
+    let prefix = input.params.text("prefix").unwrap_or_default();
+    check_size("the prefix", prefix.len(), KEY_BYTES_MAX)?;
+    let initial = input.params.flag("initial")?.unwrap_or(false);
+    let (keys, namespace) = (input.api.node.gossip()?, input.namespace());
+    let feed = SseSource::open(&input.api, false, |_node| keys.watch(&namespace, prefix, initial));
+    let feed = feed.await?;
+    Ok(sse(futures::stream::unfold(Some(feed), step)))
+}
+
+type Feed = Option<SseSource<GossipEntry>>;
+
+async fn step(feed: Feed) -> Option<(Result<SseEvent, axum::Error>, Feed)> {
+    let mut feed = feed?;
+    Some(match feed.next().await? {
+        Ok(entry) => {
+            let event = if entry.values.is_empty() { "deleted" } else { "put" };
+            (SseEvent::default().event(event).json_data(entry), Some(feed))
+        }
+        Err(error) => (problem_event(&error.into()), None),
+    })
+}

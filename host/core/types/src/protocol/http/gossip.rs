@@ -1,0 +1,31 @@
+//! The bodies of `POST /v1/gossip:batch`.
+
+use serde::{Deserialize, Serialize};
+
+use crate::gossip::{GossipWrite, GossipWritten};
+use crate::problem::Problem;
+
+/// Independent writes of gossip keys, which are applied in order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct GossipBatch {
+    /// The writes.
+    pub writes: Vec<GossipWrite>,
+}
+
+/// The result of one write of a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum GossipOutcome {
+    /// The write was applied.
+    Done(GossipWritten),
+    /// The write was rejected.
+    Problem(Box<Problem>),
+}
+
+/// The results of a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct GossipOutcomes {
+    /// One result for each write, in order.
+    pub results: Vec<GossipOutcome>,
+}
