@@ -113,7 +113,7 @@ impl HttpEgress {
         if !rules.any(|rule| rule_matches(rule, authority.as_str())) {
             return Err(RequestError::Denied(format!(
                 "host `{authority}` is not allowed (this agent may reach {}); add it to `http` \
-         under [[agent]] in the config file",
+         under [[agent]] in the config file, or deploy the agent with `--http`",
                 if hosts.is_empty() { "no host".to_owned() } else { hosts.join(", ") }
             )));
         }
@@ -169,6 +169,14 @@ fn rule_for<'a>(rule: &'a str, scheme: &str) -> Option<&'a str> {
     named.eq_ignore_ascii_case(scheme).then_some(host)
 }
 
+/// Whether `allowlist` allows every request that `rule` allows.
+pub fn covers(allowlist: &[String], rule: &str) -> bool {
+    ["http", "https"].into_iter().all(|scheme| {
+        let mut allowed = allowlist.iter().filter_map(|entry| rule_for(entry, scheme));
+        rule_for(rule, scheme).is_none_or(|host| allowed.any(|entry| rule_matches(entry, host)))
+    })
+}
+
 /// Explains why an allowlist rule can never match, if that is so.
 pub fn rule_warning(rule: &str) -> Option<String> {
     let host = rule_for(rule, "http").or_else(|| rule_for(rule, "https")).unwrap_or_default();
@@ -211,6 +219,22 @@ mod tests {
             body: Bytes::new(),
             timeout_ms: 60_000,
         }
+    }
+
+    #[test]
+    fn allowlist_covers_only_narrower_rules() {
+        let allowlist = ["*.example.org", "https://a.test", "b.test:8443"].map(str::to_owned);
+        for rule in
+            ["x.example.org", "*.example.org", "*.x.example.org", "https://A.test/", "b.test:8443"]
+        {
+            assert!(covers(&allowlist, rule), "{rule}");
+        }
+        for rule in
+            ["example.org", "*.org", "x.example.org:81", "a.test", "http://a.test", "b.test"]
+        {
+            assert!(!covers(&allowlist, rule), "{rule}");
+        }
+        assert!(!covers(&[], "a.test"));
     }
 
     /// Serves one request with a fixed response. The task returns the request that it received.

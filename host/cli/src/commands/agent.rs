@@ -1,4 +1,7 @@
-//! `quorate agent`: lists, inspects, promotes, upgrades, rolls back and removes agents.
+//! `quorate agent`: lists, inspects, deploys, promotes, upgrades, rolls back and removes agents.
+
+mod deploy;
+mod logs;
 
 use quorate_types::agent::{AgentDetail, Promoted};
 use quorate_types::http::AgentDetails;
@@ -10,7 +13,7 @@ use serde::Serialize;
 use super::{Session, consistency, or_dash, time_text, warn_of_capabilities};
 use crate::args::AgentCommand;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice, quote};
+use crate::output::{Table, comma_list, notice, quote};
 use quorate_client::{PolicyOptions, PolicySource};
 use quorate_node::conformance::{agent_name, world_of};
 use quorate_types::plugin::agent_slot;
@@ -24,14 +27,32 @@ struct AgentRemoved {
 impl Session<'_> {
     pub(super) async fn agent(&self, cmd: &AgentCommand) -> anyhow::Result<()> {
         match cmd {
-            AgentCommand::Ls { capabilities, stale } => {
+            AgentCommand::Ls { capabilities, stale, limit, cursor }
+                if limit.is_some() || cursor.is_some() =>
+            {
+                warn_of_capabilities(capabilities);
+                let query = quorate_types::agent::AgentQuery {
+                    namespace: self.global.given_namespace().map(str::to_owned),
+                    capabilities: capabilities.clone().into(),
+                    callable: false,
+                    after: *cursor,
+                    limit: *limit,
+                };
+                let page = self.client.find_agents(&query, consistency(*stale)).await?;
+                let cursor = page.cursor.map(|cursor| cursor.to_string());
+                let response = AgentDetails { agents: page.agents, cursor, stale: *stale };
+                self.output.list(&response, &response.agents, rows)?;
+                self.output.more(response.cursor.as_deref());
+                Ok(())
+            }
+            AgentCommand::Ls { capabilities, stale, .. } => {
                 warn_of_capabilities(capabilities);
                 let mut agents =
                     self.client.agent_details(capabilities, consistency(*stale)).await?;
                 if let Some(namespace) = self.global.given_namespace() {
                     agents.retain(|detail| detail.agent.spec.namespace == namespace);
                 }
-                let response = AgentDetails { agents, stale: *stale };
+                let response = AgentDetails { agents, cursor: None, stale: *stale };
                 self.output.list(&response, &response.agents, rows)
             }
             AgentCommand::Get { agent, stale } => {
@@ -50,7 +71,11 @@ impl Session<'_> {
             AgentCommand::Apply { component, plugin, force } => {
                 self.apply_agent(component, plugin.as_deref(), *force).await
             }
-            AgentCommand::Rollback { plugin } => self.roll_back(&agent_slot(plugin)).await,
+            AgentCommand::Rollback { plugin } => {
+                self.roll_back(&agent_slot(plugin)).await?;
+                self.await_upgrade(plugin).await.map(drop)
+            }
+            AgentCommand::Deployment(cmd) => self.deployment(cmd).await,
             AgentCommand::Rm { agent } => self.remove_agent(agent).await,
         }
     }
@@ -62,44 +87,28 @@ impl Session<'_> {
         force: bool,
     ) -> anyhow::Result<()> {
         let source = self.source_of(component, None).await?;
-        if let PolicySource::Component(bytes, _name) = &source
-            && world_of(bytes).is_ok_and(|world| world.name() != "agent")
-        {
-            let message = format!("{component} is a policy, not an agent");
-            return Err(fatal(
-                Exit::Usage,
-                message,
-                format!("quorate policy apply {}", quote(component)),
-            ));
+        if let PolicySource::Component(bytes, _name) = &source {
+            check_is_agent(component, bytes)?;
         }
         let plugin = match (plugin, &source) {
             (Some(plugin), _) => plugin.to_owned(),
-            (None, PolicySource::Component(bytes, _name)) => {
-                agent_name(bytes).map_err(|reason| {
-                    fatal(
-                        Exit::CheckFailed,
-                        reason,
-                        format!("quorate plugin check {}", quote(component)),
-                    )
-                })?
-            }
+            (None, PolicySource::Component(bytes, _name)) => declared_name(component, bytes)?,
             (None, PolicySource::Blob(_, name)) => name.clone(),
-            (None, PolicySource::Builtin(name)) => {
-                let message =
-                    format!("`{name}` is neither a file nor a plugin stored in the cluster");
-                let next = "pass a component file, or a NAME@VERSION from `quorate plugin ls`";
-                return Err(fatal(Exit::NotFound, message, next));
-            }
+            (None, PolicySource::Builtin(name)) => return Err(not_a_component(name)),
         };
         let terms = PolicyOptions { force, allow_slow: true, ..PolicyOptions::default() };
         let slot = agent_slot(&plugin);
         let applied = self.client.apply_policy(&slot, source, terms).await?;
+        let is_deployed = self.await_upgrade(&plugin).await? > 0;
         // The apply has succeeded, so a failure of this optional check is ignored.
         let nodes = self.client.cluster().await.unwrap_or_default();
-        if !nodes.is_empty() && !nodes.iter().any(|node| node.policies.contains_key(&slot)) {
+        let is_hosted =
+            nodes.is_empty() || nodes.iter().any(|node| node.policies.contains_key(&slot));
+        if !is_deployed && !is_hosted {
             notice(&format!(
-                "note: no node hosts an agent of `{plugin}`; add an [[agent]] to a node's \
-                 config file, or try it with `quorate dev --plugin DIR`"
+                "note: no node hosts an agent of `{plugin}`; run `quorate agent deploy {}`, or add \
+                 an [[agent]] to a node's config file",
+                quote(component)
             ));
         }
         self.print_policy(&applied).await
@@ -108,30 +117,71 @@ impl Session<'_> {
     async fn remove_agent(&self, agent: &str) -> anyhow::Result<()> {
         let AgentView { id, incarnation, .. } =
             self.find_agent(agent, Consistency::Linearizable).await?;
+        // The note is optional, and older nodes cannot describe one agent.
+        let detail = self.client.agent(id, Consistency::Stale).await.ok();
+        if let Some(name) = detail.and_then(|response| response.agent.options.deployment) {
+            let (name, flag) = (quote(name), self.namespace_flag());
+            notice(&format!(
+                "note: {id} is a replica and will return; to stop it for good: quorate agent \
+                 undeploy {name}{flag}"
+            ));
+        }
         self.client.deregister(id, incarnation).await?;
         self.output.emit(&AgentRemoved { id, retired: true }, |_| format!("{id} removed"))
     }
 
-    /// Finds an agent by its id, or else by its name in the namespace.
-    async fn find_agent(
+    /// Looks up an agent by its id, or else by its name in the namespace.
+    async fn lookup_agent(
         &self,
         wanted: &str,
         consistency: Consistency,
-    ) -> anyhow::Result<AgentView> {
+    ) -> anyhow::Result<Option<AgentView>> {
         let (id, namespace) = (wanted.parse::<AgentId>().ok(), self.global.namespace());
         let is_wanted = |agent: &AgentView| match id {
             Some(id) => agent.id == id,
             None => agent.spec.name == wanted && agent.spec.namespace == namespace,
         };
-        let agents = self.client.agents(&[], consistency).await?;
-        let Some(agent) = agents.into_iter().find(is_wanted) else {
-            let unnamed = || format!("no agent in namespace `{namespace}` is named `{wanted}`");
-            let message = id.map_or_else(unnamed, |id| format!("{id} does not exist"));
+        Ok(self.client.agents(&[], consistency).await?.into_iter().find(is_wanted))
+    }
+
+    pub(super) async fn find_agent(
+        &self,
+        wanted: &str,
+        consistency: Consistency,
+    ) -> anyhow::Result<AgentView> {
+        let Some(agent) = self.lookup_agent(wanted, consistency).await? else {
+            let namespace = self.global.namespace();
+            let message = match wanted.parse::<AgentId>() {
+                Ok(id) => format!("{id} does not exist"),
+                Err(_name) => format!("no agent in namespace `{namespace}` is named `{wanted}`"),
+            };
             return Err(fatal(Exit::NotFound, message, "quorate agent ls"));
         };
         self.check_namespace(agent.id, &agent.spec.namespace)?;
         Ok(agent)
     }
+}
+
+fn check_is_agent(component: &str, bytes: &[u8]) -> anyhow::Result<()> {
+    if !world_of(bytes).is_ok_and(|world| world.name() != "agent") {
+        return Ok(());
+    }
+    let next = format!("quorate policy apply {}", quote(component));
+    Err(fatal(Exit::Usage, format!("{component} is a policy, not an agent"), next))
+}
+
+fn declared_name(component: &str, bytes: &[u8]) -> anyhow::Result<String> {
+    let next = format!("quorate plugin check {}", quote(component));
+    agent_name(bytes).map_err(|reason| fatal(Exit::CheckFailed, reason, next))
+}
+
+fn not_a_component(name: &str) -> anyhow::Error {
+    let message = format!("`{name}` is neither a file nor a plugin stored in the cluster");
+    fatal(
+        Exit::NotFound,
+        message,
+        "pass a component file, or a NAME@VERSION from `quorate plugin ls`",
+    )
 }
 
 fn promoted_line(Promoted { agent, name, previous, .. }: &Promoted) -> String {
@@ -184,8 +234,14 @@ fn fields(detail: &AgentDetail) -> Table {
     table.field("capabilities", agent.spec.capabilities.names().join(", "));
     table.field("leases", agent.leases);
     table.field("slots", agent.spec.slots);
+    for (name, values) in [("swarms", &detail.options.swarms), ("queues", &detail.options.queues)] {
+        if !values.is_empty() {
+            table.field(name, comma_list(values));
+        }
+    }
     let optional = [
         ("standby for", &detail.standby_for),
+        ("deployment", &detail.options.deployment),
         ("role", &detail.role),
         ("keys", &detail.keys),
         ("reason", &detail.reason),

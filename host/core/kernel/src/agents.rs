@@ -5,20 +5,28 @@
 //! The log also assigns the node an incarnation. When the log ends that incarnation, because peers
 //! declared the node down, everything here is fenced: the node drops its tasks and registers again.
 
+mod call_polls;
 mod calls;
+mod deployments;
 mod external;
 mod hosted;
 mod lifecycle;
 mod liveness;
+mod replicas;
 mod running_tasks;
 mod standby;
 mod supervision;
 mod tasks;
 mod versions;
+mod worker_calls;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_ledger::{AgentFeed, Ledger};
+use quorate_types::agent_log::LogLine;
+use quorate_types::deployment::DeploymentRequest;
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rng::Rng;
 use quorate_types::service::AgentFilter;
@@ -26,21 +34,30 @@ use quorate_types::{
     AgentId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, NodeId, Reply,
     RequestError, TaskId, TaskState, Time,
 };
+use quorate_types::{attestation::AttemptResult, worker::WorkerCallId};
 
+#[cfg(test)]
+pub(crate) use self::call_polls::Pull;
+pub(crate) use self::call_polls::RelayFrame;
 pub(crate) use self::calls::CallKey;
 use self::calls::HostedCalls;
+use self::deployments::Deployments;
 pub(crate) use self::external::Poll;
 use self::external::Workers;
 use self::hosted::HostedAgents;
 use self::lifecycle::Lifecycle;
 use self::liveness::Liveness;
 pub(crate) use self::liveness::Sighting;
+use self::replicas::Replicas;
 use self::running_tasks::{LeaseKey, RunningTasks};
 use self::versions::AgentVersions;
+use self::worker_calls::WorkerCalls;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, unexpected};
-use crate::io::{Effect, KernelConfig, PreparationError, WorkId, WorkResult};
+use crate::io::{
+    Effect, KernelConfig, PreparationError, PreparedComponent, Ticket, WorkId, WorkResult,
+};
 use crate::message::{Message, PendingId, Purpose, Target, ToCluster};
 
 /// The pause before a failed registration or report is retried: about one election. Without it, an
@@ -57,14 +74,20 @@ const STARTS_BATCH: usize = 4096;
 #[derive(Debug)]
 pub(crate) enum ToAgents {
     Poll(Poll),
+    /// An external worker's replies to calls that this node holds.
+    Replies(PendingId, Vec<(WorkerCallId, AttemptResult)>),
+    PublishWorkerLoads,
     Progress(PendingId, TaskId),
     List(PendingId, AgentFilter),
+    Find(PendingId, quorate_types::agent::AgentQuery),
     Describe(PendingId, AgentId),
     /// The failure policy asks to replace this primary by its standby, for this reason.
     PromoteStandby(AgentId, String),
     /// A component was compiled for this slot and has these capabilities.
     ComponentReady(String, Digest, CapabilitySet),
     VersionPrepared(Digest, Result<(), PreparationError>),
+    Deployment(PendingId, DeploymentRequest),
+    DeploymentPrepared(Ticket, Result<PreparedComponent, PreparationError>),
     NodeRegistered(OpResult),
     Registered(usize, Operation, OpResult),
     Reported(Operation, OpResult),
@@ -80,14 +103,20 @@ pub(crate) struct Agents {
     hosted: HostedAgents,
     lifecycle: Lifecycle,
     versions: AgentVersions,
+    replicas: Replicas,
+    deployments: Deployments,
+    records: AgentFeed,
+    /// The previous state of each group.
+    applied: BTreeMap<GroupId, Arc<Ledger>>,
     tasks: RunningTasks,
     calls: HostedCalls,
     workers: Workers,
+    worker_calls: WorkerCalls,
     liveness: Liveness,
     /// The system group's index up to which promotions were reported, once this node is in the log.
     promotions_seen: Option<Index>,
     /// Hosted agents that have sent their plugin's name after they registered.
-    plugin_reported: BTreeSet<(AgentId, Incarnation)>,
+    plugin_reported: BTreeMap<usize, Incarnation>,
     last_work: u64,
     heartbeat_at: Time,
     /// Started tasks with a start timeout, still to be reported to the leaders.
@@ -104,12 +133,17 @@ impl Agents {
             hosted: HostedAgents::new(config.agents.iter().map(|agent| agent.slots)),
             lifecycle: Lifecycle::new(config),
             versions: AgentVersions::new(config),
+            replicas: Replicas::default(),
+            deployments: Deployments::default(),
+            records: AgentFeed::default(),
+            applied: BTreeMap::new(),
             tasks: RunningTasks::default(),
             calls: HostedCalls::default(),
             workers: Workers::default(),
+            worker_calls: WorkerCalls::default(),
             liveness: Liveness::default(),
             promotions_seen: None,
-            plugin_reported: BTreeSet::new(),
+            plugin_reported: BTreeMap::new(),
             last_work: 0,
             heartbeat_at: Time::ZERO,
             started: Vec::new(),
@@ -129,9 +163,12 @@ impl Agents {
             self.register_node_at,
             self.lifecycle.poll_timeout(),
             self.versions.poll_timeout(),
+            self.replicas.poll_timeout(),
+            self.deployments.poll_timeout(),
             self.tasks.next_due(),
             self.calls.poll_timeout(),
             self.workers.poll_timeout(),
+            self.worker_calls.poll_timeout(),
             self.liveness.poll_timeout(),
         ];
         timeouts.into_iter().flatten().chain([self.heartbeat_at]).min()
@@ -140,8 +177,15 @@ impl Agents {
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, message: ToAgents) {
         match message {
             ToAgents::Poll(poll) => self.on_poll(cx, poll),
+            ToAgents::Replies(id, replies) => self.on_replies(cx, id, replies),
+            ToAgents::PublishWorkerLoads => self.worker_calls.publish_loads(cx, cluster),
             ToAgents::Progress(id, task) => {
                 cx.reply(id, Reply::Progress(self.tasks.progress(task)))
+            }
+            ToAgents::Find(id, query) => {
+                let mut page = cx.view.agent_page(&query);
+                page.agents.iter_mut().for_each(|agent| self.liveness.describe(cx, cluster, agent));
+                cx.reply(id, Reply::AgentPage(page));
             }
             ToAgents::List(id, filter) => {
                 let mut agents = cx.view.agent_details(&filter);
@@ -165,6 +209,11 @@ impl Agents {
                 }
                 self.sync_versions(cx);
             }
+            ToAgents::Deployment(id, request) => self.deployments.serve(cx, id, request),
+            ToAgents::DeploymentPrepared(ticket, result) if self.deployments.owns(ticket) => {
+                self.deployments.on_checked(cx, ticket, result);
+            }
+            ToAgents::DeploymentPrepared(ticket, result) => self.on_loaded(cx, ticket, result),
             ToAgents::NodeRegistered(result) => self.on_node_registered(cx, result),
             ToAgents::Registered(index, sent, result) => {
                 self.on_registered(cx, index, &sent, result)
@@ -175,6 +224,7 @@ impl Agents {
     }
 
     pub(crate) fn on_request_closed(&mut self, cx: &Ctx<'_>, id: PendingId) {
+        self.deployments.on_request_closed(id);
         if let Some((agent, incarnation)) = self.workers.close_poll(id) {
             self.liveness.on_contact(cx, agent, incarnation);
         }
@@ -182,6 +232,10 @@ impl Agents {
 
     pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, workers: &[Sighting]) {
         self.liveness.on_seen(cx, workers);
+    }
+
+    pub(crate) fn on_logs(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, lines: Vec<LogLine>) {
+        self.deployments.on_logs(cx, ticket, lines);
     }
 
     fn next_work_id(&mut self) -> WorkId {
@@ -226,6 +280,7 @@ impl Agents {
         tracing::warn!(node = %cx.config.node, "this node was declared down; registering again");
         let running: Vec<WorkId> = self.tasks.leases().map(|(_lease, work)| work).collect();
         running.into_iter().for_each(|work| self.drop_task(cx, work));
+        self.reset_replicas(cx);
         self.hosted.unregister_all();
         self.lifecycle.cancel_registrations();
         self.node_incarnation = None;
@@ -238,21 +293,29 @@ impl Agents {
         if group == GroupId::SYSTEM && self.is_fenced(cx) {
             self.on_fenced(cx);
         }
-        let own = cx.config.node;
-        let is_local_agent =
-            |event: &EventKind| matches!(event, EventKind::AgentUp { node, .. } if *node == own);
         let is_replay = self.promotions_seen.is_none();
         let is_task = |event: &EventKind| matches!(event, EventKind::Task { .. });
+        let Some(ledger) = cx.view.group(group) else { return };
+        let before = self.applied.insert(group, Arc::clone(ledger));
+        if group == GroupId::SYSTEM {
+            let mut changed: Vec<_> = self.records.poll(ledger).iter().map(|it| it.id).collect();
+            if before.as_ref().is_none_or(|it| it.feature_level() != ledger.feature_level()) {
+                changed.extend(self.hosted.registered().iter().map(|(_index, (agent, _))| *agent));
+            }
+            for agent in changed {
+                self.hosted.find(agent).into_iter().for_each(|index| self.sync_agent(cx, index));
+                self.reject_ended_polls(cx, agent);
+            }
+        }
         if events.is_empty() {
             // A snapshot may have replaced the entries.
-            self.sync_incarnations(cx);
-            self.reconcile_leases(cx);
-        } else if events.iter().any(is_local_agent) && self.sync_incarnations(cx) {
-            self.reconcile_leases(cx);
+            if before.is_none_or(|before| !before.has_leases_of(ledger)) {
+                self.reconcile_leases(cx);
+                self.reconcile_workers(cx);
+            }
         }
         if group == GroupId::SYSTEM && (events.is_empty() || !events.iter().all(is_task)) {
-            self.sync_roles(cx);
-            self.reject_ended_polls(cx);
+            self.report_promotions(cx);
         }
         for event in events {
             if let (EventKind::AgentUp { agent, incarnation, .. }, false) = (event, is_replay) {
@@ -300,9 +363,12 @@ impl Agents {
         if self.register_node_at.take_if(|at| *at <= cx.now.mono).is_some() {
             self.register_node(cx);
         }
+        self.deployments.tick(cx);
+        self.tick_replicas(cx);
         self.tick_lifecycle(cx);
         self.tick_tasks(cx);
         self.tick_polls(cx);
+        self.tick_worker_calls(cx);
         self.liveness.tick(cx, self.workers.polling());
     }
 

@@ -158,7 +158,7 @@ impl Plugins {
             let status = if is_loaded { READY } else { fetch.last_error().unwrap_or(LOADING) };
             (slot.name().to_owned(), status.to_owned())
         });
-        let slots = agents.versions().slot_status(cx).into_iter();
+        let slots = agents.versions().slot_status(cx).into_iter().chain(agents.deployed_slots(cx));
         let slots =
             slots.map(|(slot, ready)| (slot, if ready { READY } else { LOADING }.to_owned()));
         slots.chain(policies).collect()
@@ -181,6 +181,7 @@ impl Plugins {
             trust: cx.trust(),
             dry_run: test.map(|(_, dry_run)| dry_run),
             in_use: self.in_use(cx, agents, &slot),
+            deployment: None,
         };
         let ticket = cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation));
         self.preparing.insert(ticket, (cause, slot));
@@ -210,9 +211,11 @@ impl Plugins {
         digest: Digest,
         result: Result<PreparedComponent, PreparationError>,
     ) {
-        let Some((cause, slot)) = self.preparing.remove(&ticket) else { return };
+        let Some((cause, slot)) = self.preparing.remove(&ticket) else {
+            return cx.post(ToAgents::DeploymentPrepared(ticket, result));
+        };
         let (result, origin) = match result {
-            Ok(PreparedComponent { origin, capabilities }) => {
+            Ok(PreparedComponent { origin, capabilities, .. }) => {
                 cx.post(ToAgents::ComponentReady(slot, digest, capabilities));
                 (Ok(()), origin)
             }

@@ -2,8 +2,11 @@
 //! with WebAssembly components, and the simulator with fakes.
 
 use bytes::Bytes;
-use quorate_kernel::{Preparation, PreparationError, PreparedComponent, WorkFailure, WorkOrder};
+use quorate_kernel::{
+    Hosting, Preparation, PreparationError, PreparedComponent, WorkFailure, WorkOrder,
+};
 use quorate_types::Payload;
+use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::progress::Listener;
 use quorate_types::service::ReplyFuture;
 
@@ -22,6 +25,12 @@ pub trait PluginHost: Send + Sync + 'static {
         preparation: Preparation,
         component: Bytes,
     ) -> ReplyFuture<Result<PreparedComponent, PreparationError>>;
+
+    /// Adds or removes a replica. The change applies to the work that is run after it.
+    fn host(&self, change: Hosting);
+
+    /// Returns the log lines that this node holds for an agent or a deployment, oldest first.
+    fn logs(&self, query: &LogQuery) -> Vec<LogLine>;
 
     /// Saves policy state for the node's next start, on a best-effort basis.
     fn save_policy_state(&self, state: Bytes) -> ReplyFuture<()>;

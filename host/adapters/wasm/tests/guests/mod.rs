@@ -244,6 +244,15 @@ pub(crate) fn agent(imports: &[&str], handle: &str) -> Vec<u8> {
     wrap(&agent_core(imports, handle), &packages, "quorate:agent/agent")
 }
 
+/// An agent that passes admission, whose clock stands at 0, and traps at every real start.
+pub(crate) fn agent_crashing_at_start() -> Vec<u8> {
+    let header = r#"#describe") (result i32)"#;
+    let trap = format!("{header} (if (i64.ne (call $now) (i64.const 0)) (then unreachable))");
+    let packages = ["common", "host", "agent"].map(|folder| package(&wit().join(folder)));
+    let core = agent_core(&["now"], "(call $internal)").replace(header, &trap);
+    wrap(&core, &packages, "quorate:agent/agent")
+}
+
 fn agent_core(imports: &[&str], handle: &str) -> String {
     let api = "quorate:agent/working@0.1.0";
     let rest = format!(

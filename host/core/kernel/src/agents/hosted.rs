@@ -39,10 +39,10 @@ impl HostedAgent {
     }
 }
 
-/// Hosted agents by their index in `KernelConfig::agents`.
+/// Hosted agents by their index: those of `KernelConfig::agents`, and then replicas.
 #[derive(Debug)]
 pub(super) struct HostedAgents {
-    table: Vec<HostedAgent>,
+    table: BTreeMap<usize, HostedAgent>,
     by_agent: BTreeMap<AgentId, usize>,
     /// Agents whose load may differ from the published sample.
     changed: BTreeSet<usize>,
@@ -50,13 +50,32 @@ pub(super) struct HostedAgents {
 
 impl HostedAgents {
     pub(super) fn new(slots: impl Iterator<Item = u32>) -> Self {
-        let idle = |slots| HostedAgent { slots, success_ppm: 1_000_000, ..HostedAgent::default() };
-        let table = slots.map(idle).collect();
-        Self { table, by_agent: BTreeMap::new(), changed: BTreeSet::new() }
+        let (table, by_agent, changed) = Default::default();
+        let mut agents = Self { table, by_agent, changed };
+        slots.enumerate().for_each(|(index, slots)| agents.add(index, slots));
+        agents
+    }
+
+    pub(super) fn add(&mut self, index: usize, slots: u32) {
+        let idle = HostedAgent { slots, success_ppm: 1_000_000, ..HostedAgent::default() };
+        self.table.insert(index, idle);
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        self.unregister(index);
+        self.table.remove(&index);
+    }
+
+    pub(super) fn set_slots(&mut self, index: usize, slots: u32) {
+        self.update(index, |hosted| hosted.slots = slots);
+    }
+
+    pub(super) fn is_idle(&self, index: usize) -> bool {
+        self.table.get(&index).is_none_or(|hosted| hosted.calls + hosted.tasks == 0)
     }
 
     pub(super) fn register(&mut self, index: usize, agent: AgentId, incarnation: Incarnation) {
-        let Some(hosted) = self.table.get_mut(index) else { return };
+        let Some(hosted) = self.table.get_mut(&index) else { return };
         hosted.registration = Some((agent, incarnation));
         hosted.published = None;
         self.by_agent.insert(agent, index);
@@ -65,17 +84,17 @@ impl HostedAgents {
 
     pub(super) fn unregister_all(&mut self) {
         self.by_agent.clear();
-        self.table.iter_mut().for_each(|hosted| hosted.registration = None);
+        self.table.values_mut().for_each(|hosted| hosted.registration = None);
     }
 
     pub(super) fn unregister(&mut self, index: usize) -> Option<(AgentId, Incarnation)> {
-        let ended = self.table.get_mut(index)?.registration.take()?;
+        let ended = self.table.get_mut(&index)?.registration.take()?;
         self.by_agent.remove(&ended.0);
         Some(ended)
     }
 
     pub(super) fn registration(&self, index: usize) -> Option<(AgentId, Incarnation)> {
-        self.table.get(index)?.registration
+        self.table.get(&index)?.registration
     }
 
     pub(super) fn is_registered(&self, index: usize) -> bool {
@@ -83,23 +102,28 @@ impl HostedAgents {
     }
 
     pub(super) fn registered(&self) -> Vec<(usize, (AgentId, Incarnation))> {
-        let all = self.table.iter().enumerate();
-        all.filter_map(|(index, hosted)| Some((index, hosted.registration?))).collect()
+        let all = self.table.iter();
+        all.filter_map(|(index, hosted)| Some((*index, hosted.registration?))).collect()
+    }
+
+    /// The index of an agent that is registered, in any incarnation.
+    pub(super) fn find(&self, agent: AgentId) -> Option<usize> {
+        self.by_agent.get(&agent).copied()
     }
 
     pub(super) fn index_of(&self, agent: AgentId, incarnation: Incarnation) -> Option<usize> {
-        let index = self.by_agent.get(&agent).copied()?;
+        let index = self.find(agent)?;
         (self.registration(index) == Some((agent, incarnation))).then_some(index)
     }
 
     pub(super) fn with_tasks(&self) -> Vec<(AgentId, Incarnation)> {
-        let busy = self.table.iter().filter(|hosted| hosted.tasks > 0);
+        let busy = self.table.values().filter(|hosted| hosted.tasks > 0);
         busy.filter_map(|hosted| hosted.registration).collect()
     }
 
     /// Counts a call unless every slot already has one running and `queued` waiting.
     pub(super) fn admit_call(&mut self, index: usize, queued: u32) -> bool {
-        self.table.get_mut(index).is_some_and(|hosted| {
+        self.table.get_mut(&index).is_some_and(|hosted| {
             let admitted = hosted.calls < hosted.slots.max(1) * (1 + queued);
             hosted.calls += u32::from(admitted);
             self.changed.insert(index);
@@ -124,7 +148,7 @@ impl HostedAgents {
     }
 
     fn update(&mut self, index: usize, change: impl FnOnce(&mut HostedAgent)) {
-        if let Some(hosted) = self.table.get_mut(index) {
+        if let Some(hosted) = self.table.get_mut(&index) {
             change(hosted);
             self.changed.insert(index);
         }
@@ -133,7 +157,7 @@ impl HostedAgents {
     pub(super) fn take_load_changes(&mut self) -> Vec<(AgentId, LoadSample)> {
         let mut changes = Vec::new();
         for index in std::mem::take(&mut self.changed) {
-            let Some(hosted) = self.table.get_mut(index) else { continue };
+            let Some(hosted) = self.table.get_mut(&index) else { continue };
             let Some((agent, _incarnation)) = hosted.registration else { continue };
             let load = hosted.load();
             if hosted.published.replace(load) != Some(load) {

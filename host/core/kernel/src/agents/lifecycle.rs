@@ -9,8 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::{Agent, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING};
-use quorate_types::agent::Registration;
+use quorate_ledger::{
+    Agent, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_SWARMS,
+    REPLICA_STOPPED,
+};
+use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::{AgentSpec, CapabilitySet, Digest, Reply, Request, Time};
 
@@ -18,10 +21,14 @@ use super::supervision::{CrashCause, Restart, Supervision};
 use super::{Agents, RETRY_DELAY, permanent};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{OpResult, Operation, OperationError, Response, unexpected};
-use crate::io::{KernelConfig, WEIGHT_DEFAULT, WorkResult};
+use crate::io::{KernelConfig, WorkResult};
 use crate::message::{Purpose, Target, ToCluster};
 
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The pause before a replica whose registration was rejected tries again.
+const REJECTION_DELAY: Duration = Duration::from_secs(2);
+const LEVEL_TOO_LOW: &str =
+    "the cluster's feature level is too low; run: quorate cluster feature-level raise";
 
 /// Lifecycle state by agent index.
 #[derive(Debug, Default)]
@@ -34,8 +41,8 @@ pub(super) struct Lifecycle {
     denied: BTreeMap<usize, (String, bool)>,
     /// Agents that register once the version in their slot is compiled.
     awaiting_version: BTreeSet<usize>,
-    /// Standbys that cannot register yet, and the reason last logged.
-    awaiting_primary: BTreeMap<usize, &'static str>,
+    /// Agents that wait for a primary, a release or a feature level, and the reason last logged.
+    waiting: BTreeMap<usize, &'static str>,
     /// Reports that the log has not accepted yet, and when to retry each.
     unreported: Vec<(Time, Operation)>,
 }
@@ -53,14 +60,31 @@ impl Lifecycle {
     pub(super) fn cancel_registrations(&mut self) {
         self.register_at.clear();
     }
+
+    pub(super) fn add(&mut self, index: usize) {
+        self.supervision.add(index);
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        self.supervision.remove(index);
+        self.register_at.remove(&index);
+        self.suspended.remove(&index);
+        self.waiting.remove(&index);
+    }
+
+    /// Ends an agent's pause after crashes, and returns whether there was one.
+    pub(super) fn resume(&mut self, index: usize) -> bool {
+        self.suspended.remove(&index).is_some()
+    }
 }
 
 impl Agents {
     pub(super) fn register(&mut self, cx: &mut Ctx<'_>, index: usize) {
         if self.node_incarnation.is_some()
             && !self.hosted.is_registered(index)
+            && !self.replicas.is_stopping(index)
             && self.may_start(cx, index)
-            && self.has_primary(cx, index)
+            && self.has_prerequisites(cx, index)
         {
             self.send_registration(cx, index);
         }
@@ -68,7 +92,7 @@ impl Agents {
 
     pub(super) fn send_registration(&self, cx: &mut Ctx<'_>, index: usize) {
         let Some(node_incarnation) = self.node_incarnation else { return };
-        let Some(local) = cx.config.agents.get(index) else { return };
+        let Some(local) = self.local(cx.config, index) else { return };
         let spec = AgentSpec {
             namespace: local.namespace.clone(),
             name: local.name.clone(),
@@ -80,33 +104,42 @@ impl Agents {
         };
         let request = if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
             let (standby_for, plugin) = (local.standby_for.clone(), Some(local.plugin.clone()));
-            Request::RegisterAgent(Registration { spec, standby_for, plugin })
+            let (deployment, swarms) = (local.deployment.clone(), local.swarms.clone());
+            let options = AgentOptions { deployment, swarms, ..AgentOptions::default() };
+            Request::RegisterAgent(Registration { spec, standby_for, plugin, options })
         } else {
             Request::Register(spec)
         };
         cx.request(Purpose::RegisterAgent(index), Target::SYSTEM, request, INTERNAL_TIMEOUT);
     }
 
-    /// Returns false for a standby whose primary is not known yet, and arranges another attempt.
-    fn has_primary(&mut self, cx: &Ctx<'_>, index: usize) -> bool {
-        let Some(local) = cx.config.agents.get(index) else { return false };
-        let Some(primary) = &local.standby_for else { return true };
+    /// Returns false if the cluster lacks something that the agent needs, and arranges another
+    /// attempt.
+    fn has_prerequisites(&mut self, cx: &Ctx<'_>, index: usize) -> bool {
+        let Some(local) = self.local(cx.config, index) else { return false };
         let named = |name| cx.view.system().agent_named(&local.namespace, name);
         // A hosted primary that registered below the feature level is about to name its keys.
         let is_complete =
             |one: &Agent| !one.spec.hosted || one.plugin.is_some() || one.retired.is_some();
-        let reason = if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
-            "the cluster's feature level is too low; run: quorate cluster feature-level raise"
-        } else if named(primary).is_some_and(is_complete)
-            || named(&local.name).is_some_and(|own| own.role.is_some())
-        {
-            self.lifecycle.awaiting_primary.remove(&index);
-            return true;
-        } else {
-            "no agent of that name is registered in its namespace"
+        let is_known = |primary| {
+            named(primary).is_some_and(is_complete)
+                || named(&local.name).is_some_and(|own| own.role.is_some())
         };
-        if self.lifecycle.awaiting_primary.insert(index, reason) != Some(reason) {
-            tracing::warn!(agent = local.name, primary, reason, "a standby waits for its primary");
+        let reason = if local.standby_for.is_some() && !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)
+            || !local.swarms.is_empty() && !cx.supports(FEATURE_LEVEL_SWARMS)
+        {
+            LEVEL_TOO_LOW
+        } else if local.release.is_some() && self.versions.current(index) == Digest::default() {
+            "the cluster does not store this version of its plugin; run: quorate plugin push FILE"
+        } else if !local.standby_for.as_deref().is_none_or(is_known) {
+            "no agent with its primary's name is registered in its namespace"
+        } else {
+            self.lifecycle.waiting.remove(&index);
+            return true;
+        };
+        let (agent, primary) = (local.name.clone(), local.standby_for.clone());
+        if self.lifecycle.waiting.insert(index, reason) != Some(reason) {
+            tracing::warn!(agent, primary, reason, "an agent waits to register");
         }
         self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
         false
@@ -136,10 +169,10 @@ impl Agents {
         // A new cluster has no audit log yet, and older binaries do not know the request.
         let denial = (reason, cx.supports(FEATURE_LEVEL_CAPABILITIES));
         if self.lifecycle.denied.get(&index) != Some(&denial) {
-            let (agent, (reason, audit)) = (name_of(cx.config, index), &denial);
+            let (agent, (reason, audit)) = (self.name_of(cx.config, index), &denial);
             tracing::error!(agent, reason, "not starting an untrusted agent from the config file");
             if *audit {
-                cx.report_denial(agent, reason.clone());
+                cx.report_denial(&agent, reason.clone());
             }
             self.lifecycle.denied.insert(index, denial);
         }
@@ -189,8 +222,15 @@ impl Agents {
             Ok(registration) => registration,
             Err(error) => return self.on_registration_failed(cx, index, &error),
         };
-        self.hosted.register(index, agent, incarnation);
-        let weight = cx.config.agents.get(index).map_or(WEIGHT_DEFAULT, |local| local.weight);
+        let Some(weight) = self.local(cx.config, index).map(|local| local.weight) else {
+            // The replica was removed while its registration was in flight.
+            let reason = REPLICA_STOPPED.to_owned();
+            return cx.report(Request::Retire { agent, incarnation, reason });
+        };
+        // Replies to concurrent registrations may arrive in either order.
+        if self.hosted.registration(index).is_none_or(|known| known < (agent, incarnation)) {
+            self.hosted.register(index, agent, incarnation);
+        }
         cx.post(ToCluster::PublishWeight(agent, weight));
         // The version may have changed while the registration was in flight.
         if let Some(Request::Register(spec) | Request::RegisterAgent(Registration { spec, .. })) =
@@ -199,10 +239,9 @@ impl Agents {
             self.report_capabilities(cx, index, &spec.capabilities);
             self.register(cx, index);
         }
-        self.sync_incarnations(cx);
-        self.sync_roles(cx);
-        self.reconcile_leases(cx);
-        for next in 0..cx.config.agents.len() {
+        self.sync_agent(cx, index);
+        self.start_leases_of(cx, index);
+        for next in self.lifecycle.supervision.group_of(index) {
             if self.lifecycle.supervision.predecessor(next) == Some(index) {
                 self.register(cx, next);
             }
@@ -210,35 +249,43 @@ impl Agents {
     }
 
     fn on_registration_failed(&mut self, cx: &Ctx<'_>, index: usize, error: &OperationError) {
-        let agent = name_of(cx.config, index);
-        if let Some(reason) = permanent(error) {
+        let Some(local) = self.local(cx.config, index) else { return };
+        let (agent, is_replica) = (&local.name, local.deployment.is_some());
+        let delay = if let Some(reason) = permanent(error) {
             // The spec is invalid, or another incarnation of this node or of the agent won.
             tracing::error!(agent, %reason, "agent registration was rejected");
+            is_replica.then_some(REJECTION_DELAY)
         } else {
             tracing::debug!(agent, ?error, "agent registration failed; retrying");
-            self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
-            self.plugin_reported.clear();
+            Some(RETRY_DELAY)
+        };
+        if let Some(delay) = delay {
+            self.lifecycle.register_at.insert(index, cx.now.mono + delay);
+            self.plugin_reported.remove(&index);
         }
     }
 
-    /// Adopts incarnations from the ledger that are newer than the ones this node was given, and
-    /// returns whether there were any. A resent registration can commit twice, with a new
-    /// incarnation each time, and the response that arrives may be the first.
-    pub(super) fn sync_incarnations(&mut self, cx: &Ctx<'_>) -> bool {
-        let Some(own) = self.node_incarnation else { return false };
-        let mut adopted = false;
-        for (index, (agent, known)) in self.hosted.registered() {
-            let Some(record) = cx.view.agent(agent) else { continue };
-            let (spec, incarnation) = (&record.spec, record.incarnation);
-            let is_ours =
-                spec.hosted && spec.node == cx.config.node && spec.node_incarnation == own;
-            if is_ours && record.retired.is_none() && incarnation > known {
-                tracing::info!(%agent, %incarnation, "a hosted agent was registered more than once");
-                self.hosted.register(index, agent, incarnation);
-                adopted = true;
-            }
+    /// Follows the ledger's record of one registered agent.
+    pub(super) fn sync_agent(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        let Some((agent, known)) = self.hosted.registration(index) else { return };
+        let (Some(own), Some(record)) = (self.node_incarnation, cx.view.agent(agent)) else {
+            return;
+        };
+        let (spec, incarnation) = (&record.spec, record.incarnation);
+        let is_ours = spec.hosted && spec.node == cx.config.node && spec.node_incarnation == own;
+        let is_live = is_ours && record.retired.is_none();
+        if is_live && incarnation > known {
+            // A resent registration can commit twice, with a new incarnation each time, and the
+            // response that arrives may be the first.
+            tracing::info!(%agent, %incarnation, "a hosted agent was registered more than once");
+            self.hosted.register(index, agent, incarnation);
+            self.start_leases_of(cx, index);
+        } else if !is_live && incarnation >= known && index >= cx.config.agents.len() {
+            // A replica that was deregistered returns, unless its placement has ended by then.
+            self.hosted.unregister(index);
+            self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
         }
-        adopted
+        self.sync_role(cx, index);
     }
 
     /// Switches each agent to the version in its slot, or starts to fetch that version.
@@ -294,7 +341,7 @@ impl Agents {
             return;
         };
         let next = format!("it comes back in {} s, or with another version", pause.as_secs());
-        let name = name_of(cx.config, index);
+        let name = self.name_of(cx.config, index);
         for agent in agents {
             let reason = if agent == index {
                 format!("it crashed again and again, the last time with: {message}; {next}")
@@ -315,7 +362,12 @@ impl Agents {
 
     /// Updates the log if an agent's capabilities differ from `logged`. Below the feature level for
     /// that, retires the agent instead, and its tasks are reassigned.
-    fn report_capabilities(&mut self, cx: &mut Ctx<'_>, index: usize, logged: &CapabilitySet) {
+    pub(super) fn report_capabilities(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        logged: &CapabilitySet,
+    ) {
         let capabilities = self.versions.capabilities(cx.config, index);
         let Some((agent, incarnation)) = self.hosted.registration(index) else { return };
         if capabilities == *logged {
@@ -330,7 +382,10 @@ impl Agents {
 
     pub(super) fn on_reported(&mut self, cx: &Ctx<'_>, sent: Operation, result: OpResult) {
         // These requests are made again for as long as their cause lasts.
-        if matches!(sent.as_request(), Some(Request::SetLiveness(_) | Request::Promote(..))) {
+        if matches!(
+            sent.as_request(),
+            Some(Request::SetLiveness(_) | Request::Promote(..) | Request::Deployment(_))
+        ) {
             return;
         }
         // A permanent error means that the incarnation has already ended or been replaced.
@@ -358,6 +413,7 @@ impl Agents {
         for index in due.map(|(index, _at)| *index).collect::<Vec<_>>() {
             self.lifecycle.register_at.remove(&index);
             self.register(cx, index);
+            self.sync_role(cx, index);
         }
         let reports: Vec<_> =
             self.lifecycle.unreported.extract_if(.., |(at, _)| *at <= now).collect();
@@ -375,12 +431,12 @@ impl Agents {
         }
     }
 
+    fn name_of(&self, config: &KernelConfig, index: usize) -> String {
+        self.local(config, index).map(|agent| agent.name.clone()).unwrap_or_default()
+    }
+
     #[cfg(test)]
     pub(crate) fn set_supervisor(&mut self, agents: usize, supervisor: crate::io::Supervisor) {
         self.lifecycle.supervision = Supervision::new(agents, &[supervisor]);
     }
-}
-
-fn name_of(config: &KernelConfig, index: usize) -> &str {
-    config.agents.get(index).map_or("", |agent| &agent.name)
 }

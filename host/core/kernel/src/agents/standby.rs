@@ -10,37 +10,37 @@ use crate::context::Ctx;
 use crate::io::Effect;
 
 impl Agents {
-    /// Follows the system group: reports promotions, and brings fenced primaries back as standbys.
-    pub(super) fn sync_roles(&mut self, cx: &mut Ctx<'_>) {
+    /// Brings a fenced primary back as the standby, and names the keys of an agent that registered
+    /// below the feature level.
+    pub(super) fn sync_role(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        let Some((agent, incarnation)) = self.hosted.registration(index) else { return };
+        let record = cx.view.agent(agent).filter(|record| record.incarnation == incarnation);
+        let Some(record) = record.filter(|_| cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)) else {
+            return;
+        };
+        if record.retired.is_none() {
+            if record.plugin.is_none()
+                && self.plugin_reported.insert(index, incarnation) != Some(incarnation)
+            {
+                self.send_registration(cx, index);
+            }
+        } else if record.is_standby() && self.hosted.unregister(index).is_some() {
+            tracing::info!(%agent, "a hosted agent was replaced; registering it as the standby");
+            self.register(cx, index);
+        }
+    }
+
+    pub(super) fn report_promotions(&mut self, cx: &mut Ctx<'_>) {
         if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
             return;
         }
-        self.report_promotions(cx);
-        for (index, (agent, incarnation)) in self.hosted.registered() {
-            let record = cx.view.agent(agent).filter(|record| record.incarnation == incarnation);
-            let Some(record) = record else { continue };
-            if record.retired.is_none() {
-                // An agent that registered below the feature level has not named its keys yet.
-                if record.plugin.is_none() && self.plugin_reported.insert((agent, incarnation)) {
-                    self.send_registration(cx, index);
-                }
-            } else if record.is_standby() && self.hosted.unregister(index).is_some() {
-                tracing::info!(%agent, "a hosted agent was replaced; registering it as the standby");
-                self.register(cx, index);
-            }
-        }
-        let hosted = &self.hosted;
-        self.plugin_reported.retain(|(agent, of)| hosted.index_of(*agent, *of).is_some());
-    }
-
-    fn report_promotions(&mut self, cx: &mut Ctx<'_>) {
         let system = cx.view.system();
         // Entries before this node's own registration are replayed history.
         let own = cx.view.node(cx.config.node).filter(|node| node.boot == self.boot);
         let seen = self.promotions_seen;
         self.promotions_seen = (seen.is_some() || own.is_some()).then(|| system.index());
         let Some(seen) = seen else { return };
-        for promoted in system.promotions().filter(|promoted| promoted.index > seen) {
+        for promoted in system.promotions_after(seen) {
             let (agent, reason) = (promoted.agent, promoted.reason.clone());
             let replaces = promoted.previous.unwrap_or_default();
             tracing::info!(%agent, role = promoted.role, reason, "a standby was promoted");

@@ -46,44 +46,57 @@ struct Group {
 
 #[derive(Debug, Default)]
 pub(super) struct Supervision {
-    groups: Vec<Group>,
+    /// By the index of their first agent.
+    groups: BTreeMap<usize, Group>,
     group_index: BTreeMap<usize, usize>,
 }
 
 impl Supervision {
     /// Creates the configured groups, and a group of one for every other agent.
     pub(super) fn new(agents: usize, supervisors: &[Supervisor]) -> Self {
-        let grouped = |index: &usize| supervisors.iter().any(|one| one.agents.contains(index));
-        let alone = (0..agents).filter(|index| !grouped(index)).map(|index| Supervisor {
-            agents: vec![index],
-            rule: RestartRule::One,
-            crashes_max: CRASHES_MAX,
-            window: CRASH_WINDOW,
-        });
-        let all: Vec<Supervisor> = supervisors.iter().cloned().chain(alone).collect();
-        let groups = all.iter().enumerate();
-        let of = groups.flat_map(|(group, one)| one.agents.iter().map(move |at| (*at, group)));
-        let group_index = of.collect();
-        let groups = all.into_iter().map(|rules| Group { rules, ..Group::default() }).collect();
-        Self { group_index, groups }
+        let mut all = Self::default();
+        supervisors.iter().for_each(|rules| all.add_group(rules.clone()));
+        (0..agents).for_each(|index| all.add(index));
+        all
+    }
+
+    /// Supervises an agent alone, unless it is in a group.
+    pub(super) fn add(&mut self, index: usize) {
+        if !self.group_index.contains_key(&index) {
+            let (crashes_max, window) = (CRASHES_MAX, CRASH_WINDOW);
+            let (agents, rule) = (vec![index], RestartRule::One);
+            self.add_group(Supervisor { agents, rule, crashes_max, window });
+        }
+    }
+
+    /// Forgets an agent that is supervised alone.
+    pub(super) fn remove(&mut self, index: usize) {
+        self.group_index.remove(&index);
+        self.groups.remove(&index);
+    }
+
+    fn add_group(&mut self, rules: Supervisor) {
+        let Some(&first) = rules.agents.first() else { return };
+        self.group_index.extend(rules.agents.iter().map(|index| (*index, first)));
+        self.groups.insert(first, Group { rules, ..Group::default() });
     }
 
     /// The agent that must be registered before this one starts.
     pub(super) fn predecessor(&self, index: usize) -> Option<usize> {
-        let agents = &self.groups.get(*self.group_index.get(&index)?)?.rules.agents;
+        let agents = &self.groups.get(self.group_index.get(&index)?)?.rules.agents;
         let position = agents.iter().position(|other| *other == index)?;
         agents.get(position.checked_sub(1)?).copied()
     }
 
     /// The members of an agent's group, in start order.
     pub(super) fn group_of(&self, index: usize) -> Vec<usize> {
-        let group = self.group_index.get(&index).and_then(|group| self.groups.get(*group));
+        let group = self.group_index.get(&index).and_then(|group| self.groups.get(group));
         group.map_or_else(|| vec![index], |group| group.rules.agents.clone())
     }
 
     pub(super) fn on_success(&mut self, index: usize) {
         if let Some(group) =
-            self.group_index.get(&index).and_then(|group| self.groups.get_mut(*group))
+            self.group_index.get(&index).and_then(|group| self.groups.get_mut(group))
         {
             group.crashes.remove(&index);
         }
@@ -96,7 +109,7 @@ impl Supervision {
         index: usize,
         cause: CrashCause,
     ) -> Option<Restart> {
-        let group = self.group_index.get(&index).and_then(|group| self.groups.get_mut(*group))?;
+        let group = self.group_index.get(&index).and_then(|group| self.groups.get_mut(group))?;
         let Group { rules, crashes, restarts } = group;
         let own = crashes.entry(index).or_default();
         own.retain(|(when, of)| *of != cause && now.since(*when) <= rules.window);

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
 use quorate_signing::attestation;
-use quorate_types::agent::Registration;
+use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
 use quorate_types::view::{LeaseGrant, LeaseView};
+use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, AgentSpec, GroupId, Incarnation, Reply, Request, RequestError, TaskId, Token,
 };
@@ -39,19 +40,25 @@ impl Agents {
         }
     }
 
+    /// Starts the tasks that are leased to an agent and do not run yet.
+    pub(super) fn start_leases_of(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        let Some((agent, incarnation)) = self.hosted.registration(index) else { return };
+        let view = cx.view;
+        for lease in view.leases_of(agent).filter(|lease| lease.incarnation == incarnation) {
+            self.start_task(cx, index, &lease);
+        }
+    }
+
     pub(super) fn reconcile_leases(&mut self, cx: &mut Ctx<'_>) {
         let view = cx.view;
-        for (index, (agent, incarnation)) in self.hosted.registered() {
-            for lease in view.leases_of(agent).filter(|lease| lease.incarnation == incarnation) {
-                self.start_task(cx, index, &lease);
-            }
+        for (index, _registration) in self.hosted.registered() {
+            self.start_leases_of(cx, index);
         }
         for ((task, token), work) in self.tasks.leases().collect::<Vec<_>>() {
             if view.lease(task).is_none_or(|lease| lease.token != token) {
                 self.drop_task(cx, work);
             }
         }
-        self.reconcile_workers(cx);
     }
 
     /// Gives an agent the task of a lease, unless the agent already has it.
@@ -233,14 +240,19 @@ impl Agents {
             Request::As(actor, inner) => {
                 return Request::As(actor, Box::new(self.complete_request(cx, *inner)));
             }
+            Request::Worker(WorkerRequest::Finish { namespace, mut attempts }) => {
+                self.sign_attempts(cx, &mut attempts);
+                return Request::Worker(WorkerRequest::Finish { namespace, attempts });
+            }
             Request::Complete(task, token, output) => (task, token, Ok(output)),
             Request::Fail(task, token, error, retry) => {
                 (task, token, Err(AttemptFailure { error, retry }))
             }
             Request::Register(spec) => return Request::Register(self.external(cx, spec)),
-            Request::RegisterAgent(Registration { spec, standby_for, .. }) => {
+            Request::RegisterAgent(Registration { spec, standby_for, options, .. }) => {
+                let options = AgentOptions { deployment: None, ..options };
                 let (spec, plugin) = (self.external(cx, spec), None);
-                return Request::RegisterAgent(Registration { spec, standby_for, plugin });
+                return Request::RegisterAgent(Registration { spec, standby_for, plugin, options });
             }
             other => return other,
         };
@@ -264,6 +276,9 @@ impl Agents {
 fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> {
     match *request {
         Request::Heartbeat(agent, incarnation, _) | Request::Take { agent, incarnation, .. } => {
+            Some((agent, incarnation))
+        }
+        Request::Worker(WorkerRequest::Poll(WorkPoll { agent, incarnation, .. })) => {
             Some((agent, incarnation))
         }
         Request::Renew(task, token)

@@ -20,7 +20,8 @@ const FETCH_BACKOFF_MAX: Duration = Duration::from_secs(64);
 /// Fewer than the runtime caches, so these are still there. Any other is prepared again first.
 const PREPARED_MAX: usize = PREPARED_CACHE_SIZE / 2;
 
-/// Versions by agent index. The all-zero digest is the component in the config file.
+/// Versions by agent index. The all-zero digest is the component in the config file. Replicas have
+/// no slot here, because their deployment names their version.
 #[derive(Debug, Default)]
 pub(crate) struct AgentVersions {
     slots: Vec<String>,
@@ -50,8 +51,16 @@ impl AgentVersions {
     }
 
     pub(super) fn desired(&self, cx: &Ctx<'_>, index: usize) -> Digest {
-        let policy = self.slots.get(index).and_then(|slot| cx.view.policy(slot));
-        policy.map_or_else(Digest::default, |policy| policy.digest)
+        let (Some(slot), Some(local)) = (self.slots.get(index), cx.config.agents.get(index)) else {
+            return self.current(index);
+        };
+        let applied = cx.view.policy(slot).map_or_else(Digest::default, |policy| policy.digest);
+        let Some(version) = local.release.filter(|_version| applied == Digest::default()) else {
+            return applied;
+        };
+        // An agent keeps running if its release is removed from the registry.
+        let release = cx.view.system().release(&local.plugin, version);
+        release.map_or_else(|| self.current(index), |release| release.digest)
     }
 
     /// Each agent's slot, and whether the agent runs the version that the log has there.
@@ -63,16 +72,20 @@ impl AgentVersions {
     /// The current and earlier versions of the agents in a slot.
     pub(crate) fn in_use(&self, slot: &str) -> impl Iterator<Item = Digest> {
         let agents = self.slots.iter().enumerate().filter(move |(_, other)| *other == slot);
-        agents.flat_map(|(index, _slot)| {
-            let earlier = self.earlier.get(&index).into_iter().flatten();
-            earlier.map(|(digest, _)| *digest).chain([self.current(index)])
-        })
+        agents.flat_map(|(index, _slot)| self.of(index))
+    }
+
+    /// The current and earlier versions of one agent.
+    pub(super) fn of(&self, index: usize) -> impl Iterator<Item = Digest> {
+        let earlier = self.earlier.get(&index).into_iter().flatten();
+        earlier.map(|(digest, _)| *digest).chain([self.current(index)])
     }
 
     pub(super) fn capabilities(&self, config: &KernelConfig, index: usize) -> CapabilitySet {
-        let Some(local) = config.agents.get(index) else { return CapabilitySet::default() };
-        let declared = self.capabilities.get(&index).filter(|_| !local.fixed_capabilities);
-        declared.unwrap_or(&local.capabilities).clone()
+        let local = config.agents.get(index);
+        let is_fixed = local.is_some_and(|local| local.fixed_capabilities);
+        let declared = self.capabilities.get(&index).filter(|_| !is_fixed);
+        declared.or(local.map(|local| &local.capabilities)).cloned().unwrap_or_default()
     }
 
     /// The newest version of an agent that has a capability.
@@ -107,13 +120,27 @@ impl AgentVersions {
         index: usize,
         version: Digest,
     ) -> Option<CapabilitySet> {
+        if version == Digest::default() {
+            return Some(self.set(config, index, version, CapabilitySet::default()));
+        }
+        let key = (self.slots.get(index)?.clone(), version);
+        let (_key, capabilities) = self.prepared.iter().find(|(other, _)| *other == key)?;
+        Some(self.set(config, index, version, capabilities.clone()))
+    }
+
+    /// Makes a version with these capabilities current, and returns the previous capabilities.
+    pub(super) fn set(
+        &mut self,
+        config: &KernelConfig,
+        index: usize,
+        version: Digest,
+        capabilities: CapabilitySet,
+    ) -> CapabilitySet {
         let previous = (self.current(index), self.capabilities(config, index));
         if version == Digest::default() {
             self.capabilities.remove(&index);
         } else {
-            let key = (self.slots.get(index)?.clone(), version);
-            let (_key, capabilities) = self.prepared.iter().find(|(other, _)| *other == key)?;
-            self.capabilities.insert(index, capabilities.clone());
+            self.capabilities.insert(index, capabilities);
         }
         self.current.insert(index, version);
         let current = self.capabilities(config, index);
@@ -122,7 +149,13 @@ impl AgentVersions {
         earlier
             .retain(|(digest, capabilities)| *digest != version && !current.covers(capabilities));
         earlier.drain(..earlier.len().saturating_sub(PREPARED_MAX));
-        Some(previous.1)
+        previous.1
+    }
+
+    pub(super) fn remove(&mut self, index: usize) {
+        self.current.remove(&index);
+        self.capabilities.remove(&index);
+        self.earlier.remove(&index);
     }
 
     /// Starts to fetch a version, unless a fetch is in flight or backing off.

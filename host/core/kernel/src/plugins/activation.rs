@@ -128,7 +128,8 @@ impl Plugins {
         let request =
             Request::PreparePolicy { slot, digest: *digest, allow_slow: *allow_slow, config };
         let mut waiting = BTreeSet::from([cx.config.node]);
-        for &peer in cx.config.members.keys().filter(|node| cx.state.connected.contains(node)) {
+        // Worker nodes are not asked. They fetch the component once it is committed.
+        for peer in cx.servers().filter(|node| cx.config.members.contains_key(node)) {
             waiting.insert(peer);
             let purpose = Purpose::Prepare(id, peer);
             cx.request(purpose, Target::Node(peer), request.clone(), PREPARE_TIMEOUT);

@@ -19,6 +19,8 @@ pub(super) struct CanaryStats {
     /// Each member's last report and its time; before the first report, the time of the first poll.
     reports: BTreeMap<NodeId, (Time, Option<StatsByVersion>)>,
     awaited: BTreeSet<NodeId>,
+    /// Worker nodes: their reports count, but a rollout never waits for one.
+    pub(super) optional: BTreeSet<NodeId>,
     /// Whether the current round has not been evaluated yet.
     open: bool,
 }
@@ -68,7 +70,7 @@ impl CanaryStats {
             let silent_for = now.since(*at);
             silent_for < SILENT && (silent_for > STALE || stats.is_none())
         };
-        self.reports.values().any(missing)
+        self.reports.iter().any(|(node, report)| !self.optional.contains(node) && missing(report))
     }
 }
 

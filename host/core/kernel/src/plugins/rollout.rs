@@ -183,6 +183,7 @@ impl Plugins {
         // The previous round does not wait any longer for distant members.
         self.evaluate(cx, routing, slot);
         let members = &mut self.slot_mut(slot).evaluation.members;
+        members.optional.clone_from(cx.view.member_list().workers());
         for peer in members.start_round(cx.now.mono, &cx.state.connected) {
             let purpose = Purpose::CanaryStats(slot, peer);
             cx.request(purpose, Target::Node(peer), slot.stats_request(), STATS_TIMEOUT);

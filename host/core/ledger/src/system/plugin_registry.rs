@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_signing::members::Members;
 use quorate_types::access::{AuditRecord, InvitationInfo, TokenInfo};
+use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::{
     AuditEntry, PluginOrigin, Publisher, PublisherKey, RegistryChange, Release, Trust, Version,
 };
@@ -19,6 +20,7 @@ use quorate_types::text::printable;
 use quorate_types::{Digest, GroupId, Index, NodeId, RequestError, cbor};
 
 use super::System;
+use super::deployments::Deployment;
 use crate::command::AuditNote;
 use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_CAPABILITIES;
@@ -57,6 +59,11 @@ pub(crate) enum Item {
     Drained(NodeId),
     /// The lowest node id that was unused when an operator last chose a group's voters.
     Chosen(GroupId, NodeId),
+    /// The leader of a swarm, by namespace and name.
+    SwarmLeader(String, String, quorate_types::swarm::SwarmLeader),
+    /// The swarms that an agent has joined by command.
+    SwarmsJoined(quorate_types::AgentId, std::collections::BTreeSet<String>),
+    Deployment(Arc<Deployment>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -71,6 +78,9 @@ pub(crate) enum ItemKey {
     Invitation(Digest),
     Drained(NodeId),
     Chosen(GroupId),
+    SwarmLeader(String, String),
+    SwarmsJoined(quorate_types::AgentId),
+    Deployment(DeploymentName),
 }
 
 impl Item {
@@ -85,7 +95,12 @@ impl Item {
             Self::Token(hash, _token) => ItemKey::Token(*hash),
             Self::Invitation(hash, _invitation) => ItemKey::Invitation(*hash),
             Self::Drained(node) => ItemKey::Drained(*node),
+            Self::SwarmLeader(namespace, swarm, _leader) => {
+                ItemKey::SwarmLeader(namespace.clone(), swarm.clone())
+            }
+            Self::SwarmsJoined(agent, _swarms) => ItemKey::SwarmsJoined(*agent),
             Self::Chosen(group, _next) => ItemKey::Chosen(*group),
+            Self::Deployment(deployment) => ItemKey::Deployment(deployment.id.clone()),
         }
     }
 }
@@ -110,9 +125,12 @@ impl Canonical for Item {
             Self::Audit(entry) => (3_u8, entry.clone()).write(out),
             Self::Members(members) => (4_u8, Digest::of(&cbor::encode(members))).write(out),
             Self::Actor(..)
+            | Self::Deployment(_)
             | Self::Token(..)
             | Self::Invitation(..)
             | Self::Drained(_)
+            | Self::SwarmLeader(..)
+            | Self::SwarmsJoined(..)
             | Self::Chosen(..) => {
                 (5_u8, Digest::of(&cbor::encode(self))).write(out);
             }
@@ -139,6 +157,7 @@ impl System {
                 }
                 publisher.grants.iter().try_for_each(|grant| check_name("a grant", grant))?;
                 self.insert_item(Item::Publisher(publisher), PUBLISHERS_MAX, "publishers")?;
+                self.retry_refused(at);
             }
             RegistryChange::Distrust(key) => {
                 let what = || RequestError::NotFound(format!("publisher {key}"));
@@ -218,7 +237,7 @@ impl System {
         }
     }
 
-    fn release(&self, name: &str, version: Version) -> Option<&Release> {
+    pub(crate) fn release(&self, name: &str, version: Version) -> Option<&Release> {
         as_release(self.registry.get(&ItemKey::Release(name.to_owned(), version))?)
     }
 
@@ -315,9 +334,12 @@ impl System {
                 | Item::Audit(_)
                 | Item::Members(_)
                 | Item::Actor(..)
+                | Item::Deployment(_)
                 | Item::Token(..)
                 | Item::Invitation(..)
                 | Item::Drained(_)
+                | Item::SwarmLeader(..)
+                | Item::SwarmsJoined(..)
                 | Item::Chosen(..) => {}
             }
         }

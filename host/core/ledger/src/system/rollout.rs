@@ -191,7 +191,9 @@ impl System {
                 current.name, history.slot
             )));
         }
+        let version = origin.as_ref().map(|origin| origin.version);
         if let Some(same) = self.already_active(&policy) {
+            self.upgrade_deployments(at, &policy, version);
             return Ok(same);
         }
         // A failure policy soaks until its first decision, which a healthy cluster may never need.
@@ -223,6 +225,9 @@ impl System {
             self.remember_newest(origin)?;
         }
         events.extend(kept);
+        if plan.stages.is_empty() {
+            self.upgrade_deployments(at, &policy, version);
+        }
         let epoch = policy.epoch;
         history.last_epoch = epoch;
         // A version that is still soaking is unproven, so the rollback target stays the same.
@@ -315,6 +320,7 @@ impl System {
             Err(_disallowed) if automatic && self.has_default(&slot) => Policy::native(&slot),
             Err(disallowed) => return Err(disallowed),
         };
+        self.roll_back_deployments(at, &current, before.digest);
         events.push(history.record(at, turn, &current, clip(reason)));
         history.last_epoch = PolicyEpoch(history.last_epoch.0 + 1);
         let restored = Policy { epoch: history.last_epoch, index: at.index, ..before };

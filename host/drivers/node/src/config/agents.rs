@@ -1,11 +1,14 @@
 //! The `[[agent]]` and `[[supervisor]]` tables.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_types::CapabilitySet;
 use quorate_types::http::capability_warning;
+use quorate_types::plugin::Version;
+use quorate_types::swarm::check_swarms;
 use quorate_wasm::{Grant, Grants};
 use serde::Deserialize;
 
@@ -16,7 +19,7 @@ use super::{NodeConfig, values};
 pub struct AgentSection {
     /// The agent's name, unique in the cluster.
     pub name: String,
-    /// A built-in agent's name, or the path of a component.
+    /// A built-in agent's name, the path of a component, or `NAME@VERSION` in the plugin registry.
     pub plugin: String,
     /// The number of calls and tasks that the agent runs concurrently.
     #[serde(default = "one")]
@@ -42,17 +45,31 @@ pub struct AgentSection {
     /// The name of the agent, on any node, whose place this agent takes when that one is down.
     #[serde(default)]
     pub standby_for: Option<String>,
+    /// The swarms that the agent joins.
+    #[serde(default)]
+    pub swarms: BTreeSet<String>,
+}
+
+pub(crate) fn parse_grants<'a>(
+    names: impl IntoIterator<Item = &'a String>,
+) -> Result<Grants, String> {
+    let grants = names.into_iter().map(|name| name.trim().to_lowercase().parse::<Grant>());
+    grants.map(|grant| grant.map_err(|error| error.to_string())).collect()
 }
 
 impl AgentSection {
     pub(crate) fn grants(&self) -> Result<Grants, String> {
-        let Some(names) = &self.grants else { return Ok(Grants::ALL) };
-        let grants = names.iter().map(|name| name.trim().to_lowercase().parse::<Grant>());
-        grants.map(|grant| grant.map_err(|error| error.to_string())).collect()
+        self.grants.as_ref().map_or(Ok(Grants::ALL), parse_grants)
     }
 
-    /// Warns of values that are valid, but will never match what their author meant.
-    pub(super) fn warn(&self) {
+    /// The name and version of the plugin, if the cluster stores it. A file of that name wins.
+    pub(crate) fn release(&self) -> Option<(&str, Version)> {
+        let (name, version) = self.plugin.rsplit_once('@')?;
+        let is_file = name.contains('/') || Path::new(&self.plugin).is_file();
+        Some((name, version.parse().ok().filter(|_version| !is_file && !name.is_empty())?))
+    }
+
+    fn warn(&self) {
         let capabilities = self.capabilities.iter().flat_map(CapabilitySet::names);
         let capabilities = capabilities.filter_map(|name| capability_warning(name));
         let hosts = self.http.iter().filter_map(|rule| quorate_http_egress::rule_warning(rule));
@@ -119,6 +136,21 @@ fn default_namespace() -> String {
 }
 
 impl NodeConfig {
+    /// Warns of values that are valid, but will never match what their author meant.
+    pub(super) fn warn_of_agents(&self) {
+        self.agents.iter().for_each(AgentSection::warn);
+        let rules = self.plugins.http.iter();
+        for warning in rules.filter_map(|rule| quorate_http_egress::rule_warning(rule)) {
+            tracing::warn!(table = "plugins", "{warning}");
+        }
+    }
+
+    pub(super) fn check_swarms(&self) -> Result<(), String> {
+        self.agents.iter().try_for_each(|AgentSection { name, swarms, .. }| {
+            check_swarms(swarms).map_err(|error| format!("agent `{name}`: {error}"))
+        })
+    }
+
     /// Refuses cycles among this file's agents. The cluster refuses those that span nodes.
     pub(super) fn check_standbys(&self) -> Result<(), String> {
         let primary = |standby: &&AgentSection| {

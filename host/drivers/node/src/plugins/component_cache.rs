@@ -45,6 +45,18 @@ impl<T> ComponentCache<T> {
         });
     }
 
+    /// Adds a version, and evicts all that are not in use, even if another cache holds them.
+    pub(crate) fn replace_unused(
+        &self,
+        digest: Digest,
+        component: Arc<T>,
+        in_use: &BTreeSet<Digest>,
+    ) {
+        let mut versions = self.lock();
+        versions.retain(|(other, _component)| *other != digest && in_use.contains(other));
+        versions.push((digest, component));
+    }
+
     fn lock(&self) -> MutexGuard<'_, Vec<(Digest, Arc<T>)>> {
         self.0.lock()
     }

@@ -1,4 +1,4 @@
-//! An agent from the config file: the versions of its component, and one instance per slot.
+//! A hosted agent: the versions of its component, and one instance per slot.
 //!
 //! All agents of a limit class share one engine's instance pool. The configured slots must fit that
 //! pool. If later versions exceed it, idle instances are evicted, and work that still finds no
@@ -10,18 +10,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::{Mutex, MutexGuard};
-use quorate_kernel::{PreparationError, WorkFailure, WorkOrder};
+use quorate_kernel::{DeploymentLoad, PreparationError, WorkFailure, WorkOrder};
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
 use quorate_wasm::{
-    AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, LogLimit, Work, WorkKind,
-    builtin,
+    AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, Level, LogLimit, Work,
+    WorkKind, builtin,
 };
 use tokio::sync::Semaphore;
 
 use crate::config::AgentSection;
 use crate::plugins::agent_env::{AgentEnvironment, Role, SharedEnv};
+use crate::plugins::agent_logs::AgentLogs;
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::TrustPolicy;
 use crate::secrets::entropy;
@@ -31,6 +32,35 @@ use crate::secrets::entropy;
 const READY_TIMEOUT_MS: u64 = 30_000;
 const FULL_RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The parts of the node that all its agents share.
+#[derive(Clone)]
+pub(crate) struct AgentServices {
+    pub(crate) hosts: Arc<AgentHosts>,
+    pub(crate) shared_env: Arc<SharedEnv>,
+    pub(crate) logs: AgentLogs,
+}
+
+impl AgentServices {
+    /// Creates an agent's environment. The agent's log lines are kept under `source`.
+    fn env(
+        &self,
+        (namespace, source, name): (&str, &str, &str),
+        plugin: &str,
+        http: &[String],
+    ) -> AgentEnvironment {
+        AgentEnvironment {
+            shared_env: Arc::clone(&self.shared_env),
+            namespace: namespace.to_owned(),
+            plugin: plugin.to_owned(),
+            hosts: http.into(),
+            role: None,
+            name: name.to_owned(),
+            incarnation: Incarnation::default(),
+            log: self.logs.writer(namespace, source, name),
+        }
+    }
+}
+
 pub(crate) struct HostedAgent {
     env: AgentEnvironment,
     /// The configured grants. Each version's manifest narrows them.
@@ -38,11 +68,11 @@ pub(crate) struct HostedAgent {
     /// Whether every call and task gets a new instance.
     fresh: bool,
     slots: u32,
-    /// The component that the config file names.
-    own: Arc<AgentComponent>,
+    /// The component that the config file names, unless the component comes from the cluster.
+    own: Option<Arc<AgentComponent>>,
     pub(crate) signature: SignatureStatus,
     /// Versions that the log has deployed to the agent's slot, or is about to.
-    versions: ComponentCache<AgentComponent>,
+    versions: Arc<ComponentCache<AgentComponent>>,
     log: LogLimit,
     /// One permit per instance.
     free: Semaphore,
@@ -99,12 +129,19 @@ impl HostedAgent {
     /// Loads a configured agent. `others` are the agents that precede it in the config file.
     pub(crate) fn new(
         section: &AgentSection,
-        hosts: &AgentHosts,
+        services: &AgentServices,
         trust_policy: &TrustPolicy,
-        shared_env: &Arc<SharedEnv>,
-        others: &[Self],
+        others: &[Arc<Self>],
     ) -> Result<Self, String> {
         let grants = section.grants()?;
+        let of_plugin = |plugin: &str| {
+            let names = (&*section.namespace, &*section.name, &*section.name);
+            let env = services.env(names, plugin, &section.http);
+            Self { grants, ..Self::without_component(env, section.slots, section.fresh) }
+        };
+        if let Some((plugin, _version)) = section.release() {
+            return Ok(of_plugin(plugin));
+        }
         let component = match builtin::find(&section.plugin) {
             Some(found) => Bytes::from_static(found.bytes),
             None => Bytes::from(std::fs::read(&section.plugin).map_err(|error| {
@@ -121,30 +158,48 @@ impl HostedAgent {
             SignatureStatus::NotRequired | SignatureStatus::Missing => None,
         };
         let limit = manifest.map_or(Grants::ALL, granted);
-        let own = hosts.admit(&component, grants.and(limit)).map_err(|error| error.to_string())?;
+        let own = services
+            .hosts
+            .admit(&component, grants.and(limit))
+            .map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
-        let beside = others.iter().filter(|other| other.own.shares_instance_pool(&own));
+        let beside = others.iter().filter(|other| {
+            other.own.as_ref().is_some_and(|other| other.shares_instance_pool(&own))
+        });
         check_slots(section.slots, beside.map(|other| other.slots).sum(), own.slots_max())?;
-        let env = AgentEnvironment {
-            shared_env: Arc::clone(shared_env),
-            namespace: section.namespace.clone(),
-            plugin: own.descriptor().name.clone(),
-            hosts: section.http.clone().into(),
-            role: None,
-        };
-        let permits = usize::try_from(section.slots).unwrap_or(Semaphore::MAX_PERMITS);
-        Ok(Self {
+        let agent = of_plugin(&own.descriptor().name);
+        Ok(Self { own: Some(own), signature, ..agent })
+    }
+
+    /// Creates a replica of a deployment, which shares the deployment's `versions`.
+    pub(crate) fn replica(
+        services: &AgentServices,
+        DeploymentLoad { id, spec, .. }: &DeploymentLoad,
+        (plugin, name): (&str, &str),
+        versions: Arc<ComponentCache<AgentComponent>>,
+    ) -> Self {
+        let env = services.env((&id.namespace, &id.name, name), plugin, &spec.http);
+        Self { versions, ..Self::without_component(env, spec.slots, spec.fresh) }
+    }
+
+    fn without_component(env: AgentEnvironment, slots: u32, fresh: bool) -> Self {
+        Self {
             env,
-            grants,
-            fresh: section.fresh,
-            slots: section.slots,
-            own,
-            signature,
-            versions: ComponentCache::default(),
+            grants: Grants::ALL,
+            fresh,
+            slots,
+            own: None,
+            signature: SignatureStatus::NotRequired,
+            versions: Arc::default(),
             log: LogLimit::default(),
-            free: Semaphore::new(permits),
+            free: Semaphore::new(usize::try_from(slots).unwrap_or(Semaphore::MAX_PERMITS)),
             idle: Mutex::default(),
-        })
+        }
+    }
+
+    /// Whether a configured agent takes its component from the plugin registry.
+    pub(crate) const fn runs_release(&self) -> bool {
+        self.own.is_none()
     }
 
     pub(crate) fn plugin(&self) -> &str {
@@ -152,7 +207,7 @@ impl HostedAgent {
     }
 
     pub(crate) fn capabilities(&self) -> CapabilitySet {
-        self.own.descriptor().capabilities.clone()
+        self.own.as_ref().map(|own| own.descriptor().capabilities.clone()).unwrap_or_default()
     }
 
     /// Checks that a new version comes from the configured component's publisher. An agent's keys
@@ -177,7 +232,7 @@ impl HostedAgent {
     /// Returns a version's component. The zero digest means the configured component.
     pub(crate) fn version(&self, version: &Digest) -> Option<Arc<AgentComponent>> {
         if *version == Digest::default() {
-            return Some(Arc::clone(&self.own));
+            return self.own.clone();
         }
         self.versions.get(version)
     }
@@ -188,9 +243,8 @@ impl HostedAgent {
         component: Arc<AgentComponent>,
         in_use: &BTreeSet<Digest>,
     ) -> Result<(), PreparationError> {
-        let (descriptor, own) = (component.descriptor(), self.own.descriptor());
-        if !descriptor.capabilities.covers(&own.capabilities) {
-            let (now, before) = (&descriptor.capabilities, &own.capabilities);
+        let (now, before) = (&component.descriptor().capabilities, self.capabilities());
+        if !now.covers(&before) {
             return Err(PreparationError::NotReady(format!(
                 "the new version provides {}, but the cluster relies on {}; host it under another \
                  plugin name",
@@ -204,13 +258,14 @@ impl HostedAgent {
         Ok(())
     }
 
-    /// Runs a call or task once a slot is free, and notifies `listener` when it starts.
+    /// Runs a call or task once a slot is free, and notifies `listener` when it starts. `evict`
+    /// frees an idle instance of any agent in the component's pool.
     pub(crate) async fn work(
         &self,
         component: Arc<AgentComponent>,
         order: WorkOrder,
         listener: Listener,
-        all: &[Self],
+        evict: impl Fn(&AgentComponent) -> bool,
     ) -> Result<Payload, AgentFault> {
         let Ok(_permit) = self.free.acquire().await else {
             return Err(AgentFault::Unavailable(0));
@@ -220,10 +275,11 @@ impl HostedAgent {
             role.map(|(agent, key_owner)| Role { writer: (agent, order.incarnation), key_owner });
         let of = (order.version, order.incarnation, role.clone());
         let waiting = self.idle().take(&of);
-        let mut instance = waiting.unwrap_or_else(|| self.instantiate(&component, role));
+        let mut instance =
+            waiting.unwrap_or_else(|| self.instantiate(&component, role, order.incarnation));
         while let Err(fault) = instance.ready(READY_TIMEOUT_MS).await {
-            if fault != AgentFault::Full || !evict_idle(all, &component) {
-                return Err(fault);
+            if fault != AgentFault::Full || !evict(&component) {
+                return Err(self.noted(fault));
             }
         }
         // The notification fails only if the node is stopping.
@@ -232,12 +288,34 @@ impl HostedAgent {
         if !self.fresh && instance.component().may_keep_idle() {
             self.idle().give_back(&of, instance);
         }
-        result
+        result.map_err(|fault| self.noted(fault))
     }
 
-    fn instantiate(&self, component: &Arc<AgentComponent>, role: Option<Role>) -> AgentInstance {
+    /// Starts an instance and drops it.
+    pub(crate) async fn try_start(
+        &self,
+        component: &Arc<AgentComponent>,
+    ) -> Result<(), AgentFault> {
+        let mut instance = self.instantiate(component, None, Incarnation::default());
+        instance.ready(READY_TIMEOUT_MS).await.map_err(|fault| self.noted(fault))
+    }
+
+    /// Adds a crash to the agent's log lines.
+    fn noted(&self, fault: AgentFault) -> AgentFault {
+        if fault.is_crash() {
+            self.env.log.keep(Level::Error, &fault.to_string());
+        }
+        fault
+    }
+
+    fn instantiate(
+        &self,
+        component: &Arc<AgentComponent>,
+        role: Option<Role>,
+        incarnation: Incarnation,
+    ) -> AgentInstance {
         let seed = u64::from_le_bytes(entropy());
-        let env = AgentEnvironment { role, ..self.env.clone() };
+        let env = AgentEnvironment { role, incarnation, ..self.env.clone() };
         component.start(Arc::new(env), seed).with_log_limit(self.log.clone())
     }
 
@@ -247,7 +325,7 @@ impl HostedAgent {
 }
 
 /// Checks that `slots` fit in the pool beside those of the class's other agents.
-fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), String> {
+pub(crate) fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), String> {
     if slots.saturating_add(others) <= limit {
         return Ok(());
     }
@@ -262,7 +340,7 @@ fn check_slots(slots: u32, others: u32, limit: u32) -> Result<(), String> {
 }
 
 /// Evicts an idle instance in the component's pool from the agent with the most; false if none.
-pub(crate) fn evict_idle(all: &[HostedAgent], component: &AgentComponent) -> bool {
+pub(crate) fn evict_idle(all: &[Arc<HostedAgent>], component: &AgentComponent) -> bool {
     let idlest = all.iter().max_by_key(|agent| agent.idle().count_in_pool_of(component));
     let gone = idlest.and_then(|agent| {
         let mut idle = agent.idle();

@@ -36,6 +36,26 @@ pub(crate) struct Provenance {
     pub(crate) manifest: Option<Manifest>,
 }
 
+impl Provenance {
+    /// Whether the log has accepted this plugin from this publisher.
+    pub(crate) fn was_validated(&self, preparation: &Preparation) -> bool {
+        let newest = preparation.trust.iter().flat_map(|trust| &trust.newest);
+        let mut pairs = newest.filter_map(|used| Some((used, self.manifest.as_ref()?)));
+        pairs.any(|(used, own)| (used.publisher, &used.name) == (own.publisher, &own.name))
+    }
+
+    /// Checks that the publisher of an enforced manifest is trusted with the grants in it.
+    pub(crate) fn check_publisher(
+        &self,
+        preparation: &Preparation,
+    ) -> Result<(), PreparationError> {
+        let (Some(manifest), Some(trust)) = (&self.manifest, &preparation.trust) else {
+            return Ok(());
+        };
+        trust.check_publisher(manifest).map_err(PreparationError::Denied)
+    }
+}
+
 impl TrustPolicy {
     pub(crate) fn new(unsigned: bool) -> Self {
         let builtins = builtin::all().iter().map(|one| Digest::of(one.bytes)).collect();
@@ -150,6 +170,7 @@ mod tests {
                 trust: Some(Trust::default()),
                 dry_run,
                 in_use: BTreeSet::new(),
+                deployment: None,
             };
             trust_policy.verify("balancer", &preparation, component).is_ok()
         };

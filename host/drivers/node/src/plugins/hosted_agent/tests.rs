@@ -14,21 +14,28 @@ fn section(name: &str, slots: u32) -> AgentSection {
 }
 
 struct Fixture {
-    hosts: AgentHosts,
+    services: AgentServices,
     trust_policy: TrustPolicy,
-    shared_env: Arc<SharedEnv>,
 }
 
 impl Fixture {
     fn new() -> Self {
         let hosts = AgentHosts::new(usize::MAX, None, None).expect("engines");
-        Self { hosts, trust_policy: TrustPolicy::new(true), shared_env: Arc::default() }
+        let (hosts, shared_env, logs) = (Arc::new(hosts), Arc::default(), AgentLogs::default());
+        Self {
+            services: AgentServices { hosts, shared_env, logs },
+            trust_policy: TrustPolicy::new(true),
+        }
     }
 
-    fn agent(&self, slots: u32, others: &[HostedAgent]) -> Result<HostedAgent, String> {
+    fn agent(&self, slots: u32, others: &[Arc<HostedAgent>]) -> Result<Arc<HostedAgent>, String> {
         let section = section("indexer", slots);
-        HostedAgent::new(&section, &self.hosts, &self.trust_policy, &self.shared_env, others)
+        HostedAgent::new(&section, &self.services, &self.trust_policy, others).map(Arc::new)
     }
+}
+
+fn own(agent: &HostedAgent) -> Arc<AgentComponent> {
+    agent.own.clone().expect("a configured component")
 }
 
 fn order() -> WorkOrder {
@@ -74,7 +81,7 @@ fn signed_agent_is_limited_to_manifest_grants() {
         std::fs::write(&file, quorate_signing::sign_plugin(component, manifest, &[5; 32]))
             .expect("writable");
         let section = AgentSection { plugin: file.display().to_string(), ..section("indexer", 1) };
-        HostedAgent::new(&section, &fixture.hosts, &fixture.trust_policy, &fixture.shared_env, &[])
+        HostedAgent::new(&section, &fixture.services, &fixture.trust_policy, &[])
     };
     let refused = signed_with(&[]).err().expect("an import is not granted");
     assert!(refused.contains("which it was not granted"), "{refused}");
@@ -99,7 +106,7 @@ async fn full_pool_evicts_idle_instances_without_crash() {
     let [first, second] = &all;
     let mut every = Vec::new();
     let full = loop {
-        let mut instance = first.instantiate(&first.own, None);
+        let mut instance = first.instantiate(&own(first), None, Incarnation(1));
         match instance.ready(READY_TIMEOUT_MS).await {
             Ok(()) => every.push(instance),
             Err(fault) => break fault,
@@ -113,7 +120,8 @@ async fn full_pool_evicts_idle_instances_without_crash() {
         recorded.lock().push(update);
         Ok(())
     });
-    let work = || second.work(Arc::clone(&second.own), order(), Arc::clone(&listener), &all);
+    let evict = |component: &AgentComponent| evict_idle(&all, component);
+    let work = || second.work(own(second), order(), Arc::clone(&listener), evict);
     let refused = fault_of(&work().await.expect_err("the pool is full"));
     assert!(refused.overloaded && refused.retry_after.is_some(), "{refused:?}");
     assert!(!refused.crashed, "{refused:?}");
@@ -131,16 +139,10 @@ async fn isolated_agent_reuses_no_instance() {
     let fixture = Fixture::new();
     for fresh in [false, true] {
         let section = AgentSection { fresh, ..section("indexer", 1) };
-        let agent = HostedAgent::new(
-            &section,
-            &fixture.hosts,
-            &fixture.trust_policy,
-            &fixture.shared_env,
-            &[],
-        );
+        let agent = HostedAgent::new(&section, &fixture.services, &fixture.trust_policy, &[]);
         let all = [agent.expect("the slots fit")];
         let listener: Listener = Arc::new(|_update| Ok(()));
-        let ended = all[0].work(Arc::clone(&all[0].own), order(), listener, &all).await;
+        let ended = all[0].work(own(&all[0]), order(), listener, |_pool| false).await;
         assert!(matches!(ended, Err(AgentFault::Invalid(_))), "there is nothing to index");
         assert_eq!(all[0].idle().instances.len(), usize::from(!fresh));
     }

@@ -1,0 +1,161 @@
+//! `/v1/deployments`: agents that the cluster places, and the logs of hosted agents.
+//!
+//! A write answers once it is committed. The state in the answer says how far the replicas are.
+
+use axum::Json;
+use axum::response::IntoResponse as _;
+use futures::future::join_all;
+use quorate_types::agent_log::{AgentLogs, LOG_LINES_MAX, LogQuery};
+use quorate_types::deployment::{
+    DeploymentName, DeploymentRequest, DeploymentSpec, DeploymentView, Deployments, Replicas,
+};
+use quorate_types::http::agreed_namespace;
+use quorate_types::plugin::Version;
+use quorate_types::service::Consistency;
+use quorate_types::{Digest, Reply, Request, RequestError, Time};
+use serde::Deserialize;
+
+use super::tasks::done;
+use crate::server::input::only;
+use crate::server::{ApiError, ApiResult, Input, body, reply};
+
+/// The maximum deadline, because the leader compiles the component first.
+const DEPLOY_MS_DEFAULT: u64 = quorate_types::http::DEADLINE_MS_MAX;
+/// A node that does not send its log lines within this time is reported as missing.
+const LOGS_TIMEOUT_MS: u64 = 3_000;
+
+/// The fields of a deployment's body besides its settings.
+#[derive(Deserialize)]
+struct Source {
+    namespace: Option<String>,
+    plugin: Option<String>,
+    digest: Option<Digest>,
+}
+
+#[derive(Deserialize)]
+struct Scale {
+    replicas: Replicas,
+}
+
+fn name_of(input: &Input) -> DeploymentName {
+    DeploymentName::new(&input.namespace(), &input.segment)
+}
+
+async fn read(input: &Input, consistency: Consistency) -> Result<DeploymentView, ApiError> {
+    let request = Request::Deployment(DeploymentRequest::Get(name_of(input), consistency));
+    only(reply!(Deployments, input.request(request)))
+}
+
+/// Commits a change, and answers with the deployment as it is afterwards.
+async fn change(input: &Input, request: DeploymentRequest, deadline_ms: u64) -> ApiResult {
+    done(input.write(Request::Deployment(request), deadline_ms).await?)?;
+    Ok(Json(read(input, Consistency::Linearizable).await?).into_response())
+}
+
+pub(crate) async fn list(input: &Input) -> ApiResult {
+    let (namespace, consistency) = (input.named_namespace(), input.params.consistency()?);
+    let request = DeploymentRequest::List(namespace.map(str::to_owned), consistency);
+    let mut deployments = reply!(Deployments, input.request(Request::Deployment(request)));
+    deployments.retain(|deployment| input.access.allows(&deployment.namespace));
+    Ok(Json(Deployments { deployments, stale: consistency == Consistency::Stale }).into_response())
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult {
+    Ok(Json(read(input, input.params.consistency()?).await?).into_response())
+}
+
+pub(crate) async fn deploy(input: &Input) -> ApiResult {
+    let bytes = input.json_bytes().await?;
+    let spec: DeploymentSpec = body::json_reporting("JSON body", &bytes, &mut |path| {
+        let path = path.to_string();
+        if !["namespace", "plugin", "digest"].contains(&path.as_str()) {
+            input.warn(format!("the unknown field `{path}` is ignored"));
+        }
+    })?;
+    let Source { namespace, plugin, digest } =
+        body::json_reporting("JSON body", &bytes, &mut |_path| {})?;
+    agreed_namespace(Some(&input.namespace()), namespace)?;
+    input.warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
+    let digest = match (plugin, digest) {
+        (None, Some(digest)) => digest,
+        (Some(plugin), None) => release(input, &plugin).await?,
+        (Some(_), Some(_)) | (None, None) => {
+            return Err(ApiError::invalid(
+                "the request must identify exactly one component",
+                "send {\"plugin\": \"NAME@VERSION\"}, or {\"digest\": SHA256} after PUT /v1/blobs",
+            ));
+        }
+    };
+    let request = DeploymentRequest::Deploy(name_of(input), digest, Box::new(spec));
+    change(input, request, input.deadline_or(DEPLOY_MS_DEFAULT)).await
+}
+
+/// Looks up the component of `NAME@VERSION` in the plugin registry.
+async fn release(input: &Input, plugin: &str) -> Result<Digest, ApiError> {
+    let parts = plugin.rsplit_once('@');
+    let parts = parts.and_then(|(name, version)| Some((name, version.parse::<Version>().ok()?)));
+    let Some((name, version)) = parts else {
+        let next = "name a stored plugin as NAME@VERSION, such as crier@1.2.0";
+        return Err(ApiError::invalid(format!("invalid plugin `{plugin}`"), next));
+    };
+    let registry = reply!(Registry, input.request(Request::Registry(Consistency::Linearizable)));
+    let found = registry.releases.iter().find(|it| it.name == name && it.version == version);
+    let absent = || RequestError::NotFound(format!("plugin `{name}` {version}")).into();
+    found.map(|release| release.digest).ok_or_else(absent)
+}
+
+pub(crate) async fn scale(input: &Input) -> ApiResult {
+    let Scale { replicas } = input.json().await?;
+    change(input, DeploymentRequest::Scale(name_of(input), replicas), input.deadline()).await
+}
+
+pub(crate) async fn undeploy(input: &Input) -> ApiResult {
+    let request = Request::Deployment(DeploymentRequest::Undeploy(name_of(input)));
+    done(input.write(request, input.deadline()).await?)
+}
+
+pub(crate) async fn logs(input: &Input) -> ApiResult {
+    let logs = gather(input, input.namespace(), input.segment.clone()).await?;
+    // The lines outlive their deployment, so only an empty answer needs the deployment to exist.
+    if logs.lines.is_empty() {
+        read(input, Consistency::Linearizable).await?;
+    }
+    Ok(Json(logs).into_response())
+}
+
+pub(crate) async fn agent_logs(input: &Input) -> ApiResult {
+    let id = input.id()?;
+    let spec =
+        reply!(Agent, input.request(Request::Agent(id, Consistency::Linearizable))).agent.spec;
+    if !spec.hosted {
+        let detail =
+            format!("agent {id} is an external worker, whose log the cluster does not have");
+        return Err(ApiError::invalid(detail, "read the output of the worker's process"));
+    }
+    Ok(Json(gather(input, spec.namespace, spec.name).await?).into_response())
+}
+
+/// Asks every member, because a replica leaves its lines behind when it moves.
+async fn gather(input: &Input, namespace: String, name: String) -> Result<AgentLogs, ApiError> {
+    let limit = input.params.page_size()?.min(LOG_LINES_MAX);
+    let after = Time(input.params.one("after")?.unwrap_or_default());
+    let query = LogQuery { namespace, name, after, limit };
+    let members = reply!(Members, input.request(Request::Members));
+    let deadline_ms = input.deadline().min(LOGS_TIMEOUT_MS);
+    let answers = members.iter().map(|member| {
+        let request = Request::Deployment(DeploymentRequest::Logs(member.node, query.clone()));
+        input.api.request_raw(request, deadline_ms)
+    });
+    let mut logs = AgentLogs { lines: Vec::new(), missing: Vec::new() };
+    for (member, answer) in members.iter().zip(join_all(answers).await) {
+        match answer {
+            Ok(Reply::AgentLogs(lines)) => logs.lines.extend(lines),
+            // The cluster's feature level is too low.
+            Err(error @ RequestError::Conflict(_)) => return Err(error.into()),
+            Ok(_) | Err(_) => logs.missing.push(member.node),
+        }
+    }
+    logs.lines.sort_by_key(|line| line.at);
+    logs.lines.drain(..logs.lines.len().saturating_sub(limit as usize));
+    Ok(logs)
+}

@@ -1,0 +1,148 @@
+//! The subcommands of `quorate agent` that manage deployments and read logs.
+
+use clap::{ArgGroup, Args, Subcommand, value_parser};
+use quorate_types::deployment::REPLICAS_MAX;
+use quorate_types::member::parse_label;
+
+use super::value;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeploymentCommand {
+    /// Run an agent on nodes that the cluster chooses. Deploying a name again replaces its
+    /// component and all its settings.
+    #[command(after_help = "\
+Examples:
+  quorate agent deploy ./crier.wasm --replicas 3
+  quorate agent deploy crier@1.2.0 --every-node --on zone=a --concurrency 8
+  quorate agent deploy ./fetch.wasm --grant log --grant http --http example.org")]
+    Deploy(Box<DeployArgs>),
+    /// Change a deployment's number of replicas. Surplus replicas finish their work first.
+    #[command(after_help = "\
+Examples:
+  quorate agent scale crier --replicas 5
+  quorate agent scale crier --every-node")]
+    Scale(ScaleArgs),
+    /// Stop a deployment's replicas and remove it. The replicas finish their work first.
+    #[command(after_help = "Example:\n  quorate agent undeploy crier")]
+    Undeploy {
+        /// Deployment name.
+        name: String,
+        /// Return once the change is committed, without waiting for the replicas.
+        #[arg(long)]
+        no_wait: bool,
+    },
+    /// List deployments, their state and what they wait for, or show one with its replicas.
+    #[command(after_help = "\
+Examples:
+  quorate agent deployments
+  quorate agent deployments crier")]
+    Deployments {
+        /// Deployment to show.
+        name: Option<String>,
+        /// Read the node's local state without contacting the leader. May be out of date.
+        #[arg(long)]
+        stale: bool,
+    },
+    /// Show the recent log lines and crashes of a deployment or a hosted agent, from all nodes.
+    #[command(after_help = "\
+Examples:
+  quorate agent logs crier
+  quorate agent logs crier.2 --follow")]
+    Logs(LogsArgs),
+}
+
+impl DeploymentCommand {
+    pub(crate) const fn follows(&self) -> bool {
+        matches!(self, Self::Logs(LogsArgs { follow: true, .. }))
+    }
+}
+
+fn replicas() -> clap::builder::RangedI64ValueParser<u32> {
+    value_parser!(u32).range(..=i64::from(REPLICAS_MAX))
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct DeployArgs {
+    /// Component file, a plugin stored in the cluster, or a built-in agent.
+    #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
+    pub(crate) component: String,
+    /// Deployment name. Defaults to the name that the component declares.
+    #[arg(long)]
+    pub(crate) name: Option<String>,
+    /// Number of replicas, spread over the matching nodes.
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = replicas())]
+    pub(crate) replicas: u32,
+    /// Run one replica on each matching node, including nodes that join later.
+    #[arg(long, conflicts_with = "replicas")]
+    pub(crate) every_node: bool,
+    /// Use only nodes with this label. Every node also has `name` and `role`. Repeat to require
+    /// several.
+    #[arg(long, value_name = "LABEL=VALUE", value_parser = parse_label)]
+    pub(crate) on: Vec<(String, String)>,
+    /// Calls and tasks that each replica runs at once.
+    #[arg(long, alias = "slots", value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    pub(crate) concurrency: u32,
+    /// Each replica's share of work under weighted policies.
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    pub(crate) weight: u32,
+    /// Serve this capability instead of those that the component declares. Repeatable.
+    #[arg(short, long = "capability", value_name = "NAME")]
+    pub(crate) capabilities: Vec<String>,
+    /// Host interface that the component may import. Repeatable. Defaults to all that its
+    /// signature allows.
+    #[arg(long = "grant", alias = "grants", value_name = "NAME", value_delimiter = ',')]
+    pub(crate) grants: Vec<String>,
+    /// Let the component import no host interface.
+    #[arg(long, conflicts_with = "grants")]
+    pub(crate) no_grants: bool,
+    /// Host to which the replicas may send HTTP requests. A node's config must allow it too.
+    /// Repeatable.
+    #[arg(long, value_name = "HOST")]
+    pub(crate) http: Vec<String>,
+    /// Swarm that each replica joins. Repeatable.
+    #[arg(long = "swarm", alias = "swarms", value_name = "NAME")]
+    pub(crate) swarms: Vec<String>,
+    /// Give every call and task a new instance, so that no memory carries over.
+    #[arg(long)]
+    pub(crate) fresh: bool,
+    /// Make each replica a standby for the agent with this name.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) standby_for: Option<String>,
+    /// Return once the change is committed, without waiting for the replicas.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+#[command(group(ArgGroup::new("size").required(true).args(["count", "replicas", "every_node"])))]
+pub(crate) struct ScaleArgs {
+    /// Deployment name.
+    pub(crate) name: String,
+    /// The same as --replicas.
+    #[arg(value_name = "N", value_parser = replicas())]
+    pub(crate) count: Option<u32>,
+    /// Number of replicas. With 0, the deployment stays without replicas.
+    #[arg(long, value_name = "N", value_parser = replicas())]
+    pub(crate) replicas: Option<u32>,
+    /// Run one replica on each matching node.
+    #[arg(long)]
+    pub(crate) every_node: bool,
+    /// Return once the change is committed, without waiting for the replicas.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct LogsArgs {
+    /// Name of a deployment or of a hosted agent in the namespace, or an agent id.
+    #[arg(value_name = "NAME|ID")]
+    pub(crate) name: String,
+    /// Show this many of the latest lines, at most 1000.
+    #[arg(long, alias = "tail", value_name = "N", default_value_t = 100)]
+    #[arg(value_parser = value_parser!(u32).range(1..=1000))]
+    pub(crate) limit: u32,
+    /// Keep printing new lines.
+    #[arg(short, long)]
+    pub(crate) follow: bool,
+}

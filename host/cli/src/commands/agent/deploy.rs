@@ -1,0 +1,252 @@
+//! `quorate agent deploy`, `scale`, `undeploy` and `deployments`.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use quorate_client::{ClientError, PolicySource};
+use quorate_node::{Grant, World, builtin};
+use quorate_types::Digest;
+use quorate_types::deployment::{
+    DeploymentName, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
+};
+use quorate_types::problem::ProblemKind;
+use quorate_types::service::Consistency;
+use serde_json::json;
+
+use super::{check_is_agent, declared_name, not_a_component};
+use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
+use crate::commands::wait_hint::with_hint;
+use crate::commands::{Session, consistency, or_dash, warn_of_capabilities};
+use crate::deadline;
+use crate::exit::{Exit, fatal};
+use crate::output::{Table, comma_list, notice, quote};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The delay before a command first says what it waits for, and between such notes.
+const NOTE_INTERVAL: Duration = Duration::from_secs(2);
+/// Without `--timeout`, a command gives up on replicas that cannot run after this long,
+const BLOCKED_TIMEOUT: Duration = Duration::from_secs(3);
+/// and on replicas that are still starting or stopping after this long.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(300);
+
+impl Session<'_> {
+    pub(super) async fn deployment(&self, cmd: &DeploymentCommand) -> anyhow::Result<()> {
+        let id = |name| DeploymentName::new(self.global.namespace(), name);
+        match cmd {
+            DeploymentCommand::Deploy(args) => self.deploy(args).await,
+            DeploymentCommand::Scale(ScaleArgs { name, count, replicas, no_wait, .. }) => {
+                let replicas = count.or(*replicas).map_or(Replicas::EveryNode, Replicas::Count);
+                self.finish(self.client.scale(&id(name), replicas).await?, *no_wait).await
+            }
+            DeploymentCommand::Undeploy { name, no_wait } => {
+                let id = id(name);
+                self.client.undeploy(&id).await?;
+                let is_gone = !no_wait && self.settled(&id).await?.is_none();
+                let done = json!({ "namespace": id.namespace, "name": name, "removed": is_gone });
+                let state = if is_gone { "is removed" } else { "is being removed" };
+                self.output.emit(&done, |_| format!("deployment `{name}` {state}"))
+            }
+            DeploymentCommand::Deployments { name: Some(name), stale } => {
+                let view = self.client.deployment(&id(name), consistency(*stale)).await?;
+                self.output.item(&view, fields)
+            }
+            DeploymentCommand::Deployments { name: None, stale } => {
+                let namespace = self.global.given_namespace();
+                let all = self.client.deployments(namespace, consistency(*stale)).await?;
+                self.output.list(&all, &all.deployments, rows)
+            }
+            DeploymentCommand::Logs(args) => self.logs(args).await,
+        }
+    }
+
+    async fn deploy(&self, args: &DeployArgs) -> anyhow::Result<()> {
+        let spec = spec_of(args)?;
+        let (name, digest) = self.store(&args.component, args.name.as_deref()).await?;
+        let id = DeploymentName::new(self.global.namespace(), &name);
+        let hint = async { notice("note: waiting for the leader to check the component") };
+        let view = with_hint(self.client.deploy(&id, digest, &spec), hint).await?;
+        self.finish(view, args.no_wait).await
+    }
+
+    /// Makes sure that the cluster stores a component. Returns the deployment's name and the blob.
+    async fn store(&self, component: &str, name: Option<&str>) -> anyhow::Result<(String, Digest)> {
+        let shipped = builtin::find(component).filter(|found| found.world == World::Agent);
+        let (bytes, name) = match (shipped, name.map(str::to_owned)) {
+            (Some(found), name) => {
+                (Bytes::from_static(found.bytes), name.or_else(|| Some(found.name.to_owned())))
+            }
+            (None, name) => match self.source_of(component, None).await? {
+                PolicySource::Blob(digest, plugin) => return Ok((name.unwrap_or(plugin), digest)),
+                PolicySource::Component(bytes, _stem) => (bytes, name),
+                PolicySource::Builtin(other) => return Err(not_a_component(&other)),
+            },
+        };
+        check_is_agent(component, &bytes)?;
+        let name = name.map_or_else(|| declared_name(component, &bytes), Ok)?;
+        Ok((name, self.client.put_blob(bytes).await?.sha256))
+    }
+
+    async fn finish(&self, view: DeploymentView, no_wait: bool) -> anyhow::Result<()> {
+        let id = DeploymentName::new(&view.namespace, &view.name);
+        let view = if no_wait { Some(view) } else { self.settled(&id).await? };
+        let removed = || {
+            let message = format!("deployment {id} was removed meanwhile");
+            fatal(Exit::Conflict, message, "quorate audit ls")
+        };
+        self.output.emit(&view.ok_or_else(removed)?, summary)
+    }
+
+    /// Waits until the deployments of a plugin run its current version.
+    pub(super) async fn await_upgrade(&self, plugin: &str) -> anyhow::Result<usize> {
+        // Older nodes have no deployments, and the upgrade itself has succeeded.
+        let Ok(all) = self.client.deployments(None, Consistency::Linearizable).await else {
+            return Ok(0);
+        };
+        let mut own = all.deployments;
+        own.retain(|deployment| deployment.plugin == plugin);
+        for DeploymentView { namespace, name, .. } in &own {
+            let id = DeploymentName::new(namespace, name);
+            // Replicas that no node can host are no part of the upgrade.
+            let is_upgraded = |view: &DeploymentView| {
+                let pending = [DeploymentState::Starting, DeploymentState::Waiting];
+                view.replicas.iter().all(|replica| !pending.contains(&replica.state))
+            };
+            self.wait_until(&id, is_upgraded).await?;
+        }
+        Ok(own.len())
+    }
+
+    async fn settled(&self, id: &DeploymentName) -> anyhow::Result<Option<DeploymentView>> {
+        self.wait_until(id, |view| view.state == DeploymentState::Running).await
+    }
+
+    /// Polls a deployment until it is done or gone, and says what it waits for.
+    async fn wait_until(
+        &self,
+        id: &DeploymentName,
+        is_done: impl Fn(&DeploymentView) -> bool,
+    ) -> anyhow::Result<Option<DeploymentView>> {
+        let started = Instant::now();
+        let (mut unblocked, mut noted) = (started, (started, String::new()));
+        loop {
+            let view = match self.client.deployment(id, Consistency::Linearizable).await {
+                Ok(view) if is_done(&view) => return Ok(Some(view)),
+                Ok(view) => view,
+                Err(error) if is_not_found(&error) => return Ok(None),
+                Err(error) => return Err(error.into()),
+            };
+            if view.state != DeploymentState::Waiting {
+                unblocked = Instant::now();
+            }
+            let (text, is_patient) = (summary(&view), self.global.is_flag("timeout"));
+            let is_late = unblocked.elapsed() > BLOCKED_TIMEOUT || started.elapsed() > WAIT_TIMEOUT;
+            if deadline::has_passed() || is_late && !is_patient {
+                let (name, namespace) = (quote(&id.name), quote(&id.namespace));
+                let next = format!(
+                    "the change is committed, and the cluster keeps trying; see: quorate agent \
+                     deployments {name} -n {namespace}"
+                );
+                return Err(fatal(Exit::NoQuorum, text, next));
+            }
+            if noted.0.elapsed() > NOTE_INTERVAL && noted.1 != text {
+                notice(&format!("note: {text}"));
+                noted = (Instant::now(), text);
+            }
+            tokio::time::sleep(POLL_INTERVAL.max(started.elapsed() / 20).min(10 * POLL_INTERVAL))
+                .await;
+        }
+    }
+}
+
+pub(super) fn is_not_found(error: &ClientError) -> bool {
+    error.kind() == Some(ProblemKind::NotFound)
+}
+
+fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
+    let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
+    let mut on = BTreeMap::new();
+    for (key, value) in &args.on {
+        if on.insert(key.clone(), value.clone()).is_some_and(|other| other != *value) {
+            return Err(usage(format!("--on gives the label `{key}` two values")));
+        }
+    }
+    let grant = |name: &String| match name.trim().to_lowercase().parse::<Grant>() {
+        Ok(grant) => Ok(grant.name().to_owned()),
+        Err(error) => Err(usage(error.to_string())),
+    };
+    let grants = args.grants.iter().map(grant).collect::<anyhow::Result<_>>()?;
+    warn_of_capabilities(&args.capabilities);
+    let replicas =
+        if args.every_node { Replicas::EveryNode } else { Replicas::Count(args.replicas) };
+    let mut spec = DeploymentSpec::new(replicas);
+    (spec.on, spec.slots, spec.weight, spec.fresh) =
+        (on, args.concurrency, args.weight, args.fresh);
+    spec.capabilities = (!args.capabilities.is_empty()).then(|| args.capabilities.clone().into());
+    spec.grants = (args.no_grants || !args.grants.is_empty()).then_some(grants);
+    spec.http.clone_from(&args.http);
+    spec.standby_for.clone_from(&args.standby_for);
+    spec.swarms = args.swarms.iter().cloned().collect();
+    Ok(spec)
+}
+
+fn summary(
+    DeploymentView { name, state, reason, running, desired, .. }: &DeploymentView,
+) -> String {
+    let reason = reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
+    format!("deployment `{name}` is {state}, with {running} of {desired} replicas running{reason}")
+}
+
+fn plugin_text(view: &DeploymentView) -> String {
+    match view.version {
+        Some(version) => format!("{}@{version}", view.plugin),
+        None => format!("{} ({})", view.plugin, view.digest.short()),
+    }
+}
+
+fn rows(deployments: &[DeploymentView]) -> Table {
+    let mut table = Table::new(&["NAME", "NAMESPACE", "PLUGIN", "RUNNING", "STATE", "REASON"]);
+    for view in deployments {
+        table.row([
+            view.name.clone(),
+            view.namespace.clone(),
+            plugin_text(view),
+            format!("{}/{}", view.running, view.desired),
+            view.state.to_string(),
+            or_dash(view.reason.as_ref()),
+        ]);
+    }
+    table
+}
+
+fn fields(view: &DeploymentView) -> Table {
+    let (spec, mut table) = (&view.spec, Table::fields());
+    table.field("name", &view.name);
+    table.field("namespace", &view.namespace);
+    table.field("plugin", plugin_text(view));
+    table.field("state", view.state);
+    view.reason.iter().for_each(|reason| table.field("reason", reason));
+    table.field("replicas", spec.replicas);
+    table.field("running", format!("{}/{}", view.running, view.desired));
+    table.field("concurrency", spec.slots);
+    table.field("weight", spec.weight);
+    table.field("grants", spec.grants.as_ref().map_or("all".to_owned(), comma_list));
+    let on = spec.on.iter().map(|(key, value)| format!("{key}={value}"));
+    let lists = [
+        ("on", on.collect()),
+        ("capabilities", spec.capabilities.clone().unwrap_or_default().into()),
+        ("http", spec.http.clone()),
+        ("swarms", spec.swarms.iter().cloned().collect()),
+        ("standby for", Vec::from_iter(spec.standby_for.clone())),
+        ("fresh", Vec::from_iter(spec.fresh.then(|| "true".to_owned()))),
+    ];
+    for (name, values) in lists.into_iter().filter(|(_name, values)| !values.is_empty()) {
+        table.field(name, comma_list(values));
+    }
+    for replica in &view.replicas {
+        let agent = replica.agent.map_or(String::new(), |agent| format!(" as {agent}"));
+        let reason = replica.reason.as_ref().map_or(String::new(), |reason| format!(": {reason}"));
+        table.field(&replica.name, format!("{} on {}{agent}{reason}", replica.state, replica.node));
+    }
+    table
+}

@@ -1,0 +1,197 @@
+//! Requests about deployments, and the placement of replicas by the system group's leader.
+//!
+//! The leader checks a component as it would for a slot before the deployment enters the log. The
+//! nodes that get replicas check it again by their own config.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use quorate_ledger::{
+    DeploymentCommand, NewDeployment, PlacementInputs, SystemCommand, check_deployment,
+};
+use quorate_types::agent_log::LogLine;
+use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec};
+use quorate_types::{Digest, GroupId, Reply, RequestError, Time};
+
+use crate::context::{Ctx, needs_upgrade};
+use crate::hosting::DeploymentLoad;
+use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
+use crate::message::PendingId;
+
+/// Components being checked. Each is held in memory; further deployments are rejected as busy.
+const CHECKS_MAX: usize = 8;
+/// The minimum interval between plans, within which changes are batched.
+const PLAN_INTERVAL: Duration = Duration::from_millis(20);
+/// The interval between plans while a proposal is in flight or a replica is stopping.
+const REPLAN_INTERVAL: Duration = Duration::from_millis(100);
+
+#[derive(Debug)]
+struct Check {
+    /// `None` once the request has ended.
+    request: Option<PendingId>,
+    id: DeploymentName,
+    digest: Digest,
+    spec: DeploymentSpec,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Deployments {
+    checks: BTreeMap<Ticket, Check>,
+    log_reads: BTreeMap<Ticket, PendingId>,
+    /// The state from which the last plan was made, and when.
+    planned: Option<(PlacementInputs, Time)>,
+    plan_at: Option<Time>,
+}
+
+impl Deployments {
+    pub(super) const fn poll_timeout(&self) -> Option<Time> {
+        self.plan_at
+    }
+
+    pub(super) fn serve(&mut self, cx: &mut Ctx<'_>, id: PendingId, request: DeploymentRequest) {
+        if request.level() > 1 && !cx.supports(request.level()) {
+            return cx.reject(id, needs_upgrade("this deployment"));
+        }
+        let system = cx.view.system();
+        let command = match request {
+            DeploymentRequest::Deploy(name, digest, spec) => {
+                return self.check(
+                    cx,
+                    id,
+                    Check { request: Some(id), id: name, digest, spec: *spec },
+                );
+            }
+            DeploymentRequest::Scale(name, replicas) => DeploymentCommand::Scale(name, replicas),
+            DeploymentRequest::Undeploy(name) => DeploymentCommand::Undeploy(name),
+            DeploymentRequest::Report(name, report) => DeploymentCommand::Report(name, report),
+            DeploymentRequest::List(namespace, _consistency) => {
+                let views = system.deployment_views(namespace.as_deref());
+                return cx.reply(id, Reply::Deployments(views));
+            }
+            DeploymentRequest::Get(name, _consistency) => {
+                return match system.deployment_view(&name) {
+                    Some(view) => cx.reply(id, Reply::Deployments(vec![view])),
+                    None => cx.reject(id, RequestError::NotFound(format!("deployment {name}"))),
+                };
+            }
+            DeploymentRequest::Logs(_node, query) => {
+                let ticket = cx.emit_ticketed(|ticket| Effect::ReadLogs(ticket, query));
+                self.log_reads.insert(ticket, id);
+                return;
+            }
+        };
+        cx.propose_for(id, SystemCommand::Deployment(command));
+    }
+
+    pub(super) fn on_logs(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, lines: Vec<LogLine>) {
+        if let Some(id) = self.log_reads.remove(&ticket) {
+            cx.reply(id, Reply::AgentLogs(lines));
+        }
+    }
+
+    fn check(&mut self, cx: &mut Ctx<'_>, request: PendingId, check: Check) {
+        if let Err(error) = check_deployment(&check.id, &check.spec) {
+            return cx.reject(request, error);
+        }
+        if self.checks.len() >= CHECKS_MAX {
+            let what = "the queue of deployments".to_owned();
+            return cx.reject(request, RequestError::Busy { what, retry_after_ms: 200 });
+        }
+        // The component that a deployment already runs is no downgrade, whatever came after it.
+        let deployed = cx.view.system().deployment(&check.id);
+        let is_new = deployed.is_none_or(|deployment| deployment.digest != check.digest);
+        let load = DeploymentLoad { key: None, id: check.id.clone(), spec: check.spec.clone() };
+        let preparation = Preparation {
+            dry_run: is_new.then(DryRun::default),
+            ..preparation(cx, check.digest, load)
+        };
+        self.checks.insert(cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation)), check);
+    }
+
+    pub(super) fn owns(&self, ticket: Ticket) -> bool {
+        self.checks.contains_key(&ticket)
+    }
+
+    pub(super) fn on_checked(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        ticket: Ticket,
+        result: Result<PreparedComponent, PreparationError>,
+    ) {
+        let Some(Check { request: Some(request), id, digest, spec }) = self.checks.remove(&ticket)
+        else {
+            return;
+        };
+        let command = match result {
+            Ok(PreparedComponent { origin, name: plugin, .. }) => {
+                DeploymentCommand::Deploy(Box::new(NewDeployment {
+                    id,
+                    plugin,
+                    digest,
+                    origin,
+                    spec,
+                }))
+            }
+            Err(PreparationError::Denied(reason)) => DeploymentCommand::Deny(id, reason),
+            Err(PreparationError::Absent(reason)) => {
+                let reason = format!("cannot fetch the component: {reason}; store it first");
+                return cx.reject(request, RequestError::Invalid(reason));
+            }
+            Err(PreparationError::Misconfigured(reason) | PreparationError::NotReady(reason)) => {
+                let reason = format!("the component cannot be deployed: {reason}");
+                return cx.reject(request, RequestError::Invalid(reason));
+            }
+        };
+        cx.propose_for(request, SystemCommand::Deployment(command));
+    }
+
+    /// Detaches a request that has ended from its check, which still counts until it finishes.
+    pub(super) fn on_request_closed(&mut self, id: PendingId) {
+        for check in self.checks.values_mut() {
+            check.request.take_if(|request| *request == id);
+        }
+    }
+
+    /// Proposes the placements that the ledger lacks, while this node leads the system group.
+    pub(super) fn tick(&mut self, cx: &mut Ctx<'_>) {
+        let (system, now) = (cx.view.system(), cx.now.mono);
+        if !cx.state.leads(GroupId::SYSTEM) {
+            (self.planned, self.plan_at) = (None, None);
+            return;
+        }
+        let due = match &self.planned {
+            None => Some(now),
+            Some((seen, at)) if !seen.are_current(system) => Some(*at + PLAN_INTERVAL),
+            Some(_unchanged) => self.plan_at,
+        };
+        let is_idle = || system.deployments().next().is_none();
+        self.plan_at = due.filter(|at| *at > now && !is_idle());
+        if due.is_none() || self.plan_at.is_some() {
+            return;
+        }
+        self.planned = Some((system.placement_inputs(), now));
+        let has_leases = |agent| cx.view.leases_count(agent) > 0;
+        let placements = system.placements(cx.ledger_time(GroupId::SYSTEM), has_leases);
+        let mut replicas = system.deployments().flat_map(|one| one.replicas.values());
+        if !placements.is_empty() || replicas.any(|replica| replica.stopping.is_some()) {
+            self.plan_at = Some(now + REPLAN_INTERVAL);
+        }
+        if !placements.is_empty() {
+            let command = SystemCommand::Deployment(DeploymentCommand::Place(placements));
+            cx.propose(GroupId::SYSTEM, command);
+        }
+    }
+}
+
+/// Builds the request to prepare a component that the log has in a deployment.
+pub(super) fn preparation(cx: &Ctx<'_>, digest: Digest, load: DeploymentLoad) -> Preparation {
+    Preparation {
+        slot: String::new(),
+        digest,
+        allow_slow: true,
+        trust: cx.trust(),
+        dry_run: None,
+        in_use: BTreeSet::new(),
+        deployment: Some(Box::new(load)),
+    }
+}

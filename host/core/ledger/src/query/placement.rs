@@ -1,0 +1,179 @@
+//! Plans where replicas run. The plan is a function of the ledger, and the leader proposes it.
+//!
+//! A deployment's replicas are spread evenly over the nodes that can host them. A replica stays on
+//! its node for as long as that node can host it, whether or not its component runs well there.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use imbl::OrdMap;
+use quorate_types::deployment::{LoadStatus, Replicas};
+use quorate_types::{AgentId, NodeId, Time};
+
+use crate::command::ClusterMember;
+use crate::ledger::Ledger;
+use crate::system::deployments::{Deployment, Placement};
+use crate::system::members::MemberList;
+use crate::system::plugin_registry::{Item, ItemKey};
+use crate::system::{Node, System};
+
+/// Replicas on one node. Each publishes load samples, and gossip holds 8,192 records for a node.
+pub(super) const NODE_REPLICAS_MAX: usize = 2048;
+/// The time that a surplus replica gets to finish its work. Its tasks are then requeued.
+const STOP_GRACE: Duration = Duration::from_secs(30);
+/// A plan ends after the deployment that takes it beyond this many changes, which keeps it well
+/// within one entry.
+const CHANGES_MAX: usize = 4096;
+
+/// The reason why a member cannot host a deployment's replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Obstacle<'a> {
+    Labels,
+    Down,
+    Drained,
+    Refused(&'a str),
+}
+
+/// The number of replicas on each node that has any, over all deployments.
+pub(super) type Occupancy = BTreeMap<NodeId, usize>;
+
+/// The tables that placement depends on, apart from the progress of stopping replicas.
+#[derive(Clone, Debug)]
+pub struct PlacementInputs {
+    registry: OrdMap<ItemKey, Arc<Item>>,
+    nodes: OrdMap<NodeId, Arc<Node>>,
+    member_list: Arc<MemberList>,
+}
+
+impl PlacementInputs {
+    /// Returns true if the ledger still has these tables. Equal tables may give false.
+    pub fn are_current(&self, ledger: &Ledger) -> bool {
+        self.registry.ptr_eq(&ledger.system.registry)
+            && self.nodes.ptr_eq(&ledger.system.nodes)
+            && Arc::ptr_eq(&self.member_list, &ledger.system.member_list)
+    }
+}
+
+impl Ledger {
+    /// The present deployments, nodes and members, for detecting a change in constant time.
+    pub fn placement_inputs(&self) -> PlacementInputs {
+        let System { registry, nodes, member_list, .. } = &self.system;
+        let member_list = Arc::clone(member_list);
+        PlacementInputs { registry: registry.clone(), nodes: nodes.clone(), member_list }
+    }
+
+    /// Returns the changes that bring the deployments closer to their specifications.
+    pub fn placements(&self, now: Time, has_leases: impl Fn(AgentId) -> bool) -> Vec<Placement> {
+        let (mut occupancy, mut placements, mut changes) = (self.occupancy(), Vec::new(), 0);
+        for deployment in self.deployments() {
+            let placement = self.plan(deployment, now, &has_leases, &mut occupancy);
+            let count = placement.remove.len() + placement.stop.len() + placement.add.len();
+            placements.extend((count > 0).then_some(placement));
+            changes += count;
+            if changes >= CHANGES_MAX {
+                break;
+            }
+        }
+        placements
+    }
+
+    fn plan(
+        &self,
+        deployment: &Deployment,
+        now: Time,
+        has_leases: impl Fn(AgentId) -> bool,
+        occupancy: &mut Occupancy,
+    ) -> Placement {
+        let (id, base) = (deployment.id.clone(), deployment.changed);
+        let mut placement = Placement { id, base, ..Placement::default() };
+        let hosts = self.member_list().members();
+        let hosts = hosts.filter(|member| self.obstacle(deployment, member).is_none());
+        let mut hosts: BTreeMap<NodeId, usize> = hosts.map(|member| (member.id, 0)).collect();
+        // Each replica that may stay: whether it is absent, its rank on its node, and its number.
+        let mut kept = Vec::new();
+        for (&number, replica) in &deployment.replicas {
+            let agent = self.system.replica_agent(deployment, number);
+            let agent = agent.filter(|agent| agent.retired.is_none());
+            match (replica.stopping, agent, hosts.get_mut(&replica.node)) {
+                (None, _, Some(rank)) => {
+                    kept.push((agent.is_none(), *rank, number));
+                    *rank += 1;
+                }
+                (None, None, None) if self.system.keeps_lost_replicas() => {
+                    kept.push((true, 0, number));
+                }
+                (_, None, _) => placement.remove.push(number),
+                (None, Some(_agent), None) => placement.stop.push(number),
+                (Some(since), Some(agent), _) => {
+                    // A drain waits for running tasks, however long they take.
+                    let is_awaited = self.is_drained(replica.node) && has_leases(agent.id);
+                    if since + STOP_GRACE <= now && !is_awaited {
+                        placement.remove.push(number);
+                    }
+                }
+            }
+        }
+        let replicas = deployment.spec.replicas;
+        let (wanted, per_node) = match replicas {
+            _ if deployment.undeployed => (0, 0),
+            Replicas::Count(count) => (usize::try_from(count).unwrap_or(usize::MAX), usize::MAX),
+            Replicas::EveryNode => (hosts.len(), 1),
+        };
+        kept.sort_unstable_by_key(|&(is_absent, rank, number)| {
+            (rank >= per_node, is_absent, rank, number)
+        });
+        let staying = kept.iter().filter(|(_, rank, _)| *rank < per_node).count().min(wanted);
+        for &(is_absent, _rank, number) in &kept[staying..] {
+            if is_absent { &mut placement.remove } else { &mut placement.stop }.push(number);
+        }
+        for _missing in staying..wanted {
+            let total = |node: &NodeId| occupancy.get(node).copied().unwrap_or_default();
+            let open = hosts.iter_mut();
+            let open =
+                open.filter(|(node, own)| **own < per_node && total(node) < NODE_REPLICAS_MAX);
+            let best = open.min_by_key(|(node, own)| {
+                (**own, !self.member_list().is_worker(**node), total(node))
+            });
+            let Some((&node, own)) = best else { break };
+            *own += 1;
+            *occupancy.entry(node).or_default() += 1;
+            placement.add.push(node);
+        }
+        placement
+    }
+
+    pub(super) fn occupancy(&self) -> Occupancy {
+        let mut occupancy = Occupancy::new();
+        for replica in self.deployments().flat_map(|deployment| deployment.replicas.values()) {
+            *occupancy.entry(replica.node).or_default() += 1;
+        }
+        occupancy
+    }
+
+    pub(super) fn obstacle<'a>(
+        &self,
+        deployment: &'a Deployment,
+        member: &ClusterMember,
+    ) -> Option<Obstacle<'a>> {
+        let (node, list) = (member.id, self.member_list());
+        let has = |(key, value): (&String, &String)| match (list.labels(node).get(key), &**key) {
+            (Some(own), _) => own == value,
+            (None, "name") => member.name == *value,
+            (None, "role") => value == if list.is_worker(node) { "worker" } else { "server" },
+            (None, _) => false,
+        };
+        if !deployment.spec.on.iter().all(has) {
+            Some(Obstacle::Labels)
+        } else if self.node(node).is_none_or(|record| record.down.is_some()) {
+            Some(Obstacle::Down)
+        } else if self.is_drained(node) {
+            Some(Obstacle::Drained)
+        } else if let Some(LoadStatus::Refused(reason)) = self.system.load_status(deployment, node)
+        {
+            Some(Obstacle::Refused(reason))
+        } else {
+            None
+        }
+    }
+}

@@ -1,0 +1,178 @@
+//! The recent log lines of this node's agents, in memory. The replicas of a deployment share one
+//! buffer, which outlives them, so that their last lines can still be read.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use parking_lot::Mutex;
+use quorate_types::agent_log::{LOG_LINES_MAX, LogLine, LogQuery};
+use quorate_types::deployment::split_replica_name;
+use quorate_types::text::clipped;
+use quorate_types::{NodeId, Time};
+use quorate_wasm::Level;
+
+/// Bytes in one buffer, which also bounds a node's answer. The oldest lines are dropped first.
+const BUFFER_BYTES_MAX: usize = 256 << 10;
+/// Bytes in all buffers. Beyond this, the largest buffer loses its older half.
+const TOTAL_BYTES_MAX: usize = 16 << 20;
+const LINE_BYTES_MAX: usize = 8 << 10;
+
+/// A namespace, and the name of a deployment or of an agent from the config file.
+type Source = (String, String);
+
+#[derive(Default)]
+struct Buffer {
+    lines: VecDeque<LogLine>,
+    bytes: usize,
+}
+
+fn size(line: &LogLine) -> usize {
+    size_of::<LogLine>() + line.agent.len() + line.text.len()
+}
+
+impl Buffer {
+    /// Drops the oldest lines until the rest fits, and returns the bytes freed.
+    fn shrink_to(&mut self, bytes_max: usize) -> usize {
+        let (before, lines_max) = (self.bytes, LOG_LINES_MAX as usize);
+        while self.bytes > bytes_max || self.lines.len() > lines_max {
+            self.bytes -= self.lines.pop_front().as_ref().map_or(self.bytes, size);
+        }
+        before - self.bytes
+    }
+}
+
+#[derive(Default)]
+struct Buffers {
+    by_source: BTreeMap<Source, Buffer>,
+    bytes: usize,
+    latest: Time,
+}
+
+/// All buffers of a node. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct AgentLogs {
+    node: NodeId,
+    buffers: Arc<Mutex<Buffers>>,
+}
+
+/// The writer of one agent.
+#[derive(Clone)]
+pub(crate) struct AgentLog {
+    logs: AgentLogs,
+    source: Source,
+    agent: String,
+}
+
+impl AgentLogs {
+    pub(crate) fn new(node: NodeId) -> Self {
+        Self { node, ..Self::default() }
+    }
+
+    pub(crate) fn writer(&self, namespace: &str, source: &str, agent: &str) -> AgentLog {
+        let source = (namespace.to_owned(), source.to_owned());
+        AgentLog { logs: self.clone(), source, agent: agent.to_owned() }
+    }
+
+    pub(crate) fn read(&self, query: &LogQuery) -> Vec<LogLine> {
+        let LogQuery { namespace, name, after, limit } = query;
+        let buffers = self.buffers.lock();
+        let of = |source: &str| buffers.by_source.get(&(namespace.clone(), source.to_owned()));
+        let whole = of(name);
+        let buffer = whole.or_else(|| of(split_replica_name(name)?.0));
+        let newest = buffer.into_iter().flat_map(|buffer| buffer.lines.iter().rev());
+        let newest = newest.take_while(|line| line.at > *after);
+        let wanted = newest.filter(|line| whole.is_some() || line.agent == *name);
+        let mut lines: Vec<_> = wanted.take(*limit as usize).cloned().collect();
+        lines.reverse();
+        lines
+    }
+}
+
+impl AgentLog {
+    /// Writes a line of the agent to the node's own log, and keeps it.
+    pub(crate) fn write(&self, level: Level, text: &str) {
+        let agent = self.agent.as_str();
+        match level {
+            Level::Debug => tracing::debug!(target: "quorate::agent", agent, "{text}"),
+            Level::Info => tracing::info!(target: "quorate::agent", agent, "{text}"),
+            Level::Warn => tracing::warn!(target: "quorate::agent", agent, "{text}"),
+            Level::Error => tracing::error!(target: "quorate::agent", agent, "{text}"),
+        }
+        self.keep(level, text);
+    }
+
+    pub(crate) fn keep(&self, level: Level, text: &str) {
+        let level = match level {
+            Level::Debug => "debug",
+            Level::Info => "info",
+            Level::Warn => "warn",
+            Level::Error => "error",
+        };
+        let mut text = clipped(text.to_owned(), LINE_BYTES_MAX);
+        text.shrink_to_fit();
+        let now = Time::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let Buffers { by_source, bytes, latest } = &mut *self.logs.buffers.lock();
+        *latest = now.max(Time(latest.0 + 1));
+        let (node, agent) = (self.logs.node, self.agent.clone());
+        let line = LogLine { at: *latest, node, agent, level: level.to_owned(), text };
+        let buffer = by_source.entry(self.source.clone()).or_default();
+        *bytes += size(&line);
+        buffer.bytes += size(&line);
+        buffer.lines.push_back(line);
+        *bytes -= buffer.shrink_to(BUFFER_BYTES_MAX);
+        while *bytes > TOTAL_BYTES_MAX
+            && let Some(largest) = by_source.values_mut().max_by_key(|buffer| buffer.bytes)
+        {
+            *bytes -= largest.shrink_to(largest.bytes / 2);
+            by_source.retain(|_source, buffer| !buffer.lines.is_empty());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn query(namespace: &str, name: &str, limit: u32) -> LogQuery {
+        LogQuery { namespace: namespace.into(), name: name.into(), after: Time::ZERO, limit }
+    }
+
+    #[test]
+    fn lines_are_selected_by_deployment_replica_namespace_and_time() {
+        let logs = AgentLogs::new(NodeId(2));
+        for (agent, text) in [("crier.1", "a"), ("crier.2", "b"), ("crier.1", "c")] {
+            logs.writer("team", "crier", agent).write(Level::Info, text);
+        }
+        let text = |query: LogQuery| -> String {
+            logs.read(&query).into_iter().map(|line| line.text).collect()
+        };
+        assert_eq!(text(query("team", "crier", 10)), "abc");
+        assert_eq!(text(query("team", "crier", 2)), "bc");
+        assert_eq!(text(query("team", "crier.1", 10)), "ac");
+        assert_eq!(text(query("other", "crier", 10)), "");
+        let after = logs.read(&query("team", "crier", 10))[0].at;
+        assert_eq!(text(LogQuery { after, ..query("team", "crier", 10) }), "bc");
+    }
+
+    #[test]
+    fn loud_agents_are_bounded_and_spare_a_quiet_one() {
+        let logs = AgentLogs::default();
+        logs.writer("a", "quiet", "quiet").keep(Level::Info, "once");
+        let chatty = logs.writer("a", "chatty", "chatty");
+        (0..1_500).for_each(|number| chatty.keep(Level::Info, &number.to_string()));
+        let kept = logs.read(&query("a", "chatty", u32::MAX));
+        assert_eq!((kept.len(), &*kept[0].text), (1_000, "500"));
+        let long = "x".repeat(10_000);
+        for name in (0..100).map(|number| format!("loud-{number}")) {
+            let loud = logs.writer("a", &name, &name);
+            (0..40).for_each(|_line| loud.keep(Level::Warn, &long));
+        }
+        assert_eq!(logs.read(&query("a", "quiet", 10)).len(), 1);
+        let buffers = logs.buffers.lock();
+        let lines = buffers.by_source.values().flat_map(|buffer| &buffer.lines);
+        assert_eq!(lines.map(size).sum::<usize>(), buffers.bytes);
+        assert!(buffers.bytes <= TOTAL_BYTES_MAX);
+        assert!(buffers.by_source.values().all(|buffer| buffer.bytes <= BUFFER_BYTES_MAX));
+    }
+}

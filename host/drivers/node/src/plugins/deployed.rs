@@ -1,0 +1,153 @@
+//! The deployments that have replicas on this node.
+//!
+//! Deployed agents have their own instance pools, so they cannot crowd out the agents of the config
+//! file. A replica holds no instance until its first work, and all replicas with the same component
+//! and grants share its compiled code.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
+use quorate_kernel::{DeploymentLoad, Hosting, PreparationError};
+use quorate_types::{Digest, Index};
+use quorate_wasm::{AgentComponent, AgentFault, Grants};
+
+use super::component_cache::ComponentCache;
+use super::hosted_agent::{AgentServices, HostedAgent, check_slots, evict_idle};
+use crate::config::parse_grants;
+
+/// A deployment whose component is ready.
+struct Loaded {
+    load: DeploymentLoad,
+    plugin: String,
+    versions: Arc<ComponentCache<AgentComponent>>,
+}
+
+pub(crate) struct Deployed {
+    services: AgentServices,
+    /// The hosts that this node lets deployed agents reach.
+    http: Vec<String>,
+    deployments: Mutex<BTreeMap<Index, Loaded>>,
+    replicas: Mutex<BTreeMap<usize, Arc<HostedAgent>>>,
+    /// Locked during a compilation, so that concurrent loads of one component compile it once.
+    admitted: Mutex<Vec<(Grants, Weak<AgentComponent>)>>,
+}
+
+impl Deployed {
+    pub(crate) fn new(services: AgentServices, http: Vec<String>) -> Self {
+        let (deployments, replicas, admitted) = Default::default();
+        Self { services, http, deployments, replicas, admitted }
+    }
+
+    pub(crate) fn replica(&self, index: usize) -> Option<Arc<HostedAgent>> {
+        self.replicas.lock().get(&index).cloned()
+    }
+
+    pub(crate) fn evict_idle(&self, component: &AgentComponent) -> bool {
+        let replicas: Vec<_> = self.replicas.lock().values().cloned().collect();
+        evict_idle(&replicas, component)
+    }
+
+    pub(crate) fn change(&self, change: Hosting) {
+        match change {
+            Hosting::Add { agent, name, deployment } => {
+                if let Some(Loaded { load, plugin, versions }) =
+                    self.deployments.lock().get(&deployment)
+                {
+                    let (services, versions) = (&self.services, Arc::clone(versions));
+                    let replica = HostedAgent::replica(services, load, (plugin, &name), versions);
+                    self.replicas.lock().insert(agent, Arc::new(replica));
+                }
+            }
+            Hosting::Remove(agent) => drop(self.replicas.lock().remove(&agent)),
+            Hosting::Unload(deployment) => drop(self.deployments.lock().remove(&deployment)),
+        }
+    }
+
+    /// Checks a deployment's HTTP hosts: their form, and on a hosting node that node's allowlist.
+    pub(crate) fn check_hosts(&self, load: &DeploymentLoad) -> Result<(), PreparationError> {
+        let is_excluded = |rule: &&String| !quorate_http_egress::covers(&self.http, rule);
+        let mut rules = load.spec.http.iter();
+        let reason = match load.key {
+            None => rules.find_map(|rule| quorate_http_egress::rule_warning(rule)),
+            Some(_) => rules.find(is_excluded).map(|rule| {
+                format!("`{rule}` is not in `http` under [plugins] in the node's config file")
+            }),
+        };
+        reason.map_or(Ok(()), |reason| Err(PreparationError::Misconfigured(reason)))
+    }
+
+    /// Compiles a component with a deployment's grants, as far as its manifest has them too.
+    pub(crate) fn admit(
+        &self,
+        load: &DeploymentLoad,
+        (component, limit): (&[u8], Grants),
+    ) -> Result<Arc<AgentComponent>, PreparationError> {
+        let grants = load.spec.grants.as_ref().map_or(Ok(Grants::ALL), parse_grants);
+        let grants = grants.map_err(PreparationError::Misconfigured)?.and(limit);
+        let (digest, mut admitted) = (Digest::of(component), self.admitted.lock());
+        admitted.retain(|(_grants, other)| other.strong_count() > 0);
+        let same = admitted.iter().filter(|(other, _component)| *other == grants);
+        let found = same.filter_map(|(_, other)| other.upgrade()).find(|it| it.digest() == digest);
+        let component = if let Some(found) = found {
+            found
+        } else {
+            let not_ready =
+                |error: &dyn std::error::Error| PreparationError::NotReady(error.to_string());
+            let hosts = self.services.hosts.for_deployments().map_err(|error| not_ready(&error))?;
+            let new = hosts.admit(component, grants).map_err(|error| not_ready(&error))?;
+            admitted.push((grants, Arc::downgrade(&new)));
+            new
+        };
+        check_slots(load.spec.slots, 0, component.slots_max())
+            .map_err(PreparationError::Misconfigured)?;
+        Ok(component)
+    }
+
+    /// Checks that a new version of a plugin suits each of its deployments on this node.
+    pub(crate) fn check_upgrade(
+        &self,
+        plugin: &str,
+        component: (&[u8], Grants),
+    ) -> Result<(), PreparationError> {
+        let loads: Vec<DeploymentLoad> = {
+            let deployments = self.deployments.lock();
+            let using = deployments.values().filter(|loaded| loaded.plugin == plugin);
+            using.map(|loaded| loaded.load.clone()).collect()
+        };
+        // The components are held, so that deployments with equal grants share one compilation.
+        let admitted = loads.iter().map(|load| {
+            self.admit(load, component).map_err(|error| {
+                let (PreparationError::Misconfigured(reason)
+                | PreparationError::NotReady(reason)
+                | PreparationError::Absent(reason)
+                | PreparationError::Denied(reason)) = error;
+                PreparationError::NotReady(format!("deployment {}: {reason}", load.id))
+            })
+        });
+        admitted.collect::<Result<Vec<_>, _>>().map(drop)
+    }
+
+    /// Starts the component once in the deployment's environment, and then keeps it for the replicas.
+    pub(crate) async fn keep(
+        &self,
+        load: DeploymentLoad,
+        component: Arc<AgentComponent>,
+        in_use: &BTreeSet<Digest>,
+    ) -> Result<(), PreparationError> {
+        let Some(key) = load.key else { return Ok(()) };
+        let plugin = component.descriptor().name.clone();
+        let names = (&*plugin, &*load.id.name);
+        let trial = HostedAgent::replica(&self.services, &load, names, Arc::default());
+        match trial.try_start(&component).await {
+            // A full pool is no fault of the component.
+            Ok(()) | Err(AgentFault::Full) => {}
+            Err(fault) => return Err(PreparationError::NotReady(fault.to_string())),
+        }
+        let mut deployments = self.deployments.lock();
+        let versions = deployments.remove(&key).map(|old| old.versions).unwrap_or_default();
+        versions.replace_unused(component.digest(), component, in_use);
+        deployments.insert(key, Loaded { load, plugin, versions });
+        Ok(())
+    }
+}

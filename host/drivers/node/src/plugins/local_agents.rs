@@ -1,0 +1,185 @@
+//! All agents of this node, from its config file and from deployments, and the preparation of their
+//! components.
+
+use std::sync::Arc;
+
+use quorate_kernel::{
+    DeploymentLoad, LocalAgent, Preparation, PreparationError, PreparedComponent, WorkFailure,
+    WorkOrder,
+};
+use quorate_types::Payload;
+use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin};
+use quorate_types::progress::Listener;
+use quorate_wasm::builtin::World;
+use quorate_wasm::{AgentComponent, AgentHosts, Grants};
+
+use super::agent_env::SharedEnv;
+use super::agent_logs::AgentLogs;
+use super::deployed::Deployed;
+use super::hosted_agent::{AgentServices, HostedAgent, check_name, evict_idle, fault_of, granted};
+use super::trust::{Provenance, TrustPolicy};
+use crate::config::NodeConfig;
+use crate::error::StartError;
+
+pub(crate) struct LocalAgents {
+    configured: Vec<Arc<HostedAgent>>,
+    pub(super) deployed: Deployed,
+    pub(super) services: AgentServices,
+    trust_policy: TrustPolicy,
+}
+
+impl LocalAgents {
+    pub(crate) fn new(
+        config: &NodeConfig,
+        hosts: AgentHosts,
+        trust_policy: &TrustPolicy,
+        shared_env: &Arc<SharedEnv>,
+    ) -> Result<Self, StartError> {
+        let (hosts, shared_env) = (Arc::new(hosts), Arc::clone(shared_env));
+        let services = AgentServices { hosts, shared_env, logs: AgentLogs::new(config.id()) };
+        let mut configured = Vec::new();
+        for section in &config.agents {
+            let hosted = HostedAgent::new(section, &services, trust_policy, &configured);
+            let bad = |reason| StartError::Agent { agent: section.name.clone(), reason };
+            configured.push(Arc::new(hosted.map_err(bad)?));
+        }
+        let deployed = Deployed::new(services.clone(), config.plugins.http.clone());
+        Ok(Self { configured, deployed, services, trust_policy: trust_policy.clone() })
+    }
+
+    pub(crate) fn hosts(&self) -> Arc<AgentHosts> {
+        Arc::clone(&self.services.hosts)
+    }
+
+    /// Describes the agents of the config file to the kernel.
+    pub(crate) fn configured(&self, config: &NodeConfig) -> Vec<LocalAgent> {
+        let agents = config.agents.iter().zip(&self.configured);
+        let agents = agents.map(|(section, hosted)| LocalAgent {
+            name: section.name.clone(),
+            namespace: section.namespace.clone(),
+            capabilities: section.capabilities.clone().unwrap_or_else(|| hosted.capabilities()),
+            slots: section.slots,
+            weight: section.weight,
+            plugin: hosted.plugin().to_owned(),
+            signature: hosted.signature.clone(),
+            fixed_capabilities: section.capabilities.is_some(),
+            standby_for: section.standby_for.clone(),
+            swarms: section.swarms.clone(),
+            release: section.release().map(|(_name, version)| version),
+            deployment: None,
+        });
+        agents.collect()
+    }
+
+    /// Looks up the order's agent and version now, and returns the work.
+    pub(super) fn work(
+        self: Arc<Self>,
+        order: WorkOrder,
+        listener: Listener,
+    ) -> impl Future<Output = Result<Payload, WorkFailure>> + Send + 'static {
+        let (index, is_replica) = (order.agent, order.agent >= self.configured.len());
+        let agent = self.configured.get(index).cloned().or_else(|| self.deployed.replica(index));
+        let found = agent.and_then(|agent| Some((agent.version(&order.version)?, agent)));
+        async move {
+            let Some((component, agent)) = found else {
+                let reason = format!("agent {index} does not run that version here");
+                return Err(WorkFailure::retryable(reason));
+            };
+            let evict = |component: &AgentComponent| {
+                if is_replica {
+                    self.deployed.evict_idle(component)
+                } else {
+                    evict_idle(&self.configured, component)
+                }
+            };
+            agent.work(component, order, listener, evict).await.map_err(|fault| fault_of(&fault))
+        }
+    }
+
+    /// Checks that a signed component is signed under its plugin's name, and by the publisher of the
+    /// agents that this node's config file has under that name.
+    fn check_identity(
+        &self,
+        plugin: &str,
+        preparation: &Preparation,
+        Provenance { origin, manifest }: &Provenance,
+    ) -> Result<(), PreparationError> {
+        check_name(manifest.as_ref(), plugin).map_err(PreparationError::Denied)?;
+        let (Some(origin), Some(trust)) = (origin, &preparation.trust) else { return Ok(()) };
+        let mut agents = self.configured.iter().filter(|agent| agent.plugin() == plugin);
+        agents
+            .try_for_each(|agent| agent.check_owner(origin, trust))
+            .map_err(PreparationError::Denied)
+    }
+
+    /// Compiles a component for each agent that uses the plugin, with that agent's grants. A node
+    /// without such agents compiles it too, in order to report any error.
+    pub(super) fn prepare_version(
+        &self,
+        plugin: &str,
+        preparation: &Preparation,
+        component: &[u8],
+    ) -> Result<PreparedComponent, PreparationError> {
+        let provenance = self.trust_policy.verify(World::Agent.name(), preparation, component)?;
+        self.check_identity(plugin, preparation, &provenance)?;
+        // The log has this component, but not in the slot, so a config file names it as a release.
+        let is_release =
+            preparation.is_committed() && !preparation.in_use.contains(&preparation.digest);
+        if is_release {
+            provenance.check_publisher(preparation)?;
+        }
+        let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
+        let admit = |grants: Grants| {
+            let admitted = self.services.hosts.admit(component, grants.and(limit));
+            let admitted =
+                admitted.map_err(|error| PreparationError::NotReady(error.to_string()))?;
+            let name = &admitted.descriptor().name;
+            if name == plugin {
+                return Ok(admitted);
+            }
+            let slot = format!("{AGENT_SLOT_PREFIX}{name}");
+            let reason = format!("the component is named `{name}`, so its slot is `{slot}`");
+            Err(PreparationError::NotReady(reason))
+        };
+        let mut capabilities = None;
+        let agents = self.configured.iter().filter(|agent| agent.plugin() == plugin);
+        for agent in agents.filter(|agent| !is_release || agent.runs_release()) {
+            let admitted = admit(agent.grants)?;
+            capabilities = Some(admitted.descriptor().capabilities.clone());
+            agent.adopt(admitted, &preparation.in_use)?;
+        }
+        let capabilities = match capabilities {
+            Some(capabilities) => capabilities,
+            None => admit(Grants::ALL)?.descriptor().capabilities.clone(),
+        };
+        if !preparation.is_committed() {
+            self.deployed.check_upgrade(plugin, (component, limit))?;
+        }
+        Ok(PreparedComponent { origin: provenance.origin, name: plugin.to_owned(), capabilities })
+    }
+
+    /// Checks and compiles the component of a deployment.
+    pub(super) fn admit_deployment(
+        &self,
+        load: &DeploymentLoad,
+        preparation: &Preparation,
+        component: &[u8],
+    ) -> Result<(Arc<AgentComponent>, Option<PluginOrigin>), PreparationError> {
+        self.deployed.check_hosts(load)?;
+        let provenance = self.trust_policy.verify(World::Agent.name(), preparation, component)?;
+        // A leader that accepts unsigned components has not checked the publisher.
+        if !provenance.was_validated(preparation) {
+            provenance.check_publisher(preparation)?;
+        }
+        let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
+        let admitted = self.deployed.admit(load, (component, limit))?;
+        let name = &admitted.descriptor().name;
+        self.check_identity(name, preparation, &provenance)?;
+        match preparation.slot.strip_prefix(AGENT_SLOT_PREFIX) {
+            Some(plugin) if plugin != name => Err(PreparationError::NotReady(format!(
+                "the component is named `{name}`, not `{plugin}`"
+            ))),
+            Some(_) | None => Ok((admitted, provenance.origin)),
+        }
+    }
+}
