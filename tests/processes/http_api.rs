@@ -10,6 +10,7 @@ use quorate_types::kv;
 use quorate_types::service::Consistency;
 use serde_json::{Value, json};
 
+use crate::guests;
 use crate::harness::{TIMEOUT, client, create_sharded_cluster, http, until_async, worker};
 
 /// A request line and a body.
@@ -85,6 +86,8 @@ impl Walk {
         for (path, list, fields) in [
             ("tasks", "tasks", &["id", "state", "failures"][..]),
             ("agents", "agents", &["id", "incarnation"]),
+            ("deployments", "deployments", &["name", "desired"]),
+            ("swarms", "swarms", &["name"]),
             ("kv", "keys", &["key", "modified"]),
             ("leases", "leases", &["lease"]),
             ("locks", "seats", &["name", "holder"]),
@@ -179,6 +182,32 @@ async fn tasks_and_agents(walk: &mut Walk) {
     walk.write("POST /v1/agents/{id}/promote", &promote, ["/promote", "0/promote"]).await;
     let leave = format!("DELETE /v1/agents/{}?incarnation={}", worker["id"], worker["incarnation"]);
     walk.write("DELETE /v1/agents/{id}", &leave, ["=", "=9"]).await;
+}
+
+async fn deployments_and_swarms(walk: &mut Walk) {
+    let component = guests::agent(&[], "(call $internal)");
+    let blob = client([walk.urls[0].clone()], &walk.token).put_blob(component.into()).await;
+    let digest = blob.expect("stored").sha256;
+    // No node has this label, so the deployments stay as they are.
+    let body = json!({ "digest": digest, "replicas": 1, "on": { "pool": "none" } });
+    let deploy = |name: &str| format!("PUT /v1/deployments/{name} {body}");
+    walk.write("PUT /v1/deployments/{name}", &deploy("x"), ["none", "other"]).await;
+    for name in ["scaled", "gone"] {
+        walk.plain(&deploy(name)).await;
+    }
+    let scale = r#"POST /v1/deployments/scaled/scale {"replicas": 2}"#;
+    walk.write("POST /v1/deployments/{name}/scale", scale, ["2", "3"]).await;
+    let undeploy = "DELETE /v1/deployments/gone";
+    walk.write("DELETE /v1/deployments/{name}", undeploy, ["gone", "scaled"]).await;
+    walk.plain(&deploy("gone")).await;
+
+    let change =
+        |verb: &str, swarm: &str| format!(r#"POST /v1/swarms/{swarm}/{verb} {{"agent": "spare"}}"#);
+    walk.write("POST /v1/swarms/{name}/join", &change("join", "left"), ["left", "other"]).await;
+    walk.plain(&change("leave", "left")).await;
+    walk.plain(&change("join", "x")).await;
+    walk.write("POST /v1/swarms/{name}/leave", &change("leave", "x"), ["x", "other"]).await;
+    walk.plain(&change("join", "x")).await;
 }
 
 async fn gossip_keys(walk: &mut Walk) {
@@ -331,7 +360,8 @@ async fn outline(walk: &Walk, node: usize, path: &str) -> (u16, String, Vec<Stri
         let mut fields = Vec::new();
         if kind.contains("json") {
             let body: serde_json::Map<_, _> = response.json().await.expect("an object");
-            fields.extend(body.keys().cloned());
+            // Only a member of the council has a seat in it.
+            fields.extend(body.keys().filter(|name| *name != "seat").cloned());
         } else if kind != "text/event-stream" {
             response.bytes().await.expect("the whole body");
         }
@@ -406,6 +436,7 @@ async fn walk_every_route(at_worker: bool) {
     walk.plain(&format!("{raise} {{}}")).await;
     walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
     tasks_and_agents(&mut walk).await;
+    deployments_and_swarms(&mut walk).await;
     gossip_keys(&mut walk).await;
     keys_and_locks(&mut walk).await;
     administration(&mut walk, &silent).await;

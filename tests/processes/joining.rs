@@ -220,9 +220,10 @@ fn worker_joins_without_the_secret_and_returns_after_its_removal() {
         2
     );
 
-    // A restart changes the labels, and replaces credentials that were lost.
+    // A restart changes the labels, and replaces credentials and data that were lost.
     drop(worker);
     fs::remove_file(machine.path("w/credentials")).expect("written");
+    fs::remove_dir_all(machine.path("w/data")).expect("written");
     let worker = machine.start(&w, &["--label", "zone=c"], 2);
     await_worker(2, json!({ "zone": "c" }));
 

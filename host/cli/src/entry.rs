@@ -121,6 +121,8 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         | Command::Member(_)
         | Command::Events(_)
         | Command::Decide(_)
+        | Command::Gossip(_)
+        | Command::Swarm(_)
         | Command::Audit(_) => online(),
     }
 }

@@ -85,10 +85,11 @@ pub(super) async fn current_members(
 }
 
 async fn known_members(service: &dyn NodeService) -> Result<Vec<MemberDetail>, RequestError> {
-    match service.request(Request::Nodes(NodeRequest::List), BARRIER_TIMEOUT_MS).await? {
-        Reply::MemberDetails(members) => Ok(members),
-        _ => Err(RequestError::Unavailable("the node did not list its members".to_owned())),
-    }
+    let reply = service.request(Request::Nodes(NodeRequest::List), BARRIER_TIMEOUT_MS).await?;
+    let Reply::MemberDetails(members) = reply else {
+        return Err(RequestError::Unavailable("the node did not list its members".to_owned()));
+    };
+    Ok(members)
 }
 
 impl CheckIn {
