@@ -18,7 +18,7 @@ use std::process::{Command, ExitCode};
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
-const PLUGINS: [&str; 19] = [
+const PLUGINS: [&str; 20] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -37,6 +37,7 @@ const PLUGINS: [&str; 19] = [
     "code-searcher",
     "dev-echo",
     "testing/always-fails",
+    "testing/cluster-probe",
     "testing/misbehaving",
 ];
 

@@ -1,9 +1,33 @@
-//! The [`Agent`] trait, and functions for reading and writing payloads.
+//! The [`Agent`] trait, the host interfaces, and functions for reading and writing payloads.
+//!
+//! An agent needs the grant of each host interface that it calls. This function uses [`swarms`],
+//! [`registry`] and [`gossip`]:
+//!
+//! ```no_run
+//! use quorate_sdk::Fault;
+//! use quorate_sdk::agent::{gossip, registry, swarms};
+//!
+//! fn announce() -> Result<(), Fault> {
+//!     let key = format!("status/{}", registry::own_name());
+//!     gossip::put(&key, b"idle", &gossip::Replace::Everything, Some(60_000))?;
+//!     if swarms::get_leader("indexers")?.is_some_and(|leader| leader.is_caller) {
+//!         let message = swarms::Message {
+//!             capability: None,
+//!             content_type: "text/plain".into(),
+//!             body: b"flush".to_vec(),
+//!             timeout_ms: 1_000,
+//!         };
+//!         swarms::broadcast("indexers", &message)?;
+//!     }
+//!     Ok(())
+//! }
+//! ```
 
 use crate::{Fault, invalid};
 
 pub use crate::bindings::agent::exports::quorate::agent::working as contract;
 pub use crate::bindings::agent::exports::quorate::agent::working::{Kind, Payload, Work};
+pub use crate::bindings::agent::quorate::cluster::{gossip, registry, swarms};
 pub use crate::bindings::agent::quorate::host::{calls, clock, http, keys, log, output, random};
 
 use crate::bindings::agent::quorate::host::blobs;

@@ -133,6 +133,7 @@ fn serves(lang: &str) {
         plugin,
         slots: 2,
         http: Vec::new(),
+        swarms: Vec::new(),
     });
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     runtime.block_on(works(lang, agents.into(), read("balancer"), [retrying, read("failure")]));
@@ -399,7 +400,7 @@ async fn answers(folder: &Path) {
     let agent = |name: &str| {
         let plugin = folder.join(name).join(format!("{name}.wasm")).display().to_string();
         let http = if name == "fetch" { vec![address.to_string()] } else { Vec::new() };
-        LocalAgent { name: name.to_owned(), plugin, slots: 2, http }
+        LocalAgent { name: name.to_owned(), plugin, slots: 2, http, swarms: Vec::new() }
     };
     let agents = vec![["fetch", "extract", "answer"].map(agent).into()];
     let dir = folder.join("cluster");

@@ -7,13 +7,14 @@
 
 mod bindings;
 pub(crate) mod blobs;
+mod cluster_calls;
 mod env;
 mod grants;
 mod host;
 mod host_calls;
 mod instance;
 
-pub use env::{AgentCall, AgentEnv, Level};
+pub use env::{AgentCall, AgentEnv, AgentMessage, ClusterEnv, Level};
 pub use grants::{Grant, Grants, UnknownGrant};
 pub(crate) use host::EXPORT;
 pub use host::{AgentComponent, AgentDescriptor, AgentHost, LogLimit};

@@ -63,12 +63,15 @@ static BUILTINS: [Builtin; 17] = [
     builtin!("dev-echo", Agent),
 ];
 
-/// Components that fail on purpose, built from `plugins/testing/`. They are not in [`all`].
+/// Components for tests, built from `plugins/testing/`. They are not in [`all`].
 pub mod testing {
     /// The failure policy `misbehaving`, whose configuration selects its faults.
     pub const MISBEHAVING: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/misbehaving.wasm"));
     /// The agent `always-fails`, which has the capability `echo` and fails all work.
     pub const FAILING_AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/always-fails.wasm"));
+    /// The agent `cluster-probe`, which calls the function of `quorate:cluster` that its input names.
+    pub const CLUSTER_PROBE: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/cluster-probe.wasm"));
 }
 
 /// Returns all built-in components.

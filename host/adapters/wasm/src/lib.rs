@@ -38,7 +38,7 @@ mod guests;
 
 pub use agent::{
     AgentCall, AgentComponent, AgentDescriptor, AgentEnv, AgentFault, AgentHost, AgentInstance,
-    Grant, Grants, Level, LogLimit, UnknownGrant, Work, WorkKind,
+    AgentMessage, ClusterEnv, Grant, Grants, Level, LogLimit, UnknownGrant, Work, WorkKind,
 };
 pub use compile::CompileCounts;
 pub use compile::cache::CompileCache;

@@ -114,6 +114,16 @@ impl PolicyHosts {
 pub struct AgentHosts {
     hot: AgentHost,
     interpreted: AgentHost,
+    resources: Resources,
+    deployed: parking_lot::Mutex<Option<Arc<AgentHosts>>>,
+}
+
+/// The parts that all agent engines of a node share.
+#[derive(Clone)]
+struct Resources {
+    memory: Arc<MemoryBudget>,
+    cache: Option<Arc<CompileCache>>,
+    compiler: Option<CompilerCommand>,
 }
 
 impl AgentHosts {
@@ -133,7 +143,27 @@ impl AgentHosts {
         cache: Option<&Arc<CompileCache>>,
         compiler: Option<&CompilerCommand>,
     ) -> Result<Self, HostError> {
-        let memory = MemoryBudget::new(memory_bytes);
+        let (cache, compiler) = (cache.cloned(), compiler.cloned());
+        Self::with_resources(
+            slots,
+            Resources { memory: MemoryBudget::new(memory_bytes), cache, compiler },
+        )
+    }
+
+    /// Returns the hosts for deployed agents. Their instance pools have the full size, so they are
+    /// reserved only at first use. The memory budget is shared with these hosts.
+    pub fn for_deployments(&self) -> Result<Arc<Self>, HostError> {
+        let mut deployed = self.deployed.lock();
+        let hosts = match deployed.take() {
+            Some(hosts) => hosts,
+            None => Arc::new(Self::with_resources(u32::MAX, self.resources.clone())?),
+        };
+        Ok(Arc::clone(deployed.insert(hosts)))
+    }
+
+    fn with_resources(slots: u32, resources: Resources) -> Result<Self, HostError> {
+        let (memory, cache) = (Arc::clone(&resources.memory), resources.cache.as_ref());
+        let compiler = resources.compiler.as_ref();
         let host = |class| {
             let limits = AgentLimits::of(class).for_slots(slots);
             let host = AgentHost::within(Arc::clone(&memory), limits, cache.cloned())?;
@@ -142,7 +172,8 @@ impl AgentHosts {
                 None => host,
             })
         };
-        Ok(Self { hot: host(Class::Hot)?, interpreted: host(Class::Interpreted)? })
+        let (hot, interpreted) = (host(Class::Hot)?, host(Class::Interpreted)?);
+        Ok(Self { hot, interpreted, resources, deployed: parking_lot::Mutex::default() })
     }
 
     /// Calls [`AgentHost::admit`] on the host for the component's class.
@@ -157,8 +188,9 @@ impl AgentHosts {
         }
     }
 
-    /// Returns compile and cache hit counts over all classes.
+    /// Returns compile and cache hit counts over all classes, deployed agents included.
     pub fn compiles(&self) -> CompileCounts {
-        self.hot.compiles() + self.interpreted.compiles()
+        let deployed = self.deployed.lock().as_ref().map(|hosts| hosts.compiles());
+        deployed.into_iter().fold(self.hot.compiles() + self.interpreted.compiles(), |a, b| a + b)
     }
 }

@@ -142,10 +142,10 @@ impl PolicyLimits {
                 memories_max: MEMORIES_MAX,
                 tables_max: 4,
                 core_instances_max: CORE_INSTANCES_MAX,
-                // 24 call pools and 24 task pools, each with an active and a candidate version,
+                // 64 call pools and 64 task pools, each with an active and a candidate version,
                 // plus spares for admission. Each uses at most 16 MiB, and typically a few hundred
                 // kB.
-                instances_max: 128,
+                instances_max: 288,
                 pooled: true,
                 compile_time_max: COMPILE_TIME_HOT_MAX,
             },

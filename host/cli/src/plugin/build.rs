@@ -32,7 +32,7 @@ impl World {
 }
 
 /// Short interface names, so that C code calls `log_write` instead of `quorate_host_log_write`.
-const C_NAMES: [(World, &str); 14] = [
+const C_NAMES: [(World, &str); 17] = [
     (World::Balancer, "quorate:common/types@0.1.0=types"),
     (World::Balancer, "quorate:balancer/balancing@0.1.0=balancing"),
     (World::Agent, "quorate:common/types@0.1.0=types"),
@@ -44,6 +44,9 @@ const C_NAMES: [(World, &str); 14] = [
     (World::Agent, "quorate:host/calls@0.1.0=calls"),
     (World::Agent, "quorate:host/output@0.1.0=output"),
     (World::Agent, "quorate:host/http@0.1.0=http"),
+    (World::Agent, "quorate:cluster/swarms@0.1.0=swarms"),
+    (World::Agent, "quorate:cluster/registry@0.1.0=registry"),
+    (World::Agent, "quorate:cluster/gossip@0.1.0=gossip"),
     (World::Agent, "quorate:agent/working@0.1.0=working"),
     (World::Failure, "quorate:common/types@0.1.0=types"),
     (World::Failure, "quorate:failure/handling@0.1.0=handling"),
@@ -80,7 +83,11 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
             let (generator, zig) = (C_BINDINGS.install_dir()?, ZIG.install_dir()?);
             let world = project.world.wit();
             let stem = world.replace('-', "_");
-            let names = C_NAMES.iter().filter(|(world, _name)| *world == project.world);
+            // The generator warns about a name that the project's WIT does not have.
+            let has_cluster = dir.join("wit/cluster.wit").exists();
+            let names = C_NAMES.iter().filter(|(world, name)| {
+                *world == project.world && (has_cluster || !name.starts_with("quorate:cluster/"))
+            });
             run(program(generator.join("bin/wit-bindgen"))
                 .args(["c", "wit", "--world", world, "--out-dir", "target"])
                 .args(names.flat_map(|(_world, name)| ["--rename", name]))

@@ -78,7 +78,8 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Agent => contract!(
-            "working.wit" from "agent/working.wit",
+            "cluster.wit" from "cluster/cluster.wit",
+            "deps/agent/working.wit" from "agent/working.wit",
             "deps/host/grants.wit" from "host/grants.wit",
             "deps/common/types.wit" from "common/types.wit"
         ),

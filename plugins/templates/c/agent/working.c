@@ -1,4 +1,4 @@
-// An agent that converts text to upper case. Implements wit/working.wit.
+// An agent that converts text to upper case. Implements wit/deps/agent/working.wit.
 // The build generates agent.h. This code frees its arguments, and the host owns its results.
 
 #include <stdlib.h>

@@ -1,4 +1,4 @@
-// An agent that converts text to upper case. Implements wit/working.wit.
+// An agent that converts text to upper case. Implements wit/deps/agent/working.wit.
 
 import log from "quorate:host/log@0.1.0";
 

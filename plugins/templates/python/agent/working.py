@@ -1,4 +1,4 @@
-"""An agent that converts text to upper case. Implements wit/working.wit."""
+"""An agent that converts text to upper case. Implements wit/deps/agent/working.wit."""
 
 from componentize_py_types import Err
 from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work

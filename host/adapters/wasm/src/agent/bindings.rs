@@ -1,8 +1,9 @@
-//! Bindings for `quorate:agent/agent`. Async imports suspend the fiber; any import may trap.
+//! Bindings for `quorate:cluster/agent`, which also serve components of `quorate:agent/agent`.
+//! Async imports suspend the fiber; any import may trap.
 
 wasmtime::component::bindgen!({
-    world: "quorate:agent/agent",
-    path: ["../../../wit/common", "../../../wit/host", "../../../wit/agent"],
+    world: "quorate:cluster/agent",
+    path: ["../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster"],
     imports: {
         "quorate:host/clock.sleep-ms": async | trappable,
         "quorate:host/blobs.[static]reader.open": async | trappable,
@@ -10,6 +11,8 @@ wasmtime::component::bindgen!({
         "quorate:host/keys": async | trappable,
         "quorate:host/calls": async | trappable,
         "quorate:host/http": async | trappable,
+        "quorate:cluster/swarms": async | trappable,
+        "quorate:cluster/registry.find": async | trappable,
         default: trappable,
     },
     exports: { default: async },

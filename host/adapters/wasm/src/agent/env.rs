@@ -1,10 +1,13 @@
 //! The services that a node provides to an agent: real I/O and time in production, fakes in tests.
 
 use bytes::Bytes;
+use quorate_types::agent::AgentDetail;
+use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten};
 use quorate_types::http_egress::{EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
-use quorate_types::{Digest, RequestError, TraceId};
+use quorate_types::swarm::{Recipients, SwarmLeader, SwarmMember, SwarmReply};
+use quorate_types::{AgentId, Digest, Incarnation, RequestError, TraceId};
 
 /// Severity of an agent's log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +37,61 @@ pub struct AgentCall {
     pub idempotent: bool,
     /// Trace ID of the calling work item.
     pub trace: TraceId,
+}
+
+/// A message from an agent to recipients that it names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AgentMessage {
+    /// The recipients, in the sender's namespace.
+    pub to: Recipients,
+    /// The capability to invoke, or `None` for each recipient's first.
+    pub capability: Option<String>,
+    /// Media type of the body.
+    pub content_type: String,
+    /// Message body.
+    pub body: Bytes,
+    /// Timeout in milliseconds.
+    pub timeout_ms: u64,
+    /// Trace ID of the sending work item.
+    pub trace: TraceId,
+}
+
+/// The swarms, agents and gossip keys of an agent's namespace.
+pub trait ClusterEnv: Send + Sync {
+    /// Returns the name and the incarnation under which the agent is registered.
+    fn identity(&self) -> (&str, Incarnation);
+
+    /// Delivers a message at most once.
+    fn send(&self, message: AgentMessage) -> ReplyFuture<Result<SwarmReply, RequestError>>;
+
+    /// Lists a swarm's members.
+    fn swarm_members(&self, swarm: String) -> ReplyFuture<Result<Vec<SwarmMember>, RequestError>>;
+
+    /// Returns a swarm's leader, or `None` while no member is up.
+    fn swarm_leader(&self, swarm: String)
+    -> ReplyFuture<Result<Option<SwarmLeader>, RequestError>>;
+
+    /// Lists up to `limit` agents that have all of `capabilities`, starting after `after`.
+    fn find_agents(
+        &self,
+        capabilities: Vec<String>,
+        after: Option<AgentId>,
+        limit: u32,
+    ) -> ReplyFuture<Result<Vec<AgentDetail>, RequestError>>;
+
+    /// Reads a gossip key.
+    fn read_gossip(&self, key: &str) -> Result<Option<GossipEntry>, RequestError>;
+
+    /// Puts or deletes a gossip key.
+    fn write_gossip(&self, write: GossipWrite) -> Result<GossipWritten, RequestError>;
+
+    /// Lists up to `limit` gossip keys with this prefix, starting after `cursor`.
+    fn list_gossip(
+        &self,
+        prefix: &str,
+        cursor: Option<&str>,
+        limit: usize,
+    ) -> Result<GossipPage, RequestError>;
 }
 
 fn unsupported<T: Send + 'static>(what: &str) -> ReplyFuture<Result<T, RequestError>> {
@@ -117,6 +175,11 @@ pub trait AgentEnv: Send + Sync + 'static {
         _request: EgressRequest,
     ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
         unsupported("outbound HTTP")
+    }
+
+    /// Returns the services behind the interfaces of `quorate:cluster`, if there are any.
+    fn cluster(&self) -> Option<&dyn ClusterEnv> {
+        None
     }
 }
 

@@ -5,14 +5,14 @@ use std::str::FromStr;
 use wasmtime::component::{HasSelf, Linker};
 
 use super::host::AgentState;
-use crate::agent::bindings::quorate::host;
+use crate::agent::bindings::quorate::{cluster, host};
 use crate::contract::{InterfaceName, same_contract};
 use crate::error::AdmitError;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 
-/// An interface of `quorate:host`.
+/// An interface of `quorate:host` or `quorate:cluster`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// Write to the node's log.
@@ -31,11 +31,17 @@ pub enum Grant {
     Output,
     /// Send HTTP requests to hosts on the node's allowlist.
     Http,
+    /// Send messages to swarms and to single agents, and read a swarm's members and leader.
+    Swarms,
+    /// Find agents by capability.
+    Registry,
+    /// Read and write gossip keys.
+    Gossip,
 }
 
 impl Grant {
     /// Every grant.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 11] = [
         Self::Log,
         Self::Clock,
         Self::Random,
@@ -44,7 +50,15 @@ impl Grant {
         Self::Calls,
         Self::Output,
         Self::Http,
+        Self::Swarms,
+        Self::Registry,
+        Self::Gossip,
     ];
+
+    /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
+    pub fn of_import(import: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|grant| same_contract(import, grant.interface()))
+    }
 
     /// Returns the name used in manifests and config files.
     pub const fn name(self) -> &'static str {
@@ -57,6 +71,9 @@ impl Grant {
             Self::Calls => "calls",
             Self::Output => "output",
             Self::Http => "http",
+            Self::Swarms => "swarms",
+            Self::Registry => "registry",
+            Self::Gossip => "gossip",
         }
     }
 
@@ -70,17 +87,20 @@ impl Grant {
             Self::Calls => "quorate:host/calls@0.1.0",
             Self::Output => "quorate:host/output@0.1.0",
             Self::Http => "quorate:host/http@0.1.0",
+            Self::Swarms => "quorate:cluster/swarms@0.1.0",
+            Self::Registry => "quorate:cluster/registry@0.1.0",
+            Self::Gossip => "quorate:cluster/gossip@0.1.0",
         }
     }
 
-    const fn bit(self) -> u8 {
-        1 << self as u8
+    const fn bit(self) -> u16 {
+        1 << self as u16
     }
 }
 
 /// An unrecognized grant name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown grant `{0}`; use log, clock, random, blobs, keys, calls, output or http")]
+#[error("unknown grant `{0}`; use one of: {names}", names = Grant::ALL.map(Grant::name).join(", "))]
 pub struct UnknownGrant(String);
 
 impl FromStr for Grant {
@@ -92,16 +112,16 @@ impl FromStr for Grant {
     }
 }
 
-/// The set of `quorate:host` interfaces that an agent may import.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Grants(u8);
+/// The set of host interfaces that an agent may import.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Grants(u16);
 
 impl Grants {
     /// No grants: the agent can only compute.
     pub const NONE: Self = Self(0);
 
     /// Every grant.
-    pub const ALL: Self = Self(u8::MAX);
+    pub const ALL: Self = Self(u16::MAX);
 
     /// Returns the intersection of both sets.
     pub const fn and(self, other: Self) -> Self {
@@ -116,7 +136,7 @@ impl Grants {
         if same_contract(import, TYPES) {
             return Ok(());
         }
-        let found = Grant::ALL.into_iter().find(|grant| same_contract(import, grant.interface()));
+        let found = Grant::of_import(import);
         let import = import.to_owned();
         match found {
             Some(grant) if self.has(grant) => Ok(()),
@@ -148,6 +168,9 @@ impl Grants {
             Grant::Calls => host::calls::add_to_linker::<_, Own>(linker, |state| state),
             Grant::Output => host::output::add_to_linker::<_, Own>(linker, |state| state),
             Grant::Http => host::http::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Swarms => cluster::swarms::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Registry => cluster::registry::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Gossip => cluster::gossip::add_to_linker::<_, Own>(linker, |state| state),
         })
     }
 }
@@ -171,6 +194,7 @@ mod tests {
         assert!(grants.check("quorate:common/types@0.1.0").is_ok());
         let message = |import| grants.check(import).unwrap_err().to_string();
         assert!(message("quorate:host/http@0.1.0").contains("grant `http`"));
+        assert!(message("quorate:cluster/gossip@0.1.0").contains("grant `gossip`"));
         assert!(message("quorate:host/log@0.3.0").contains("`quorate:host/log@0.1.0`"));
         assert!(message("wasi:cli/run@0.2.0").contains("does not have"));
         assert_eq!(Grants::ALL.and(grants), grants);

@@ -35,9 +35,9 @@ pub(crate) const EXPORT: &str = "quorate:agent/working@0.1.0";
 /// Limit on reply parts and progress reports per second. Each is an input to the event loop.
 const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
 
-const NAME_BYTES_MAX: usize = 128;
+pub(super) const NAME_BYTES_MAX: usize = 128;
 
-const CAPABILITIES_MAX: usize = 64;
+pub(super) const CAPABILITIES_MAX: usize = 64;
 
 /// Slices allowed for the trial instantiation: one second, or the equivalent in fuel.
 const TRIAL_SLICES: u64 = 1_000;

@@ -19,12 +19,12 @@ use crate::agent::bindings::quorate::host::{calls, http, keys, output};
 
 /// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
-const KEYS_MAX: u32 = 1_000;
+pub(super) const KEYS_MAX: u32 = 1_000;
 const NOTE_BYTES_MAX: usize = 256;
-const CALL_MS_MAX: u32 = 300_000;
+pub(super) const CALL_MS_MAX: u32 = 300_000;
 const EGRESS_MS_MAX: u32 = 60_000;
 
-type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
+pub(super) type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
 pub(super) fn fault(error: RequestError) -> Fault {
     match error {
@@ -122,9 +122,13 @@ impl keys::Host for AgentState {
 }
 
 impl AgentState {
-    /// Awaits a response, reserving `EGRESS_BYTES_MAX` because the node buffers it for the guest.
-    async fn held<T>(&mut self, answer: ReplyFuture<Result<T, RequestError>>) -> Result<T, Fault> {
-        let bytes = u64::try_from(EGRESS_BYTES_MAX).unwrap_or(u64::MAX);
+    /// Awaits a response, reserving its largest size because the node buffers it for the guest.
+    pub(super) async fn held<T>(
+        &mut self,
+        bytes_max: usize,
+        answer: ReplyFuture<Result<T, RequestError>>,
+    ) -> Result<T, Fault> {
+        let bytes = u64::try_from(bytes_max).unwrap_or(u64::MAX);
         self.hold_bytes(bytes)?;
         let answer = answer.await;
         self.release_bytes(bytes);
@@ -146,7 +150,7 @@ impl calls::Host for AgentState {
             trace: self.trace,
         };
         let reply = self.env.call(call);
-        Ok(self.held(reply).await.map(Into::into))
+        Ok(self.held(EGRESS_BYTES_MAX, reply).await.map(Into::into))
     }
 }
 
@@ -203,7 +207,7 @@ impl http::Host for AgentState {
         let timeout_ms = u64::from(within_ms.clamp(1, EGRESS_MS_MAX));
         let request = EgressRequest { method, url, headers, body: body.into(), timeout_ms };
         let response = self.env.send_http(request);
-        Ok(self.held(response).await.map(|response| http::Response {
+        Ok(self.held(EGRESS_BYTES_MAX, response).await.map(|response| http::Response {
             status: response.status,
             headers: response.headers,
             body: response.body.into(),

@@ -10,9 +10,11 @@ use quorate_types::service::ReplyFuture;
 use quorate_types::text::{clipped, error_chain};
 use quorate_types::{Digest, Index, Payload, RequestError, TraceId};
 
+use super::lone_cluster::LoneCluster;
 use super::{Check, check_size};
 use crate::agent::{
-    AgentDescriptor, AgentEnv, AgentFault, AgentHost, Grants, Level, Work, WorkKind,
+    AgentDescriptor, AgentEnv, AgentFault, AgentHost, ClusterEnv, Grant, Grants, Level, Work,
+    WorkKind,
 };
 use crate::error::HostError;
 use crate::inspect::ComponentInfo;
@@ -73,15 +75,11 @@ pub fn agent_name(component: &[u8]) -> Result<String, String> {
 
 fn describes(descriptor: &AgentDescriptor, component: &[u8]) -> String {
     let imports = ComponentInfo::read(component).map_or(Vec::new(), |outline| outline.imports);
-    let granted: Vec<&str> = imports.iter().filter_map(|import| grant_of(import)).collect();
+    let granted: Vec<&str> =
+        imports.iter().filter_map(|import| Grant::of_import(import)).map(Grant::name).collect();
     let granted = if granted.is_empty() { "nothing".to_owned() } else { granted.join(", ") };
     let capabilities = descriptor.capabilities.names().join(", ");
     format!("an agent, `{}`, that can {capabilities} and imports {granted}", descriptor.name)
-}
-
-/// Extracts `log` from `quorate:host/log@…`.
-fn grant_of(import: &str) -> Option<&str> {
-    import.strip_prefix("quorate:host/")?.split('@').next()
 }
 
 /// Rejecting the input passes the check, because only the author knows which input is valid.
@@ -99,17 +97,22 @@ fn answered(answer: Result<Payload, AgentFault>) -> Result<String, String> {
     }
 }
 
-/// An agent environment with in-memory blobs, keys and log, and a frozen clock.
+/// An agent environment with in-memory blobs, keys, gossip keys and log, and a frozen clock.
 #[derive(Default)]
 pub(crate) struct InMemoryEnv {
     blobs: Mutex<BTreeMap<Digest, Bytes>>,
     lines: Mutex<Vec<String>>,
     keys: Mutex<BTreeMap<String, (Bytes, Revision)>>,
+    cluster: LoneCluster,
 }
 
 impl AgentEnv for InMemoryEnv {
     fn now_ms(&self) -> u64 {
         1_767_225_600_000
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterEnv> {
+        Some(&self.cluster)
     }
 
     fn log(&self, _level: Level, text: &str) {

@@ -10,6 +10,7 @@ mod guests;
 mod agents;
 mod agreement;
 mod builtins;
+mod cluster;
 mod code_index;
 mod conformance;
 mod failure;

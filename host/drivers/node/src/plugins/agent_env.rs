@@ -1,5 +1,7 @@
 //! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
 
+mod cluster;
+
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -14,7 +16,7 @@ use quorate_types::kv::{
 use quorate_types::service::{Consistency, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, Digest, Incarnation, NodeService, Reply, Request, RequestError};
-use quorate_wasm::{AgentCall, AgentEnv};
+use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 
 use crate::secrets::entropy;
 
@@ -144,6 +146,10 @@ impl Drop for RequestIdGuard<'_> {
 pub(crate) struct AgentEnvironment {
     pub(crate) shared_env: Arc<SharedEnv>,
     pub(crate) namespace: String,
+    /// The name under which the agent is registered.
+    pub(crate) name: String,
+    pub(crate) incarnation: Incarnation,
+    pub(crate) log: crate::plugins::agent_logs::AgentLog,
     /// The name that the component declares.
     pub(crate) plugin: String,
     /// The hosts allowed for outbound HTTP.
@@ -163,6 +169,14 @@ impl AgentEnv for AgentEnvironment {
     fn now_ms(&self) -> u64 {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn cluster(&self) -> Option<&dyn ClusterEnv> {
+        Some(self)
+    }
+
+    fn log(&self, level: quorate_wasm::Level, text: &str) {
+        self.log.write(level, text);
     }
 
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {
@@ -256,6 +270,7 @@ impl AgentEnv for AgentEnvironment {
             idempotent,
             trace,
             key: None,
+            broadcast: None,
         };
         Box::pin(async move {
             let mut events = service?.call(spec);
