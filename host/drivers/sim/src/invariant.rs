@@ -28,7 +28,8 @@ pub enum Invariant {
     Conservation,
     /// An idempotency key identifies one task or one request, which takes effect once.
     Idempotency,
-    /// A lease ends once, under its own token, and tokens only increase.
+    /// A lease ends once, under its own token, and tokens only increase. A node stops the work of a
+    /// lost lease within the TTL, and the result of that work is never accepted.
     Fencing,
     /// No task is assigned under a policy older than the adopted one.
     PolicyEpoch,
@@ -51,6 +52,18 @@ pub enum Invariant {
     Join,
     /// A drained node leads no group and gets no work.
     Drain,
+    /// A worker node is in no Raft group and stores no log entries. After all faults are
+    /// healed, its copy of the system state equals that of the servers.
+    Worker,
+    /// Work goes only to replicas that their node hosts. After all faults are healed, every
+    /// deployment has exactly its replicas.
+    Deployment,
+    /// A swarm has one leader per token, tokens only increase, and a member gets a broadcast at
+    /// most once.
+    Swarm,
+    /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
+    /// and no replaced value returns.
+    Gossip,
     /// A leader transfer does not extend a lease.
     LeaseTime,
     /// An acknowledged write has been applied, and later reads see it.
@@ -99,6 +112,10 @@ impl fmt::Display for Invariant {
             Self::Priority => "priority",
             Self::Join => "join",
             Self::Drain => "drain",
+            Self::Worker => "worker node",
+            Self::Deployment => "deployment",
+            Self::Swarm => "swarm",
+            Self::Gossip => "gossip convergence",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",
             Self::Call => "call",

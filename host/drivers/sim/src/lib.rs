@@ -3,7 +3,7 @@
 //!
 //! A seed determines the configuration, the faults and the task scheduling, so it always gives the
 //! same run and trace hash. Workloads exercise tasks, calls, keys, locks, watches, policy swaps,
-//! idempotency keys, standbys, membership changes and upgrades.
+//! idempotency keys, standbys, worker nodes, deployments, swarms, membership changes and upgrades.
 //! Checkers inspect every disk change, frame and applied entry.
 //! Finally all faults are healed: every acknowledged task must finish, and every acknowledged blob
 //! must be readable.
@@ -34,7 +34,7 @@ mod workload;
 mod world;
 
 pub use config::bug_names::{UnknownBug, enabled_bugs, inject_bug};
-pub use config::{NODES_MAX, PROFILES, Plan};
+pub use config::{NODES_MAX, PROFILES, Plan, WORKERS_MAX};
 pub use invariant::{Invariant, Violation};
 pub use quorate_raft::Profile;
 pub use runner::batch::{Budget, Failure, Summary, run_batch};
@@ -48,4 +48,4 @@ pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,
 };
 pub use scenarios::rolling_upgrade::{UpgradeReport, run_rolling_upgrade};
-pub use stats::{RARE_COUNTERS, Stats};
+pub use stats::{RARE_COUNTERS, Stats, WORKER_COUNTERS};

@@ -6,6 +6,17 @@ use std::ops::AddAssign;
 /// The names of the counters that depend on faults which few seeds draw.
 pub const RARE_COUNTERS: [&str; 2] = ["nodes repaired", "nodes refused"];
 
+/// The names of the counters that only seeds with worker nodes raise.
+pub const WORKER_COUNTERS: [&str; 7] = [
+    "workers joined",
+    "deployment changes",
+    "results of workers",
+    "results fenced",
+    "swarm leaders seen",
+    "broadcast replies",
+    "external replies",
+];
+
 /// Declares a struct of counters from `field: key` pairs.
 macro_rules! counters {
     ($(#[$meta:meta])* pub struct $ty:ident { $($(#[$doc:meta])* $field:ident: $key:expr,)* }) => {
@@ -14,7 +25,7 @@ macro_rules! counters {
 
         impl $ty {
             /// The counters in a fixed order. The names are part of the CLI's JSON output.
-            pub fn counts(&self) -> [(&'static str, u64); 26] {
+            pub fn counts(&self) -> [(&'static str, u64); [$(stringify!($field)),*].len()] {
                 [$(($key, self.$field)),*]
             }
         }
@@ -79,6 +90,24 @@ counters! {
         repeats: "repeated keys",
         /// Tasks of a backlog that were leased in priority order.
         ordered: "tasks in priority order",
+        /// Writes of gossip keys acknowledged.
+        gossip_writes: "gossip writes",
+        /// Times that the nodes' gossip keys were found equal after a fault.
+        gossip_converged: "gossip convergences",
+        /// Worker nodes that joined.
+        workers: WORKER_COUNTERS[0],
+        /// Deployments created, scaled or removed.
+        deployments: WORKER_COUNTERS[1],
+        /// Task attempts that finished on a worker node.
+        worker_results: WORKER_COUNTERS[2],
+        /// Those of them whose result was rejected, because the lease had been lost.
+        fenced: WORKER_COUNTERS[3],
+        /// Reads of a swarm's leader, and calls that the leader answered.
+        swarm_leaders: WORKER_COUNTERS[4],
+        /// Replies that broadcasts gathered.
+        broadcast_replies: WORKER_COUNTERS[5],
+        /// Replies of an external worker that were accepted.
+        external_replies: WORKER_COUNTERS[6],
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

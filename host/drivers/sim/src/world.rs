@@ -280,6 +280,8 @@ impl World {
     /// Ends the run: drops the logs and returns the results.
     pub(crate) fn close(&self) -> RunResults {
         let mut state = self.0.lock();
+        let WorldState { journal, checkers, .. } = &mut *state;
+        checkers.workers.count(&checkers.tasks, &mut journal.stats);
         let logs: Vec<_> = state.groups.values_mut().map(GroupChecker::take_logs).collect();
         let journal = &mut state.journal;
         let closed = RunResults {

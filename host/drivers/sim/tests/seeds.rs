@@ -15,8 +15,8 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
-    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, idle_elections, run_backlog,
-    run_batch, run_failover, run_growth, run_partition, run_rolling_upgrade, run_seed,
+    PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, WORKER_COUNTERS, idle_elections,
+    run_backlog, run_batch, run_failover, run_growth, run_partition, run_rolling_upgrade, run_seed,
     run_transfers, shrink,
 };
 
@@ -67,6 +67,7 @@ macro_rules! sweeps {
 sweeps! {
     no_seed_breaks_an_invariant,
     five_nodes_break_no_invariant,
+    workers_and_deployments_break_no_invariant,
     no_partition_leaves_a_connected_quorum_without_a_leader,
     killed_leader_is_replaced_without_an_election_timeout,
     graceful_leader_exit_barely_interrupts_writes,
@@ -106,7 +107,7 @@ fn no_seed_breaks_an_invariant(tier: Tier) {
     // Every range holds a multiple of 20, a seed that runs twice to check determinism.
     let mixed = run(tier.pick(17..21, 1..221), &Plan::default());
     for (name, count) in mixed.stats.counts() {
-        let rare = RARE_COUNTERS.contains(&name);
+        let rare = RARE_COUNTERS.contains(&name) || WORKER_COUNTERS.contains(&name);
         let enough = tier.pick(rare || count > 0, count > mixed.seeds / if rare { 50 } else { 4 });
         assert!(enough, "too few {name} to mean anything: {mixed}");
     }
@@ -319,6 +320,15 @@ fn five_nodes_break_no_invariant(tier: Tier) {
     let plan = Plan { nodes: Some(5), seconds: 30, ..Plan::default() };
     let seeds = tier.pick(2, 8);
     assert_eq!(run(1..seeds + 1, &plan).seeds, seeds);
+}
+
+fn workers_and_deployments_break_no_invariant(tier: Tier) {
+    let _serial = serialize();
+    let plan = Plan { workers: Some(2), seconds: tier.pick(40, 72), ..Plan::default() };
+    let summary = run(tier.pick(19..23, 1..121), &plan);
+    for (name, count) in summary.stats.counts() {
+        assert!(count > 0 || !WORKER_COUNTERS.contains(&name), "no {name}: {summary}");
+    }
 }
 
 fn backlog_is_leased_in_priority_order_across_shards(tier: Tier) {

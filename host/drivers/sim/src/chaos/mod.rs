@@ -193,18 +193,23 @@ impl FaultInjector {
     }
 
     pub(crate) fn target(&self, target: Target) -> NodeId {
-        let (Target::Index(index) | Target::Leader(index)) = target;
-        let ids = self.cluster.ids();
+        let (index, ids) = match target {
+            Target::Index(index) | Target::Leader(index) => (index, self.cluster.ids()),
+            Target::Worker(index) => (index, Vec::from_iter(self.cluster.workers())),
+        };
         let drawn = ids.get(index % ids.len().max(1)).copied().unwrap_or(NodeId(0));
         let leaders = || self.cluster.ids_where(|node| node.leads(self.group()));
         match target {
-            Target::Index(_) => drawn,
+            Target::Index(_) | Target::Worker(_) => drawn,
             Target::Leader(_) => leaders().first().copied().unwrap_or(drawn),
         }
     }
 
     async fn inject(&mut self, fault: Fault) {
         let Fault { kind, duration, .. } = fault;
+        if matches!(kind.target(), Some(Target::Worker(_))) && self.cluster.workers().is_empty() {
+            return;
+        }
         match kind {
             FaultKind::Crash { target, after_write } => {
                 let node = self.target(target);

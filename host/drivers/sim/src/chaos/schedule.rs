@@ -17,6 +17,8 @@ pub(crate) enum Target {
     Index(usize),
     /// The current leader, or the node at this index if there is none.
     Leader(usize),
+    /// The worker node at this index. The fault is skipped while there is none.
+    Worker(usize),
 }
 
 /// The links that a partition cuts.
@@ -72,6 +74,25 @@ pub(crate) enum FaultKind {
     Wipe(Target),
     /// The next write goes to a wrong offset, chosen by the number.
     Misdirect(Target, u64),
+}
+
+impl FaultKind {
+    pub(crate) const fn target(self) -> Option<Target> {
+        match self {
+            Self::Crash { target, .. }
+            | Self::CrashOnRejoin { target, .. }
+            | Self::TransferLeader { target, .. }
+            | Self::Cut(target, _)
+            | Self::Freeze(target)
+            | Self::Slow(target, _)
+            | Self::ClockJump(target, _)
+            | Self::Disk(target, _)
+            | Self::Rot(target, _)
+            | Self::Wipe(target)
+            | Self::Misdirect(target, _) => Some(target),
+            Self::Blackout { .. } => None,
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,6 +157,7 @@ impl fmt::Display for Target {
         match self {
             Self::Index(index) => write!(f, "n{}", index + 1),
             Self::Leader(index) => write!(f, "the leader (or n{})", index + 1),
+            Self::Worker(index) => write!(f, "worker {}", index + 1),
         }
     }
 }
@@ -221,8 +243,13 @@ impl Draw<'_> {
         Duration::from_micros(self.below(most))
     }
 
-    fn kind(&mut self, category: Category) -> (FaultKind, Duration) {
-        let target = self.target();
+    fn category(&mut self, among: &[Category]) -> Category {
+        let drawn = self.below(u64::try_from(among.len()).unwrap_or(1));
+        let category = usize::try_from(drawn).ok().and_then(|at| among.get(at));
+        category.copied().unwrap_or(Category::Crash)
+    }
+
+    fn kind(&mut self, category: Category, target: Target) -> (FaultKind, Duration) {
         match category {
             Category::Crash => (FaultKind::Crash { target, after_write: None }, self.ms(5, 2_000)),
             Category::CrashOnWrite => {
@@ -282,15 +309,46 @@ pub(crate) fn draw(plan: &Plan, knobs: &Knobs, rng: &mut Rng) -> Vec<Fault> {
     let mut at_ms = 200 + rng.below(gap_ms);
     let mut draw = Draw { rng, nodes: nodes.max(1), sync_us_max };
     while at_ms < 1_000 * plan.seconds {
-        let drawn = draw.below(u64::try_from(categories.len()).unwrap_or(1));
-        let category = usize::try_from(drawn).ok().and_then(|at| categories.get(at));
-        let (kind, duration) = draw.kind(category.copied().unwrap_or(Category::Crash));
+        let (category, target) = (draw.category(&categories), draw.target());
+        let (kind, duration) = draw.kind(category, target);
         planned.push(Fault { at: Duration::from_millis(at_ms), kind, duration });
         at_ms += 50 + draw.below(2 * gap_ms);
     }
     draw_corruption(&mut draw, plan, &mut planned);
+    if knobs.workers > 0 {
+        draw_worker_faults(&mut draw, (plan, knobs), &categories, &mut planned);
+    }
     planned.sort_by_key(|fault| fault.at);
     planned
+}
+
+/// Adds faults of worker nodes: the seed's own kinds, lost disks, and outages that outlast a lease.
+fn draw_worker_faults(
+    draw: &mut Draw<'_>,
+    (plan, knobs): (&Plan, &Knobs),
+    categories: &[Category],
+    planned: &mut Vec<Fault>,
+) {
+    const OUTAGES: [Category; 5] =
+        [Category::Isolate, Category::Isolate, Category::OneWay, Category::Crash, Category::Freeze];
+    let mut at = draw.ms(2_000, 8_000);
+    while at.as_secs() < plan.seconds {
+        let target = Target::Worker(usize::try_from(draw.below(knobs.workers)).unwrap_or(0));
+        let (kind, duration) = match draw.below(20) {
+            0 => (FaultKind::Wipe(target), draw.ms(5, 500)),
+            1 => (FaultKind::Rot(target, draw.rng.next_u64()), draw.ms(5, 500)),
+            2..10 => {
+                let category = draw.category(&OUTAGES);
+                (draw.kind(category, target).0, draw.ms(3_000, 14_000))
+            }
+            _usual => {
+                let category = draw.category(categories);
+                draw.kind(category, target)
+            }
+        };
+        planned.push(Fault { at, kind, duration });
+        at += duration / 2 + draw.ms(500, 10_000);
+    }
 }
 
 /// In some seeds, corrupts durable data on a minority of the nodes.

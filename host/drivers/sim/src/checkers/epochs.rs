@@ -82,6 +82,7 @@ impl Epochs {
                 ShardCommand::AdoptPolicy(_)
                 | ShardCommand::Submit(_)
                 | ShardCommand::Complete { .. }
+                | ShardCommand::Finish { .. }
                 | ShardCommand::Attest { .. }
                 | ShardCommand::Fail { .. }
                 | ShardCommand::Expire { .. }

@@ -9,13 +9,15 @@
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
-//! | a voter change is appended or applied, or a leader is elected | `voters` |
+//! | a voter change is appended or applied, or a leader is elected | `voters`, `workers` |
 //! | a node replies to a request | `tasks`, `policies`, `calls`, `blobs`; the workload checks deadlines |
-//! | an agent starts a call | `calls` |
+//! | an agent starts a call | `calls`, `swarms` |
+//! | a node loads a deployment, or starts or stops a replica | `deployments` |
+//! | a swarm's leader is read or answers a call | `swarms` |
 //! | a KV client gets a reply or gives up | `keys`, which checks the history at the end |
 //! | a contender gets a lease or a lock, or writes a guarded key | `locks` |
 //! | a watch receives changes or a compaction error | `watches` |
-//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs` |
+//! | the run ends with all faults healed | `states` (recomputed digest), `tasks`, `keys`, `watches`, `blobs`, `workers`, `deployments`, `swarms` |
 //!
 //! An acknowledgement sent before its fsync is detected at the next power loss, when the recovered
 //! log lacks a committed entry.
@@ -23,6 +25,7 @@
 mod blobs;
 mod calls;
 mod committed;
+mod deployments;
 mod entries;
 mod epochs;
 mod group;
@@ -34,28 +37,36 @@ mod policies;
 mod primaries;
 mod priority;
 mod states;
+mod swarms;
 mod tasks;
 mod terms;
 mod voters;
 mod watches;
+mod workers;
 
 pub(crate) use calls::{AGAIN, ONCE};
 pub(crate) use group::GroupChecker;
 pub(crate) use locks::LOCK_NAMES;
 pub(crate) use log_view::{GroupLog, LogView};
 pub(crate) use primaries::PAIR;
+pub(crate) use swarms::{BROADCAST, Swarms};
+pub(crate) use tasks::{DEPLOYED, result_under};
+pub(crate) use workers::Workers;
 
 /// The checkers that span all groups, nodes and restarts.
 #[derive(Default)]
 pub(crate) struct Checkers {
     pub(crate) blobs: blobs::Blobs,
     pub(crate) calls: calls::Calls,
+    pub(crate) deployments: deployments::Deployments,
     pub(crate) epochs: epochs::Epochs,
     pub(crate) keys: keys::Keys,
     pub(crate) locks: locks::Locks,
     pub(crate) policies: policies::Policies,
     pub(crate) primaries: primaries::Primaries,
     pub(crate) priority: priority::Priority,
+    pub(crate) swarms: swarms::Swarms,
     pub(crate) tasks: tasks::Tasks,
     pub(crate) watches: watches::Watches,
+    pub(crate) workers: workers::Workers,
 }

@@ -13,6 +13,14 @@ use quorate_types::{EventKind, Index, Payload, TaskId, TaskState, Token};
 use crate::invariant::{Invariant, Verdict};
 use crate::stats::Stats;
 
+/// The capability of deployed replicas. The results of their tasks come from [`result_under`].
+pub(crate) const DEPLOYED: &str = "deployed";
+
+/// A result that tells which lease's work made it.
+pub(crate) fn result_under(token: Token) -> Payload {
+    Payload::Inline(token.to_string().into())
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct TaskEntry {
     state: TaskState,
@@ -157,6 +165,17 @@ impl Tasks {
         self.entries.get(&task).map(|entry| entry.state)
     }
 
+    /// The token of the task's current lease.
+    pub(crate) fn lease(&self, task: TaskId) -> Option<Token> {
+        let entry = self.entries.get(&task)?;
+        (entry.state == TaskState::Leased).then_some(entry.token)
+    }
+
+    /// Whether the task was leased again after this lease.
+    pub(crate) fn is_superseded(&self, task: TaskId, token: Token) -> bool {
+        self.entries.get(&task).is_some_and(|entry| entry.token > token)
+    }
+
     pub(crate) fn is_settled(&self) -> bool {
         let is_final = |task: &TaskId| self.state(*task).is_some_and(TaskState::is_final);
         self.acknowledged.values().all(is_final)
@@ -182,7 +201,16 @@ impl Tasks {
                 let message = format!("{id} failed {} times", task.failures);
                 return Invariant::Conservation.violated(message);
             }
-            if task.state == TaskState::Completed && task.result.as_ref() != self.expected.get(id) {
+            if task.state != TaskState::Completed {
+                continue;
+            }
+            if task.spec.capabilities == [DEPLOYED] {
+                let token = self.entries[id].token;
+                if task.result != Some(result_under(token)) {
+                    let message = format!("{id} completed under {token} with {:?}", task.result);
+                    return Invariant::Fencing.violated(message);
+                }
+            } else if task.result.as_ref() != self.expected.get(id) {
                 let message = format!("{id} has the result of another input");
                 return Invariant::Conservation.violated(message);
             }

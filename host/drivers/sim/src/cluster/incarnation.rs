@@ -10,7 +10,7 @@ use openraft_rt::AsyncRuntime as _;
 use parking_lot::Mutex;
 use quorate_dispatch::NativeSource;
 use quorate_kernel::{
-    Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberInfo, WEIGHT_DEFAULT,
+    Kernel, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, MemberConfig, MemberInfo, WEIGHT_DEFAULT,
 };
 use quorate_ledger::Ledger;
 use quorate_raft::{Observer, Profile, RaftOptions};
@@ -18,6 +18,7 @@ use quorate_runtime::boot::{Admitted, Connector, OnFormerMembers, OpenedDir};
 use quorate_runtime::queue::Queue;
 use quorate_runtime::{Contact, Dial, DiscoveryObserver, EventLoop, Parts};
 use quorate_storage::{DirectoryId, Identity};
+use quorate_types::member::{Labels, NodeRole};
 use quorate_types::plugin::SignatureStatus;
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -28,7 +29,7 @@ use quorate_types::{
 };
 
 use super::node::{
-    CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, address_of, peer_of, signer_of,
+    CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, ZONE, address_of, peer_of, signer_of,
 };
 use crate::cluster::fake_agents::FakeAgents;
 use crate::disk::SimDisk;
@@ -46,6 +47,7 @@ const FAILURE_POLL: Duration = Duration::from_secs(1);
 
 pub(super) struct NodeIncarnation {
     pub(super) id: NodeId,
+    pub(super) role: NodeRole,
     pub(super) env: ClusterEnv,
     pub(super) config_members: BTreeSet<NodeId>,
     pub(super) faults: Faults,
@@ -157,7 +159,9 @@ impl NodeIncarnation {
         admitted: &Admitted<SimRuntime, SimDisk, SimTransport>,
     ) -> Result<SimHandle, String> {
         let (id, world, knobs) = (self.id, self.env.world.clone(), self.env.knobs);
-        world.opened(id, knobs.layout, &admitted.log);
+        if self.role.is_server() {
+            world.opened(id, knobs.layout, &admitted.log);
+        }
         let initial_voters =
             if self.joins() { BTreeSet::new() } else { self.env.initial_voters.clone() };
         let options = RaftOptions {
@@ -179,12 +183,21 @@ impl NodeIncarnation {
         }
         let (ended, blobs, seed) =
             (Arc::clone(&self.ended), admitted.blobs.clone(), self.rng.next_u64());
-        let plugins = Arc::new(FakeAgents::new(world, ended, blobs.clone(), seed, knobs.fault_ppm));
+        let plugins = FakeAgents::new((id, world), ended, blobs.clone(), seed, knobs.fault_ppm);
+        let plugins = Arc::new(plugins);
         let (mailbox, transport) = (admitted.mailbox.clone(), admitted.network.clone());
         let wall = Arc::new(move || runtime::wall(id));
         let parts = Parts { mailbox, groups, blobs, network: transport, plugins, wall };
         let config = self.kernel_config();
-        Ok(EventLoop::start(parts, |now| Kernel::new(config, Box::new(NativeSource), now)))
+        let handle =
+            EventLoop::start(parts, |now| Kernel::new(config, Box::new(NativeSource), now));
+        // A small fanout makes even five nodes relay, and leaves some to anti-entropy.
+        let (fanout, ttl) = [(8, 3), (2, 3), (1, 2)][usize::try_from(seed % 3).unwrap_or(0)];
+        let settings = quorate_runtime::gossip::GossipConfig { fanout, ttl, ..Default::default() };
+        let seed = self.rng.next_u64();
+        let gossip = quorate_runtime::gossip::start(&handle, settings, id, seed, &self.faults);
+        drop(SimRuntime::spawn(gossip));
+        Ok(handle)
     }
 
     fn kernel_config(&mut self) -> KernelConfig {
@@ -203,7 +216,14 @@ impl NodeIncarnation {
             signature: SignatureStatus::NotRequired,
             fixed_capabilities: false,
             standby_for: None,
+            swarms: BTreeSet::new(),
+            release: None,
+            deployment: None,
         };
+        let mut labels = Labels::new();
+        if self.role.is_worker() {
+            labels.insert(ZONE.to_owned(), (self.id.0 % 2).to_string());
+        }
         KernelConfig {
             node: self.id,
             layout: self.env.knobs.layout,
@@ -221,6 +241,11 @@ impl NodeIncarnation {
                 voters: self.env.knobs.auto_voters,
                 advertise: None,
             },
+            member: MemberConfig {
+                role: self.role,
+                labels,
+                remove_workers_after: self.env.knobs.remove_workers_after,
+            },
             records_decisions: true,
             signer: signer_of(self.id),
             policy_state: Vec::new(),
@@ -232,6 +257,10 @@ impl NodeIncarnation {
 impl Connector for NodeIncarnation {
     type Network = SimTransport;
     type Error = Infallible;
+
+    fn role(&self) -> NodeRole {
+        self.role
+    }
 
     fn configured_members(&self) -> BTreeMap<NodeId, Contact> {
         let contact = |id| Contact { peer: peer_of(id), address: address_of(id).to_string() };
@@ -302,6 +331,8 @@ impl Observer for CheckedObserver {
             self.world.annotate(|| {
                 format!("{id} of g{group} has voters {voters:?} and learners {learners:?}")
             });
+            self.world
+                .check(|checkers| checkers.workers.outside(group, voters.iter().chain(learners)));
             self.inner.membership(group, voters, learners);
         }
     }

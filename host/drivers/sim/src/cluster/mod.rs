@@ -52,6 +52,10 @@ impl Cluster {
         self.0.lock().nodes.iter().filter(|node| predicate(node)).map(|node| node.id).collect()
     }
 
+    pub(crate) fn workers(&self) -> BTreeSet<NodeId> {
+        self.ids_where(SimNode::is_worker)
+    }
+
     pub(crate) fn on<T>(&self, id: NodeId, op: impl FnOnce(&mut SimNode) -> T) -> Option<T> {
         self.0.lock().nodes.iter_mut().find(|node| node.id == id).map(op)
     }

@@ -12,11 +12,12 @@ use parking_lot::Mutex;
 use quorate_runtime::Handle;
 use quorate_runtime::queue::Queue;
 use quorate_signing::council::Signer;
-use quorate_types::member::peer_of_key;
+use quorate_types::member::{NodeRole, peer_of_key};
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, Faults, GroupId, NodeId};
 
 use super::incarnation::NodeIncarnation;
+use crate::checkers::{GroupLog, LogView as _};
 use crate::config::Knobs;
 use crate::disk::{SimDisk, SimLog};
 use crate::network::{SimNetwork, SimTransport};
@@ -31,7 +32,10 @@ pub(crate) type Handles = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;
 /// An incarnation's log, set once it is open.
 pub(super) type OpenedLog = Arc<OnceLock<SimLog>>;
 
-/// The capability of every hosted agent.
+/// The label of every worker node, whose value is `0` or `1`.
+pub(crate) const ZONE: &str = "zone";
+
+/// The capability of the agent in every node's config.
 pub(crate) const CAPABILITY: &str = "work";
 
 /// The environment that a cluster's nodes share.
@@ -61,6 +65,7 @@ impl ClusterEnv {
 /// A node, across all its incarnations.
 pub(crate) struct SimNode {
     pub(crate) id: NodeId,
+    role: NodeRole,
     env: ClusterEnv,
     /// The members in the node's config file, including itself.
     config_members: BTreeSet<NodeId>,
@@ -112,6 +117,21 @@ impl SimNode {
         Self::with_members(env, id, rng, members)
     }
 
+    pub(crate) fn with_role(self, role: NodeRole) -> Self {
+        Self { role, ..self }
+    }
+
+    pub(crate) fn is_worker(&self) -> bool {
+        self.role.is_worker()
+    }
+
+    /// Whether the running node's log has ever held an entry of any group.
+    pub(crate) fn has_log_entries(&self) -> bool {
+        let Some(log) = self.log.get() else { return false };
+        let mut groups = self.env.knobs.layout.groups();
+        groups.any(|group| GroupLog { group, log: log.clone() }.last().is_some())
+    }
+
     fn with_members(env: ClusterEnv, id: NodeId, mut rng: Rng, peers: BTreeSet<NodeId>) -> Self {
         let (world, sync_us_max) = (env.world.clone(), env.knobs.sync_us_max);
         let observer = Arc::new(move |kind: &str, sizes| {
@@ -122,6 +142,7 @@ impl SimNode {
         let health = Arc::new(Mutex::new(Health::New));
         Self {
             id,
+            role: NodeRole::Server,
             env,
             config_members: peers,
             logged: BTreeSet::new(),
@@ -241,6 +262,7 @@ impl SimNode {
         let level = self.feature_level.or(self.env.faults.injected().feature_level_known);
         let incarnation = NodeIncarnation {
             id: self.id,
+            role: self.role,
             env: self.env.clone(),
             config_members: self.config_members.clone(),
             faults: self.env.faults.clone().with(|bugs| bugs.feature_level_known = level),

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 39] = [
+pub(crate) const FLAGS: [(&str, Flag); 41] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -52,6 +52,8 @@ pub(crate) const FLAGS: [(&str, Flag); 39] = [
     ("forgotten-key", |faults| &mut faults.inject().key_forgotten),
     ("ignored-priority", |faults| &mut faults.inject().priority_ignored),
     ("unfenced-primary", |faults| &mut faults.inject().primary_unfenced),
+    ("skipped-gossip-repair", |faults| &mut faults.inject().gossip_repair_skipped),
+    ("unreplaced-replica", |faults| &mut faults.inject().replica_not_replaced),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;

@@ -3,6 +3,7 @@
 pub(crate) mod bug_names;
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_SUPPORTED};
 use quorate_raft::{Compaction, LogSize, Profile};
@@ -24,6 +25,9 @@ pub struct Plan {
     /// The initial and maximum number of voters. By default the seed draws 3, sometimes 5 or 7, and
     /// the cluster may grow.
     pub nodes: Option<u64>,
+    /// The number of worker nodes, which also enable the deployment and swarm workloads. By default
+    /// one seed in six has one or two, unless `store_only` or `nodes` is set.
+    pub workers: Option<u64>,
     /// The number of shards. By default the seed draws 1–3.
     pub shards: Option<u16>,
     /// The Raft timing profile. By default the seed draws one.
@@ -47,6 +51,10 @@ const LOG_SMALL: LogSize =
     LogSize { bytes_per_snapshot: 32 << 10, bytes_kept: 2 << 10, bytes_held: 128 << 10 };
 /// The largest cluster size. Larger clusters exercise nothing new.
 pub const NODES_MAX: u64 = 9;
+/// The most worker nodes. All nodes are connected to each other, so each costs more than the last.
+pub const WORKERS_MAX: u64 = 16;
+/// Shorter than the longest faults of a worker node.
+const REMOVE_WORKERS_AFTER: Duration = Duration::from_secs(8);
 
 impl Default for Plan {
     fn default() -> Self {
@@ -55,6 +63,7 @@ impl Default for Plan {
             rate: None,
             seconds: SECONDS,
             nodes: None,
+            workers: None,
             shards: None,
             profile: None,
             store_only: false,
@@ -66,7 +75,8 @@ impl Default for Plan {
 impl Plan {
     /// The command that replays `seed` under this plan.
     pub fn command(&self, seed: u64) -> String {
-        let Self { faults, rate, seconds, nodes, shards, profile, store_only, only } = self;
+        let Self { faults, rate, seconds, nodes, workers, shards, profile, store_only, only } =
+            self;
         let mut command = format!("quorate sim replay {seed}");
         let mut flag = |name: &str, value: String| command.push_str(&format!(" --{name} {value}"));
         if let Some(rate) = rate {
@@ -77,6 +87,9 @@ impl Plan {
         }
         if let Some(nodes) = nodes {
             flag("nodes", nodes.to_string());
+        }
+        if let Some(workers) = workers {
+            flag("workers", workers.to_string());
         }
         if let Some(shards) = shards {
             flag("shards", shards.to_string());
@@ -102,6 +115,10 @@ impl Plan {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Knobs {
     pub(crate) nodes: u64,
+    /// The worker nodes that the operator keeps in the cluster.
+    pub(crate) workers: u64,
+    /// The time after which the cluster removes a worker that is down.
+    pub(crate) remove_workers_after: Option<Duration>,
     pub(crate) rate: u64,
     /// Either one combined group, or the system group and two or three shards.
     pub(crate) layout: ShardLayout,
@@ -164,12 +181,21 @@ impl Knobs {
         let changes_kept =
             [None, None, Some(16), Some(64)][usize::try_from(side_rng.below(4)).unwrap_or(0)];
         let log_size = if side_rng.bernoulli(200_000) { LOG_SMALL } else { LogSize::default() };
+        let workers = match side_rng.below(12) {
+            _ if plan.store_only || plan.nodes.is_some() => 0,
+            0 => 1,
+            1 => 2,
+            _none => 0,
+        };
+        let remove_workers_after = side_rng.bernoulli(300_000).then_some(REMOVE_WORKERS_AFTER);
         let drawn = 1 + rng.below(6);
         let mut pick = |choices: [u64; 3]| choices[usize::try_from(rng.below(3)).unwrap_or(0)];
         let rare = pick([400, 1_000, 50_000]);
         let narrow = |value: u64| u32::try_from(value).unwrap_or(0);
         let drawn = Self {
             nodes,
+            workers: plan.workers.unwrap_or(workers),
+            remove_workers_after,
             rate: plan.rate.unwrap_or(drawn),
             layout: ShardLayout::new(shards).unwrap_or(ShardLayout::ONE),
             sync_us_max: pick([500, 2_000, 8_000]),
@@ -203,6 +229,8 @@ impl Knobs {
     pub(crate) fn calm(profile: Profile) -> Self {
         Self {
             nodes: 3,
+            workers: 0,
+            remove_workers_after: None,
             rate: 1,
             layout: ShardLayout::ONE,
             sync_us_max: 1_000,
@@ -246,9 +274,10 @@ mod tests {
         let only = Some(BTreeSet::from([12, 3]));
         let shards = Some(3);
         let (profile, store_only) = (Some(Profile::Lan), true);
-        let (rate, seconds, nodes) = (Some(100), 9, Some(5));
-        let plan = Plan { faults, rate, seconds, nodes, shards, profile, store_only, only };
-        let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --shards 3 \
+        let (rate, seconds, nodes, workers) = (Some(100), 9, Some(5), Some(2));
+        let plan =
+            Plan { faults, rate, seconds, nodes, workers, shards, profile, store_only, only };
+        let command = "quorate sim replay 7 --rate 100 --seconds 9 --nodes 5 --workers 2 --shards 3 \
                        --profile lan --only 3,12 --fault early-vote --store-only";
         assert_eq!(plan.command(7), command);
     }

@@ -5,9 +5,9 @@ use quorate_types::Faults;
 use crate::config::Plan;
 use crate::config::bug_names::inject_bug;
 use crate::invariant::Invariant::{
-    self, Adoption, Blob, Conservation, Durability, DurableVote, ElectionSafety, Fencing,
-    Idempotency, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching, Membership,
-    OnePrimary, Panic, PolicyEpoch, Priority, ReadYourWrites, Recovery, StateDigest,
+    self, Adoption, Blob, Conservation, Deployment, Durability, DurableVote, ElectionSafety,
+    Fencing, Idempotency, LeaderCompleteness, Linearizable, Liveness, Lock, LogMatching,
+    Membership, OnePrimary, Panic, PolicyEpoch, Priority, ReadYourWrites, Recovery, StateDigest,
     StateMachineSafety, Stopped, Watch,
 };
 use crate::runner::batch::{Budget, Failure, run_batch};
@@ -30,6 +30,8 @@ pub struct Bug {
     pub rate: Option<u64>,
     /// Simulated seconds of fault injection.
     pub seconds: u64,
+    /// The number of worker nodes. Seeds are cheaper without them.
+    pub workers: u64,
 }
 
 impl Bug {
@@ -46,7 +48,8 @@ impl Bug {
         // A test checks that every name in the table is known.
         let known = inject_bug(&mut faults, self.name);
         assert!(known.is_ok(), "{known:?}");
-        Plan { faults, rate: self.rate, seconds: self.seconds, ..Plan::default() }
+        let (rate, seconds, workers) = (self.rate, self.seconds, Some(self.workers));
+        Plan { faults, rate, seconds, workers, ..Plan::default() }
     }
 }
 
@@ -102,15 +105,15 @@ impl Bug {
 }
 
 const fn bug(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: None, seconds: 72 }
+    Bug { name, invariants, rate: None, seconds: 72, workers: 0 }
 }
 
 const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
-    Bug { name, invariants, rate: Some(100), seconds: 30 }
+    Bug { name, invariants, rate: Some(100), seconds: 30, workers: 0 }
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 41] = [
+pub const BUGS: [Bug; 43] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -150,6 +153,8 @@ pub const BUGS: [Bug; 41] = [
     bug("forgotten-key", &[Idempotency]),
     bug("ignored-priority", &[Priority]),
     bug("unfenced-primary", &[OnePrimary]),
+    Bug { seconds: 30, ..bug("skipped-gossip-repair", &[Invariant::Gossip]) },
+    Bug { workers: 2, seconds: 30, ..bug("unreplaced-replica", &[Deployment]) },
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

@@ -26,11 +26,14 @@ use crate::invariant::{Invariant, Violation};
 use crate::network::SimNetwork;
 use crate::stats::Stats;
 use crate::workload::rolling_upgrade::{self, RollingUpgrade};
-use crate::workload::{self, Api, membership};
+use crate::workload::{self, Api, membership, worker_nodes};
 use crate::world::{RunResults, World};
 
 /// After all faults are healed, every acknowledged task must finish within this time.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Workers and deployments then get this time. It is shorter than the grace period of a stopping
+/// replica, which has no work left to wait for.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_STEP: Duration = Duration::from_millis(100);
 /// After that, every node must be able to read every group within this time.
 const READ_TIMEOUT_MS: u64 = 2_000;
@@ -195,6 +198,14 @@ async fn run(seed: u64, plan: Plan, world: World) {
         planned.into_iter().enumerate().filter(|(number, _)| chosen(number)).collect();
     let api = Api::new(world.clone(), handles, duration).for_store(plan.store_only);
     workload::start(&api, &mut rng, knobs.rate, knobs.profile);
+    if knobs.workers > 0 {
+        drop(SimRuntime::spawn(worker_nodes::stop_removed(cluster.clone())));
+        if !plan.store_only {
+            workload::start_deployed(&api, &mut rng);
+        }
+    }
+    let gossip = (!plan.store_only)
+        .then(|| SimRuntime::spawn(workload::gossip::run(api.clone(), rng.fork())));
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let upgrade = knobs.older.map(|_| {
@@ -212,6 +223,11 @@ async fn run(seed: u64, plan: Plan, world: World) {
             drop(SimRuntime::timeout(SETTLE_TIMEOUT, upgrade).await);
         }
         settle(&world, &cluster, &api, &mut rng).await;
+        if let Some(gossip) = gossip
+            && let Ok(history) = gossip.await
+        {
+            history.check_final(&api, live_members(&cluster)).await;
+        }
         // Check only after settling, because a node may have just restarted.
         if knobs.older.is_some() {
             rolling_upgrade::check_final(&world, &cluster);
@@ -239,11 +255,21 @@ pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mu
     world.record(world.inspect(|checkers| checkers.watches.end()));
     read_blobs(world, cluster).await;
     await_settled(world, cluster, end).await;
+    let workers = cluster.workers();
     for (node, handle) in live_members(cluster) {
         match handle {
+            Some(_partial) if workers.contains(&node) => {}
             Some(handle) => world.check_final(node, &handle.views()),
             None => world.report(Invariant::Liveness, format!("{node} is down")),
         }
+    }
+    let end = SimInstant::now() + CONVERGE_TIMEOUT;
+    while !world.has_violations() {
+        let verdict = worker_nodes::check_final(world, cluster, &live_members(cluster));
+        if verdict.is_ok() || SimInstant::now() >= end {
+            return world.record(verdict);
+        }
+        SimRuntime::sleep(SETTLE_STEP).await;
     }
 }
 
@@ -259,7 +285,9 @@ fn is_settled(world: &World, cluster: &Cluster) -> bool {
         let index = |group| views.group(group).map(|view| view.index());
         handle.layout().groups().map(index).collect::<Vec<_>>()
     };
-    let indices = live_members(cluster).into_iter().map(|(_, handle)| handle.map(of));
+    let workers = cluster.workers();
+    let servers = live_members(cluster).into_iter().filter(|(node, _)| !workers.contains(node));
+    let indices = servers.map(|(_, handle)| handle.map(of));
     let indices: BTreeSet<_> = indices.collect();
     world.is_settled() && indices.len() == 1 && !indices.contains(&None)
 }

@@ -11,7 +11,6 @@ use quorate_types::{NodeService as _, RequestError, TraceId};
 use super::{Api, with_slack};
 use crate::checkers::{AGAIN, ONCE};
 use crate::cluster::fake_agents::output_of;
-use crate::cluster::node::CAPABILITY;
 use crate::invariant::Invariant;
 
 enum CallEnd {
@@ -22,20 +21,22 @@ enum CallEnd {
     Late,
 }
 
-pub(super) async fn call(api: Api, mut rng: Rng, count: u64) {
+pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
     let Some(endpoint) = api.any(&mut rng) else { return };
     let idempotent = rng.bernoulli(500_000);
-    let body = Bytes::from(format!("{}{count}", if idempotent { AGAIN } else { ONCE }));
+    let body =
+        Bytes::from(format!("{}{capability}-{count}", if idempotent { AGAIN } else { ONCE }));
     let deadline_ms = 300 + rng.below(3_000);
     let spec = CallSpec {
         namespace: NAMESPACE_DEFAULT.to_owned(),
-        capabilities: vec![CAPABILITY.to_owned()],
+        capabilities: vec![capability.to_owned()],
         content_type: "text/plain".to_owned(),
         body: body.clone(),
         deadline_ms,
         idempotent,
         trace: TraceId::default(),
         key: None,
+        broadcast: None,
     };
     let due = SimInstant::now() + with_slack(deadline_ms);
     let mut events = endpoint.handle.call(spec);

@@ -1,15 +1,16 @@
 //! A simulated operator that adds, promotes, demotes, removes and replaces nodes during a run.
 //!
 //! The operator uses the client API and makes one change at a time, in all groups. Even seeds with
-//! fixed membership replace nodes that lost their data, because their ids cannot be reused.
+//! fixed membership replace nodes that lost their data, because their ids cannot be reused. In seeds
+//! with worker nodes, the operator also admits, removes and replaces those.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
-use quorate_ledger::FEATURE_LEVEL_ACCESS;
+use quorate_ledger::{FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_WORKERS};
 use quorate_types::access::{AccessChange, Joiner, NewInvitation};
-use quorate_types::member::{MemberRequest, NewMember, NewVoters};
+use quorate_types::member::{MemberRequest, NewMember, NewVoters, NodeRequest, NodeRole};
 use quorate_types::rng::Rng;
 use quorate_types::{Digest, GroupId, NodeId, Reply, Request, RequestError};
 
@@ -29,6 +30,8 @@ const TRIES: usize = 5;
 const PENDING: Duration = Duration::from_secs(45);
 /// A smaller cluster tolerates no failure.
 const VOTERS_MIN: usize = 3;
+/// A new cluster usually has a leader after this time.
+const FIRST_ELECTION: Duration = Duration::from_secs(1);
 
 pub(crate) struct Operator {
     api: Api,
@@ -43,7 +46,7 @@ pub(crate) struct Operator {
 /// Whether the operator may be in the middle of a change.
 pub(crate) fn may_change(knobs: &Knobs, cluster: &Cluster) -> bool {
     let came_or_lost = cluster.ids_where(|node| node.is_unrecoverable() || node.id.0 > knobs.nodes);
-    knobs.voters_max > 0 || !came_or_lost.is_empty()
+    knobs.voters_max > 0 || knobs.workers > 0 || !came_or_lost.is_empty()
 }
 
 /// Creates an invitation for one node, and redeems it repeatedly on random nodes with the key of
@@ -79,7 +82,9 @@ pub(crate) async fn invite(api: &Api, rng: &mut Rng, expected: NodeId) -> Option
 
 /// The membership as the leaders see it.
 struct Membership {
+    /// The servers.
     members: BTreeSet<NodeId>,
+    workers: BTreeSet<NodeId>,
     next_id: u64,
     voters: BTreeSet<NodeId>,
 }
@@ -91,12 +96,19 @@ impl Operator {
 
     /// Makes one change after another until the workload ends.
     pub(crate) async fn run(mut self) {
+        if self.env.knobs.workers > 0 {
+            SimRuntime::sleep(FIRST_ELECTION).await;
+            self.add_workers().await;
+        }
         loop {
             SimRuntime::sleep(Duration::from_millis(1_000 + self.rng.below(7_000))).await;
             if self.api.is_over() {
                 return;
             }
             self.protect_voters();
+            if self.env.knobs.workers > 0 {
+                self.change_workers().await;
+            }
             if self.only_replaces() && self.cluster.ids_where(SimNode::is_unrecoverable).is_empty()
             {
                 continue;
@@ -135,7 +147,12 @@ impl Operator {
         let views = self.leader_of(GroupId::SYSTEM)?.views();
         let list = views.member_list();
         list.is_seeded().then(|| Membership {
-            members: list.members().map(|member| member.id).collect(),
+            members: list
+                .members()
+                .map(|member| member.id)
+                .filter(|id| !list.is_worker(*id))
+                .collect(),
+            workers: list.workers().clone(),
             next_id: list.next_id().0,
             voters,
         })
@@ -264,6 +281,52 @@ impl Operator {
         self.cluster.add(node);
         self.api.world().count(|stats| stats.joined += 1);
         Some(id)
+    }
+
+    /// Removes a worker that never started or lost its data, or sometimes a healthy one, and then
+    /// fills the gaps. Sometimes asks for a worker to vote, which must be refused.
+    async fn change_workers(&mut self) {
+        let Some(current) = self.membership() else { return };
+        let usable = self.cluster.ids_where(|node| !node.is_unrecoverable() && !node.is_drained());
+        let unusable = current.workers.difference(&usable).next().copied();
+        match (unusable, self.pick(&current.workers), self.rng.below(8)) {
+            (Some(worker), ..) | (None, Some(worker), 0) => self.remove(worker).await,
+            (None, Some(worker), 1) => {
+                let voters = current.voters.iter().skip(1).copied().chain([worker]).collect();
+                let request = MemberRequest::Voters(NewVoters { group: GroupId::SYSTEM, voters });
+                if self.request("set voters", request, 1).await {
+                    self.api.world().report(Invariant::Worker, format!("{worker} became a voter"));
+                }
+            }
+            (None, ..) => {}
+        }
+        self.add_workers().await;
+    }
+
+    async fn add_workers(&mut self) {
+        let present = self.cluster.ids_where(|node| node.is_worker() && !node.is_drained());
+        for _missing in u64::try_from(present.len()).unwrap_or(0)..self.env.knobs.workers {
+            let is_possible = !self.api.is_over() && level(&self.cluster) >= FEATURE_LEVEL_WORKERS;
+            let Some(current) = self.membership().filter(|_| is_possible) else { return };
+            self.next = self.next.max(current.next_id);
+            let id = NodeId(self.next);
+            self.next += 1;
+            let joiner = Joiner {
+                name: id.to_string(),
+                peer: peer_of(id),
+                address: address_of(id).to_string(),
+            };
+            let admit = Request::Nodes(NodeRequest::Admit(id, joiner));
+            if self.api.request_any(&mut self.rng, "admit", admit).await != Some(Ok(Reply::Done)) {
+                return;
+            }
+            self.api.world().update(|checkers| checkers.workers.joined(id));
+            let node = SimNode::joining(self.env.clone(), id, self.rng.fork(), current.members);
+            let mut node = node.with_role(NodeRole::Worker);
+            node.boot();
+            self.cluster.add(node);
+            self.api.world().count(|stats| stats.workers += 1);
+        }
     }
 
     async fn set_voters(&mut self, voters: BTreeSet<NodeId>) -> bool {

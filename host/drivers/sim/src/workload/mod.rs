@@ -4,6 +4,9 @@
 
 pub(crate) mod backlog;
 mod calls;
+mod deployments;
+mod external_calls;
+pub(crate) mod gossip;
 pub(crate) mod keys;
 mod liveness_probe;
 pub(crate) mod locks;
@@ -11,8 +14,10 @@ pub(crate) mod membership;
 mod policies;
 mod repeats;
 pub(crate) mod rolling_upgrade;
+mod swarms;
 mod tasks;
 pub(crate) mod watchers;
+pub(crate) mod worker_nodes;
 pub(crate) mod workers;
 
 use std::collections::BTreeSet;
@@ -27,7 +32,7 @@ use quorate_types::rng::Rng;
 use quorate_types::{Digest, NodeId, NodeService as _, Reply, Request, RequestError};
 
 use crate::checkers::PAIR;
-use crate::cluster::node::{Handles, SimHandle};
+use crate::cluster::node::{CAPABILITY, Handles, SimHandle};
 use crate::invariant::Invariant;
 use crate::world::World;
 
@@ -94,6 +99,11 @@ impl Api {
     /// Whether the workload has stopped starting requests.
     pub(crate) fn is_over(&self) -> bool {
         SimInstant::now() >= self.until
+    }
+
+    /// Whether a random node knows that the cluster has this feature level.
+    fn has_level(&self, rng: &mut Rng, level: u32) -> bool {
+        self.any(rng).is_some_and(|node| node.handle.views().system().feature_level() >= level)
     }
 
     fn any(&self, rng: &mut Rng) -> Option<Endpoint> {
@@ -228,6 +238,14 @@ pub(crate) fn start(api: &Api, rng: &mut Rng, rate: u64, profile: Profile) {
     drop(SimRuntime::spawn(workers::promote(api.clone(), rng.fork())));
 }
 
+/// Starts the workloads of the seeds that have worker nodes.
+pub(crate) fn start_deployed(api: &Api, rng: &mut Rng) {
+    drop(SimRuntime::spawn(deployments::run(api.clone(), rng.fork())));
+    drop(SimRuntime::spawn(swarms::run(api.clone(), rng.fork())));
+    drop(SimRuntime::spawn(external_calls::serve(api.clone(), rng.fork())));
+    drop(SimRuntime::spawn(external_calls::call(api.clone(), rng.fork())));
+}
+
 async fn generate_requests(api: Api, mut rng: Rng, rate: u64) {
     let mean_us = 1_000_000 / rate.max(1);
     let mut count = 0_u64;
@@ -239,7 +257,7 @@ async fn generate_requests(api: Api, mut rng: Rng, rate: u64) {
             0..60 => drop(SimRuntime::spawn(tasks::inline(api, own, count))),
             60..64 => drop(SimRuntime::spawn(tasks::with_blob(api, own, count))),
             64..74 => drop(SimRuntime::spawn(tasks::external(api, own, count))),
-            _call => drop(SimRuntime::spawn(calls::call(api, own, count))),
+            _call => drop(SimRuntime::spawn(calls::call(api, own, CAPABILITY, count))),
         }
     }
 }

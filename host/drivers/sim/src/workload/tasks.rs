@@ -14,7 +14,8 @@ use quorate_types::{
 
 use super::workers::EXTERNAL;
 use super::{Api, TIMEOUT_MS};
-use crate::cluster::fake_agents::{LARGE, result_of};
+use crate::checkers::DEPLOYED;
+use crate::cluster::fake_agents::{LARGE, result_of, slow_input};
 use crate::cluster::node::CAPABILITY;
 use crate::invariant::Invariant;
 
@@ -32,6 +33,14 @@ pub(super) async fn inline(api: Api, rng: Rng, count: u64) {
 pub(super) async fn external(api: Api, rng: Rng, count: u64) {
     let content = Bytes::from(format!("outside-{count}"));
     submit(api, rng, EXTERNAL, Payload::Inline(content.clone()), &content).await;
+}
+
+/// Submits a task for a deployed replica. One in eight outlasts every fault, but not the workload.
+pub(super) async fn deployed(api: Api, mut rng: Rng, count: u64) {
+    let duration_ms = if rng.bernoulli(125_000) { 25_000 } else { 100 + rng.below(3_000) };
+    let until = elapsed() + api.remaining();
+    let content = slow_input(count, Duration::from_millis(duration_ms), until);
+    submit(api, rng, DEPLOYED, Payload::Inline(content.clone()), &content).await;
 }
 
 /// Submits a task whose input is a blob. Sometimes the result is a blob too.
