@@ -96,7 +96,7 @@ fn measure(source: &Source, agents: u64, capabilities: usize, count: usize) -> f
 pub(crate) fn run() {
     let host = PolicyHost::new(PolicyLimits::hot(), None).unwrap();
     let source = Source(host.admit(builtin::find(POLICY).unwrap().bytes).unwrap());
-    let count = if runs_once() { 100 } else { 200_000 };
+    let count = if runs_once() { 100 } else { 100_000 };
     let headers = ["capabilities", "agents", "µs per call", "× 100 agents"];
     let table = Table::start("agents-routing", &headers);
     for capabilities in [1, 30] {

@@ -21,7 +21,7 @@ use crate::versions::Versions;
 
 /// Limit of open pools. Each holds one component instance, or two during a rollout. A leader has two
 /// caches, for calls and for the tasks of all its shards. A node has 288 instances, which leaves 32
-/// for checking components. Reopening a parked pool costs tens of microseconds.
+/// for checking components.
 pub const OPEN_POOLS_MAX: usize = 64;
 
 /// Limit of pools, open or parked.

@@ -44,6 +44,12 @@ impl Ledger {
         self.system.agents.ptr_eq(&other.system.agents)
     }
 
+    /// Returns true if both states share their active policies and their plugin registry.
+    pub fn has_plugins_of(&self, other: &Self) -> bool {
+        let (own, other) = (&self.system, &other.system);
+        own.policies.ptr_eq(&other.policies) && own.registry.ptr_eq(&other.registry)
+    }
+
     /// Looks up a task.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
         self.shard.task(id).map(|task| task.view())

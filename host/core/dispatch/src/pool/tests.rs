@@ -199,6 +199,10 @@ fn each_version_observes_known_choices_once() {
     pool.set((1..=5).map(Candidate::plain).collect());
     let mut running = Vec::new();
     for versions in rollouts.iter().cycle().take(10 * rollouts.len()) {
+        if !running.is_empty() && rng.below(2) == 0 {
+            pool.park();
+            running.drain(..5).for_each(|decided| pool.close(decided, 100, Outcome::Ok));
+        }
         pool.set_versions(versions, open);
         pool.resume(open);
         for key in 0..60 {
@@ -208,13 +212,7 @@ fn each_version_observes_known_choices_once() {
                 pool.close(running.swap_remove(at), 100, Outcome::Ok);
             }
         }
-        if rng.below(2) == 0 {
-            pool.park();
-            running.drain(..5).for_each(|decided| pool.close(decided, 100, Outcome::Ok));
-        }
     }
-    pool.resume(open);
-    running.extend((0..5).map(|key| pool.choose(Some(key), 0).expect("non-empty pool").decided));
     assert!(open_picks.load(Ordering::Relaxed) >= 40, "picks stayed in flight");
     running.into_iter().for_each(|decided| pool.close(decided, 100, Outcome::Ok));
     pool.versions.iter_mut().for_each(|version| _ = version.router.save());
