@@ -42,11 +42,11 @@ fn complete_flow_runs_from_start_to_healing() {
 fn page_shows_every_step_of_the_script() {
     let read = |file| std::fs::read_to_string(manual(file)).expect("a text file");
     let (script, page) = (read("complete-flow.sh"), read("complete-flow.md"));
-    let steps: Vec<_> =
-        script.split("\nstep '").filter_map(|step| step.split_once("'\n")).collect();
+    // The page describes the start in words, and the last step has no commands.
+    let steps: Vec<_> = script.split("\nstep '").skip(2).collect();
     assert!(steps.len() > 10);
-    for (title, commands) in steps.into_iter().skip(1).filter(|(title, _commands)| *title != "Done")
-    {
-        assert!(page.contains(&format!("```sh\n{commands}```")), "the page differs in: {title}");
+    for (title, commands) in steps.iter().filter_map(|step| step.split_once("'\n")) {
+        let is_shown = commands.is_empty() || page.contains(&format!("```sh\n{commands}```"));
+        assert!(is_shown, "the page differs in: {title}");
     }
 }

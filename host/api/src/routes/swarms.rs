@@ -68,6 +68,10 @@ pub(crate) async fn change(input: &Input, joins: bool) -> ApiResult {
 
 pub(crate) async fn leader(input: &Input) -> ApiResult {
     let is_watch = input.params.flag("watch")?.unwrap_or(false);
+    if input.after::<String>()?.is_some() {
+        let detail = "a leader's watch has no history, so it cannot resume at a Last-Event-ID";
+        return Err(ApiError::invalid(detail, "remove the header; the current leader comes first"));
+    }
     let (namespace, swarm) = (input.namespace(), input.segment.clone());
     let request = SwarmRequest::Leader(namespace.clone(), swarm.clone());
     let SwarmReply::Leader(leader) = ask(input, request, input.deadline()).await? else {

@@ -103,7 +103,9 @@ impl Outbox {
 
     /// Returns the next message to deliver, in depth-first order.
     pub(crate) fn next_message(&mut self) -> Option<Message> {
-        self.stack.extend(self.posted.drain(..).rev());
+        if !self.posted.is_empty() {
+            self.stack.extend(self.posted.drain(..).rev());
+        }
         self.stack.pop()
     }
 }

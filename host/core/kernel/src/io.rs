@@ -279,6 +279,8 @@ pub struct Preparation {
     pub in_use: BTreeSet<Digest>,
     /// Set if the component is for a deployment instead of a slot.
     pub deployment: Option<Box<DeploymentLoad>>,
+    /// The deployments that would get a new version in an agent's slot, and that it must suit.
+    pub upgrades: Vec<DeploymentLoad>,
 }
 
 impl Preparation {

@@ -290,6 +290,7 @@ impl Kernel {
     ) {
         let previous = self.state.applied.insert(group, index).unwrap_or(Index(0));
         assert!(index >= previous, "entries must be applied in order");
+        let same_plugins = self.state.view.group(group).is_some_and(|it| it.has_plugins_of(&view));
         let same_agents = self.state.view.group(group).is_some_and(|old| old.has_agents_of(&view));
         self.run(now, |s, cx| s.cluster.before_applied(cx, &view));
         self.state.view.set(group, view);
@@ -303,7 +304,9 @@ impl Kernel {
             if let Some(members) = self.run(now, |s, cx| s.cluster.sync_members(cx)) {
                 self.state.config.members = members;
             }
-            self.run(now, |s, cx| s.agents.sync_versions(cx));
+            if !same_plugins {
+                self.run(now, |s, cx| s.agents.sync_versions(cx));
+            }
         }
         self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));
         self.run(now, |s, cx| s.leader.on_applied(cx, (group, index), events, agents_changed));

@@ -5,7 +5,8 @@
 //! (`outgoing`). There, each recipient has a mailbox (`mailboxes`). Nothing enters the log.
 //!
 //! A request first waits for a read barrier, so that it sees every member that has joined. Without
-//! a quorum, a message goes ahead after a short wait, to the members that this node knows.
+//! a quorum, a message goes ahead after a short wait, to the members that this node knows. A call
+//! to a leader does not, because that leader may have been replaced.
 
 mod frames;
 mod mailboxes;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use quorate_ledger::FEATURE_LEVEL_SWARMS;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::service::Consistency;
-use quorate_types::swarm::{Envelope, SwarmReply, SwarmRequest};
+use quorate_types::swarm::{Envelope, Recipients, SwarmReply, SwarmRequest};
 use quorate_types::{CallId, GroupId, Index, NodeId, Reply, Request, RequestError, Time};
 
 pub(crate) use self::frames::SwarmFrame;
@@ -108,14 +109,14 @@ impl Swarms {
             return respond(cx, id, Err(error));
         }
         let (now, deadline) = (cx.now.mono, cx.now.mono + timeout);
-        let until = match (&request, consistency) {
-            (_, Consistency::Stale) => now,
-            (SwarmRequest::Send(_), _) if !can_reach_leader(cx) => now,
-            (SwarmRequest::Send(_), _) => {
+        let until = match consistency {
+            Consistency::Stale => now,
+            Consistency::Linearizable if needs_quorum(&request) => deadline,
+            Consistency::Linearizable if !can_reach_leader(cx) => now,
+            Consistency::Linearizable => {
                 let started = self.barrier.as_ref().map_or(now, |(started, _ids)| *started);
                 (started + BARRIER_WAIT).min(now + timeout / 4)
             }
-            (_, Consistency::Linearizable) => deadline,
         };
         let parked = Parked { request, deadline };
         if until <= now {
@@ -224,7 +225,7 @@ impl Swarms {
         }
     }
 
-    /// Serves a parked request. If its barrier has failed, only a message goes ahead.
+    /// Serves a parked request. If its barrier has failed, so does a request that needs a quorum.
     fn resume(
         &mut self,
         cx: &mut Ctx<'_>,
@@ -233,7 +234,7 @@ impl Swarms {
         barrier_error: Option<&RequestError>,
     ) {
         let Some(parked) = self.unpark(id) else { return };
-        match barrier_error.filter(|_error| !matches!(parked.request, SwarmRequest::Send(_))) {
+        match barrier_error.filter(|_error| needs_quorum(&parked.request)) {
             Some(error) => respond(cx, id, Err(error.clone())),
             None => self.serve(cx, cluster, id, parked),
         }
@@ -319,6 +320,11 @@ impl Swarms {
     pub(crate) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
         self.outgoing.on_node_failed(cx, peer, true);
     }
+}
+
+fn needs_quorum(request: &SwarmRequest) -> bool {
+    let SwarmRequest::Send(envelope) = request else { return true };
+    matches!(envelope.to, Recipients::Leader(_))
 }
 
 fn can_reach_leader(cx: &Ctx<'_>) -> bool {

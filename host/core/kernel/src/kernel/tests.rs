@@ -229,7 +229,10 @@ impl Harness {
 
     /// Feeds an input, and executes effects until none is left.
     fn feed(&mut self, input: Input) {
-        let mut inputs = vec![input];
+        self.feed_all(vec![input]);
+    }
+
+    fn feed_all(&mut self, mut inputs: Vec<Input>) {
         while !inputs.is_empty() {
             for input in inputs.drain(..) {
                 self.kernel.handle(self.now(), input);
@@ -347,9 +350,8 @@ impl Harness {
             self.now = due.max(self.now + Duration::from_millis(1)).min(end);
             self.steps += 1;
             self.kernel.tick(self.now());
-            for input in self.run_effects() {
-                self.feed(input);
-            }
+            let inputs = self.run_effects();
+            self.feed_all(inputs);
         }
     }
 

@@ -267,7 +267,7 @@ fn direct_call_names_its_error() {
 }
 
 #[test]
-fn messages_need_the_feature_level_but_no_quorum() {
+fn messages_need_the_feature_level_and_only_leaders_need_a_quorum() {
     let mut old = Harness::with_failure_handling(&["echo"]);
     for request in [change(true, "echo-agent"), message(Recipients::Agent("a1".into()), "")] {
         assert!(old.error(request).to_string().contains("feature level"));
@@ -276,8 +276,12 @@ fn messages_need_the_feature_level_but_no_quorum() {
     env.lead(false);
     assert_eq!(notify(&mut env, "hello").delivered, 1);
     let id = env.request(Request::Swarm(SwarmRequest::List(None), Consistency::Linearizable));
+    let call = env.request(message(Recipients::Leader("s".to_owned()), ""));
+    assert_eq!(env.work.len(), 1, "a leader that may have been replaced is not called");
     env.advance(TIMEOUT);
-    assert!(matches!(env.response(id), Some(Err(RequestError::Unavailable(_)))));
+    for id in [id, call] {
+        assert!(matches!(env.response(id), Some(Err(RequestError::Unavailable(_)))));
+    }
 }
 
 #[test]
