@@ -1,12 +1,16 @@
 //! The handlers, by resource, and the router that serves the rows of the route table.
 
+mod agent_search;
 mod agents;
 mod backup;
 mod blobs;
 mod calls;
 mod council;
 mod dead_letters;
+mod deployments;
 mod events;
+mod exchange;
+mod gossip;
 mod kv;
 mod kv_conditions;
 mod kv_watch;
@@ -18,7 +22,9 @@ mod plugins;
 mod policies;
 mod stream;
 mod stream_access;
+mod stream_work;
 mod submit;
+mod swarms;
 mod table;
 mod task_watch;
 mod tasks;

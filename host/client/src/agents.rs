@@ -44,6 +44,7 @@ impl Client {
                 role: None,
                 keys: None,
                 reason: None,
+                options: Default::default(),
             },
         };
         Ok(listing.agents.into_iter().map(detail).collect())

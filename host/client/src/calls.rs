@@ -89,7 +89,17 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn call(&self, call: &CallRequest) -> Result<CallReply, ClientError> {
-        let (headers, body, url) = self.send_for_parts(call_request(call, false)).await?;
+        self.send_call(call_request(call, false)).await
+    }
+
+    /// Like [`Self::call`], but fails at once, as not found, if no registered agent could ever serve
+    /// the call. [`Self::call`] waits for such an agent to register.
+    pub async fn try_call(&self, call: &CallRequest) -> Result<CallReply, ClientError> {
+        self.send_call(call_request(call, false).query("wait", false)).await
+    }
+
+    async fn send_call(&self, request: HttpRequest) -> Result<CallReply, ClientError> {
+        let (headers, body, url) = self.send_for_parts(request).await?;
         let reply = (|| {
             Some(CallReply {
                 body,
@@ -114,8 +124,16 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
-        let OpenResponse { response, url } =
-            self.send_for_headers(call_request(call, true)).await?;
+        self.open_call(call_request(call, true)).await
+    }
+
+    /// Like [`Self::try_call`], but streams the reply.
+    pub async fn try_call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
+        self.open_call(call_request(call, true).query("wait", false)).await
+    }
+
+    async fn open_call(&self, request: HttpRequest) -> Result<CallStream, ClientError> {
+        let OpenResponse { response, url } = self.send_for_headers(request).await?;
         let trace = header(response.headers(), HEADER_TRACE).ok_or_else(|| missing_header(&url))?;
         Ok(CallStream { response, url: url.to_string(), trace })
     }

@@ -50,8 +50,8 @@ pub enum ClientError {
     /// Creating the client or encoding a request failed.
     #[error("cannot create the HTTP client")]
     Setup(#[source] Box<dyn std::error::Error + Send + Sync>),
-    /// The event stream broke before its first event, so there is no revision to resume from.
-    #[error("the event stream of {url} broke before its first event; events may have been missed")]
+    /// The event stream broke, and there is no revision to resume from.
+    #[error("the event stream of {url} broke and cannot be resumed; events may have been missed")]
     Gap {
         /// The node that was read.
         url: String,

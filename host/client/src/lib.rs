@@ -9,6 +9,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod agent_search;
 mod agents;
 mod backup;
 mod calls;
@@ -16,15 +17,19 @@ mod client;
 mod cluster;
 mod cluster_events;
 mod council;
+mod deployments;
 mod deprecated;
 mod error;
 mod events;
+mod exchange;
+mod gossip;
 mod membership;
 mod plugins;
 mod reconnect;
 mod retry;
 mod sse;
 mod stream;
+mod swarms;
 mod tasks;
 mod tls;
 mod watch;
@@ -38,8 +43,10 @@ pub use cluster_events::ClusterEventStream;
 pub use deprecated::*;
 pub use error::ClientError;
 pub use events::{EventStream, StreamEvent};
+pub use gossip::GossipStream;
 pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };
+pub use swarms::{LeaderStream, Message};
 pub use tls::tls_config;
 pub use watch::TaskStream;

@@ -2,6 +2,7 @@
 //!
 //! A [`StreamSession`] outlives its connections. When one breaks, the session connects to the next
 //! node and resends unanswered requests. Key-value operations carry request ids, so they run once.
+//! A call that is not idempotent fails instead.
 //! Watches resume after their last revision. Leases bound to the stream end with the connection,
 //! and their holders are notified at once. The session leaves a node without a quorum for one that
 //! has it; a session that only watches sends no request, so it waits on its node.
@@ -10,6 +11,7 @@ mod dial;
 mod lease;
 mod operations;
 mod session;
+mod work;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,7 +23,7 @@ use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{Change, Changes, KvWatch, Revision};
 use quorate_types::limits::KV_UNACKED_MAX;
 use quorate_types::problem::Problem;
-use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
+use quorate_types::stream_protocol::{ClientFrame, ServerFrame, WORK_PERMITS_MAX};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::client::Client;
@@ -53,6 +55,8 @@ pub struct StreamSession(Arc<SessionShared>);
 struct SessionShared {
     commands: mpsc::Sender<Command>,
     kv_permits: Semaphore,
+    /// Half of the node's limit, so that exchanges on the same stream always find room.
+    call_permits: Semaphore,
     next: AtomicU64,
     disconnected: watch::Receiver<()>,
     /// Capped at a node's longest deadline. The ledger deduplicates requests for twice that long.
@@ -81,9 +85,17 @@ impl Client {
         tokio::spawn(session.run(socket));
         let timeout = self.0.timeout.min(Duration::from_millis(DEADLINE_MS_MAX));
         let (kv_permits, next) = (Semaphore::new(KV_IN_FLIGHT_MAX), AtomicU64::new(1));
-        let client = self.clone();
-        let shared =
-            SessionShared { commands, kv_permits, next, disconnected, timeout, client, url };
+        let (client, call_permits) = (self.clone(), Semaphore::new(WORK_PERMITS_MAX / 2));
+        let shared = SessionShared {
+            commands,
+            kv_permits,
+            call_permits,
+            next,
+            disconnected,
+            timeout,
+            client,
+            url,
+        };
         Ok(StreamSession(Arc::new(shared)))
     }
 }

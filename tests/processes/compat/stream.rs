@@ -4,16 +4,22 @@ use std::fmt::Debug;
 
 use bytes::BytesMut;
 use quorate_types::cbor;
+use quorate_types::http::{CallReport, Exchange, Exchanged, TaskReport};
 use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, LockKind, WatchTarget};
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
-    ClientFrame, HEARTBEAT, PATH, PROTOCOL, ServerFrame, put_frame, take_frame,
+    CallOutput, ClientFrame, HEARTBEAT, PATH, PROTOCOL, ServerFrame, put_frame, take_frame,
 };
+use quorate_types::view::CallSpec;
+use quorate_types::worker::{WorkerCall, WorkerCallId};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::samples::{Samples, all, check, check_bytes, variants, wrap};
 use super::values::*;
+
+const CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
 
 fn check_frames<T: Debug + Serialize + DeserializeOwned>(file: &str, frames: &Samples<T>) {
     let encode = |frame: &T| {
@@ -31,6 +37,23 @@ fn check_frames<T: Debug + Serialize + DeserializeOwned>(file: &str, frames: &Sa
 fn stream_requests_match_frozen_samples() {
     let ask = (11, 500);
     let watch = |subject| KvWatch { namespace: "team".into(), subject, after: Some(REVISION) };
+    let call = CallSpec {
+        namespace: "team".into(),
+        capabilities: vec!["echo".into()],
+        content_type: "text/plain".into(),
+        body: "hello".into(),
+        deadline_ms: 500,
+        idempotent: true,
+        trace: TRACE,
+        key: None,
+        broadcast: None,
+    };
+    let mut exchange = Exchange::new(INCARNATION, 2, 30);
+    let result = Some(inline());
+    exchange.results =
+        vec![TaskReport { task: task(), token: TOKEN, result, error: None, retry: true }];
+    exchange.replies = vec![CallReport::new(CALL, failure())];
+    (exchange.holding, exchange.running) = (Some(vec![TOKEN]), vec![CALL]);
     let mut frames = variants!(ClientFrame;
         "kv" => Kv { header: ask, request: kv_request() },
         "read" => Read { header: ask, reads: kv_reads(), consistency: Consistency::Stale },
@@ -42,6 +65,9 @@ fn stream_requests_match_frozen_samples() {
             id: 12, watch: KvWatch { after: None, ..watch(WatchTarget::Key("app/key".into())) },
         },
         "unwatch" => Unwatch { id: 12 },
+        "call" => Call { id: 11, spec: Box::new(call), key: Some("key".into()) },
+        "exchange" => Exchange { header: ask, agent: AGENT, exchange: Box::new(exchange) },
+        "cancel" => Cancel { id: 11 },
     );
     let subjects = variants!(WatchTarget;
         "key" => Key("app/key".into()),
@@ -64,7 +90,30 @@ fn stream_responses_match_frozen_samples() {
         "lock" => Seat { kind: LockKind::Lock, name: "app/lock".into(), holder: Some(holder()) },
     );
     let changes = all(events).into_iter().map(|what| Change { revision: REVISION, what }).collect();
+    let output =
+        CallOutput { body: "hello".into(), agent: AGENT, policy_epoch: EPOCH, attempts: 2 };
+    let refused = Problem::new(ProblemKind::Conflict, "why", "what next");
+    let call = WorkerCall {
+        id: CALL,
+        input: inline(),
+        content_type: "text/plain".into(),
+        capabilities: vec!["echo".into()],
+        deadline_ms: 500,
+        attempt: 2,
+        trace: TRACE,
+        reply: true,
+        swarm: None,
+    };
+    let exchanged = Exchanged {
+        results: vec![Ok(()).into()],
+        replies: vec![Err(refused).into()],
+        leases: Vec::new(),
+        calls: vec![call],
+        cancelled: vec![CALL],
+    };
     let frames = variants!(ServerFrame;
+        "called" => Called(11, Ok(output)),
+        "exchanged" => Exchanged(11, Ok(exchanged)),
         "kv" => Kv(11, Ok(kv_answer())),
         "error" => Kv(11, Err(error())),
         "found" => Read(11, Ok((kv_found(), true))),

@@ -3,19 +3,20 @@
 use axum::Json;
 use axum::http::StatusCode;
 use axum::response::IntoResponse;
-use quorate_types::agent::{self, Promote};
+use quorate_types::agent::{self, AgentOptions, Promote};
 use quorate_types::http::{
-    AgentDetails, AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration,
-    Take, agreed_namespace,
+    AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration, Take,
+    agreed_namespace,
 };
-use quorate_types::service::{AgentFilter, Consistency};
+use quorate_types::service::Consistency;
 use quorate_types::{AgentSpec, Incarnation, NodeId, Reply, Request};
 
 use super::tasks::done;
 use crate::server::{ApiError, ApiResult, Input, reply};
 
 pub(crate) async fn register(input: &Input) -> ApiResult {
-    let Registration { namespace, name, capabilities, slots, standby_for } = input.json().await?;
+    let Registration { namespace, name, capabilities, slots, standby_for, calls, queues, swarms } =
+        input.json().await?;
     if name.is_empty() || capabilities.is_empty() || slots == 0 {
         return Err(ApiError::invalid(
             "an agent needs a name, at least one capability and at least one slot",
@@ -35,9 +36,11 @@ pub(crate) async fn register(input: &Input) -> ApiResult {
         node: NodeId::default(),
         node_incarnation: Incarnation::default(),
     };
-    let request = match standby_for {
-        None => Request::Register(spec),
-        Some(_) => Request::RegisterAgent(agent::Registration { spec, standby_for, plugin: None }),
+    let options = AgentOptions { calls, queues, swarms, ..AgentOptions::default() };
+    let request = if standby_for.is_none() && options == AgentOptions::default() {
+        Request::Register(spec)
+    } else {
+        Request::RegisterAgent(agent::Registration { spec, standby_for, plugin: None, options })
     };
     let identity = input.identity(&namespace, &request);
     let reply = input.write_as(identity, request, input.deadline()).await?;
@@ -47,18 +50,6 @@ pub(crate) async fn register(input: &Input) -> ApiResult {
     let location = [("location", format!("/v1/agents/{id}"))];
     let body = input.with_warnings(Registered { id, incarnation });
     Ok((StatusCode::CREATED, location, body).into_response())
-}
-
-pub(crate) async fn list(input: &Input) -> ApiResult {
-    let namespace = input.named_namespace().map(str::to_owned);
-    let filter = AgentFilter { namespace, capabilities: input.params.all("capability") };
-    input.warn_of_capabilities(&filter.capabilities);
-    let consistency = input.params.consistency()?;
-    let request = Request::AgentDetails(filter, consistency);
-    let mut agents = reply!(AgentDetails, input.request(request));
-    agents.retain(|detail| input.access.allows(&detail.agent.spec.namespace));
-    let stale = consistency == Consistency::Stale;
-    Ok(input.with_warnings(AgentDetails { agents, stale }).into_response())
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult {
@@ -102,6 +93,9 @@ pub(crate) async fn take(input: &Input) -> ApiResult {
         // End the long poll at shutdown, so that the worker moves to another node.
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
+    if let Reply::Work(work) = reply {
+        return Ok(Json(work).into_response());
+    }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));
     };

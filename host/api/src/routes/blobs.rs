@@ -16,7 +16,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::server::preconditions::{etag, failed};
 use crate::server::state::timed_out;
-use crate::server::{ApiError, ApiResult, Input, body};
+use crate::server::{Api, ApiError, ApiResult, Input, body};
 
 /// A blob is fsynced on two nodes; the largest takes seconds.
 const DEADLINE_MS_DEFAULT: u64 = 60_000;
@@ -45,11 +45,19 @@ pub(crate) async fn check_payload(
     what: &str,
     payload: &Payload,
 ) -> Result<(), ApiError> {
+    check_payload_within(&input.api, input.deadline(), what, payload).await
+}
+
+pub(crate) async fn check_payload_within(
+    api: &Api,
+    deadline_ms: u64,
+    what: &str,
+    payload: &Payload,
+) -> Result<(), ApiError> {
     let (digest, size) = match payload {
         Payload::Inline(bytes) => return Ok(check_size(what, bytes.len(), INLINE_BYTES_MAX)?),
         Payload::Blob { digest, size } => (digest, size),
     };
-    let (api, deadline_ms) = (&input.api, input.deadline());
     let _permit = api.blob_permit(*size, deadline_ms).await?;
     let found =
         tokio::time::timeout(Duration::from_millis(deadline_ms), api.node.get_blob(*digest));

@@ -35,7 +35,7 @@ pub(crate) async fn call(input: &Input) -> ApiResult {
     let streamed = params.flag("stream")?.unwrap_or(false);
     let limit = u64::try_from(CALL_BYTES_MAX).unwrap_or(u64::MAX);
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
-    let spec = CallSpec {
+    let mut spec = CallSpec {
         namespace: input.namespace(),
         capabilities: [vec![input.segment.clone()], params.all("capability")].concat(),
         content_type: content_type.unwrap_or("application/octet-stream").to_owned(),
@@ -44,11 +44,18 @@ pub(crate) async fn call(input: &Input) -> ApiResult {
         idempotent: params.flag("idempotent")?.unwrap_or(false),
         trace: input.trace,
         key: params.one("key")?,
+        broadcast: None,
     };
     input.warn_of_capabilities(&spec.capabilities);
     let warning = spec.capabilities.iter().find_map(|name| capability_warning(name));
+    let started = Instant::now();
+    if params.flag("wait")? == Some(false) {
+        super::agent_search::check_servable(input, &spec).await?;
+        let spent_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        spec.deadline_ms = deadline_ms.saturating_sub(spent_ms).max(1);
+    }
     let mut source = Events {
-        until: Instant::now() + Duration::from_millis(deadline_ms) + GRACE,
+        until: started + Duration::from_millis(deadline_ms) + GRACE,
         idempotent: spec.idempotent,
         source: input.api.node.call(spec),
     };

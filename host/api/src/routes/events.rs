@@ -11,8 +11,9 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use axum::response::sse::Event as SseEvent;
+use quorate_types::agent::AgentQuery;
 use quorate_types::health::ClusterEvent;
-use quorate_types::service::{AgentFilter, Consistency};
+use quorate_types::service::Consistency;
 use quorate_types::{AgentId, Event, EventKind, EventRevision, Request};
 
 use crate::server::access::Access;
@@ -86,7 +87,7 @@ impl Filter {
             EventKind::Task { namespace, .. } => Some(self.shows(namespace)),
             EventKind::AgentUp { agent, .. } => {
                 if !self.agents.contains_key(agent) {
-                    self.list_agents().await?;
+                    self.look_up(*agent).await?;
                 }
                 self.agents.get(agent).copied()
             }
@@ -99,12 +100,31 @@ impl Filter {
     }
 
     async fn list_agents(&mut self) -> Result<(), ApiError> {
-        let request = Request::Agents(AgentFilter::default(), Consistency::Stale);
-        for agent in reply!(Agents, self.api.request(request, DEADLINE_MS_DEFAULT)) {
-            let shown = self.shows(&agent.spec.namespace);
-            self.agents.insert(agent.id, shown);
+        let mut next = Some(AgentId(0));
+        while next.is_some() {
+            next = self.note_page(next, 1000).await?;
         }
         Ok(())
+    }
+
+    async fn look_up(&mut self, agent: AgentId) -> Result<(), ApiError> {
+        self.note_page(Some(AgentId(agent.0.saturating_sub(1))), 1).await.map(drop)
+    }
+
+    /// Notes the namespaces of one page of agents, and returns its cursor.
+    async fn note_page(
+        &mut self,
+        after: Option<AgentId>,
+        limit: u32,
+    ) -> Result<Option<AgentId>, ApiError> {
+        let query = AgentQuery { after, limit: Some(limit), ..AgentQuery::default() };
+        let request = Request::FindAgents(query, Consistency::Stale);
+        let page = reply!(AgentPage, self.api.request(request, DEADLINE_MS_DEFAULT));
+        for found in page.agents {
+            let shown = self.shows(&found.agent.spec.namespace);
+            self.agents.insert(found.agent.id, shown);
+        }
+        Ok(page.cursor)
     }
 }
 

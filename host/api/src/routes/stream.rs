@@ -22,8 +22,8 @@ use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
-    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, read_frame,
-    take_frame,
+    ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, permits_for,
+    read_frame, take_frame,
 };
 use quorate_types::{GroupId, Reply, Request, RequestError, Retry, Submission, TaskSpec, TraceId};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -31,6 +31,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
 use super::stream_access;
+use super::stream_work::InFlight;
 use crate::server::access::Access;
 use crate::server::connection::Slot;
 use crate::server::outbox::{Outbox, put};
@@ -39,7 +40,6 @@ use crate::server::{ApiError, ApiResult, Input, Shared};
 /// Frames in flight per stream: four full log entries. A large request or reply counts as several
 /// frames, for 64 MiB in total.
 const IN_FLIGHT_MAX: u32 = 4096;
-const PERMIT_BYTES: usize = 16 << 10;
 const READ_BYTES: usize = 256 << 10;
 /// Capacity that the write buffer retains after a burst.
 const WRITE_BYTES: usize = 256 << 10;
@@ -103,10 +103,12 @@ async fn run(api: Shared, access: Access, trace: TraceId, upgraded: Upgraded) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
     let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded));
     let mut closing = api.closing();
+    let outbox = Arc::new(Outbox::default());
     let session = Arc::new(Session {
+        work: Arc::new(InFlight::new(Arc::clone(&api), access.clone(), Arc::clone(&outbox))),
         api,
         access,
-        outbox: Outbox::default(),
+        outbox,
         in_flight: Arc::new(Semaphore::new(usize::try_from(IN_FLIGHT_MAX).unwrap_or(usize::MAX))),
         bound: Mutex::default(),
         trace,
@@ -155,7 +157,8 @@ async fn run(api: Shared, access: Access, trace: TraceId, upgraded: Upgraded) {
 struct Session {
     api: Shared,
     access: Access,
-    outbox: Outbox,
+    outbox: Arc<Outbox>,
+    work: Arc<InFlight>,
     in_flight: Arc<Semaphore>,
     bound: Mutex<BTreeSet<(LeaseId, String)>>,
     trace: TraceId,
@@ -285,6 +288,13 @@ impl Session {
     ) {
         match message {
             ClientFrame::Kv { .. } => unreachable!("key-value frames are batched"),
+            ClientFrame::Call { id, spec, key } => {
+                self.work.call(tasks, (id, weight), *spec, key).await;
+            }
+            ClientFrame::Exchange { header, agent, exchange } => {
+                self.work.exchange(tasks, (header, weight), agent, *exchange).await;
+            }
+            ClientFrame::Cancel { id } => self.work.cancel(id),
             ClientFrame::Bind { namespace, lease } => {
                 let mut bound = self.bound();
                 // Past the limit a lease expires only by its TTL, which is all that is guaranteed.
@@ -448,15 +458,14 @@ fn read_reply_bytes(message: &ClientFrame) -> usize {
 }
 
 fn weight(bytes: usize) -> u32 {
-    u32::try_from(1 + bytes / PERMIT_BYTES)
-        .map_or(IN_FLIGHT_MAX, |weight| weight.min(IN_FLIGHT_MAX))
+    permits_for(bytes).min(IN_FLIGHT_MAX)
 }
 
-fn bounded(timeout_ms: u64) -> u64 {
+pub(super) fn bounded(timeout_ms: u64) -> u64 {
     timeout_ms.clamp(1, DEADLINE_MS_MAX)
 }
 
-fn error_of(result: Result<Reply, RequestError>) -> RequestError {
+pub(super) fn error_of(result: Result<Reply, RequestError>) -> RequestError {
     match result {
         Ok(reply) => {
             tracing::error!(?reply, "unexpected reply type from the node");

@@ -10,7 +10,7 @@ use crate::server::Api;
 use crate::server::access::Access;
 use crate::server::ownership::Resource;
 
-/// Checks the role and the namespaces that a frame names. Lease ids are checked later.
+/// Checks the role and the namespaces that a frame names. Lease and agent ids are checked later.
 pub(super) fn check(access: &Access, frame: &mut ClientFrame) -> Result<(), RequestError> {
     access.check_role(StreamRequest::of(frame).role, "this request")?;
     if !access.is_limited() {
@@ -38,7 +38,10 @@ pub(super) fn check(access: &Access, frame: &mut ClientFrame) -> Result<(), Requ
         }
         ClientFrame::Bind { namespace, .. } => access.check_namespace(namespace),
         ClientFrame::Watch { watch, .. } => access.check_namespace(&watch.namespace),
+        ClientFrame::Call { spec, .. } => access.check_namespace(&spec.namespace),
         ClientFrame::KeepAlive { .. }
+        | ClientFrame::Exchange { .. }
+        | ClientFrame::Cancel { .. }
         | ClientFrame::Unbind { .. }
         | ClientFrame::Unwatch { .. } => Ok(()),
     }
@@ -55,7 +58,12 @@ pub(super) fn rejection(
         ClientFrame::KeepAlive { header: (id, _), .. } => ServerFrame::Renewed(id, Err(error)),
         ClientFrame::Submit { header: (id, _), .. } => ServerFrame::Submitted(id, Err(error)),
         ClientFrame::Watch { id, .. } => ServerFrame::Changed(id, Err(error)),
-        ClientFrame::Bind { .. } | ClientFrame::Unbind { .. } | ClientFrame::Unwatch { .. } => {
+        ClientFrame::Call { id, .. } => ServerFrame::Called(id, Err(error)),
+        ClientFrame::Exchange { header: (id, _), .. } => ServerFrame::Exchanged(id, Err(error)),
+        ClientFrame::Bind { .. }
+        | ClientFrame::Unbind { .. }
+        | ClientFrame::Unwatch { .. }
+        | ClientFrame::Cancel { .. } => {
             return Err(error);
         }
     })

@@ -4,11 +4,18 @@ use quorate_types::access::Role;
 use quorate_types::kv::LockKind::{Election, Lock};
 use quorate_types::service::RolloutAction;
 use quorate_types::stream_protocol::ClientFrame;
+use quorate_types::swarm::Recipients;
 use serde::Serialize;
 
+use super::swarms;
+
+use super::agent_search;
+use super::deployments;
+
+use super::gossip;
 use super::{
-    agents, backup, blobs, calls, council, dead_letters, events, kv, kv_watch, leases, locks,
-    membership, node, plugins, policies, stream, submit, task_watch, tasks, tokens,
+    agents, backup, blobs, calls, council, dead_letters, events, exchange, kv, kv_watch, leases,
+    locks, membership, node, plugins, policies, stream, submit, task_watch, tasks, tokens,
 };
 use crate::server::middleware::{HEALTH_PATH, READY_PATH};
 use crate::server::route::{Effect, Method, Route, Scope};
@@ -34,6 +41,7 @@ const OPERATOR: Option<Role> = Some(Role::Operator);
 const ADMIN: Option<Role> = Some(Role::Admin);
 
 const CONSISTENCY: &[&str] = &["consistency"];
+const MESSAGE: &[&str] = &["capability", "deadline_ms", "consistency"];
 const PAGE: &[&str] = &["limit", "cursor"];
 
 /// All routes, in the order in which a new user needs them.
@@ -69,10 +77,11 @@ pub(crate) static ROUTES: &[Route] = &[
         "remove the matching finished tasks").params(&["state", "queue", "all"]),
 
     route!(Post "/v1/agents", WORKER, Body, agents::register(),
-        "register an external worker: {name, capabilities, slots, standby_for}").json(),
-    route!(Get "/v1/agents", VIEWER, Filter, agents::list(),
+        "register an external worker: {name, capabilities, slots, standby_for, calls, queues, swarms}").json(),
+    route!(Get "/v1/agents", VIEWER, Filter, agent_search::list(),
         "list agents and their status, by default in all namespaces")
-        .params(&["capability", "consistency"]).repeatable(&["capability"]),
+        .params(&["capability", "callable", "limit", "cursor", "consistency"])
+        .repeatable(&["capability"]),
     route!(Get "/v1/agents/{id}", VIEWER, Agent, agents::one(), "get an agent and its status")
         .params(CONSISTENCY),
     route!(Delete "/v1/agents/{id}", WORKER, Agent, agents::deregister(), "deregister an agent")
@@ -81,15 +90,58 @@ pub(crate) static ROUTES: &[Route] = &[
         "send a heartbeat, which renews all the agent's leases: {incarnation, reading}")
         .json().effect(Effect::Liveness),
     route!(Post "/v1/agents/{id}/leases", WORKER, Agent, agents::take(),
-        "long-poll for tasks: {incarnation, max, wait_ms, holding}")
+        "long-poll for tasks and calls: {incarnation, max, wait_ms, holding}")
+        .json().effect(Effect::Liveness),
+    route!(Post "/v1/agents/{id}/exchange", WORKER, Agent, exchange::exchange(),
+        "report, then poll: {incarnation, results, replies, max, wait_ms, holding, running}")
         .json().effect(Effect::Liveness),
     route!(Post "/v1/agents/{id}/promote", OPERATOR, Agent, agents::promote(),
         "make a standby the primary, and fence the previous one"),
 
     route!(Post "/v1/call/{capability}", WORKER, Namespace, calls::call(),
         "call an agent with the body")
-        .params(&["capability", "deadline_ms", "idempotent", "stream", "key"])
+        .params(&["capability", "deadline_ms", "idempotent", "stream", "key", "wait"])
         .repeatable(&["capability"]).bytes().effect(Effect::Call),
+
+    route!(Get "/v1/deployments", VIEWER, Filter, deployments::list(),
+        "list deployments and their state, by default in all namespaces").params(CONSISTENCY),
+    route!(Put "/v1/deployments/{name}", OPERATOR, Namespace, deployments::deploy(),
+        "deploy {plugin: \"NAME@VERSION\"} or {digest}, with {replicas, on, slots, grants, http, …}")
+        .json(),
+    route!(Get "/v1/deployments/{name}", VIEWER, Namespace, deployments::one(),
+        "get a deployment, its replicas, and why it waits").params(CONSISTENCY),
+    route!(Post "/v1/deployments/{name}/scale", OPERATOR, Namespace, deployments::scale(),
+        "set the number of replicas: {replicas}, a number or \"every-node\"").json(),
+    route!(Delete "/v1/deployments/{name}", OPERATOR, Namespace, deployments::undeploy(),
+        "stop a deployment's replicas and then remove it"),
+    route!(Get "/v1/deployments/{name}/logs", VIEWER, Namespace, deployments::logs(),
+        "the recent log lines of a deployment's replicas, from all nodes").params(&["limit", "after"]),
+    route!(Get "/v1/agents/{id}/logs", VIEWER, Agent, deployments::agent_logs(),
+        "the recent log lines of a hosted agent, from all nodes").params(&["limit", "after"]),
+    route!(Post "/v1/calls/{id}/reply", WORKER, Call, exchange::reply(),
+        "reply to a call from a poll: {result} or {error, retry}").json().effect(Effect::Reply),
+
+    route!(Post "/v1/agents/{id}/call", WORKER, Namespace, swarms::call(Recipients::Agent),
+        "call one agent, by id or name, with the body").params(MESSAGE).bytes().effect(Effect::Call),
+
+    route!(Get "/v1/swarms", VIEWER, Filter, swarms::list(),
+        "list swarms, by default in all namespaces").params(CONSISTENCY),
+    route!(Get "/v1/swarms/{name}", VIEWER, Namespace, swarms::members(),
+        "get a swarm's members and leader").params(CONSISTENCY),
+    route!(Get "/v1/swarms/{name}/members", VIEWER, Namespace, swarms::members(),
+        "the same as GET /v1/swarms/{name}").params(CONSISTENCY),
+    route!(Post "/v1/swarms/{name}/join", WORKER, Namespace, swarms::change(true),
+        "add agents, by id or name: {agent} or {agents}").json(),
+    route!(Post "/v1/swarms/{name}/leave", WORKER, Namespace, swarms::change(false),
+        "remove agents, by id or name: {agent} or {agents}").json(),
+    route!(Post "/v1/swarms/{name}/broadcast", WORKER, Namespace, swarms::broadcast(),
+        "deliver the body to every live member; gather their replies with replies=true or first=N")
+        .params(&["replies", "first", "capability", "deadline_ms", "consistency"])
+        .bytes().effect(Effect::Call),
+    route!(Get "/v1/swarms/{name}/leader", VIEWER, Namespace, swarms::leader(),
+        "get the leader and its fencing token; SSE with watch=true").params(&["watch", "consistency"]),
+    route!(Post "/v1/swarms/{name}/call", WORKER, Namespace, swarms::call(Recipients::Leader),
+        "call the swarm's leader with the body").params(MESSAGE).bytes().effect(Effect::Call),
 
     route!(Put "/v1/blobs", WORKER, Cluster, blobs::put(), "store the body and return its sha256")
         .shared().bytes().preconditions(),
@@ -109,7 +161,7 @@ pub(crate) static ROUTES: &[Route] = &[
         "download a backup for `quorate cluster restore`; blobs=false omits blobs")
         .params(&["blobs"]),
     route!(Post "/v1/cluster/members", ADMIN, Cluster, membership::add(),
-        "add a node, or update its address: {id, name, peer, address}").json(),
+        "add a node, or update its address: {id, name, peer, address, role}").json(),
     route!(Delete "/v1/cluster/members/{id}", ADMIN, Cluster, membership::remove(),
         "remove a node that votes in no group"),
     route!(Post "/v1/cluster/members/{id}/drain", OPERATOR, Cluster, membership::drain(true),
@@ -117,7 +169,7 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Delete "/v1/cluster/members/{id}/drain", OPERATOR, Cluster, membership::drain(false),
         "let a drained node lead and work again"),
     route!(Post "/v1/cluster/invitations", ADMIN, Cluster, tokens::invite(),
-        "issue a join token: {uses, ttl_ms}").json(),
+        "issue a join token: {role, uses, ttl_ms}").json(),
     route!(Get "/v1/cluster/invitations", ADMIN, Cluster, tokens::invitations(), "list invitations")
         .params(CONSISTENCY),
     route!(Delete "/v1/cluster/invitations/{id}", ADMIN, Cluster, tokens::revoke_invitation(),
@@ -198,6 +250,20 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/kv:watch", VIEWER, Namespace, kv_watch::watch(),
         "SSE: changes to a key or prefix").params(&["key", "prefix", "after"]),
 
+    route!(Get "/v1/gossip/{*key}", VIEWER, Namespace, gossip::one(),
+        "get a gossip key from this node: {values, clock}"),
+    route!(Put "/v1/gossip/{*key}", WORKER, Namespace, gossip::put(),
+        "store the body as a sibling, or in place of the values read with clock; needs no quorum")
+        .params(&["clock", "lww", "ttl_ms"]).bytes(),
+    route!(Delete "/v1/gossip/{*key}", WORKER, Namespace, gossip::delete(),
+        "delete the values read with clock, by default all that this node holds").params(&["clock"]),
+    route!(Get "/v1/gossip", VIEWER, Namespace, gossip::list(), "list this node's gossip keys")
+        .params(&["prefix", "limit", "cursor"]),
+    route!(Post "/v1/gossip:batch", WORKER, Namespace, gossip::batch(),
+        "{writes: [{key, value or delete, clock, lww, ttl_ms}]}, each with its own result").json(),
+    route!(Get "/v1/gossip:watch", VIEWER, Namespace, gossip::watch(),
+        "SSE: changes to the gossip keys under a prefix").params(&["prefix", "initial"]),
+
     route!(Post "/v1/leases", WORKER, Namespace, leases::grant(),
         "grant a lease: {segment, ttl_ms}").json(),
     route!(Get "/v1/leases", VIEWER, Namespace, leases::list(), "list leases").params(PAGE),
@@ -245,7 +311,7 @@ pub(crate) struct StreamRequest {
     pub(crate) role: Role,
 }
 
-pub(crate) const STREAM_REQUESTS: [StreamRequest; 8] = [
+pub(crate) const STREAM_REQUESTS: [StreamRequest; 11] = [
     StreamRequest { frame: "read", role: Role::Viewer },
     StreamRequest { frame: "watch", role: Role::Viewer },
     StreamRequest { frame: "unwatch", role: Role::Viewer },
@@ -254,11 +320,15 @@ pub(crate) const STREAM_REQUESTS: [StreamRequest; 8] = [
     StreamRequest { frame: "bind", role: Role::Worker },
     StreamRequest { frame: "unbind", role: Role::Worker },
     StreamRequest { frame: "submit", role: Role::Worker },
+    StreamRequest { frame: "call", role: Role::Worker },
+    StreamRequest { frame: "exchange", role: Role::Worker },
+    StreamRequest { frame: "cancel", role: Role::Worker },
 ];
 
 impl StreamRequest {
     pub(crate) const fn of(frame: &ClientFrame) -> Self {
-        let [read, watch, unwatch, kv, keep_alive, bind, unbind, submit] = STREAM_REQUESTS;
+        let [read, watch, unwatch, kv, keep_alive, bind, unbind, submit, call, exchange, cancel] =
+            STREAM_REQUESTS;
         match frame {
             ClientFrame::Read { .. } => read,
             ClientFrame::Watch { .. } => watch,
@@ -268,6 +338,9 @@ impl StreamRequest {
             ClientFrame::Bind { .. } => bind,
             ClientFrame::Unbind { .. } => unbind,
             ClientFrame::Submit { .. } => submit,
+            ClientFrame::Call { .. } => call,
+            ClientFrame::Exchange { .. } => exchange,
+            ClientFrame::Cancel { .. } => cancel,
         }
     }
 }

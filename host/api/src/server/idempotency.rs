@@ -69,13 +69,12 @@ pub(crate) fn agreed_key(
 pub(crate) fn warn_if_ineffective(route: &Route, input: &Input) {
     let advice = match route.effect {
         Effect::Read | Effect::Write => return,
-        Effect::Liveness => "",
-        Effect::Call => "; submit a task to run work once per key",
+        Effect::Liveness => "every repeat runs again",
+        Effect::Call => "every repeat runs again; submit a task to run work once per key",
+        Effect::Reply => "a call takes one reply, and a repeat is refused",
     };
     if input.key.is_some() {
-        input.warn(format!(
-            "the Idempotency-Key has no effect on this route: every repeat runs again{advice}"
-        ));
+        input.warn(format!("the Idempotency-Key has no effect on this route: {advice}"));
     }
 }
 

@@ -78,6 +78,8 @@ pub(crate) fn put(out: &mut BytesMut, reply: &ServerFrame) {
         ServerFrame::Renewed(id, _) => ServerFrame::Renewed(*id, Err(err)),
         ServerFrame::Submitted(id, _) => ServerFrame::Submitted(*id, Err(err)),
         ServerFrame::Changed(id, _) => ServerFrame::Changed(*id, Err(err)),
+        ServerFrame::Called(id, _) => ServerFrame::Called(*id, Err(err)),
+        ServerFrame::Exchanged(id, _) => ServerFrame::Exchanged(*id, Err(err)),
     };
     if let Err(error) = put_frame(out, &short) {
         unreachable!("an error reply fits in a frame: {error}");

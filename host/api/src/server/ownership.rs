@@ -1,9 +1,10 @@
-//! Checks a request's namespace against the caller's token, and against the task, agent or lease
-//! in its path.
+//! Checks a request's namespace against the caller's token, and against the task, agent, call or
+//! lease in its path.
 
 use quorate_types::kv::{KvRead, KvReadResult, LeaseId};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
+use quorate_types::worker::WorkerCallId;
 use quorate_types::{AgentId, Reply, Request, RequestError, TaskId};
 
 use crate::server::route::Scope;
@@ -29,6 +30,7 @@ pub(crate) async fn check(scope: Scope, input: &Input) -> Result<(), ApiError> {
         Scope::Cluster | Scope::Namespace | Scope::Body | Scope::Filter => return Ok(()),
         Scope::Task => ("task", Resource::Task(input.id()?)),
         Scope::Agent => ("agent", Resource::Agent(input.id()?)),
+        Scope::Call => ("call", Resource::Agent(input.id::<WorkerCallId>()?.agent)),
         Scope::Lease => ("lease", Resource::Lease(input.id()?)),
     };
     let id = &input.segment;

@@ -49,6 +49,8 @@ pub(crate) enum Scope {
     Task,
     /// The agent in the path must belong to the namespace.
     Agent,
+    /// The worker of the call in the path must belong to the namespace.
+    Call,
     /// The lease in the path must belong to the namespace.
     Lease,
 }
@@ -65,6 +67,8 @@ pub(crate) enum Effect {
     Liveness,
     /// The side effects of an agent. Nothing is recorded, so a key only earns a warning.
     Call,
+    /// The end of a call, which happens once. Nothing is recorded, so a key only earns a warning.
+    Reply,
 }
 
 /// The request body that a route reads.

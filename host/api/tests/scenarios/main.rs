@@ -7,6 +7,7 @@ mod calls;
 mod client;
 mod conditions;
 mod errors;
+mod exchange;
 mod input;
 mod keys;
 mod middleware;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::LeaseOptions;
+use quorate_client::{CallRequest, LeaseOptions};
 use quorate_types::kv::{KvEvent, KvWatch, LockKind, WatchTarget};
 use quorate_types::problem::ProblemKind;
 use quorate_types::{Request, RequestError};
@@ -170,4 +170,26 @@ async fn new_watch_misses_nothing_on_unresponsive_node() {
         .expect("one")
         .expect("valid");
     assert!(matches!(seen.what, KvEvent::Put(record) if record.version == 1));
+}
+
+#[tokio::test]
+async fn broken_connection_repeats_only_idempotent_calls() {
+    let server = Server::open().await;
+    let proxy = Proxy::to(&server).await;
+    let session = client(&[&proxy.url, &server.url]).connect_stream().await.expect("connected");
+    let once = CallRequest { deadline: 2 * HANG_TIMEOUT, ..CallRequest::new("silent", "once") };
+    let safe = CallRequest { idempotent: true, body: "safe".into(), ..once.clone() };
+    let cut = async {
+        server.toy.until(|inside| inside.calls.len() == 2).await;
+        proxy.line.send_replace(ProxyState::Cut);
+        server.toy.until(|inside| inside.calls.len() == 3).await;
+    };
+    tokio::select! {
+        ended = session.call(&safe) => panic!("{ended:?}"),
+        (failed, ()) = async { tokio::join!(session.call(&once), cut) } => {
+            let error = failed.expect_err("in doubt").to_string();
+            assert!(error.contains("may have run"), "{error}");
+        }
+    }
+    assert_eq!(server.toy.inside().calls[2].body, "safe");
 }

@@ -2,13 +2,15 @@
 
 use quorate_api::ApiOptions;
 use quorate_types::access::Role;
+use quorate_types::http::Exchange;
 use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId, Op, WatchTarget};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
 use quorate_types::stream_protocol::{
     ClientFrame, PROTOCOL, ServerFrame, put_frame, read_frame, take_frame,
 };
-use quorate_types::{Request, TaskSpec, Time};
+use quorate_types::view::CallSpec;
+use quorate_types::{AgentId, Incarnation, Request, TaskSpec, Time, TraceId};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -107,8 +109,10 @@ async fn every_route_keeps_a_token_within_its_namespaces() {
     for route in routes.iter().filter(|route| route.role.is_some() && !route.shared) {
         let queries: &[&str] = match (route.scope.as_str(), route.name().as_str()) {
             ("cluster", _) => &[""],
-            // Without a namespace, these two show only the token's own.
-            (_, "GET /v1/agents" | "GET /v1/events") => &["namespace=team"],
+            // Without a namespace, these show only the token's own.
+            (_, "GET /v1/agents" | "GET /v1/events" | "GET /v1/deployments" | "GET /v1/swarms") => {
+                &["namespace=team"]
+            }
             ("namespace", _) => &["", "namespace=team"],
             _id => &["", "namespace=team", "namespace=other"],
         };
@@ -193,6 +197,18 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
     let request = KvRequest { namespace: namespace(), request_id: None, operations };
     let watch = KvWatch { namespace: namespace(), subject: WatchTarget::Key(key()), after: None };
     let specs = vec![TaskSpec { namespace: namespace(), ..TaskSpec::default() }];
+    let call = CallSpec {
+        namespace: namespace(),
+        capabilities: vec!["echo".to_owned()],
+        content_type: String::new(),
+        body: "hello".into(),
+        deadline_ms: 60_000,
+        idempotent: false,
+        trace: TraceId::default(),
+        key: None,
+        broadcast: None,
+    };
+    let poll = Exchange::new(Incarnation(1), 0, 0);
     let frames = [
         ("read", read(KvRead::Get { namespace: namespace(), key: key() })),
         ("read", read(KvRead::Lease(lease))),
@@ -201,13 +217,16 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
         ("kv", ClientFrame::Kv { header, request }),
         ("keep-alive", ClientFrame::KeepAlive { header, lease }),
         ("submit", ClientFrame::Submit { header, specs }),
+        ("call", ClientFrame::Call { id: 1, spec: Box::new(call), key: None }),
+        ("exchange", ClientFrame::Exchange { header, agent: AgentId(1), exchange: Box::new(poll) }),
+        ("cancel", ClientFrame::Cancel { id: 1 }),
         ("unbind", ClientFrame::Unbind { lease }),
         ("bind", ClientFrame::Bind { namespace: namespace(), lease: LeaseId(99) }),
     ];
     // A frame without a reply is followed by one that any token may send.
     let probe = read(KvRead::Lease(LeaseId(98)));
     let is_denied = async |token: &str, name: &str, frame: &ClientFrame| {
-        let has_reply = !["bind", "unbind", "unwatch"].contains(&name);
+        let has_reply = !["bind", "unbind", "unwatch", "cancel"].contains(&name);
         let sent = if has_reply { vec![frame] } else { vec![frame, &probe] };
         let reply = exchange(&server, token, &sent).await;
         reply.is_none_or(|reply| format!("{reply:?}").contains("permission denied"))
@@ -226,7 +245,7 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
                     "{frame:?} as {role}"
                 );
             }
-            let is_local = name.starts_with("un");
+            let is_local = name.starts_with("un") || *name == "cancel";
             assert_eq!(is_denied(&outsider, name, frame).await, !is_local, "{frame:?}");
         }
     }

@@ -23,6 +23,12 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("DELETE /v1/agents/{id}", "incarnation=1", ""),
     ("POST /v1/agents/{id}/heartbeat", "", r#"{"incarnation": 1}"#),
     ("POST /v1/agents/{id}/leases", "", r#"{"incarnation": 1}"#),
+    ("POST /v1/agents/{id}/exchange", "", r#"{"incarnation": 1}"#),
+    ("PUT /v1/deployments/{name}", "", r#"{"digest": "{sha256}", "replicas": 2}"#),
+    ("POST /v1/deployments/{name}/scale", "", r#"{"replicas": 3}"#),
+    ("POST /v1/swarms/{name}/join", "", r#"{"agent": "a1"}"#),
+    ("POST /v1/swarms/{name}/leave", "", r#"{"agent": "a1"}"#),
+    ("POST /v1/calls/{id}/reply", "", r#"{"result": "r"}"#),
     (
         "POST /v1/cluster/members",
         "",
@@ -44,6 +50,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/kv:txn", "", r#"{"then": [{"put": {"key": "app/k", "value": "v"}}]}"#),
     ("POST /v1/kv:batch", "", r#"{"ops": [{"put": {"key": "app/k", "value": "v"}}]}"#),
     ("GET /v1/kv:watch", "key=app/k", ""),
+    ("POST /v1/gossip:batch", "", r#"{"writes": [{"key": "app/k", "value": "v"}]}"#),
     ("POST /v1/leases", "", r#"{"segment": "app", "ttl_ms": 5000}"#),
     ("POST /v1/locks/{name}", "", r#"{"lease": "LEASE"}"#),
     ("DELETE /v1/locks/{name}", "lease=LEASE", ""),
@@ -80,11 +87,14 @@ impl Route {
         let id = match self.scope.as_str() {
             "task" => TASK,
             "lease" => LEASE,
+            "call" => "c1-1-0",
             _other => "1",
         };
         let digest = Digest::of(b"").to_string();
         let values = [
             ("tokens/{name}", "tokens/old"),
+            ("deployments/{name}", "deployments/d"),
+            ("swarms/{name}", "swarms/s"),
             ("{id}", id),
             ("{key}", "app/k"),
             ("{name}", "app/k"),
@@ -189,7 +199,9 @@ async fn every_route_honours_or_rejects_a_namespace() {
                     "{name}: {asked}"
                 );
                 let own = route.send(&server, "namespace=team", &[]).await.status();
-                assert!(own.is_success() || own == 409, "{name}: {own}");
+                // The agent is an external worker, which has no log.
+                let refused = if name.ends_with("/logs") { 400 } else { 409 };
+                assert!(own.is_success() || own == refused, "{name}: {own}");
             }
         }
         route.rejects(route.send(&server, "namespace=", &[]).await, 400, "empty").await;
@@ -258,7 +270,7 @@ async fn every_write_passes_its_key_to_the_node() {
         }
         let keyed = route.send(&server, "", &[("Idempotency-Key", "k1")]).await;
         match route.effect.as_str() {
-            "call" | "liveness" => {
+            "call" | "liveness" | "reply" => {
                 assert!(keyed.headers().contains_key("quorate-warning"), "{name}");
                 assert_ne!(seen(&server), "", "{name} still runs");
             }
@@ -304,8 +316,9 @@ async fn no_route_takes_an_array_for_an_object_or_names_a_rust_type() {
     for route in routes(&server).await {
         let (line, body) = route.sample("");
         let mut requests = Vec::new();
-        // The id of an invitation is any text.
-        let has_typed_id = route.path.contains("{id}") && !route.path.contains("invitations");
+        // The id of an invitation is any text, and a direct call also takes an agent's name.
+        let is_text = route.path.contains("invitations") || route.path.ends_with("/call");
+        let has_typed_id = route.path.contains("{id}") && !is_text;
         if has_typed_id || route.path.contains("{height}") {
             let line = route.name().replace("{id}", "x").replace("{height}", "x");
             requests.push((

@@ -127,9 +127,19 @@ impl SessionTask {
                 Exit::Switch(node) => self.client.prefer(node),
             }
             self.disconnects.send_replace(());
+            self.fail_calls_in_doubt();
             let Some(next) = self.reconnect().await else { return };
             socket = next;
             self.resend();
+        }
+    }
+
+    /// Fails the calls that may have run and must not be sent again.
+    fn fail_calls_in_doubt(&mut self) {
+        let is_in_doubt = |_id: &u64, pending: &mut PendingRequest| matches!(&pending.frame, ClientFrame::Call { spec, .. } if !spec.idempotent);
+        for (_id, pending) in self.pending.extract_if(.., is_in_doubt) {
+            let reason = RequestError::with_doubt("the stream's connection ended during the call");
+            drop(pending.reply.send(Err(RequestError::Unavailable(reason))));
         }
     }
 
@@ -266,7 +276,10 @@ impl SessionTask {
                 }
             }
             Command::Forget(id) => {
-                self.forget(id);
+                let frame = self.forget(id).map(|pending| pending.frame);
+                if matches!(frame, Some(ClientFrame::Call { .. } | ClientFrame::Exchange { .. })) {
+                    queue_frame(&mut self.out, &ClientFrame::Cancel { id });
+                }
             }
             Command::Notify(frame) => queue_frame(&mut self.out, &frame),
             Command::Watch { id, watch, changes } => {
@@ -311,7 +324,13 @@ impl SessionTask {
                 ServerFrame::Kv(id, _)
                 | ServerFrame::Read(id, _)
                 | ServerFrame::Renewed(id, _)
-                | ServerFrame::Submitted(id, _) => *id,
+                | ServerFrame::Submitted(id, _)
+                | ServerFrame::Exchanged(id, _) => *id,
+                // A call needs no quorum, and so says nothing about it.
+                ServerFrame::Called(id, _) => {
+                    self.respond(*id, Ok(response));
+                    continue;
+                }
                 ServerFrame::Changed(id, _) => {
                     let id = *id;
                     self.changed(id, response);
@@ -401,12 +420,20 @@ fn has_no_quorum(response: &ServerFrame) -> bool {
         ServerFrame::Kv(_, Err(error))
         | ServerFrame::Read(_, Err(error))
         | ServerFrame::Renewed(_, Err(error))
+        | ServerFrame::Exchanged(_, Err(error))
         | ServerFrame::Submitted(_, Err(error)) => is_unavailable(error),
         // A batch spans several groups, so each task has its own result.
         ServerFrame::Submitted(_, Ok(each)) => {
             !each.is_empty() && each.iter().all(|one| one.as_ref().is_err_and(is_unavailable))
         }
+        ServerFrame::Exchanged(_, Ok(exchanged)) => {
+            let mut problems = exchanged.results.iter().map(|one| one.problem.as_ref());
+            let kinds = [ProblemKind::Unavailable, ProblemKind::Timeout];
+            !exchanged.results.is_empty()
+                && problems.all(|one| one.is_some_and(|problem| kinds.contains(&problem.kind)))
+        }
         ServerFrame::Kv(_, Ok(_))
+        | ServerFrame::Called(..)
         | ServerFrame::Read(_, Ok(_))
         | ServerFrame::Renewed(_, Ok(_))
         | ServerFrame::Changed(..) => false,

@@ -13,6 +13,7 @@ use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
     PolicyView, RoutingHistory, Submitted, TaskPage, TaskView,
 };
+use quorate_types::worker::{AttemptEnd, WorkerRequest};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, Event, EventKind, EventRevision, Faults, GroupId,
     Incarnation, Index, LoadSample, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
@@ -116,7 +117,26 @@ impl FakeState {
                 self.end(id, Some(token), TaskState::Completed, Some(result))
             }
             Request::Fail(id, token, reason, retry) => self.fail(id, token, reason, retry),
+            Request::RegisterAgent(registration) => Ok(self.register(registration.spec)),
+            Request::Worker(WorkerRequest::Poll(poll)) => {
+                self.take(poll.agent, poll.incarnation, poll.max).map(Reply::Leases)
+            }
+            Request::Worker(WorkerRequest::Finish { attempts, .. }) => {
+                let finish = |AttemptEnd { task, token, result, .. }| {
+                    let request = match result {
+                        Ok(result) => Request::Complete(task, token, result),
+                        Err(failure) => Request::Fail(task, token, failure.error, failure.retry),
+                    };
+                    self.answer(request).map(drop)
+                };
+                Ok(Reply::Reported(attempts.into_iter().map(finish).collect()))
+            }
             Request::Members => Ok(Reply::Members(vec![member()])),
+            Request::Nodes(quorate_types::member::NodeRequest::List) => {
+                let (role, labels) = Default::default();
+                let detail = quorate_types::member::MemberDetail { member: member(), role, labels };
+                Ok(Reply::MemberDetails(vec![detail]))
+            }
             Request::Cluster => Ok(Reply::Cluster(vec![self.node()])),
             Request::Policies(_) => Ok(Reply::Policies(self.policies.values().cloned().collect())),
             Request::ApplyPolicy { slot, name, digest, .. } => self.apply(slot, name, digest),
@@ -130,8 +150,14 @@ impl FakeState {
                 .kv_lease_ttl(lease)
                 .map(Reply::Renewed)
                 .ok_or_else(|| RequestError::NotFound(format!("lease {lease}"))),
-            Request::AgentDetails(filter, _) => {
-                Ok(Reply::AgentDetails(self.agents_of(filter).into_iter().map(detail).collect()))
+            Request::FindAgents(query, _) => {
+                let (namespace, capabilities) = (query.namespace, query.capabilities.into());
+                let all = self.agents_of(AgentFilter { namespace, capabilities }).into_iter();
+                let mut rest = all.filter(|agent| Some(agent.id) > query.after).map(detail);
+                let limit = query.limit.map_or(usize::MAX, |limit| limit as usize);
+                let agents: Vec<_> = rest.by_ref().take(limit).collect();
+                let cursor = rest.next().and(agents.last()).map(|last| last.agent.id);
+                Ok(Reply::AgentPage(quorate_types::agent::AgentPage { agents, cursor }))
             }
             Request::Agent(id, _) => {
                 let agent = self.agents.get(&id).cloned().map(|agent| Box::new(detail(agent)));
@@ -461,6 +487,7 @@ fn detail(agent: AgentView) -> AgentDetail {
         role: None,
         keys: None,
         reason: None,
+        options: Default::default(),
     }
 }
 

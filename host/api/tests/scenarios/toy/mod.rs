@@ -1,6 +1,7 @@
 //! An in-memory, single-node service that supports every route. It honours idempotency keys,
 //! fencing tokens, incarnations and event order, so tests see what a user would.
 
+mod gossip;
 mod inside;
 
 use std::collections::VecDeque;
@@ -98,6 +99,10 @@ fn is_slow(act: &KvOperation) -> bool {
 }
 
 impl NodeService for FakeNode {
+    fn gossip(&self) -> Result<Arc<dyn quorate_types::service::GossipKeys>, RequestError> {
+        Ok(Arc::new(self.clone()))
+    }
+
     fn backup(&self, blobs: bool) -> Box<dyn Source<Result<Bytes, RequestError>>> {
         let mut inside = self.inside();
         let chunks = match inside.errors.pop_front() {

@@ -21,7 +21,7 @@ use crate::frame::{CallFrame, CallUpdate};
 use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
 
 /// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
-const QUEUED_PER_SLOT: u32 = 3;
+pub(super) const QUEUED_PER_SLOT: u32 = 3;
 
 /// Identifies one attempt of a call across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,7 +32,12 @@ pub(crate) struct CallKey {
 }
 
 impl CallKey {
-    fn send(self, cx: &mut Ctx<'_>, update: CallUpdate) {
+    /// Whether a balancer chose the agent. The id of a broadcast or a direct call has its top bit set.
+    pub(super) const fn is_routed(self) -> bool {
+        self.call.0 >> 63 == 0
+    }
+
+    pub(super) fn send(self, cx: &mut Ctx<'_>, update: CallUpdate) {
         let Self { from, call, attempt } = self;
         cx.send_call(from, CallFrame::Update { call, attempt, update });
     }
@@ -95,7 +100,7 @@ impl Agents {
         spec: CallSpec,
     ) {
         let Some(index) = self.hosted.index_of(agent, incarnation) else {
-            return key.send(cx, CallUpdate::Unknown);
+            return self.start_worker_call(cx, key, (agent, incarnation), timeout, spec);
         };
         // The network promises at-most-once delivery, but a duplicate must never run twice.
         if self.calls.by_key.contains_key(&key) {
@@ -133,9 +138,11 @@ impl Agents {
         if let Some(work) = self.calls.by_key.get(&key).copied() {
             self.cancel_call_work(cx, work);
         }
+        self.worker_calls.cancel(cx, key);
     }
 
     pub(crate) fn cancel_calls_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        self.worker_calls.on_peer_gone(cx, peer);
         let orphaned = self.calls.table.iter().filter(|(_work, call)| call.key.from == peer);
         for work in orphaned.map(|(work, _call)| *work).collect::<Vec<_>>() {
             self.cancel_call_work(cx, work);

@@ -16,8 +16,10 @@ use std::time::Duration;
 use quorate_ledger::ReadyTask;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::view::{LeaseGrant, TaskView};
-use quorate_types::{AgentId, Incarnation, Reply, ShardLayout, Time, Token};
+use quorate_types::worker::{AttemptEnd, Work, WorkerCallId};
+use quorate_types::{AgentId, Incarnation, Reply, Request, ShardLayout, Time, Token};
 
+use super::call_polls::CallPolls;
 use super::running_tasks::LeaseKey;
 use super::{Agents, send_to_shard_leaders};
 use crate::context::{Ctx, registration_ended};
@@ -35,7 +37,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Leases wait at most this long for a task of another shard that ranks ahead of them.
 const LINGER_MAX: Duration = Duration::from_millis(250);
 
-/// An external worker's long poll for at most `max` leases.
+/// An external worker's long poll for at most `max` leases or calls.
 #[derive(Debug)]
 pub(crate) struct Poll {
     pub(crate) id: PendingId,
@@ -48,6 +50,8 @@ pub(crate) struct Poll {
     pub(crate) max: u32,
     /// The leases that the worker knows it holds, if it lists them.
     pub(crate) holding: Option<Vec<Token>>,
+    /// The calls whose cancellation ends the poll.
+    pub(crate) running: Vec<WorkerCallId>,
 }
 
 #[derive(Debug, Default)]
@@ -68,6 +72,8 @@ impl Worker {
     fn find_missing(&mut self, now: Time, holding: &[Token]) {
         let holds = |lease: &LeaseKey| holding.contains(&lease.1);
         self.missing.retain(|lease, _at| !holds(lease));
+        // Another node has delivered these.
+        self.delivered.extend(self.undelivered.extract_if(.., holds));
         for lease in self.delivered.iter().filter(|lease| !holds(lease)) {
             self.missing.entry(*lease).or_insert(now + REDELIVERY_DELAY);
         }
@@ -94,12 +100,18 @@ pub(super) struct Workers {
     repeat_offers_at: Time,
     /// Workers whose leases wait for a task of another shard, and the end of that wait.
     lingering: BTreeMap<AgentId, Time>,
+    pub(super) call_polls: CallPolls,
 }
 
 impl Workers {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
+        // A call can answer a poll after the offers of its step were sent.
+        if !self.changed.is_empty() {
+            return Some(Time::ZERO);
+        }
         let next = self.repeat_offers_at.min(self.poll_deadlines.earliest()?);
-        Some(self.lingering.values().copied().fold(next, Time::min))
+        let others = self.lingering.values().copied().chain(self.call_polls.poll_timeout());
+        Some(others.fold(next, Time::min))
     }
 
     pub(super) fn polling(&self) -> impl Iterator<Item = (AgentId, Incarnation)> {
@@ -119,6 +131,7 @@ impl Workers {
     pub(super) fn close_poll(&mut self, id: PendingId) -> Option<(AgentId, Incarnation)> {
         let agent = self.polls.remove(&id)?;
         self.poll_deadlines.cancel(id);
+        self.call_polls.close(id);
         self.changed.insert(agent);
         self.lingering.remove(&agent);
         let worker = self.table.get_mut(&agent)?;
@@ -151,7 +164,8 @@ impl Workers {
             // The freed slot joins the worker's offer.
             self.changed.insert(agent);
         }
-        if worker.is_idle() && !self.changed.contains(&agent) {
+        if worker.is_idle() && !self.changed.contains(&agent) && !self.call_polls.was_served(agent)
+        {
             self.table.remove(&agent);
         }
     }
@@ -216,6 +230,7 @@ impl Agents {
         if let Some(holding) = &poll.holding {
             worker.find_missing(cx.now.mono, holding);
         }
+        self.workers.call_polls.open(cx, &poll, || next_tasks(cx, agent).next().is_some());
         self.workers.polls.insert(poll.id, agent);
         self.workers.poll_deadlines.set(poll.id, poll.until.min(cx.now.mono + POLL_WAIT_MAX));
         self.workers.changed.insert(agent);
@@ -223,13 +238,36 @@ impl Agents {
         self.answer_polls(cx, agent);
     }
 
+    /// Treats each attempt like a report of its own: as a contact, and as a result to sign.
+    pub(super) fn sign_attempts(&mut self, cx: &Ctx<'_>, attempts: &mut [AttemptEnd]) {
+        for end in attempts {
+            let report = match end.result.clone() {
+                Ok(result) => Request::Complete(end.task, end.token, result),
+                Err(failure) => Request::Fail(end.task, end.token, failure.error, failure.retry),
+            };
+            if let Request::Attest(.., signature) = self.complete_request(cx, report) {
+                end.signature = Some(signature);
+            }
+        }
+    }
+
     /// Answers a worker's polls, oldest first, while it has undelivered leases.
     pub(super) fn answer_polls(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
         while let Some((id, grants)) = self.workers.take_delivery(cx, agent) {
             self.queue_starts(cx, &grants.iter().map(key_of).collect::<Vec<_>>());
-            self.on_request_closed(cx, id);
-            cx.reply(id, Reply::Leases(grants));
+            self.workers.call_polls.on_leases_delivered(agent);
+            self.answer_poll(cx, id, grants);
         }
+    }
+
+    fn answer_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId, leases: Vec<LeaseGrant>) {
+        let reply = if self.workers.call_polls.contains(id) {
+            Reply::Work(Work { leases, ..Work::default() })
+        } else {
+            Reply::Leases(leases)
+        };
+        self.on_request_closed(cx, id);
+        cx.reply(id, reply);
     }
 
     /// Answers the polls that have leases, and those whose wait is over.
@@ -245,19 +283,24 @@ impl Agents {
                 self.workers.polls.get(&id).and_then(|agent| self.workers.table.get(agent));
             let poll = worker.and_then(|worker| worker.polls.iter().find(|poll| poll.id == id));
             if poll.is_some_and(|poll| {
-                now < poll.extended_until && next_tasks(cx, poll.agent).next().is_some()
+                now < poll.extended_until
+                    && (self.workers.call_polls.is_unconfirmed(id)
+                        || next_tasks(cx, poll.agent).next().is_some())
             }) {
                 self.workers.poll_deadlines.set(id, now + RECHECK_INTERVAL);
             } else {
-                self.on_request_closed(cx, id);
-                cx.reply(id, Reply::Leases(Vec::new()));
+                self.answer_poll(cx, id, Vec::new());
             }
+        }
+        self.workers.call_polls.flush(cx);
+        while let Some(agent) = self.workers.call_polls.pop_departed(now) {
+            self.workers.changed.insert(agent);
         }
     }
 
-    /// Fails the open polls of workers that were fenced, so that they register again at once.
-    pub(super) fn reject_ended_polls(&mut self, cx: &mut Ctx<'_>) {
-        let polls = self.workers.table.values().flat_map(|worker| &worker.polls);
+    /// Fails a worker's open polls if it was fenced, so that it registers again at once.
+    pub(super) fn reject_ended_polls(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
+        let polls = self.workers.table.get(&agent).into_iter().flat_map(|worker| &worker.polls);
         let ended = polls.filter(|poll| {
             let record = cx.view.agent(poll.agent);
             record.is_none_or(|one| one.incarnation != poll.incarnation || one.retired.is_some())
@@ -307,7 +350,7 @@ impl Agents {
             let as_of = cx.state.applied.iter().map(|(group, index)| (*group, *index)).collect();
             let incarnation = worker.incarnation;
             send_to_shard_leaders(cx, &ControlFrame::Offer { agent, incarnation, open, as_of });
-            if worker.is_idle() {
+            if worker.is_idle() && !self.workers.call_polls.was_served(agent) {
                 self.workers.table.remove(&agent);
             }
         }
@@ -327,10 +370,7 @@ fn next_tasks<'a>(cx: &Ctx<'a>, agent: AgentId) -> impl Iterator<Item = ReadyTas
     });
     let times: Vec<_> = view.shards().map(|shard| (shard, cx.ledger_time(shard.group()))).collect();
     times.into_iter().flat_map(move |(shard, now)| {
-        let kinds = shard.ready_queues(now);
-        let kinds =
-            kinds.filter(move |wanted| record.is_some_and(|one| one.spec.satisfies(wanted)));
-        kinds.filter_map(move |wanted| shard.ready(wanted, now).next())
+        record.into_iter().flat_map(move |record| shard.first_ready_for(record, now))
     })
 }
 

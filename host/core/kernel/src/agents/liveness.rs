@@ -1,6 +1,6 @@
 //! The liveness of external workers.
 //!
-//! A worker may talk to any node, so each node tells all others which workers it has heard from.
+//! A worker may talk to any node, so each node tells the servers which workers it has heard from.
 //! An open poll counts as continuous contact. Every node asks the failure policy about the silent
 //! workers and reports them as suspect. Only the system group's leader marks a worker as down or
 //! revives it, through the log. A worker that holds a lease is never marked down.
@@ -100,6 +100,10 @@ impl Liveness {
         (!self.contacts.is_empty()).then_some(self.check_at)
     }
 
+    pub(super) fn is_suspect(&self, agent: AgentId) -> bool {
+        self.contacts.get(&agent).is_some_and(|contact| contact.is_suspect)
+    }
+
     /// Notes that a worker has just contacted this node.
     pub(super) fn on_contact(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
         self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, true);
@@ -173,7 +177,8 @@ impl Liveness {
         self.contacts.retain(|agent, _contact| cx.view.agent(*agent).is_some_and(is_worker));
         if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
             self.report(cx);
-            let changes = self.assess(cx);
+            // Worker nodes get no reports, so they cannot tell who is silent.
+            let changes = if cx.is_worker() { Vec::new() } else { self.assess(cx) };
             if leads && !changes.is_empty() {
                 cx.report(Request::SetLiveness(changes));
             }
@@ -189,7 +194,7 @@ impl Liveness {
         });
         for batch in recent.collect::<Vec<_>>().chunks(BATCH) {
             let frame = ControlFrame::Seen(batch.to_vec());
-            cx.state.connected.iter().for_each(|peer| cx.send_control(*peer, &frame));
+            cx.servers().for_each(|peer| cx.send_control(peer, &frame));
         }
     }
 
@@ -197,7 +202,7 @@ impl Liveness {
     fn assess(&mut self, cx: &mut Ctx<'_>) -> Vec<LivenessChange> {
         let (now, view) = (cx.now.mono, cx.view);
         let (mut changes, mut silent, mut stats) = (Vec::new(), Vec::new(), Vec::new());
-        for worker in view.agents().filter(|agent| is_worker(agent)) {
+        for worker in view.find_agents(&[quorate_ledger::Tag::External]) {
             let (agent, incarnation) = (worker.id, worker.incarnation);
             let contact = self.contact(now, agent, incarnation);
             let is_recent = contact.silence(now) < INTERVAL_MIN;

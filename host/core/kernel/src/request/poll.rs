@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use quorate_types::agent::LivenessChange;
+use quorate_types::worker::WorkerRequest;
 use quorate_types::{Request, RequestError, ShardLayout};
 
 use super::Requests;
@@ -37,11 +38,21 @@ impl Requests {
         finished: Option<(Step, OpResult)>,
     ) {
         let Some(pending) = self.pending.get(id) else { return };
-        let Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) =
-            pending.operation.as_request()
-        else {
-            unreachable!("request {id} is not a poll")
-        };
+        let (agent, incarnation, max, wait_ms, holding, running) =
+            match pending.operation.as_request() {
+                Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) => {
+                    (agent, incarnation, max, wait_ms, holding, &[][..])
+                }
+                Some(Request::Worker(WorkerRequest::Poll(poll))) => (
+                    poll.agent,
+                    poll.incarnation,
+                    poll.max,
+                    poll.wait_ms,
+                    &poll.holding,
+                    &poll.running[..],
+                ),
+                Some(_) | None => unreachable!("request {id} is not a poll"),
+            };
         let (wait, left) = (Duration::from_millis(wait_ms), pending.deadline.since(cx.now.mono));
         let (started_at, step) = (pending.started_at, finished.as_ref().map(|(step, _)| *step));
         let record = cx.view.agent(agent).filter(|record| record.incarnation >= incarnation);
@@ -64,17 +75,22 @@ impl Requests {
         }
         let must_be_current =
             record.is_none() || wait < ASSIGNMENT_WAIT || layout != ShardLayout::ONE;
-        if step < Some(Step::CatchUp) && must_be_current {
+        // A worker node has the leases of another node's agent only after it has asked for them.
+        let is_guest = cx.is_worker() && record.is_some_and(|one| one.spec.node != cx.config.node);
+        if step < Some(Step::CatchUp) && (must_be_current || is_guest) {
+            cx.post(crate::message::ToWorkers::Polling(agent));
             let (origin, local) = (Origin::Poll(id, Step::CatchUp), Target::Node(cx.config.node));
             let barrier = Request::ReadBarrier(layout.groups().collect());
             return self.start(cx, origin, local, barrier.into(), timeout);
         }
         let result = match (record, finished, cx.view.agent(agent)) {
             (Some(_), ..) => {
-                let (until, holding) = (started_at + wait, holding.clone());
+                let (until, holding, running) =
+                    (started_at + wait, holding.clone(), running.to_vec());
                 let extended_until = cx.now.mono + ASSIGNMENT_WAIT.min(left / 2);
                 let extended_until = extended_until.min(started_at + ASSIGNMENT_WAIT);
-                let poll = Poll { id, agent, incarnation, until, extended_until, max, holding };
+                let poll =
+                    Poll { id, agent, incarnation, until, extended_until, max, holding, running };
                 return cx.post(ToAgents::Poll(poll));
             }
             (None, Some((_step, failed @ Err(_))), _) => failed,

@@ -2,6 +2,8 @@
 //! `view` and `task` are sent unchanged, and this module defines the wrappers around them.
 
 mod access;
+mod exchange;
+mod gossip;
 mod names;
 mod recovery;
 mod task_input;
@@ -12,6 +14,8 @@ use serde::{Deserialize, Serialize};
 pub use self::access::{
     Invitations, Issued, IssuedInvitation, IssuedToken, NewInvitation, NewToken, Tokens,
 };
+pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
+pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};
 pub use self::names::{capability_warning, key_warning, name_of_segment, path_segment};
 pub use self::recovery::{
     AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,

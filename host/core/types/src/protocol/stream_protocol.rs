@@ -12,11 +12,13 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, DecodeError};
+use crate::http::{Exchange, Exchanged};
+use crate::id::{AgentId, PolicyEpoch};
 use crate::kv::{Changes, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, LeaseId};
 use crate::limits::FRAME_BYTES_MAX;
 use crate::service::{Consistency, RequestError};
 use crate::task::TaskSpec;
-use crate::view::Submitted;
+use crate::view::{CallSpec, Submitted};
 
 /// The path to upgrade at.
 pub const PATH: &str = "/v1/stream";
@@ -28,6 +30,14 @@ const HEADER_BYTES: usize = 4;
 pub const HEARTBEAT: &[u8] = &[0; HEADER_BYTES];
 /// The longest time between two frames from a node.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The permits that a stream has for calls and exchanges. A node refuses further ones as busy.
+pub const WORK_PERMITS_MAX: usize = 4096;
+
+/// The permits that a request of this size takes: one, and one more for each 16 KiB.
+pub fn permits_for(bytes: usize) -> u32 {
+    u32::try_from(1 + (bytes >> 14)).unwrap_or(u32::MAX)
+}
 
 /// A frame from client to node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,6 +104,43 @@ pub enum ClientFrame {
         /// The number of the watch.
         id: u64,
     },
+    /// A call to an agent, answered by `ServerFrame::Called`.
+    Call {
+        /// The request number.
+        id: u64,
+        /// The call, with its deadline.
+        spec: Box<CallSpec>,
+        /// The affinity key.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        key: Option<String>,
+    },
+    /// A worker's reports and its next poll, answered by `ServerFrame::Exchanged`.
+    Exchange {
+        /// The request number, and the timeout in milliseconds, not counting the wait.
+        header: (u64, u64),
+        /// The worker.
+        agent: AgentId,
+        /// The reports and the poll.
+        exchange: Box<Exchange>,
+    },
+    /// Cancels a call or an exchange, which may then go unanswered. Not answered.
+    Cancel {
+        /// The number of the request.
+        id: u64,
+    },
+}
+
+/// An agent's whole reply to a call.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CallOutput {
+    /// The reply body.
+    pub body: Bytes,
+    /// The agent.
+    pub agent: AgentId,
+    /// The policy epoch that chose the agent.
+    pub policy_epoch: PolicyEpoch,
+    /// Attempts made, from 1.
+    pub attempts: u32,
 }
 
 /// A frame from node to client. The first field is the number of the request or watch.
@@ -112,6 +159,10 @@ pub enum ServerFrame {
     Submitted(u64, Result<Vec<Result<Submitted, RequestError>>, RequestError>),
     /// To `Watch`.
     Changed(u64, Result<Changes, RequestError>),
+    /// To `Call`.
+    Called(u64, Result<CallOutput, RequestError>),
+    /// To `Exchange`.
+    Exchanged(u64, Result<Exchanged, RequestError>),
 }
 
 /// An error from encoding or decoding a frame.

@@ -1,5 +1,7 @@
 //! The bodies of the routes for agent liveness, standbys and dead letters.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::Register;
@@ -22,11 +24,40 @@ pub struct Registration {
     /// The name of the agent that this one replaces on promotion. Until then it gets no work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub standby_for: Option<String>,
+    /// Whether the worker also takes calls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub calls: bool,
+    /// The queues that the worker takes tasks from. With none, it serves every queue.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub queues: BTreeSet<String>,
+    /// The swarms that the worker joins.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub swarms: BTreeSet<String>,
+}
+
+impl Registration {
+    /// A worker in the default namespace that takes the tasks of every queue, and no calls.
+    pub fn new(
+        name: impl Into<String>,
+        capabilities: impl IntoIterator<Item = impl Into<String>>,
+        slots: u32,
+    ) -> Self {
+        Self {
+            namespace: None,
+            name: name.into(),
+            capabilities: capabilities.into_iter().map(Into::into).collect(),
+            slots,
+            standby_for: None,
+            calls: false,
+            queues: BTreeSet::new(),
+            swarms: BTreeSet::new(),
+        }
+    }
 }
 
 impl From<Register> for Registration {
     fn from(Register { namespace, name, capabilities, slots }: Register) -> Self {
-        Self { namespace: Some(namespace), name, capabilities, slots, standby_for: None }
+        Self { namespace: Some(namespace), ..Self::new(name, capabilities, slots) }
     }
 }
 
@@ -35,6 +66,9 @@ impl From<Register> for Registration {
 pub struct AgentDetails {
     /// The agents.
     pub agents: Vec<AgentDetail>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
     /// Whether the read skipped the leader and may be stale.
     pub stale: bool,
 }

@@ -1,0 +1,285 @@
+//! The replies of external workers to calls, and the exchange: results and replies in, work out.
+//!
+//! An exchange sends its results as one request per shard, and so one log entry, and its replies as
+//! one request per node. It polls once all of them are answered, because they free the slots.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::http::StatusCode;
+use axum::response::IntoResponse;
+use futures::future::join_all;
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
+use quorate_types::error::check_size;
+use quorate_types::http::{
+    CallAnswer, CallReport, DEADLINE_MS_MAX, Exchange, Exchanged, Receipt, TaskReport,
+};
+use quorate_types::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
+use quorate_types::problem::Problem;
+use quorate_types::service::Consistency;
+use quorate_types::text::clipped;
+use quorate_types::worker::{
+    AttemptEnd, EXCHANGE_ITEMS_MAX, Work, WorkPoll, WorkerCallId, WorkerRequest,
+};
+use quorate_types::{AgentId, Payload, Reply, Request, RequestError};
+
+use super::blobs::check_payload_within;
+use super::stream::error_of;
+use crate::server::access::Access;
+use crate::server::ownership::Resource;
+use crate::server::{Api, ApiResult, Input, only, reply};
+
+/// The content of one request to the node: half a log command, which leaves room for the rest.
+const BATCH_BYTES: usize = 1 << 20;
+
+pub(crate) async fn reply(input: &Input) -> ApiResult {
+    let (id, CallAnswer { result, error, retry }) = (input.id()?, input.json().await?);
+    let replies = vec![checked_reply(CallReport { id, result, error, retry })?];
+    let request = Request::Worker(WorkerRequest::Reply(replies));
+    only(reply!(Reported, input.request(request)))??;
+    Ok(StatusCode::NO_CONTENT.into_response())
+}
+
+pub(crate) async fn exchange(input: &Input) -> ApiResult {
+    let (agent, exchange) = (input.id()?, input.json().await?);
+    let exchanged = run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
+    Ok(Json(exchanged).into_response())
+}
+
+/// Runs an exchange. The reports and the poll each get `deadline_ms`, the poll after its wait.
+pub(super) async fn run(
+    api: &Api,
+    access: &Access,
+    agent: AgentId,
+    exchange: Exchange,
+    deadline_ms: u64,
+) -> Result<Exchanged, RequestError> {
+    check_limits(&exchange)?;
+    let Exchange { incarnation, results, replies, max, wait_ms, holding, running, .. } = exchange;
+    let namespace = namespace_limit(api, access, agent, deadline_ms).await?;
+    let reported: Vec<_> = results.iter().map(|report| (report.task, report.token)).collect();
+    let is_empty = max == 0 && results.is_empty() && replies.is_empty();
+    let heartbeat = async {
+        if is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty()) {
+            api.request_raw(Request::Heartbeat(agent, incarnation, None), deadline_ms).await?;
+        }
+        Ok::<(), RequestError>(())
+    };
+    let (results, replies, heartbeat) = tokio::join!(
+        report_results(api, namespace, results, deadline_ms),
+        report_replies(api, agent, replies, deadline_ms),
+        heartbeat,
+    );
+    heartbeat?;
+    let mut work = Work::default();
+    if max > 0 {
+        // A worker learns of a refusal at once, since it may have to repeat the report.
+        let all_accepted = results.iter().chain(&replies).all(|receipt| receipt.accepted);
+        let wait_ms = if all_accepted { wait_ms } else { 0 };
+        let poll = WorkPoll { agent, incarnation, max, wait_ms, holding, running };
+        let (request, mut closing) = (Request::Worker(WorkerRequest::Poll(poll)), api.closing());
+        let reply = tokio::select! {
+            reply = api.request_raw(request, wait_ms + deadline_ms) => reply?,
+            () = closing.wait() => Reply::Leases(Vec::new()),
+        };
+        if let Reply::Leases(leases) = reply {
+            work.leases = leases;
+        } else if let Reply::Work(taken) = reply {
+            work = taken;
+        } else {
+            return Err(error_of(Ok(reply)));
+        }
+    }
+    let Work { mut leases, calls, cancelled } = work;
+    // This node may not have applied the results yet, and would deliver their leases again.
+    leases.retain(|grant| {
+        let lease = (grant.lease.task, grant.lease.token);
+        !reported.iter().zip(&results).any(|(ended, receipt)| *ended == lease && receipt.accepted)
+    });
+    Ok(Exchanged { results, replies, leases, calls, cancelled })
+}
+
+fn check_limits(exchange: &Exchange) -> Result<(), RequestError> {
+    let lists = [
+        ("results", exchange.results.len()),
+        ("replies", exchange.replies.len()),
+        ("running", exchange.running.len()),
+    ];
+    if let Some((name, count)) = lists.iter().find(|(_name, count)| *count > EXCHANGE_ITEMS_MAX) {
+        let reason = format!("`{name}` has {count} items; the limit is {EXCHANGE_ITEMS_MAX}");
+        return Err(RequestError::Invalid(reason));
+    }
+    if exchange.wait_ms > DEADLINE_MS_MAX {
+        let reason = format!("`wait_ms` is {}; the limit is {DEADLINE_MS_MAX}", exchange.wait_ms);
+        return Err(RequestError::Invalid(reason));
+    }
+    Ok(())
+}
+
+/// Checks a token that is limited to namespaces against the worker, and returns the worker's.
+async fn namespace_limit(
+    api: &Api,
+    access: &Access,
+    agent: AgentId,
+    deadline_ms: u64,
+) -> Result<Option<String>, RequestError> {
+    if !access.is_limited() {
+        return Ok(None);
+    }
+    match Resource::Agent(agent).namespace(api, Consistency::Linearizable, deadline_ms).await? {
+        Some(namespace) if access.allows(&namespace) => Ok(Some(namespace)),
+        Some(_) => Err(access.outside_namespaces(&format!("agent {agent} is in another"))),
+        None => Err(RequestError::NotFound(format!("agent {agent}"))),
+    }
+}
+
+fn outcome(
+    result: Option<Payload>,
+    error: Option<String>,
+    retry: bool,
+) -> Result<AttemptResult, RequestError> {
+    match (result, error) {
+        (result, None) => Ok(Ok(result.unwrap_or_default())),
+        (None, Some(error)) => {
+            Ok(Err(AttemptFailure { error: clipped(error, REASON_BYTES_MAX), retry }))
+        }
+        (Some(_), Some(_)) => {
+            Err(RequestError::Invalid("a report cannot have both `result` and `error`".to_owned()))
+        }
+    }
+}
+
+fn checked_reply(report: CallReport) -> Result<(WorkerCallId, AttemptResult), RequestError> {
+    let CallReport { id, result, error, retry } = report;
+    let invalid = |reason: &str| Err(RequestError::Invalid(reason.to_owned()));
+    match (&result, &error) {
+        (None, None) => return invalid("a reply needs either `result` or `error`"),
+        (Some(Payload::Blob { .. }), _) => {
+            return invalid("a reply cannot be a blob; send `text` or `base64`");
+        }
+        (Some(Payload::Inline(body)), _) => check_size("the reply", body.len(), CALL_BYTES_MAX)?,
+        (None, Some(_)) => {}
+    }
+    Ok((id, outcome(result, error, retry)?))
+}
+
+fn content_bytes(result: &AttemptResult) -> usize {
+    match result {
+        Ok(Payload::Inline(bytes)) => bytes.len(),
+        Ok(Payload::Blob { .. }) => 0,
+        Err(failure) => failure.error.len(),
+    }
+}
+
+async fn report_results(
+    api: &Api,
+    namespace: Option<String>,
+    reports: Vec<TaskReport>,
+    deadline_ms: u64,
+) -> Vec<Receipt> {
+    let mut batches = Batches::default();
+    for TaskReport { task, token, result, error, retry } in reports {
+        let checked = async {
+            let group = api.node.layout().group_of_task(task);
+            let group = group.ok_or_else(|| RequestError::NotFound(format!("task {task}")))?;
+            let result = outcome(result, error, retry)?;
+            if let Ok(payload) = &result {
+                let checked = check_payload_within(api, deadline_ms, "the result", payload).await;
+                checked.map_err(|error| error.problem().clone())?;
+            }
+            Ok::<_, Problem>((group, result))
+        };
+        match checked.await {
+            Ok((group, result)) => {
+                let bytes = content_bytes(&result);
+                batches.push(
+                    group.0.into(),
+                    bytes,
+                    AttemptEnd { task, token, result, signature: None },
+                );
+            }
+            Err(problem) => batches.refuse(problem),
+        }
+    }
+    let request = |attempts| WorkerRequest::Finish { namespace: namespace.clone(), attempts };
+    batches.send(api, request, deadline_ms).await
+}
+
+async fn report_replies(
+    api: &Api,
+    agent: AgentId,
+    reports: Vec<CallReport>,
+    deadline_ms: u64,
+) -> Vec<Receipt> {
+    let mut batches = Batches::default();
+    for report in reports {
+        match checked_reply(report) {
+            Ok((id, result)) if id.agent == agent => {
+                batches.push(id.node.0, content_bytes(&result), (id, result));
+            }
+            Ok((id, _result)) => {
+                let reason = format!("call {id} was not handed to agent {agent}");
+                batches.refuse(RequestError::Conflict(reason).into());
+            }
+            Err(error) => batches.refuse(error.into()),
+        }
+    }
+    batches.send(api, WorkerRequest::Reply, deadline_ms).await
+}
+
+/// Reports, split by recipient and size, with a receipt for each in the order of arrival.
+struct Batches<T> {
+    receipts: Vec<Receipt>,
+    /// The reports of each batch, with the indexes of their receipts.
+    batches: Vec<(Vec<usize>, Vec<T>)>,
+    /// The index and size of each recipient's latest batch.
+    open: BTreeMap<u64, (usize, usize)>,
+}
+
+impl<T> Default for Batches<T> {
+    fn default() -> Self {
+        Self { receipts: Vec::new(), batches: Vec::new(), open: BTreeMap::new() }
+    }
+}
+
+impl<T> Batches<T> {
+    fn refuse(&mut self, problem: Problem) {
+        self.receipts.push(Err(problem).into());
+    }
+
+    fn push(&mut self, recipient: u64, bytes: usize, report: T) {
+        let open = self.open.get(&recipient).filter(|(_at, held)| held + bytes <= BATCH_BYTES);
+        let (at, held) = open.copied().unwrap_or_else(|| {
+            self.batches.push((Vec::new(), Vec::new()));
+            (self.batches.len() - 1, 0)
+        });
+        self.open.insert(recipient, (at, held + bytes));
+        self.batches[at].0.push(self.receipts.len());
+        self.batches[at].1.push(report);
+        self.receipts.push(Receipt { accepted: false, problem: None });
+    }
+
+    async fn send(
+        self,
+        api: &Api,
+        request: impl Fn(Vec<T>) -> WorkerRequest,
+        deadline_ms: u64,
+    ) -> Vec<Receipt> {
+        let Self { mut receipts, batches, .. } = self;
+        let (mut indexes, mut requests) = (Vec::new(), Vec::new());
+        for (at, reports) in batches {
+            indexes.push(at);
+            requests.push(api.request_raw(Request::Worker(request(reports)), deadline_ms));
+        }
+        for (indexes, answer) in indexes.into_iter().zip(join_all(requests).await) {
+            let each = match answer {
+                Ok(Reply::Reported(each)) if each.len() == indexes.len() => each,
+                other => vec![Err(error_of(other)); indexes.len()],
+            };
+            for (at, result) in indexes.into_iter().zip(each) {
+                receipts[at] = result.map_err(Problem::from).into();
+            }
+        }
+        receipts
+    }
+}

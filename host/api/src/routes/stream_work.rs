@@ -1,0 +1,133 @@
+//! Calls and exchanges on the native stream.
+//!
+//! Both can wait for long, and a call may wait for a reply that comes later on the same stream. So
+//! they have a limit of their own, beyond which they are refused instead of blocking the reader.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+use quorate_types::error::check_size;
+use quorate_types::http::Exchange;
+use quorate_types::kv::key::check_namespace;
+use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::stream_protocol::{CallOutput, ServerFrame, WORK_PERMITS_MAX};
+use quorate_types::view::{CallEvent, CallSpec};
+use quorate_types::{AgentId, RequestError};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::task::JoinSet;
+
+use super::stream::bounded;
+use crate::server::access::Access;
+use crate::server::outbox::{Outbox, put};
+use crate::server::state::GRACE;
+use crate::server::{Api, Shared};
+
+/// The calls and exchanges in flight on one stream.
+pub(super) struct InFlight {
+    api: Shared,
+    access: Access,
+    outbox: Arc<Outbox>,
+    permits: Arc<Semaphore>,
+    /// Dropping a request's sender cancels it.
+    cancels: Mutex<BTreeMap<u64, oneshot::Sender<()>>>,
+}
+
+impl InFlight {
+    pub(super) fn new(api: Shared, access: Access, outbox: Arc<Outbox>) -> Self {
+        let permits = Arc::new(Semaphore::new(WORK_PERMITS_MAX));
+        Self { api, access, outbox, permits, cancels: Mutex::default() }
+    }
+
+    pub(super) async fn call(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        request: (u64, u32),
+        spec: CallSpec,
+        key: Option<String>,
+    ) {
+        let (api, deadline_ms) = (Arc::clone(&self.api), bounded(spec.deadline_ms));
+        let spec = CallSpec { deadline_ms, key, broadcast: None, ..spec };
+        let answer = async move { call(&api, spec).await };
+        self.spawn(tasks, request, answer, ServerFrame::Called).await;
+    }
+
+    pub(super) async fn exchange(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        ((id, timeout_ms), weight): ((u64, u64), u32),
+        agent: AgentId,
+        exchange: Exchange,
+    ) {
+        let (this, deadline_ms) = (Arc::clone(self), bounded(timeout_ms));
+        let answer = async move {
+            super::exchange::run(&this.api, &this.access, agent, exchange, deadline_ms).await
+        };
+        self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged).await;
+    }
+
+    pub(super) fn cancel(&self, id: u64) {
+        self.cancels.lock().remove(&id);
+    }
+
+    /// Starts the task that sends a request's answer unless it is cancelled, or refuses the request.
+    async fn spawn<T: Send + 'static>(
+        self: &Arc<Self>,
+        tasks: &mut JoinSet<()>,
+        (id, weight): (u64, u32),
+        answer: impl Future<Output = Result<T, RequestError>> + Send + 'static,
+        frame: fn(u64, Result<T, RequestError>) -> ServerFrame,
+    ) {
+        let Ok(permit) = Arc::clone(&self.permits).try_acquire_many_owned(weight) else {
+            let what = "the table of this stream's calls and exchanges".to_owned();
+            let busy = frame(id, Err(RequestError::Busy { what, retry_after_ms: 50 }));
+            return self.outbox.put(|out| put(out, &busy)).await;
+        };
+        let (this, (cancel, cancelled)) = (Arc::clone(self), oneshot::channel());
+        // A number that is used again replaces its earlier request.
+        self.cancels.lock().insert(id, cancel);
+        tasks.spawn(async move {
+            let answer = tokio::select! {
+                biased;
+                _dropped = cancelled => return,
+                answer = answer => frame(id, answer),
+            };
+            this.cancel(id);
+            this.outbox.put(|out| put(out, &answer)).await;
+            drop(permit);
+        });
+    }
+}
+
+/// Routes a call, and returns its whole reply.
+async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
+    check_namespace(&spec.namespace)?;
+    check_size("the body of a call", spec.body.len(), CALL_BYTES_MAX)?;
+    if spec.capabilities.is_empty() {
+        return Err(RequestError::Invalid("a call needs at least one capability".to_owned()));
+    }
+    let (timeout, idempotent) = (Duration::from_millis(spec.deadline_ms) + GRACE, spec.idempotent);
+    let mut source = api.node.call(spec);
+    let collect = async {
+        let mut body = BytesMut::new();
+        loop {
+            let cut = || RequestError::Agent("the reply ended unexpectedly".to_owned());
+            match source.next().await.ok_or_else(cut)?? {
+                CallEvent::Chunk(chunk) => {
+                    check_size("the reply", body.len() + chunk.len(), CALL_BYTES_MAX)?;
+                    body.extend_from_slice(&chunk);
+                }
+                CallEvent::Done { agent, policy_epoch, attempts } => {
+                    return Ok(CallOutput { body: body.freeze(), agent, policy_epoch, attempts });
+                }
+            }
+        }
+    };
+    tokio::time::timeout(timeout, collect).await.unwrap_or_else(|_elapsed| {
+        let reason = "no reply before the deadline";
+        let reason = if idempotent { reason.to_owned() } else { RequestError::with_doubt(reason) };
+        Err(RequestError::Timeout(reason))
+    })
+}

@@ -1,0 +1,64 @@
+//! Client methods for external workers that take calls, or report and take work in one request.
+
+use std::time::Duration;
+
+use quorate_types::AgentId;
+use quorate_types::attestation::AttemptResult;
+use quorate_types::http::{CallAnswer, Exchange, Exchanged, Registered, Registration};
+use quorate_types::worker::WorkerCallId;
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::retry::HttpRequest;
+
+impl Client {
+    /// Like [`Self::register`], with the options to take calls, name queues and join swarms.
+    pub async fn register_worker(&self, worker: &Registration) -> Result<Registered, ClientError> {
+        self.send(self.once(HttpRequest::post(&["v1", "agents"]).json(worker)?)).await
+    }
+
+    /// Reports results and replies, then waits for the next leases or calls. The response has a
+    /// receipt for each report. After an error, the same exchange is safe to repeat.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::http::{CallReport, Exchange, Registration, TaskReport};
+    /// let worker = Registration { calls: true, ..Registration::new("echo-1", ["echo"], 16) };
+    /// let agent = client.register_worker(&worker).await?;
+    /// let mut next = Exchange::new(agent.incarnation, 16, 30_000);
+    /// loop {
+    ///     let work = client.exchange(agent.id, &next).await?;
+    ///     let tasks = work.leases.into_iter();
+    ///     next.results = tasks.map(|one| TaskReport::new(&one.lease, Ok(one.spec.input))).collect();
+    ///     let calls = work.calls.into_iter();
+    ///     next.replies = calls.map(|call| CallReport::new(call.id, Ok(call.input))).collect();
+    /// }
+    /// # }
+    /// ```
+    pub async fn exchange(
+        &self,
+        agent: AgentId,
+        exchange: &Exchange,
+    ) -> Result<Exchanged, ClientError> {
+        let wait = wait_of(exchange);
+        let request = HttpRequest::post(&["v1", "agents", &agent.to_string(), "exchange"])
+            .timeout(wait + self.0.timeout)
+            .attempt_timeout_min(wait + Duration::from_secs(1));
+        self.send(request.json(exchange)?).await
+    }
+
+    /// Replies to a call. Fails with a conflict if the call has ended, which includes the case that
+    /// an earlier attempt of this request was accepted and its response was lost.
+    pub async fn reply(
+        &self,
+        call: WorkerCallId,
+        outcome: AttemptResult,
+    ) -> Result<(), ClientError> {
+        let request = HttpRequest::post(&["v1", "calls", &call.to_string(), "reply"]);
+        self.send_discarding(request.json(&CallAnswer::from(outcome))?).await
+    }
+}
+
+pub(crate) const fn wait_of(exchange: &Exchange) -> Duration {
+    Duration::from_millis(if exchange.max == 0 { 0 } else { exchange.wait_ms })
+}

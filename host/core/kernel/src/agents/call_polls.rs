@@ -1,0 +1,168 @@
+//! The polls at this node that take calls.
+//!
+//! A worker's calls wait at its home, the node that accepted its registration. An open poll pulls
+//! them from there, also if the home is this node. Calls that arrive after their poll has closed go
+//! back, so no call is lost or runs twice because a poll ended.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_types::deadlines::Deadlines;
+use quorate_types::worker::{Work, WorkerCall, WorkerCallId};
+use quorate_types::{AgentId, Incarnation, NodeId, Reply, Time};
+use serde::{Deserialize, Serialize};
+
+use super::Agents;
+use super::external::Poll;
+use crate::context::Ctx;
+use crate::frame::CallFrame;
+use crate::message::PendingId;
+
+/// A pull is repeated at this interval, because frames can be lost.
+pub(super) const PULL_INTERVAL: Duration = Duration::from_millis(500);
+/// After an answer with calls, a ready task gets this long to be assigned. Calls need no commit, so
+/// they would otherwise win every poll.
+const TASK_HEAD_START: Duration = Duration::from_millis(50);
+/// A worker that got calls is expected back for this long, so its leases wait here for it.
+const RETURN_WAIT: Duration = Duration::from_secs(10);
+
+/// A poll's request for calls. It replaces an earlier one of the same poll.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Pull {
+    pub(crate) poll: PendingId,
+    pub(crate) worker: (AgentId, Incarnation),
+    pub(crate) max: u32,
+    pub(crate) running: Vec<WorkerCallId>,
+    /// Whether the poll is too short to wait, and needs an answer even if no call is queued.
+    pub(crate) confirm: bool,
+}
+
+/// A frame between the node that a worker polls and the worker's home. Needs feature level 13.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RelayFrame {
+    Pull(Pull),
+    /// The poll has closed.
+    Withdraw(PendingId, (AgentId, Incarnation)),
+    /// From the home. Ends the pull, unless both lists are empty.
+    Hand {
+        poll: PendingId,
+        calls: Vec<WorkerCall>,
+        cancelled: Vec<WorkerCallId>,
+    },
+    /// These calls, which need no reply, have reached the worker.
+    Taken(Vec<WorkerCallId>),
+    /// These calls have not reached the worker.
+    Return(Vec<WorkerCallId>),
+}
+
+impl RelayFrame {
+    pub(super) fn send(self, cx: &mut Ctx<'_>, to: NodeId) {
+        cx.send_call(to, CallFrame::Relay(self));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct CallPolls {
+    /// The pull of each open poll, with its worker's home.
+    table: BTreeMap<PendingId, (NodeId, Pull)>,
+    pull_at: Deadlines<PendingId>,
+    closed: Vec<(NodeId, Pull)>,
+    /// Workers whose latest work was calls, and the time at which that is forgotten.
+    served: Deadlines<AgentId>,
+}
+
+impl CallPolls {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.pull_at.earliest()
+    }
+
+    /// Starts to pull for a poll at the end of the step, if its worker takes calls.
+    pub(super) fn open(&mut self, cx: &Ctx<'_>, poll: &Poll, has_task: impl FnOnce() -> bool) {
+        let Some(record) = cx.view.agent(poll.agent) else { return };
+        if !record.options.calls && record.options.swarms.is_empty() {
+            return;
+        }
+        let pull = Pull {
+            poll: poll.id,
+            worker: (poll.agent, poll.incarnation),
+            max: poll.max.max(1),
+            running: poll.running.clone(),
+            confirm: poll.until < poll.extended_until,
+        };
+        self.table.insert(poll.id, (record.spec.node, pull));
+        let yields = self.was_served(poll.agent) && has_task();
+        self.pull_at.set(poll.id, if yields { cx.now.mono + TASK_HEAD_START } else { cx.now.mono });
+    }
+
+    pub(super) fn close(&mut self, id: PendingId) {
+        self.pull_at.cancel(id);
+        self.closed.extend(self.table.remove(&id));
+    }
+
+    pub(super) fn contains(&self, id: PendingId) -> bool {
+        self.table.contains_key(&id)
+    }
+
+    /// Whether the home has yet to say if a call is queued for this poll.
+    pub(super) fn is_unconfirmed(&self, id: PendingId) -> bool {
+        self.table.get(&id).is_some_and(|(_home, pull)| pull.confirm)
+    }
+
+    pub(super) fn was_served(&self, agent: AgentId) -> bool {
+        self.served.get(agent).is_some()
+    }
+
+    pub(super) fn on_leases_delivered(&mut self, agent: AgentId) {
+        self.served.cancel(agent);
+    }
+
+    /// Returns a worker that got calls and has not come back.
+    pub(super) fn pop_departed(&mut self, now: Time) -> Option<AgentId> {
+        self.served.pop_expired(now)
+    }
+
+    /// Sends the withdrawals, and the pulls that are due.
+    pub(super) fn flush(&mut self, cx: &mut Ctx<'_>) {
+        for (home, pull) in self.closed.drain(..) {
+            RelayFrame::Withdraw(pull.poll, pull.worker).send(cx, home);
+        }
+        let now = cx.now.mono;
+        for id in self.pull_at.rearm_expired(now, now + PULL_INTERVAL, usize::MAX) {
+            if let Some((home, pull)) = self.table.get(&id) {
+                RelayFrame::Pull(pull.clone()).send(cx, *home);
+            }
+        }
+    }
+}
+
+impl Agents {
+    /// Answers a poll with the calls from its worker's home.
+    pub(super) fn on_calls_handed(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        (from, id): (NodeId, PendingId),
+        calls: Vec<WorkerCall>,
+        cancelled: Vec<WorkerCallId>,
+    ) {
+        let polls = &mut self.workers.call_polls;
+        let Some((_home, pull)) = polls.table.get_mut(&id).filter(|(home, _)| *home == from) else {
+            if !calls.is_empty() {
+                RelayFrame::Return(calls.iter().map(|call| call.id).collect()).send(cx, from);
+            }
+            return;
+        };
+        if calls.is_empty() && cancelled.is_empty() {
+            pull.confirm = false;
+            return;
+        }
+        polls.served.set(pull.worker.0, cx.now.mono + RETURN_WAIT);
+        // The home has dropped the pull, so it needs no withdrawal.
+        polls.table.remove(&id);
+        let taken: Vec<_> = calls.iter().filter(|call| !call.reply).map(|call| call.id).collect();
+        self.on_request_closed(cx, id);
+        cx.reply(id, Reply::Work(Work { leases: Vec::new(), calls, cancelled }));
+        if !taken.is_empty() {
+            RelayFrame::Taken(taken).send(cx, from);
+        }
+    }
+}

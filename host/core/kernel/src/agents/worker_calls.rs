@@ -1,0 +1,418 @@
+//! Calls to the external workers that registered at this node.
+//!
+//! Routers send an attempt here as they do for a hosted agent, and get the same answers. It waits
+//! in the worker's queue until a poll at any node pulls it, and then until the reply arrives.
+//!
+//! A call that no poll has taken has not run. So if the worker stops polling, the call is refused
+//! as busy, and its router picks another agent. A call that was taken may have run: it fails when
+//! the worker's registration ends, or when the worker falls silent and a repetition is harmless.
+
+mod timeouts;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
+use quorate_types::deadlines::Deadlines;
+use quorate_types::time::micros;
+use quorate_types::view::CallSpec;
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Reply, RequestError, Time};
+
+use super::Agents;
+use super::call_polls::{PULL_INTERVAL, Pull, RelayFrame};
+use super::calls::{CallKey, QUEUED_PER_SLOT};
+use crate::cluster::Cluster;
+use crate::context::Ctx;
+use crate::frame::CallUpdate;
+use crate::message::{Message, PendingId, ToCluster};
+
+/// A worker that has neither polled nor replied for this long is passed over, if another agent fits.
+const PICKUP_MAX: Duration = Duration::from_secs(1);
+/// The inputs that this node holds for all workers. Further calls are refused as busy.
+const HELD_BYTES_MAX: usize = 256 << 20;
+/// The size that a call counts with besides its input, which also bounds the number of calls.
+const CALL_OVERHEAD_BYTES: usize = 1 << 10;
+/// A poll takes no further call once it has this much. With the largest call, it still fits a frame.
+const HAND_BYTES_MAX: usize = 1 << 20;
+/// A load sample that the worker sent itself takes precedence for this long.
+const OWN_SAMPLE_TTL: Duration = Duration::from_secs(30);
+
+type Worker = (AgentId, Incarnation);
+
+#[derive(Debug)]
+struct Call {
+    key: CallKey,
+    worker: Worker,
+    spec: CallSpec,
+    received_at: Time,
+    deadline: Time,
+    /// The node whose poll took the call, or `None` while the call is queued.
+    taken_by: Option<NodeId>,
+}
+
+fn wants_reply(spec: &CallSpec) -> bool {
+    spec.broadcast.as_ref().is_none_or(|broadcast| broadcast.wants_reply)
+}
+
+/// The lowest bit of a nonce marks a call that needs no reply, even after the call has ended.
+const fn is_one_way(nonce: u64) -> bool {
+    nonce & 1 == 1
+}
+
+fn held_size(spec: &CallSpec) -> usize {
+    let names: usize = spec.capabilities.iter().map(String::len).sum();
+    spec.body.len() + spec.content_type.len() + names + CALL_OVERHEAD_BYTES
+}
+
+#[derive(Debug, Default)]
+struct Inbox {
+    queued: VecDeque<u64>,
+    /// The taken calls that await a reply. Each uses a slot.
+    running: BTreeSet<u64>,
+    /// The open polls, oldest first, each with its node and the time at which it expires.
+    pulls: VecDeque<(NodeId, Pull, Time)>,
+    /// The time of the latest pull or reply.
+    active_at: Time,
+    /// Moving averages, in which a new sample weighs 1/8.
+    latency_us: u64,
+    failure_ppm: u32,
+    published: Option<LoadSample>,
+}
+
+impl Inbox {
+    fn is_absent(&self, now: Time) -> bool {
+        self.pulls.is_empty() && self.running.is_empty() && self.active_at + PICKUP_MAX <= now
+    }
+
+    fn record(&mut self, took: Duration, ok: bool) {
+        let (took, mean) = (micros(took), self.latency_us);
+        self.latency_us = if mean == 0 { took } else { mean - mean / 8 + took / 8 };
+        self.failure_ppm = self.failure_ppm * 7 / 8 + if ok { 0 } else { 125_000 };
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct WorkerCalls {
+    /// The calls, by the nonce of their id.
+    table: BTreeMap<u64, Call>,
+    by_key: BTreeMap<CallKey, u64>,
+    deadlines: Deadlines<u64>,
+    held_bytes: usize,
+    /// An inbox stays until its worker's registration ends.
+    inboxes: BTreeMap<Worker, Inbox>,
+    /// Workers whose load may differ from the published sample.
+    changed: BTreeSet<Worker>,
+    check_at: Time,
+}
+
+impl WorkerCalls {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.deadlines.earliest().map(|deadline| deadline.min(self.check_at))
+    }
+
+    fn inbox(&mut self, now: Time, worker: Worker) -> &mut Inbox {
+        self.inboxes.entry(worker).or_insert_with(|| Inbox { active_at: now, ..Inbox::default() })
+    }
+
+    fn remove(&mut self, nonce: u64) -> Option<Call> {
+        let call = self.table.remove(&nonce)?;
+        self.by_key.remove(&call.key);
+        self.deadlines.cancel(nonce);
+        self.held_bytes -= held_size(&call.spec);
+        self.changed.insert(call.worker);
+        if let Some(inbox) = self.inboxes.get_mut(&call.worker) {
+            if call.taken_by.is_some() {
+                inbox.running.remove(&nonce);
+            } else {
+                inbox.queued.retain(|queued| *queued != nonce);
+            }
+        }
+        Some(call)
+    }
+
+    /// Ends a call without its worker's reply, and tells a poll that lists it as running.
+    fn end(&mut self, cx: &mut Ctx<'_>, nonce: u64, update: Option<CallUpdate>) {
+        let Some(Call { key, worker, .. }) = self.remove(nonce) else { return };
+        if let Some(update) = update {
+            key.send(cx, update);
+        }
+        let pulls = self.inboxes.get(&worker).into_iter().flat_map(|inbox| &inbox.pulls);
+        let mut lists = pulls.map(|(_, pull, _)| pull.running.iter().any(|id| id.nonce == nonce));
+        if let Some(at) = lists.position(|lists| lists) {
+            self.answer_pull(cx, worker, at);
+        }
+        self.hand_out(cx, worker);
+    }
+
+    pub(super) fn cancel(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
+        if let Some(nonce) = self.by_key.get(&key).copied() {
+            self.end(cx, nonce, None);
+        }
+    }
+
+    /// Cancels a peer's calls and pulls. Calls that its polls took stay, because their workers can
+    /// reply through another node.
+    pub(super) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        for inbox in self.inboxes.values_mut() {
+            inbox.pulls.retain(|(node, ..)| *node != peer);
+        }
+        let orphaned = self.by_key.iter().filter(|(key, _nonce)| key.from == peer);
+        for nonce in orphaned.map(|(_key, nonce)| *nonce).collect::<Vec<_>>() {
+            self.end(cx, nonce, None);
+        }
+    }
+
+    fn hand_out(&mut self, cx: &mut Ctx<'_>, worker: Worker) {
+        while self.inboxes.get(&worker).is_some_and(|inbox| !inbox.queued.is_empty())
+            && self.answer_pull(cx, worker, 0)
+        {}
+    }
+
+    /// Ends a pull with the calls that it can take and those that were cancelled, if there are any.
+    fn answer_pull(&mut self, cx: &mut Ctx<'_>, worker: Worker, at: usize) -> bool {
+        let Some(inbox) = self.inboxes.get_mut(&worker) else { return false };
+        let Some((node, pull, _expires)) = inbox.pulls.get(at) else { return false };
+        let (node, poll, now) = (*node, pull.poll, cx.now.mono);
+        let has_ended = |id: &&WorkerCallId| !inbox.running.contains(&id.nonce);
+        let cancelled: Vec<_> = pull.running.iter().filter(has_ended).copied().collect();
+        let max = usize::try_from(pull.max).unwrap_or(usize::MAX).min(EXCHANGE_ITEMS_MAX);
+        let (mut calls, mut bytes, slots) = (Vec::new(), 0, slots_of(cx, worker));
+        while calls.len() < max
+            && bytes < HAND_BYTES_MAX
+            && let Some(&nonce) = inbox.queued.front()
+            && (is_one_way(nonce) || inbox.running.len() < slots)
+            && let Some(call) = self.table.get_mut(&nonce)
+        {
+            inbox.queued.pop_front();
+            inbox.running.extend((!is_one_way(nonce)).then_some(nonce));
+            call.taken_by = Some(node);
+            bytes += held_size(&call.spec);
+            calls.push(WorkerCall {
+                id: WorkerCallId { node: cx.config.node, agent: worker.0, nonce },
+                input: Payload::Inline(call.spec.body.clone()),
+                content_type: call.spec.content_type.clone(),
+                capabilities: call.spec.capabilities.clone(),
+                deadline_ms: micros(call.deadline.since(now)) / 1000,
+                attempt: call.key.attempt,
+                trace: call.spec.trace,
+                reply: !is_one_way(nonce),
+                swarm: call.spec.broadcast.as_ref().map(|broadcast| broadcast.swarm.clone()),
+            });
+        }
+        if calls.is_empty() && cancelled.is_empty() {
+            return false;
+        }
+        inbox.pulls.remove(at);
+        inbox.active_at = now;
+        RelayFrame::Hand { poll, calls, cancelled }.send(cx, node);
+        true
+    }
+
+    fn on_pull(&mut self, cx: &mut Ctx<'_>, from: NodeId, pull: Pull) {
+        let (now, Pull { poll, worker, confirm, .. }) = (cx.now.mono, &pull);
+        let (poll, worker, confirm) = (*poll, *worker, *confirm);
+        let inbox = self.inbox(now, worker);
+        inbox.pulls.retain(|(node, known, _)| (*node, known.poll) != (from, poll));
+        inbox.pulls.push_back((from, pull, now + 3 * PULL_INTERVAL));
+        inbox.active_at = now;
+        let at = inbox.pulls.len() - 1;
+        if !self.answer_pull(cx, worker, at) && confirm {
+            RelayFrame::Hand { poll, calls: Vec::new(), cancelled: Vec::new() }.send(cx, from);
+        }
+    }
+
+    /// Puts calls back at the front of their queue.
+    fn on_returned(&mut self, cx: &mut Ctx<'_>, from: NodeId, ids: &[WorkerCallId]) {
+        let mut returned = None;
+        for id in ids.iter().rev() {
+            if let Some(call) = self.table.get_mut(&id.nonce)
+                && call.taken_by.take_if(|node| *node == from).is_some()
+                && let Some(inbox) = self.inboxes.get_mut(&call.worker)
+            {
+                inbox.running.remove(&id.nonce);
+                inbox.queued.push_front(id.nonce);
+                returned = Some(call.worker);
+            }
+        }
+        if let Some(worker) = returned {
+            self.hand_out(cx, worker);
+        }
+    }
+
+    /// Sends a reply to its caller. Returns the worker, unless the call needed no reply.
+    fn on_reply(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: WorkerCallId,
+        result: Result<Bytes, AttemptFailure>,
+    ) -> Result<Option<Worker>, RequestError> {
+        if is_one_way(id.nonce) && id.node == cx.config.node {
+            return Ok(None);
+        }
+        let is_awaited = self.table.get(&id.nonce).is_some_and(|call| {
+            (id.node, id.agent) == (cx.config.node, call.worker.0)
+                && call.taken_by.is_some()
+                && cx.now.mono < call.deadline
+                && !has_ended(cx, call.worker)
+        });
+        let Some(call) = is_awaited.then(|| self.remove(id.nonce)).flatten() else {
+            return Err(RequestError::Conflict(format!(
+                "call {id} awaits no reply: it was answered or cancelled, its deadline has passed, \
+                 or its worker was replaced; discard the reply"
+            )));
+        };
+        let inbox = self.inbox(cx.now.mono, call.worker);
+        inbox.record(cx.now.mono.since(call.received_at), result.is_ok());
+        inbox.active_at = cx.now.mono;
+        let last = match result {
+            Ok(body) => {
+                let total = u64::try_from(body.len()).unwrap_or(u64::MAX);
+                if total > 0 {
+                    call.key.send(cx, CallUpdate::Chunk(body));
+                }
+                CallUpdate::Done(total)
+            }
+            Err(AttemptFailure { error, retry: true }) => {
+                CallUpdate::Faulted { message: error, crashed: false }
+            }
+            Err(AttemptFailure { error, retry: false }) => CallUpdate::Failed(error),
+        };
+        call.key.send(cx, last);
+        Ok(Some(call.worker))
+    }
+
+    /// Publishes each changed load, as for a hosted agent, unless the worker reports its own.
+    pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster) {
+        for worker in std::mem::take(&mut self.changed) {
+            let Some(inbox) = self.inboxes.get_mut(&worker) else { continue };
+            let calls = inbox.queued.len() + inbox.running.len();
+            let in_flight = calls + cx.view.leases_count(worker.0);
+            let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+            let load = LoadSample {
+                in_flight: narrow(in_flight),
+                load: narrow(10 * in_flight / slots_of(cx, worker)),
+                latency_us: inbox.latency_us,
+                success_ppm: 1_000_000 - inbox.failure_ppm,
+            };
+            let is_own = cluster.load_with_time(worker.0).is_some_and(|(known, at)| {
+                Some(known) != inbox.published && cx.now.mono < at + OWN_SAMPLE_TTL
+            });
+            if !is_own && inbox.published.replace(load) != Some(load) {
+                cx.post(ToCluster::PublishLoad(worker.0, load));
+                cx.post(Message::LoadChanged(worker.0));
+            }
+        }
+    }
+}
+
+impl Agents {
+    /// Queues an attempt for an external worker, or refuses it.
+    pub(super) fn start_worker_call(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        key: CallKey,
+        worker: Worker,
+        timeout: Duration,
+        spec: CallSpec,
+    ) {
+        let is_here = cx.view.agent(worker.0).is_some_and(|record| {
+            (record.incarnation, record.spec.node) == (worker.1, cx.config.node)
+                && !record.spec.hosted
+                && record.retired.is_none()
+                && !record.is_standby()
+        });
+        if !is_here {
+            return key.send(cx, CallUpdate::Unknown);
+        }
+        if self.worker_calls.by_key.contains_key(&key) {
+            return;
+        }
+        let (now, one_way) = (cx.now.mono, !wants_reply(&spec));
+        let per_slot = 1 + usize::try_from(QUEUED_PER_SLOT).unwrap_or_default();
+        let limit = if one_way { EXCHANGE_ITEMS_MAX } else { slots_of(cx, worker) * per_slot };
+        let inbox = self.worker_calls.inbox(now, worker);
+        let (held, is_absent) = (inbox.queued.len() + inbox.running.len(), inbox.is_absent(now));
+        // A call that has had as many attempts as there are other agents waits for a while.
+        // Otherwise, workers that poll rarely would pass it around and never see it.
+        if held >= limit
+            || self.worker_calls.held_bytes + held_size(&spec) > HELD_BYTES_MAX
+            || is_absent && self.has_other_agents(cx, (key, worker), &spec, key.attempt)
+        {
+            return key.send(cx, CallUpdate::Busy);
+        }
+        let calls = &mut self.worker_calls;
+        let nonce = loop {
+            let nonce = (self.rng.next_u64() & !1) | u64::from(one_way);
+            if !calls.table.contains_key(&nonce) {
+                break nonce;
+            }
+        };
+        let deadline = now + timeout;
+        calls.held_bytes += held_size(&spec);
+        calls
+            .table
+            .insert(nonce, Call { key, worker, spec, received_at: now, deadline, taken_by: None });
+        calls.by_key.insert(key, nonce);
+        calls.deadlines.set(nonce, deadline);
+        calls.changed.insert(worker);
+        calls.inbox(now, worker).queued.push_back(nonce);
+        calls.hand_out(cx, worker);
+    }
+
+    pub(crate) fn on_relay_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: RelayFrame) {
+        let calls = &mut self.worker_calls;
+        match frame {
+            RelayFrame::Pull(pull) => calls.on_pull(cx, from, pull),
+            RelayFrame::Withdraw(poll, worker) => {
+                if let Some(inbox) = calls.inboxes.get_mut(&worker) {
+                    inbox.pulls.retain(|(node, pull, _)| (*node, pull.poll) != (from, poll));
+                    inbox.active_at = cx.now.mono;
+                }
+            }
+            RelayFrame::Hand { poll, calls, cancelled } => {
+                self.on_calls_handed(cx, (from, poll), calls, cancelled);
+            }
+            RelayFrame::Taken(ids) => {
+                ids.iter().for_each(|id| calls.end(cx, id.nonce, Some(CallUpdate::Done(0))));
+            }
+            RelayFrame::Return(ids) => calls.on_returned(cx, from, &ids),
+        }
+    }
+
+    pub(super) fn on_replies(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        replies: Vec<(WorkerCallId, AttemptResult)>,
+    ) {
+        let mut workers = BTreeSet::new();
+        let accept = |(call, result): (WorkerCallId, AttemptResult)| {
+            let result = match result {
+                Ok(Payload::Inline(body)) => Ok(body),
+                Ok(Payload::Blob { .. }) => {
+                    let reason = "a call's reply must be inline; send `text` or `base64`";
+                    return Err(RequestError::Invalid(reason.to_owned()));
+                }
+                Err(failure) => Err(failure),
+            };
+            self.worker_calls.on_reply(cx, call, result).map(|worker| workers.extend(worker))
+        };
+        let receipts = replies.into_iter().map(accept).collect();
+        cx.reply(id, Reply::Reported(receipts));
+        for worker in workers {
+            self.liveness.on_contact(cx, worker.0, worker.1);
+            self.worker_calls.hand_out(cx, worker);
+        }
+    }
+}
+
+fn has_ended(cx: &Ctx<'_>, (agent, incarnation): Worker) -> bool {
+    cx.view.agent(agent).is_none_or(|one| one.incarnation != incarnation || one.retired.is_some())
+}
+
+fn slots_of(cx: &Ctx<'_>, (agent, _incarnation): Worker) -> usize {
+    let slots = cx.view.agent(agent).map_or(1, |record| record.spec.slots.max(1));
+    usize::try_from(slots).unwrap_or(1)
+}

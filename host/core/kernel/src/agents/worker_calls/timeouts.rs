@@ -1,0 +1,88 @@
+//! Ends the calls of external workers that have gone, stopped polling or run out of time.
+
+use std::time::Duration;
+
+use quorate_types::view::CallSpec;
+
+use super::{Call, PICKUP_MAX, Worker, has_ended};
+use crate::agents::{Agents, CallKey};
+use crate::context::Ctx;
+use crate::frame::CallUpdate;
+use crate::message::ToAgents;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Agents {
+    /// Whether the call's router can choose among `count` other agents that seem to be alive.
+    pub(super) fn has_other_agents(
+        &self,
+        cx: &Ctx<'_>,
+        (key, worker): (CallKey, Worker),
+        spec: &CallSpec,
+        count: u32,
+    ) -> bool {
+        let wanted = spec.requirements();
+        let mut others = cx.view.agents_for(&wanted).filter(|other| {
+            other.id != worker.0 && other.takes_calls() && !self.liveness.is_suspect(other.id)
+        });
+        key.is_routed() && (0..count).all(|_| others.next().is_some())
+    }
+
+    /// Ends the calls that have expired or whose workers have gone. Callers need no notice of a
+    /// deadline, because they enforce it with their own clocks.
+    pub(in crate::agents) fn tick_worker_calls(&mut self, cx: &mut Ctx<'_>) {
+        let now = cx.now.mono;
+        while let Some(nonce) = self.worker_calls.deadlines.pop_expired(now) {
+            self.worker_calls.end(cx, nonce, None);
+        }
+        if self.worker_calls.check_at <= now {
+            self.worker_calls.check_at = now + CHECK_INTERVAL;
+            for inbox in self.worker_calls.inboxes.values_mut() {
+                inbox.pulls.retain(|(.., expires)| now < *expires);
+            }
+            let calls = self.worker_calls.table.iter();
+            let stranded: Vec<_> =
+                calls.filter_map(|(nonce, call)| Some((*nonce, self.verdict(cx, call)?))).collect();
+            // Queued calls go first, so that a freed slot hands none of them out.
+            let (queued, taken): (Vec<_>, Vec<_>) = stranded
+                .into_iter()
+                .partition(|(_nonce, update)| !matches!(update, CallUpdate::Faulted { .. }));
+            for (nonce, update) in queued {
+                if let Some(call) = self.worker_calls.remove(nonce) {
+                    call.key.send(cx, update);
+                }
+            }
+            for (nonce, update) in taken {
+                self.worker_calls.end(cx, nonce, Some(update));
+            }
+            let inboxes = &mut self.worker_calls.inboxes;
+            inboxes.retain(|worker, inbox| !inbox.pulls.is_empty() || !has_ended(cx, *worker));
+        }
+        if !self.worker_calls.changed.is_empty() {
+            cx.post(ToAgents::PublishWorkerLoads);
+        }
+    }
+
+    /// The answer for a call that should no longer wait for its worker.
+    fn verdict(&self, cx: &Ctx<'_>, call: &Call) -> Option<CallUpdate> {
+        let (now, agent) = (cx.now.mono, call.worker.0);
+        let lost = |cause: &str| {
+            let message = format!("worker {agent} {cause} during the call, which may have run");
+            CallUpdate::Faulted { message, crashed: true }
+        };
+        let can_move = || self.has_other_agents(cx, (call.key, call.worker), &call.spec, 1);
+        let is_silent = self.liveness.is_suspect(agent)
+            || cx.view.agent(agent).is_some_and(|record| record.down.is_some());
+        match (call.taken_by, has_ended(cx, call.worker)) {
+            (None, true) => Some(CallUpdate::Unknown),
+            (Some(_), true) => Some(lost("was removed or replaced")),
+            (None, false) => {
+                let is_absent = self.worker_calls.inboxes.get(&call.worker)?.is_absent(now);
+                let has_waited = call.received_at + PICKUP_MAX <= now;
+                ((is_absent || is_silent) && has_waited && can_move()).then_some(CallUpdate::Busy)
+            }
+            (Some(_), false) => (is_silent && call.spec.idempotent && can_move())
+                .then(|| lost("stopped responding")),
+        }
+    }
+}

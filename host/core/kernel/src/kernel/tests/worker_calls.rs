@@ -1,0 +1,261 @@
+//! Calls to external workers: delivery, replies, limits, cancellation and dead workers.
+
+use quorate_ledger::FEATURE_LEVEL_WORKERS;
+use quorate_types::LoadSample;
+use quorate_types::agent::AgentOptions;
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
+use quorate_types::worker::{Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
+
+use super::*;
+use crate::agents::{Pull, RelayFrame};
+use crate::frame::{CallFrame, CallUpdate};
+
+const PEER: NodeId = NodeId(2);
+
+type Worker = (AgentId, Incarnation);
+
+fn cluster() -> Harness {
+    let mut env = Harness::with_agents(&[]);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_WORKERS));
+    env
+}
+
+fn register(env: &mut Harness, name: &str, slots: u32) -> Worker {
+    let spec = AgentSpec { slots, ..worker_spec(name, &["echo"]) };
+    let options = AgentOptions { calls: true, ..AgentOptions::default() };
+    let reply = env.reply(Request::RegisterAgent(Registration { options, ..spec.into() }));
+    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+    (agent, incarnation)
+}
+
+fn start(env: &mut Harness, id: u64, idempotent: bool) {
+    let spec = CallSpec { deadline_ms: 60_000, idempotent, ..call("echo") };
+    env.feed(Input::Call { id: CallId(id), spec: Box::new(spec) });
+}
+
+fn poll(env: &mut Harness, (agent, incarnation): Worker, running: &[WorkerCallId]) -> ApiRequestId {
+    let running = running.to_vec();
+    let poll = WorkPoll { agent, incarnation, max: 16, wait_ms: 3_000, holding: None, running };
+    env.request(Request::Worker(WorkerRequest::Poll(poll)))
+}
+
+fn work(env: &mut Harness, id: ApiRequestId) -> Work {
+    let reply = env.response(id).expect("answered").expect("not refused");
+    let Reply::Work(work) = reply else { panic!("{reply:?}") };
+    work
+}
+
+/// Polls through the original route, without waiting.
+fn take_one(env: &mut Harness, worker: Worker) -> WorkerCall {
+    let id = env.take(worker, 0);
+    work(env, id).calls.pop().expect("a call")
+}
+
+fn answer(env: &mut Harness, id: WorkerCallId, result: AttemptResult) -> Result<(), RequestError> {
+    let reply = env.reply(Request::Worker(WorkerRequest::Reply(vec![(id, result)])));
+    let Reply::Reported(mut each) = reply else { panic!("{reply:?}") };
+    each.remove(0)
+}
+
+fn is_refused(env: &mut Harness, id: WorkerCallId) -> bool {
+    matches!(answer(env, id, Ok(Payload::default())), Err(RequestError::Conflict(_)))
+}
+
+fn failure(retry: bool) -> AttemptResult {
+    Err(AttemptFailure { error: "broken".to_owned(), retry })
+}
+
+fn from_peer(env: &mut Harness, frame: &CallFrame) -> Vec<CallFrame> {
+    let frame = frame::encode(frame);
+    env.feed(Input::Network(NetworkEvent::Frame { from: PEER, lane: Lane::Call, frame }));
+    let sent = env.sent.drain(..).filter(|(_to, lane, _frame)| *lane == Lane::Call);
+    sent.map(|(_to, _lane, frame)| frame::decode(&frame).expect("a call frame")).collect()
+}
+
+#[test]
+fn reply_reaches_the_caller_once_and_without_the_log() {
+    let mut env = cluster();
+    let worker = register(&mut env, "w", 1);
+    let before = env.index(GroupId::SYSTEM);
+    start(&mut env, 1, false);
+    env.advance(5 * SECOND);
+    let call = take_one(&mut env, worker);
+    assert_eq!((&call.input, call.deadline_ms), (&Payload::Inline("ask".into()), 55_000));
+
+    assert!(is_refused(&mut env, WorkerCallId { nonce: call.id.nonce ^ 2, ..call.id }));
+    assert!(is_refused(&mut env, WorkerCallId { agent: AgentId(99), ..call.id }));
+    assert_eq!(answer(&mut env, call.id, Ok(Payload::Inline("reply".into()))), Ok(()));
+    assert!(is_refused(&mut env, call.id), "a repeated reply");
+    assert_eq!(env.events[0], Ok(CallEvent::Chunk("reply".into())));
+    assert!(
+        matches!(env.events[1..], [Ok(CallEvent::Done { agent, attempts: 1, .. })] if agent == worker.0)
+    );
+    assert_eq!(env.index(GroupId::SYSTEM), before);
+}
+
+#[test]
+fn slots_limit_the_running_and_the_queued_calls() {
+    let mut env = cluster();
+    let worker = register(&mut env, "w", 2);
+    let start = |env: &mut Harness, id| {
+        let (spec, (agent, incarnation)) = (Box::new(call("echo")), worker);
+        let (call, timeout_ms) = (CallId(id), 60_000);
+        from_peer(env, &CallFrame::Start { call, attempt: 1, agent, incarnation, timeout_ms, spec })
+    };
+    assert!((0..8).all(|id| start(&mut env, id).is_empty()), "two run and six wait");
+    assert!(matches!(start(&mut env, 8)[..], [CallFrame::Update { update: CallUpdate::Busy, .. }]));
+    let first = poll(&mut env, worker, &[]);
+    let running = work(&mut env, first).calls;
+    assert_eq!(running.len(), 2);
+    let second = poll(&mut env, worker, &[]);
+    assert!(env.response(second).is_none(), "no slot is free");
+    assert_eq!(answer(&mut env, running[0].id, Ok(Payload::default())), Ok(()));
+    assert_eq!(work(&mut env, second).calls.len(), 1);
+}
+
+#[test]
+fn cancelled_and_expired_calls_end_the_poll_and_refuse_replies() {
+    let mut env = cluster();
+    let worker = register(&mut env, "w", 1);
+    start(&mut env, 1, false);
+    start(&mut env, 2, false);
+    let first = take_one(&mut env, worker).id;
+    env.feed(Input::CancelCall(CallId(2)));
+    let watching = poll(&mut env, worker, &[first]);
+    assert!(env.response(watching).is_none());
+    env.feed(Input::CancelCall(CallId(1)));
+    assert_eq!(work(&mut env, watching), Work { cancelled: vec![first], ..Work::default() });
+    assert!(is_refused(&mut env, first));
+
+    let spec = Box::new(CallSpec { idempotent: false, ..call("echo") });
+    env.feed(Input::Call { id: CallId(3), spec });
+    let late = take_one(&mut env, worker).id;
+    env.advance(SECOND);
+    assert!(matches!(&env.events[..], [Err(error)] if error.is_in_doubt()), "{:?}", env.events);
+    assert!(is_refused(&mut env, late));
+}
+
+#[test]
+fn failure_policy_retries_only_what_is_safe_and_retryable() {
+    for (idempotent, retry, is_retried) in
+        [(true, true, true), (true, false, false), (false, true, false)]
+    {
+        let mut env = cluster();
+        let worker = register(&mut env, "w", 1);
+        start(&mut env, 1, idempotent);
+        let first = take_one(&mut env, worker).id;
+        assert_eq!(answer(&mut env, first, failure(retry)), Ok(()));
+        env.advance(SECOND);
+        if is_retried {
+            assert_eq!(take_one(&mut env, worker).attempt, 2);
+            assert!(is_refused(&mut env, first), "each attempt has its own id");
+        } else {
+            assert_eq!(env.events, [Err(RequestError::Agent("broken".to_owned()))]);
+        }
+    }
+}
+
+/// Keeps a worker polling for this long, and returns the calls that it gets.
+fn serve(env: &mut Harness, worker: Worker, seconds: u32) -> Vec<WorkerCall> {
+    let mut calls = Vec::new();
+    for _ in 0..seconds {
+        env.advance(SECOND);
+        let id = env.take(worker, 0);
+        env.advance(Duration::from_millis(20));
+        calls.extend(work(env, id).calls);
+    }
+    calls
+}
+
+#[test]
+fn calls_leave_a_dead_worker_unless_they_may_have_run() {
+    let mut env = cluster();
+    let dead = register(&mut env, "dead", 2);
+    for (id, idempotent) in [(1, false), (2, true), (3, false)] {
+        start(&mut env, id, idempotent);
+    }
+    let taken = poll(&mut env, dead, &[]);
+    let taken = work(&mut env, taken).calls;
+    let live = register(&mut env, "live", 4);
+    let moved = serve(&mut env, live, 20);
+    assert_eq!(moved.len(), 2, "the idempotent call and the queued one: {moved:?}");
+    assert!(env.events.is_empty(), "{:?}", env.events);
+    assert!(is_refused(&mut env, taken[1].id), "that attempt has ended");
+
+    env.reply(Request::Deregister(dead.0, dead.1));
+    assert!(is_refused(&mut env, taken[0].id), "the worker is fenced");
+    env.advance(SECOND);
+    assert!(
+        matches!(&env.events[..], [Err(RequestError::Agent(why))] if why.contains("may have run")),
+        "{:?}",
+        env.events
+    );
+}
+
+#[test]
+fn worker_that_does_not_poll_is_passed_over() {
+    let mut env = cluster();
+    register(&mut env, "absent", 4);
+    start(&mut env, 1, false);
+    let live = register(&mut env, "live", 4);
+    assert_eq!(serve(&mut env, live, 3).len(), 1);
+}
+
+#[test]
+fn another_node_pulls_calls_and_returns_those_that_missed_their_poll() {
+    let mut env = cluster();
+    let worker = register(&mut env, "w", 1);
+    let pull = Pull { poll: 7, worker, max: 1, running: Vec::new(), confirm: true };
+    let handed = |frames: Vec<CallFrame>| match &frames[..] {
+        [CallFrame::Relay(RelayFrame::Hand { poll: 7, calls, .. })] => calls.clone(),
+        other => panic!("{other:?}"),
+    };
+    let pull = CallFrame::Relay(RelayFrame::Pull(pull));
+    assert_eq!(handed(from_peer(&mut env, &pull)), [], "a short poll learns that nothing waits");
+    from_peer(&mut env, &CallFrame::Relay(RelayFrame::Withdraw(7, worker)));
+    start(&mut env, 1, false);
+    let calls = handed(from_peer(&mut env, &pull));
+    let id = calls[0].id;
+    from_peer(&mut env, &CallFrame::Relay(RelayFrame::Return(vec![id])));
+    assert_eq!(take_one(&mut env, worker).id, id);
+
+    let late = RelayFrame::Hand { poll: 7, calls, cancelled: Vec::new() };
+    let sent = from_peer(&mut env, &CallFrame::Relay(late));
+    assert!(matches!(&sent[..], [CallFrame::Relay(RelayFrame::Return(ids))] if *ids == [id]));
+}
+
+#[test]
+fn steady_calls_do_not_starve_tasks() {
+    let mut env = cluster();
+    let worker = register(&mut env, "w", 1);
+    env.submit("echo");
+    (1..=3).for_each(|id| start(&mut env, id, false));
+    let (mut leases, mut calls) = (0, 0);
+    for _ in 0..3 {
+        let id = poll(&mut env, worker, &[]);
+        env.advance(Duration::from_millis(100));
+        let work = work(&mut env, id);
+        (leases, calls) = (leases + work.leases.len(), calls + work.calls.len());
+        for call in work.calls {
+            assert_eq!(answer(&mut env, call.id, Ok(Payload::default())), Ok(()));
+        }
+    }
+    assert_eq!((leases, calls), (1, 2));
+}
+
+#[test]
+fn load_is_measured_unless_the_worker_reports_it() {
+    let mut env = cluster();
+    let worker = register(&mut env, "w", 2);
+    let load_after_call = |env: &mut Harness, id| {
+        start(env, id, false);
+        env.advance(Duration::from_millis(300));
+        let reply = env.reply(Request::Agent(worker.0, Consistency::Stale));
+        let Reply::Agent(detail) = reply else { panic!("{reply:?}") };
+        detail.agent.reading.expect("a load sample").load
+    };
+    assert_eq!(load_after_call(&mut env, 1), 5);
+    let own = LoadSample { load: 9, ..LoadSample::default() };
+    env.reply(Request::Heartbeat(worker.0, worker.1, Some(own)));
+    assert_eq!(load_after_call(&mut env, 2), 9);
+}

@@ -1,0 +1,155 @@
+//! The work that external workers take, and their reports on it.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::attestation::AttemptResult;
+use crate::id::{
+    AgentId, Digest, Incarnation, NodeId, ParseIdError, TaskId, Token, TraceId,
+    text_or_compact_serde,
+};
+use crate::task::Payload;
+use crate::view::LeaseGrant;
+
+/// Maximum items in each list of one exchange: results, replies, running calls and new calls.
+pub const EXCHANGE_ITEMS_MAX: usize = 1024;
+
+/// One attempt of a call at an external worker. The text form is opaque to workers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct WorkerCallId {
+    /// The node that accepted the worker's registration, and holds its calls.
+    pub node: NodeId,
+    /// The worker.
+    pub agent: AgentId,
+    /// A random number, so that an id matches no other attempt, even after a restart.
+    pub nonce: u64,
+}
+
+impl fmt::Display for WorkerCallId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "c{}-{}-{:016x}", self.node.0, self.agent.0, self.nonce)
+    }
+}
+
+impl FromStr for WorkerCallId {
+    type Err = ParseIdError;
+    fn from_str(text: &str) -> Result<Self, ParseIdError> {
+        let parse = || {
+            let (node, rest) = text.strip_prefix('c')?.split_once('-')?;
+            let (agent, nonce) = rest.split_once('-')?;
+            let (node, agent) = (NodeId(node.parse().ok()?), AgentId(agent.parse().ok()?));
+            Some(Self { node, agent, nonce: u64::from_str_radix(nonce, 16).ok()? })
+        };
+        let kind = "call id from a poll's `calls`";
+        parse().ok_or_else(|| ParseIdError { kind, text: text.to_owned() })
+    }
+}
+
+text_or_compact_serde!(
+    WorkerCallId,
+    (NodeId, AgentId, u64),
+    |id| (id.node, id.agent, id.nonce),
+    |(node, agent, nonce)| WorkerCallId { node, agent, nonce }
+);
+
+/// A call, as handed to an external worker.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkerCall {
+    /// The id to reply to.
+    pub id: WorkerCallId,
+    /// The caller's body, which is always inline.
+    pub input: Payload,
+    /// Media type of the input.
+    pub content_type: String,
+    /// The capabilities that the caller asked for.
+    pub capabilities: Vec<String>,
+    /// The time left for the reply, milliseconds.
+    pub deadline_ms: u64,
+    /// The attempt number, from 1.
+    pub attempt: u32,
+    /// The call's trace id.
+    pub trace: TraceId,
+    /// Whether the caller waits for a reply. Only a broadcast may need none.
+    pub reply: bool,
+    /// The swarm, if the call is a broadcast.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub swarm: Option<String>,
+}
+
+/// The answer to a poll.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Work {
+    /// The leased tasks.
+    pub leases: Vec<LeaseGrant>,
+    /// The calls.
+    pub calls: Vec<WorkerCall>,
+    /// The calls that the poll listed as running, and whose callers no longer wait.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub cancelled: Vec<WorkerCallId>,
+}
+
+/// A long poll for leases and calls.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkPoll {
+    /// The worker.
+    pub agent: AgentId,
+    /// The worker's incarnation.
+    pub incarnation: Incarnation,
+    /// Leases or calls wanted, at least 1.
+    pub max: u32,
+    /// Time to wait for the first of them, milliseconds.
+    pub wait_ms: u64,
+    /// Tokens of the leases that the worker knows about. If set, its other leases are resent.
+    pub holding: Option<Vec<Token>>,
+    /// The calls whose cancellation ends the poll.
+    pub running: Vec<WorkerCallId>,
+}
+
+/// The end of a task's attempt, as its worker reports it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AttemptEnd {
+    /// The task.
+    pub task: TaskId,
+    /// The lease's fencing token.
+    pub token: Token,
+    /// The result or the failure.
+    pub result: AttemptResult,
+    /// The signature of the worker's node, if the task's results are compared.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub signature: Option<[Digest; 2]>,
+}
+
+/// A request of an external worker. Requires feature level 13.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum WorkerRequest {
+    /// Answered like `Request::Take`.
+    Poll(WorkPoll),
+    /// Ends attempts of tasks of one shard with one log entry. Answered by `Reply::Reported`.
+    Finish {
+        /// The namespace that the tasks must be in, if the sender is limited to one.
+        namespace: Option<String>,
+        /// The attempts, which are independent of each other.
+        attempts: Vec<AttemptEnd>,
+    },
+    /// Replies to calls that one node holds. Answered by `Reply::Reported`.
+    Reply(Vec<(WorkerCallId, AttemptResult)>),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn call_id_round_trips_and_rejects_other_text() {
+        let id = WorkerCallId { node: NodeId(3), agent: AgentId(17), nonce: 0xbeef };
+        assert_eq!(id.to_string(), "c3-17-000000000000beef");
+        assert_eq!(id.to_string().parse(), Ok(id));
+        assert_eq!(crate::cbor::decode(&crate::cbor::encode(&id), 64).ok(), Some(id));
+        for text in ["", "c3", "c3-17", "3-17-0", "c3-17-x", "c3-17-0-0"] {
+            assert!(text.parse::<WorkerCallId>().is_err(), "{text}");
+        }
+    }
+}
