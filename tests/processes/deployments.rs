@@ -109,7 +109,8 @@ async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
     let cluster = create_cluster_with_workers(dir.path(), 1, &workers);
     let mut env = Env::start(dir, cluster).await;
     let (first, second) = (env.file("a.wasm", &version(b'a')), env.file("b.wasm", &version(b'b')));
-    let deploy = format!("agent deploy {first} --replicas 2 --on zone=a --concurrency 3");
+    let deploy =
+        format!("agent deploy {first} --replicas 2 --on zone=a --concurrency 3 --grant log,clock");
     env.run(&deploy, 0, "`digger` is running, with 2 of 2");
     let agents = env.client.agents(&["dig".to_owned()], Consistency::Linearizable).await;
     let agents = agents.expect("replies").into_iter().map(|it| (it.spec.node.0, it.spec.slots));
@@ -119,6 +120,8 @@ async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
     env.run("agent logs nobody", 3, "no deployment or agent");
     env.run("agent logs digger -n other", 3, "no deployment or agent");
 
+    let greedy = env.file("f.wasm", &fetcher());
+    env.run(&format!("agent apply {greedy}"), 4, "deployment `digger` in namespace `default`");
     env.run(&format!("agent apply {second}"), 0, "agent:digger");
     for _call in 0..6 {
         assert_eq!(env.call("dig", "x").await, "b");

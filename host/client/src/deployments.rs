@@ -7,6 +7,7 @@ use quorate_types::deployment::{
     DeploymentName, DeploymentSpec, DeploymentView, Deployments, Replicas,
 };
 use quorate_types::http::DEADLINE_MS_MAX;
+use quorate_types::plugin::Version;
 use quorate_types::service::Consistency;
 use quorate_types::{AgentId, Digest, Time};
 use reqwest::Method;
@@ -47,7 +48,28 @@ impl Client {
     ) -> Result<DeploymentView, ClientError> {
         let mut body = json!(spec);
         body["digest"] = json!(digest);
-        let request = request(Method::PUT, id, None).json(&body)?;
+        self.put_deployment(id, &body).await
+    }
+
+    /// Like [`Self::deploy`], for a plugin that the cluster stores under this name and version.
+    pub async fn deploy_release(
+        &self,
+        id: &DeploymentName,
+        plugin: &str,
+        version: Version,
+        spec: &DeploymentSpec,
+    ) -> Result<DeploymentView, ClientError> {
+        let mut body = json!(spec);
+        body["plugin"] = json!(format!("{plugin}@{version}"));
+        self.put_deployment(id, &body).await
+    }
+
+    async fn put_deployment(
+        &self,
+        id: &DeploymentName,
+        body: &serde_json::Value,
+    ) -> Result<DeploymentView, ClientError> {
+        let request = request(Method::PUT, id, None).json(body)?;
         let request = request.timeout(Duration::from_millis(DEADLINE_MS_MAX));
         self.send(self.once(request.attempt_timeout_min(DEPLOY_ATTEMPT_TIMEOUT))).await
     }

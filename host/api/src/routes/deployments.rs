@@ -115,7 +115,7 @@ pub(crate) async fn undeploy(input: &Input) -> ApiResult {
 }
 
 pub(crate) async fn logs(input: &Input) -> ApiResult {
-    let logs = gather(input, input.namespace(), input.segment.clone()).await?;
+    let logs = gather(input, window(input)?, input.namespace(), input.segment.clone()).await?;
     // The lines outlive their deployment, so only an empty answer needs the deployment to exist.
     if logs.lines.is_empty() {
         read(input, Consistency::Linearizable).await?;
@@ -124,7 +124,7 @@ pub(crate) async fn logs(input: &Input) -> ApiResult {
 }
 
 pub(crate) async fn agent_logs(input: &Input) -> ApiResult {
-    let id = input.id()?;
+    let (id, window) = (input.id()?, window(input)?);
     let spec =
         reply!(Agent, input.request(Request::Agent(id, Consistency::Linearizable))).agent.spec;
     if !spec.hosted {
@@ -132,13 +132,22 @@ pub(crate) async fn agent_logs(input: &Input) -> ApiResult {
             format!("agent {id} is an external worker, whose log the cluster does not have");
         return Err(ApiError::invalid(detail, "read the output of the worker's process"));
     }
-    Ok(Json(gather(input, spec.namespace, spec.name).await?).into_response())
+    Ok(Json(gather(input, window, spec.namespace, spec.name).await?).into_response())
+}
+
+/// The parameters `after` and `limit`.
+fn window(input: &Input) -> Result<(Time, u32), ApiError> {
+    let after = Time(input.params.one("after")?.unwrap_or_default());
+    Ok((after, input.params.page_size()?.min(LOG_LINES_MAX)))
 }
 
 /// Asks every member, because a replica leaves its lines behind when it moves.
-async fn gather(input: &Input, namespace: String, name: String) -> Result<AgentLogs, ApiError> {
-    let limit = input.params.page_size()?.min(LOG_LINES_MAX);
-    let after = Time(input.params.one("after")?.unwrap_or_default());
+async fn gather(
+    input: &Input,
+    (after, limit): (Time, u32),
+    namespace: String,
+    name: String,
+) -> Result<AgentLogs, ApiError> {
     let query = LogQuery { namespace, name, after, limit };
     let members = reply!(Members, input.request(Request::Members));
     let deadline_ms = input.deadline().min(LOGS_TIMEOUT_MS);

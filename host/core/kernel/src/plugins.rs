@@ -20,6 +20,7 @@ use self::fetch::Fetch;
 use self::rollout::Evaluation;
 use crate::agents::Agents;
 use crate::context::Ctx;
+use crate::hosting::DeploymentLoad;
 use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
 use crate::message::{PendingId, PolicySlot, ToAgents, ToPlugins};
 use crate::routing::Routing;
@@ -174,6 +175,15 @@ impl Plugins {
         (slot, digest): (String, Digest),
         test: Option<(bool, DryRun)>,
     ) {
+        // The nodes that host the replicas may be workers, which are not asked, so the leader checks.
+        let plugin = slot.strip_prefix(AGENT_SLOT_PREFIX);
+        let plugin = plugin.filter(|_plugin| matches!(cause, Cause::Activation(_)));
+        let upgrades = cx.view.system().deployments().filter(|it| Some(&*it.plugin) == plugin);
+        let upgrades = upgrades.map(|it| DeploymentLoad {
+            key: None,
+            id: it.id.clone(),
+            spec: it.spec.clone(),
+        });
         let preparation = Preparation {
             slot: slot.clone(),
             digest,
@@ -182,6 +192,7 @@ impl Plugins {
             dry_run: test.map(|(_, dry_run)| dry_run),
             in_use: self.in_use(cx, agents, &slot),
             deployment: None,
+            upgrades: upgrades.collect(),
         };
         let ticket = cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation));
         self.preparing.insert(ticket, (cause, slot));

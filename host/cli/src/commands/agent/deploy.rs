@@ -1,6 +1,7 @@
 //! `quorate agent deploy`, `scale`, `undeploy` and `deployments`.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use crate::commands::{Session, consistency, or_dash, warn_of_capabilities};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, quote};
+use crate::plugin::PluginRef;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The delay before a command first says what it waits for, and between such notes.
@@ -62,10 +64,17 @@ impl Session<'_> {
 
     async fn deploy(&self, args: &DeployArgs) -> anyhow::Result<()> {
         let spec = spec_of(args)?;
-        let (name, digest) = self.store(&args.component, args.name.as_deref()).await?;
-        let id = DeploymentName::new(self.global.namespace(), &name);
+        let id = |name: &str| DeploymentName::new(self.global.namespace(), name);
         let hint = async { notice("note: waiting for the leader to check the component") };
-        let view = with_hint(self.client.deploy(&id, digest, &spec), hint).await?;
+        // The node looks a release up, because a token for one namespace cannot list the plugins.
+        let release = args.component.parse().ok().filter(|_| !Path::new(&args.component).exists());
+        let view = if let Some(PluginRef { name, version }) = release {
+            let id = id(args.name.as_ref().unwrap_or(&name));
+            with_hint(self.client.deploy_release(&id, &name, version, &spec), hint).await?
+        } else {
+            let (name, digest) = self.store(&args.component, args.name.as_deref()).await?;
+            with_hint(self.client.deploy(&id(&name), digest, &spec), hint).await?
+        };
         self.finish(view, args.no_wait).await
     }
 

@@ -193,5 +193,6 @@ pub(super) fn preparation(cx: &Ctx<'_>, digest: Digest, load: DeploymentLoad) ->
         dry_run: None,
         in_use: BTreeSet::new(),
         deployment: Some(Box::new(load)),
+        upgrades: Vec::new(),
     }
 }

@@ -16,7 +16,6 @@ use quorate_types::deployment::{
 };
 use quorate_types::member::check_labels;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin, Version, agent_slot};
-use quorate_types::recovery::Loss;
 use quorate_types::swarm::check_swarms;
 use quorate_types::text::clipped;
 use quorate_types::{
@@ -25,6 +24,7 @@ use quorate_types::{
 
 use super::plugin_registry::{Item, ItemKey};
 use super::{Agent, Policy, System};
+use crate::command::RetireAgent;
 use crate::entry::ApplyAt;
 use crate::feature_level::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
@@ -388,17 +388,20 @@ impl System {
         let Placement { id, base, remove, stop, add } = placement;
         let current = self.copy_of(&id).ok().filter(|deployment| deployment.changed == base);
         let Some(mut deployment) = current else { return };
-        let live = |system: &Self, deployment: &Deployment, number| {
-            system.replica_agent(deployment, number).filter(|it| it.retired.is_none()).cloned()
-        };
         for number in remove {
-            if let Some(agent) = live(self, &deployment, number) {
-                self.retire(at, &agent, Loss::Released, REPLICA_STOPPED.to_owned(), events);
+            // This also ends the listing of a replica that its standby has replaced.
+            if let Some(&Agent { id: agent, incarnation, .. }) =
+                self.replica_agent(&deployment, number)
+            {
+                let retire = RetireAgent { agent, incarnation, reason: REPLICA_STOPPED.to_owned() };
+                let retired = self.retire_agent(at, retire, events);
+                assert!(retired.is_ok(), "the latest incarnation of {agent} can always retire");
             }
             deployment.replicas.remove(&number);
         }
         for number in stop {
-            if let Some(agent) = live(self, &deployment, number) {
+            let agent = self.replica_agent(&deployment, number);
+            if let Some(agent) = agent.filter(|agent| agent.retired.is_none()).cloned() {
                 // An agent that is marked as down gets no new work, and keeps its leases.
                 self.store_agent(Agent { down: Some(at.now), ..agent });
             }

@@ -104,17 +104,12 @@ impl Deployed {
         Ok(component)
     }
 
-    /// Checks that a new version of a plugin suits each of its deployments on this node.
+    /// Checks that a new version of a plugin suits each of these deployments.
     pub(crate) fn check_upgrade(
         &self,
-        plugin: &str,
+        loads: &[DeploymentLoad],
         component: (&[u8], Grants),
     ) -> Result<(), PreparationError> {
-        let loads: Vec<DeploymentLoad> = {
-            let deployments = self.deployments.lock();
-            let using = deployments.values().filter(|loaded| loaded.plugin == plugin);
-            using.map(|loaded| loaded.load.clone()).collect()
-        };
         // The components are held, so that deployments with equal grants share one compilation.
         let admitted = loads.iter().map(|load| {
             self.admit(load, component).map_err(|error| {

@@ -152,9 +152,7 @@ impl LocalAgents {
             Some(capabilities) => capabilities,
             None => admit(Grants::ALL)?.descriptor().capabilities.clone(),
         };
-        if !preparation.is_committed() {
-            self.deployed.check_upgrade(plugin, (component, limit))?;
-        }
+        self.deployed.check_upgrade(&preparation.upgrades, (component, limit))?;
         Ok(PreparedComponent { origin: provenance.origin, name: plugin.to_owned(), capabilities })
     }
 

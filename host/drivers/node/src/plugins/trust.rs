@@ -171,6 +171,7 @@ mod tests {
                 dry_run,
                 in_use: BTreeSet::new(),
                 deployment: None,
+                upgrades: Vec::new(),
             };
             trust_policy.verify("balancer", &preparation, component).is_ok()
         };

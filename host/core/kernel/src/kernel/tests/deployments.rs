@@ -140,7 +140,7 @@ fn failed_load_backs_off_and_recovers() {
     env.scale(2);
     let (prepared, index) = (env.prepared, env.index(GroupId::SYSTEM));
     env.advance(60 * SECOND);
-    assert_eq!(env.prepared - prepared, 5, "after 1, 3, 7, 15 and 31 seconds");
+    assert_eq!(env.prepared - prepared, 4, "3, 7, 15 and 31 seconds after the first");
     assert_eq!(env.index(GroupId::SYSTEM), index, "retries write nothing to the log");
     let view = env.deployed();
     assert!(view.reason.is_some_and(|reason| reason.contains("backing off: it trapped")));

@@ -178,6 +178,24 @@ fn surplus_and_drained_replicas_finish_their_work_first() {
 }
 
 #[test]
+fn undeployed_primary_hands_over_to_its_standby_and_leaves() {
+    let mut world = cluster();
+    world.apply(deploy(new(count(1))));
+    world.converge();
+    let standby_for = Some("crier.1".to_owned());
+    world.apply(SystemCommand::Register(Registration { standby_for, ..worker("spare").into() }));
+    world.apply(SystemCommand::Deployment(DeploymentCommand::Undeploy(id())));
+    while world.ledger.deployment(&id()).is_some() {
+        let placements = world.ledger.placements(world.now, |_agent| true);
+        assert!(!placements.is_empty(), "a fenced replica has no work to wait for");
+        world.apply(SystemCommand::Deployment(DeploymentCommand::Place(placements)));
+    }
+    let named = |name| world.ledger.agent_named("default", name).expect("a record");
+    assert!(named("spare").is_active());
+    assert!(!named("crier.1").is_fenced(), "a fenced agent would stay listed");
+}
+
+#[test]
 fn every_node_follows_labels_and_workers_are_preferred() {
     let mut world = cluster();
     let mut spec = DeploymentSpec::new(Replicas::EveryNode);
