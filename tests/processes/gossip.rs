@@ -190,4 +190,11 @@ async fn gossip_keys_work_on_every_node_with_and_without_a_quorum() {
     nodes.write(0, GossipWrite::put("k", "restarted")).await;
     nodes.converge([0, 3, 4], "k", &["before", "no servers", "restarted"]).await;
     nodes.converge([0], "many/999", &["v"]).await;
+
+    // A worker returns, and learns the token from that server.
+    cluster.kill_node(4).expect("killed");
+    cluster.start_node(4).expect("restarted");
+    nodes.converge([4], "k", &["before", "no servers", "restarted"]).await;
+    nodes.write(4, GossipWrite::delete("k")).await;
+    nodes.converge([0, 3, 4], "k", &[]).await;
 }

@@ -97,7 +97,9 @@ async fn measure(
         seed_nodes.extend((node == 0).then(|| address.to_string()));
         let handle = spawn_chitchat(config, Vec::new(), &Counted(UdpTransport)).await?;
         let sender = sender.clone();
-        let arrived = move |_event: chitchat::KeyChangeEvent| drop(sender.send(Instant::now()));
+        let arrived = move |_event: chitchat::KeyChangeEvent| {
+            sender.send(Instant::now()).ok();
+        };
         handle.chitchat().lock().await.subscribe_event("update/", arrived).forever();
         handles.push(handle);
     }

@@ -16,13 +16,14 @@ use quorate_gossip::Gossip;
 pub use quorate_gossip::GossipConfig;
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite};
 use quorate_types::idempotency::Idempotency;
-use quorate_types::limits::FEATURE_LEVEL_SWARMS;
+use quorate_types::limits::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use quorate_types::metrics::Page;
 use quorate_types::service::{GossipKeys, GossipResults, Source};
-use quorate_types::{Disk, Faults, Lane, Network, NodeId, RequestError, Time};
+use quorate_types::{Disk, Faults, GroupId, Lane, Network, NodeId, RequestError, Time};
 
 use self::inbox::{Event, GossipInbox};
 use self::watch::GossipWatch;
+use crate::groups::Groups;
 use crate::handle::Handle;
 use crate::inbox::notify::Notifier;
 use crate::parts::WallClock;
@@ -46,15 +47,21 @@ impl std::fmt::Debug for GossipPort {
 }
 
 impl GossipPort {
-    /// Returns the keys if the cluster supports them. `level` reads the feature level.
-    pub(crate) fn keys(
+    /// Returns the keys if the cluster supports them.
+    pub(crate) fn keys<RT: AsyncRuntime, D: Disk>(
         &self,
-        level: impl FnOnce() -> u32,
+        groups: &Groups<RT, D>,
     ) -> Result<Arc<dyn GossipKeys>, RequestError> {
         let Some(keys) = self.keys.get().filter(|_keys| !self.inbox.is_closed()) else {
             return Err(RequestError::Unavailable("this node is starting or stopping".to_owned()));
         };
-        if !self.inbox.is_enabled(|| level() >= FEATURE_LEVEL_SWARMS) {
+        let is_supported = || {
+            let level = groups.view(GroupId::SYSTEM).feature_level();
+            // A worker that has reached no server does not know the level. Every binary that
+            // supports workers also understands the frames of gossip keys.
+            level >= FEATURE_LEVEL_SWARMS || groups.is_worker() && level < FEATURE_LEVEL_WORKERS
+        };
+        if !self.inbox.is_enabled(is_supported) {
             return Err(RequestError::Conflict(
                 "gossip keys require a higher feature level; upgrade all nodes, then run: quorate \
                  cluster feature-level raise"
