@@ -95,7 +95,32 @@ fn tls_cluster_is_joined_limited_drained_and_survives_its_first_node() {
 
     let revoked = run("quorate cluster invite -o json").is(0).json();
     run(&format!("quorate cluster invite revoke {}", revoked["id"])).is(0);
-    let join = format!("--join {}", run("quorate cluster invite --uses 2").is(0).word());
+    let invitation = run("quorate cluster invite --uses 2").is(0).word();
+    let join = format!("--join {invitation}");
+
+    // A token in the wrong place is neither shown nor stored.
+    for (command, secret, code, cause) in [
+        ("token revoke", token, 2, "not a token's name"),
+        ("token create --role viewer", token, 2, "not a token's name"),
+        ("cluster invite revoke", invitation.as_str(), 2, "not an invitation's id"),
+        ("node start --dir lost", invitation.as_str(), 2, "unexpected argument"),
+        ("node start --dir lost --join-file", invitation.as_str(), 3, "cannot read"),
+    ] {
+        let refused = run(&format!("quorate {command} {secret}")).is(code).says(cause);
+        assert!(!refused.err.contains(secret), "{refused:?}");
+        run(&format!("! grep -rqsF {secret} one")).is(0);
+    }
+    // An unusable certificate costs no invitation: both uses are needed below.
+    let [peer, spare] = [(); 2].map(|()| ports::free().expect("a free port"));
+    run(&format!(
+        "QUORATE_API_TLS_CERT=missing.pem QUORATE_API_TLS_KEY=missing.pem quorate node start \
+         --dir lost --listen {peer} --api-listen {spare} {join}"
+    ))
+    .is(1)
+    .says("missing.pem");
+    run("test -e lost").is(1);
+    run(&format!("quorate task ls --url http://{api} --token any")).is(2).says("serves TLS");
+
     let _others = ["two", "three"].map(|dir| start_node(&shell, "$PWD/others", dir, &join));
     run("quorate cluster invite ls").is(0).prints("revoked").prints("used up  2/2");
     until("three voters are known to the context", || {
