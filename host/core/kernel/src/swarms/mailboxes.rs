@@ -195,7 +195,7 @@ impl Mailboxes {
         };
         self.last_call += 1;
         let (call, recipient) = (CallId(CALL_MARK | self.last_call), (agent.id, agent.incarnation));
-        let key = CallKey { from: cx.config.node, call, attempt: 1 };
+        let key = key_of(cx, call);
         agents.start_call(cx, key, recipient, timeout, spec);
         let reply = Some(BytesMut::new());
         self.running.insert(call, Running { recipient, received: next, reply });
@@ -281,6 +281,16 @@ impl Mailboxes {
             self.table.entry(recipient).and_modify(|mailbox| mailbox.running -= 1);
             self.discard(recipient, received, None);
         }
+        // An external worker's calls wait for its next poll, and a deposed leader must not get them.
+        let deposed = self.running.extract_if(.., |call, Running { recipient, received, .. }| {
+            received.content.leader.is_some()
+                && matches!(check(cx, *recipient, &received.content), Err(Refusal::Deposed))
+                && agents.withdraw_worker_call(key_of(cx, *call))
+        });
+        for (_call, Running { recipient, received, .. }) in deposed.collect::<Vec<_>>() {
+            self.table.entry(recipient).and_modify(|mailbox| mailbox.running -= 1);
+            self.discard(recipient, received, Some(Refusal::Deposed));
+        }
         self.table.values_mut().for_each(|mailbox| mailbox.throttle = None);
         for recipient in self.table.keys().copied().collect::<Vec<_>>() {
             self.start_next(cx, agents, recipient);
@@ -303,6 +313,10 @@ impl Mailboxes {
             }
         }
     }
+}
+
+const fn key_of(cx: &Ctx<'_>, call: CallId) -> CallKey {
+    CallKey { from: cx.config.node, call, attempt: 1 }
 }
 
 /// Checks that a recipient may still run a message, and returns its record. `None` if this node's

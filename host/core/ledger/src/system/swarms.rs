@@ -363,10 +363,9 @@ impl Ledger {
         self.system.leader_of(key_of(namespace, swarm))
     }
 
-    /// Whether an agent expects broadcasts and direct calls: it takes calls, or its own
-    /// registration has named a swarm.
+    /// Whether an agent expects broadcasts and direct calls: it takes calls, or is in a swarm.
     pub fn takes_messages(&self, agent: &Agent) -> bool {
-        agent.takes_calls() || agent.options.swarms.len() > self.system.joined(agent.id).len()
+        agent.takes_calls() || !agent.options.swarms.is_empty()
     }
 
     /// Finds an agent of a namespace by its id or name, or by `id:ID` or `name:NAME`.

@@ -43,6 +43,19 @@ fn member(spec: AgentSpec) -> Registration {
     Registration { options, ..spec.into() }
 }
 
+fn register_member(env: &mut Harness, name: &str) -> Id {
+    let reply = env.reply(Request::RegisterAgent(member(worker_spec(name, &["echo"]))));
+    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+    (agent, incarnation)
+}
+
+/// The inputs of the calls with which a poll was answered.
+fn polled(env: &mut Harness, poll: ApiRequestId) -> Vec<Payload> {
+    let reply = env.response(poll).expect("answered").expect("not refused");
+    let Reply::Work(work) = reply else { panic!("{reply:?}") };
+    work.calls.into_iter().map(|call| call.input).collect()
+}
+
 /// Connects node 2, which hosts these members.
 fn add_peer(env: &mut Harness, names: &[&str]) -> Vec<AgentId> {
     let mut peer = Membership::new(Config::new(PEER, [NODE, PEER].into(), Incarnation(1)), 2);
@@ -287,11 +300,7 @@ fn messages_need_the_feature_level_and_only_leaders_need_a_quorum() {
 #[test]
 fn external_leader_steps_down_when_its_poll_is_cut_off() {
     let mut env = cluster(&[], &[NODE]);
-    let [one, _two]: [Id; 2] = ["one", "two"].map(|name| {
-        let reply = env.reply(Request::RegisterAgent(member(worker_spec(name, &["echo"]))));
-        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-        (agent, incarnation)
-    });
+    let [one, _two] = ["one", "two"].map(|name| register_member(&mut env, name));
     let first = leader(&mut env);
     let poll = env.take(one, 3_000);
     env.feed(Input::CancelRequest(poll));
@@ -301,4 +310,38 @@ fn external_leader_steps_down_when_its_poll_is_cut_off() {
     env.feed(Input::CancelRequest(poll));
     env.advance(Duration::from_millis(20));
     assert_eq!(leader(&mut env).name, "two");
+}
+
+#[test]
+fn external_worker_that_joins_by_command_gets_broadcasts_on_its_open_poll() {
+    let mut env = cluster(&[], &[NODE]);
+    let reply = env.reply(Request::RegisterAgent(worker_spec("late", &["echo"]).into()));
+    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+    let poll = env.take((agent, incarnation), 3_000);
+    env.reply(change(true, "late"));
+    assert_eq!(notify(&mut env, "joined").delivered, 1);
+    env.advance(SECOND);
+    assert_eq!(polled(&mut env, poll), [Payload::Inline("joined".into())]);
+
+    let worker = register_member(&mut env, "late");
+    assert_eq!(notify(&mut env, "declared too").delivered, 1);
+    let poll = env.take(worker, 3_000);
+    assert_eq!(polled(&mut env, poll), [Payload::Inline("declared too".into())]);
+}
+
+#[test]
+fn call_that_a_deposed_external_leader_has_not_taken_goes_to_the_next() {
+    let mut env = cluster(&[], &[NODE]);
+    let [one, two] = ["one", "two"].map(|name| register_member(&mut env, name));
+    env.request(message(Recipients::Leader("s".into()), "taken"));
+    let poll = env.take(one, 3_000);
+    assert_eq!(polled(&mut env, poll), [Payload::Inline("taken".into())]);
+    env.request(message(Recipients::Leader("s".into()), "queued"));
+    env.reply(change(false, "one"));
+    env.advance(SECOND);
+    let poll = env.take(two, 3_000);
+    assert_eq!(polled(&mut env, poll), [Payload::Inline("queued".into())]);
+    let poll = env.take(two, 500);
+    env.advance(SECOND);
+    assert_eq!(polled(&mut env, poll), [], "a call that may have started is not repeated");
 }

@@ -62,7 +62,7 @@ fn joined_swarms_outlive_a_registration_and_declared_ones_do_not() {
     let id = register(&mut world, worker("w"), &[]);
     assert_eq!(members(&mut world, "joined"), ["w"]);
     assert!(members(&mut world, "declared").is_empty());
-    assert!(!world.ledger.takes_messages(world.ledger.agent(id.0).expect("a record")));
+    assert!(world.ledger.takes_messages(world.ledger.agent(id.0).expect("a record")));
 
     world.apply(retire(id, "deregistered"));
     register(&mut world, worker("w"), &[]);
