@@ -161,7 +161,7 @@ impl Gossip {
         let mut written = GossipWritten { siblings: 0, clock: None };
         self.store.update(now, &path, |old, knowledge| {
             if let Some(read) = &write.clock {
-                write::check_clock(read, old, knowledge.seen(), writer)?;
+                write::check_clock(read, old, knowledge.seen(), writer, wall)?;
             }
             counter = knowledge.seen().get(writer).max(old.clock.get(writer)) + 1;
             if counter > COUNTER_MAX {
@@ -382,5 +382,6 @@ impl Gossip {
 
 /// The boot id is the wall clock in milliseconds, followed by 22 random bits.
 fn new_writer(node: NodeId, wall: Time, rng: &mut Rng) -> Writer {
-    Writer { boot: (wall.as_millis() << 22) | (rng.next_u64() >> 42), node }
+    let random = rng.next_u64() >> (u64::BITS - write::BOOT_RANDOM_BITS);
+    Writer { boot: (wall.as_millis() << write::BOOT_RANDOM_BITS) | random, node }
 }

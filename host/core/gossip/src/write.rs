@@ -12,6 +12,12 @@ use crate::config::GossipConfig;
 use crate::entry::{Entry, Sibling};
 use crate::store::{Usage, is_receipt};
 
+/// The most by which an unknown writer's start may be ahead of this node's wall clock: a year.
+const BOOT_LEAD_MS_MAX: u64 = 365 * 86_400_000;
+
+/// Random bits of a boot id, which follow the wall clock in milliseconds.
+pub(crate) const BOOT_RANDOM_BITS: u32 = 22;
+
 /// Returns the entry after `write`, which is the write `dot`. `wall` orders last-writer-wins puts.
 pub(crate) fn applied(old: &Entry, write: &GossipWrite, dot: Dot, now: Time, wall: Time) -> Entry {
     let expires = write.ttl_ms.map(|ms| now + Duration::from_millis(ms));
@@ -49,9 +55,13 @@ pub(crate) fn check_clock(
     old: &Entry,
     seen: &Clock,
     own: Writer,
+    wall: Time,
 ) -> Result<(), RequestError> {
+    let latest_boot = wall.as_millis().max(own.boot >> BOOT_RANDOM_BITS) + BOOT_LEAD_MS_MAX;
     let is_impossible = |dot: &&Dot| {
-        let lead = if dot.writer == own { 0 } else { CLOCK_LEAD_MAX };
+        let starts_later =
+            dot.writer.boot >> BOOT_RANDOM_BITS > latest_boot && seen.get(dot.writer) == 0;
+        let lead = if dot.writer == own || starts_later { 0 } else { CLOCK_LEAD_MAX };
         !old.clock.covers(**dot) && dot.counter > seen.get(dot.writer) + lead
     };
     let Some(dot) = read.dots().iter().find(is_impossible) else { return Ok(()) };

@@ -43,6 +43,7 @@ fn invalid_writes_get_typed_errors_and_change_nothing() {
         (0, ahead(1)),
         (1, ahead(CLOCK_LEAD_MAX + 1)),
         (1, ahead(u64::MAX - 1)),
+        (1, put("k", "x").replacing("n9.ffffffffffffffff:5".parse().unwrap())),
     ] {
         assert!(
             matches!(mesh.write(node, write.clone()), Err(RequestError::Invalid(_))),
