@@ -120,6 +120,7 @@ fn serves(lang: &str) {
     }
     let read = |world| fs::read(component(world)).expect("the build output exists");
     let retrying = read("failure");
+    add_gossip_example(&folder.path().join("agent"), lang);
     edit_to_give_up(&folder.path().join("failure"), lang);
     let always_fails = folder.path().join("always-fails.wasm");
     fs::write(&always_fails, FAILING_AGENT).expect("written");
@@ -137,6 +138,25 @@ fn serves(lang: &str) {
     });
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     runtime.block_on(works(lang, agents.into(), read("balancer"), [retrying, read("failure")]));
+}
+
+/// Pastes the last example of the agent template's README into `handle`, and rebuilds the plugin.
+fn add_gossip_example(dir: &Path, lang: &str) {
+    let (file, before, indent) = match lang {
+        "rust" => ("src/lib.rs", "        log::write(log::Level::Info", "        "),
+        "c" => ("working.c", "    agent_string_t line;", "    "),
+        "js" => ("working.js", "    log.write(", "    "),
+        _python => ("working.py", "        log.write(", "        "),
+    };
+    let readme = fs::read_to_string(dir.join("README.md")).expect("a README");
+    let block = readme.rsplit("```").nth(1).and_then(|block| block.split_once('\n'));
+    let (_language, example) = block.expect("an example");
+    let (imports, body) = example.split_once("\n\n").unwrap_or(("", example));
+    let body: String = body.lines().flat_map(|line| [indent, line, "\n"]).collect();
+    let source = fs::read_to_string(dir.join(file)).expect("a source");
+    assert_eq!(source.matches(before).count(), 1, "{source}");
+    fs::write(dir.join(file), source.replace(before, &(body + before)) + imports).expect("written");
+    done(dir, &["plugin", "build"]);
 }
 
 /// Makes the one-line edit that the failure template's README describes, and rebuilds the plugin.
@@ -236,6 +256,8 @@ async fn works(
         let reply = client.call(&call).await.expect("an answer");
         assert_eq!((&reply.body[..], reply.policy_epoch), (&b"HELLO"[..], PolicyEpoch(1)));
     }
+    let status = client.gossip_list("default", "status/", None, 10).await.expect("a page");
+    assert_eq!(status.entries.len(), 1, "the agent has written its gossip key");
     let metrics = client.metrics().await.expect("a page");
     let own = |line: &&str| line.contains(&format!("policy=\"{lang}\""));
     let fallbacks = metrics.lines().filter(|line| line.starts_with("quorate_policy_fallbacks"));
