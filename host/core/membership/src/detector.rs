@@ -432,7 +432,10 @@ impl Detector {
         let is_up = |by: &NodeId| self.status(*by).is_some_and(|status| status != Status::Down);
         let confirmed = self.accusations.since(node, version).filter(is_up).count();
         let Detection { suspicion_min, suspicion_max, .. } = self.timing;
-        suspicion::timeout(self.peers.len() + 1, confirmed, suspicion_min, suspicion_max)
+        // Only servers confirm the suspicion of a worker.
+        let others =
+            self.peers.keys().filter(|peer| **peer == node || !self.workers.contains(peer));
+        suspicion::timeout(others.count() + 1, confirmed, suspicion_min, suspicion_max)
     }
 
     /// Picks up to k reachable relays at random.

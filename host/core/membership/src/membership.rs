@@ -206,6 +206,13 @@ impl Membership {
         self.workers = workers;
     }
 
+    /// Counts a message of another protocol as a sign that its sender is alive.
+    pub fn heard_from(&mut self, now: Time, node: NodeId) {
+        self.now = now;
+        self.detector(now).on_frame(now, node);
+        self.drain();
+    }
+
     /// Handles a peer's connection.
     pub fn peer_up(&mut self, now: Time, node: NodeId) {
         if node == self.config.node || !self.config.members.contains(&node) {
@@ -392,6 +399,12 @@ impl Membership {
         self.detector.get_or_insert_with(|| Detector::new(config, workers.clone(), now, rng.fork()))
     }
 
+    /// Whether this node publishes its suspicions of a peer. Those between workers stay local: each
+    /// would make every member probe, just when the machines are overloaded.
+    fn reports_on(&self, node: NodeId) -> bool {
+        !(self.workers.contains(&self.config.node) && self.workers.contains(&node))
+    }
+
     /// Converts the outputs of the detector and of gossip into effects and records.
     fn drain(&mut self) {
         while let Some(action) = self.detector.as_mut().and_then(Detector::poll_action) {
@@ -401,7 +414,8 @@ impl Membership {
                 }
                 Action::LinkChanged(node, link) => {
                     let is_unheard = matches!(link, Link::Relayed | Link::Cut);
-                    self.write(Key::unheard(node), is_unheard.then_some(record::FLAG));
+                    let is_shared = is_unheard && self.reports_on(node);
+                    self.write(Key::unheard(node), is_shared.then_some(record::FLAG));
                     self.effects.push_back(Effect::LinkChanged(node));
                 }
                 Action::StatusChanged { node, from, to, at, reason } => {
@@ -410,6 +424,7 @@ impl Membership {
                         Status::Suspect => Some(record::encode_verdict(at, false)),
                         Status::Down => Some(record::encode_verdict(at, true)),
                     };
+                    let verdict = verdict.filter(|_verdict| self.reports_on(node));
                     self.write(Key::verdict(node), verdict.as_deref());
                     let incarnation =
                         self.gossip.table(node).map_or(at.incarnation, |table| table.incarnation());

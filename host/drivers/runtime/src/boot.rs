@@ -21,6 +21,7 @@ use quorate_storage::{
 use quorate_types::member::NodeRole;
 use quorate_types::{Disk, Faults, Inbox, Network, NodeId};
 
+use crate::access_flush::AccessFlush;
 use crate::blobs::BlobExchange;
 use crate::discovery::{Contact, Dial, Discovery, DiscoveryFilter, DiscoveryObserver};
 use crate::generation::LocalGeneration;
@@ -33,6 +34,7 @@ use crate::recovery::repair::{
 
 /// The segment size of a worker's log, to which nothing is appended.
 const WORKER_SEGMENT_BYTES: u32 = 64 << 10;
+const LOG_DIR: &str = "log";
 
 /// Receives the peers that belonged to an earlier generation and are no longer members.
 pub type OnFormerMembers = Box<dyn Fn(BTreeSet<NodeId>) + Send + Sync>;
@@ -148,13 +150,18 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
                 let scanned = Salvage::scan(&disk, &options, corruption).await;
                 let salvage = scanned.map_err(RepairError::from)??;
                 on_corruption(&salvage.error);
-                let reason =
-                    "repairing a corrupt log, which needs an answer from every other voter";
-                connector.report_wait(reason.to_owned());
-                let session = connect().await?;
-                let repaired = session.client.repair(salvage, || session.discovery.listed()).await;
-                connector.disconnect(session.network).await;
-                repaired?;
+                if connector.role().is_worker() {
+                    discard_log(&disk).await;
+                } else {
+                    let reason =
+                        "repairing a corrupt log, which needs an answer from every other voter";
+                    connector.report_wait(reason.to_owned());
+                    let session = connect().await?;
+                    let repaired =
+                        session.client.repair(salvage, || session.discovery.listed()).await;
+                    connector.disconnect(session.network).await;
+                    repaired?;
+                }
                 Log::open(disk.clone(), options.clone(), faults).await?
             }
         };
@@ -235,6 +242,15 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
     }
 }
 
+/// Deletes a worker's log, which holds nothing. If that fails, opening the log reports the error.
+async fn discard_log(disk: &impl Disk) {
+    for name in disk.list(LOG_DIR).await.unwrap_or_default() {
+        if let Err(error) = disk.remove(&format!("{LOG_DIR}/{name}")).await {
+            tracing::warn!(name, %error, "cannot delete a file of the corrupt log");
+        }
+    }
+}
+
 /// A temporary connection for a repair. The config file may be outdated, so member discovery runs
 /// as on a started node.
 struct RepairSession<RT, D, N: Connector> {
@@ -309,7 +325,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Admitted<RT, D, W> {
         }
         let listener =
             DiscoveryObserver { discovery: self.discovery.clone(), inner: self.mailbox.clone() };
-        let observer: Arc<dyn Observer> = Arc::new(observe(listener));
+        let log = self.log.clone();
+        let observer = AccessFlush::new(move || log.flush_committed(), observe(listener));
+        let observer: Arc<dyn Observer> = Arc::new(observer);
         let mut rafts = Vec::new();
         for group in options.layout.groups() {
             let options = RaftOptions { group, ..options.clone() };

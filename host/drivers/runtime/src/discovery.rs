@@ -221,9 +221,10 @@ impl<W: Network> Discovery<W> {
         assert!(is_first, "the callback is registered only once");
     }
 
-    /// Returns the known members, which may include this node.
+    /// Returns the known servers, which may include this node. Workers have no log to ask about.
     pub fn listed(&self) -> BTreeSet<NodeId> {
-        self.0.state().listed.keys().copied().collect()
+        let state = self.0.state();
+        state.listed.keys().filter(|node| !state.workers.contains(node)).copied().collect()
     }
 
     /// Returns the known members that are workers.

@@ -394,7 +394,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     }
 
     fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {
-        self.parts.mailbox.gossip.keys(|| self.views().system().feature_level())
+        self.parts.mailbox.gossip.keys(&self.parts.groups)
     }
 
     fn layout(&self) -> ShardLayout {

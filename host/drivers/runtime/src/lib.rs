@@ -15,6 +15,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access_flush;
 pub mod blobs;
 pub mod boot;
 pub mod discovery;

@@ -110,7 +110,7 @@ impl Cluster {
         self.sweep = Sweep { due: cx.now.mono + SWEEP_INTERVAL, missing };
     }
 
-    fn drain_gossip(&mut self, cx: &mut Ctx<'_>) {
+    pub(super) fn drain_gossip(&mut self, cx: &mut Ctx<'_>) {
         while let Some(effect) = self.gossip.poll_effect() {
             match effect {
                 gossip::Effect::Send { to, frame } => {

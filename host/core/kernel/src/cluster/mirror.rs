@@ -24,8 +24,14 @@ const SILENCE_MAX: Duration = Duration::from_millis(2_500);
 /// A session's first request is repeated, because a server ignores it until it has applied this
 /// worker's admission.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// A starting worker waits this long for all of its servers, or every worker would follow the one
+/// that connects first.
+const GATHER_MAX: Duration = Duration::from_millis(100);
 /// A server that knows no leader of some group for this long may be the one that is cut off.
 const LEADERLESS_MAX: Duration = Duration::from_secs(1);
+/// Each change of server doubles the waits above, up to this factor, until a server knows every
+/// leader. New sessions would only add to the load of servers that are all slow or leaderless.
+const BACKOFF_MAX: u32 = 8;
 /// A worker without any update for this long is not ready.
 const STALE_AFTER: Duration = Duration::from_secs(5);
 /// Barriers that wait for a server. Beyond this, the oldest are left to their deadlines.
@@ -58,6 +64,9 @@ pub(super) struct Mirror {
     last_session: u64,
     /// The position among the servers of the next one to follow. Workers start at different ones.
     turn: usize,
+    backoff: u32,
+    /// The end of the wait for the other servers, once the first has connected.
+    gather_until: Option<Time>,
     must_fetch: bool,
     upstream: Upstream,
     /// The time from which the copy is stale, until it is.
@@ -81,6 +90,8 @@ impl Mirror {
             session: None,
             last_session: config.boot,
             turn: usize::try_from(config.node.0).unwrap_or(0),
+            backoff: 1,
+            gather_until: None,
             must_fetch: false,
             upstream: Upstream::default(),
             fresh_until: None,
@@ -111,7 +122,12 @@ impl Mirror {
             .flat_map(|one| [one.leave_at, one.retry_at, Some(one.expires_at)])
             .flatten();
         let now = (!self.inputs.is_empty()).then_some(Time::ZERO);
-        session.chain(now).chain(self.fresh_until).chain(self.clock.poll_timeout()).min()
+        session
+            .chain(now)
+            .chain(self.gather_until)
+            .chain(self.fresh_until)
+            .chain(self.clock.poll_timeout())
+            .min()
     }
 
     pub(super) fn poll_input(&mut self, cx: &mut Ctx<'_>) -> Option<Input> {
@@ -164,11 +180,17 @@ impl Mirror {
             if cx.servers().nth(1).is_some() {
                 session.expires_at = now;
             } else {
-                session.leave_at = Some(now + LEADERLESS_MAX);
+                session.leave_at = Some(now + LEADERLESS_MAX * self.backoff);
             }
         }
         if self.session.take_if(|session| session.expires_at <= now).is_some() {
             self.turn = self.turn.wrapping_add(1);
+            self.backoff = BACKOFF_MAX.min(2 * self.backoff);
+        }
+        // However long the backoff, a server that is down is left for one that answers.
+        let is_down = |session: &mut Session| status(session.server) == Some(Status::Down);
+        if self.backoff > 1 && cx.servers().any(|server| status(server) == Some(Status::Alive)) {
+            self.session.take_if(is_down);
         }
         if self.session.is_none() {
             self.start_session(cx, status);
@@ -180,7 +202,7 @@ impl Mirror {
         if let Some(at) =
             self.session.as_mut().and_then(|one| one.retry_at.as_mut()).filter(|at| **at <= now)
         {
-            (*at, self.must_fetch) = (now + RETRY_INTERVAL, true);
+            (*at, self.must_fetch) = (now + RETRY_INTERVAL * self.backoff, true);
         }
         if std::mem::take(&mut self.must_fetch) {
             self.fetch(cx);
@@ -196,7 +218,16 @@ impl Mirror {
             servers.extend(cx.servers());
         }
         let is_alive = |server: &NodeId| status(*server) == Some(Status::Alive);
-        if servers.iter().any(is_alive) {
+        if self.last_session == cx.config.boot {
+            let until = self.gather_until.take().unwrap_or(cx.now.mono + GATHER_MAX);
+            if !servers.is_empty()
+                && servers.len() + 1 < cx.config.members.len()
+                && cx.now.mono < until
+            {
+                self.gather_until = Some(until);
+                return;
+            }
+        } else if servers.iter().any(is_alive) {
             servers.retain(is_alive);
         }
         let Some(&server) = servers.get(self.turn % servers.len().max(1)) else { return };
@@ -208,8 +239,8 @@ impl Mirror {
             sequence: 0,
             received: Vec::new(),
             has_updated: false,
-            expires_at: cx.now.mono + SILENCE_MAX,
-            retry_at: Some(cx.now.mono + RETRY_INTERVAL),
+            expires_at: cx.now.mono + SILENCE_MAX * self.backoff,
+            retry_at: Some(cx.now.mono + RETRY_INTERVAL * self.backoff),
             leave_at: None,
         });
     }
@@ -251,7 +282,7 @@ impl Mirror {
             return;
         };
         session.sequence += 1;
-        (session.expires_at, session.retry_at) = (cx.now.mono + SILENCE_MAX, None);
+        (session.expires_at, session.retry_at) = (cx.now.mono + SILENCE_MAX * self.backoff, None);
         session.received.extend_from_slice(bytes);
         self.must_fetch = true;
         if !is_last {
@@ -269,8 +300,9 @@ impl Mirror {
         };
         if !update.leaders.is_empty() {
             let is_led = update.leaders.iter().all(|group| group.leader.is_some());
-            session.leave_at =
-                (!is_led).then(|| session.leave_at.unwrap_or(cx.now.mono + LEADERLESS_MAX));
+            self.backoff = if is_led { 1 } else { self.backoff };
+            session.leave_at = (!is_led)
+                .then(|| session.leave_at.unwrap_or(cx.now.mono + LEADERLESS_MAX * self.backoff));
         }
         if is_first {
             tracing::info!(node = %cx.config.node, %server, "following a server");

@@ -109,6 +109,9 @@ pub(crate) enum ToWorkers {
     Polling(AgentId),
     /// On a server: the barrier of this worker's session succeeded, or failed.
     BarrierFinished(NodeId, u64, bool),
+    /// A worker registers. It must count as alive at once, or it would be declared down again
+    /// until its next probe.
+    Registering(NodeId),
     List(PendingId),
     Sync(PendingId),
 }
@@ -167,6 +170,10 @@ impl Cluster {
             (ToWorkers::Polling(agent), Some(mirror)) => mirror.on_polling(agent),
             (ToWorkers::BarrierFinished(worker, session, is_ok), _) => {
                 self.feed.on_barrier(worker, session, is_ok);
+            }
+            (ToWorkers::Registering(worker), _) => {
+                self.gossip.heard_from(cx.now.mono, worker);
+                self.drain_gossip(cx);
             }
             (ToWorkers::List(id), _) => {
                 let list = cx.view.member_list();

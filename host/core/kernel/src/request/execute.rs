@@ -42,6 +42,9 @@ impl Requests {
         }
         match (pending.operation.clone(), group) {
             (Operation::NodeUp { api, shards, boot }, Some(group @ GroupId::SYSTEM)) => {
+                if cx.view.member_list().is_worker(from) {
+                    cx.post(ToWorkers::Registering(from));
+                }
                 let member = cx.config.members.get(&from);
                 let name = member.map_or_else(|| from.to_string(), |member| member.name.clone());
                 let up = NodeUp { node: from, name, api, shards, boot };

@@ -125,9 +125,11 @@ impl Nodes {
     }
 
     fn settle(&mut self) {
-        while let Some((node, input)) = self.queue.pop_front() {
+        for _bounded in 0..100_000 {
+            let Some((node, input)) = self.queue.pop_front() else { return };
             self.step(node, Some(input));
         }
+        panic!("the nodes do not settle: {:?}", self.queue.front().map(|(node, _input)| node));
     }
 
     fn step(&mut self, node: NodeId, input: Option<Input>) {
@@ -214,12 +216,13 @@ impl Nodes {
     }
 
     fn wait(&mut self, id: ApiRequestId) -> Result<Reply, RequestError> {
-        loop {
+        for _bounded in 0..1_000 {
             match self.responses.remove(&id) {
                 Some(result) => return result,
                 None => self.advance(Duration::from_millis(10)),
             }
         }
+        panic!("no response by the deadline")
     }
 
     fn result(&mut self, node: NodeId, request: Request) -> Result<Reply, RequestError> {
@@ -415,6 +418,38 @@ fn external_worker_gets_each_lease_once_at_any_worker_node() {
         }
         assert_eq!(nodes.take(PLAIN, agent, None), []);
     }
+}
+
+#[test]
+fn worker_node_moves_a_call_once_its_external_worker_is_suspect() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    let register = |nodes: &mut Nodes, name| {
+        let options = quorate_types::agent::AgentOptions { calls: true, ..Default::default() };
+        let registration = Registration { options, ..worker_spec(name, &["outside"]).into() };
+        let reply = nodes.reply(PLAIN, Request::RegisterAgent(registration));
+        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+        (agent, incarnation)
+    };
+    let gets_call = |nodes: &mut Nodes, (agent, incarnation): (AgentId, Incarnation)| {
+        let poll = Request::Take { agent, incarnation, max: 1, wait_ms: 1_000, holding: None };
+        let reply = nodes.reply(PLAIN, poll);
+        let Reply::Work(work) = reply else { panic!("{reply:?}") };
+        !work.calls.is_empty()
+    };
+    let first = register(&mut nodes, "first");
+    let spec = Box::new(CallSpec { deadline_ms: 120_000, idempotent: true, ..call("outside") });
+    nodes.queue.push_back((NODE, Input::Call { id: CallId(1), spec }));
+    assert!(gets_call(&mut nodes, first));
+    let second = register(&mut nodes, "second");
+    // Heartbeats count at any node.
+    for node in [HOST, NODE] {
+        for _second in 0..15 {
+            nodes.reply(node, Request::Heartbeat(first.0, first.1, None));
+            assert!(!gets_call(&mut nodes, second), "the first worker is alive at {node}");
+        }
+    }
+    assert!((0..12).any(|_second| gets_call(&mut nodes, second)));
+    assert_eq!(nodes.system().agent(first.0).expect("registered").down, None);
 }
 
 #[test]
