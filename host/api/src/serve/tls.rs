@@ -14,6 +14,8 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
+use crate::server::ApiError;
+
 /// Handshakes in progress. Further clients wait.
 const HANDSHAKES_MAX: usize = 256;
 /// Time from accepting a connection to the end of its handshake.
@@ -23,8 +25,18 @@ const HANDSHAKE_TIMEOUT_CROWDED: Duration = Duration::from_secs(1);
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 const HANDSHAKE_RECORD: u8 = 22;
-const NOT_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\n\
-    connection: close\r\ncontent-length: 40\r\n\r\nThis port serves TLS; use an https URL.\n";
+
+/// The response to plain HTTP. The body is a problem, so that clients can show it.
+fn not_tls() -> String {
+    let next = "use an https URL, and trust the cluster's `ca.pem`";
+    let error = ApiError::invalid("this port serves TLS, but the request is plain HTTP", next);
+    let body = serde_json::to_string(error.problem()).unwrap_or_default();
+    format!(
+        "HTTP/1.1 400 Bad Request\r\ncontent-type: application/problem+json\r\n\
+         connection: close\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    )
+}
 
 /// A client's connection, with or without TLS.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -79,7 +91,7 @@ impl Tls {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != [HANDSHAKE_RECORD] {
-            stream.write_all(NOT_TLS).await?;
+            stream.write_all(not_tls().as_bytes()).await?;
             stream.shutdown().await?;
             tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
             return Err(io::Error::other("the client did not start TLS"));

@@ -335,6 +335,12 @@ impl Agents {
             for agent in self.workers.polls.values().copied().collect::<BTreeSet<_>>() {
                 if let Some(worker) = self.workers.table.get_mut(&agent) {
                     worker.requeue_missing(cx.now.mono);
+                    // The worker may have joined its first swarm since a poll opened.
+                    for poll in &worker.polls {
+                        if !self.workers.call_polls.contains(poll.id) {
+                            self.workers.call_polls.open(cx, poll, || false);
+                        }
+                    }
                 }
                 self.answer_polls(cx, agent);
             }

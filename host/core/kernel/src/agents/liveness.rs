@@ -1,18 +1,21 @@
 //! The liveness of external workers.
 //!
 //! A worker may talk to any node, so each node tells the servers which workers it has heard from.
-//! An open poll counts as continuous contact. Every node asks the failure policy about the silent
+//! An open poll counts as continuous contact. Every server asks the failure policy about the silent
 //! workers and reports them as suspect. Only the system group's leader marks a worker as down or
 //! revives it, through the log. A worker that holds a lease is never marked down.
+//!
+//! A worker node hears of and assesses only the workers whose calls wait there, so that it can
+//! move those calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_ledger::{Agent, FEATURE_LEVEL_FAILURE_HANDLING};
+use quorate_ledger::{Agent, FEATURE_LEVEL_FAILURE_HANDLING, Tag};
 use quorate_policy::failure::guard::Verdict;
 use quorate_policy::failure::{HeartbeatStats, Peer};
 use quorate_types::agent::{AgentDetail, AgentStatus, LivenessChange};
-use quorate_types::{AgentId, GroupId, Incarnation, Request, Time};
+use quorate_types::{AgentId, GroupId, Incarnation, NodeId, Request, Time};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
@@ -177,8 +180,7 @@ impl Liveness {
         self.contacts.retain(|agent, _contact| cx.view.agent(*agent).is_some_and(is_worker));
         if cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
             self.report(cx);
-            // Worker nodes get no reports, so they cannot tell who is silent.
-            let changes = if cx.is_worker() { Vec::new() } else { self.assess(cx) };
+            let changes = self.assess(cx);
             if leads && !changes.is_empty() {
                 cx.report(Request::SetLiveness(changes));
             }
@@ -192,9 +194,24 @@ impl Liveness {
             let ago_ms = u64::try_from(silence.as_millis()).ok()?;
             Some(Sighting { agent, incarnation: contact.incarnation, ago_ms, at })
         });
-        for batch in recent.collect::<Vec<_>>().chunks(BATCH) {
+        let recent: Vec<_> = recent.collect();
+        for batch in recent.chunks(BATCH) {
             let frame = ControlFrame::Seen(batch.to_vec());
             cx.servers().for_each(|peer| cx.send_control(peer, &frame));
+        }
+        let mut by_home: BTreeMap<NodeId, Vec<Sighting>> = BTreeMap::new();
+        for sighting in recent {
+            if let Some(worker) = cx.view.agent(sighting.agent).filter(|one| one.takes_calls())
+                && cx.view.member_list().is_worker(worker.spec.node)
+                && cx.state.connected.contains(&worker.spec.node)
+            {
+                by_home.entry(worker.spec.node).or_default().push(sighting);
+            }
+        }
+        for (home, sightings) in by_home {
+            for batch in sightings.chunks(BATCH) {
+                cx.send_control(home, &ControlFrame::Seen(batch.to_vec()));
+            }
         }
     }
 
@@ -202,7 +219,9 @@ impl Liveness {
     fn assess(&mut self, cx: &mut Ctx<'_>) -> Vec<LivenessChange> {
         let (now, view) = (cx.now.mono, cx.view);
         let (mut changes, mut silent, mut stats) = (Vec::new(), Vec::new(), Vec::new());
-        for worker in view.find_agents(&[quorate_ledger::Tag::External]) {
+        let own = [Tag::External, Tag::Callable, Tag::Node(cx.config.node)];
+        let tags: &[Tag<'_>] = if cx.is_worker() { &own } else { &[Tag::External] };
+        for worker in view.find_agents(tags) {
             let (agent, incarnation) = (worker.id, worker.incarnation);
             let contact = self.contact(now, agent, incarnation);
             let is_recent = contact.silence(now) < INTERVAL_MIN;

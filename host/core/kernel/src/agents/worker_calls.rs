@@ -361,6 +361,15 @@ impl Agents {
         calls.hand_out(cx, worker);
     }
 
+    /// Takes back a call that no poll has taken, without an update. Returns whether it did.
+    pub(crate) fn withdraw_worker_call(&mut self, key: CallKey) -> bool {
+        let calls = &mut self.worker_calls;
+        let is_queued =
+            |nonce: &u64| calls.table.get(nonce).is_some_and(|it| it.taken_by.is_none());
+        let queued = calls.by_key.get(&key).copied().filter(is_queued);
+        queued.and_then(|nonce| calls.remove(nonce)).is_some()
+    }
+
     pub(crate) fn on_relay_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: RelayFrame) {
         let calls = &mut self.worker_calls;
         match frame {
