@@ -13,7 +13,7 @@ use crate::args::{Cli, Command, Scope};
 use crate::commands::{self, cluster, demo, dev, node, plugin, sim, storage};
 use crate::exit::{CHECK_NODES, Exit, classify, classify_with, report};
 use crate::launch::Launch;
-use crate::output::{Output, escape, notice_lines, warn};
+use crate::output::{Output, escape, notice_lines, redact, warn};
 use crate::process::supervisor;
 use crate::{deadline, logging};
 
@@ -45,7 +45,7 @@ pub fn report_error(error: &anyhow::Error) -> ExitCode {
 fn report_usage(mut error: clap::Error) -> ExitCode {
     let typed = |(kind, value): (ContextKind, &ContextValue)| {
         let ContextValue::String(text) = value else { return None };
-        (escape(text) != *text).then(|| (kind, text.clone()))
+        (escape(&redact(text)) != *text).then(|| (kind, text.clone()))
     };
     let unsafe_values: Vec<_> = error.context().filter_map(typed).collect();
     let source = std::error::Error::source(&error);

@@ -3,6 +3,7 @@
 //! Every string that passes through this module is escaped and stays on one line, so users' text
 //! can neither forge a line nor control the terminal. Only [`raw`] writes bytes unchanged.
 
+mod secrets;
 mod table;
 mod text;
 
@@ -12,6 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use clap::ValueEnum;
 use serde::Serialize;
 
+pub(crate) use self::secrets::redact;
 pub(crate) use self::table::Table;
 use self::text::escape_json;
 pub(crate) use self::text::{escape, quote};
@@ -170,7 +172,7 @@ pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> Stri
 /// Prints one line on standard error.
 pub(crate) fn notice(text: &str) {
     // A closed standard error is not worth failing for.
-    io::stderr().write_all(format!("{}\n", escape(text)).as_bytes()).ok();
+    io::stderr().write_all(format!("{}\n", escape(&redact(text))).as_bytes()).ok();
 }
 
 pub(crate) fn notice_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) {
@@ -199,7 +201,7 @@ mod tests {
                 &["io::stdout", "io::stderr", "stdout()", "stderr()"],
                 &["logging.rs", "plugin/tools.rs", "plugin/check.rs", "demo/view.rs"],
             ),
-            (&[" raw(", "::raw("], &["kv/mod.rs", "call.rs"]),
+            (&[" raw(", "::raw("], &["kv/mod.rs", "call.rs", "swarm.rs", "gossip.rs"]),
         ];
         let mut bypasses = Vec::new();
         let files = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));

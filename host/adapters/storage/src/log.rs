@@ -214,6 +214,12 @@ impl<RT: AsyncRuntime, D: Disk> Log<RT, D> {
         self.0.shared.lock().submit_mark(group, mark)
     }
 
+    /// Writes the committed marks now, without waiting for another operation.
+    pub fn flush_committed(&self) {
+        self.0.shared.lock().flush_marks();
+        self.wake();
+    }
+
     /// Removes entries above `index`, which must not be below the purged position.
     pub fn truncate_after(
         &self,

@@ -9,7 +9,7 @@ use axum::http::header::CACHE_CONTROL;
 use axum::response::IntoResponse as _;
 use quorate_types::access::{self, AccessChange, hash_secret};
 use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
-use quorate_types::join::JoinToken;
+use quorate_types::join::{JoinToken, TokenError};
 use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::NodeView;
@@ -50,8 +50,20 @@ fn issued(token: String, info: impl Serialize) -> ApiResult {
         .into_response())
 }
 
+/// Rejects a secret in the place of a name, before it reaches the log or an error message.
+fn check_not_secret(text: &str, what: &str, next: &str) -> Result<(), ApiError> {
+    let secret = text.trim().strip_prefix(TOKEN_PREFIX);
+    if secret.is_some_and(|it| it.parse::<Digest>().is_ok())
+        || text.parse::<JoinToken>() != Err(TokenError::NotAToken)
+    {
+        return Err(ApiError::invalid(format!("this is a secret token, not {what}"), next));
+    }
+    Ok(())
+}
+
 pub(crate) async fn create(input: &Input) -> ApiResult {
     let body: NewToken = input.json().await?;
+    check_not_secret(&body.name, "a token's name", "choose a name; the cluster draws the secret")?;
     let token = format!("{TOKEN_PREFIX}{}", secret(input, &body).await?);
     let NewToken { name, role, namespaces, ttl_ms } = body;
     let (namespaces, hash) = (namespaces.into_iter().collect(), hash_secret(token.as_bytes()));
@@ -66,6 +78,7 @@ pub(crate) async fn list(input: &Input) -> ApiResult {
 }
 
 pub(crate) async fn revoke(input: &Input) -> ApiResult {
+    check_not_secret(&input.segment, "a token's name", "find the name with `quorate token ls`")?;
     let change = AccessChange::RevokeToken(input.segment.clone());
     let response = done(input.write(Request::ChangeAccess(change), input.deadline()).await?)?;
     let spread = tokio::time::timeout(SPREAD_TIMEOUT, await_other_nodes(input)).await;
@@ -122,6 +135,8 @@ pub(crate) async fn invitations(input: &Input) -> ApiResult {
 }
 
 pub(crate) async fn revoke_invitation(input: &Input) -> ApiResult {
+    let next = "find the id with `quorate cluster invite ls`";
+    check_not_secret(&input.segment, "an invitation's id", next)?;
     let change = AccessChange::RevokeInvitation(input.segment.clone());
     done(input.write(Request::ChangeAccess(change), input.deadline()).await?)
 }

@@ -165,7 +165,7 @@ pub(crate) enum Command {
     Lock(LockArgs),
     /// Campaign in a leader election, or observe one.
     Elect(ElectArgs),
-    /// List, inspect, promote, upgrade and remove agents.
+    /// Deploy, scale, list, inspect, upgrade and remove agents.
     #[command(subcommand)]
     Agent(AgentCommand),
     /// Group agents into swarms, broadcast to them, and find their leader.
@@ -227,6 +227,9 @@ impl Command {
                 "`quorate swarm ls`, `quorate agent ls`"
             }
             Self::Elect(_) => "`quorate elect ls`",
+            Self::Agent(AgentCommand::Deployment(_)) => {
+                "`quorate agent deployments`, `quorate plugin ls`"
+            }
             Self::Agent(_) | Self::Call(_) => "`quorate agent ls`",
             Self::Policy(_) => "`quorate policy ls`, `quorate policy history`, `quorate plugin ls`",
             Self::Plugin(_) => "`quorate plugin ls`",

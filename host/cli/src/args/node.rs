@@ -1,8 +1,11 @@
 //! Arguments of `quorate node start` and `quorate node check`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{ArgGroup, Args};
+
+use super::value::{self, SECOND};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -51,8 +54,9 @@ pub(crate) struct NodeStartArgs {
     #[arg(long)]
     pub(crate) voters: Option<u8>,
     /// Remove a worker node that has been down for this long; 0 means never. Defaults to 24h.
-    #[arg(long, value_name = "DURATION")]
-    pub(crate) remove_worker_after: Option<String>,
+    /// A bare number is seconds.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
+    pub(crate) remove_worker_after: Option<Duration>,
     /// An address at which members can be found. Every record of a name is tried. Repeatable.
     #[arg(long = "seed", value_name = "HOST[:PORT]", value_delimiter = ',')]
     pub(crate) seeds: Vec<String>,

@@ -54,7 +54,9 @@ impl Command {
             Self::Call(args) if args.deadline_ms.is_some() => Scope::Stream,
             Self::Gossip(super::gossip::GossipCommand::Watch { .. }) => Scope::Stream,
             Self::Gossip(_) => Scope::Request,
-            Self::Swarm(SwarmCommand::Broadcast(args)) if args.deadline.is_some() => Scope::Stream,
+            Self::Swarm(SwarmCommand::Broadcast(args)) if args.deadline_ms.is_some() => {
+                Scope::Stream
+            }
             Self::Swarm(SwarmCommand::Leader { watch: true, .. }) => Scope::Stream,
             Self::Swarm(_) => Scope::Request,
             Self::Agent(AgentCommand::Deployment(cmd)) if cmd.follows() => Scope::Stream,

@@ -114,10 +114,10 @@ pub(crate) struct BroadcastArgs {
     /// Time for the members to run the message and reply. Defaults to 10s, or to just under
     /// --timeout. A bare number is milliseconds.
     #[arg(
-        long, alias = "deadline-ms", value_name = "DURATION",
+        long, visible_alias = "deadline", value_name = "DURATION",
         value_parser = value::duration(MILLISECOND, MILLISECOND..=Duration::from_millis(DEADLINE_MS_MAX))
     )]
-    pub(crate) deadline: Option<Duration>,
+    pub(crate) deadline_ms: Option<Duration>,
     /// Send to the members that the node knows, without checking that they are the latest.
     #[arg(long)]
     pub(crate) stale: bool,

@@ -70,7 +70,7 @@ impl Session<'_> {
         message.consistency = consistency(args.stale);
         // The report comes at the deadline, so --timeout must not end the command before it.
         let within_timeout = self.global.timeout.map(|_limit| timeout(self.global) * 4 / 5);
-        message.deadline = args.deadline.or(within_timeout).unwrap_or(message.deadline);
+        message.deadline = args.deadline_ms.or(within_timeout).unwrap_or(message.deadline);
         let gather = match (args.first, args.replies) {
             (Some(count), _) => Gather::First(count),
             (None, true) => Gather::All,

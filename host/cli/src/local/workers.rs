@@ -1,6 +1,7 @@
 //! The worker nodes of a local cluster. Their indexes and ids follow those of the servers.
 
 use std::fs;
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::{LocalAgent, LocalCluster, MemberPlan, NodeProcess, add_agents, confi
 use crate::keys::read_or_create_key;
 use crate::ports;
 
-/// Workers that start together. Each compiles the default policy, so more would starve the servers.
+/// Workers that start together. Each connects to every member, so more would starve the servers.
 const STARTING_MAX: usize = 8;
 
 /// A worker node to add to a [`LocalCluster`].
@@ -33,6 +34,21 @@ pub(super) fn count_configs(dir: &Path, first: usize, of_workers: bool) -> usize
         file.exists() && NodeConfig::read(&file).map_or(true, |it| it.is_worker() == of_workers)
     };
     (first..).take_while(counts).count()
+}
+
+/// Gives a new node the compiled components of another, because compiling the default policy is most
+/// of the cost of a start. The arguments are the nodes' config files.
+fn copy_compile_cache(from: &Path, to: &Path) -> std::io::Result<()> {
+    let [from, to] = [from, to].map(|file| file.with_file_name("data").join("compiled"));
+    if to.exists() {
+        return Ok(());
+    }
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        fs::copy(entry.path(), to.join(entry.file_name()))?;
+    }
+    Ok(())
 }
 
 impl LocalCluster {
@@ -96,6 +112,8 @@ impl LocalCluster {
                     (&node.child, &node.join)
                 {
                     client.add_worker(*id, name, peer, &(*address).into()).await?;
+                    // Without the copy, the worker compiles for itself.
+                    copy_compile_cache(&self.nodes[0].file, &node.file).ok();
                     self.start_node(*index)?;
                 }
             }

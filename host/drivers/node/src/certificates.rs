@@ -257,6 +257,17 @@ mod tests {
     }
 
     #[test]
+    fn ca_certificate_never_changes() {
+        // Clients hold this certificate, so an upgrade of rcgen must not change it either.
+        let seed = "7858cd8ec6fd32c6f21b7668a224cc367645e4b76b0ba05047ac8f10332c13da";
+        let ca = Certificates::issued(&seed.parse().expect("a digest"), Vec::new()).expect("a CA");
+        assert_eq!(
+            Digest::of(ca.ca_pem().expect("a certificate").as_bytes()).to_string(),
+            "af41d83f7f7e7433c1dd18207f7fd9329ed55c4c1301e4e7883c37ad9698c989"
+        );
+    }
+
+    #[test]
     fn certificate_is_renewed_long_before_it_expires() {
         let mut certificates = issued(1);
         let first = certificates.load(day(10)).expect("issued");

@@ -58,6 +58,10 @@ impl ClusterSecret {
         self.derive("join secret")
     }
 
+    fn admin_token(&self) -> String {
+        self.derive("admin token").to_string()
+    }
+
     fn ca_seed(&self) -> Digest {
         self.derive("CA key")
     }
@@ -70,7 +74,7 @@ impl ClusterSecret {
 fn admin_token(config: &NodeConfig, secret: Option<&ClusterSecret>) -> Result<String, StartError> {
     match (&config.api.token_file, secret) {
         (Some(file), _) => read_token(file),
-        (None, Some(secret)) => Ok(secret.derive("admin token").to_string()),
+        (None, Some(secret)) => Ok(secret.admin_token()),
         (None, None) => Err(StartError::Setup("api.token_file is not set".to_owned())),
     }
 }
@@ -158,5 +162,29 @@ impl Credentials {
     /// Returns the certificate of the cluster's CA, if the API uses it.
     pub fn ca_pem(&self) -> Option<String> {
         self.certificates.as_ref()?.ca_pem()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::ClusterSecret;
+
+    /// Clients and other nodes hold these values, so no release may derive different ones.
+    #[test]
+    fn derived_credentials_never_change() {
+        let secret = ClusterSecret::new("0123456789abcdef0123456789abcdef\n").expect("long enough");
+        assert_eq!(
+            secret.admin_token(),
+            "092cbf59f4007960152aa1bb342f77da48983e0328e83069dec4461644fe2211"
+        );
+        assert_eq!(
+            secret.ca_seed().to_string(),
+            "7858cd8ec6fd32c6f21b7668a224cc367645e4b76b0ba05047ac8f10332c13da"
+        );
+        assert_eq!(
+            secret.join_secret().to_string(),
+            "fbd32dc38c1a6fbd12906517d15c50da68bc612c1aeee97ada81b10ccc236754"
+        );
+        assert_eq!(secret.cluster_id(), "quorate-2cce381812bb");
     }
 }

@@ -77,6 +77,8 @@ pub(super) struct Queue {
     space: Arc<Space>,
     /// Unwritten committed marks: at most one per group, at any commit rate.
     marks: BTreeMap<GroupId, Bytes>,
+    /// Whether the marks are to be written even without an operation.
+    are_marks_due: bool,
     pub(super) failed: Option<Arc<LogError>>,
     pub(super) closing: bool,
     ended: bool,
@@ -143,9 +145,13 @@ impl Queue {
         Ok(())
     }
 
+    pub(super) fn flush_marks(&mut self) {
+        self.are_marks_due = !self.marks.is_empty();
+    }
+
     pub(super) fn next(&mut self) -> NextStep {
         self.writing = 0;
-        if self.pending.is_empty() {
+        if self.pending.is_empty() && !self.are_marks_due {
             if !self.closing {
                 return NextStep::Nothing;
             }
@@ -164,6 +170,7 @@ impl Queue {
         // A mark must not overtake the entries that were submitted before it.
         let marks =
             if self.pending.is_empty() { std::mem::take(&mut self.marks) } else { BTreeMap::new() };
+        self.are_marks_due &= !self.marks.is_empty();
         NextStep::Batch(batch, marks)
     }
 }
@@ -216,6 +223,7 @@ impl Shared {
             writing: 0,
             space: Arc::clone(&space),
             marks: BTreeMap::new(),
+            are_marks_due: false,
             failed: None,
             closing: false,
             ended: false,

@@ -1,7 +1,7 @@
 //! `quorate node start`: creates a cluster, joins one, or restarts the node in a directory.
 
 use std::path::absolute;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use quorate_node::toml_file::Override;
@@ -26,16 +26,12 @@ const QUIET_JOIN: Duration = Duration::from_millis(500);
 /// Turns the flags into overrides, which follow those of the environment.
 fn overrides(args: &NodeStartArgs) -> anyhow::Result<Vec<Override>> {
     let secret_file = args.secret_file.as_deref().map(absolute).transpose()?;
+    let remove_after = args.remove_worker_after.map(|it| format!("{}ms", it.as_millis()));
     let flags = [
         ("--listen", "node", "listen", args.listen.clone()),
         ("--advertise", "node", "advertise", args.advertise.clone()),
         ("--label", "node", "labels", (!args.labels.is_empty()).then(|| args.labels.join(","))),
-        (
-            "--remove-worker-after",
-            "cluster",
-            "remove_worker_after_s",
-            args.remove_worker_after.clone(),
-        ),
+        ("--remove-worker-after", "cluster", "remove_worker_after_s", remove_after),
         ("--api-listen", "api", "listen", args.api_listen.clone()),
         ("--cluster", "cluster", "id", args.cluster.clone()),
         ("--shards", "cluster", "shards", args.shards.map(|shards| shards.to_string())),
@@ -93,7 +89,13 @@ pub(super) async fn prepare(
         let mut draft = dir.draft(args.name.as_deref()).map_err(explain)?;
         check_first_start(args, &dir, &draft, token.is_some())?;
         let listener = api::bind(&mut draft).await?;
-        let (startup, credentials) = (StartupState::default(), Credentials::provisional(&draft)?);
+        let mut credentials = Credentials::provisional(&draft)?;
+        // An unusable certificate must not cost an invitation.
+        if let Some(certificates) = &mut credentials.certificates {
+            let (_tls, pair) = api::load_tls(certificates)?;
+            pair.check_expiry(SystemTime::now()).map_err(anyhow::Error::msg)?;
+        }
+        let startup = StartupState::default();
         startup.set("joining the cluster");
         let health = async {
             tokio::time::sleep(QUIET_JOIN).await;

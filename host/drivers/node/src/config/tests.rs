@@ -87,7 +87,9 @@ fn valid_file_is_accepted() {
 /// A file that sets every table.
 fn complete() -> String {
     let agent = "[[agent]]\nname = \"a\"\nplugin = \"a.wasm\"\n[[supervisor]]\nagents = [\"a\"]";
-    format!("{GOOD}\n[raft]\n[discovery]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n")
+    format!(
+        "{GOOD}\n[raft]\n[gossip]\n[discovery]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n"
+    )
 }
 
 fn parsed(text: &str) -> NodeConfig {
@@ -115,7 +117,7 @@ fn valid_keys(text: &str) -> Vec<String> {
 
 #[test]
 fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
-    const COUNTS: [&str; 10] = [
+    const COUNTS: [&str; 13] = [
         "id",
         "voters",
         "shards",
@@ -126,9 +128,12 @@ fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
         "connections_max",
         "watches_max",
         "sessions_max",
+        "fanout",
+        "ttl",
+        "max_keys",
     ];
     let spellings = [
-        ("_ms", ["90000", "'90000'", "'1m30s'", "'90 s'", "'1.5m'"]),
+        ("_ms", ["45000", "'45000'", "'0m45s'", "'45 s'", "'0.75m'"]),
         ("_s", ["90", "'90'", "'1m30s'", "'90000ms'", "'1.5m'"]),
         ("_mib", ["1536", "'1536'", "'1536MiB'", "'1.5 GiB'", "'1610612736B'"]),
         ("_bytes", ["1536", "'1536'", "'1536B'", "'1.5 KiB'", "'1.536kB'"]),
