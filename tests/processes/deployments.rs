@@ -163,6 +163,7 @@ async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
     env.run("agent deploy dev-echo --every-node -n other", 0, "3 of 3");
     env.run("agent undeploy digger", 0, "is removed");
     env.run("agent undeploy digger", 3, "does not exist");
+    env.run("agent scale digger 1", 3, "`quorate agent deployments`");
     let agents = env.client.agents(&[], Consistency::Linearizable).await.expect("replies");
     assert!(
         agents.len() == 3 && agents.iter().all(|it| it.spec.namespace == "other"),

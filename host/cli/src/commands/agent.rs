@@ -234,6 +234,9 @@ fn fields(detail: &AgentDetail) -> Table {
     table.field("capabilities", agent.spec.capabilities.names().join(", "));
     table.field("leases", agent.leases);
     table.field("slots", agent.spec.slots);
+    if !agent.spec.hosted {
+        table.field("takes calls", if detail.options.calls { "yes" } else { "no" });
+    }
     for (name, values) in [("swarms", &detail.options.swarms), ("queues", &detail.options.queues)] {
         if !values.is_empty() {
             table.field(name, comma_list(values));
