@@ -7,6 +7,7 @@ mod values;
 
 mod council;
 mod data;
+mod deployments;
 mod fixture;
 mod plugins;
 mod recovery;

@@ -7,7 +7,7 @@ use super::data::{assert_directory, assert_keys, restore};
 use super::fixture::{Fixture, untar};
 use crate::harness::{TIMEOUT, http};
 
-const PHASES: [&str; 2] = ["snapshot", "log"];
+pub(super) const PHASES: [&str; 2] = ["snapshot", "log"];
 
 /// Registers a phase's first primary with the generator's exact body, and returns the response.
 async fn register(fixture: &Fixture, phase: &str, slots: u32) -> (u16, Value) {
@@ -21,7 +21,7 @@ async fn register(fixture: &Fixture, phase: &str, slots: u32) -> (u16, Value) {
     (response.status().as_u16(), response.json().await.expect("JSON"))
 }
 
-async fn assert_stored_state(fixture: &Fixture) {
+pub(super) async fn assert_stored_state(fixture: &Fixture) {
     let (http, responses) = (http(), fixture.responses());
     fixture.assert_routes(&["/v1/plugins", "/v1/policies"]).await;
     let policies = responses["/v1/policies"]["policies"].as_array().expect("a list");
