@@ -80,8 +80,8 @@ impl Cluster {
     }
 
     pub(crate) fn on_gossip(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: &[u8]) {
-        // A worker connects to a new member before it has applied that member's admission.
-        if cx.is_worker() && !cx.config.members.contains_key(&from) {
+        // A node can connect to a new member before it has applied that member's admission.
+        if !cx.config.members.contains_key(&from) {
             return;
         }
         if let Err(error) = self.gossip.handle_frame(cx.now.mono, from, frame) {

@@ -6,6 +6,9 @@
 //! no queue. After a lost frame or a silent server, the worker starts a new session, in which the
 //! server sends the system commands that the worker lacks, and all of its tasks.
 
+#[cfg(test)]
+mod samples;
+
 use std::time::Duration;
 
 use bytes::Bytes;

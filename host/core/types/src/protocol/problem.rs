@@ -208,8 +208,8 @@ impl From<RequestError> for Problem {
         if !is_in_doubt {
             return problem;
         }
-        let next = "check whether the call took effect; send idempotent=true if running it twice \
-                    is harmless";
+        let next = "check whether the call took effect; a call by capability is repeated for you \
+                    if you send idempotent=true";
         Self { retry_after_ms: None, next: next.to_owned(), ..problem }
     }
 }

@@ -514,6 +514,7 @@ fn control_frames_match_frozen_samples() {
     let request =
         |operation| ControlFrame::Request { id: 1, group: Some(GROUP), operation, timeout_ms: 500 };
     frames.extend(wrap("request", operations, request));
+    frames.extend(wrap("mirror", crate::cluster::MirrorFrame::samples(), ControlFrame::Mirror));
     let response = |result| ControlFrame::Response { id: 1, result };
     frames.extend(wrap("response", results, |done| response(Ok(done))));
     frames.extend(wrap("error", failures, |error| response(Err(error))));
