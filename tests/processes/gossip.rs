@@ -1,4 +1,4 @@
-//! Gossip keys on real servers and workers: the routes, the commands, and life without a quorum.
+//! Gossip keys on real servers and workers: the routes, the commands, and operation without a quorum.
 //! `chaos/gossip.rs` has the partition.
 
 use quorate_client::{Client, GossipStream};

@@ -360,7 +360,7 @@ async fn outline(walk: &Walk, node: usize, path: &str) -> (u16, String, Vec<Stri
         let mut fields = Vec::new();
         if kind.contains("json") {
             let body: serde_json::Map<_, _> = response.json().await.expect("an object");
-            // Only a member of the council has a seat in it.
+            // Only a council member reports `seat`.
             fields.extend(body.keys().filter(|name| *name != "seat").cloned());
         } else if kind != "text/event-stream" {
             response.bytes().await.expect("the whole body");

@@ -1,4 +1,4 @@
-//! What an operator relies on: probes during a start, `node check`, variables and TLS files.
+//! Operating a node: probes during a start, `node check`, variables and TLS files.
 
 use std::fs;
 use std::io::{Read as _, Write as _};

@@ -55,7 +55,7 @@ pub struct StreamSession(Arc<SessionShared>);
 struct SessionShared {
     commands: mpsc::Sender<Command>,
     kv_permits: Semaphore,
-    /// Half of the node's limit, so that exchanges on the same stream always find room.
+    /// Half of the node's limit, so that exchanges on the same stream always fit.
     call_permits: Semaphore,
     next: AtomicU64,
     disconnected: watch::Receiver<()>,

@@ -29,7 +29,7 @@ use crate::server::access::Access;
 use crate::server::ownership::Resource;
 use crate::server::{Api, ApiResult, Input, only, reply};
 
-/// The content of one request to the node: half a log command, which leaves room for the rest.
+/// The content of one request to the node: half a log command, which leaves space for the rest.
 const BATCH_BYTES: usize = 1 << 20;
 
 pub(crate) async fn reply(input: &Input) -> ApiResult {

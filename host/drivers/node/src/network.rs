@@ -40,7 +40,7 @@ impl StartupState {
         self.0.lock().step = Some(step.into());
     }
 
-    /// What the node waits for, and why each missing peer cannot be reached.
+    /// The condition that the node waits for, and why each missing peer cannot be reached.
     pub fn reason(&self) -> String {
         let progress = self.0.lock();
         let mut reason = progress.step.as_deref().unwrap_or("reading the configuration").to_owned();

@@ -206,8 +206,8 @@ impl Outgoing {
         let sent = self.table.get_mut(&message)?;
         match &mut sent.state {
             State::Broadcast(broadcast) => {
-                let room = BYTES_MAX.saturating_sub(self.bytes);
-                let bytes = broadcast.on_outcome(cx, (from, agent), outcome, room);
+                let bytes_left = BYTES_MAX.saturating_sub(self.bytes);
+                let bytes = broadcast.on_outcome(cx, (from, agent), outcome, bytes_left);
                 sent.bytes += bytes;
                 self.bytes += bytes;
                 self.advance(cx, message);

@@ -72,14 +72,14 @@ impl Broadcast {
         cx: &Ctx<'_>,
         (node, agent): (NodeId, AgentId),
         outcome: MemberOutcome,
-        room: usize,
+        bytes_left: usize,
     ) -> usize {
         if self.has_enough() || self.awaited.get(&agent) != Some(&node) {
             return 0;
         }
         self.awaited.remove(&agent);
         let bytes = outcome.bytes();
-        let fits = bytes <= room && self.reply_bytes + bytes <= BROADCAST_REPLY_BYTES_MAX;
+        let fits = bytes <= bytes_left && self.reply_bytes + bytes <= BROADCAST_REPLY_BYTES_MAX;
         let (result, error) = match outcome {
             MemberOutcome::Refused(refusal) => {
                 self.report.delivered -= 1;

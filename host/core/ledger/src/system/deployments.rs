@@ -37,7 +37,7 @@ pub const REPLICA_STOPPED: &str = "its deployment stopped it";
 const DEPLOYMENTS_MAX: usize = 2048;
 /// Replicas that all deployments together may ask for by number: half of the agent registry.
 const TOTAL_REPLICAS_MAX: u32 = 32_768;
-/// Leaves room for a replica's number within an agent's name.
+/// Leaves space for a replica's number within an agent's name.
 const NAME_BYTES_MAX: usize = 120;
 const WEIGHT_MAX: u32 = 1_000_000;
 /// Grants, and HTTP hosts, of one deployment.

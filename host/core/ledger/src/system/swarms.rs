@@ -73,7 +73,7 @@ impl SwarmIndex {
     }
 
     /// Checks that a swarm can take `joining` more members, after `founded` new swarms before it.
-    fn check_room(
+    fn check_limits(
         &self,
         key: &SwarmKey,
         joining: usize,
@@ -145,7 +145,7 @@ impl System {
         let mut founded = 0;
         for key in options.swarms.iter().map(|name| key_of(&spec.namespace, name)) {
             let joining = usize::from(!id.is_some_and(|id| self.is_member(&key, id)));
-            self.swarms.check_room(&key, joining, &mut founded)?;
+            self.swarms.check_limits(&key, joining, &mut founded)?;
         }
         Ok(options)
     }
@@ -210,7 +210,7 @@ impl System {
             check_swarms(&names)?;
         }
         let joining = agents.iter().filter(|agent| !self.is_member(key, agent.id)).count();
-        self.swarms.check_room(key, joining, &mut 0)
+        self.swarms.check_limits(key, joining, &mut 0)
     }
 
     fn set_member(&mut self, agent: &Agent, swarm: &str, is_member: bool) {

@@ -41,7 +41,7 @@ pub enum JoinCredential {
     },
 }
 
-/// What a new member needs to start.
+/// The data that a new member needs to start.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Welcome {
     /// The cluster id.
@@ -299,7 +299,7 @@ impl Applicant<'_> {
     }
 }
 
-/// What this node gives to those that it admits.
+/// The settings that this node gives to the nodes that it admits.
 pub(crate) struct JoinOffer {
     pub(crate) cluster: String,
     pub(crate) shards: u16,

@@ -102,7 +102,9 @@ impl<RT: AsyncRuntime, W: Network> Client<RT, W> {
                     Ok(Some(Message::End(Some(error)))) => return Err(error),
                     Ok(_) => {}
                     Err(_elapsed) => {
-                        return Err(RequestError::Timeout(format!("node {server} did not respond")));
+                        return Err(RequestError::Timeout(format!(
+                            "node {server} did not respond"
+                        )));
                     }
                 }
             }
