@@ -115,7 +115,9 @@ impl Leader {
             Proposal::Adopt => led.adopting = false,
             Proposal::Sweep => led.sweeping = false,
             Proposal::NodeDown(node) => {
-                _ = led.declaring_down.insert(node, cx.now.mono + REPROPOSE_DELAY)
+                // Raft may reject the first proposal of a new leader, which is often this one.
+                let delay = if result.is_ok() { REPROPOSE_DELAY } else { Duration::ZERO };
+                led.declaring_down.insert(node, cx.now.mono + delay);
             }
             Proposal::KvExpire(leases) if result.is_ok() => led.kv_leases.on_expired(&leases),
             // A failed KV expiry, or an earlier one, may still commit. So the leases stay closed to

@@ -197,3 +197,23 @@ fn gossip_records_of_unknown_agents_are_swept() {
     env.advance(125 * SECOND);
     assert!(!is_gossiped(&env));
 }
+
+#[test]
+fn new_leader_soon_repeats_a_rejected_proposal_that_a_node_is_down() {
+    let (mut env, node) = (follower(3), NodeId(2));
+    let up = quorate_ledger::NodeUp { node, name: "n2".to_owned(), api: None, shards: 1, boot: 1 };
+    env.apply(SystemCommand::NodeUp(up));
+    env.kill_peer(2);
+    env.held = Some(Vec::new());
+    env.follow(Some(1), 3);
+    let rejected = env.held.take().expect("held");
+    assert!(!rejected.is_empty());
+    for effect in rejected {
+        let Effect::Propose(ticket, ..) = effect else { continue };
+        env.feed(Input::Proposed(ticket, Err(crate::LogFailure::NotLeader)));
+    }
+    let is_down = |env: &Harness| env.ledger().node(node).is_some_and(|it| it.down.is_some());
+    assert!(!is_down(&env));
+    env.advance(Duration::from_millis(50));
+    assert!(is_down(&env));
+}
