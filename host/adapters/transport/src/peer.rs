@@ -57,6 +57,8 @@ pub(crate) struct Timeouts {
     pub(crate) probe: Duration,
     /// A connection that lasted this long resets the backoff.
     pub(crate) steady: Duration,
+    /// The interval between pings, and so the longest silence of a healthy connection.
+    pub(crate) ping: Duration,
 }
 
 pub(crate) struct PeerTask<I> {

@@ -186,7 +186,7 @@ impl<I: Inbox> PeerTasks<I> {
             inbox: self.inbox.clone(),
             statuses: statuses.clone(),
             backoff: Backoff::new(first, max, dials_first, self.rng.fork()),
-            timeouts: Timeouts { handshake, probe, steady: max },
+            timeouts: Timeouts { handshake, probe, steady: max, ping: options.ping.interval },
             run_state: run_state_rx,
             lost_at: None,
             reported_up: false,

@@ -11,9 +11,9 @@ use crate::peer::Timeouts;
 use crate::peer::probe::{Probe, probe};
 use crate::peer::session::LastReceived;
 
-/// The silence after which a connection's path is probed. Members exchange a frame every second
-/// even across sites, and TCP itself recovers quickly from a shorter outage.
-const SILENCE_MAX: Duration = Duration::from_millis(1_200);
+/// A connection's path is probed once a ping is this late. TCP itself recovers quickly from a
+/// shorter outage.
+const LATE: Duration = Duration::from_millis(200);
 /// The interval between probes during an outage, which bounds the delay of noticing its end.
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -42,14 +42,15 @@ async fn repeat(address: SocketAddr, limit: Duration) -> Probe {
 /// Returns once a connection is still silent although an outage of its path has ended. A frozen
 /// peer is no outage, because its operating system accepts connections.
 pub(crate) async fn outlasted(address: SocketAddr, timeouts: Timeouts, last: Arc<LastReceived>) {
+    let silence_max = timeouts.ping + LATE;
     loop {
-        if let Some(wait) = SILENCE_MAX.checked_sub(last.silence()) {
+        if let Some(wait) = silence_max.checked_sub(last.silence()) {
             sleep(wait + Duration::from_millis(1)).await;
         } else if probe(address, timeouts.probe).await != Probe::NoAnswer {
-            sleep(SILENCE_MAX).await;
+            sleep(silence_max).await;
         } else {
             answer(address, timeouts).await;
-            if last.silence() > SILENCE_MAX {
+            if last.silence() > silence_max {
                 return;
             }
         }
@@ -75,7 +76,7 @@ mod tests {
             waiting.push(stream);
         }
         let limit = Duration::from_secs(5);
-        let timeouts = Timeouts { handshake: limit, probe: limit, steady: limit };
+        let timeouts = Timeouts { handshake: limit, probe: limit, steady: limit, ping: limit };
         let mut answer = std::pin::pin!(answer(address, timeouts));
         assert!(timeout(2 * PROBE_INTERVAL, &mut answer).await.is_err());
         drop(listener);
