@@ -154,6 +154,8 @@ fn invited_nodes_form_a_cluster_and_bad_tokens_change_nothing() {
     fs::write(machine.path("token"), format!("\u{feff}{token}\r\n")).expect("writable");
     let file = machine.path("token").display().to_string();
     let _second = machine.start(&b, &["--join-file", &file], 2);
+    // A node that has only just joined already knows the feature level.
+    machine.run(&format!("token create early --role viewer --url https://{}", b.api));
     assert_eq!(third.first_json()["node"], 3);
     machine.refused(&late, &["--join", &token], 5, "used");
     assert_eq!(fs::read_dir(machine.path("late")).expect("exists").count(), 0);

@@ -34,6 +34,9 @@ const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_IN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same for a worker that has no usable credentials.
 const FIRST_CHECK_IN_TIMEOUT: Duration = Duration::from_secs(15);
+/// Time that a new node waits to be ready before it serves requests.
+const FIRST_READY_TIMEOUT: Duration = Duration::from_secs(10);
+const READY_INTERVAL: Duration = Duration::from_millis(10);
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A node's id and URL, printed once it accepts requests or its config has passed the check.
@@ -166,6 +169,20 @@ async fn notify_status(startup: &StartupState) -> Infallible {
     }
 }
 
+/// A new node does not know the cluster's feature level until it is ready, and would refuse the
+/// first commands of a script, such as `cluster invite`.
+async fn wait_until_ready(node: &Node, startup: &StartupState) {
+    let service = node.service();
+    let ready = async {
+        while let (Err(reason), None) = (service.ready(), node.failure()) {
+            startup.set(reason);
+            tokio::time::sleep(READY_INTERVAL).await;
+        }
+    };
+    // A node that takes longer answers requests as well as it can.
+    tokio::time::timeout(FIRST_READY_TIMEOUT, ready).await.ok();
+}
+
 async fn serve(
     Prepared { config, credentials, listener, dir }: Prepared,
     faults: &Faults,
@@ -187,6 +204,7 @@ async fn serve(
             return Ok(());
         }
     };
+    let is_new = dir.as_ref().is_some_and(|dir| !dir.has_started());
     match (dir, ca_pem) {
         (Some(dir), _) => dir.mark_started()?,
         (None, Some(pem)) => {
@@ -195,6 +213,9 @@ async fn serve(
             }
         }
         (None, None) => {}
+    }
+    if is_new {
+        wait_until_ready(&node, &startup).await;
     }
     server.attach(Arc::clone(service.get_or_init(|| node.service())));
     tracing::info!(node = %config.id(), api = %config.api.listen, "node started");

@@ -132,8 +132,7 @@ impl NodeDirectory {
                 ));
             }
         }
-        if !config.is_worker() && self.dir.join(STARTED).exists() && !config.node.data_dir.exists()
-        {
+        if !config.is_worker() && self.has_started() && !config.node.data_dir.exists() {
             return refuse(format!(
                 "the data directory {} is missing. Put it back, finish an interrupted restore, or \
                  remove this member from the cluster and join again with an empty --dir",
@@ -329,6 +328,11 @@ impl NodeDirectory {
             write(&self.dir.join("admin-token"), token, PRIVATE)?;
         }
         Ok(())
+    }
+
+    /// Whether the node has started from this directory before.
+    pub fn has_started(&self) -> bool {
+        self.dir.join(STARTED).exists()
     }
 
     /// Records that the node has started from this directory.
