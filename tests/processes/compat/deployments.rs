@@ -1,27 +1,24 @@
 //! The data directories and the backup of a cluster at feature level 14: tokens, invitations, worker
 //! nodes, deployments and swarms, both in snapshots and in the log after them.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::data::{assert_keys, restore};
-use super::fixture::{Fixture, assert_contains, untar};
+use super::fixture::{Fixture, untar};
 use super::recovery::{PHASES, assert_stored_state};
 use crate::harness::{TIMEOUT, http, until};
 
 async fn assert_additions(fixture: &Fixture) {
     fixture.assert_routes(&["/v1/tokens"]).await;
-    let tokens = std::fs::read_to_string(fixture.file("issued-tokens")).expect("in the archive");
-    assert_eq!(tokens.lines().count(), PHASES.len());
-    for token in tokens.lines() {
+    let additions = std::fs::read(fixture.file("additions.json")).expect("in the archive");
+    let additions: Value = serde_json::from_slice(&additions).expect("JSON");
+    for phase in PHASES {
+        let token = additions[phase]["token"].as_str().expect("a token");
         for (namespace, status) in [("team", 200), ("default", 403)] {
             let url = format!("{}/v1/tasks?namespace={namespace}", fixture.cluster.urls()[0]);
             let response = http().get(url).bearer_auth(token).send().await.expect("a response");
             assert_eq!(response.status(), status);
         }
-    }
-    let agents = fixture.get(&http(), &fixture.cluster.urls()[0], "/v1/agents").await;
-    let agents = agents["agents"].as_array().expect("a list");
-    for phase in PHASES {
         let deployment = |name| fixture.run(&format!("agent deployments {phase}-{name}"));
         until("the replicas run", || (deployment("running")["running"] == 2).then_some(()));
         assert_eq!(deployment("waiting")["state"], "waiting");
@@ -29,10 +26,10 @@ async fn assert_additions(fixture: &Fixture) {
             let members = fixture.run(&format!("swarm members {phase}"));
             (members["leader"]["name"] == "echo-1").then_some(())
         });
-        let external = agents.iter().find(|agent| agent["name"] == format!("{phase}-options"));
         let options =
             json!({ "calls": true, "queues": [phase], "swarms": [format!("{phase}-external")] });
-        assert_contains(external.expect("registered"), &options, phase);
+        let route = format!("/v1/agents/{}", additions[phase]["agent"]);
+        fixture.assert_served(&http(), &route, &options).await;
     }
 }
 

@@ -6,8 +6,6 @@
 
 mod ca_key;
 
-mod ca_key;
-
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 

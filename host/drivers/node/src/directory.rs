@@ -68,12 +68,6 @@ impl From<StartError> for SetupError {
     }
 }
 
-impl From<StartError> for SetupError {
-    fn from(error: StartError) -> Self {
-        Self::Start(Box::new(error))
-    }
-}
-
 fn refuse<T>(reason: String) -> Result<T, SetupError> {
     Err(StartError::Setup(reason).into())
 }
