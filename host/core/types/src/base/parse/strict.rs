@@ -4,8 +4,8 @@
 //! in one case only. This adapter refuses the first and allows any case, at every depth. It cannot
 //! see inside the values that serde buffers: untagged, internally tagged and flattened ones.
 //!
-//! Where the format lets the visitor decide, as TOML does, a whole number or a boolean may also be
-//! text, as it is in an environment variable.
+//! In TOML and other formats that leave type checks to the visitor, an integer or a boolean may also
+//! be given as a string, because environment variables are strings.
 
 use std::cell::Cell;
 use std::fmt;
@@ -40,7 +40,7 @@ enum Expects {
 }
 
 impl Expects {
-    /// What a deserializer's method adds to what its caller expects.
+    /// Returns `added`, the expectation of a deserializer method, unless it accepts any value.
     const fn or(self, added: Self) -> Self {
         if matches!(added, Self::Any) { self } else { added }
     }
