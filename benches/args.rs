@@ -41,3 +41,12 @@ pub fn number(flag: &str, default: u64) -> u64 {
     let given = value(flag);
     given.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{flag} {text}")))
 }
+
+/// The numeric value of this flag. Its default is `once` in a smoke test, and otherwise `full`.
+///
+/// # Panics
+/// If the value is not a number.
+pub fn size(flag: &str, once: usize, full: usize) -> usize {
+    let given = list(flag).and_then(|mut values| values.pop());
+    given.unwrap_or(if runs_once() { once } else { full })
+}

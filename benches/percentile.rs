@@ -7,6 +7,13 @@ pub fn percentile<T: Copy>(ascending: &[T], percent: usize) -> Option<T> {
     ascending.get(rank.min(ascending.len()).checked_sub(1)?).copied()
 }
 
+/// The 50th percentile of values in any order. NaN if there are none, which a table prints as a dash.
+pub fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_unstable_by(f64::total_cmp);
+    percentile(&values, 50).unwrap_or(f64::NAN)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -21,5 +28,6 @@ mod tests {
         assert_eq!(percentile(&[7, 9], 99), Some(9));
         assert_eq!(percentile(&[7], 0), Some(7));
         assert_eq!(percentile::<u32>(&[], 50), None);
+        assert_eq!(median([3.0, 9.0, 1.0]), 3.0);
     }
 }

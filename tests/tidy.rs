@@ -25,6 +25,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("host/adapters/wasm", &["types", "policy"]),
     ("host/adapters/http-egress", &["types"]),
     ("host/adapters/registry", &["types"]),
+    ("host/adapters/otlp", &["types"]),
     (
         "host/drivers/runtime",
         &["types", "policy", "gossip", "ledger", "kernel", "dispatch", "storage", "raft"],
@@ -47,6 +48,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "transport",
             "wasm",
             "http-egress",
+            "otlp",
         ],
     ),
     (
@@ -82,7 +84,10 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("wasmparser", &["wasm"]),
     ("wit-component", &["wasm"]),
     ("axum", &["api"]),
-    ("reqwest", &["client"]),
+    ("reqwest", &["client", "otlp"]),
+    ("opentelemetry", &["otlp"]),
+    ("opentelemetry-otlp", &["otlp"]),
+    ("opentelemetry_sdk", &["otlp"]),
     ("rustls", &["http-egress", "registry", "api", "client"]),
     ("hyper-rustls", &["http-egress"]),
     ("clap", &["cli"]),

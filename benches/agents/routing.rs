@@ -45,6 +45,7 @@ fn call(capability: &str) -> CallSpec {
         deadline_ms: 10_000,
         idempotent: false,
         trace: TraceId::default(),
+        parent: None,
         key: None,
         broadcast: None,
     }

@@ -23,6 +23,7 @@ use crate::cluster::{BenchCluster, TIMEOUT, program};
 use crate::harness::{agent, until_async};
 use crate::nats::Nats;
 
+const SUBJECT: &str = "swarm";
 const MEMBERS: u64 = 60;
 const BODY: [u8; 64] = [b'x'; 64];
 const WINDOWS: [u64; 2] = [1, 128];
@@ -62,29 +63,34 @@ impl Deliveries {
 }
 
 async fn nats_rates(time: Duration) -> Option<Vec<f64>> {
-    let (nats, deliveries) = (Nats::start()?, Arc::new(Deliveries::default()));
+    let (nats, deliveries) = (Nats::start(false)?, Arc::new(Deliveries::default()));
     let mut subscribers = JoinSet::new();
     for number in 0..MEMBERS {
         let mut connection = nats.connect(usize::try_from(number).unwrap()).await;
-        connection.subscribe().await;
+        connection.subscribe(&format!("{SUBJECT} 1"));
         let deliveries = Arc::clone(&deliveries);
         subscribers.spawn(async move {
             loop {
-                deliveries.add(connection.receive(BODY.len()).await);
+                connection.receive().await.unwrap();
+                let more = std::iter::from_fn(|| connection.buffered()).count();
+                deliveries.add(1 + more as u64);
             }
         });
     }
     let mut publisher = nats.connect(0).await;
+    let mut publish = async |count: u64| {
+        publisher.publish(SUBJECT.as_bytes(), "", &BODY, count.try_into().unwrap());
+        publisher.flush().await.unwrap();
+    };
     until_async("the subscriptions reach every server", async || {
-        publisher.publish(&BODY, 1).await;
+        publish(1).await;
         tokio::time::sleep(Duration::from_millis(300)).await;
         (deliveries.count.swap(0, Ordering::Relaxed) == MEMBERS).then_some(())
     })
     .await;
     let mut rates = Vec::new();
     for window in WINDOWS {
-        let send = async |count: u64| publisher.publish(&BODY, count.try_into().unwrap()).await;
-        rates.push(deliveries.rate(window, time, send).await);
+        rates.push(deliveries.rate(window, time, &mut publish).await);
     }
     subscribers.shutdown().await;
     Some(rates)

@@ -20,7 +20,10 @@ mod harness;
 mod leader;
 #[path = "../../host/core/gossip/src/tests/mesh.rs"]
 mod mesh;
+#[path = "../raw/nats.rs"]
 mod nats;
+#[path = "../raw/socket.rs"]
+mod socket;
 
 use std::time::Duration;
 

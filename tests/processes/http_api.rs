@@ -88,6 +88,8 @@ impl Walk {
             ("agents", "agents", &["id", "incarnation"]),
             ("deployments", "deployments", &["name", "desired"]),
             ("swarms", "swarms", &["name"]),
+            ("queues", "queues", &["name", "paused"]),
+            ("schedules", "schedules", &["name", "paused", "created"]),
             ("kv", "keys", &["key", "modified"]),
             ("leases", "leases", &["lease"]),
             ("locks", "seats", &["name", "holder"]),
@@ -208,6 +210,29 @@ async fn deployments_and_swarms(walk: &mut Walk) {
     walk.plain(&change("join", "x")).await;
     walk.write("POST /v1/swarms/{name}/leave", &change("leave", "x"), ["x", "other"]).await;
     walk.plain(&change("join", "x")).await;
+}
+
+async fn queues_and_schedules(walk: &mut Walk) {
+    let add = |name: &str| {
+        let body = json!({ "name": name, "cron": "0 0 0 1 1 * 2999", "paused": true, "task": {} });
+        format!("POST /v1/schedules {body}")
+    };
+    walk.write("POST /v1/schedules", &add("x"), ["2999", "2998"]).await;
+    for name in ["one", "two", "gone"] {
+        walk.plain(&add(name)).await;
+    }
+    walk.write("DELETE /v1/schedules/{name}", "DELETE /v1/schedules/gone", ["gone", "one"]).await;
+    walk.plain(&add("gone")).await;
+    for (route, name, undo) in [
+        ("POST /v1/queues/{name}/pause", "one", ["pause", "resume"]),
+        ("POST /v1/queues/{name}/resume", "two", ["resume", "pause"]),
+        ("POST /v1/schedules/{name}/pause", "one", ["pause", "resume"]),
+        ("POST /v1/schedules/{name}/resume", "two", ["resume", "pause"]),
+    ] {
+        let request = route.replace("{name}", name);
+        walk.write(route, &request, undo).await;
+        walk.plain(&request.replace(undo[0], undo[1])).await;
+    }
 }
 
 async fn gossip_keys(walk: &mut Walk) {
@@ -437,6 +462,7 @@ async fn walk_every_route(at_worker: bool) {
     walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
     tasks_and_agents(&mut walk).await;
     deployments_and_swarms(&mut walk).await;
+    queues_and_schedules(&mut walk).await;
     gossip_keys(&mut walk).await;
     keys_and_locks(&mut walk).await;
     administration(&mut walk, &silent).await;

@@ -73,7 +73,12 @@ fn samples(page: &str) -> BTreeMap<String, f64> {
         } else {
             let (sample, value) = line.rsplit_once(' ').expect("a sample and its value");
             let name = sample.split('{').next().expect("a name");
-            let kind = kinds.get(name).unwrap_or_else(|| panic!("`{line}` has no family"));
+            let histogram = ["_bucket", "_sum", "_count"]
+                .iter()
+                .find_map(|suffix| kinds.get(name.strip_suffix(suffix)?))
+                .filter(|kind| *kind == "histogram");
+            let kind = kinds.get(name).or(histogram);
+            let kind = kind.unwrap_or_else(|| panic!("`{line}` has no family"));
             assert_eq!(name.ends_with("_total"), kind == "counter", "{line}");
             samples.insert(sample.to_owned(), value.parse().expect("a number"));
         }
@@ -102,6 +107,7 @@ async fn every_subsystem_exports_well_formed_metrics() {
         deadline_ms: 60_000,
         idempotent: true,
         trace: quorate_types::TraceId(1),
+        parent: None,
         key: None,
         broadcast: None,
     };
@@ -111,6 +117,8 @@ async fn every_subsystem_exports_well_formed_metrics() {
     let after = samples(&api.metrics());
     let grew = |name: &str| after[name] - before[name];
     assert!(grew("quorate_log_syncs_total") >= 1.0, "a submit is fsynced");
+    assert!(grew("quorate_fsync_seconds_count") >= 1.0);
+    assert!(after["process_open_fds"] > 0.0 && after["process_start_time_seconds"] > 1e9);
     assert!(grew("quorate_log_written_bytes_total") > 0.0);
     assert!(grew("quorate_raft_committed_index{group=\"g0\"}") >= 1.0);
     assert!(grew("quorate_calls_total") == 1.0);

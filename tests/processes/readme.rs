@@ -13,7 +13,9 @@ fn repository() -> PathBuf {
 fn tour(readme: &str) -> Vec<&str> {
     let section = readme.split("\n## ").find(|section| section.starts_with("Five-minute tour"));
     let blocks = section.expect("the README has a tour").split("```sh\n").skip(1);
-    blocks.flat_map(|block| block.lines().take_while(|line| *line != "```")).collect()
+    let blocks = blocks.filter_map(|rest| rest.split("```").next());
+    // The Python worker needs a package registry, so the Python client's tests run its block.
+    blocks.filter(|block| !block.contains("worker.py")).flat_map(str::lines).collect()
 }
 
 #[test]

@@ -134,6 +134,8 @@ async fn swarm_spans_servers_workers_and_external_members() {
         assert_eq!(got, status, "{path}: {problem}");
     }
     assert_eq!(cli("swarm broadcast unknown --input x").0, Some(3));
+    let (status, problem) = post(&cluster, "swarms/unknown/call?deadline_ms=1", "x").await;
+    assert_eq!(status, 404, "{problem}");
     assert!(cli("swarm broadcast team --input x --replies").1.contains("delivered to 6 of 6"));
 
     // An external leader loses its connection, and then a hosted leader loses its node.

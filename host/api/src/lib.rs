@@ -5,15 +5,16 @@
 //! A request is checked, in order, against the host allow-list (which blocks DNS rebinding), its
 //! bearer token, and its row of the route table, which starts with the role. `/healthz` and
 //! `/readyz` need no token and accept any host. Bodies have size and time limits. Connections,
-//! streams and blob bytes in flight are bounded.
+//! streams and blob bytes in flight are bounded, and new work passes admission control.
 //!
-//! `/v1` is not stable yet, as `GET /v1` states.
+//! `/v1` is stable. Its OpenAPI document is derived from the route table and the handlers' types.
 
 #![forbid(unsafe_code)]
 
 mod routes;
 mod serve;
 mod server;
+mod ui;
 
 pub use serve::{ServeError, Startup, Tls, TlsError, serve, serve_starting};
 pub use server::options::{ApiOptions, Secret};

@@ -8,6 +8,7 @@ mod calls;
 mod council;
 mod dead_letters;
 mod deployments;
+mod direct;
 mod events;
 mod exchange;
 mod gossip;
@@ -16,10 +17,15 @@ mod kv_conditions;
 mod kv_watch;
 mod leases;
 mod locks;
+mod mcp;
 mod membership;
 mod node;
+mod openapi;
+mod parameters;
 mod plugins;
 mod policies;
+mod queues;
+mod schedules;
 mod stream;
 mod stream_access;
 mod stream_work;
@@ -29,6 +35,7 @@ mod table;
 mod task_watch;
 mod tasks;
 mod tokens;
+mod whoami;
 
 use std::sync::Arc;
 
@@ -38,6 +45,8 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::on;
 use quorate_types::problem::{Problem, ProblemKind};
 
+pub(crate) use self::direct::Direct;
+pub(crate) use self::node::Health;
 use crate::server::input::dispatch;
 use crate::server::middleware::middleware;
 use crate::server::{ApiError, Shared};
@@ -58,10 +67,13 @@ pub(crate) fn router(api: Shared) -> Router {
     let mut router = Router::new();
     for route in table::ROUTES {
         let handler =
-            move |State(api): State<Shared>, request: Request| dispatch(route, api, request);
+            move |State(api): State<Shared>, request: Request| dispatch(route, api, request, None);
         router = router.route(route.path, on(route.method.filter(), handler));
     }
+    let rest = router.clone().layer(from_fn_with_state(Arc::clone(&api), middleware));
+    router = router.route(mcp::PATH, mcp::endpoint(rest.with_state(Arc::clone(&api))));
     router
+        .merge(crate::ui::router())
         .fallback(no_route)
         .method_not_allowed_fallback(no_method)
         .layer(from_fn_with_state(Arc::clone(&api), middleware))

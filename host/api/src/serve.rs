@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use axum::body::Body;
 use axum::http::header::{CONNECTION, HeaderValue};
 use axum::response::Response;
 use futures::FutureExt as _;
@@ -29,7 +30,6 @@ use tokio::task::JoinSet;
 use self::startup::Routes;
 pub use self::startup::Startup;
 pub use self::tls::{Tls, TlsError};
-use crate::routes::router;
 use crate::server::connection::{ConnectionBudget, Slot, over_budget};
 use crate::server::id_generator::IdGenerator;
 use crate::server::options::ApiOptions;
@@ -109,7 +109,7 @@ async fn accept_loop(
             biased;
             () = &mut shutdown => break,
             api = &mut started => {
-                routes.open(router(Arc::new(api)));
+                routes.open(Arc::new(api));
                 continue;
             }
             accepted = accept(&listener, &budget) => accepted,
@@ -165,9 +165,25 @@ fn http() -> http1::Builder {
 async fn respond(
     routes: Arc<Routes>,
     slot: Arc<Slot>,
+    request: Request<Incoming>,
+) -> Result<Response, Infallible> {
+    let found = routes.direct().and_then(|all| all.find(request.method(), request.uri().path()));
+    let mut response = match found {
+        Some(found) => found.answer(&slot, request.map(Body::new)).await,
+        None => through_router(&routes, Arc::clone(&slot), request).await?,
+    };
+    if slot.is_surplus() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    Ok(response)
+}
+
+async fn through_router(
+    routes: &Routes,
+    slot: Arc<Slot>,
     mut request: Request<Incoming>,
 ) -> Result<Response, Infallible> {
-    request.extensions_mut().insert(Arc::clone(&slot));
+    request.extensions_mut().insert(slot);
     let router = match routes.router() {
         Some(router) => Ok(router),
         None => {
@@ -175,14 +191,10 @@ async fn respond(
             routes.wait(&path).await
         }
     };
-    let mut response = match router {
-        Ok(router) => TowerToHyperService::new(router).call(request).await?,
-        Err(response) => *response,
-    };
-    if slot.is_surplus() {
-        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    match router {
+        Ok(router) => TowerToHyperService::new(router).call(request).await,
+        Err(response) => Ok(*response),
     }
-    Ok(response)
 }
 
 struct Connection {

@@ -1,6 +1,8 @@
 //! Infrastructure shared by all routes: state, middleware, errors and request parsing.
 
 pub(crate) mod access;
+pub(crate) mod admission;
+pub(crate) mod answer;
 pub(crate) mod body;
 pub(crate) mod connection;
 pub(crate) mod error;
@@ -10,6 +12,7 @@ pub(crate) mod idempotency;
 pub(crate) mod input;
 pub(crate) mod metrics;
 pub(crate) mod middleware;
+pub(crate) mod operation;
 pub(crate) mod options;
 pub(crate) mod outbox;
 pub(crate) mod ownership;
@@ -17,6 +20,7 @@ pub(crate) mod params;
 pub(crate) mod preconditions;
 pub(crate) mod request_id;
 pub(crate) mod route;
+pub(crate) mod spans;
 pub(crate) mod sse;
 pub(crate) mod state;
 

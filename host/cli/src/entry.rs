@@ -10,10 +10,10 @@ use clap::error::{ContextKind, ContextValue};
 use crate::args::cluster::ClusterCommand;
 use crate::args::run::NodeCommand;
 use crate::args::{Cli, Command, Scope};
-use crate::commands::{self, cluster, demo, dev, node, plugin, sim, storage};
+use crate::commands::{self, cluster, demo, dev, manual, node, plugin, sim, storage};
 use crate::exit::{CHECK_NODES, Exit, classify, classify_with, report};
 use crate::launch::Launch;
-use crate::output::{Output, escape, notice_lines, redact, warn};
+use crate::output::{Output, escape, notice_lines, progress, redact, warn};
 use crate::process::supervisor;
 use crate::{deadline, logging};
 
@@ -80,7 +80,12 @@ fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
     if let Some(limit) = cli.time_limit() {
         deadline::start(limit, &cli.command)?;
     }
-    let result = dispatch(cli, launch, Output::new(cli.global.output));
+    let output = Output::new(cli.global.output);
+    // Servers log to the terminal, and the demo draws on it.
+    if !output.is_json() && cli.command.scope() != Scope::Server {
+        progress::enable();
+    }
+    let result = dispatch(cli, launch, output);
     // At the limit, a server shuts down as it does on SIGTERM.
     if cli.command.scope() == Scope::Server && deadline::has_passed() {
         return Err(deadline::error());
@@ -104,6 +109,8 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         Command::Demo(args) => demo::run(args, launch, output),
         Command::Sim(cmd) => sim::run(cmd, launch, output),
         Command::Plugin(cmd) => plugin::run(cmd, &cli.global, launch, output),
+        Command::Completion(args) => manual::completion(args.shell),
+        Command::Man(args) => manual::man(&args.dir, output),
         Command::Storage(cmd) => storage::run(cmd, output),
         Command::Cluster(ClusterCommand::Restore(args)) => cluster::restore::restore(args, output),
         Command::Cluster(ClusterCommand::Recover(args)) => cluster::restore::recover(args, output),
@@ -111,6 +118,9 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         Command::Node(NodeCommand::Drain(_))
         | Command::Token(_)
         | Command::Task(_)
+        | Command::Queue(_)
+        | Command::Schedule(_)
+        | Command::Blob(_)
         | Command::Call(_)
         | Command::Kv(_)
         | Command::Lock(_)
@@ -121,6 +131,8 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         | Command::Member(_)
         | Command::Events(_)
         | Command::Decide(_)
+        | Command::Mcp
+        | Command::Bench(_)
         | Command::Gossip(_)
         | Command::Swarm(_)
         | Command::Audit(_) => online(),

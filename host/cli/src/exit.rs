@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use quorate_client::ClientError;
 use quorate_types::problem::{Problem, ProblemKind};
 
-use crate::output::{notice, notice_lines};
+use crate::output::{notice, notice_lines, progress};
 
 /// Non-zero exit codes. Scripts depend on the numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -92,6 +92,7 @@ pub(crate) fn abort(error: &anyhow::Error, cleanup: impl FnOnce()) -> ! {
 }
 
 fn print(error: &anyhow::Error, next: &str) {
+    progress::clear();
     let (message, details) = describe(error);
     notice(&format!("error: {message}"));
     notice_lines(details);

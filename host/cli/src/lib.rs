@@ -16,6 +16,7 @@ mod exit;
 mod input;
 mod keys;
 mod launch;
+pub mod load;
 pub mod local;
 mod logging;
 mod output;

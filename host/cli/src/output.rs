@@ -3,7 +3,9 @@
 //! Every string that passes through this module is escaped and stays on one line, so users' text
 //! can neither forge a line nor control the terminal. Only [`raw`] writes bytes unchanged.
 
+pub(crate) mod progress;
 mod secrets;
+mod style;
 mod table;
 mod text;
 
@@ -52,7 +54,11 @@ impl Output {
         table: impl FnOnce(&T) -> Table,
     ) -> anyhow::Result<()> {
         match self.format {
-            Format::Table => table(value).lines().iter().try_for_each(|text| write_line(text)),
+            Format::Table => {
+                let table = table(value);
+                let lines = if *style::ON_OUTPUT { table.coloured_lines() } else { table.lines() };
+                lines.iter().try_for_each(|text| write_line(text))
+            }
             Format::Json => json(&serde_json::to_string_pretty(value)?),
             Format::Jsonl => json(&serde_json::to_string(value)?),
         }
@@ -146,8 +152,11 @@ pub(crate) fn raw(bytes: &[u8]) -> anyhow::Result<()> {
     if is_closed() {
         return Ok(());
     }
-    let mut out = io::stdout().lock();
-    match out.write_all(bytes).and_then(|()| out.flush()) {
+    let write = || {
+        let mut out = io::stdout().lock();
+        out.write_all(bytes).and_then(|()| out.flush())
+    };
+    match progress::suspend(write) {
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
             CLOSED.store(true, Ordering::Relaxed);
             Ok(())
@@ -171,8 +180,19 @@ pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> Stri
 
 /// Prints one line on standard error.
 pub(crate) fn notice(text: &str) {
+    let line = format!("{}\n", escape(&redact(text)));
+    let line = if *style::ON_ERROR { style::paint_label(&line) } else { line };
+    pass_on(line.as_bytes());
+}
+
+/// Writes to standard error byte for byte. Only a tool's own output is passed on unescaped.
+pub(crate) fn pass_on(bytes: &[u8]) {
     // A closed standard error is not worth failing for.
-    io::stderr().write_all(format!("{}\n", escape(&redact(text))).as_bytes()).ok();
+    progress::suspend(|| io::stderr().write_all(bytes)).ok();
+}
+
+pub(crate) fn notices_have_colour() -> bool {
+    *style::ON_ERROR
 }
 
 pub(crate) fn notice_lines(lines: impl IntoIterator<Item = impl AsRef<str>>) {
@@ -195,13 +215,23 @@ mod tests {
 
     #[test]
     fn no_command_bypasses_the_output_layer() {
-        let rules: [(&[&str], &[&str]); 3] = [
+        let rules: [(&[&str], &[&str]); 4] = [
+            (&["pass_on("], &["plugin/tools.rs"]),
             (&["print!(", "println!("], &[]),
             (
                 &["io::stdout", "io::stderr", "stdout()", "stderr()"],
-                &["logging.rs", "plugin/tools.rs", "plugin/check.rs", "demo/view.rs"],
+                &[
+                    "logging.rs",
+                    "plugin/tools.rs",
+                    "plugin/check.rs",
+                    "demo/view.rs",
+                    "output/style.rs",
+                ],
             ),
-            (&[" raw(", "::raw("], &["kv/mod.rs", "call.rs", "swarm.rs", "gossip.rs"]),
+            (
+                &[" raw(", "::raw("],
+                &["commands/blob.rs", "kv/mod.rs", "manual.rs", "call.rs", "swarm.rs", "gossip.rs"],
+            ),
         ];
         let mut bypasses = Vec::new();
         let files = sources(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"));

@@ -1,5 +1,7 @@
 //! Client methods for blobs, cluster status, policies, readiness and metrics.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -67,8 +69,26 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn put_blob(&self, content: Bytes) -> Result<Stored, ClientError> {
-        let request = HttpRequest::new(Method::PUT, &["v1", "blobs"])
+        self.upload(content, None).await
+    }
+
+    /// Like [`Self::put_blob`], and keeps the number of bytes sent so far in `sent`.
+    pub async fn put_blob_counting(
+        &self,
+        content: Bytes,
+        sent: Arc<AtomicU64>,
+    ) -> Result<Stored, ClientError> {
+        self.upload(content, Some(sent)).await
+    }
+
+    async fn upload(
+        &self,
+        content: Bytes,
+        sent: Option<Arc<AtomicU64>>,
+    ) -> Result<Stored, ClientError> {
+        let mut request = HttpRequest::new(Method::PUT, &["v1", "blobs"])
             .timeout(self.0.timeout.max(BLOB_TIMEOUT));
+        request.sent = sent;
         let request = request.attempt_timeout_min(BLOB_TIMEOUT / 4).busy_max(self.0.timeout);
         self.send(request.body("application/octet-stream", content)).await
     }

@@ -1,4 +1,5 @@
-//! A typed client of the Quorate HTTP API `/v1`. Start with [`Client::new`]. If a node is
+//! A typed client of the Quorate HTTP API `/v1`. Start with [`Client::new`], and serve work
+//! with a [`Worker`]. If a node is
 //! unreachable, silent or leaderless, the client fails over to another until the deadline.
 //!
 //! Retries are always safe. Idempotent requests are retried freely. Other writes carry a random
@@ -23,17 +24,23 @@ mod error;
 mod events;
 mod exchange;
 mod gossip;
+mod mcp;
 mod membership;
 mod plugins;
+mod queues;
 mod reconnect;
 mod retry;
+mod schedules;
 mod sse;
 mod stream;
 mod swarms;
 mod tasks;
 mod tls;
+mod trace;
+mod upload;
 mod watch;
 mod worker;
+mod worker_loop;
 
 pub use backup::BackupStream;
 pub use calls::{CallReply, CallRequest, CallStream};
@@ -49,4 +56,6 @@ pub use stream::{
 };
 pub use swarms::{LeaderStream, Message};
 pub use tls::tls_config;
+pub use trace::with_traceparent;
 pub use watch::TaskStream;
+pub use worker_loop::{Job, JobError, Worker};

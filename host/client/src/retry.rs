@@ -1,5 +1,7 @@
 //! HTTP requests that fail over between nodes until success, a permanent error or the deadline.
 
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -41,6 +43,8 @@ pub(crate) struct HttpRequest {
     query: Vec<(&'static str, String)>,
     headers: Vec<(&'static str, String)>,
     body: Option<(String, Bytes)>,
+    /// A counter of the body's bytes that have been sent.
+    pub(crate) sent: Option<Arc<AtomicU64>>,
     retry: RetryMode,
     trace: Option<TraceId>,
     timeout: Option<Duration>,
@@ -58,6 +62,7 @@ impl HttpRequest {
             query: Vec::new(),
             headers: Vec::new(),
             body: None,
+            sent: None,
             retry: RetryMode::Always,
             trace: None,
             timeout: None,
@@ -213,7 +218,7 @@ impl Client {
     ) -> Result<OpenResponse, ClientError> {
         let started = Instant::now();
         let total = request.timeout.unwrap_or(self.0.timeout);
-        let trace = request.trace.unwrap_or_else(|| self.new_trace_id());
+        let trace = request.trace.unwrap_or_else(|| self.request_trace());
         let nodes = self.0.nodes.len();
         let (mut tried, mut untrusted, mut busy_since) = (0, 0, None);
         loop {
@@ -351,12 +356,13 @@ impl Client {
         attempt_timeout: Duration,
         trace: TraceId,
     ) -> reqwest::RequestBuilder {
-        let span = u64::try_from(trace.0 >> 64).unwrap_or(1).max(1);
-        let mut builder = self
-            .0
-            .http
-            .request(request.method.clone(), url.clone())
-            .header("traceparent", traceparent(trace, span));
+        let parent = crate::trace::current().filter(|parent| parent.trace == trace);
+        let parent = parent.map_or_else(
+            || traceparent(trace, crate::trace::no_parent(trace)),
+            |one| one.to_string(),
+        );
+        let mut builder =
+            self.0.http.request(request.method.clone(), url.clone()).header("traceparent", parent);
         if !request.streaming {
             builder =
                 builder.header(HEADER_DEADLINE_MS, attempt_timeout.as_millis().max(1).to_string());
@@ -368,7 +374,8 @@ impl Client {
             builder = builder.header(*name, value);
         }
         if let Some((content_type, body)) = &request.body {
-            builder = builder.header(CONTENT_TYPE, content_type).body(body.clone());
+            builder = builder.header(CONTENT_TYPE, content_type);
+            builder = crate::upload::with_body(builder, body.clone(), request.sent.clone());
         }
         builder
     }

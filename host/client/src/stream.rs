@@ -2,11 +2,13 @@
 //!
 //! A [`StreamSession`] outlives its connections. When one breaks, the session connects to the next
 //! node and resends unanswered requests. Key-value operations carry request ids, so they run once.
-//! A call that is not idempotent fails instead.
+//! A call that is not idempotent fails instead. A write, submission or call that the node refuses
+//! as busy is sent again after the pause that the node asks for, while its timeout allows.
 //! Watches resume after their last revision. Leases bound to the stream end with the connection,
 //! and their holders are notified at once. The session leaves a node without a quorum for one that
 //! has it; a session that only watches sends no request, so it waits on its node.
 
+mod backoff;
 mod dial;
 mod lease;
 mod operations;

@@ -8,6 +8,7 @@ use quorate_types::http::{
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
+use quorate_types::queue::TaskQuery;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Retry;
 use quorate_types::view::{Submitted, TaskPage};
@@ -17,6 +18,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::queues::with_conditions;
 use crate::retry::HttpRequest;
 
 /// Minimum timeout of a change by filter, which takes one log entry per thousand tasks.
@@ -54,18 +56,21 @@ impl Client {
         spec: TaskSpec,
         counts_lost: bool,
     ) -> Result<Submitted, ClientError> {
+        self.submit_after(spec, counts_lost, Duration::ZERO).await
+    }
+
+    /// Like [`Self::submit_counting_lost`], for a task that may start only `delay` after the
+    /// cluster accepts it. Unless the delay is zero, the spec must have no `not_before`.
+    pub async fn submit_after(
+        &self,
+        spec: TaskSpec,
+        counts_lost: bool,
+        delay: Duration,
+    ) -> Result<Submitted, ClientError> {
         let spec = self.with_ids(spec);
-        let (mut body, defaults) = (json!(spec), json!(Retry::default()));
-        for (field, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {
-            if let Some(text) = time.and_then(ambiguous_as_text) {
-                body[field] = text.into();
-            }
-        }
-        // The node counts lost attempts if the request names the limit.
-        if let Some(retry) = body["retry"].as_object_mut() {
-            retry.retain(|name, value| {
-                *value != defaults[name] || counts_lost && name == "attempts_max"
-            });
+        let mut body = task_body(&spec, counts_lost);
+        if !delay.is_zero() {
+            body["delay_ms"] = quorate_types::time::micros(delay).div_ceil(1000).into();
         }
         self.send(HttpRequest::post(&["v1", "tasks"]).trace(spec.trace).json(&body)?).await
     }
@@ -117,7 +122,7 @@ impl Client {
             spec.idempotency_key = Some(self.new_idempotency_key());
         }
         if spec.trace == TraceId::default() {
-            spec.trace = self.new_trace_id();
+            spec.trace = self.request_trace();
         }
         spec
     }
@@ -204,7 +209,7 @@ impl Client {
         state: Option<TaskState>,
         queue: Option<&str>,
     ) -> Result<TaskCounts, ClientError> {
-        self.change_tasks("tasks:retry", namespace, state, queue).await
+        self.retry_matching(&plain_query(namespace, state, queue)).await
     }
 
     /// Deletes a namespace's tasks in this state, or all finished ones, optionally of one queue.
@@ -214,22 +219,55 @@ impl Client {
         state: Option<TaskState>,
         queue: Option<&str>,
     ) -> Result<TaskCounts, ClientError> {
-        self.change_tasks("tasks:remove", namespace, state, queue).await
+        self.remove_matching(&plain_query(namespace, state, queue)).await
+    }
+
+    /// Like [`Self::retry_tasks`], for the tasks that match a query. Its page and order are ignored.
+    pub async fn retry_matching(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
+        self.change_tasks("tasks:retry", query).await
+    }
+
+    /// Like [`Self::remove_tasks`], for the tasks that match a query. Its page and order are ignored.
+    pub async fn remove_matching(&self, query: &TaskQuery) -> Result<TaskCounts, ClientError> {
+        self.change_tasks("tasks:remove", query).await
     }
 
     async fn change_tasks(
         &self,
         route: &str,
-        namespace: &str,
-        state: Option<TaskState>,
-        queue: Option<&str>,
+        query: &TaskQuery,
     ) -> Result<TaskCounts, ClientError> {
-        let request = HttpRequest::post(&["v1", route]).query("namespace", namespace);
-        let request = request.query_if("state", state).query_if("queue", queue);
-        let is_all = route == "tasks:remove" && state.is_none() && queue.is_none();
-        let request = request.query_if("all", is_all.then_some(true));
+        let TaskQuery { filter, labels, capabilities, .. } = query;
+        let request = HttpRequest::post(&["v1", route]).query("namespace", &filter.namespace);
+        let is_all = route == "tasks:remove"
+            && filter.state.is_none()
+            && filter.queue.is_none()
+            && labels.is_empty()
+            && capabilities.is_empty();
+        let request = with_conditions(request, query).query_if("all", is_all.then_some(true));
         self.send(self.once(request.timeout(self.0.timeout.max(BULK_TIMEOUT)))).await
     }
+}
+
+fn plain_query(namespace: &str, state: Option<TaskState>, queue: Option<&str>) -> TaskQuery {
+    let (namespace, queue) = (namespace.to_owned(), queue.map(str::to_owned));
+    TaskFilter { namespace, state, queue, ..TaskFilter::default() }.into()
+}
+
+/// A task as the JSON of a request.
+pub(crate) fn task_body(spec: &TaskSpec, counts_lost: bool) -> serde_json::Value {
+    let (mut body, defaults) = (json!(spec), json!(Retry::default()));
+    for (field, time) in [("not_before", spec.not_before), ("deadline", spec.deadline)] {
+        if let Some(text) = time.and_then(ambiguous_as_text) {
+            body[field] = text.into();
+        }
+    }
+    // The node counts lost attempts if the request names the limit.
+    if let Some(retry) = body["retry"].as_object_mut() {
+        let is_named = |name: &str| counts_lost && name == "attempts_max";
+        retry.retain(|name, value| *value != defaults[name] || is_named(name));
+    }
+    body
 }
 
 /// A time in RFC 3339, if it is so far ahead that a node would read it as nanoseconds. Other times

@@ -274,7 +274,10 @@ async fn lists_print_as_tables_or_json() {
     }
     let table = shell.run(&["task", "ls"]).await.is(0).says("3 queued");
     let heads: Vec<&str> = table.out.lines().next().expect("heads").split_whitespace().collect();
-    assert_eq!(heads, ["ID", "STATE", "QUEUE", "CAPABILITIES", "ATTEMPTS", "AGENT"]);
+    assert_eq!(
+        heads,
+        ["ID", "STATE", "QUEUE", "CAPABILITIES", "ATTEMPTS", "AGENT", "CREATED", "ELAPSED"]
+    );
     let page = shell.run(&["task", "ls", "--limit", "2", "-o", "json"]).await.is(0).json();
     assert_eq!(page["tasks"].as_array().map(Vec::len), Some(2));
     let cursor = page["cursor"].as_str().expect("more output").to_owned();

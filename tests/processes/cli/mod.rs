@@ -1,11 +1,14 @@
 //! The command line as a user runs it: output, exit codes and plugin toolchains.
 
 mod access;
+mod bench;
 mod commands;
 mod input;
 mod locks;
+mod mcp;
 mod plugins;
 mod recovery;
 mod shared;
 mod sim;
 mod sim_policy;
+mod terminal;

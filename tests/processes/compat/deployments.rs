@@ -8,7 +8,7 @@ use super::fixture::{Fixture, untar};
 use super::recovery::{PHASES, assert_stored_state};
 use crate::harness::{TIMEOUT, http, until};
 
-async fn assert_additions(fixture: &Fixture) {
+pub(super) async fn assert_additions(fixture: &Fixture) {
     fixture.assert_routes(&["/v1/tokens"]).await;
     let additions = std::fs::read(fixture.file("additions.json")).expect("in the archive");
     let additions: Value = serde_json::from_slice(&additions).expect("JSON");

@@ -10,6 +10,7 @@ mod data;
 mod deployments;
 mod fixture;
 mod plugins;
+mod queues;
 mod recovery;
 mod rolling_upgrade;
 mod stream;

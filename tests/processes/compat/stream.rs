@@ -45,6 +45,7 @@ fn stream_requests_match_frozen_samples() {
         deadline_ms: 500,
         idempotent: true,
         trace: TRACE,
+        parent: None,
         key: None,
         broadcast: None,
     };
@@ -101,6 +102,7 @@ fn stream_responses_match_frozen_samples() {
         deadline_ms: 500,
         attempt: 2,
         trace: TRACE,
+        traceparent: None,
         reply: true,
         swarm: None,
     };

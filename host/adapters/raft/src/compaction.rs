@@ -1,19 +1,58 @@
-//! Size-based log compaction, in addition to openraft's count-based policy.
+//! Decides when to take a snapshot and how much of the log to purge.
 //!
-//! A thousand maximum-size commands take two gigabytes. The supervisor therefore also triggers a
-//! snapshot when the entries after the latest one exceed a byte limit, and purges covered entries
-//! beyond a smaller limit. openraft never purges entries that it is still replicating, so a slow
-//! follower could make the log grow without bound; replication to such a follower is aborted.
+//! A snapshot is due when the entries after the latest one exceed a count or a size, and covered
+//! entries are purged beyond a smaller size. openraft never purges entries that it is still
+//! replicating, so a slow follower could make the log grow without bound; replication to such a
+//! follower is aborted.
 //!
-//! openraft retries a deferred snapshot only after another full batch of entries. This module
-//! triggers it as soon as the transfer that deferred it ends.
+//! A snapshot's cost grows with the state, so fixed limits would make a group with a large backlog
+//! spend most of its time on snapshots. Such a group waits until the log is as large as the state
+//! (Ongaro's dissertation, 5.1.2). The log is held in memory, so a quiet group does not wait.
 
-use openraft_rt::{AsyncRuntime, WatchReceiver};
+use std::time::Duration;
+
+use openraft_rt::{AsyncRuntime, Instant as _, WatchReceiver};
 use quorate_types::{Disk, Index, NodeId};
 
 use crate::instance::{Instance, InstanceFactory};
 use crate::settings::LogSize;
 use crate::types::index_or_none;
+
+/// Snapshots up to this size take a fraction of a second, and are never postponed.
+const CHEAP_SNAPSHOT_BYTES: u64 = 64 << 20;
+
+/// The memory that an entry takes beside its command, rounded up.
+const ENTRY_OVERHEAD_BYTES: u64 = 256;
+
+/// A group is quiet once its log has grown by less than a [`QUIET_SHARE`]th of the state in this
+/// time. At that rate, snapshots take about a hundredth of the group's time.
+const QUIET_TIME: Duration = Duration::from_secs(1);
+const QUIET_SHARE: u64 = 1024;
+
+/// Postpones the snapshots of a large and busy group.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotThrottle {
+    /// The size of the latest snapshot, or 0 if it was cheap.
+    state_bytes: u64,
+    /// The time from which the group has been quiet, and the size of its log then.
+    quiet_since: (Duration, u64),
+}
+
+impl SnapshotThrottle {
+    pub(crate) fn set_snapshot_bytes(&mut self, bytes: usize) {
+        let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+        self.state_bytes = if bytes > CHEAP_SNAPSHOT_BYTES { bytes } else { 0 };
+    }
+
+    /// Whether a snapshot is worth its cost, given the size of the entries after the latest one.
+    fn allows(&mut self, now: Duration, log_bytes: u64) -> bool {
+        let grown = log_bytes.checked_sub(self.quiet_since.1);
+        if grown.is_none_or(|grown| grown > self.state_bytes / QUIET_SHARE) {
+            self.quiet_since = (now, log_bytes);
+        }
+        log_bytes >= self.state_bytes || now >= self.quiet_since.0 + QUIET_TIME
+    }
+}
 
 /// Log positions from openraft's metrics; 0 means none.
 struct Positions {
@@ -52,7 +91,7 @@ pub(crate) async fn check<RT: AsyncRuntime, D: Disk>(
     factory: &InstanceFactory<RT, D>,
     instance: &Instance<RT, D>,
 ) {
-    let InstanceFactory { log, compaction, log_size: size, outbox, store, .. } = factory;
+    let InstanceFactory { log, compaction, log_size, outbox, store, .. } = factory;
     let group = outbox.group();
     let (positions, followers) = {
         let metrics = instance.metrics();
@@ -64,6 +103,9 @@ pub(crate) async fn check<RT: AsyncRuntime, D: Disk>(
         };
         (positions, metrics.replication.clone().unwrap_or_default())
     };
+    // A snapshot costs a follower as much as entries of the state's size.
+    let bytes_held = log_size.bytes_held.saturating_add(store.throttle.lock().state_bytes);
+    let size = &LogSize { bytes_held, ..*log_size };
     for (follower, matching) in followers {
         let matching = index_or_none(matching.as_ref());
         let lag_bytes = log.bytes_after(matching);
@@ -77,7 +119,10 @@ pub(crate) async fn check<RT: AsyncRuntime, D: Disk>(
     let trigger = instance.trigger();
     let is_due = positions.exceeds_bytes(unsaved, size)
         || positions.exceeds_entries(compaction.entries_per_snapshot);
-    if is_due && !store.sends.blocks_new_snapshots() {
+    let overhead = positions.applied.0.saturating_sub(positions.snapshot.0) * ENTRY_OVERHEAD_BYTES;
+    let now = RT::Instant::now().saturating_duration_since(store.origin);
+    let is_worthwhile = store.throttle.lock().allows(now, unsaved + overhead);
+    if is_due && is_worthwhile && !store.sends.blocks_new_snapshots() {
         tracing::debug!(%group, unsaved, "a snapshot is due");
         if let Err(error) = trigger.snapshot().await {
             tracing::debug!(%group, %error, "snapshot skipped: raft has stopped");
@@ -116,6 +161,22 @@ mod tests {
     #[test]
     fn snapshot_is_due_by_entry_count() {
         assert_eq!([9, 10, 11].map(|limit| POSITIONS.exceeds_entries(limit)), [true, true, false]);
+    }
+
+    #[test]
+    fn large_state_waits_for_a_log_of_its_size_unless_the_group_is_quiet() {
+        const MIB: u64 = 1 << 20;
+        let (mut throttle, ms) = (SnapshotThrottle::default(), Duration::from_millis);
+        throttle.set_snapshot_bytes(64 << 20);
+        assert!(throttle.allows(ms(0), 1), "a cheap snapshot never waits");
+        throttle.set_snapshot_bytes(600 << 20);
+        let mut allows = |at, log_bytes| throttle.allows(ms(at), log_bytes);
+        assert!((1..600).all(|step| !allows(step * 100, step * MIB)));
+        assert!(allows(60_000, 600 * MIB));
+        assert!(!allows(70_000, 100 * MIB), "a log that a snapshot has cut is not quiet");
+        assert!(!allows(70_900, 100 * MIB + 1_000));
+        assert!(allows(71_000, 100 * MIB + 2_000));
+        assert!(!allows(71_100, 101 * MIB));
     }
 
     #[test]

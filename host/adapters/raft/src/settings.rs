@@ -89,7 +89,7 @@ impl Profile {
 /// Count-based log compaction limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// Entries between snapshots.
+    /// Entries between snapshots. A state above 64 MiB allows more while its group is busy.
     pub entries_per_snapshot: u64,
     /// Entries retained after a snapshot covers them, so that a briefly disconnected follower can
     /// catch up from the log.
@@ -108,7 +108,7 @@ impl Default for Compaction {
 /// Size-based log compaction limits, for logs with few but large entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSize {
-    /// Bytes of entries between snapshots.
+    /// Bytes of entries between snapshots, with the same exception as `entries_per_snapshot`.
     pub bytes_per_snapshot: u64,
     /// Maximum bytes of entries retained after a snapshot covers them.
     pub bytes_kept: u64,
@@ -162,7 +162,8 @@ pub(crate) fn openraft_config(
         quorum_loss_probe_interval: Some(2 * timing.election_max_ms),
         allow_log_reversion: Some(false),
         max_payload_entries: APPEND_ENTRIES_MAX,
-        snapshot_policy: SnapshotPolicy::LogsSinceLast(compaction.entries_per_snapshot),
+        // `crate::compaction` triggers snapshots, because it also weighs their cost.
+        snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: compaction.entries_kept,
         // openraft treats a new learner within this lag as caught up.
         replication_lag_threshold: 2 * compaction.entries_per_snapshot,

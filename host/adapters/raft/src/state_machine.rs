@@ -13,10 +13,11 @@ use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use openraft_rt::{AsyncRuntime, Instant, Mutex as _};
 use quorate_ledger::Ledger;
-use quorate_storage::Snapshots;
+use quorate_storage::{SnapshotError, Snapshots};
 use quorate_types::{Disk, GroupId, Index, Term};
 
 use crate::apply::{Applier, FrozenState};
+use crate::compaction::SnapshotThrottle;
 use crate::log::record;
 use crate::snapshot::send::ActiveSends;
 use crate::types::{
@@ -40,11 +41,21 @@ pub(crate) struct SnapshotStore<RT: AsyncRuntime, D: Disk> {
     snapshots: Snapshots<D>,
     newest: RT::Mutex<Index>,
     pub(crate) sends: Arc<ActiveSends>,
+    pub(crate) throttle: parking_lot::Mutex<SnapshotThrottle>,
+    pub(crate) origin: RT::Instant,
 }
 
 impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
     pub(crate) fn new(group: GroupId, snapshots: Snapshots<D>) -> Self {
-        Self { group, snapshots, newest: RT::Mutex::new(Index(0)), sends: Arc::default() }
+        let (newest, origin) = (RT::Mutex::new(Index(0)), <RT::Instant as Instant>::now());
+        Self {
+            group,
+            snapshots,
+            newest,
+            sends: Arc::default(),
+            throttle: parking_lot::Mutex::default(),
+            origin,
+        }
     }
 
     pub(crate) async fn latest(&self) -> io::Result<Option<Snapshot>> {
@@ -56,12 +67,21 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
         Ok(Some(Snapshot { meta, snapshot: body }))
     }
 
-    /// Stores the snapshot as the latest. On a full disk, retries while it is `wanted`, because a
-    /// snapshot frees log space and a failure would stop the group.
     async fn write(
         &self,
         meta: &SnapshotMeta,
         body: Bytes,
+        wanted: impl Fn() -> bool + Send,
+    ) -> io::Result<()> {
+        self.write_parts(meta, (body.len(), std::iter::once(body)), wanted).await
+    }
+
+    /// Stores the snapshot as the latest. On a full disk, retries while it is `wanted`, because a
+    /// snapshot frees log space and a failure would stop the group.
+    async fn write_parts(
+        &self,
+        meta: &SnapshotMeta,
+        (bytes, parts): (usize, impl Parts),
         wanted: impl Fn() -> bool + Send,
     ) -> io::Result<()> {
         let mut newest = self.newest.lock().await;
@@ -72,8 +92,7 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
         let term = meta.last_log_id.as_ref().map_or(Term(0), term_of);
         let membership = record::encode_membership(&meta.last_membership);
         let stored = quorate_storage::SnapshotMeta { index, term, membership };
-        while let Err(error) = self.snapshots.write(self.group, stored.clone(), body.clone()).await
-        {
+        while let Err(error) = self.try_write(&stored, bytes, parts.clone()).await? {
             if !error.is_full() || !wanted() {
                 return Err(io::Error::other(error));
             }
@@ -81,13 +100,45 @@ impl<RT: AsyncRuntime, D: Disk> SnapshotStore<RT, D> {
             RT::sleep(RETRY_AFTER).await;
         }
         *newest = index;
+        self.throttle.lock().set_snapshot_bytes(bytes);
         Ok(())
+    }
+
+    /// The outer error means that the runtime has stopped.
+    async fn try_write(
+        &self,
+        meta: &quorate_storage::SnapshotMeta,
+        bytes: usize,
+        mut parts: impl Parts,
+    ) -> io::Result<Result<(), SnapshotError>> {
+        let mut writer = match self.snapshots.start_write(self.group, meta, bytes).await {
+            Ok(Some(writer)) => writer,
+            other => return Ok(other.map(drop)),
+        };
+        loop {
+            let encode_next = move || {
+                let mut rest = parts.clone();
+                rest.next().map(|part| (part, rest))
+            };
+            let Some((part, rest)) = run_blocking::<RT, _>(encode_next).await? else {
+                return Ok(writer.finish().await);
+            };
+            if let Err(error) = writer.append(&part).await {
+                return Ok(Err(error));
+            }
+            parts = rest;
+        }
     }
 }
 
+/// The body of a snapshot, in parts that may take long to produce.
+trait Parts: Iterator<Item = Bytes> + Clone + Send + Sync + 'static {}
+
+impl<T: Iterator<Item = Bytes> + Clone + Send + Sync + 'static> Parts for T {}
+
 /// Runs `work` on a blocking thread, since processing a large state takes seconds and must not
 /// delay heartbeats. The simulated runtime has no threads and runs it inline.
-async fn run_blocking<RT: AsyncRuntime, T: Send + 'static>(
+pub(crate) async fn run_blocking<RT: AsyncRuntime, T: Send + 'static>(
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> io::Result<T> {
     match RT::spawn_blocking(work.clone()).await {
@@ -133,6 +184,7 @@ impl<RT: AsyncRuntime, D: Disk> StateMachine<RT, D> {
         let Some(snapshot) = self.store.latest().await? else { return Ok(()) };
         let index = index_or_none(snapshot.meta.last_log_id.as_ref());
         *self.store.newest.lock().await = index;
+        self.store.throttle.lock().set_snapshot_bytes(snapshot.snapshot.len());
         let ledger = self.read(snapshot.snapshot).await?;
         self.applier.install(self.generation, &snapshot.meta, ledger)
     }
@@ -178,12 +230,13 @@ impl<RT: AsyncRuntime, D: Disk> RaftStateMachine<Tc<RT>> for StateMachine<RT, D>
         if !force && self.store.sends.blocks_new_snapshots() {
             return None;
         }
-        Some(self.get_snapshot_builder().await)
+        // openraft discards the body of a routine snapshot.
+        Some(Builder { returns_body: force, ..self.get_snapshot_builder().await })
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder<RT, D> {
         let (frozen, store) = (self.applier.freeze(), Arc::clone(&self.store));
-        Builder { frozen, store, wanted: Arc::downgrade(&self.alive) }
+        Builder { frozen, store, wanted: Arc::downgrade(&self.alive), returns_body: true }
     }
 
     async fn install_snapshot(
@@ -221,6 +274,8 @@ pub(crate) struct Builder<RT: AsyncRuntime, D: Disk> {
     frozen: FrozenState,
     store: Arc<SnapshotStore<RT, D>>,
     wanted: Weak<()>,
+    /// Whether the whole body is kept in memory and returned, rather than only written.
+    returns_body: bool,
 }
 
 impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
@@ -228,10 +283,16 @@ impl<RT: AsyncRuntime, D: Disk> RaftSnapshotBuilder<Tc<RT>> for Builder<RT, D> {
 
     async fn build_snapshot(&mut self) -> Result<Snapshot, io::Error> {
         let ledger = self.frozen.ledger.clone();
-        let body = run_blocking::<RT, _>(move || ledger.snapshot()).await?;
         let meta = self.frozen.meta.clone();
         let is_wanted = || self.wanted.strong_count() > 0;
-        self.store.write(&meta, body.clone(), is_wanted).await?;
+        let mut body = Bytes::new();
+        if self.returns_body {
+            body = run_blocking::<RT, _>(move || ledger.snapshot()).await?;
+            self.store.write(&meta, body.clone(), is_wanted).await?;
+        } else {
+            let parts = run_blocking::<RT, _>(move || ledger.snapshot_parts()).await?;
+            self.store.write_parts(&meta, (parts.total_bytes(), parts), is_wanted).await?;
+        }
         // openraft purges the log when this returns, so wait for transfers of older snapshots.
         let must_wait = self.store.sends.supersede();
         while must_wait() && is_wanted() {

@@ -10,6 +10,10 @@ use crate::disk_error::{DiskError, failed};
 /// hashing one chunk does not stall the runtime (SHA-256 of 1 MiB takes about 1 ms).
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
 
+/// A large file is synced whenever this much has been written. On a journaling file system, a sync
+/// of the log can wait for all of another file's dirty pages, and a leader that stalls steps down.
+const UNSYNCED_BYTES_MAX: u64 = 16 << 20;
+
 /// Atomically and durably writes the concatenated `parts` to `dir`/`name`, via `temporary`.
 ///
 /// # Errors
@@ -20,35 +24,73 @@ pub async fn write_atomic<D: Disk>(
     (dir, name): (&str, &str),
     parts: impl IntoIterator<Item = Bytes, IntoIter: Send> + Send,
 ) -> Result<(), DiskError> {
-    let written = fill(disk, temporary, parts).await;
-    if written.is_err() {
-        // Free the space for other writers. If this fails too, the next start removes the file.
-        disk.remove(temporary).await.ok();
+    let mut file = TemporaryFile::create(disk.clone(), temporary.to_owned()).await?;
+    for part in parts {
+        file.append(part).await?;
     }
-    written?;
-    let path = if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") };
-    disk.rename(temporary, &path).await.map_err(failed("rename", temporary))?;
-    let shown = if dir.is_empty() { "the data directory" } else { dir };
-    disk.sync_dir(dir).await.map_err(failed("sync", shown))
+    file.persist(dir, name).await
 }
 
-async fn fill<D: Disk>(
-    disk: &D,
-    temporary: &str,
-    parts: impl IntoIterator<Item = Bytes, IntoIter: Send> + Send,
-) -> Result<(), DiskError> {
-    let file = disk.open(temporary, OpenMode::Any).await.map_err(failed("create", temporary))?;
-    file.set_len(0).await.map_err(failed("truncate", temporary))?;
-    let mut offset = 0;
-    for mut part in parts {
-        while !part.is_empty() {
-            let chunk = part.split_to(part.len().min(CHUNK_BYTES));
-            let next = offset + u64::try_from(chunk.len()).unwrap_or(u64::MAX);
-            file.write_at(offset, chunk).await.map_err(failed("write", temporary))?;
-            offset = next;
-        }
+/// A file that gets its name once it is complete. An error removes it.
+pub(crate) struct TemporaryFile<D: Disk> {
+    disk: D,
+    path: String,
+    file: D::File,
+    written: u64,
+    synced: u64,
+}
+
+impl<D: Disk> TemporaryFile<D> {
+    pub(crate) async fn create(disk: D, path: String) -> Result<Self, DiskError> {
+        let opened = disk.open(&path, OpenMode::Any).await;
+        let file = remove_on_error(&disk, &path, "create", opened).await?;
+        let truncated = file.set_len(0).await;
+        remove_on_error(&disk, &path, "truncate", truncated).await?;
+        Ok(Self { disk, path, file, written: 0, synced: 0 })
     }
-    file.sync().await.map_err(failed("sync", temporary))
+
+    pub(crate) async fn append(&mut self, mut part: Bytes) -> Result<(), DiskError> {
+        while !part.is_empty() {
+            if self.written - self.synced >= UNSYNCED_BYTES_MAX {
+                self.sync().await?;
+            }
+            let (offset, chunk) = (self.written, part.split_to(part.len().min(CHUNK_BYTES)));
+            self.written += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+            let result = self.file.write_at(offset, chunk).await;
+            remove_on_error(&self.disk, &self.path, "write", result).await?;
+        }
+        Ok(())
+    }
+
+    async fn sync(&mut self) -> Result<(), DiskError> {
+        self.synced = self.written;
+        let result = self.file.sync().await;
+        remove_on_error(&self.disk, &self.path, "sync", result).await
+    }
+
+    /// Durably makes this file `dir`/`name`.
+    pub(crate) async fn persist(mut self, dir: &str, name: &str) -> Result<(), DiskError> {
+        self.sync().await?;
+        let Self { disk, path: temporary, file, .. } = self;
+        drop(file);
+        let path = if dir.is_empty() { name.to_owned() } else { format!("{dir}/{name}") };
+        disk.rename(&temporary, &path).await.map_err(failed("rename", &temporary))?;
+        let shown = if dir.is_empty() { "the data directory" } else { dir };
+        disk.sync_dir(dir).await.map_err(failed("sync", shown))
+    }
+}
+
+async fn remove_on_error<D: Disk, T>(
+    disk: &D,
+    path: &str,
+    action: &'static str,
+    result: std::io::Result<T>,
+) -> Result<T, DiskError> {
+    if result.is_err() {
+        // Free the space for other writers. If this fails too, the next start removes the file.
+        disk.remove(path).await.ok();
+    }
+    result.map_err(failed(action, path))
 }
 
 /// Opens a file that may be absent.

@@ -47,5 +47,7 @@ pub use member_cache::{load_members, save_members};
 pub use memory_disk::{MemoryDisk, MemoryFile};
 pub use record::Record;
 pub use rejected_generations::{reject_generation, rejected_generations};
-pub use snapshots::{CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, Snapshots};
+pub use snapshots::{
+    CorruptSnapshot, SnapshotError, SnapshotFile, SnapshotMeta, SnapshotWriter, Snapshots,
+};
 pub use voter_directories::{ClaimVerdict, VoterClaim, VoterDirectories, VoterDirectoriesError};

@@ -21,6 +21,8 @@
 //! (u64, counted across membership and body) and the content. So each block can be verified alone,
 //! and a block from another snapshot or offset is rejected.
 
+mod writer;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +31,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crc32fast::Hasher;
 use quorate_types::{Disk, DiskFile, GroupId, Index, Term};
 
-use crate::atomic_file::{make_dir, open_if_exists, write_atomic};
+pub use self::writer::SnapshotWriter;
+use crate::atomic_file::{TemporaryFile, make_dir, open_if_exists};
 use crate::data_dir::REJOIN_HINT;
 use crate::disk_error::{DiskError, failed};
 use crate::record::Record;
@@ -163,22 +166,34 @@ impl<D: Disk> Snapshots<D> {
         meta: SnapshotMeta,
         body: Bytes,
     ) -> Result<(), SnapshotError> {
+        let Some(mut writer) = self.start_write(group, &meta, body.len()).await? else {
+            return Ok(());
+        };
+        writer.append(&body).await?;
+        writer.finish().await
+    }
+
+    /// Like [`Self::write`], for a body of `body_bytes` that comes in parts. Returns `None` if a
+    /// later snapshot exists.
+    pub async fn start_write(
+        &self,
+        group: GroupId,
+        meta: &SnapshotMeta,
+        body_bytes: usize,
+    ) -> Result<Option<SnapshotWriter<D>>, SnapshotError> {
         let name = name_of(group, meta.index, meta.term);
         let older = self.names(group).await?;
         if older.last().is_some_and(|newest| *newest > name) {
-            return Ok(());
+            return Ok(None);
         }
         let number = self.writes.fetch_add(1, Ordering::Relaxed);
-        let temporary = format!("{DIR}/{number}.tmp");
-        let header = encode_header(group, &meta, &body);
-        let blocks = blocks(header_checksum(&header), &meta.membership, &body);
-        let parts = std::iter::once(header).chain(blocks);
-        write_atomic(&self.disk, &temporary, (DIR, &name), parts).await?;
-        for old in older.into_iter().filter(|old| *old != name) {
-            let path = format!("{DIR}/{old}");
-            self.disk.remove(&path).await.map_err(failed("remove", &path))?;
-        }
-        Ok(())
+        let file = TemporaryFile::create(self.disk.clone(), format!("{DIR}/{number}.tmp")).await?;
+        let header = encode_header(group, meta, body_bytes);
+        let mut writer = SnapshotWriter::new((self.disk.clone(), file), (name, older), header);
+        writer.start_section(meta.membership.len());
+        writer.append(&meta.membership).await?;
+        writer.start_section(body_bytes);
+        Ok(Some(writer))
     }
 
     /// Reads and verifies the group's latest snapshot.
@@ -296,21 +311,21 @@ fn corrupt(path: &str, offset: usize, reason: &'static str) -> SnapshotError {
     SnapshotError::Corrupt { file: path.to_owned(), offset, reason }
 }
 
-fn length(bytes: &Bytes) -> u64 {
-    u64::try_from(bytes.len()).unwrap_or(u64::MAX)
+fn length(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
-fn encode_header(group: GroupId, meta: &SnapshotMeta, body: &Bytes) -> Bytes {
+fn encode_header(group: GroupId, meta: &SnapshotMeta, body_bytes: usize) -> BytesMut {
     let mut header = BytesMut::with_capacity(HEADER_BYTES);
     header.put_slice(MAGIC);
     header.put_u32_le(FORMAT);
     header.put_u32_le(group.0);
     header.put_u64_le(meta.index.0);
     header.put_u64_le(meta.term.0);
-    header.put_u64_le(length(&meta.membership));
-    header.put_u64_le(length(body));
+    header.put_u64_le(length(meta.membership.len()));
+    header.put_u64_le(length(body_bytes));
     header.put_u32_le(crc32fast::hash(&header));
-    header.freeze()
+    header
 }
 
 fn header_checksum(header: &[u8]) -> u32 {
@@ -323,19 +338,6 @@ fn checksum(header: u32, number: u64, content: &[u8]) -> u32 {
     sum.update(&number.to_le_bytes());
     sum.update(content);
     sum.finalize()
-}
-
-/// Encodes the membership and body as blocks, each followed by its checksum.
-fn blocks(header: u32, membership: &Bytes, body: &Bytes) -> impl Iterator<Item = Bytes> + Send {
-    let (membership, body) = (membership.clone(), body.clone());
-    let contents = [membership, body].into_iter().flat_map(|whole| {
-        let starts = (0..whole.len()).step_by(BLOCK_BYTES);
-        starts.map(move |at| whole.slice(at..whole.len().min(at + BLOCK_BYTES)))
-    });
-    (0_u64..).zip(contents).flat_map(move |(number, content)| {
-        let sum = Bytes::copy_from_slice(&checksum(header, number, &content).to_le_bytes());
-        [content, sum]
-    })
 }
 
 struct SnapshotHeader {
@@ -410,11 +412,13 @@ async fn read_blocks<F: DiskFile>(
     header: &SnapshotHeader,
 ) -> Result<(Bytes, Bytes), SnapshotError> {
     let mut source = BlockReader { file, path, offset: HEADER_BYTES, buffered: Bytes::new() };
+    let file_bytes = file.len().await.map_err(failed("read", path))?;
+    let file_bytes = usize::try_from(file_bytes).unwrap_or(usize::MAX);
     let mut number = 0;
     let mut sections = [Bytes::new(), Bytes::new()];
     for (whole, bytes) in sections.iter_mut().zip([header.membership_bytes, header.body_bytes]) {
-        // Allocate as blocks are verified, because the header's lengths are untrusted.
-        let mut content = BytesMut::new();
+        // Growing a large buffer would stall the runtime. The header's lengths are untrusted.
+        let mut content = BytesMut::with_capacity(bytes.min(file_bytes));
         while content.len() < bytes {
             let offset = source.offset;
             let block = source.take((bytes - content.len()).min(BLOCK_BYTES)).await?;

@@ -1,5 +1,5 @@
 //! Advances an engine's epoch from a background thread. The thread starts with the first
-//! [`TickGuard`], sleeps while there is none, and stops when the ticker is dropped.
+//! [`TickGuard`], sleeps after a whole period without one, and stops when the ticker is dropped.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -27,6 +27,10 @@ struct TickerState {
 #[derive(Default)]
 struct State {
     holds: usize,
+    /// Whether a guard was created in this period. Between short calls there often is none.
+    was_held: bool,
+    /// Whether the thread is counting periods, so that a new guard need not wake it.
+    is_ticking: bool,
     ended: bool,
 }
 
@@ -45,6 +49,19 @@ impl Ticker {
     /// Ticks until the guard is dropped. If the thread cannot be spawned, logs an error; the epoch
     /// then stands still and only fuel limits guests.
     pub(crate) fn hold(&self) -> TickGuard {
+        let is_ticking = {
+            let mut state = self.shared.lock();
+            state.holds += 1;
+            state.was_held = true;
+            state.is_ticking
+        };
+        if !is_ticking {
+            self.wake();
+        }
+        TickGuard(Arc::clone(&self.shared))
+    }
+
+    fn wake(&self) {
         let mut thread = self.thread.lock();
         if thread.is_none() {
             let shared = Arc::clone(&self.shared);
@@ -56,9 +73,7 @@ impl Ticker {
                 Err(error) => tracing::error!(%error, "cannot spawn the wasm epoch thread"),
             }
         }
-        self.shared.lock().holds += 1;
         self.shared.changed.notify_all();
-        TickGuard(Arc::clone(&self.shared))
     }
 }
 
@@ -94,17 +109,59 @@ impl TickerState {
     fn run(&self) {
         let mut state = self.lock();
         while !state.ended {
-            if state.holds == 0 {
+            state.is_ticking = std::mem::take(&mut state.was_held) || state.holds > 0;
+            if !state.is_ticking {
                 self.changed.wait(&mut state);
                 continue;
             }
-            // A new guard or shutdown ends the wait early. An extra tick is harmless.
+            // A late notification ends the wait early. An extra tick is harmless.
             self.changed.wait_for(&mut state, self.period);
             self.ticks.fetch_add(1, Ordering::Relaxed);
             match self.engine.upgrade() {
                 Some(engine) => engine.increment_epoch(),
                 None => return,
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+
+    fn eventually(condition: impl Fn() -> bool) {
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while !condition() {
+            assert!(Instant::now() < deadline, "timed out");
+            std::thread::sleep(Duration::from_millis(1));
+        }
+    }
+
+    #[test]
+    fn guards_do_not_wake_a_ticking_thread() {
+        let engine = Engine::default();
+        let ticker = Ticker::new(&engine, Duration::from_secs(3_600));
+        let first = ticker.hold();
+        eventually(|| ticker.shared.lock().is_ticking);
+        for _call in 0..1_000 {
+            drop(ticker.hold());
+            std::thread::yield_now();
+        }
+        assert!(first.ticks() <= 1, "only the first guard's notification can cause a tick");
+    }
+
+    #[test]
+    fn idle_thread_sleeps_until_the_next_guard() {
+        let engine = Engine::default();
+        let ticker = Ticker::new(&engine, Duration::from_millis(1));
+        for _round in 0..3 {
+            let guard = ticker.hold();
+            let before = guard.ticks();
+            eventually(|| guard.ticks() > before + 2);
+            drop(guard);
+            eventually(|| !ticker.shared.lock().is_ticking);
         }
     }
 }

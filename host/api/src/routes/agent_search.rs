@@ -1,6 +1,5 @@
 //! Searches of the agent registry: `GET /v1/agents`, and the check behind a call's `?wait=false`.
 
-use axum::response::IntoResponse;
 use quorate_types::Request;
 use quorate_types::agent::AgentQuery;
 use quorate_types::http::AgentDetails;
@@ -8,15 +7,19 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
 use quorate_types::view::CallSpec;
 
+use crate::server::answer::Json;
+use crate::server::input::Warned;
 use crate::server::{ApiError, ApiResult, Input, reply};
 
 /// Agents that the API asks the node for at a time, so that no reply exceeds a frame.
 const BATCH: u32 = 1000;
 /// Time for which a call waits for the leader to confirm that no agent exists, milliseconds.
 const CONFIRM_MS: u64 = 1000;
+/// The least such time, so that a very short deadline does not turn a 404 into a timeout.
+pub(super) const CONFIRM_MS_MIN: u64 = 250;
 
 /// Lists one page if `limit` or `cursor` is given, and otherwise all matching agents.
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<Warned<AgentDetails>>> {
     let (params, consistency) = (&input.params, input.params.consistency()?);
     let capabilities = params.all("capability");
     input.warn_of_capabilities(&capabilities);
@@ -46,7 +49,7 @@ pub(crate) async fn list(input: &Input) -> ApiResult {
         query.after = agents.last().map(|last| last.agent.id);
     }
     let (cursor, stale) = (query.after.map(|id| id.to_string()), consistency == Consistency::Stale);
-    Ok(input.with_warnings(AgentDetails { agents, cursor, stale }).into_response())
+    Ok(input.with_warnings(AgentDetails { agents, cursor, stale }))
 }
 
 /// Fails if no registered agent could ever serve the call. An agent that is busy, down or a standby
@@ -85,6 +88,7 @@ async fn has_agent(
         limit: Some(1),
     };
     let request = Request::FindAgents(query, consistency);
-    let page = reply!(AgentPage, input.api.request(request, call.deadline_ms.min(CONFIRM_MS)));
+    let deadline_ms = call.deadline_ms.clamp(CONFIRM_MS_MIN, CONFIRM_MS);
+    let page = reply!(AgentPage, input.api.request(request, deadline_ms));
     Ok(!page.agents.is_empty())
 }

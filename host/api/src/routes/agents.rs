@@ -1,22 +1,25 @@
 //! `/v1/agents`: status, standby promotion, and the protocol of external workers.
 
-use axum::Json;
-use axum::http::StatusCode;
-use axum::response::IntoResponse;
-use quorate_types::agent::{self, AgentOptions, Promote};
+use quorate_types::agent::{self, AgentOptions, Promote, Promoted};
 use quorate_types::http::{
     AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration, Take,
     agreed_namespace,
 };
 use quorate_types::service::Consistency;
+use quorate_types::worker::Work;
 use quorate_types::{AgentSpec, Incarnation, NodeId, Reply, Request};
 
 use super::tasks::done;
+use crate::server::answer::{Created, Either, Json, NoContent};
+use crate::server::input::Warned;
 use crate::server::{ApiError, ApiResult, Input, reply};
 
-pub(crate) async fn register(input: &Input) -> ApiResult {
+pub(crate) async fn register(
+    input: &Input,
+    body: Registration,
+) -> ApiResult<Created<Warned<Registered>>> {
     let Registration { namespace, name, capabilities, slots, standby_for, calls, queues, swarms } =
-        input.json().await?;
+        body;
     if name.is_empty() || capabilities.is_empty() || slots == 0 {
         return Err(ApiError::invalid(
             "an agent needs a name, at least one capability and at least one slot",
@@ -47,37 +50,38 @@ pub(crate) async fn register(input: &Input) -> ApiResult {
     let Reply::Registered(id, incarnation) = reply else {
         return Err(ApiError::unexpected("Registered"));
     };
-    let location = [("location", format!("/v1/agents/{id}"))];
-    let body = input.with_warnings(Registered { id, incarnation });
-    Ok((StatusCode::CREATED, location, body).into_response())
+    let Json(body) = input.with_warnings(Registered { id, incarnation });
+    Ok(Created { location: format!("/v1/agents/{id}"), body })
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<AgentResponse>> {
     let consistency = input.params.consistency()?;
     let agent = *reply!(Agent, input.request(Request::Agent(input.id()?, consistency)));
     let stale = consistency == Consistency::Stale;
-    Ok(Json(AgentResponse { agent, stale }).into_response())
+    Ok(Json(AgentResponse { agent, stale }))
 }
 
-pub(crate) async fn deregister(input: &Input) -> ApiResult {
+pub(crate) async fn deregister(input: &Input) -> ApiResult<NoContent> {
     let next = "pass ?incarnation= from the registration response or from GET /v1/agents";
     let request = Request::Deregister(input.id()?, input.params.required("incarnation", next)?);
     done(input.write(request, input.deadline()).await?)
 }
 
-pub(crate) async fn promote(input: &Input) -> ApiResult {
+pub(crate) async fn promote(input: &Input) -> ApiResult<Json<Promoted>> {
     let reason = "promoted by an operator".to_owned();
     let request = Request::Promote(Promote::Standby(input.id()?), reason);
-    Ok(Json(reply!(Promoted, input.write(request, input.deadline()))).into_response())
+    Ok(Json(reply!(Promoted, input.write(request, input.deadline()))))
 }
 
-pub(crate) async fn heartbeat(input: &Input) -> ApiResult {
-    let (id, Heartbeat { incarnation, reading }) = (input.id()?, input.json().await?);
+pub(crate) async fn heartbeat(input: &Input, body: Heartbeat) -> ApiResult<NoContent> {
+    let id = input.id()?;
+    let Heartbeat { incarnation, reading } = body;
     done(input.request(Request::Heartbeat(id, incarnation, reading)).await?)
 }
 
-pub(crate) async fn take(input: &Input) -> ApiResult {
-    let (agent, Take { incarnation, max, wait_ms, holding }) = (input.id()?, input.json().await?);
+pub(crate) async fn take(input: &Input, body: Take) -> ApiResult<Either<Json<Work>, Json<Leases>>> {
+    let agent = input.id()?;
+    let Take { incarnation, max, wait_ms, holding } = body;
     if max == 0 || wait_ms > DEADLINE_MS_MAX {
         return Err(ApiError::invalid(
             format!("cannot take {max} leases within {wait_ms} ms"),
@@ -94,10 +98,10 @@ pub(crate) async fn take(input: &Input) -> ApiResult {
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     if let Reply::Work(work) = reply {
-        return Ok(Json(work).into_response());
+        return Ok(Either::Left(Json(work)));
     }
     let Reply::Leases(leases) = reply else {
         return Err(ApiError::unexpected("Leases"));
     };
-    Ok(Json(Leases { leases }).into_response())
+    Ok(Either::Right(Json(Leases { leases })))
 }

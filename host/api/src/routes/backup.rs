@@ -11,9 +11,18 @@ use http_body::Frame;
 use http_body_util::StreamBody;
 use quorate_types::RequestError;
 
+use crate::server::answer::raw_answer;
+use crate::server::operation::OCTET_STREAM;
 use crate::server::{ApiError, ApiResult, Closing, Input};
 
-pub(crate) async fn backup(input: &Input) -> ApiResult {
+raw_answer! {
+    /// A backup, as a stream.
+    Backup, |operation| operation
+        .bytes(200, OCTET_STREAM, "The backup. A failure aborts the response.")
+        .header::<String>(200, "Content-Disposition", "A name for the file.")
+}
+
+pub(crate) async fn backup(input: &Input) -> ApiResult<Backup> {
     let (api, blobs) = (&input.api, input.params.flag("blobs")?.unwrap_or(true));
     let permit = api.backup_permit()?;
     let mut source = api.node.backup(blobs);
@@ -50,8 +59,8 @@ pub(crate) async fn backup(input: &Input) -> ApiResult {
         }
     });
     let headers = [
-        (CONTENT_TYPE, "application/octet-stream"),
+        (CONTENT_TYPE, OCTET_STREAM),
         (CONTENT_DISPOSITION, "attachment; filename=\"quorate.backup\""),
     ];
-    Ok((headers, Body::new(StreamBody::new(frames))).into_response())
+    Ok(Backup((headers, Body::new(StreamBody::new(frames))).into_response()))
 }

@@ -2,10 +2,8 @@
 
 use std::time::Duration;
 
-use axum::Json;
-use axum::http::StatusCode;
 use axum::http::header::{ACCEPT_RANGES, CACHE_CONTROL, CONTENT_TYPE};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use quorate_types::error::check_size;
 use quorate_types::http::Stored;
@@ -14,7 +12,9 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::{Digest, Payload, RequestError};
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::server::preconditions::{etag, failed};
+use crate::server::answer::{Answer, Created, Tagged, raw_answer};
+use crate::server::operation::{OCTET_STREAM, Operation};
+use crate::server::preconditions::{Conditional, failed};
 use crate::server::state::timed_out;
 use crate::server::{Api, ApiError, ApiResult, Input, body};
 
@@ -93,7 +93,7 @@ async fn with_deadline<T>(
 }
 
 /// `PUT` and `POST`. Preconditions refer to the blob that the body would become.
-pub(crate) async fn put(input: &Input) -> ApiResult {
+pub(crate) async fn put(input: &Input) -> ApiResult<Tagged<Created<Stored>>> {
     let (content, _permit) = receive(input, "the blob", BLOB_BYTES_MAX).await?;
     let stored = if input.key.is_none() && input.preconditions.is_empty() {
         store(input, content).await?
@@ -105,8 +105,8 @@ pub(crate) async fn put(input: &Input) -> ApiResult {
         };
         input.once(input.identity(&input.key_scope(), &digest), upload).await?
     };
-    let location = [("location", format!("/v1/blobs/{}", stored.sha256))];
-    Ok((StatusCode::CREATED, location, [etag(stored.sha256)], Json(stored)).into_response())
+    let answer = Created { location: format!("/v1/blobs/{}", stored.sha256), body: stored };
+    Ok(Tagged { tag: Some(stored.sha256.to_string()), answer })
 }
 
 async fn check_preconditions(input: &Input, digest: Digest) -> Result<(), ApiError> {
@@ -122,14 +122,34 @@ async fn check_preconditions(input: &Input, digest: Digest) -> Result<(), ApiErr
     if allowed { Ok(()) } else { Err(failed(&format!("blob {digest}"))) }
 }
 
+raw_answer! {
+    /// A blob's content.
+    Blob, |operation| operation.bytes(200, OCTET_STREAM, "The blob.")
+}
+
+/// An answer that a client may cache for good. Blobs are content-addressed, so they never change.
+pub(crate) struct Immutable<A>(A);
+
+impl<A: IntoResponse> IntoResponse for Immutable<A> {
+    fn into_response(self) -> Response {
+        ([(CACHE_CONTROL, "private, max-age=31536000, immutable")], self.0).into_response()
+    }
+}
+
+impl<A: Answer> Answer for Immutable<A> {
+    fn describe(operation: &mut Operation<'_>) {
+        A::describe(operation);
+        for status in operation.statuses() {
+            operation.header::<String>(status, "Cache-Control", "Allows caching without limit.");
+        }
+    }
+}
+
 /// `GET` and `HEAD`.
-pub(crate) async fn get(input: &Input) -> ApiResult {
+pub(crate) async fn get(input: &Input) -> ApiResult<Immutable<Conditional<Blob>>> {
     let digest: Digest = input.id()?;
     let content: Bytes = with_deadline(input, input.api.node.get_blob(digest)).await?;
-    let tag = digest.to_string();
-    let not_modified = input.preconditions.check_read(&format!("blob {tag}"), &tag)?;
-    let headers = [(CONTENT_TYPE, "application/octet-stream"), (ACCEPT_RANGES, "none")];
-    let response = not_modified.unwrap_or_else(|| (headers, [etag(tag)], content).into_response());
-    // Blobs are content-addressed, so they never change.
-    Ok(([(CACHE_CONTROL, "private, max-age=31536000, immutable")], response).into_response())
+    let headers = [(CONTENT_TYPE, OCTET_STREAM), (ACCEPT_RANGES, "none")];
+    let whole = Blob((headers, content).into_response());
+    input.preconditions.read(&format!("blob {digest}"), digest.to_string(), whole).map(Immutable)
 }

@@ -4,8 +4,8 @@
 //! learns them last, so it uses trailers. A stream that fails midway omits the final chunk, which
 //! every HTTP client reports as an error.
 
-use std::io;
 use std::time::Duration;
+use std::{io, iter};
 
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TRAILER};
@@ -21,15 +21,31 @@ use quorate_types::problem::Problem;
 use quorate_types::service::Source;
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, PolicyEpoch, RequestError};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use crate::server::answer::raw_answer;
 use crate::server::input::deadline;
+use crate::server::operation::OCTET_STREAM;
 use crate::server::state::{GRACE, timed_out};
 use crate::server::{ApiError, ApiResult, Input};
 
+const AGENT: HeaderName = HeaderName::from_static(HEADER_AGENT);
+const POLICY_EPOCH: HeaderName = HeaderName::from_static(HEADER_POLICY_EPOCH);
+const ATTEMPTS: HeaderName = HeaderName::from_static(HEADER_ATTEMPTS);
+
 type Routing = (AgentId, PolicyEpoch, u32);
 
-pub(crate) async fn call(input: &Input) -> ApiResult {
+raw_answer! {
+    /// An agent's reply, whole or streamed.
+    CallReply, |operation| operation
+        .bytes(200, OCTET_STREAM, "The agent's reply.")
+        .header::<String>(200, HEADER_AGENT, "The agent that answered, such as `a7`.")
+        .header::<PolicyEpoch>(200, HEADER_POLICY_EPOCH, "The policy epoch that chose the agent.")
+        .header::<u32>(200, HEADER_ATTEMPTS, "The attempts that the call took.")
+}
+
+pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
     let params = &input.params;
     let deadline_ms = params.text("deadline_ms").map_or(Ok(input.deadline()), deadline)?;
     let streamed = params.flag("stream")?.unwrap_or(false);
@@ -37,12 +53,13 @@ pub(crate) async fn call(input: &Input) -> ApiResult {
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let mut spec = CallSpec {
         namespace: input.namespace(),
-        capabilities: [vec![input.segment.clone()], params.all("capability")].concat(),
+        capabilities: iter::once(input.segment.clone()).chain(params.all("capability")).collect(),
         content_type: content_type.unwrap_or("application/octet-stream").to_owned(),
         body: input.bytes("the body of a call", limit).await?,
         deadline_ms,
         idempotent: params.flag("idempotent")?.unwrap_or(false),
         trace: input.trace,
+        parent: None,
         key: params.one("key")?,
         broadcast: None,
     };
@@ -57,6 +74,7 @@ pub(crate) async fn call(input: &Input) -> ApiResult {
     let mut source = Events {
         until: started + Duration::from_millis(deadline_ms) + GRACE,
         idempotent: spec.idempotent,
+        _permit: input.api.admission.admit_call(spec.body.len())?,
         source: input.api.node.call(spec),
     };
     // Wait for the first event before sending headers, so that an error keeps its status code.
@@ -66,13 +84,14 @@ pub(crate) async fn call(input: &Input) -> ApiResult {
         }
         (None, _problem) => error,
     })?;
-    if streamed { Ok(stream_of(source, first)) } else { buffered(source, first).await }
+    Ok(CallReply(if streamed { stream_of(source, first) } else { buffered(source, first).await? }))
 }
 
 struct Events {
     source: Box<dyn Source<Result<CallEvent, RequestError>>>,
     until: Instant,
     idempotent: bool,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Events {
@@ -91,7 +110,7 @@ impl Events {
 }
 
 async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
-    let mut reply = BytesMut::new();
+    let mut reply = Bytes::new();
     let mut event = first;
     let routing = loop {
         match event {
@@ -107,27 +126,33 @@ async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
                     }
                     .into());
                 }
-                reply.extend_from_slice(&chunk);
+                reply = joined(reply, chunk);
             }
         }
         event = source.next().await?;
     };
-    let mut response = (StatusCode::OK, reply.freeze()).into_response();
+    let mut response = (StatusCode::OK, reply).into_response();
     add_headers(response.headers_mut(), routing);
     Ok(response)
 }
 
-fn add_headers(headers: &mut HeaderMap, (agent, epoch, attempts): Routing) {
-    let values = [
-        (HEADER_AGENT, agent.to_string()),
-        (HEADER_POLICY_EPOCH, epoch.0.to_string()),
-        (HEADER_ATTEMPTS, attempts.to_string()),
-    ];
-    for (name, value) in values {
-        if let Ok(value) = HeaderValue::try_from(value) {
-            headers.insert(HeaderName::from_static(name), value);
-        }
+/// Appends a chunk to a reply. Most replies are one chunk, which is not copied.
+pub(super) fn joined(reply: Bytes, chunk: Bytes) -> Bytes {
+    if reply.is_empty() {
+        return chunk;
     }
+    // From the third chunk on, this reuses the buffer and its spare capacity.
+    let mut whole = BytesMut::from(reply);
+    whole.extend_from_slice(&chunk);
+    whole.freeze()
+}
+
+fn add_headers(headers: &mut HeaderMap, (agent, epoch, attempts): Routing) {
+    if let Ok(agent) = HeaderValue::from_str(&agent.to_string()) {
+        headers.insert(AGENT, agent);
+    }
+    headers.insert(POLICY_EPOCH, epoch.0.into());
+    headers.insert(ATTEMPTS, attempts.into());
 }
 
 fn stream_of(source: Events, first: CallEvent) -> Response {

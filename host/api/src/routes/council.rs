@@ -2,32 +2,36 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::IntoResponse as _;
-use axum::response::sse::Event as SseEvent;
 use quorate_signing::members::{Change, Genesis, Reconfiguration};
 use quorate_types::council::{
-    ApplyDecision, CouncilReply, CouncilRequest, Decided, FEATURE_LEVEL, Proposal,
-    ReconfigureRequest,
+    ApplyDecision, CouncilReply, CouncilRequest, CouncilStatus, Decided, Decisions, FEATURE_LEVEL,
+    Proposal, ReconfigureRequest,
 };
 use quorate_types::kv::Value;
 use quorate_types::limits::{DEADLINE_MS_MAX, FRAME_BYTES_MAX};
 use quorate_types::{Request, RequestError, cbor};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::server::answer::{Json, raw_answer};
 use crate::server::idempotency::agreed_key;
-use crate::server::sse::{problem_event, sse};
+use crate::server::sse::{EventData, Events, Item, sse};
 use crate::server::{ApiError, ApiResult, Closing, DEADLINE_MS_DEFAULT, Input, Shared, reply};
 
 const LIMIT_DEFAULT: u32 = 100;
 /// Long-poll interval of a watch, short enough that a waiting request does not look stuck.
 const WATCH_MS: u64 = 5_000;
 
+const CBOR: &str = "application/cbor";
+const CBOR_SEQUENCE: &str = "application/cbor-seq";
+
 /// A proposal as JSON. The value is a string or `{"base64": …}`.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct ProposalBody {
+pub(crate) struct ProposalBody {
+    #[schemars(length(min = 1))]
     topic: String,
     value: Value,
     #[serde(default)]
@@ -43,16 +47,16 @@ macro_rules! decided {
     };
 }
 
-pub(crate) async fn decide(input: &Input) -> ApiResult {
-    let ProposalBody { topic, value, key } = input.json().await?;
+pub(crate) async fn decide(input: &Input, body: ProposalBody) -> ApiResult<Json<Decided>> {
+    let ProposalBody { topic, value, key } = body;
     // The Rust client's field is not optional, so an empty one means that there is no key.
     let key = agreed_key(input.key.as_deref(), "key", key.filter(|key| !key.is_empty()))?;
     let proposal = Proposal { topic, value, key: key.unwrap_or_else(|| input.api.ids.key()) };
     let decided = decided!(Decided, input.api, CouncilRequest::Decide(proposal), input.deadline());
-    Ok(Json(decided).into_response())
+    Ok(Json(*decided))
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<Decisions>> {
     let params = &input.params;
     let wait_ms: u64 = params.one("wait_ms")?.unwrap_or(0);
     let limit = params.one("limit")?.unwrap_or(LIMIT_DEFAULT);
@@ -66,20 +70,27 @@ pub(crate) async fn list(input: &Input) -> ApiResult {
         wait_ms,
     };
     let deadline_ms = input.deadline_or(wait_ms.min(DEADLINE_MS_MAX) + DEADLINE_MS_DEFAULT);
-    Ok(Json(decided!(Decisions, input.api, request, deadline_ms)).into_response())
+    Ok(Json(decided!(Decisions, input.api, request, deadline_ms)))
 }
 
-pub(crate) async fn proof(input: &Input) -> ApiResult {
+raw_answer! {
+    /// A decision in the form that its certificate signs.
+    Proof, |operation| operation.bytes(200, CBOR, "The decision and its certificate.")
+}
+
+pub(crate) async fn proof(input: &Input) -> ApiResult<Proof> {
     let proof = decided!(Proof, input.api, CouncilRequest::Proof(input.id()?), input.deadline());
-    Ok(([(CONTENT_TYPE, "application/cbor")], proof).into_response())
+    Ok(Proof(([(CONTENT_TYPE, CBOR)], proof).into_response()))
 }
 
-pub(crate) async fn status(input: &Input) -> ApiResult {
-    Ok(Json(decided!(Status, input.api, CouncilRequest::Status, input.deadline())).into_response())
+pub(crate) async fn status(input: &Input) -> ApiResult<Json<CouncilStatus>> {
+    Ok(Json(*decided!(Status, input.api, CouncilRequest::Status, input.deadline())))
 }
 
-pub(crate) async fn reconfigure(input: &Input) -> ApiResult {
-    let amend: ReconfigureRequest = input.json().await?;
+pub(crate) async fn reconfigure(
+    input: &Input,
+    amend: ReconfigureRequest,
+) -> ApiResult<Json<CouncilStatus>> {
     let change = cbor::decode_input::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
     let is_new = change.is_ok_and(|decoded| matches!(decoded.change, Change::Pin(_)));
     if is_new && reply!(Node, input.request(Request::NodeStatus)).feature_level < FEATURE_LEVEL {
@@ -89,13 +100,18 @@ pub(crate) async fn reconfigure(input: &Input) -> ApiResult {
     }
     let identity = input.identity(&input.key_scope(), &amend);
     let request = CouncilRequest::Reconfigure(amend);
-    let decide = async { Ok(decided!(Status, input.api, request, input.deadline())) };
-    Ok(Json(input.once(identity, decide).await?).into_response())
+    let decide = async { Ok(*decided!(Status, input.api, request, input.deadline())) };
+    Ok(Json(input.once(identity, decide).await?))
 }
 
-pub(crate) async fn chain(input: &Input) -> ApiResult {
+raw_answer! {
+    /// The proofs of all reconfigurations.
+    Chain, |operation| operation.bytes(200, CBOR_SEQUENCE, "The decisions and their certificates.")
+}
+
+pub(crate) async fn chain(input: &Input) -> ApiResult<Chain> {
     let chain = decided!(Chain, input.api, CouncilRequest::Chain, input.deadline());
-    Ok(([(CONTENT_TYPE, "application/cbor-seq")], chain.concat()).into_response())
+    Ok(Chain(([(CONTENT_TYPE, CBOR_SEQUENCE)], chain.concat()).into_response()))
 }
 
 /// Rejects a decision of a foreign council, since a cluster follows the first council it is shown.
@@ -122,7 +138,7 @@ struct Watcher {
     _permit: tokio::sync::OwnedSemaphorePermit,
 }
 
-pub(crate) async fn watch(input: &Input) -> ApiResult {
+pub(crate) async fn watch(input: &Input) -> ApiResult<Events<Decided>> {
     let api = Arc::clone(&input.api);
     let after = match input.after()? {
         Some(after) => after,
@@ -139,7 +155,11 @@ pub(crate) async fn watch(input: &Input) -> ApiResult {
     Ok(sse(futures::stream::unfold(Some(watcher), step)))
 }
 
-type Step = Option<(Result<SseEvent, axum::Error>, Option<Watcher>)>;
+impl EventData for Decided {
+    const NAMES: &'static [&'static str] = &["decided"];
+}
+
+type Step = Option<(Item<Decided>, Option<Watcher>)>;
 
 async fn step(watcher: Option<Watcher>) -> Step {
     let mut watcher = watcher?;
@@ -148,8 +168,7 @@ async fn step(watcher: Option<Watcher>) -> Step {
             // The id advances only on a height's last event, so a resume repeats a partial height.
             let whole = watcher.found.as_slice().iter().all(|next| next.height > decided.height);
             let id = if whole { decided.height } else { decided.height - 1 };
-            let sent = SseEvent::default().id(id.to_string()).event("decided").json_data(&decided);
-            return Some((sent, Some(watcher)));
+            return Some((Ok((Some(id.to_string()), decided)), Some(watcher)));
         }
         let (after, topic) = (watcher.after, watcher.topic.clone());
         let request =
@@ -163,7 +182,7 @@ async fn step(watcher: Option<Watcher>) -> Step {
                 (watcher.after, watcher.found) = (page.after, page.decisions.into_iter());
             }
             Ok(_another) => return None,
-            Err(error) => return Some((problem_event(&error.into()), None)),
+            Err(error) => return Some((Err(error.into()), None)),
         }
     }
 }

@@ -1,8 +1,5 @@
 //! Retries and removes tasks, by id or by filter.
 
-use axum::Json;
-use axum::http::StatusCode;
-use axum::response::IntoResponse as _;
 use quorate_types::Request;
 use quorate_types::http::TaskCounts;
 use quorate_types::idempotency::Idempotency;
@@ -10,26 +7,29 @@ use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 
 use super::tasks;
+use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input, idempotency, reply};
 
 type Change = fn(TaskSelector) -> Request;
 
-pub(crate) async fn retry(input: &Input) -> ApiResult {
+pub(crate) async fn retry(input: &Input) -> ApiResult<NoContent> {
     by_id(input, Request::RetryTasks).await
 }
 
-pub(crate) async fn remove(input: &Input) -> ApiResult {
+pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
     by_id(input, Request::RemoveTasks).await
 }
 
-pub(crate) async fn retry_matching(input: &Input) -> ApiResult {
+pub(crate) async fn retry_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
     by_filter(input, Request::RetryTasks).await
 }
 
-pub(crate) async fn remove_matching(input: &Input) -> ApiResult {
-    let is_filtered = ["state", "queue"].iter().any(|name| input.params.text(name).is_some());
+pub(crate) async fn remove_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
+    let filters = ["state", "queue", "label", "capability"];
+    let is_filtered = filters.iter().any(|name| input.params.text(name).is_some());
     if input.params.flag("all")? != Some(true) && !is_filtered {
-        let next = "pass state or queue, or all=true to remove every finished task";
+        let next =
+            "pass state, queue, label or capability, or all=true to remove every finished task";
         return Err(ApiError::invalid("the request selects no tasks", next));
     }
     by_filter(input, Request::RemoveTasks).await
@@ -50,18 +50,20 @@ async fn send(
     Ok(reply!(TasksChanged, input.write_as(Some(identity), request, input.deadline())))
 }
 
-async fn by_id(input: &Input, change: Change) -> ApiResult {
+async fn by_id(input: &Input, change: Change) -> ApiResult<NoContent> {
     let request = change(TaskSelector::Id(input.id()?));
     send(input, identity(input, &request), request).await?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(NoContent)
 }
 
 /// Walks the shards, one bounded log entry at a time.
-async fn by_filter(input: &Input, change: Change) -> ApiResult {
+async fn by_filter(input: &Input, change: Change) -> ApiResult<Json<TaskCounts>> {
     let (state, queue) = (tasks::state(input)?, input.params.one::<String>("queue")?);
+    let (labels, capabilities) = (tasks::labels(input)?, input.params.all("capability"));
     let request = |from| {
         let (namespace, queue) = (input.namespace(), queue.clone());
-        change(TaskSelector::Matching { namespace, state, queue, from })
+        let (labels, capabilities) = (labels.clone(), capabilities.clone());
+        change(TaskSelector::Matching { namespace, state, queue, from, labels, capabilities })
     };
     let first = identity(input, &request(None));
     let (mut counts, mut from) = (TaskCounts::default(), None);
@@ -76,7 +78,7 @@ async fn by_filter(input: &Input, change: Change) -> ApiResult {
             break;
         }
     }
-    Ok(Json(counts).into_response())
+    Ok(Json(counts))
 }
 
 fn interrupted(error: ApiError, count: u64) -> ApiError {

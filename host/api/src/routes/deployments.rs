@@ -2,8 +2,6 @@
 //!
 //! A write answers once it is committed. The state in the answer says how far the replicas are.
 
-use axum::Json;
-use axum::response::IntoResponse as _;
 use futures::future::join_all;
 use quorate_types::agent_log::{AgentLogs, LOG_LINES_MAX, LogQuery};
 use quorate_types::deployment::{
@@ -13,9 +11,11 @@ use quorate_types::http::agreed_namespace;
 use quorate_types::plugin::Version;
 use quorate_types::service::Consistency;
 use quorate_types::{Digest, Reply, Request, RequestError, Time};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::tasks::done;
+use crate::server::answer::{Json, NoContent};
 use crate::server::input::only;
 use crate::server::{ApiError, ApiResult, Input, body, reply};
 
@@ -25,15 +25,41 @@ const DEPLOY_MS_DEFAULT: u64 = quorate_types::http::DEADLINE_MS_MAX;
 const LOGS_TIMEOUT_MS: u64 = 3_000;
 
 /// The fields of a deployment's body besides its settings.
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 struct Source {
+    /// The namespace, which must agree with the query parameter.
     namespace: Option<String>,
+    /// A stored plugin, as `NAME@VERSION`. Set either this or `digest`.
     plugin: Option<String>,
+    /// A component that the cluster holds as a blob.
     digest: Option<Digest>,
 }
 
-#[derive(Deserialize)]
-struct Scale {
+/// The component of a deployment, with the placement and the settings of its replicas.
+#[derive(JsonSchema)]
+pub(crate) struct DeployBody {
+    #[schemars(flatten)]
+    source: Source,
+    #[schemars(flatten)]
+    spec: DeploymentSpec,
+}
+
+impl DeployBody {
+    /// Parses each part by itself, because serde reports no unknown fields of a flattened struct.
+    fn parse(input: &Input, bytes: &[u8]) -> Result<Self, ApiError> {
+        let spec = body::json_reporting("JSON body", bytes, &mut |path| {
+            let path = path.to_string();
+            if !["namespace", "plugin", "digest"].contains(&path.as_str()) {
+                input.warn(format!("the unknown field `{path}` is ignored"));
+            }
+        })?;
+        Ok(Self { source: body::json("JSON body", bytes)?, spec })
+    }
+}
+
+/// A new number of replicas.
+#[derive(Deserialize, JsonSchema)]
+pub(crate) struct Scale {
     replicas: Replicas,
 }
 
@@ -47,33 +73,30 @@ async fn read(input: &Input, consistency: Consistency) -> Result<DeploymentView,
 }
 
 /// Commits a change, and answers with the deployment as it is afterwards.
-async fn change(input: &Input, request: DeploymentRequest, deadline_ms: u64) -> ApiResult {
+async fn change(
+    input: &Input,
+    request: DeploymentRequest,
+    deadline_ms: u64,
+) -> ApiResult<Json<DeploymentView>> {
     done(input.write(Request::Deployment(request), deadline_ms).await?)?;
-    Ok(Json(read(input, Consistency::Linearizable).await?).into_response())
+    Ok(Json(read(input, Consistency::Linearizable).await?))
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<Deployments>> {
     let (namespace, consistency) = (input.named_namespace(), input.params.consistency()?);
     let request = DeploymentRequest::List(namespace.map(str::to_owned), consistency);
     let mut deployments = reply!(Deployments, input.request(Request::Deployment(request)));
     deployments.retain(|deployment| input.access.allows(&deployment.namespace));
-    Ok(Json(Deployments { deployments, stale: consistency == Consistency::Stale }).into_response())
+    Ok(Json(Deployments { deployments, stale: consistency == Consistency::Stale }))
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult {
-    Ok(Json(read(input, input.params.consistency()?).await?).into_response())
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<DeploymentView>> {
+    Ok(Json(read(input, input.params.consistency()?).await?))
 }
 
-pub(crate) async fn deploy(input: &Input) -> ApiResult {
-    let bytes = input.json_bytes().await?;
-    let spec: DeploymentSpec = body::json_reporting("JSON body", &bytes, &mut |path| {
-        let path = path.to_string();
-        if !["namespace", "plugin", "digest"].contains(&path.as_str()) {
-            input.warn(format!("the unknown field `{path}` is ignored"));
-        }
-    })?;
-    let Source { namespace, plugin, digest } =
-        body::json_reporting("JSON body", &bytes, &mut |_path| {})?;
+pub(crate) async fn deploy(input: &Input) -> ApiResult<Json<DeploymentView>> {
+    let DeployBody { source, spec } = DeployBody::parse(input, &input.json_bytes().await?)?;
+    let Source { namespace, plugin, digest } = source;
     agreed_namespace(Some(&input.namespace()), namespace)?;
     input.warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
     let digest = match (plugin, digest) {
@@ -104,26 +127,28 @@ async fn release(input: &Input, plugin: &str) -> Result<Digest, ApiError> {
     found.map(|release| release.digest).ok_or_else(absent)
 }
 
-pub(crate) async fn scale(input: &Input) -> ApiResult {
-    let Scale { replicas } = input.json().await?;
+pub(crate) async fn scale(
+    input: &Input,
+    Scale { replicas }: Scale,
+) -> ApiResult<Json<DeploymentView>> {
     change(input, DeploymentRequest::Scale(name_of(input), replicas), input.deadline()).await
 }
 
-pub(crate) async fn undeploy(input: &Input) -> ApiResult {
+pub(crate) async fn undeploy(input: &Input) -> ApiResult<NoContent> {
     let request = Request::Deployment(DeploymentRequest::Undeploy(name_of(input)));
     done(input.write(request, input.deadline()).await?)
 }
 
-pub(crate) async fn logs(input: &Input) -> ApiResult {
+pub(crate) async fn logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
     let logs = gather(input, window(input)?, input.namespace(), input.segment.clone()).await?;
     // The lines outlive their deployment, so only an empty answer needs the deployment to exist.
     if logs.lines.is_empty() {
         read(input, Consistency::Linearizable).await?;
     }
-    Ok(Json(logs).into_response())
+    Ok(Json(logs))
 }
 
-pub(crate) async fn agent_logs(input: &Input) -> ApiResult {
+pub(crate) async fn agent_logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
     let (id, window) = (input.id()?, window(input)?);
     let spec =
         reply!(Agent, input.request(Request::Agent(id, Consistency::Linearizable))).agent.spec;
@@ -132,7 +157,7 @@ pub(crate) async fn agent_logs(input: &Input) -> ApiResult {
             format!("agent {id} is an external worker, whose log the cluster does not have");
         return Err(ApiError::invalid(detail, "read the output of the worker's process"));
     }
-    Ok(Json(gather(input, window, spec.namespace, spec.name).await?).into_response())
+    Ok(Json(gather(input, window, spec.namespace, spec.name).await?))
 }
 
 /// The parameters `after` and `limit`.

@@ -10,19 +10,18 @@ use std::num::ParseIntError;
 use std::str::FromStr;
 use std::sync::Arc;
 
-use axum::response::sse::Event as SseEvent;
 use quorate_types::agent::AgentQuery;
 use quorate_types::health::ClusterEvent;
 use quorate_types::service::Consistency;
 use quorate_types::{AgentId, Event, EventKind, EventRevision, Request};
 
 use crate::server::access::Access;
-use crate::server::sse::{SseSource, problem_event, sse};
+use crate::server::sse::{EventData, Events, Item, SseSource, sse};
 use crate::server::{ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared, reply};
 
-type Step<S> = Option<(Result<SseEvent, axum::Error>, Option<S>)>;
+type Step<E, S> = Option<(Item<E>, Option<S>)>;
 
-pub(crate) async fn logged(input: &Input) -> ApiResult {
+pub(crate) async fn logged(input: &Input) -> ApiResult<Events<EventKind>> {
     let after = input.after::<EventRevision>()?;
     let is_filtered = input.named_namespace().is_some() || input.access.is_limited();
     let mut filter = is_filtered.then(|| Filter {
@@ -40,31 +39,34 @@ pub(crate) async fn logged(input: &Input) -> ApiResult {
 
 type Reader = (SseSource<Event>, Option<Filter>);
 
-async fn next_logged(reader: Option<Reader>) -> Step<Reader> {
+async fn next_logged(reader: Option<Reader>) -> Step<EventKind, Reader> {
     let (mut feed, mut filter) = reader?;
     loop {
         let Event { revision, kind } = match feed.next().await? {
             Ok(event) => event,
-            Err(error) => return Some((problem_event(&error.into()), None)),
+            Err(error) => return Some((Err(error.into()), None)),
         };
         if let Some(filter) = &mut filter {
             match filter.passes(&kind).await {
                 Ok(true) => {}
                 Ok(false) => continue,
-                Err(error) => return Some((problem_event(error.problem()), None)),
+                Err(error) => return Some((Err(error), None)),
             }
         }
-        let sent = SseEvent::default().id(revision.to_string()).event(name(&kind));
-        return Some((sent.json_data(&kind), Some((feed, filter))));
+        return Some((Ok((Some(revision.to_string()), kind)), Some((feed, filter))));
     }
 }
 
-const fn name(kind: &EventKind) -> &'static str {
-    match kind {
-        EventKind::Task { .. } => "task",
-        EventKind::AgentUp { .. } => "agent-up",
-        EventKind::AgentDown { .. } => "agent-down",
-        EventKind::Policy { .. } => "policy",
+impl EventData for EventKind {
+    const NAMES: &'static [&'static str] = &["task", "agent-up", "agent-down", "policy"];
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Task { .. } => "task",
+            Self::AgentUp { .. } => "agent-up",
+            Self::AgentDown { .. } => "agent-down",
+            Self::Policy { .. } => "policy",
+        }
     }
 }
 
@@ -138,20 +140,27 @@ impl FromStr for Position {
     }
 }
 
-pub(crate) async fn cluster(input: &Input) -> ApiResult {
+pub(crate) async fn cluster(input: &Input) -> ApiResult<Events<ClusterEvent>> {
     let after = input.after()?.map(|Position(id)| id);
     let feed =
         SseSource::open(&input.api, after.is_some(), |node| node.cluster_events(after)).await?;
     Ok(sse(futures::stream::unfold(Some(feed), next_observed)))
 }
 
-async fn next_observed(feed: Option<SseSource<ClusterEvent>>) -> Step<SseSource<ClusterEvent>> {
+impl EventData for ClusterEvent {
+    const NAMES: &'static [&'static str] = &[];
+
+    fn name(&self) -> &'static str {
+        self.kind.name()
+    }
+}
+
+async fn next_observed(
+    feed: Option<SseSource<ClusterEvent>>,
+) -> Step<ClusterEvent, SseSource<ClusterEvent>> {
     let mut feed = feed?;
     match feed.next().await? {
-        Ok(event) => {
-            let sent = SseEvent::default().id(event.id.to_string()).event(event.kind.name());
-            Some((sent.json_data(&event), Some(feed)))
-        }
-        Err(error) => Some((problem_event(&error.into()), None)),
+        Ok(event) => Some((Ok((Some(event.id.to_string()), event)), Some(feed))),
+        Err(error) => Some((Err(error.into()), None)),
     }
 }

@@ -1,14 +1,13 @@
 //! The replies of external workers to calls, and the exchange: results and replies in, work out.
 //!
-//! An exchange sends its results as one request per shard, and so one log entry, and its replies as
-//! one request per node. It polls once all of them are answered, because they free the slots.
+//! An exchange sends its results as one request per shard, and its replies as one request per node.
+//! Both free slots, so the poll follows their answers. The usual exchange is faster: if it has only
+//! results and the cluster has one shard, it polls at once, and one commit ends the old leases and
+//! grants the new ones. With several shards, a slow one would hold up leases that are running out.
 
 use std::collections::BTreeMap;
 
-use axum::Json;
-use axum::http::StatusCode;
-use axum::response::IntoResponse;
-use futures::future::join_all;
+use futures::future::{join, join_all, join3};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::error::check_size;
 use quorate_types::http::{
@@ -21,29 +20,31 @@ use quorate_types::text::clipped;
 use quorate_types::worker::{
     AttemptEnd, EXCHANGE_ITEMS_MAX, Work, WorkPoll, WorkerCallId, WorkerRequest,
 };
-use quorate_types::{AgentId, Payload, Reply, Request, RequestError};
+use quorate_types::{AgentId, Payload, Reply, Request, RequestError, ShardLayout};
 
 use super::blobs::check_payload_within;
 use super::stream::error_of;
 use crate::server::access::Access;
+use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::Resource;
 use crate::server::{Api, ApiResult, Input, only, reply};
 
 /// The content of one request to the node: half a log command, which leaves space for the rest.
 const BATCH_BYTES: usize = 1 << 20;
 
-pub(crate) async fn reply(input: &Input) -> ApiResult {
-    let (id, CallAnswer { result, error, retry }) = (input.id()?, input.json().await?);
+pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoContent> {
+    let id = input.id()?;
+    let CallAnswer { result, error, retry } = body;
     let replies = vec![checked_reply(CallReport { id, result, error, retry })?];
     let request = Request::Worker(WorkerRequest::Reply(replies));
     only(reply!(Reported, input.request(request)))??;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(NoContent)
 }
 
-pub(crate) async fn exchange(input: &Input) -> ApiResult {
-    let (agent, exchange) = (input.id()?, input.json().await?);
+pub(crate) async fn exchange(input: &Input, exchange: Exchange) -> ApiResult<Json<Exchanged>> {
+    let agent = input.id()?;
     let exchanged = run(&input.api, &input.access, agent, exchange, input.deadline()).await?;
-    Ok(Json(exchanged).into_response())
+    Ok(Json(exchanged))
 }
 
 /// Runs an exchange. The reports and the poll each get `deadline_ms`, the poll after its wait.
@@ -59,37 +60,55 @@ pub(super) async fn run(
     let namespace = namespace_limit(api, access, agent, deadline_ms).await?;
     let reported: Vec<_> = results.iter().map(|report| (report.task, report.token)).collect();
     let is_empty = max == 0 && results.is_empty() && replies.is_empty();
+    let is_heartbeat = is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty());
+    let results = check_results(api, results, deadline_ms).await;
+    let overlaps =
+        replies.is_empty() && results.is_one_request() && api.node.layout() == ShardLayout::ONE;
+    let finish = |attempts| WorkerRequest::Finish { namespace: namespace.clone(), attempts };
     let heartbeat = async {
-        if is_empty || holding.as_ref().is_some_and(|tokens| !tokens.is_empty()) {
+        if is_heartbeat {
             api.request_raw(Request::Heartbeat(agent, incarnation, None), deadline_ms).await?;
         }
         Ok::<(), RequestError>(())
     };
-    let (results, replies, heartbeat) = tokio::join!(
-        report_results(api, namespace, results, deadline_ms),
+    let reports = join3(
+        results.send(api, finish, deadline_ms),
         report_replies(api, agent, replies, deadline_ms),
         heartbeat,
     );
-    heartbeat?;
-    let mut work = Work::default();
-    if max > 0 {
-        // A worker learns of a refusal at once, since it may have to repeat the report.
-        let all_accepted = results.iter().chain(&replies).all(|receipt| receipt.accepted);
-        let wait_ms = if all_accepted { wait_ms } else { 0 };
-        let poll = WorkPoll { agent, incarnation, max, wait_ms, holding, running };
-        let (request, mut closing) = (Request::Worker(WorkerRequest::Poll(poll)), api.closing());
-        let reply = tokio::select! {
-            reply = api.request_raw(request, wait_ms + deadline_ms) => reply?,
-            () = closing.wait() => Reply::Leases(Vec::new()),
+    let mut poll =
+        WorkPoll { agent, incarnation, max, wait_ms, holding, running, reported: Vec::new() };
+    // A worker learns of a refusal at once, since it may have to repeat the report.
+    let is_refused = |receipts: &[Receipt]| receipts.iter().any(|receipt| !receipt.accepted);
+    let (results, replies, work) = if overlaps && max > 0 {
+        poll.reported.clone_from(&reported);
+        let reports = async {
+            let (results, replies, heartbeat) = reports.await;
+            if is_refused(&results) || heartbeat.is_err() {
+                // The poll must reach the node first. If this request fails, the poll only waits.
+                tokio::task::yield_now().await;
+                let end_wait = Request::Worker(WorkerRequest::EndWait(agent));
+                drop(api.request_raw(end_wait, deadline_ms).await);
+            }
+            (results, replies, heartbeat)
         };
-        if let Reply::Leases(leases) = reply {
-            work.leases = leases;
-        } else if let Reply::Work(taken) = reply {
-            work = taken;
-        } else {
-            return Err(error_of(Ok(reply)));
+        let ((results, replies, heartbeat), work) =
+            join(reports, take_work(api, poll, deadline_ms)).await;
+        let work = work?;
+        // An error would lose the work that the poll has taken.
+        if work == Work::default() {
+            heartbeat?;
         }
-    }
+        (results, replies, work)
+    } else {
+        let (results, replies, heartbeat) = reports.await;
+        heartbeat?;
+        if is_refused(&results) || is_refused(&replies) {
+            poll.wait_ms = 0;
+        }
+        let work = if max > 0 { take_work(api, poll, deadline_ms).await? } else { Work::default() };
+        (results, replies, work)
+    };
     let Work { mut leases, calls, cancelled } = work;
     // This node may not have applied the results yet, and would deliver their leases again.
     leases.retain(|grant| {
@@ -97,6 +116,21 @@ pub(super) async fn run(
         !reported.iter().zip(&results).any(|(ended, receipt)| *ended == lease && receipt.accepted)
     });
     Ok(Exchanged { results, replies, leases, calls, cancelled })
+}
+
+async fn take_work(api: &Api, poll: WorkPoll, deadline_ms: u64) -> Result<Work, RequestError> {
+    let (deadline_ms, mut closing) = (poll.wait_ms + deadline_ms, api.closing());
+    let reply = tokio::select! {
+        reply = api.request_raw(Request::Worker(WorkerRequest::Poll(poll)), deadline_ms) => reply?,
+        () = closing.wait() => Reply::Leases(Vec::new()),
+    };
+    if let Reply::Leases(leases) = reply {
+        Ok(Work { leases, ..Work::default() })
+    } else if let Reply::Work(work) = reply {
+        Ok(work)
+    } else {
+        Err(error_of(Ok(reply)))
+    }
 }
 
 fn check_limits(exchange: &Exchange) -> Result<(), RequestError> {
@@ -171,12 +205,11 @@ fn content_bytes(result: &AttemptResult) -> usize {
     }
 }
 
-async fn report_results(
+async fn check_results(
     api: &Api,
-    namespace: Option<String>,
     reports: Vec<TaskReport>,
     deadline_ms: u64,
-) -> Vec<Receipt> {
+) -> Batches<AttemptEnd> {
     let mut batches = Batches::default();
     for TaskReport { task, token, result, error, retry } in reports {
         let checked = async {
@@ -201,8 +234,7 @@ async fn report_results(
             Err(problem) => batches.refuse(problem),
         }
     }
-    let request = |attempts| WorkerRequest::Finish { namespace: namespace.clone(), attempts };
-    batches.send(api, request, deadline_ms).await
+    batches
 }
 
 async fn report_replies(
@@ -243,6 +275,11 @@ impl<T> Default for Batches<T> {
 }
 
 impl<T> Batches<T> {
+    /// Whether there are reports, and one request carries all of them.
+    fn is_one_request(&self) -> bool {
+        matches!(&self.batches[..], [(indexes, _reports)] if indexes.len() == self.receipts.len())
+    }
+
     fn refuse(&mut self, problem: Problem) {
         self.receipts.push(Err(problem).into());
     }

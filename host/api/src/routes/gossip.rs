@@ -1,26 +1,24 @@
 //! `/v1/gossip`: gossip keys. Every handler runs on this node alone, so none needs a quorum.
 
-use axum::Json;
-use axum::response::IntoResponse;
-use axum::response::sse::Event as SseEvent;
 use quorate_types::error::check_size;
-use quorate_types::gossip::{GossipEntry, GossipWrite, VALUE_BYTES_MAX};
+use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten, VALUE_BYTES_MAX};
 use quorate_types::http::{GossipBatch, GossipOutcome, GossipOutcomes, key_warning};
 use quorate_types::kv::key::check_key;
 use quorate_types::limits::KEY_BYTES_MAX;
 use quorate_types::service::GossipResults;
 use quorate_types::{RequestError, parse};
 
-use crate::server::sse::{SseSource, problem_event, sse};
+use crate::server::answer::Json;
+use crate::server::sse::{EventData, Events, Item, SseSource, sse};
 use crate::server::{ApiError, ApiResult, Input, only};
 
-pub(crate) async fn one(input: &Input) -> ApiResult {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<GossipEntry>> {
     let found = input.api.node.gossip()?.get(&input.namespace(), &input.segment)?;
     let missing = || RequestError::NotFound(format!("gossip key `{}`", input.segment));
-    Ok(Json(found.ok_or_else(missing)?).into_response())
+    Ok(Json(found.ok_or_else(missing)?))
 }
 
-pub(crate) async fn put(input: &Input) -> ApiResult {
+pub(crate) async fn put(input: &Input) -> ApiResult<Json<GossipWritten>> {
     check_key(&input.segment)?;
     let ttl_ms = input.params.text("ttl_ms").map(parse::millis).transpose().map_err(|error| {
         let detail = format!("the query parameter `ttl_ms` is invalid: {error}");
@@ -33,13 +31,13 @@ pub(crate) async fn put(input: &Input) -> ApiResult {
     write_one(input, write)
 }
 
-pub(crate) async fn delete(input: &Input) -> ApiResult {
+pub(crate) async fn delete(input: &Input) -> ApiResult<Json<GossipWritten>> {
     write_one(input, GossipWrite::delete(input.segment.clone()))
 }
 
-fn write_one(input: &Input, mut write: GossipWrite) -> ApiResult {
+fn write_one(input: &Input, mut write: GossipWrite) -> ApiResult<Json<GossipWritten>> {
     write.clock = input.params.one("clock")?;
-    Ok(Json(only(write_all(input, vec![write])?)??).into_response())
+    Ok(Json(only(write_all(input, vec![write])?)??))
 }
 
 fn write_all(input: &Input, writes: Vec<GossipWrite>) -> Result<GossipResults, ApiError> {
@@ -49,24 +47,26 @@ fn write_all(input: &Input, writes: Vec<GossipWrite>) -> Result<GossipResults, A
     Ok(input.api.node.gossip()?.write(&input.namespace(), writes, identity)?)
 }
 
-pub(crate) async fn batch(input: &Input) -> ApiResult {
-    let GossipBatch { writes } = input.json().await?;
+pub(crate) async fn batch(
+    input: &Input,
+    GossipBatch { writes }: GossipBatch,
+) -> ApiResult<Json<GossipOutcomes>> {
     let results = write_all(input, writes)?.into_iter().map(|result| match result {
         Ok(written) => GossipOutcome::Done(written),
         Err(error) => GossipOutcome::Problem(Box::new(error.into())),
     });
-    Ok(Json(GossipOutcomes { results: results.collect() }).into_response())
+    Ok(Json(GossipOutcomes { results: results.collect() }))
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<GossipPage>> {
     let (prefix, cursor) = (input.params.text("prefix"), input.params.text("cursor"));
     let limit = input.params.page_size()? as usize;
     let keys = input.api.node.gossip()?;
     let page = keys.list(&input.namespace(), prefix.unwrap_or_default(), cursor, limit)?;
-    Ok(Json(page).into_response())
+    Ok(Json(page))
 }
 
-pub(crate) async fn watch(input: &Input) -> ApiResult {
+pub(crate) async fn watch(input: &Input) -> ApiResult<Events<GossipEntry>> {
     if input.after::<String>()?.is_some() {
         return Err(ApiError::invalid(
             "gossip keys have no history, so a watch cannot resume at a Last-Event-ID",
@@ -82,15 +82,20 @@ pub(crate) async fn watch(input: &Input) -> ApiResult {
     Ok(sse(futures::stream::unfold(Some(feed), step)))
 }
 
+impl EventData for GossipEntry {
+    const NAMES: &'static [&'static str] = &["put", "deleted"];
+
+    fn name(&self) -> &'static str {
+        if self.values.is_empty() { "deleted" } else { "put" }
+    }
+}
+
 type Feed = Option<SseSource<GossipEntry>>;
 
-async fn step(feed: Feed) -> Option<(Result<SseEvent, axum::Error>, Feed)> {
+async fn step(feed: Feed) -> Option<(Item<GossipEntry>, Feed)> {
     let mut feed = feed?;
     Some(match feed.next().await? {
-        Ok(entry) => {
-            let event = if entry.values.is_empty() { "deleted" } else { "put" };
-            (SseEvent::default().event(event).json_data(entry), Some(feed))
-        }
-        Err(error) => (problem_event(&error.into()), None),
+        Ok(entry) => (Ok((None, entry)), Some(feed)),
+        Err(error) => (Err(error.into()), None),
     })
 }

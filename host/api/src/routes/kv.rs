@@ -1,7 +1,5 @@
 //! `/v1/kv`: the key-value store. Values are raw bodies, and a key's ETag is its last revision.
 
-use axum::Json;
-use axum::response::IntoResponse;
 use quorate_types::http::{
     KvBatch, KvGetResponse, KvOutcome, KvOutcomes, KvPage, TxnResponse, key_warning,
 };
@@ -13,9 +11,12 @@ use quorate_types::limits::{KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::{Request, RequestError, ShardLayout};
 
 use super::kv_conditions::{self, query_condition};
-use crate::server::preconditions::etag;
+use crate::server::answer::{Json, Tagged};
+use crate::server::preconditions::Conditional;
 use crate::server::request_id::RequestIdGuard;
 use crate::server::{Api, ApiError, ApiResult, Input, only, reply};
+
+type Changed = Tagged<Json<OpResult>>;
 
 /// Executes operations exactly once across internal retries, under `keyed` or under a new id.
 pub(crate) async fn execute(
@@ -62,35 +63,33 @@ fn warn_of_keys<'a>(input: &Input, ops: impl IntoIterator<Item = &'a Op>) {
     puts.filter_map(|op| key_warning(op.path())).for_each(|warning| input.warn(warning));
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult {
+pub(crate) async fn one(input: &Input) -> ApiResult<Conditional<Json<KvGetResponse>>> {
     let query = KvRead::Get { namespace: input.namespace(), key: input.segment.clone() };
     let (found, stale) = input.read_kv(query, input.params.consistency()?).await?;
     let KvReadResult::Get(record, as_of) = found else { return Err(ApiError::unexpected("Get")) };
     let what = format!("key `{}`", input.segment);
     let Some(record) = record else { return Err(RequestError::NotFound(what).into()) };
     let tag = record.modified.to_string();
-    let not_modified = input.preconditions.check_read(&what, &tag)?;
-    let whole = || ([etag(&tag)], Json(KvGetResponse { record, as_of, stale })).into_response();
-    Ok(not_modified.unwrap_or_else(whole))
+    input.preconditions.read(&what, tag, Json(KvGetResponse { record, as_of, stale }))
 }
 
-pub(crate) async fn put(input: &Input) -> ApiResult {
+pub(crate) async fn put(input: &Input) -> ApiResult<Changed> {
     let (lease, expect) = (input.params.one("lease")?, query_condition(&input.params)?);
     let most = u64::try_from(KV_VALUE_BYTES_MAX).unwrap_or(u64::MAX);
     let value = Value(input.bytes("the value", most).await?);
     change(input, Op::Put { key: input.segment.clone(), value, lease, expect }).await
 }
 
-pub(crate) async fn delete(input: &Input) -> ApiResult {
+pub(crate) async fn delete(input: &Input) -> ApiResult<Changed> {
     let expect = query_condition(&input.params)?;
     change(input, Op::Delete { key: input.segment.clone(), expect }).await
 }
 
-pub(crate) async fn delete_range(input: &Input) -> ApiResult {
+pub(crate) async fn delete_range(input: &Input) -> ApiResult<Changed> {
     change(input, Op::DeleteRange { prefix: input.params.one("prefix")?.unwrap_or_default() }).await
 }
 
-async fn change(input: &Input, op: Op) -> ApiResult {
+async fn change(input: &Input, op: Op) -> ApiResult<Changed> {
     warn_of_keys(input, [&op]);
     let done = if input.preconditions.is_empty() {
         let done = write(input, KvOperation::Op(op)).await?;
@@ -100,11 +99,11 @@ async fn change(input: &Input, op: Op) -> ApiResult {
         kv_conditions::write_if(input, op).await?
     };
     let tag =
-        if let OpResult::Put { revision, .. } = &done { Some([etag(revision)]) } else { None };
-    Ok((tag, Json(done)).into_response())
+        if let OpResult::Put { revision, .. } = &done { Some(revision.to_string()) } else { None };
+    Ok(Tagged { tag, answer: Json(done) })
 }
 
-pub(crate) async fn range(input: &Input) -> ApiResult {
+pub(crate) async fn range(input: &Input) -> ApiResult<Json<KvPage>> {
     let query = KvRead::Range {
         namespace: input.namespace(),
         prefix: input.params.one("prefix")?.unwrap_or_default(),
@@ -113,20 +112,18 @@ pub(crate) async fn range(input: &Input) -> ApiResult {
     };
     let (found, stale) = input.read_kv(query, input.params.consistency()?).await?;
     let KvReadResult::Range(page) = found else { return Err(ApiError::unexpected("Range")) };
-    Ok(Json(KvPage { page, stale }).into_response())
+    Ok(Json(KvPage { page, stale }))
 }
 
-pub(crate) async fn txn(input: &Input) -> ApiResult {
-    let txn: Txn = input.json().await?;
+pub(crate) async fn txn(input: &Input, txn: Txn) -> ApiResult<Json<TxnResponse>> {
     warn_of_keys(input, txn.then.iter().chain(&txn.otherwise));
     let OperationResult::Txn { held, results } = write(input, KvOperation::Txn(txn)).await? else {
         return Err(ApiError::unexpected("Txn"));
     };
-    Ok(Json(TxnResponse { held, results }).into_response())
+    Ok(Json(TxnResponse { held, results }))
 }
 
-pub(crate) async fn batch(input: &Input) -> ApiResult {
-    let KvBatch { ops } = input.json().await?;
+pub(crate) async fn batch(input: &Input, KvBatch { ops }: KvBatch) -> ApiResult<Json<KvOutcomes>> {
     if !(1..=KV_OPERATIONS_MAX).contains(&ops.len()) {
         return Err(ApiError::invalid(
             format!("invalid batch size: {} operations", ops.len()),
@@ -142,5 +139,5 @@ pub(crate) async fn batch(input: &Input) -> ApiResult {
         Err(error) => Ok(KvOutcome::Problem(error.into())),
     };
     let results: Result<Vec<KvOutcome>, ApiError> = answer.into_iter().map(outcome).collect();
-    Ok(Json(KvOutcomes { results: results? }).into_response())
+    Ok(Json(KvOutcomes { results: results? }))
 }

@@ -3,14 +3,18 @@
 //! revision yields 410 if detected at once, and a `problem` event otherwise.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
-use axum::response::sse::Event as SseEvent;
-use quorate_types::kv::{Change, Changes, KvEvent, KvWatch, Revision, WatchTarget};
+use quorate_types::kv::{
+    Change, Changes, Holder, KvEvent, KvRecord, KvWatch, LockKind, WatchTarget,
+};
+use schemars::JsonSchema;
+use serde::Serialize;
 
-use crate::server::sse::{SseSource, problem_event, sse};
+use crate::server::sse::{EventData, Events, Item, SseSource, sse};
 use crate::server::{ApiError, ApiResult, Input};
 
-pub(crate) async fn watch(input: &Input) -> ApiResult {
+pub(crate) async fn watch(input: &Input) -> ApiResult<Events<KeyEvent>> {
     match (input.params.one("key")?, input.params.one("prefix")?) {
         (Some(key), None) => stream(input, WatchTarget::Key(key)).await,
         (None, Some(prefix)) => stream(input, WatchTarget::Prefix(prefix)).await,
@@ -20,7 +24,7 @@ pub(crate) async fn watch(input: &Input) -> ApiResult {
     }
 }
 
-pub(crate) async fn stream(input: &Input, subject: WatchTarget) -> ApiResult {
+pub(crate) async fn stream(input: &Input, subject: WatchTarget) -> ApiResult<Events<KeyEvent>> {
     let watch = KvWatch { namespace: input.namespace(), subject, after: input.after()? };
     let feed = SseSource::open(&input.api, true, |node| node.kv_watch(watch)).await?;
     let reader = WatchReader { feed, ready: VecDeque::new() };
@@ -32,38 +36,54 @@ struct WatchReader {
     ready: VecDeque<Change>,
 }
 
-type Step = Option<(Result<SseEvent, axum::Error>, Option<WatchReader>)>;
+/// The data of a watch's event.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum KeyEvent {
+    /// `put`: a key was written.
+    Put(KvRecord),
+    /// `deleted`: a key was deleted, or expired with its lease.
+    Deleted { key: Arc<str>, expired: bool },
+    /// `holder`: a lock or an election has another holder or value.
+    Holder { kind: LockKind, name: Arc<str>, holder: Option<Holder> },
+    /// `progress`: nothing has changed up to the event's id.
+    Progress {},
+}
 
-async fn step(reader: Option<WatchReader>) -> Step {
+impl EventData for KeyEvent {
+    const NAMES: &'static [&'static str] = &["put", "deleted", "holder", "progress"];
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Put(_) => "put",
+            Self::Deleted { .. } => "deleted",
+            Self::Holder { .. } => "holder",
+            Self::Progress {} => "progress",
+        }
+    }
+}
+
+async fn step(reader: Option<WatchReader>) -> Option<(Item<KeyEvent>, Option<WatchReader>)> {
     let mut reader = reader?;
     if let Some(change) = reader.ready.pop_front() {
-        return Some((to_event(&change), Some(reader)));
+        return Some((Ok(to_event(change)), Some(reader)));
     }
     match reader.feed.next().await? {
         Ok(Changes { changes, seen }) => {
             reader.ready.extend(changes);
-            let first = reader.ready.pop_front();
-            let sent = first.map_or_else(|| progress(seen), |change| to_event(&change));
-            Some((sent, Some(reader)))
+            let progress = || (Some(seen.to_string()), KeyEvent::Progress {});
+            let sent = reader.ready.pop_front().map_or_else(progress, to_event);
+            Some((Ok(sent), Some(reader)))
         }
-        Err(error) => Some((problem_event(&error.into()), None)),
+        Err(error) => Some((Err(error.into()), None)),
     }
 }
 
-fn progress(seen: Revision) -> Result<SseEvent, axum::Error> {
-    Ok(SseEvent::default().id(seen.to_string()).event("progress").data("{}"))
-}
-
-fn to_event(Change { revision, what }: &Change) -> Result<SseEvent, axum::Error> {
-    let sent = SseEvent::default().id(revision.to_string());
-    match what {
-        KvEvent::Put(record) => sent.event("put").json_data(record),
-        KvEvent::Deleted { key, expired } => {
-            sent.event("deleted").json_data(serde_json::json!({ "key": key, "expired": expired }))
-        }
-        KvEvent::Seat { kind, name, holder } => {
-            let lock = serde_json::json!({ "kind": kind, "name": name, "holder": holder });
-            sent.event("holder").json_data(lock)
-        }
-    }
+fn to_event(Change { revision, what }: Change) -> (Option<String>, KeyEvent) {
+    let data = match what {
+        KvEvent::Put(record) => KeyEvent::Put(record),
+        KvEvent::Deleted { key, expired } => KeyEvent::Deleted { key, expired },
+        KvEvent::Seat { kind, name, holder } => KeyEvent::Holder { kind, name, holder },
+    };
+    (Some(revision.to_string()), data)
 }

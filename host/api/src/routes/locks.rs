@@ -6,14 +6,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Json;
-use axum::http::StatusCode;
-use axum::response::IntoResponse;
 use quorate_types::RequestError;
 use quorate_types::http::{Acquire, DEADLINE_MS_MAX, LockResponse, Proclaim, key_warning};
 use quorate_types::kv::{
     KvEvent, KvOperation, KvRead, KvReadResult, KvWatch, LeaseId, LockInfo, LockKind, LockOp,
-    LockStatus, OperationResult, Revision, Value, WatchTarget,
+    LockPage, LockStatus, OperationResult, Revision, Value, WatchTarget,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::service::Consistency;
@@ -21,7 +18,9 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::kv::{execute, write};
-use super::kv_watch;
+use super::kv_watch::{self, KeyEvent};
+use crate::server::answer::{Either, Json, NoContent};
+use crate::server::sse::Events;
 use crate::server::{ApiError, ApiResult, Input, Shared};
 
 /// Interval at which a waiter repeats its acquire, because another request with the same lease may
@@ -29,12 +28,12 @@ use crate::server::{ApiError, ApiResult, Input, Shared};
 const REACQUIRE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// `GET`: lists the locks or elections of a namespace.
-pub(crate) async fn list(input: &Input, kind: LockKind) -> ApiResult {
+pub(crate) async fn list(input: &Input, kind: LockKind) -> ApiResult<Json<LockPage>> {
     let (cursor, limit) = (input.params.one("cursor")?, input.params.page_size()?);
     let query = KvRead::Locks { namespace: input.namespace(), kind, cursor, limit };
     let (found, _stale) = input.read_kv(query, Consistency::Linearizable).await?;
     let KvReadResult::Locks(page) = found else { return Err(ApiError::unexpected("Locks")) };
-    Ok(Json(page).into_response())
+    Ok(Json(page))
 }
 
 async fn read_lock(input: &Input, kind: LockKind) -> Result<(LockInfo, Revision), ApiError> {
@@ -45,16 +44,20 @@ async fn read_lock(input: &Input, kind: LockKind) -> Result<(LockInfo, Revision)
 }
 
 /// `GET`: shows or watches one lock or election.
-pub(crate) async fn show(input: &Input, kind: LockKind) -> ApiResult {
+pub(crate) async fn show(
+    input: &Input,
+    kind: LockKind,
+) -> ApiResult<Either<Json<LockResponse>, Events<KeyEvent>>> {
     if input.params.flag("watch")?.unwrap_or(false) {
-        return kv_watch::stream(input, WatchTarget::Seat(kind, input.segment.clone())).await;
+        let subject = WatchTarget::Seat(kind, input.segment.clone());
+        return kv_watch::stream(input, subject).await.map(Either::Right);
     }
     if input.params.text("after").is_some() {
         let detail = "the query parameter `after` applies only to a watch";
         return Err(ApiError::invalid(detail, "pass watch=true, or remove it"));
     }
     let (lock, as_of) = read_lock(input, kind).await?;
-    Ok(Json(LockResponse { lock, as_of }).into_response())
+    Ok(Either::Left(Json(LockResponse { lock, as_of })))
 }
 
 fn status_of(result: OperationResult) -> Result<LockStatus, ApiError> {
@@ -160,8 +163,12 @@ fn stopping() -> ApiError {
 
 /// `POST`: acquires a lock, or campaigns in an election. Only success is recorded under the key, so
 /// a repeat after a timeout tries again, and may wait for another time.
-pub(crate) async fn acquire(input: &Input, kind: LockKind) -> ApiResult {
-    let Acquire { lease, wait_ms, value } = input.json().await?;
+pub(crate) async fn acquire(
+    input: &Input,
+    body: Acquire,
+    kind: LockKind,
+) -> ApiResult<Json<LockStatus>> {
+    let Acquire { lease, wait_ms, value } = body;
     let (api, deadline_ms) = (Arc::clone(&input.api), input.deadline());
     let (namespace, name) = (input.namespace(), input.segment.clone());
     let claim = Claim { api, deadline_ms, namespace, kind, name, lease };
@@ -176,7 +183,7 @@ pub(crate) async fn acquire(input: &Input, kind: LockKind) -> ApiResult {
         0 => input.once(identity, try_once(claim, value)).await?,
         _ => input.once(identity, queue(input, claim, value, wait_ms.min(DEADLINE_MS_MAX))).await?,
     };
-    Ok(Json(status).into_response())
+    Ok(Json(status))
 }
 
 async fn try_once(claim: Claim, value: Value) -> Result<LockStatus, ApiError> {
@@ -212,16 +219,16 @@ async fn queue(
 }
 
 /// `DELETE`: releases the lock, or leaves its queue.
-pub(crate) async fn release(input: &Input, kind: LockKind) -> ApiResult {
+pub(crate) async fn release(input: &Input, kind: LockKind) -> ApiResult<NoContent> {
     let lease = input.params.required("lease", "pass ?lease= with the id from POST /v1/leases")?;
     let name = input.segment.clone();
     status_of(write(input, KvOperation::Seat { kind, name, lease, act: LockOp::Release }).await?)?;
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(NoContent)
 }
 
-pub(crate) async fn proclaim(input: &Input) -> ApiResult {
-    let Proclaim { lease, value } = input.json().await?;
+pub(crate) async fn proclaim(input: &Input, body: Proclaim) -> ApiResult<Json<LockStatus>> {
+    let Proclaim { lease, value } = body;
     let (kind, name, act) = (LockKind::Election, input.segment.clone(), LockOp::Proclaim { value });
     let status = status_of(write(input, KvOperation::Seat { kind, name, lease, act }).await?)?;
-    Ok(Json(status).into_response())
+    Ok(Json(status))
 }

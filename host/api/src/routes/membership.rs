@@ -1,17 +1,18 @@
 //! `/v1/members` and `/v1/cluster`: cluster status and reconfiguration.
 
-use axum::Json;
-use axum::response::IntoResponse as _;
 use quorate_types::access::Joiner;
 use quorate_types::address::Address;
 use quorate_types::http::Cluster;
 use quorate_types::member::{
-    MemberDetails, MemberRequest, NewMember, NodeRequest, NodeRole, check_peer_id,
+    MemberDetails, MemberRequest, NewLeader, NewLevel, NewMember, NewVoters, NodeRequest, NodeRole,
+    check_peer_id,
 };
 use quorate_types::{NodeId, Request};
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use super::tasks::done;
+use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input, reply};
 
 /// New voters may take ten seconds to catch up, and a quorum may take as long again.
@@ -20,10 +21,10 @@ const CHANGE_MS_DEFAULT: u64 = 30_000;
 /// A drain waits for running tasks.
 const DRAIN_MS_DEFAULT: u64 = 60_000;
 
-/// A [`NewMember`] whose address may be a host name, and which may be a worker.
-#[derive(Deserialize)]
+/// A new member, or a new address for a member. The address may have a host name.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct MemberBody {
+pub(crate) struct MemberBody {
     id: NodeId,
     name: String,
     peer: String,
@@ -31,22 +32,21 @@ struct MemberBody {
     role: Option<NodeRole>,
 }
 
-pub(crate) async fn members(input: &Input) -> ApiResult {
+pub(crate) async fn members(input: &Input) -> ApiResult<Json<MemberDetails>> {
     let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
-    Ok(Json(MemberDetails { members }).into_response())
+    Ok(Json(MemberDetails { members }))
 }
 
-pub(crate) async fn cluster(input: &Input) -> ApiResult {
+pub(crate) async fn cluster(input: &Input) -> ApiResult<Json<Cluster>> {
     let nodes = reply!(Cluster, input.request(Request::Cluster));
-    Ok(Json(Cluster { nodes }).into_response())
+    Ok(Json(Cluster { nodes }))
 }
 
-async fn change(input: &Input, request: MemberRequest) -> ApiResult {
+async fn change(input: &Input, request: MemberRequest) -> ApiResult<NoContent> {
     done(input.write(Request::Membership(request), input.deadline_or(CHANGE_MS_DEFAULT)).await?)
 }
 
-pub(crate) async fn add(input: &Input) -> ApiResult {
-    let member: MemberBody = input.json().await?;
+pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoContent> {
     check_peer_id(&member.peer).map_err(|reason| {
         ApiError::invalid(
             format!("invalid peer id `{}`: {reason}", member.peer),
@@ -68,23 +68,23 @@ pub(crate) async fn add(input: &Input) -> ApiResult {
     done(input.write(request, input.deadline_or(CHANGE_MS_DEFAULT)).await?)
 }
 
-pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult {
+pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> {
     let request = Request::Drain(input.id()?, drained);
     done(input.write(request, input.deadline_or(DRAIN_MS_DEFAULT)).await?)
 }
 
-pub(crate) async fn remove(input: &Input) -> ApiResult {
+pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
     change(input, MemberRequest::Remove(input.id()?)).await
 }
 
-pub(crate) async fn voters(input: &Input) -> ApiResult {
-    change(input, MemberRequest::Voters(input.json().await?)).await
+pub(crate) async fn voters(input: &Input, voters: NewVoters) -> ApiResult<NoContent> {
+    change(input, MemberRequest::Voters(voters)).await
 }
 
-pub(crate) async fn level(input: &Input) -> ApiResult {
-    change(input, MemberRequest::Level(input.json().await?)).await
+pub(crate) async fn level(input: &Input, level: NewLevel) -> ApiResult<NoContent> {
+    change(input, MemberRequest::Level(level)).await
 }
 
-pub(crate) async fn leader(input: &Input) -> ApiResult {
-    change(input, MemberRequest::Lead(input.json().await?)).await
+pub(crate) async fn leader(input: &Input, leader: NewLeader) -> ApiResult<NoContent> {
+    change(input, MemberRequest::Lead(leader)).await
 }

@@ -1,25 +1,24 @@
 //! `/v1/plugins`: trusted publishers and the plugin registry. `/v1/audit`: changes and denials.
 
-use axum::Json;
-use axum::response::IntoResponse as _;
 use quorate_types::access::{ADMIN_ACTOR, AuditRecord, Role};
-use quorate_types::plugin::{Manifest, RegistryChange, Release};
+use quorate_types::plugin::{Manifest, PluginRegistry, RegistryChange, Release};
 use quorate_types::{Request, RequestError};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::council;
 use super::tasks::done;
+use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiResult, Input, reply};
 
 const AUDIT_DEFAULT: u32 = 100;
 
-pub(crate) async fn registry(input: &Input) -> ApiResult {
+pub(crate) async fn registry(input: &Input) -> ApiResult<Json<PluginRegistry>> {
     let request = Request::Registry(input.params.consistency()?);
-    Ok(Json(reply!(Registry, input.request(request))).into_response())
+    Ok(Json(reply!(Registry, input.request(request))))
 }
 
-pub(crate) async fn change(input: &Input) -> ApiResult {
-    let change: RegistryChange = input.json().await?;
+pub(crate) async fn change(input: &Input, change: RegistryChange) -> ApiResult<NoContent> {
     if matches!(change, RegistryChange::Trust(_) | RegistryChange::Distrust(_)) {
         input.access.check_role(Role::Admin, "a change to the trusted publishers")?;
     }
@@ -52,12 +51,13 @@ fn check(release: &Release, component: &[u8]) -> Result<(), RequestError> {
     )))
 }
 
-#[derive(Serialize)]
-struct Audit {
+/// Recent changes and denials, newest first.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct Audit {
     entries: Vec<AuditRecord>,
 }
 
-pub(crate) async fn audit(input: &Input) -> ApiResult {
+pub(crate) async fn audit(input: &Input) -> ApiResult<Json<Audit>> {
     let limit = input.params.one("limit")?.unwrap_or(AUDIT_DEFAULT);
     let all_actors = input.params.flag("actors")? == Some(true);
     let request = Request::AuditLog(limit, input.params.consistency()?);
@@ -66,5 +66,5 @@ pub(crate) async fn audit(input: &Input) -> ApiResult {
     for entry in &mut entries {
         entry.actor.take_if(|actor| !all_actors && actor == ADMIN_ACTOR);
     }
-    Ok(Json(Audit { entries }).into_response())
+    Ok(Json(Audit { entries }))
 }

@@ -1,18 +1,20 @@
 //! `/v1/policies`: the slots, their rollouts, and the decisions of their policies.
 
-use axum::Json;
 use axum::http::header::CONTENT_TYPE;
-use axum::response::IntoResponse;
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, Policies, PolicyDecisions, VersionStatsView,
 };
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::replay::FailureDecision;
 use quorate_types::service::{Consistency, RolloutAction};
 use quorate_types::view::{NodeView, PolicyView};
 use quorate_types::{Digest, Request};
+use schemars::JsonSchema;
+use serde::Serialize;
 
 use super::blobs;
 use super::tasks::done;
+use crate::server::answer::{Either, Json, NoContent};
 use crate::server::params::unknown;
 use crate::server::{ApiError, ApiResult, Input, body, reply};
 
@@ -21,7 +23,7 @@ const APPLY_MS_DEFAULT: u64 = DEADLINE_MS_MAX;
 
 const DECISIONS_DEFAULT: u32 = 100;
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<Policies>> {
     let consistency = input.params.consistency()?;
     let mut policies = reply!(Policies, input.request(Request::Policies(consistency)));
     let stale = consistency == Consistency::Stale;
@@ -29,7 +31,7 @@ pub(crate) async fn list(input: &Input) -> ApiResult {
         let nodes = reply!(Cluster, input.request(Request::Cluster));
         policies.iter_mut().for_each(|policy| refresh_statuses(policy, &nodes));
     }
-    Ok(Json(Policies { policies, stale }).into_response())
+    Ok(Json(Policies { policies, stale }))
 }
 
 /// Replaces each node's recorded policy status with the status that the node reports now.
@@ -45,7 +47,7 @@ fn refresh_statuses(policy: &mut PolicyView, nodes: &[NodeView]) {
     policy.nodes.extend(status.map(|(node, status)| (node, status.clone())));
 }
 
-pub(crate) async fn apply(input: &Input) -> ApiResult {
+pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let is_json = |value: &str| value.to_ascii_lowercase().starts_with("application/json");
     let chosen = match (content_type.is_some_and(is_json), input.params.names().next()) {
@@ -60,10 +62,10 @@ pub(crate) async fn apply(input: &Input) -> ApiResult {
     let slot = input.segment.clone();
     let request = Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config };
     let policy = reply!(Applied, input.write(request, input.deadline_or(APPLY_MS_DEFAULT)));
-    Ok(Json(policy).into_response())
+    Ok(Json(*policy))
 }
 
-pub(crate) async fn control(input: &Input, action: RolloutAction) -> ApiResult {
+pub(crate) async fn control(input: &Input, action: RolloutAction) -> ApiResult<NoContent> {
     let next = "pass ?epoch= with the version's epoch from GET /v1/policies";
     let (slot, epoch) = (input.segment.clone(), input.params.required("epoch", next)?);
     let request = Request::ControlRollout { slot, epoch, action };
@@ -91,30 +93,38 @@ fn slot(input: &Input) -> Result<Slot, ApiError> {
     }
 }
 
-pub(crate) async fn decisions(input: &Input) -> ApiResult {
+/// The recent decisions of the failure policy on the responding node.
+#[derive(Serialize, JsonSchema)]
+pub(crate) struct FailureDecisions {
+    decisions: Vec<FailureDecision>,
+}
+
+pub(crate) async fn decisions(
+    input: &Input,
+) -> ApiResult<Either<Json<PolicyDecisions>, Json<FailureDecisions>>> {
     let limit = input.params.one("limit")?.unwrap_or(DECISIONS_DEFAULT);
     Ok(match slot(input)? {
         Slot::Balancer => {
             let decisions = reply!(Decisions, input.request(Request::Decisions(limit)));
-            Json(PolicyDecisions { decisions }).into_response()
+            Either::Left(Json(PolicyDecisions { decisions }))
         }
         Slot::Failure => {
             let limit = usize::try_from(limit).unwrap_or(usize::MAX);
             let request = Request::FailureDecisions { limit };
             let decisions = reply!(FailureDecisions, input.request(request));
-            Json(serde_json::json!({ "decisions": decisions })).into_response()
+            Either::Right(Json(FailureDecisions { decisions }))
         }
     })
 }
 
-pub(crate) async fn canary(input: &Input) -> ApiResult {
+pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {
     let request = match slot(input)? {
         Slot::Balancer => Request::CanaryStats,
         Slot::Failure => Request::FailureTrial,
     };
     let arms = reply!(PolicyStats, input.request(request));
     let arms = arms.into_iter().map(|(epoch, arm)| VersionStatsView::new(epoch, &arm)).collect();
-    Ok(Json(CanaryReport { arms }).into_response())
+    Ok(Json(CanaryReport { arms }))
 }
 
 /// A policy's name and component digest, and the options to apply it with.

@@ -9,10 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
-use axum::body::Body;
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse, Response};
+use axum::response::IntoResponse;
 use bytes::BytesMut;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
@@ -33,6 +32,8 @@ use tokio::task::JoinSet;
 use super::stream_access;
 use super::stream_work::InFlight;
 use crate::server::access::Access;
+use crate::server::admission::NewWork;
+use crate::server::answer::raw_answer;
 use crate::server::connection::Slot;
 use crate::server::outbox::{Outbox, put};
 use crate::server::{ApiError, ApiResult, Input, Shared};
@@ -53,7 +54,12 @@ const REVOKE_TIMEOUT_MS: u64 = 10_000;
 /// Leases revoked per request. Each may have a thousand keys, and other clients need a turn.
 const REVOKE_BATCH: usize = 16;
 
-pub(crate) async fn stream(input: &Input) -> ApiResult {
+raw_answer! {
+    /// The end of the HTTP exchange.
+    Switching, |operation| operation.empty(101, "The connection now carries CBOR frames.")
+}
+
+pub(crate) async fn stream(input: &Input) -> ApiResult<Switching> {
     let upgrade = input.parts.extensions.get::<OnUpgrade>().cloned();
     let Some(upgrade) = upgrade.filter(|_upgrade| wants_stream(&input.parts.headers)) else {
         return Err(ApiError::invalid(
@@ -71,12 +77,8 @@ pub(crate) async fn stream(input: &Input) -> ApiResult {
         }
         drop((permit, slot));
     });
-    Ok(switching())
-}
-
-fn switching() -> Response {
     let headers = [(CONNECTION, "upgrade"), (UPGRADE, PROTOCOL)];
-    (StatusCode::SWITCHING_PROTOCOLS, headers, Body::empty()).into_response()
+    Ok(Switching((StatusCode::SWITCHING_PROTOCOLS, headers).into_response()))
 }
 
 fn wants_stream(headers: &HeaderMap) -> bool {
@@ -119,6 +121,8 @@ async fn run(api: Shared, access: Access, trace: TraceId, upgraded: Upgraded) {
             // The writer sends heartbeats unprompted, because a full stream is not being read.
             if !session.outbox.take(&mut out, HEARTBEAT_INTERVAL).await {
                 out.extend_from_slice(HEARTBEAT);
+            } else if session.work.has_requests() {
+                session.outbox.gather(&mut out).await;
             }
             session.check_token()?;
             writer.write_all(&out).await?;
@@ -170,10 +174,14 @@ struct Batch {
     ids: Vec<u64>,
     requests: Vec<KvRequest>,
     timeout_ms: u64,
+    /// The size of the requests or of their replies, whichever is larger, and of the requests alone.
     bytes: usize,
+    request_bytes: usize,
     permits: Option<OwnedSemaphorePermit>,
 }
 
+/// The unsent batches, by group and by whether they wait for admission.
+type Batches = BTreeMap<(Option<GroupId>, bool), Batch>;
 type Watches = BTreeMap<u64, tokio::task::AbortHandle>;
 
 impl Session {
@@ -188,7 +196,7 @@ impl Session {
         tasks: &mut JoinSet<()>,
         watches: &mut Watches,
     ) -> Result<(), StreamError> {
-        let mut groups: BTreeMap<Option<GroupId>, Batch> = BTreeMap::new();
+        let mut groups = Batches::new();
         while let Some(frame) = take_frame(buffer)? {
             let mut message: ClientFrame = read_frame(&frame)?;
             if let Err(error) = stream_access::check(&self.access, &mut message) {
@@ -201,7 +209,7 @@ impl Session {
                 let Some(permit) = permit else { return Ok(()) };
                 match request.check() {
                     Ok(()) => {
-                        let group = request.group(self.api.node.layout());
+                        let group = (request.group(self.api.node.layout()), is_gated(&request));
                         let held = groups.get(&group).map_or(0, |batch| batch.bytes);
                         let bytes = frame.len().max(reply_bytes(&request));
                         if held > 0 && held + bytes > BATCH_BYTES {
@@ -209,6 +217,7 @@ impl Session {
                         }
                         let batch = groups.entry(group).or_default();
                         batch.bytes += bytes;
+                        batch.request_bytes += frame.len();
                         batch.ids.push(id);
                         batch.requests.push(request);
                         batch.timeout_ms = batch.timeout_ms.max(bounded(timeout_ms));
@@ -227,7 +236,7 @@ impl Session {
             if u32::try_from(free).is_ok_and(|free| free < weight) {
                 self.flush(&mut groups, tasks);
             }
-            self.handle_frame(message, weight, tasks, watches).await;
+            self.handle_frame(message, (frame.len(), weight), tasks, watches).await;
         }
         self.flush(&mut groups, tasks);
         Ok(())
@@ -237,7 +246,7 @@ impl Session {
     /// hold would never be released.
     async fn permit(
         self: &Arc<Self>,
-        groups: &mut BTreeMap<Option<GroupId>, Batch>,
+        groups: &mut Batches,
         tasks: &mut JoinSet<()>,
         weight: u32,
     ) -> Option<OwnedSemaphorePermit> {
@@ -248,19 +257,20 @@ impl Session {
         Arc::clone(&self.in_flight).acquire_many_owned(weight).await.ok()
     }
 
-    fn flush(
-        self: &Arc<Self>,
-        groups: &mut BTreeMap<Option<GroupId>, Batch>,
-        tasks: &mut JoinSet<()>,
-    ) {
-        for (_group, batch) in std::mem::take(groups) {
-            tasks.spawn(Arc::clone(self).send_batch(batch));
+    fn flush(self: &Arc<Self>, groups: &mut Batches, tasks: &mut JoinSet<()>) {
+        for ((_group, is_gated), batch) in std::mem::take(groups) {
+            tasks.spawn(Arc::clone(self).send_batch(batch, is_gated));
         }
     }
 
-    async fn send_batch(self: Arc<Self>, batch: Batch) {
-        let Batch { ids, requests, timeout_ms, permits, .. } = batch;
-        let result = self.api.request_raw(Request::Kv(requests), timeout_ms).await;
+    async fn send_batch(self: Arc<Self>, batch: Batch, is_gated: bool) {
+        let Batch { ids, requests, timeout_ms, request_bytes, permits, .. } = batch;
+        let result = if is_gated {
+            let work = (NewWork::KeyWrite, request_bytes);
+            self.api.request_admitted(work, Request::Kv(requests), timeout_ms).await
+        } else {
+            self.api.request_raw(Request::Kv(requests), timeout_ms).await
+        };
         self.outbox
             .put(|out| match result {
                 Ok(Reply::Kv(replies)) if replies.len() == ids.len() => {
@@ -282,7 +292,7 @@ impl Session {
     async fn handle_frame(
         self: &Arc<Self>,
         message: ClientFrame,
-        weight: u32,
+        (bytes, weight): (usize, u32),
         tasks: &mut JoinSet<()>,
         watches: &mut Watches,
     ) {
@@ -326,7 +336,7 @@ impl Session {
                 self.spawn(tasks, weight, |session| session.keep_alive(header, lease)).await;
             }
             ClientFrame::Submit { header, specs } => {
-                self.spawn(tasks, weight, |session| session.submit(header, specs)).await;
+                self.spawn(tasks, weight, |session| session.submit(header, specs, bytes)).await;
             }
         }
     }
@@ -386,18 +396,21 @@ impl Session {
         self: Arc<Self>,
         (id, timeout_ms): (u64, u64),
         specs: Vec<TaskSpec>,
+        bytes: usize,
     ) -> ServerFrame {
         let submission = |mut spec: TaskSpec| {
             if spec.trace == TraceId::default() {
-                spec.trace = self.trace;
+                // An exported trace must end, but a session can submit tasks for days.
+                let is_exported = self.api.node.tracer().is_some();
+                spec.trace = if is_exported { self.api.ids.trace() } else { self.trace };
             }
             // A frame always carries every field, so only a changed policy shows a choice.
             let counts_lost = spec.retry != Retry::default();
-            Submission { spec, nonce: self.api.ids.nonce(), counts_lost }
+            Submission { spec, nonce: self.api.ids.nonce(), counts_lost, delay_ms: 0 }
         };
         let submissions = specs.into_iter().map(submission).collect();
-        let request = Request::Submit(submissions);
-        let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
+        let (work, request) = ((NewWork::Submission, bytes), Request::Submit(submissions));
+        let result = match self.api.request_admitted(work, request, bounded(timeout_ms)).await {
             Ok(Reply::Submitted(each)) => Ok(each),
             other => Err(error_of(other)),
         };
@@ -440,6 +453,11 @@ impl Session {
             }
         }
     }
+}
+
+/// Whether a request waits for admission. Leases and locks do not, since others wait for them.
+fn is_gated(request: &KvRequest) -> bool {
+    request.operations.iter().all(|one| matches!(one, KvOperation::Op(_) | KvOperation::Txn(_)))
 }
 
 /// Upper bound on the reply size: an error may quote a key, and a get may return a maximal value.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_types::error::check_size;
 use quorate_types::http::Exchange;
@@ -19,6 +19,7 @@ use quorate_types::{AgentId, RequestError};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
+use super::calls::joined;
 use super::stream::bounded;
 use crate::server::access::Access;
 use crate::server::outbox::{Outbox, put};
@@ -68,6 +69,10 @@ impl InFlight {
         self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged).await;
     }
 
+    pub(super) fn has_requests(&self) -> bool {
+        self.permits.available_permits() < WORK_PERMITS_MAX
+    }
+
     pub(super) fn cancel(&self, id: u64) {
         self.cancels.lock().remove(&id);
     }
@@ -109,18 +114,19 @@ async fn call(api: &Api, spec: CallSpec) -> Result<CallOutput, RequestError> {
         return Err(RequestError::Invalid("a call needs at least one capability".to_owned()));
     }
     let (timeout, idempotent) = (Duration::from_millis(spec.deadline_ms) + GRACE, spec.idempotent);
+    let _permit = api.admission.admit_call(spec.body.len())?;
     let mut source = api.node.call(spec);
     let collect = async {
-        let mut body = BytesMut::new();
+        let mut body = Bytes::new();
         loop {
             let cut = || RequestError::Agent("the reply ended unexpectedly".to_owned());
             match source.next().await.ok_or_else(cut)?? {
                 CallEvent::Chunk(chunk) => {
                     check_size("the reply", body.len() + chunk.len(), CALL_BYTES_MAX)?;
-                    body.extend_from_slice(&chunk);
+                    body = joined(body, chunk);
                 }
                 CallEvent::Done { agent, policy_epoch, attempts } => {
-                    return Ok(CallOutput { body: body.freeze(), agent, policy_epoch, attempts });
+                    return Ok(CallOutput { body, agent, policy_epoch, attempts });
                 }
             }
         }

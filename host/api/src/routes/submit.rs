@@ -1,15 +1,17 @@
 //! `POST /v1/tasks`: submits one task or a batch.
 
-use axum::http::StatusCode;
-use axum::response::IntoResponse as _;
 use quorate_types::http::{SubmitOutcome, SubmittedMany, TaskInput};
 use quorate_types::limits::SUBMIT_BATCH_MAX;
+use quorate_types::view::Submitted;
 use quorate_types::{Digest, Request, Submission, TraceId};
+use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
 use super::blobs::check_payload;
+use crate::server::answer::{Created, CreatedOrFound, Either, Json};
 use crate::server::idempotency::agreed_key;
+use crate::server::input::Warned;
 use crate::server::{ApiError, ApiResult, Input, body, only, reply};
 
 /// The longest key of a task, bytes.
@@ -24,26 +26,62 @@ struct BatchProbe {
     tasks: Option<IgnoredAny>,
 }
 
-#[derive(Deserialize)]
+/// Several tasks, each of which gets its own outcome.
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-struct Batch {
+pub(crate) struct TaskBatch {
+    #[schemars(length(max = SUBMIT_BATCH_MAX))]
     tasks: Vec<TaskInput>,
 }
 
-pub(crate) async fn submit(input: &Input) -> ApiResult {
-    let bytes = input.json_bytes().await?;
-    if body::json::<BatchProbe>("JSON body", &bytes)?.tasks.is_some() {
-        return submit_many(input, body::json::<Batch>("JSON body", &bytes)?.tasks).await;
-    }
-    let submission = submission(input, body::json("JSON body", &bytes)?)?;
-    let submission = checked(input, submission, input.key.as_deref()).await?;
-    let submitted = only(reply!(Submitted, input.request(Request::Submit(vec![submission]))))??;
-    let status = if submitted.existed { StatusCode::OK } else { StatusCode::CREATED };
-    let location = [("location", format!("/v1/tasks/{}", submitted.id))];
-    Ok((status, location, input.with_warnings(submitted)).into_response())
+/// One task, or a batch.
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+pub(crate) enum SubmitBody {
+    One(Box<TaskInput>),
+    Many(TaskBatch),
 }
 
-async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult {
+impl SubmitBody {
+    /// Picks the form first, because serde's error for an untagged enum names no field.
+    fn parse(bytes: &[u8]) -> Result<Self, ApiError> {
+        // Each form rejects the other's fields, so a wrong guess only costs time.
+        let guessed = if bytes.starts_with(br#"{"tasks""#) {
+            body::json_if_valid(bytes).map(Self::Many)
+        } else {
+            body::json_if_valid(bytes).map(Self::One)
+        };
+        if let Some(body) = guessed {
+            return Ok(body);
+        }
+        match body::json::<BatchProbe>("JSON body", bytes)?.tasks {
+            Some(_tasks) => body::json("JSON body", bytes).map(Self::Many),
+            None => body::json("JSON body", bytes).map(Self::One),
+        }
+    }
+}
+
+type One = CreatedOrFound<Warned<Submitted>>;
+type Many = Json<Warned<SubmittedMany>>;
+
+pub(crate) async fn submit(input: &Input) -> ApiResult<Either<One, Many>> {
+    let bytes = input.json_bytes().await?;
+    match SubmitBody::parse(&bytes)? {
+        SubmitBody::One(task) => submit_one(input, *task).await.map(Either::Left),
+        SubmitBody::Many(batch) => submit_many(input, batch.tasks).await.map(Either::Right),
+    }
+}
+
+async fn submit_one(input: &Input, task: TaskInput) -> ApiResult<One> {
+    let submission = submission(input, task)?;
+    let submission = checked(input, submission, input.key.as_deref()).await?;
+    let submitted = only(reply!(Submitted, input.request(Request::Submit(vec![submission]))))??;
+    let (existed, location) = (submitted.existed, format!("/v1/tasks/{}", submitted.id));
+    let Json(body) = input.with_warnings(submitted);
+    Ok(CreatedOrFound { existed, created: Created { location, body } })
+}
+
+async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult<Many> {
     if tasks.len() > SUBMIT_BATCH_MAX {
         return Err(ApiError::invalid(
             format!("{} tasks in one request; the limit is {SUBMIT_BATCH_MAX}", tasks.len()),
@@ -78,7 +116,7 @@ async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult {
             Err(error) => SubmitOutcome::Problem(error.into()),
         }),
     });
-    Ok(input.with_warnings(SubmittedMany { tasks: outcomes.collect() }).into_response())
+    Ok(input.with_warnings(SubmittedMany { tasks: outcomes.collect() }))
 }
 
 /// A shared key would merge all tasks into one, so each key gets the task's index as a suffix.
@@ -91,7 +129,7 @@ fn key_in_batch(key: &str, index: usize) -> String {
 }
 
 fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
-    let counts_lost = task.sets_attempts_max();
+    let (counts_lost, delay_ms) = (task.sets_attempts_max(), task.delay_ms());
     let spec = task.into_spec(input.named_namespace())?;
     input.access.check_namespace(&spec.namespace)?;
     input.warn_of_capabilities(&spec.capabilities);
@@ -103,7 +141,7 @@ fn submission(input: &Input, task: TaskInput) -> Result<Submission, ApiError> {
     if spec.not_before.zip(spec.deadline).is_some_and(|(start, end)| start >= end) {
         input.warn("`not_before` is not before `deadline`, so the task can never run".to_owned());
     }
-    Ok(Submission { spec, nonce: input.api.ids.nonce(), counts_lost })
+    Ok(Submission { spec, nonce: input.api.ids.nonce(), counts_lost, delay_ms })
 }
 
 /// Applies the header's key and the request's trace id, and checks the task's input. The key is

@@ -2,23 +2,25 @@
 
 use std::sync::Arc;
 
-use axum::Json;
 use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use axum::response::IntoResponse as _;
-use axum::response::sse::Event as SseEvent;
 use quorate_types::http::HEADER_AGENT;
 use quorate_types::limits::CALL_BYTES_MAX;
+use quorate_types::problem::INPUT_REFUSED;
 use quorate_types::service::Consistency;
 use quorate_types::swarm::{
-    AgentAnswer, Envelope, Gather, HEADER_FENCING_TOKEN, Recipients, SwarmAgents, SwarmChange,
-    SwarmLeader, SwarmLeadership, SwarmList, SwarmReply, SwarmRequest,
+    AgentAnswer, BroadcastReport, Envelope, Gather, HEADER_FENCING_TOKEN, Recipients, SwarmAgents,
+    SwarmChange, SwarmDetail, SwarmLeader, SwarmLeadership, SwarmList, SwarmReply, SwarmRequest,
 };
-use quorate_types::{Request, Token};
+use quorate_types::{Request, RequestError, Token};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::agent_search::CONFIRM_MS_MIN;
 use super::tasks::done;
+use crate::server::answer::{Either, Json, NoContent, raw_answer};
 use crate::server::input::deadline;
-use crate::server::sse::{problem_event, sse};
+use crate::server::operation::OCTET_STREAM;
+use crate::server::sse::{EventData, Events, sse};
 use crate::server::{ApiError, ApiResult, Input, Shared, reply};
 
 /// The time for which a watch waits in the node, before it asks again.
@@ -33,26 +35,26 @@ async fn ask(
     Ok(reply!(Swarm, input.api.request(request, deadline_ms)))
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<SwarmList>> {
     let request = SwarmRequest::List(input.named_namespace().map(str::to_owned));
     let SwarmReply::List(mut swarms) = ask(input, request, input.deadline()).await? else {
         return Err(ApiError::unexpected("List"));
     };
     swarms.retain(|swarm| input.access.allows(&swarm.namespace));
-    Ok(Json(SwarmList { swarms }).into_response())
+    Ok(Json(SwarmList { swarms }))
 }
 
-pub(crate) async fn members(input: &Input) -> ApiResult {
+pub(crate) async fn members(input: &Input) -> ApiResult<Json<SwarmDetail>> {
     let request = SwarmRequest::Members(input.namespace(), input.segment.clone());
     let SwarmReply::Detail(swarm) = ask(input, request, input.deadline()).await? else {
         return Err(ApiError::unexpected("Detail"));
     };
-    Ok(Json(swarm).into_response())
+    Ok(Json(*swarm))
 }
 
 /// Adds agents to a swarm, or with `false` removes them.
-pub(crate) async fn change(input: &Input, joins: bool) -> ApiResult {
-    let SwarmAgents { agent, agents } = input.json().await?;
+pub(crate) async fn change(input: &Input, body: SwarmAgents, joins: bool) -> ApiResult<NoContent> {
+    let SwarmAgents { agent, agents } = body;
     let agents: Vec<String> = agent.into_iter().chain(agents).map(String::from).collect();
     if agents.is_empty() {
         let next = "set `agent` to an id or a name, or `agents` to a list of them";
@@ -66,7 +68,9 @@ pub(crate) async fn change(input: &Input, joins: bool) -> ApiResult {
     done(input.write(Request::ChangeSwarm(change), input.deadline()).await?)
 }
 
-pub(crate) async fn leader(input: &Input) -> ApiResult {
+pub(crate) async fn leader(
+    input: &Input,
+) -> ApiResult<Either<Json<SwarmLeadership>, Events<SwarmLeadership>>> {
     let is_watch = input.params.flag("watch")?.unwrap_or(false);
     if input.after::<String>()?.is_some() {
         let detail = "a leader's watch has no history, so it cannot resume at a Last-Event-ID";
@@ -78,18 +82,22 @@ pub(crate) async fn leader(input: &Input) -> ApiResult {
         return Err(ApiError::unexpected("Leader"));
     };
     if !is_watch {
-        return Ok(Json(SwarmLeadership { swarm, leader }).into_response());
+        return Ok(Either::Left(Json(SwarmLeadership { swarm, leader })));
     }
     let (api, _permit) = (Arc::clone(&input.api), input.api.stream_permit()?);
     let watch = LeaderWatch { api, namespace, swarm, first: Some(leader), known: None, _permit };
-    Ok(sse(futures::stream::unfold(Some(watch), |watch| async move {
+    Ok(Either::Right(sse(futures::stream::unfold(Some(watch), |watch| async move {
         let mut watch = watch?;
         let next = watch.next().await?;
         Some(match next {
-            Ok(now) => (SseEvent::default().event("leader").json_data(now), Some(watch)),
-            Err(error) => (problem_event(error.problem()), None),
+            Ok(now) => (Ok((None, now)), Some(watch)),
+            Err(error) => (Err(error), None),
         })
-    })))
+    }))))
+}
+
+impl EventData for SwarmLeadership {
+    const NAMES: &'static [&'static str] = &["leader"];
 }
 
 /// Yields the current leader, and then the latest one after each change.
@@ -137,6 +145,20 @@ impl LeaderWatch {
     }
 }
 
+/// Fails if the path names no swarm. A call's own read barrier may outlast a short deadline, and
+/// would then report a lost quorum instead.
+async fn check_exists(input: &Input) -> Result<(), RequestError> {
+    let missing = |consistency| async move {
+        let request = SwarmRequest::Leader(input.namespace(), input.segment.clone());
+        let found = input.api.request_raw(Request::Swarm(request, consistency), CONFIRM_MS_MIN);
+        found.await.err().filter(|error| matches!(error, RequestError::NotFound(_)))
+    };
+    match missing(Consistency::Stale).await {
+        Some(_unconfirmed) => missing(Consistency::Linearizable).await.map_or(Ok(()), Err),
+        None => Ok(()),
+    }
+}
+
 async fn send(input: &Input, to: Recipients) -> Result<SwarmReply, ApiError> {
     let deadline_ms = input.params.text("deadline_ms").map_or(Ok(input.deadline()), deadline)?;
     let limit = u64::try_from(CALL_BYTES_MAX).unwrap_or(u64::MAX);
@@ -148,12 +170,16 @@ async fn send(input: &Input, to: Recipients) -> Result<SwarmReply, ApiError> {
         content_type: content_type.unwrap_or("application/octet-stream").to_owned(),
         body: input.bytes("the body of a message", limit).await?,
         trace: input.trace,
+        parent: None,
     };
     input.warn_of_capabilities(envelope.capability.as_slice());
+    if matches!(envelope.to, Recipients::Leader(_)) && deadline_ms < CONFIRM_MS_MIN {
+        check_exists(input).await?;
+    }
     ask(input, SwarmRequest::Send(Box::new(envelope)), deadline_ms).await
 }
 
-pub(crate) async fn broadcast(input: &Input) -> ApiResult {
+pub(crate) async fn broadcast(input: &Input) -> ApiResult<Json<BroadcastReport>> {
     let gather = match (input.params.flag("replies")?, input.params.one("first")?) {
         (Some(false), Some(_)) => {
             let detail = "`first` counts replies, but replies=false gathers none";
@@ -167,12 +193,30 @@ pub(crate) async fn broadcast(input: &Input) -> ApiResult {
     let SwarmReply::Broadcast(report) = send(input, to).await? else {
         return Err(ApiError::unexpected("Broadcast"));
     };
-    Ok(Json(report).into_response())
+    Ok(Json(*report))
+}
+
+raw_answer! {
+    /// The reply of one agent.
+    AgentReply, |operation| operation
+        .bytes(200, OCTET_STREAM, "The agent's reply.")
+        .header::<String>(200, HEADER_AGENT, "The agent that answered, such as `a7`.")
+        .header::<Token>(200, HEADER_FENCING_TOKEN, "The fencing token of a swarm's leader.")
+}
+
+/// Turns the 502 for an input that the agent refused into a 400. A call by capability has been
+/// released with the 502, and keeps it.
+fn blame_input(error: ApiError) -> ApiError {
+    let refused = RequestError::Agent(INPUT_REFUSED.to_owned()).to_string();
+    if !error.problem().detail.starts_with(&refused) {
+        return error;
+    }
+    error.problem().clone().with_status(400, "Input refused").into()
 }
 
 /// Calls the recipient that `to` makes of the path's variable.
-pub(crate) async fn call(input: &Input, to: fn(String) -> Recipients) -> ApiResult {
-    let answer = send(input, to(input.segment.clone())).await?;
+pub(crate) async fn call(input: &Input, to: fn(String) -> Recipients) -> ApiResult<AgentReply> {
+    let answer = send(input, to(input.segment.clone())).await.map_err(blame_input)?;
     let SwarmReply::Answer(AgentAnswer { agent, token, body }) = answer else {
         return Err(ApiError::unexpected("Answer"));
     };
@@ -183,5 +227,19 @@ pub(crate) async fn call(input: &Input, to: fn(String) -> Recipients) -> ApiResu
             response.headers_mut().insert(HeaderName::from_static(name), value);
         }
     }
-    Ok(response)
+    Ok(AgentReply(response))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_refused_input_is_the_callers_fault() {
+        let status = |reason: String| {
+            blame_input(ApiError::from(RequestError::Agent(reason))).problem().status
+        };
+        assert_eq!(status(format!("{INPUT_REFUSED}not JSON")), 400);
+        assert_eq!(status("the agent trapped".to_owned()), 502);
+    }
 }

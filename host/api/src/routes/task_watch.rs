@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::response::sse::Event as SseEvent;
 use quorate_types::http::TaskResponse;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, Source};
@@ -15,7 +14,7 @@ use quorate_types::{Event, EventKind, RequestError, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::tasks::read;
-use crate::server::sse::{problem_event, sse};
+use crate::server::sse::{EventData, Events, Item, sse};
 use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 
 /// Delay before retrying a read without a leader, or resubscribing after lost events.
@@ -45,7 +44,7 @@ struct Watcher {
     _permit: OwnedSemaphorePermit,
 }
 
-pub(crate) async fn watch(input: &Input) -> ApiResult {
+pub(crate) async fn watch(input: &Input) -> ApiResult<Events<TaskResponse>> {
     let (api, id) = (&input.api, input.id()?);
     if let Some(last) = input.after::<String>()? {
         let detail = format!("the Last-Event-ID `{last}` is invalid: this stream has no event ids");
@@ -66,9 +65,13 @@ pub(crate) async fn watch(input: &Input) -> ApiResult {
     Ok(sse(futures::stream::unfold((Some(watcher), Some(first)), step)))
 }
 
+impl EventData for TaskResponse {
+    const NAMES: &'static [&'static str] = &["task"];
+}
+
 type Step = (Option<Watcher>, Option<TaskResponse>);
 
-async fn step((watcher, first): Step) -> Option<(Result<SseEvent, axum::Error>, Step)> {
+async fn step((watcher, first): Step) -> Option<(Item<TaskResponse>, Step)> {
     let mut watcher = watcher?;
     let answer = match first {
         Some(first) => Ok(first),
@@ -79,9 +82,9 @@ async fn step((watcher, first): Step) -> Option<(Result<SseEvent, axum::Error>, 
             let task = &answer.task;
             watcher.shown = Some(progress(task.attempts, task.state));
             let next = (!task.state.is_final()).then_some(watcher);
-            Some((SseEvent::default().event("task").json_data(&answer), (next, None)))
+            Some((Ok((None, answer)), (next, None)))
         }
-        Err(error) => Some((problem_event(error.problem()), (None, None))),
+        Err(error) => Some((Err(error), (None, None))),
     }
 }
 

@@ -1,24 +1,25 @@
 //! `/v1/tasks`: inspect and cancel tasks, and report on leased ones.
 
-use axum::Json;
-use axum::http::StatusCode;
-use axum::response::IntoResponse;
 use quorate_types::http::{
     Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, TaskResponse,
 };
+use quorate_types::queue::{LabelFilter, QueueRequest, TaskQuery};
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::suggest::closest_match;
+use quorate_types::view::TaskPage;
 use quorate_types::{Reply, Request, TaskId, TaskState};
 
 use super::blobs::check_payload;
+use crate::server::answer::{Json, NoContent};
+use crate::server::params::parsed;
 use crate::server::{Api, ApiError, ApiResult, Input, reply};
 
-pub(crate) fn done(reply: Reply) -> ApiResult {
+pub(crate) fn done(reply: Reply) -> ApiResult<NoContent> {
     let Reply::Done = reply else { return Err(ApiError::unexpected("Done")) };
-    Ok(StatusCode::NO_CONTENT.into_response())
+    Ok(NoContent)
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<TaskPage>> {
     let params = &input.params;
     let filter = TaskFilter {
         namespace: input.namespace(),
@@ -27,8 +28,29 @@ pub(crate) async fn list(input: &Input) -> ApiResult {
         cursor: params.one("cursor")?,
         limit: params.page_size()?,
     };
-    let request = Request::Tasks(filter, params.consistency()?);
-    Ok(Json(reply!(Tasks, input.request(request))).into_response())
+    let newest_first = match params.text("order").map(str::to_ascii_lowercase).as_deref() {
+        None | Some("id") => false,
+        Some("newest") => true,
+        Some(other) => {
+            let next = "use `id` (the default) or `newest`";
+            return Err(ApiError::invalid(format!("unknown order `{other}`"), next));
+        }
+    };
+    let (labels, capabilities) = (labels(input)?, params.all("capability"));
+    let query = TaskQuery { filter, labels, capabilities, newest_first };
+    // A worker node forwards the request, and an older server decodes only the plain form.
+    let request = if query.is_plain() {
+        Request::Tasks(query.filter, params.consistency()?)
+    } else {
+        Request::Queue(QueueRequest::Tasks(query, params.consistency()?))
+    };
+    Ok(Json(reply!(Tasks, input.request(request))))
+}
+
+/// The query parameters `label`.
+pub(crate) fn labels(input: &Input) -> Result<Vec<LabelFilter>, ApiError> {
+    let labels = input.params.all("label");
+    labels.iter().map(|label| parsed("the query parameter `label`", label)).collect()
 }
 
 /// The query parameter `state`.
@@ -60,40 +82,41 @@ pub(crate) async fn read(
     Ok(TaskResponse { task: *task, stale })
 }
 
-pub(crate) async fn one(input: &Input) -> ApiResult {
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<TaskResponse>> {
     let task = read(&input.api, input.id()?, input.params.consistency()?, input.deadline()).await?;
-    Ok(Json(task).into_response())
+    Ok(Json(task))
 }
 
-pub(crate) async fn why(input: &Input) -> ApiResult {
+pub(crate) async fn why(input: &Input) -> ApiResult<Json<ExplanationResponse>> {
     let consistency = input.params.consistency()?;
     let why = *reply!(Explanation, input.request(Request::Explain(input.id()?, consistency)));
     let stale = consistency == Consistency::Stale;
-    Ok(Json(ExplanationResponse { why, stale }).into_response())
+    Ok(Json(ExplanationResponse { why, stale }))
 }
 
-pub(crate) async fn progress(input: &Input) -> ApiResult {
+pub(crate) async fn progress(input: &Input) -> ApiResult<Json<ProgressResponse>> {
     let progress = reply!(Progress, input.request(Request::Progress(input.id()?)));
-    Ok(Json(ProgressResponse { progress }).into_response())
+    Ok(Json(ProgressResponse { progress }))
 }
 
-pub(crate) async fn cancel(input: &Input) -> ApiResult {
+pub(crate) async fn cancel(input: &Input) -> ApiResult<NoContent> {
     done(input.write(Request::Cancel(input.id()?), input.deadline()).await?)
 }
 
-pub(crate) async fn renew(input: &Input) -> ApiResult {
-    let (id, Renew { token }) = (input.id()?, input.json().await?);
-    let term_ms = reply!(Renewed, input.request(Request::Renew(id, token)));
-    Ok(Json(Renewed { term_ms }).into_response())
+pub(crate) async fn renew(input: &Input, Renew { token }: Renew) -> ApiResult<Json<Renewed>> {
+    let term_ms = reply!(Renewed, input.request(Request::Renew(input.id()?, token)));
+    Ok(Json(Renewed { term_ms }))
 }
 
-pub(crate) async fn complete(input: &Input) -> ApiResult {
-    let (id, Complete { token, result }) = (input.id()?, input.json().await?);
+pub(crate) async fn complete(input: &Input, body: Complete) -> ApiResult<NoContent> {
+    let id = input.id()?;
+    let Complete { token, result } = body;
     check_payload(input, "the result", &result).await?;
     done(input.write(Request::Complete(id, token, result), input.deadline()).await?)
 }
 
-pub(crate) async fn fail(input: &Input) -> ApiResult {
-    let (id, Fail { token, reason, retry }) = (input.id()?, input.json().await?);
+pub(crate) async fn fail(input: &Input, body: Fail) -> ApiResult<NoContent> {
+    let id = input.id()?;
+    let Fail { token, reason, retry } = body;
     done(input.write(Request::Fail(id, token, reason, retry), input.deadline()).await?)
 }

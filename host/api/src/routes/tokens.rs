@@ -3,21 +3,23 @@
 
 use std::time::Duration;
 
-use axum::Json;
 use axum::http::StatusCode;
 use axum::http::header::CACHE_CONTROL;
-use axum::response::IntoResponse as _;
-use quorate_types::access::{self, AccessChange, hash_secret};
+use axum::response::{IntoResponse, Response};
+use quorate_types::access::{self, AccessChange, InvitationInfo, TokenInfo, hash_secret};
 use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
 use quorate_types::join::{JoinToken, TokenError};
 use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::view::NodeView;
 use quorate_types::{Digest, GroupId, Request};
+use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::tasks::done;
 use crate::server::access::{TOKEN_PREFIX, bearer};
+use crate::server::answer::{Answer, Json, NoContent};
+use crate::server::operation::Operation;
 use crate::server::{ApiError, ApiResult, Input, reply};
 
 const INVITATION_MS_DEFAULT: u64 = 3_600_000;
@@ -45,9 +47,20 @@ async fn secret(input: &Input, request: &(impl Serialize + Sync)) -> Result<Dige
     Ok(Digest::of(&[&salt.0[..], token.as_bytes()].concat()))
 }
 
-fn issued(token: String, info: impl Serialize) -> ApiResult {
-    Ok((StatusCode::CREATED, [(CACHE_CONTROL, "no-store")], Json(Issued { token, info }))
-        .into_response())
+/// 201 with a secret, which no cache may keep.
+pub(crate) struct NewSecret<T>(Issued<T>);
+
+impl<T: Serialize> IntoResponse for NewSecret<T> {
+    fn into_response(self) -> Response {
+        (StatusCode::CREATED, [(CACHE_CONTROL, "no-store")], Json(self.0)).into_response()
+    }
+}
+
+impl<T: Serialize + JsonSchema> Answer for NewSecret<T> {
+    fn describe(operation: &mut Operation<'_>) {
+        operation.json::<Issued<T>>(201, "The secret, which no other response contains.");
+        operation.header::<String>(201, "Cache-Control", "`no-store`.");
+    }
 }
 
 /// Rejects a secret in the place of a name, before it reaches the log or an error message.
@@ -61,23 +74,23 @@ fn check_not_secret(text: &str, what: &str, next: &str) -> Result<(), ApiError> 
     Ok(())
 }
 
-pub(crate) async fn create(input: &Input) -> ApiResult {
-    let body: NewToken = input.json().await?;
+pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret<TokenInfo>> {
     check_not_secret(&body.name, "a token's name", "choose a name; the cluster draws the secret")?;
     let token = format!("{TOKEN_PREFIX}{}", secret(input, &body).await?);
     let NewToken { name, role, namespaces, ttl_ms } = body;
     let (namespaces, hash) = (namespaces.into_iter().collect(), hash_secret(token.as_bytes()));
     let change =
         AccessChange::CreateToken(access::NewToken { name, role, namespaces, ttl_ms, hash });
-    issued(token, reply!(Token, input.write(Request::ChangeAccess(change), input.deadline())))
+    let info = reply!(Token, input.write(Request::ChangeAccess(change), input.deadline()));
+    Ok(NewSecret(Issued { token, info }))
 }
 
-pub(crate) async fn list(input: &Input) -> ApiResult {
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<Tokens>> {
     let all = reply!(Access, input.request(Request::Access(input.params.consistency()?)));
-    Ok(Json(Tokens { tokens: all.tokens }).into_response())
+    Ok(Json(Tokens { tokens: all.tokens }))
 }
 
-pub(crate) async fn revoke(input: &Input) -> ApiResult {
+pub(crate) async fn revoke(input: &Input) -> ApiResult<NoContent> {
     check_not_secret(&input.segment, "a token's name", "find the name with `quorate token ls`")?;
     let change = AccessChange::RevokeToken(input.segment.clone());
     let response = done(input.write(Request::ChangeAccess(change), input.deadline()).await?)?;
@@ -109,8 +122,10 @@ async fn await_other_nodes(input: &Input) -> Result<(), ApiError> {
     }
 }
 
-pub(crate) async fn invite(input: &Input) -> ApiResult {
-    let body: NewInvitation = input.json().await?;
+pub(crate) async fn invite(
+    input: &Input,
+    body: NewInvitation,
+) -> ApiResult<NewSecret<InvitationInfo>> {
     let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
     // Only servers admit new nodes.
     let servers = members.into_iter().filter(|it| it.role.is_server()).map(|it| it.member);
@@ -126,15 +141,16 @@ pub(crate) async fn invite(input: &Input) -> ApiResult {
         NodeRole::Worker => AccessChange::InviteWorkers(invitation),
     };
     let info = reply!(Invitation, input.write(Request::ChangeAccess(change), input.deadline()));
-    issued(JoinToken::new(input.api.options.cluster.clone(), secret, &members).encode(), info)
+    let token = JoinToken::new(input.api.options.cluster.clone(), secret, &members).encode();
+    Ok(NewSecret(Issued { token, info }))
 }
 
-pub(crate) async fn invitations(input: &Input) -> ApiResult {
+pub(crate) async fn invitations(input: &Input) -> ApiResult<Json<Invitations>> {
     let all = reply!(Access, input.request(Request::Access(input.params.consistency()?)));
-    Ok(Json(Invitations { invitations: all.invitations }).into_response())
+    Ok(Json(Invitations { invitations: all.invitations }))
 }
 
-pub(crate) async fn revoke_invitation(input: &Input) -> ApiResult {
+pub(crate) async fn revoke_invitation(input: &Input) -> ApiResult<NoContent> {
     let next = "find the id with `quorate cluster invite ls`";
     check_not_secret(&input.segment, "an invitation's id", next)?;
     let change = AccessChange::RevokeInvitation(input.segment.clone());

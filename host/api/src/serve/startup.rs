@@ -1,7 +1,7 @@
 //! Answers requests while the node is starting. Health checks say what the node waits for, and
 //! other requests wait briefly for the node before they get 503.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::response::{IntoResponse as _, Response};
@@ -10,6 +10,8 @@ use quorate_types::service::ReplyFuture;
 use quorate_types::{NodeService, RequestError, TraceId};
 use tokio::sync::watch;
 
+use crate::routes::{Direct, Health, router};
+use crate::server::Shared;
 use crate::server::error::{ApiError, render};
 
 /// Time that a request waits for the node. An ordinary start takes less.
@@ -32,6 +34,7 @@ impl std::fmt::Debug for Startup {
 /// The routes, which exist once the node has started.
 pub(super) struct Routes {
     router: watch::Sender<Option<Router>>,
+    direct: OnceLock<Direct>,
     waiting_for: Box<dyn Fn() -> String + Send + Sync>,
     /// The trace id of all responses before the start.
     trace: TraceId,
@@ -39,11 +42,16 @@ pub(super) struct Routes {
 
 impl Routes {
     pub(super) fn new(waiting_for: Box<dyn Fn() -> String + Send + Sync>, trace: TraceId) -> Self {
-        Self { router: watch::Sender::new(None), waiting_for, trace }
+        Self { router: watch::Sender::new(None), direct: OnceLock::new(), waiting_for, trace }
     }
 
-    pub(super) fn open(&self, router: Router) {
-        self.router.send_replace(Some(router));
+    pub(super) fn open(&self, api: Shared) {
+        self.direct.get_or_init(|| Direct::new(Arc::clone(&api)));
+        self.router.send_replace(Some(router(api)));
+    }
+
+    pub(super) fn direct(&self) -> Option<&Direct> {
+        self.direct.get()
     }
 
     pub(super) fn router(&self) -> Option<Router> {
@@ -53,8 +61,7 @@ impl Routes {
     /// Returns the router if the node starts in time, and otherwise the response for `path`.
     pub(super) async fn wait(&self, path: &str) -> Result<Router, Box<Response>> {
         if path == "/healthz" {
-            let body =
-                serde_json::json!({ "status": "alive", "waiting_for": (self.waiting_for)() });
+            let body = Health { status: "alive", waiting_for: Some((self.waiting_for)()) };
             return Err(Box::new(Json(body).into_response()));
         }
         if path != "/readyz" {

@@ -30,7 +30,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The caller of a request.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum Access {
-    /// A health probe without a valid token.
+    /// A health probe without a valid token, or a request for a file of the dashboard.
     #[default]
     Anonymous,
     /// The holder of the token in the node's config, which cannot be revoked.
@@ -93,7 +93,7 @@ impl Access {
         Self::look_up(api, token)?.ok_or_else(unknown)
     }
 
-    fn token(&self) -> Option<&TokenInfo> {
+    pub(crate) fn token(&self) -> Option<&TokenInfo> {
         if let Self::Token(token) = self { Some(&token.1) } else { None }
     }
 

@@ -119,6 +119,14 @@ pub(crate) fn json<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, A
     json_reporting(what, bytes, &mut |_path| {})
 }
 
+/// Like [`json`], but faster, because it does not track the path for an error message.
+pub(crate) fn json_if_valid<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    let text = json_text("", bytes).ok()?;
+    let mut reader = serde_json::Deserializer::from_str(&text);
+    let value = T::deserialize(parse::strict(&mut reader)).ok()?;
+    reader.end().ok().map(|()| value)
+}
+
 /// Like [`json`], but reports the unknown fields of types that tolerate them.
 pub(crate) fn json_reporting<T: DeserializeOwned>(
     what: &str,

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use axum::extract::Request;
 use axum::http::header::{CONTENT_TYPE, UPGRADE};
-use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use parking_lot::Mutex;
 use quorate_types::stream_protocol::PROTOCOL;
@@ -77,8 +76,8 @@ impl ConnectionBudget {
     }
 }
 
-/// One connection's share of the budget. Each request carries it as an extension, and a route that
-/// takes over the socket must keep it.
+/// One connection's share of the budget. A request to the router carries it as an extension, and a
+/// route that takes over the socket must keep it.
 pub(crate) struct Slot {
     _connection: Option<OwnedSemaphorePermit>,
     streams: Arc<Semaphore>,
@@ -109,8 +108,12 @@ impl Slot {
 /// Runs a request if the budget allows it. An event stream is recognised by its response, so that
 /// no route can escape the budget. An upgrade is refused before its route runs, because hyper hands
 /// the socket to a waiting route even after a 503.
-pub(crate) async fn run_within_budget(request: Request, next: Next) -> Response {
-    let Some(slot) = Slot::of(&request) else { return next.run(request).await };
+pub(crate) async fn run_within_budget<F: Future<Output = Response>>(
+    slot: Option<&Slot>,
+    request: Request,
+    run: impl FnOnce(Request) -> F,
+) -> Response {
+    let Some(slot) = slot else { return run(request).await };
     if slot.is_surplus() && !ALWAYS_SERVED.contains(&request.uri().path()) {
         return over_budget().into_response();
     }
@@ -120,7 +123,7 @@ pub(crate) async fn run_within_budget(request: Request, next: Next) -> Response 
     if is_upgrade && !slot.start_stream() {
         return over_budget().into_response();
     }
-    let response = next.run(request).await;
+    let response = run(request).await;
     let is_sse = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
     if is_sse && !slot.start_stream() { over_budget().into_response() } else { response }
 }

@@ -13,7 +13,7 @@ use quorate_types::{RequestError, TraceId};
 #[derive(Clone, Debug)]
 pub(crate) struct ApiError(Box<Problem>);
 
-pub(crate) type ApiResult = Result<Response, ApiError>;
+pub(crate) type ApiResult<T = Response> = Result<T, ApiError>;
 
 impl ApiError {
     pub(crate) fn invalid(detail: impl Into<String>, next: impl Into<String>) -> Self {

@@ -1,6 +1,8 @@
 //! The request extractor. [`dispatch`] checks a request against its row of the route table, and is
 //! the only caller of handlers, so no route can ignore a role, parameter, precondition or body.
 
+use std::sync::OnceLock;
+
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request as HttpRequest};
 use axum::http::HeaderValue;
@@ -21,6 +23,7 @@ use quorate_types::{Reply, Request, TraceId};
 use serde::de::DeserializeOwned;
 
 use crate::server::access::Access;
+use crate::server::admission::{NewWork, Permit};
 use crate::server::params::{Params, Parse, parsed};
 use crate::server::preconditions::Preconditions;
 use crate::server::route::{BodyKind, Effect, Route};
@@ -45,14 +48,24 @@ pub(crate) struct Input {
     /// The path's variable, or empty if it has none.
     pub(crate) segment: String,
     deadline_ms: Option<u64>,
+    gate: Option<NewWork>,
+    permit: OnceLock<Permit>,
     body: Mutex<Body>,
     warnings: Mutex<Vec<String>>,
 }
 
-pub(crate) async fn dispatch(route: &Route, api: Shared, request: HttpRequest) -> Response {
+/// The caller, the trace id and the path's variable. The router passes them as extensions instead.
+pub(crate) type Resolved = (Access, TraceId, String);
+
+pub(crate) async fn dispatch(
+    route: &Route,
+    api: Shared,
+    request: HttpRequest,
+    resolved: Option<Resolved>,
+) -> Response {
     let (parts, mut body) = request.into_parts();
     let will_send_body = body::is_sent_unasked(&parts.headers);
-    let response = match Input::of(route, api, parts).await {
+    let response = match Input::of(route, api, parts, resolved).await {
         Ok(mut input) => {
             input.body = Mutex::new(body);
             let mut response = input.run(route).await.into_response();
@@ -80,13 +93,27 @@ fn ascii(text: &str) -> HeaderValue {
 }
 
 impl Input {
-    async fn of(route: &Route, api: Shared, mut parts: Parts) -> Result<Self, ApiError> {
-        let access = parts.extensions.remove::<Access>().unwrap_or_default();
+    async fn of(
+        route: &Route,
+        api: Shared,
+        mut parts: Parts,
+        resolved: Option<Resolved>,
+    ) -> Result<Self, ApiError> {
+        let (access, trace, segment) = match resolved {
+            Some((access, trace, segment)) => (access, trace, Some(segment)),
+            None => {
+                let path = RawPathParams::from_request_parts(&mut parts, &()).await.ok();
+                let segment = path.map(|path| {
+                    path.iter().next().map_or("", |(_name, text)| name_of_segment(text)).to_owned()
+                });
+                let access = parts.extensions.remove::<Access>().unwrap_or_default();
+                (access, parts.extensions.get::<TraceId>().copied().unwrap_or_default(), segment)
+            }
+        };
         access.check_route(route)?;
-        let path = RawPathParams::from_request_parts(&mut parts, &()).await.map_err(|_binary| {
+        let segment = segment.ok_or_else(|| {
             ApiError::invalid("the path is not UTF-8", "percent-encode UTF-8 text")
         })?;
-        let segment = path.iter().next().map_or("", |(_name, text)| name_of_segment(text));
         let params = Params::of(route, parts.uri.query().unwrap_or_default())?;
         params.text("namespace").filter(|_name| !route.lenient).map(check_namespace).transpose()?;
         let headers = &parts.headers;
@@ -94,11 +121,13 @@ impl Input {
         Ok(Self {
             api,
             access,
-            trace: parts.extensions.get::<TraceId>().copied().unwrap_or_default(),
+            trace,
             preconditions: Preconditions::of(route, headers)?,
             key: idempotency::key_of(route, headers)?,
-            segment: segment.to_owned(),
+            segment,
             deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,
+            gate: route.gate,
+            permit: OnceLock::new(),
             params,
             parts,
             body: Mutex::default(),
@@ -107,7 +136,8 @@ impl Input {
     }
 
     async fn run(&self, route: &Route) -> ApiResult {
-        for name in self.params.names().filter(|_name| route.lenient) {
+        let is_unknown = |name: &str| route.params.iter().all(|param| param.name != name);
+        for name in self.params.names().filter(|name| route.lenient && is_unknown(name)) {
             self.warn(format!("the unknown query parameter `{name}` is ignored"));
         }
         idempotency::warn_if_ineffective(route, self);
@@ -145,7 +175,8 @@ impl Input {
     }
 
     pub(crate) fn deadline_or(&self, default_ms: u64) -> u64 {
-        self.deadline_ms.unwrap_or(default_ms)
+        let deadline_ms = self.deadline_ms.unwrap_or(default_ms);
+        self.permit.get().map_or(deadline_ms, |permit| permit.time_left_ms(deadline_ms))
     }
 
     pub(crate) fn deadline(&self) -> u64 {
@@ -181,9 +212,16 @@ impl Input {
         std::mem::take(&mut *self.body.lock())
     }
 
-    /// Reads the body. `what` names it in errors.
+    /// Reads the body, which `what` names in errors, and then waits at the route's gate. So a slow
+    /// sender holds no permit, and a refused body is never parsed.
     pub(crate) async fn bytes(&self, what: &str, limit: u64) -> Result<Bytes, ApiError> {
-        body::read(&self.api, &self.parts.headers, self.take_body(), what, limit).await
+        let bytes =
+            body::read(&self.api, &self.parts.headers, self.take_body(), what, limit).await?;
+        if let Some(work) = self.gate.filter(|_work| self.permit.get().is_none()) {
+            let permit = self.api.admission.admit(work, bytes.len(), self.deadline()).await?;
+            self.permit.get_or_init(|| permit);
+        }
+        Ok(bytes)
     }
 
     pub(crate) async fn json_bytes(&self) -> Result<Bytes, ApiError> {
@@ -217,10 +255,13 @@ impl Input {
     }
 }
 
-#[derive(serde::Serialize)]
+/// A response, with the warnings that its request caused.
+#[derive(serde::Serialize, schemars::JsonSchema)]
+#[schemars(rename = "{T}Response")]
 pub(crate) struct Warned<T> {
     #[serde(flatten)]
     body: T,
+    /// Likely mistakes in the request.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
 }

@@ -1,79 +1,58 @@
 //! `quorate_api_request_seconds`: a histogram of request latency by method, route and status.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_types::metrics::{Histogram, Page};
 
-/// Bucket bounds in microseconds, with labels in seconds. They span a local read to a long poll.
-const BUCKETS: [(u64, &str); 8] = [
-    (1_000, "0.001"),
-    (5_000, "0.005"),
-    (20_000, "0.02"),
-    (100_000, "0.1"),
-    (500_000, "0.5"),
-    (2_000_000, "2"),
-    (10_000_000, "10"),
-    (60_000_000, "60"),
-];
+/// Bucket bounds in microseconds. They span a local read to a long poll.
+const BUCKETS: &[u64] =
+    &[1_000, 5_000, 20_000, 100_000, 500_000, 2_000_000, 10_000_000, 60_000_000];
 
-/// Histograms by (method, route, status). Routes are patterns, so callers cannot add series.
+/// Histograms by route, method and status. Routes are patterns, so callers cannot add series.
 #[derive(Debug, Default)]
-pub(crate) struct RequestMetrics(Mutex<BTreeMap<Key, Row>>);
+pub(crate) struct RequestMetrics(Mutex<BTreeMap<String, Series>>);
 
-type Key = (&'static str, String, u16);
+type Series = BTreeMap<(&'static str, u16), Histogram>;
 
-#[derive(Debug, Default)]
-struct Row {
-    buckets: [u64; BUCKETS.len()],
-    count: u64,
-    sum_us: u128,
+/// Clients choose the method, so all unsupported methods share one label.
+pub(crate) fn method_label(method: &str) -> &'static str {
+    let known = ["GET", "HEAD", "POST", "PUT", "DELETE"];
+    known.into_iter().find(|known| *known == method).unwrap_or("OTHER")
 }
 
 impl RequestMetrics {
     pub(crate) fn record(&self, method: &str, route: &str, status: u16, took: Duration) {
-        let us = took.as_micros();
-        // Clients choose the method, so all unsupported methods share one label.
-        let method = ["GET", "HEAD", "POST", "PUT", "DELETE"]
-            .into_iter()
-            .find(|known| *known == method)
-            .unwrap_or("OTHER");
-        let mut rows = self.0.lock();
-        let row = rows.entry((method, route.to_owned(), status)).or_default();
-        row.count += 1;
-        row.sum_us += us;
-        for (count, (bound, _label)) in row.buckets.iter_mut().zip(BUCKETS) {
-            *count += u64::from(us <= u128::from(bound));
+        let record = |series: &mut Series| {
+            let key = (method_label(method), status);
+            series.entry(key).or_insert_with(|| Histogram::new(BUCKETS)).record(took);
+        };
+        let mut routes = self.0.lock();
+        match routes.get_mut(route) {
+            Some(series) => record(series),
+            None => record(routes.entry(route.to_owned()).or_default()),
         }
     }
 
     /// Renders the Prometheus text format, version 0.0.4.
     pub(crate) fn text(&self) -> String {
-        let mut text =
-            "# HELP quorate_api_request_seconds Time until response headers are ready.\n\
-                        # TYPE quorate_api_request_seconds histogram\n"
-                .to_owned();
-        let rows = self.0.lock();
-        for ((method, route, status), row) in rows.iter() {
-            let labels = format!("method=\"{method}\",route=\"{route}\",status=\"{status}\"");
-            // Writing to a string does not fail.
-            let _written = row.write(&mut text, &labels);
+        let (routes, mut rows) = (self.0.lock().clone(), BTreeMap::new());
+        for (route, series) in routes {
+            for ((method, status), histogram) in series {
+                rows.insert((method, route.clone(), status), histogram);
+            }
         }
-        text
-    }
-}
-
-impl Row {
-    fn write(&self, text: &mut String, labels: &str) -> std::fmt::Result {
-        const NAME: &str = "quorate_api_request_seconds";
-        for (count, (_bound, le)) in self.buckets.iter().zip(BUCKETS) {
-            writeln!(text, "{NAME}_bucket{{{labels},le=\"{le}\"}} {count}")?;
-        }
-        writeln!(text, "{NAME}_bucket{{{labels},le=\"+Inf\"}} {}", self.count)?;
-        let (whole, part) = (self.sum_us / 1_000_000, self.sum_us % 1_000_000);
-        writeln!(text, "{NAME}_sum{{{labels}}} {whole}.{part:06}")?;
-        writeln!(text, "{NAME}_count{{{labels}}} {}", self.count)
+        let statuses: Vec<String> = rows.keys().map(|(.., status)| status.to_string()).collect();
+        let samples =
+            rows.iter().zip(&statuses).map(|(((method, route, _), histogram), status)| {
+                let labels =
+                    [("method", *method), ("route", route.as_str()), ("status", status.as_str())];
+                (labels, histogram)
+            });
+        let (mut page, help) = (Page::default(), "Time until response headers are ready.");
+        page.histograms("quorate_api_request_seconds", help, samples);
+        page.into_text()
     }
 }
 

@@ -1,21 +1,25 @@
 //! Middleware for all routes. Assigns a trace id and checks the host name and token; then renders
 //! errors, adds trace headers and records the latency.
 
+use std::io::Write as _;
 use std::net::IpAddr;
 use std::time::Instant;
 
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::{CONTENT_LENGTH, HOST, HeaderName, HeaderValue, ORIGIN};
+use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
+use quorate_types::TraceId;
 use quorate_types::http::{HEADER_TRACE, TraceParent};
 use quorate_types::problem::{Problem, ProblemKind};
 use tracing::Instrument as _;
 
 use crate::server::access::{Access, bearer};
-use crate::server::connection::run_within_budget;
+use crate::server::connection::{Slot, run_within_budget};
 use crate::server::error::{ApiError, render};
+use crate::server::spans::run_in_span;
 use crate::server::state::{Api, Shared};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -25,33 +29,58 @@ const TRACE: HeaderName = HeaderName::from_static(HEADER_TRACE);
 pub(crate) const HEALTH_PATH: &str = "/healthz";
 pub(crate) const READY_PATH: &str = "/readyz";
 
+/// Wraps a route of the router, which finds the caller and the trace id in the extensions.
 pub(crate) async fn middleware(
     State(api): State<Shared>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
+    let (matched, slot) = (request.extensions().get::<MatchedPath>().cloned(), Slot::of(&request));
+    let route = matched.as_ref().map_or("none", MatchedPath::as_str);
+    let run = |access, trace, mut request: Request| {
+        request.extensions_mut().insert::<Access>(access);
+        request.extensions_mut().insert::<TraceId>(trace);
+        next.run(request)
+    };
+    around(&api, route, slot.as_deref(), request, run).await
+}
+
+/// Checks a request for the pattern `route`, lets `run` answer it, and completes the response.
+pub(crate) async fn around<F: Future<Output = Response> + Send>(
+    api: &Api,
+    route: &str,
+    slot: Option<&Slot>,
+    request: Request,
+    run: impl FnOnce(Access, TraceId, Request) -> F + Send,
+) -> Response {
     let started = Instant::now();
-    let parent = trace_parent(&api, request.headers());
+    let (parent, given) = trace_parent(api, request.headers());
     let trace = parent.trace;
-    request.extensions_mut().insert(trace);
-    let route = request
-        .extensions()
-        .get::<MatchedPath>()
-        .map_or("none".to_owned(), |path| path.as_str().to_owned());
-    let span = tracing::info_span!("request", method = %request.method(), route, %trace);
+    // The subscriber formats the fields of every enabled span, whether or not anything is logged.
+    let span = tracing::debug_span!("request", method = %request.method(), route, %trace);
     async move {
         let method = request.method().clone();
-        let admitted = admit(&api, request.headers(), request.uri()).await;
+        let admitted = admit(api, request.headers(), request.uri()).await;
         let response = match admitted {
             Ok(access) => {
-                request.extensions_mut().insert(access);
-                run_within_budget(request, next).await
+                let answer =
+                    run_within_budget(slot, request, |request| run(access, trace, request));
+                match api.node.tracer() {
+                    Some(tracer) => {
+                        let answer = Box::pin(answer);
+                        run_in_span(tracer, (parent, given), (&method, route), answer).await
+                    }
+                    None => answer.await,
+                }
             }
             Err(error) => render(error, trace),
         };
         let response = finish_response(response, parent);
         let (status, took) = (response.status().as_u16(), started.elapsed());
-        api.metrics.record(method.as_str(), &route, status, took);
+        api.metrics.record(method.as_str(), route, status, took);
+        if status == 500 {
+            tracing::error!(%method, route, %trace, "request failed with an internal error");
+        }
         tracing::debug!(status, took_us = took.as_micros(), "answered");
         response
     }
@@ -60,13 +89,14 @@ pub(crate) async fn middleware(
 }
 
 /// This server's span: in the caller's trace if exactly one valid header names it, else in a new one.
-fn trace_parent(api: &Api, headers: &HeaderMap) -> TraceParent {
+/// Returns that header too.
+fn trace_parent(api: &Api, headers: &HeaderMap) -> (TraceParent, Option<TraceParent>) {
     let mut given = headers.get_all(TRACEPARENT).iter();
     let given = given.next().filter(|_first| given.next().is_none());
     let given = given.and_then(|header| TraceParent::parse(header.to_str().ok()?));
     let fresh = api.ids.trace();
     let span = u64::try_from(fresh.0 & u128::from(u64::MAX)).unwrap_or(1).max(1);
-    given.map_or(TraceParent::sampled(fresh, span), |given| TraceParent { span, ..given })
+    (given.map_or(TraceParent::sampled(fresh, span), |given| TraceParent { span, ..given }), given)
 }
 
 async fn admit(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<Access, ApiError> {
@@ -76,6 +106,9 @@ async fn admit(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<Access, ApiE
         return Ok(known.unwrap_or_default());
     }
     check_host(api, headers, uri)?;
+    if crate::ui::serves(uri.path()) {
+        return Ok(Access::Anonymous);
+    }
     Access::authenticate(api, headers).await
 }
 
@@ -85,13 +118,11 @@ fn check_host(api: &Api, headers: &HeaderMap, uri: &Uri) -> Result<(), ApiError>
     let allowed = |host: &str| {
         is_loopback(host) || api.options.allowed_hosts.iter().any(|pattern| matches(pattern, host))
     };
-    let text = |header: &HeaderValue| header.to_str().unwrap_or("?").to_owned();
-    let named = uri.authority().map(ToString::to_string);
-    let host = named.or_else(|| headers.get(HOST).map(text)).unwrap_or_default();
-    let origin = headers.get(ORIGIN).map(text);
-    let foreign = if !allowed(without_port(&host)) {
+    let text = |name| headers.get(name).map(|header| header.to_str().unwrap_or("?"));
+    let host = uri.authority().map(Authority::as_str).or_else(|| text(HOST)).unwrap_or_default();
+    let foreign = if !allowed(without_port(host)) {
         format!("host `{host}`")
-    } else if let Some(origin) = origin.filter(|origin| !allowed(of_origin(origin))) {
+    } else if let Some(origin) = text(ORIGIN).filter(|origin| !allowed(of_origin(origin))) {
         format!("origin `{origin}`")
     } else {
         return Ok(());
@@ -149,8 +180,11 @@ fn finish_response(mut response: Response, parent: TraceParent) -> Response {
         response = render(error, parent.trace);
         response.headers_mut().extend(headers);
     }
-    for (name, value) in [(TRACEPARENT, parent.to_string()), (TRACE, parent.trace.to_string())] {
-        if let Ok(value) = HeaderValue::try_from(value) {
+    // The text is `00-TRACE-SPAN-FLAGS`, with 32, 16 and 2 digits.
+    let mut text = [0_u8; 55];
+    write!(text.as_mut_slice(), "{parent}").ok();
+    for (name, value) in [(TRACEPARENT, &text[..]), (TRACE, &text[3..35])] {
+        if let Ok(value) = HeaderValue::from_bytes(value) {
             response.headers_mut().insert(name, value);
         }
     }

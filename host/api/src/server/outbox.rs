@@ -58,6 +58,16 @@ impl Outbox {
         self.emptied.notify_one();
         taken
     }
+
+    /// Lets the tasks that are ready add their replies, and appends these to `written`. The writer
+    /// runs right after the task that woke it, and would otherwise make a system call per reply.
+    pub(crate) async fn gather(&self, written: &mut BytesMut) {
+        tokio::task::yield_now().await;
+        let mut waiting = self.waiting();
+        written.extend_from_slice(&waiting);
+        waiting.clear();
+        self.emptied.notify_one();
+    }
 }
 
 /// Encodes a reply, or an error in its place if it exceeds a frame.
@@ -93,6 +103,16 @@ mod tests {
     use super::*;
 
     const LONG: Duration = Duration::from_secs(60);
+
+    #[tokio::test]
+    async fn ready_replies_share_a_write() {
+        let (outbox, mut written) = (Arc::new(Outbox::default()), BytesMut::from("a"));
+        let ready = Arc::clone(&outbox);
+        tokio::spawn(async move { ready.put(|out| out.extend_from_slice(b"b")).await });
+        outbox.gather(&mut written).await;
+        assert_eq!(written, "ab");
+        assert!(outbox.waiting().is_empty());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn producers_wait_when_full() {

@@ -13,7 +13,7 @@ use crate::server::error::ApiError;
 use crate::server::route::{Route, Scope};
 
 const LIMIT_DEFAULT: u32 = 100;
-const LIMIT_MAX: u32 = 1000;
+pub(crate) const LIMIT_MAX: u32 = 1000;
 
 /// A type that a parameter, header or path segment can have.
 pub(crate) trait Parse: FromStr<Err: Display + 'static> {}
@@ -26,10 +26,10 @@ pub(crate) struct Params(Vec<(String, String)>);
 impl Params {
     /// Parses a query. Fails for a parameter that the route does not declare, or a repeated one.
     pub(crate) fn of(route: &Route, query: &str) -> Result<Self, ApiError> {
-        if route.lenient {
+        if route.lenient || query.is_empty() {
             return Ok(Self(form_urlencoded::parse(query.as_bytes()).into_owned().collect()));
         }
-        let mut known = route.params.to_vec();
+        let mut known: Vec<&str> = route.params.iter().map(|param| param.name).collect();
         known.extend((route.scope != Scope::Cluster).then_some("namespace"));
         let mut params = Self(Vec::new());
         for (name, value) in form_urlencoded::parse(query.as_bytes()).into_owned() {

@@ -1,12 +1,11 @@
 //! Conditional requests, as in RFC 9110, section 13.
 
-use axum::http::header::{ETAG, HeaderName};
-use axum::http::{HeaderMap, StatusCode};
-use axum::response::{IntoResponse as _, Response};
+use axum::http::HeaderMap;
 use quorate_types::problem::{Problem, ProblemKind};
 
+use crate::server::answer::{Either, NotModified, Tagged};
 use crate::server::route::{Method, Route};
-use crate::server::{ApiError, headers};
+use crate::server::{ApiError, ApiResult, headers};
 
 /// The value of `If-Match` or `If-None-Match`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +63,9 @@ pub(crate) struct Preconditions {
 impl Preconditions {
     /// Parses the conditional headers, and rejects those that the route cannot honour.
     pub(crate) fn of(route: &Route, headers: &HeaderMap) -> Result<Self, ApiError> {
+        if !headers.keys().any(|name| name.as_str().starts_with("if-") || name == "range") {
+            return Ok(Self::default());
+        }
         let tags = |name: &str, weak: bool| {
             let lines = headers::all(headers, name)?;
             if lines.is_empty() {
@@ -105,13 +107,15 @@ impl Preconditions {
         self.if_match.is_none() && self.if_none_match.is_none()
     }
 
-    /// Evaluates a read of a resource with this tag. Returns the 304 response, if that applies.
-    pub(crate) fn check_read(&self, what: &str, tag: &str) -> Result<Option<Response>, ApiError> {
-        if self.if_match.as_ref().is_some_and(|tags| !tags.matches(Some(tag))) {
+    /// Evaluates a read of a resource with this tag. `whole` is sent unless 304 applies.
+    pub(crate) fn read<A>(&self, what: &str, tag: String, whole: A) -> ApiResult<Conditional<A>> {
+        let current = Some(tag.as_str());
+        if self.if_match.as_ref().is_some_and(|tags| !tags.matches(current)) {
             return Err(failed(what));
         }
-        let is_current = self.if_none_match.as_ref().is_some_and(|tags| tags.matches(Some(tag)));
-        Ok(is_current.then(|| (StatusCode::NOT_MODIFIED, [etag(tag)]).into_response()))
+        let is_current = self.if_none_match.as_ref().is_some_and(|tags| tags.matches(current));
+        let answer = if is_current { Either::Right(NotModified) } else { Either::Left(whole) };
+        Ok(Tagged { tag: Some(tag), answer })
     }
 
     /// Whether a write may replace a resource with this tag, or create an absent one.
@@ -121,9 +125,8 @@ impl Preconditions {
     }
 }
 
-pub(crate) fn etag(tag: impl std::fmt::Display) -> (HeaderName, String) {
-    (ETAG, format!("\"{tag}\""))
-}
+/// The answer to a read that honours preconditions.
+pub(crate) type Conditional<A> = Tagged<Either<A, NotModified>>;
 
 /// The 412 problem for the resource `what`.
 pub(crate) fn failed(what: &str) -> ApiError {

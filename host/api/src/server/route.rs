@@ -3,14 +3,20 @@
 use axum::routing::MethodFilter;
 use quorate_types::access::Role;
 use quorate_types::service::BorrowedFuture;
+use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Serialize, Serializer};
 
+use crate::server::admission::NewWork;
+use crate::server::operation::{Operation, SchemaFn};
 use crate::server::{ApiResult, Input};
 
 /// A handler sees a request only as an [`Input`], which has been checked against the handler's row.
 pub(crate) type RouteFn = for<'a> fn(&'a Input) -> BorrowedFuture<'a, ApiResult>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+/// Adds a handler's body and answers to the OpenAPI document.
+pub(crate) type DescribeFn = fn(&mut Operation<'_>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub(crate) enum Method {
     /// Also serves `HEAD`.
@@ -21,6 +27,16 @@ pub(crate) enum Method {
 }
 
 impl Method {
+    /// The name in lower case, as OpenAPI spells it.
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Get => "get",
+            Self::Post => "post",
+            Self::Put => "put",
+            Self::Delete => "delete",
+        }
+    }
+
     pub(crate) const fn filter(self) -> MethodFilter {
         match self {
             Self::Get => MethodFilter::GET,
@@ -32,7 +48,7 @@ impl Method {
 }
 
 /// The meaning of `?namespace=` on a route.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Scope {
     /// The route belongs to no namespace, and rejects the parameter.
@@ -41,9 +57,11 @@ pub(crate) enum Scope {
     Namespace,
     /// The parameter or the body selects the namespace. The handler checks the body's.
     #[serde(rename = "namespace")]
+    #[schemars(skip)]
     Body,
     /// The parameter is a filter. Without it, the handler shows all of the caller's namespaces.
     #[serde(rename = "namespace")]
+    #[schemars(skip)]
     Filter,
     /// The task in the path must belong to the namespace.
     Task,
@@ -56,7 +74,7 @@ pub(crate) enum Scope {
 }
 
 /// The kind of change that a route makes, which determines the meaning of `Idempotency-Key`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Effect {
     /// Nothing, so a key is trivially honoured.
@@ -72,7 +90,7 @@ pub(crate) enum Effect {
 }
 
 /// The request body that a route reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum BodyKind {
     None,
@@ -80,8 +98,54 @@ pub(crate) enum BodyKind {
     Bytes,
 }
 
+/// A query parameter. `GET /v1` lists only its name.
+#[derive(Clone, Copy)]
+pub(crate) struct Param {
+    pub(crate) name: &'static str,
+    pub(crate) description: &'static str,
+    pub(crate) schema: SchemaFn,
+    pub(crate) required: bool,
+    /// The least and the greatest value of a number.
+    pub(crate) range: Option<(u64, u64)>,
+    /// The values of a keyword, or empty for any text.
+    pub(crate) choices: &'static [&'static str],
+    /// A regular expression that a text must match.
+    pub(crate) pattern: Option<&'static str>,
+}
+
+impl Param {
+    /// An optional parameter with the text form of a `T`.
+    pub(crate) const fn new<T: JsonSchema>(name: &'static str, description: &'static str) -> Self {
+        let schema: SchemaFn = SchemaGenerator::subschema_for::<T>;
+        let (range, pattern) = (None, None);
+        Self { name, description, schema, required: false, range, choices: &[], pattern }
+    }
+
+    pub(crate) const fn required(self) -> Self {
+        Self { required: true, ..self }
+    }
+
+    pub(crate) const fn one_of(self, choices: &'static [&'static str]) -> Self {
+        Self { choices, ..self }
+    }
+
+    pub(crate) const fn matching(self, pattern: &'static str) -> Self {
+        Self { pattern: Some(pattern), ..self }
+    }
+
+    pub(crate) const fn within(self, min: u64, max: u64) -> Self {
+        Self { range: Some((min, max)), ..self }
+    }
+}
+
+impl Serialize for Param {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name)
+    }
+}
+
 /// A route. `GET /v1` serves the rows in this form.
-#[derive(Clone, Copy, Serialize)]
+#[derive(Clone, Copy, Serialize, JsonSchema)]
 pub(crate) struct Route {
     pub(crate) method: Method,
     /// The path, with at most one variable. `{*name}` may contain slashes.
@@ -89,7 +153,8 @@ pub(crate) struct Route {
     pub(crate) path: &'static str,
     pub(crate) what: &'static str,
     /// The query parameters, except `namespace`.
-    pub(crate) params: &'static [&'static str],
+    #[schemars(with = "Vec<String>")]
+    pub(crate) params: &'static [Param],
     /// The query parameters that may be repeated.
     pub(crate) repeatable: &'static [&'static str],
     /// The least role that may use the route, or `None` if it needs no token.
@@ -103,8 +168,19 @@ pub(crate) struct Route {
     pub(crate) preconditions: bool,
     /// Whether an unknown query parameter only earns a warning. Probes and scrapers add their own.
     pub(crate) lenient: bool,
+    /// The gate at which a request waits once its body has arrived.
+    #[serde(skip)]
+    pub(crate) gate: Option<NewWork>,
     #[serde(skip)]
     pub(crate) handler: RouteFn,
+    #[serde(skip)]
+    pub(crate) describe: DescribeFn,
+    /// The JSON body of a handler that parses the bytes itself.
+    #[serde(skip)]
+    pub(crate) parses: Option<SchemaFn>,
+    /// The type of the path's variable, if the scope does not imply it and it is not any text.
+    #[serde(skip)]
+    pub(crate) variable: Option<SchemaFn>,
 }
 
 fn documented_path<S: Serializer>(path: &str, serializer: S) -> Result<S::Ok, S::Error> {
@@ -119,6 +195,7 @@ impl Route {
         role: Option<Role>,
         scope: Scope,
         handler: RouteFn,
+        describe: DescribeFn,
         what: &'static str,
     ) -> Self {
         let effect = if matches!(method, Method::Get) { Effect::Read } else { Effect::Write };
@@ -135,11 +212,15 @@ impl Route {
             body: BodyKind::None,
             preconditions: false,
             lenient: false,
+            gate: None,
             handler,
+            describe,
+            parses: None,
+            variable: None,
         }
     }
 
-    pub(crate) const fn params(self, params: &'static [&'static str]) -> Self {
+    pub(crate) const fn params(self, params: &'static [Param]) -> Self {
         Self { params, ..self }
     }
 
@@ -151,6 +232,10 @@ impl Route {
         Self { effect, ..self }
     }
 
+    pub(crate) const fn gate(self, work: NewWork) -> Self {
+        Self { gate: Some(work), ..self }
+    }
+
     pub(crate) const fn shared(self) -> Self {
         Self { shared: true, ..self }
     }
@@ -159,8 +244,19 @@ impl Route {
         Self { lenient: true, ..self }
     }
 
+    /// Marks a handler that takes its body as an argument. Only `route!` calls this.
     pub(crate) const fn json(self) -> Self {
         Self { body: BodyKind::Json, ..self }
+    }
+
+    pub(crate) const fn parses<T: JsonSchema>(self) -> Self {
+        let schema: SchemaFn = SchemaGenerator::subschema_for::<T>;
+        Self { body: BodyKind::Json, parses: Some(schema), ..self }
+    }
+
+    pub(crate) const fn variable<T: JsonSchema>(self) -> Self {
+        let schema: SchemaFn = SchemaGenerator::subschema_for::<T>;
+        Self { variable: Some(schema), ..self }
     }
 
     pub(crate) const fn bytes(self) -> Self {

@@ -1,17 +1,23 @@
 //! Adapts a node's event or key-change source for streaming. A compacted start position fails the
 //! request if detected at once, and is the last event otherwise. Shutdown ends the stream.
 
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use axum::response::sse::{Event as SseEvent, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use quorate_types::problem::Problem;
 use quorate_types::service::Source;
 use quorate_types::{NodeService, RequestError};
+use schemars::{JsonSchema, Schema};
+use serde::Serialize;
+use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
+use crate::server::answer::Answer;
 use crate::server::error::ApiError;
+use crate::server::operation::{JSON, Operation};
 use crate::server::state::{Api, Closing};
 
 /// Time to wait for an early error before responding 200. Later errors become events.
@@ -20,25 +26,79 @@ const EARLY_ERROR_WAIT: Duration = Duration::from_millis(100);
 /// Keepalive interval of an idle stream. A client may treat three misses as a lost connection.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 
+pub(crate) const EVENT_STREAM: &str = "text/event-stream";
+const PROBLEM: &str = "problem";
+
+/// The data of a stream's events.
+pub(crate) trait EventData: Serialize + JsonSchema + 'static {
+    /// The names that the events can have. Empty if later releases may add to them.
+    const NAMES: &'static [&'static str];
+
+    fn name(&self) -> &'static str {
+        Self::NAMES[0]
+    }
+}
+
+/// An event with its id, if it has one, or the error that ends the stream.
+pub(crate) type Item<E> = Result<(Option<String>, E), ApiError>;
+
+/// A response of server-sent events with data of type `E`.
+pub(crate) struct Events<E>(Response, PhantomData<fn() -> E>);
+
 /// Wraps `stream` in an uncached SSE response with keepalives.
-pub(crate) fn sse<S>(stream: S) -> Response
-where
-    S: Stream<Item = Result<SseEvent, axum::Error>> + Send + 'static,
-{
-    Sse::new(stream).keep_alive(KeepAlive::new().interval(KEEPALIVE)).into_response()
+pub(crate) fn sse<E: EventData>(stream: impl Stream<Item = Item<E>> + Send + 'static) -> Events<E> {
+    let events = Sse::new(stream.map(encode::<E>)).keep_alive(KeepAlive::new().interval(KEEPALIVE));
+    Events(events.into_response(), PhantomData)
 }
 
-pub(crate) fn problem_event(problem: &Problem) -> Result<SseEvent, axum::Error> {
-    SseEvent::default().event("problem").json_data(problem)
+fn encode<E: EventData>(item: Item<E>) -> Result<SseEvent, axum::Error> {
+    let event = SseEvent::default();
+    match item {
+        Ok((Some(id), data)) => event.id(id).event(data.name()).json_data(data),
+        Ok((None, data)) => event.event(data.name()).json_data(data),
+        Err(error) => event.event(PROBLEM).json_data(error.problem()),
+    }
 }
 
-type Item<T> = Result<T, RequestError>;
+impl<E> IntoResponse for Events<E> {
+    fn into_response(self) -> Response {
+        self.0
+    }
+}
+
+impl<E: EventData> Answer for Events<E> {
+    fn describe(operation: &mut Operation<'_>) {
+        let schemas = &mut operation.schemas.responses;
+        let data = event_schema(E::NAMES, schemas.subschema_for::<E>());
+        let problem = event_schema(&[PROBLEM], schemas.subschema_for::<Problem>());
+        operation.empty(200, "Server-sent events, each of which matches the schema.");
+        operation.content(200, EVENT_STREAM, json!({ "anyOf": [data, problem] }));
+    }
+}
+
+fn event_schema(names: &[&str], data: Schema) -> Value {
+    let mut name = json!({ "type": "string" });
+    if !names.is_empty() {
+        name["enum"] = json!(names);
+    }
+    json!({
+        "type": "object",
+        "properties": {
+            "event": name,
+            "id": { "type": "string" },
+            "data": { "type": "string", "contentMediaType": JSON, "contentSchema": data },
+        },
+        "required": ["event", "data"],
+    })
+}
+
+type Next<T> = Result<T, RequestError>;
 
 /// A source that holds one of the server's stream permits.
 pub(crate) struct SseSource<T> {
-    source: Box<dyn Source<Item<T>>>,
+    source: Box<dyn Source<Next<T>>>,
     /// The item read while waiting for an early error; `Some(None)` is the end of the source.
-    first: Option<Option<Item<T>>>,
+    first: Option<Option<Next<T>>>,
     closing: Closing,
     _permit: OwnedSemaphorePermit,
 }
@@ -49,7 +109,7 @@ impl<T> SseSource<T> {
     pub(crate) async fn open(
         api: &Api,
         may_fail: bool,
-        open: impl FnOnce(&dyn NodeService) -> Box<dyn Source<Item<T>>>,
+        open: impl FnOnce(&dyn NodeService) -> Box<dyn Source<Next<T>>>,
     ) -> Result<Self, ApiError> {
         let permit = api.stream_permit()?;
         let mut source = open(api.node.as_ref());
@@ -65,7 +125,7 @@ impl<T> SseSource<T> {
     }
 
     /// Returns the next item, or `None` at the end of the source or at shutdown.
-    pub(crate) async fn next(&mut self) -> Option<Item<T>> {
+    pub(crate) async fn next(&mut self) -> Option<Next<T>> {
         match self.first.take() {
             Some(item) => item,
             None => tokio::select! {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate_types::{NodeService, Reply, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
+use crate::server::admission::{Admission, NewWork};
 use crate::server::error::ApiError;
 use crate::server::id_generator::IdGenerator;
 use crate::server::metrics::RequestMetrics;
@@ -27,6 +28,7 @@ pub(crate) struct Api {
     pub(crate) metrics: RequestMetrics,
     pub(crate) ids: IdGenerator,
     pub(crate) request_ids: RequestIds,
+    pub(crate) admission: Admission,
     streams: Arc<Semaphore>,
     sessions: Arc<Semaphore>,
     blob_units: Arc<Semaphore>,
@@ -51,6 +53,7 @@ impl Api {
             metrics: RequestMetrics::default(),
             request_ids: RequestIds::new(&ids),
             ids,
+            admission: Admission::new(),
             streams: Arc::new(Semaphore::new(options.streams_max)),
             sessions: Arc::new(Semaphore::new(options.sessions_max)),
             blob_units: Arc::new(Semaphore::new(units)),
@@ -77,8 +80,20 @@ impl Api {
         deadline_ms: u64,
     ) -> Result<Reply, RequestError> {
         let timeout = Duration::from_millis(deadline_ms) + GRACE;
+        let _report = self.admission.count_report(&request);
         let reply = tokio::time::timeout(timeout, self.node.request(request, deadline_ms)).await;
         reply.map_err(|_elapsed| deadline_error())?
+    }
+
+    /// Like [`Self::request_raw`], for new work of this size, which first waits for admission.
+    pub(crate) async fn request_admitted(
+        &self,
+        (work, bytes): (NewWork, usize),
+        request: Request,
+        deadline_ms: u64,
+    ) -> Result<Reply, RequestError> {
+        let permit = self.admission.admit(work, bytes, deadline_ms).await?;
+        self.request_raw(request, permit.time_left_ms(deadline_ms)).await
     }
 
     pub(crate) fn session_permit(&self) -> Result<OwnedSemaphorePermit, ApiError> {

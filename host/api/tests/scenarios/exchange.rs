@@ -4,7 +4,7 @@ use quorate_client::CallRequest;
 use quorate_types::limits::{CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::problem::ProblemKind;
 use quorate_types::worker::WorkerRequest;
-use quorate_types::{Request, TaskId};
+use quorate_types::{Request, TaskId, Token};
 use serde_json::{Value, json};
 
 use crate::native::link;
@@ -66,6 +66,25 @@ async fn bad_reports_cost_neither_the_others_nor_the_next_work() {
     assert_eq!(batch_sizes(&server), [3]);
     let asked = server.toy.inside().asked.clone();
     assert!(asked.iter().any(|(request, _)| matches!(request, Request::Heartbeat(..))));
+}
+
+#[tokio::test]
+async fn poll_names_the_reported_leases_and_ends_its_wait_after_a_refusal() {
+    let server = with_leases(2).await;
+    let first = TaskId::new(0, 1);
+    for (token, status, requests) in [(99, 409, 3), (1, 200, 2)] {
+        let results = json!([{ "task": first, "token": token }]);
+        let body = json!({ "incarnation": 1, "results": results, "wait_ms": 5000 });
+        assert_eq!(statuses(&exchange(&server, body).await["results"]), [status]);
+        let asked = std::mem::take(&mut server.toy.inside().asked);
+        let asked: Vec<_> = asked.into_iter().map(|(request, _deadline)| request).collect();
+        assert_eq!(asked.len(), requests, "{asked:?}");
+        assert!(matches!(asked[0], Request::Worker(WorkerRequest::Finish { .. })));
+        let Request::Worker(WorkerRequest::Poll(poll)) = &asked[1] else { panic!("{asked:?}") };
+        assert_eq!((poll.wait_ms, &poll.reported[..]), (5000, &[(first, Token(token))][..]));
+        let ends_wait = |request| matches!(request, &Request::Worker(WorkerRequest::EndWait(_)));
+        assert!(asked[2..].iter().all(ends_wait));
+    }
 }
 
 #[tokio::test]

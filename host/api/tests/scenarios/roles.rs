@@ -205,6 +205,7 @@ async fn every_stream_request_checks_the_role_and_the_namespace() {
         deadline_ms: 60_000,
         idempotent: false,
         trace: TraceId::default(),
+        parent: None,
         key: None,
         broadcast: None,
     };

@@ -2,15 +2,20 @@
 //! help of every leaf command ends with examples.
 
 pub(crate) mod access;
+pub(crate) mod bench;
 pub(crate) mod bft;
+pub(crate) mod blob;
 pub(crate) mod cluster;
 pub(crate) mod deploy;
 pub(crate) mod gossip;
 pub(crate) mod kv;
+mod manual;
 pub(crate) mod node;
 pub(crate) mod plugin;
 pub(crate) mod policy;
+pub(crate) mod queue;
 pub(crate) mod run;
+pub(crate) mod schedule;
 mod scope;
 pub(crate) mod sim;
 pub(crate) mod swarm;
@@ -153,6 +158,15 @@ pub(crate) enum Command {
     /// Submit, inspect, cancel, retry and remove durable tasks.
     #[command(subcommand)]
     Task(TaskCommand),
+    /// List queues with their backlog, and pause or resume them.
+    #[command(subcommand)]
+    Queue(queue::QueueCommand),
+    /// Submit tasks on a cron schedule.
+    #[command(subcommand)]
+    Schedule(schedule::ScheduleCommand),
+    /// Store and fetch large inputs and results by their SHA-256.
+    #[command(subcommand)]
+    Blob(blob::BlobCommand),
     /// Call an agent and print its reply.
     Call(CallArgs),
     /// Read, write and watch keys, and manage leases.
@@ -207,19 +221,35 @@ pub(crate) enum Command {
     /// Run a sample job on a local cluster, kill the leader, swap the balancing and failure
     /// policies, and verify the results.
     Demo(DemoArgs),
+    /// Measure the throughput and latency of a running cluster.
+    #[command(subcommand)]
+    Bench(bench::BenchCommand),
     /// Run deterministic simulations of a cluster or a policy.
     #[command(subcommand)]
     Sim(SimCommand),
     /// Inspect or verify a stopped node's data directory.
     #[command(subcommand)]
     Storage(StorageCommand),
+    /// Serve the cluster's agents and tasks as Model Context Protocol tools on standard input and
+    /// output.
+    #[command(after_help = "\
+Examples:
+  quorate mcp
+  quorate mcp --context prod --namespace team")]
+    Mcp,
+    /// Print a script that completes commands and flags in a shell.
+    Completion(manual::CompletionArgs),
+    /// Write a man page for each command.
+    Man(manual::ManArgs),
 }
 
 impl Command {
     /// The commands to suggest after a not-found or conflict error.
     pub(crate) const fn list_hint(&self) -> &'static str {
         match self {
-            Self::Task(_) => "`quorate task ls`",
+            Self::Task(_) | Self::Blob(_) => "`quorate task ls`",
+            Self::Queue(_) => "`quorate queue ls`",
+            Self::Schedule(_) => "`quorate schedule ls`",
             Self::Kv(_) => "`quorate kv ls`, `quorate kv lease ls`",
             Self::Gossip(_) => "`quorate gossip ls`",
             Self::Lock(_) => "`quorate lock ls`",
@@ -230,7 +260,7 @@ impl Command {
             Self::Agent(AgentCommand::Deployment(_)) => {
                 "`quorate agent deployments`, `quorate plugin ls`"
             }
-            Self::Agent(_) | Self::Call(_) => "`quorate agent ls`",
+            Self::Agent(_) | Self::Call(_) | Self::Bench(_) => "`quorate agent ls`",
             Self::Policy(_) => "`quorate policy ls`, `quorate policy history`, `quorate plugin ls`",
             Self::Plugin(_) => "`quorate plugin ls`",
             Self::Decide(_) | Self::Bft(_) => "`quorate bft status`, `quorate bft ls`",
@@ -245,6 +275,9 @@ impl Command {
             | Self::Dev(_)
             | Self::Demo(_)
             | Self::Sim(_)
+            | Self::Mcp
+            | Self::Completion(_)
+            | Self::Man(_)
             | Self::Storage(_) => "`quorate cluster status`",
         }
     }
@@ -399,5 +432,7 @@ pub(crate) struct EventsArgs {
     pub(crate) after: Option<String>,
 }
 
+#[cfg(test)]
+mod reference;
 #[cfg(test)]
 mod tests;

@@ -32,6 +32,8 @@ impl Command {
             Self::Node(NodeCommand::Drain(_)) | Self::Token(_) => Scope::Request,
             Self::Node(_)
             | Self::Context(_)
+            | Self::Completion(_)
+            | Self::Man(_)
             | Self::Sim(_)
             | Self::Storage(_)
             | Self::Cluster(ClusterCommand::Restore(_) | ClusterCommand::Recover(_))
@@ -63,6 +65,8 @@ impl Command {
             Self::Lock(_)
             | Self::Elect(_)
             | Self::Events(_)
+            | Self::Mcp
+            | Self::Bench(_)
             | Self::Cluster(ClusterCommand::Events { .. })
             | Self::Bft(BftCommand::Watch { .. })
             | Self::Kv(
@@ -79,6 +83,9 @@ impl Command {
             | Self::Member(_)
             | Self::Audit(_)
             | Self::Decide(_)
+            | Self::Queue(_)
+            | Self::Schedule(_)
+            | Self::Blob(_)
             | Self::Bft(_) => Scope::Request,
         }
     }
@@ -99,6 +106,9 @@ impl Command {
             | Self::Dev(_)
             | Self::Demo(_)
             | Self::Sim(_)
+            | Self::Blob(_)
+            | Self::Completion(_)
+            | Self::Man(_)
             | Self::Storage(_) => false,
             Self::Task(_)
             | Self::Call(_)
@@ -108,6 +118,10 @@ impl Command {
             | Self::Agent(_)
             | Self::Swarm(_)
             | Self::Gossip(_)
+            | Self::Queue(_)
+            | Self::Schedule(_)
+            | Self::Mcp
+            | Self::Bench(_)
             | Self::Events(_) => true,
         }
     }

@@ -1,9 +1,15 @@
 //! Arguments of `quorate task`.
 
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
-use quorate_types::{TaskId, TaskState};
+use quorate_types::limits::{LEASE_MS_MAX, LEASE_MS_MIN};
+use quorate_types::parse::{self, ParseError, Unit};
+use quorate_types::queue::LabelFilter;
+use quorate_types::{TaskId, TaskState, Time};
+
+use super::value::{self, MILLISECOND, SECOND};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TaskCommand {
@@ -12,14 +18,17 @@ pub(crate) enum TaskCommand {
 Examples:
   quorate task submit --capability echo --input hello
   quorate task submit --capability index --file main.rs --key main.rs --wait
+  quorate task submit -c mail --delay 10m --attempts 5 --backoff 2s --run-timeout 1m
+  quorate task submit -c report --at 2030-01-02T06:00:00+01:00
   quorate task submit --spec task.json
   producer | quorate task submit --capability echo --file -")]
-    Submit(SubmitArgs),
+    Submit(Box<SubmitArgs>),
     /// List tasks, ordered by id.
     #[command(visible_alias = "list")]
     #[command(after_help = "\
 Examples:
   quorate task ls --state queued
+  quorate task ls --label customer=42 --capability mail --newest
   quorate task ls --queue default --limit 500 -o jsonl")]
     Ls(TaskLsArgs),
     /// Show a task and its result.
@@ -64,7 +73,8 @@ Examples:
     #[command(after_help = "\
 Examples:
   quorate task retry t0000000000000001
-  quorate task retry --state dead-letter --queue mail")]
+  quorate task retry --state dead-letter --queue mail
+  quorate task retry --label customer=42 --capability mail")]
     Retry(TaskSelection),
     /// Delete finished tasks and their results. A filter without --state selects all that are finished.
     #[command(
@@ -72,17 +82,20 @@ Examples:
         after_help = "\
 Examples:
   quorate task rm t0000000000000001
-  quorate task rm --state dead-letter --queue mail"
+  quorate task rm --state dead-letter --queue mail
+  quorate task rm --label schedule=nightly"
     )]
     Rm(TaskSelection),
 }
+
+const FILTERS: [&str; 4] = ["state", "queue", "labels", "capabilities"];
 
 /// Tasks named by their ids, or by a filter on the namespace.
 #[derive(Debug, Args)]
 #[command(group(ArgGroup::new("selection").required(true).multiple(true)))]
 pub(crate) struct TaskSelection {
     /// Task ids.
-    #[arg(group = "selection", value_name = "ID", conflicts_with_all = ["state", "queue"])]
+    #[arg(group = "selection", value_name = "ID", conflicts_with_all = FILTERS)]
     pub(crate) ids: Vec<TaskId>,
     /// Select every task in this state.
     #[arg(short, long, value_enum, group = "selection")]
@@ -90,13 +103,47 @@ pub(crate) struct TaskSelection {
     /// Select only tasks in this queue.
     #[arg(short, long, group = "selection")]
     pub(crate) queue: Option<String>,
+    /// Select only tasks with this label, or without a value, with any value of it. Repeatable.
+    #[arg(long = "label", group = "selection", value_name = "NAME[=VALUE]")]
+    pub(crate) labels: Vec<LabelFilter>,
+    /// Select only tasks that require this capability. Repeatable.
+    #[arg(short, long = "capability", group = "selection", value_name = "CAPABILITY")]
+    pub(crate) capabilities: Vec<String>,
     /// Select from the whole namespace, without a filter.
-    #[arg(long, group = "selection", conflicts_with_all = ["ids", "state", "queue"])]
+    #[arg(long, group = "selection", conflicts_with = "ids", conflicts_with_all = FILTERS)]
     all: bool,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SubmitArgs {
+    #[command(flatten)]
+    pub(crate) task: TaskArgs,
+    /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
+    #[arg(short, long, conflicts_with = "spec")]
+    pub(crate) key: Option<String>,
+    /// Start no earlier than this long after the cluster accepts the task.
+    #[arg(
+        long, value_name = "DURATION", conflicts_with_all = ["spec", "at"],
+        value_parser = value::duration(SECOND, ..)
+    )]
+    pub(crate) delay: Option<Duration>,
+    /// Start no earlier than this time: RFC 3339 with an offset, or a Unix time.
+    #[arg(
+        long, visible_alias = "not-before", aliases = ["start-at", "start-time"],
+        value_name = "TIME", conflicts_with = "spec", value_parser = parse::time
+    )]
+    pub(crate) at: Option<Time>,
+    /// Make the task a dead letter if it is unfinished by then: a time, or from now, such as 2h.
+    #[arg(long = "deadline", value_name = "WHEN", conflicts_with = "spec", value_parser = parse_when)]
+    pub(crate) finish_by: Option<Time>,
+    /// Follow the task until it ends. Exits 1 unless it completes.
+    #[arg(short, long)]
+    pub(crate) wait: bool,
+}
+
+// The flags that `task submit` and `schedule add` share.
+#[derive(Debug, Args)]
+pub(crate) struct TaskArgs {
     /// Capability that the agent must have. Repeat to require several.
     #[arg(short, long = "capability", required_unless_present = "spec")]
     pub(crate) capabilities: Vec<String>,
@@ -110,8 +157,9 @@ pub(crate) struct SubmitArgs {
     #[arg(
         long, value_name = "FILE",
         conflicts_with_all = [
-            "capabilities", "content", "queue", "priority", "key", "labels", "content_type",
-            "deterministic", "byzantine"
+            "capabilities", "content", "queue", "priority", "labels", "content_type",
+            "deterministic", "byzantine", "attempts", "backoff", "backoff_max", "queue_timeout",
+            "start_timeout", "heartbeat_timeout", "run_timeout", "retention"
         ]
     )]
     pub(crate) spec: Option<PathBuf>,
@@ -121,9 +169,6 @@ pub(crate) struct SubmitArgs {
     /// Priority from 0 to 9. Higher runs first.
     #[arg(short, long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(0..=9))]
     pub(crate) priority: u8,
-    /// Idempotency key. Resubmitting the same task with the same key returns the existing task.
-    #[arg(short, long)]
-    pub(crate) key: Option<String>,
     /// Label to attach. Repeatable.
     #[arg(short, long = "label", value_parser = parse_label, value_name = "NAME=VALUE")]
     pub(crate) labels: Vec<(String, String)>,
@@ -139,9 +184,51 @@ pub(crate) struct SubmitArgs {
         value_parser = clap::value_parser!(u8).range(0..=5)
     )]
     pub(crate) byzantine: u8,
-    /// Follow the task until it ends. Exits 1 unless it completes.
-    #[arg(short, long)]
-    pub(crate) wait: bool,
+    /// Attempts before the task becomes a dead letter, counting those lost with a worker.
+    /// Without this flag, the task may fail 3 times.
+    #[arg(
+        long, alias = "max-attempts", value_name = "N",
+        value_parser = clap::value_parser!(u32).range(1..=1000)
+    )]
+    pub(crate) attempts: Option<u32>,
+    /// Wait after the first failed attempt, 200ms by default. Each further failure doubles it.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
+    pub(crate) backoff: Option<Duration>,
+    /// Longest wait between two attempts. The default is 30s, or --backoff if that is longer.
+    #[arg(
+        long, alias = "max-backoff", value_name = "DURATION",
+        value_parser = value::duration(SECOND, ..)
+    )]
+    pub(crate) backoff_max: Option<Duration>,
+    /// Make the task a dead letter if no agent has taken it this long after its submission.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, MILLISECOND..))]
+    pub(crate) queue_timeout: Option<Duration>,
+    /// End an attempt that its agent has not started this long after the lease.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, MILLISECOND..))]
+    pub(crate) start_timeout: Option<Duration>,
+    /// End an attempt whose agent is silent for this long. This is the lease's TTL.
+    #[arg(
+        long, value_name = "DURATION",
+        value_parser = value::duration(
+            SECOND,
+            Duration::from_millis(LEASE_MS_MIN)..=Duration::from_millis(LEASE_MS_MAX),
+        )
+    )]
+    pub(crate) heartbeat_timeout: Option<Duration>,
+    /// End an attempt that has run for this long.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, MILLISECOND..))]
+    pub(crate) run_timeout: Option<Duration>,
+    /// Retain the task and its result for this long after it ends, 24h by default.
+    #[arg(long, value_name = "DURATION", value_parser = value::duration(SECOND, ..))]
+    pub(crate) retention: Option<Duration>,
+}
+
+/// Parses a time, or a duration with a unit, which counts from now.
+fn parse_when(text: &str) -> Result<Time, ParseError> {
+    parse::time(text).or_else(|error| {
+        let now = Time::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        parse::duration(text, Unit::Seconds).map(|duration| now + duration).or(Err(error))
+    })
 }
 
 fn parse_label(text: &str) -> Result<(String, String), String> {
@@ -159,6 +246,15 @@ pub(crate) struct TaskLsArgs {
     /// List only tasks in this queue.
     #[arg(short, long)]
     pub(crate) queue: Option<String>,
+    /// List only tasks with this label, or without a value, with any value of it. Repeatable.
+    #[arg(long = "label", value_name = "NAME[=VALUE]")]
+    pub(crate) labels: Vec<LabelFilter>,
+    /// List only tasks that require this capability. Repeatable.
+    #[arg(short, long = "capability")]
+    pub(crate) capabilities: Vec<String>,
+    /// List the latest submissions first.
+    #[arg(long)]
+    pub(crate) newest: bool,
     /// Maximum number of tasks to list.
     #[arg(short, long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(crate) limit: u32,

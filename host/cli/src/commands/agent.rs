@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::{Session, consistency, or_dash, time_text, warn_of_capabilities};
 use crate::args::AgentCommand;
 use crate::exit::{Exit, fatal};
+use crate::output::progress::Progress;
 use crate::output::{Table, comma_list, notice, quote};
 use quorate_client::{PolicyOptions, PolicySource};
 use quorate_node::conformance::{agent_name, world_of};
@@ -98,7 +99,9 @@ impl Session<'_> {
         };
         let terms = PolicyOptions { force, allow_slow: true, ..PolicyOptions::default() };
         let slot = agent_slot(&plugin);
+        let progress = Progress::spinner(&format!("uploading and compiling {plugin}"));
         let applied = self.client.apply_policy(&slot, source, terms).await?;
+        drop(progress);
         let is_deployed = self.await_upgrade(&plugin).await? > 0;
         // The apply has succeeded, so a failure of this optional check is ignored.
         let nodes = self.client.cluster().await.unwrap_or_default();

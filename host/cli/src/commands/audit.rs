@@ -3,7 +3,7 @@
 use quorate_types::access::AuditRecord;
 use quorate_types::plugin::AuditEntry;
 
-use super::{Session, or_dash};
+use super::{Session, or_dash, time_text};
 use crate::output::Table;
 
 impl Session<'_> {
@@ -14,8 +14,9 @@ impl Session<'_> {
 }
 
 fn rows(entries: &[AuditRecord]) -> Table {
-    let mut table = Table::new(&["INDEX", "OPERATION", "SUBJECT", "DENIED", "ACTOR"]);
-    for AuditRecord { entry: AuditEntry { index, act, subject, denied, .. }, actor } in entries {
+    let mut table = Table::new(&["INDEX", "OPERATION", "SUBJECT", "DENIED", "ACTOR", "TIME"]);
+    for AuditRecord { entry, actor } in entries {
+        let AuditEntry { index, at, act, subject, denied, .. } = entry;
         let denied = denied.clone().unwrap_or_default();
         table.row([
             index.to_string(),
@@ -23,6 +24,7 @@ fn rows(entries: &[AuditRecord]) -> Table {
             subject.clone(),
             denied,
             or_dash(actor.as_ref()),
+            time_text(*at),
         ]);
     }
     table

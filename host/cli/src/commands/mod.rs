@@ -2,7 +2,9 @@
 
 mod agent;
 mod audit;
+mod bench;
 mod bft;
+mod blob;
 mod call;
 pub(crate) mod cluster;
 pub(crate) mod context;
@@ -11,14 +13,19 @@ pub(crate) mod dev;
 mod events;
 mod gossip;
 mod kv;
+pub(crate) mod manual;
+mod mcp;
 pub(crate) mod node;
 pub(crate) mod plugin;
 mod policy;
+mod queue;
+mod schedule;
 pub(crate) mod sim;
 pub(crate) mod storage;
 mod swarm;
 mod task;
 mod token;
+mod upload;
 mod wait_hint;
 
 use std::path::Path;
@@ -31,6 +38,7 @@ use quorate_types::Time;
 use quorate_types::http::{DEADLINE_MS_MAX, capability_warning};
 use quorate_types::service::Consistency;
 
+pub(crate) use self::upload::upload;
 use crate::args::run::NodeCommand;
 use crate::args::{AuditCommand, Cli, Command, Global};
 use crate::context::Context;
@@ -53,10 +61,13 @@ struct Session<'a> {
 
 /// Runs a command that needs a cluster.
 pub(crate) fn run(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start the async runtime")?;
+    // One thread cannot generate enough load for a cluster.
+    let mut builder = if matches!(cli.command, Command::Bench(_)) {
+        tokio::runtime::Builder::new_multi_thread()
+    } else {
+        tokio::runtime::Builder::new_current_thread()
+    };
+    let runtime = builder.enable_all().build().context("cannot start the async runtime")?;
     let context = resolve_context(&cli.global)?;
     let client = context.client(timeout(&cli.global))?;
     let session = Session { client: client.clone(), output, global: &cli.global, launch };
@@ -90,6 +101,9 @@ impl Session<'_> {
     async fn run(&self, command: &Command) -> anyhow::Result<()> {
         match command {
             Command::Task(cmd) => self.task(cmd).await,
+            Command::Queue(cmd) => self.queue(cmd).await,
+            Command::Schedule(cmd) => self.schedule(cmd).await,
+            Command::Blob(cmd) => self.blob(cmd).await,
             Command::Call(args) if args.agent.is_some() || args.leader.is_some() => {
                 self.call_one(args).await
             }
@@ -107,6 +121,8 @@ impl Session<'_> {
             Command::Decide(args) => self.decide(args).await,
             Command::Bft(cmd) => self.bft(cmd).await,
             Command::Audit(AuditCommand::Ls { limit }) => self.audit(*limit).await,
+            Command::Bench(cmd) => self.bench(cmd).await,
+            Command::Mcp => self.mcp().await,
             Command::Token(cmd) => self.token(cmd).await,
             Command::Node(NodeCommand::Drain(args)) => self.drain(args).await,
             Command::Node(_)
@@ -114,6 +130,8 @@ impl Session<'_> {
             | Command::Dev(_)
             | Command::Demo(_)
             | Command::Sim(_)
+            | Command::Completion(_)
+            | Command::Man(_)
             | Command::Plugin(_)
             | Command::Storage(_) => {
                 unreachable!("these commands are dispatched without a session")

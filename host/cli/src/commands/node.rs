@@ -143,6 +143,7 @@ fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> 
         return Err(fatal(Exit::Usage, message, next));
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
+    quorate_node::defer_huge_pages(runtime.handle());
     let result = runtime.block_on(node);
     // After a second signal, do not wait for a stuck disk.
     runtime.shutdown_background();

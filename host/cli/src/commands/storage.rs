@@ -10,6 +10,7 @@ use serde::Serialize;
 use super::or_dash;
 use crate::args::run::{DataDirArgs, StorageCommand, VerifyArgs};
 use crate::exit::{Exit, fatal};
+use crate::output::progress::Progress;
 use crate::output::{Output, Table, quote};
 
 #[derive(Serialize)]
@@ -22,6 +23,7 @@ pub(crate) fn run(cmd: &StorageCommand, output: Output) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .build()
         .context("cannot start the async runtime")?;
+    let _progress = Progress::spinner("checking the stored data");
     match cmd {
         StorageCommand::Verify(VerifyArgs { path }) if path.is_file() => {
             let found = inspect_backup(path).map_err(|error| backup_error(error, path))?;

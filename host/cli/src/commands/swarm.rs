@@ -111,7 +111,7 @@ impl Session<'_> {
 }
 
 fn swarm_rows(swarms: &[SwarmSummary]) -> Table {
-    let mut table = Table::new(&["NAME", "NAMESPACE", "MEMBERS", "LEADER", "TOKEN"]);
+    let mut table = Table::new(&["NAME", "NAMESPACE", "MEMBERS", "LEADER", "TOKEN", "ELECTED"]);
     for SwarmSummary { namespace, name, members, leader } in swarms {
         table.row([
             name.clone(),
@@ -119,6 +119,7 @@ fn swarm_rows(swarms: &[SwarmSummary]) -> Table {
             members.to_string(),
             or_dash(leader.as_ref().map(|leader| &leader.name)),
             or_dash(leader.as_ref().map(|leader| leader.token)),
+            or_dash(leader.as_ref().map(|leader| super::time_text(leader.since))),
         ]);
     }
     table

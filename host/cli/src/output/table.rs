@@ -4,7 +4,7 @@ use comfy_table::presets::NOTHING;
 
 use quorate_types::text::clipped;
 
-use super::escape;
+use super::{escape, style};
 
 /// comfy-table wraps a cell of more than 65,535 columns onto a new line, so a long cell is cut.
 const CELL_BYTES_MAX: usize = 60_000;
@@ -14,11 +14,13 @@ const CELL_BYTES_MAX: usize = 60_000;
 pub(crate) struct Table {
     rows: Vec<Vec<String>>,
     notes: Vec<String>,
+    has_headers: bool,
 }
 
 impl Table {
     pub(crate) fn new(headers: &[&str]) -> Self {
-        Self { rows: vec![headers.iter().map(ToString::to_string).collect()], notes: Vec::new() }
+        let rows = vec![headers.iter().map(ToString::to_string).collect()];
+        Self { rows, notes: Vec::new(), has_headers: true }
     }
 
     /// A table without headers, for name and value pairs.
@@ -50,6 +52,39 @@ impl Table {
         let rows = table.lines().map(|line| line.trim_end().to_owned());
         rows.chain(self.notes.iter().map(|note| escape(note).into_owned())).collect()
     }
+
+    /// Like [`Self::lines`], with bold headers and coloured states. Colour is added after the
+    /// layout, so it takes no width.
+    pub(super) fn coloured_lines(&self) -> Vec<String> {
+        let mut lines = self.lines();
+        for (number, (line, row)) in lines.iter_mut().zip(&self.rows).enumerate() {
+            *line = match (self.has_headers, number) {
+                (true, 0) => style::paint(line, style::HEADING),
+                (true, _) => paint_row(line, row, |column| self.rows[0].get(column)),
+                (false, _) => paint_row(line, row, |column| row.first().filter(|_| column > 0)),
+            };
+        }
+        lines
+    }
+}
+
+/// Colours the cells of `row` in its rendered `line`. `name_of` names a column.
+fn paint_row<'a>(
+    line: &str,
+    row: &[String],
+    name_of: impl Fn(usize) -> Option<&'a String>,
+) -> String {
+    let (mut painted, mut rest) = (String::new(), line);
+    for (column, cell) in row.iter().enumerate() {
+        let text = cell_text(cell);
+        let text = text.trim();
+        let Some((padding, after)) = rest.split_once(text) else { break };
+        let colour = name_of(column).and_then(|name| style::of_cell(name, text));
+        painted += padding;
+        painted += &colour.map_or_else(|| text.to_owned(), |colour| style::paint(text, colour));
+        rest = after;
+    }
+    painted + rest
 }
 
 fn cell_text(cell: &str) -> String {
@@ -80,6 +115,20 @@ mod tests {
             ]
         );
         assert_eq!(Table::fields().lines(), Vec::<String>::new());
+    }
+
+    #[test]
+    fn only_headers_and_states_are_coloured() {
+        let mut table = Table::new(&["NAME", "NOTE", "STATE"]);
+        table.row(["completed", "", "completed"].map(str::to_owned));
+        assert_eq!(
+            table.coloured_lines(),
+            ["\x1b[1mNAME       NOTE  STATE\x1b[0m", "completed        \x1b[32mcompleted\x1b[0m"]
+        );
+        let mut fields = Table::fields();
+        fields.field("queue", "down");
+        fields.field("state", "down");
+        assert_eq!(fields.coloured_lines(), ["queue  down", "state  \x1b[31mdown\x1b[0m"]);
     }
 
     #[test]

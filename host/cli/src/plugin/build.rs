@@ -8,6 +8,7 @@ use quorate_node::componentize;
 
 use super::project::{Lang, Project, World};
 use super::tools::{C_BINDINGS, COMPONENTIZE_JS, COMPONENTIZE_PY, ZIG, program, run};
+use crate::output::progress::Progress;
 
 /// A target without WASI, so that a plugin can import only its WIT interfaces.
 const RUST_TARGET: &str = "wasm32-unknown-unknown";
@@ -54,6 +55,7 @@ const C_NAMES: [(World, &str); 17] = [
 
 /// Builds the plugin in `dir` and returns the path of its component.
 pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
+    let _progress = Progress::spinner(&format!("building {}", project.name));
     let component = project.component();
     match project.lang {
         Lang::Rust => {

@@ -3,15 +3,15 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::{ErrorKind, stderr};
+use std::io::{self, BufRead as _, BufReader, ErrorKind, stderr};
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, ExitStatus, Stdio};
 
 use anyhow::Context as _;
 use etcetera::base_strategy::{BaseStrategy as _, Xdg};
 
 use crate::exit::{Exit, fatal};
-use crate::output::notice;
+use crate::output::{notice, notices_have_colour, pass_on, progress};
 
 /// A downloaded tool, pinned to the version that the templates are tested with.
 #[derive(Clone, Copy, Debug)]
@@ -91,7 +91,12 @@ pub(super) fn run(command: &mut Command) -> anyhow::Result<()> {
     let name = command.get_program().to_string_lossy().into_owned();
     let args = command.get_args().map(OsStr::to_string_lossy);
     notice(&args.fold(format!("$ {name}"), |line, arg| format!("{line} {arg}")));
-    match command.stdout(stderr()).status() {
+    let status = if progress::is_shown() {
+        run_above_bar(command)
+    } else {
+        command.stdout(stderr()).status()
+    };
+    match status {
         Ok(status) if status.success() => Ok(()),
         Ok(status) => Err(fatal(Exit::Failed, format!("`{name}` failed with {status}"), "")),
         Err(error) if error.kind() == ErrorKind::NotFound => {
@@ -99,6 +104,22 @@ pub(super) fn run(command: &mut Command) -> anyhow::Result<()> {
         }
         Err(error) => Err(error).with_context(|| format!("cannot start `{name}`")),
     }
+}
+
+/// Runs a command through a pipe, so that its lines and the progress bar do not overwrite each other.
+fn run_above_bar(command: &mut Command) -> io::Result<ExitStatus> {
+    if notices_have_colour() && std::env::var_os("CARGO_TERM_COLOR").is_none() {
+        command.env("CARGO_TERM_COLOR", "always");
+    }
+    let (reader, writer) = io::pipe()?;
+    let mut child = command.stdout(writer.try_clone()?).stderr(writer).spawn()?;
+    // The pipe ends only after the command's own copies of the writer are closed.
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    for mut line in BufReader::new(reader).split(b'\n').map_while(Result::ok) {
+        line.push(b'\n');
+        pass_on(&line);
+    }
+    child.wait()
 }
 
 fn install_hint(name: &str) -> &'static str {

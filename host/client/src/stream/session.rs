@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures::FutureExt as _;
 use quorate_types::RequestError;
+use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{Changes, ClientId, KvWatch, RequestId, RequestIdAllocator};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::problem::ProblemKind;
@@ -23,6 +24,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::backoff::{Backoff, timeout_ms};
 use super::dial::{ROUND_PAUSE, Socket};
 use crate::client::Client;
 
@@ -61,6 +63,8 @@ struct PendingRequest {
     request_id: Option<RequestId>,
     /// The time at which the request was sent on the current connection.
     since: Instant,
+    /// The time by which a retry after `Busy` must end.
+    deadline: Instant,
 }
 
 struct ActiveWatch {
@@ -72,6 +76,7 @@ pub(super) struct SessionTask {
     client: Client,
     commands: mpsc::Receiver<Command>,
     pending: BTreeMap<u64, PendingRequest>,
+    backoff: Backoff,
     /// Request ids are allocated here, in send order. A caller can be overtaken after numbering its
     /// request, and the later request's `acked_below` would then invalidate the earlier one.
     request_ids: RequestIdAllocator,
@@ -105,6 +110,7 @@ impl SessionTask {
             client,
             commands,
             pending: BTreeMap::new(),
+            backoff: Backoff::default(),
             watches: BTreeMap::new(),
             disconnects,
             out: BytesMut::with_capacity(READ_BYTES),
@@ -192,7 +198,21 @@ impl SessionTask {
         }
     }
 
+    fn retry(&mut self, id: u64) {
+        if self.pending.get(&id).is_some_and(|pending| pending.reply.is_closed()) {
+            self.forget(id);
+        }
+        let Some(pending) = self.pending.get_mut(&id) else { return };
+        pending.since = Instant::now();
+        if let Some(timeout_ms) = timeout_ms(&mut pending.frame) {
+            let left = pending.deadline.saturating_duration_since(pending.since);
+            *timeout_ms = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        }
+        queue_frame(&mut self.out, &pending.frame);
+    }
+
     fn resend(&mut self) {
+        self.backoff = Backoff::default();
         for pending in self.pending.values_mut() {
             pending.since = Instant::now();
             queue_frame(&mut self.out, &pending.frame);
@@ -237,6 +257,7 @@ impl SessionTask {
                     Ok(_more) => missed = 0,
                     Err(error) => return Exit::Broken(error),
                 },
+                id = self.backoff.next() => self.retry(id),
                 found = found(&mut self.search) => {
                     self.search = None;
                     if let Some(node) = found {
@@ -270,7 +291,10 @@ impl SessionTask {
                 }
                 let queued = try_queue_frame(&mut self.out, &frame);
                 let since = Instant::now();
-                self.pending.insert(id, PendingRequest { frame, reply, request_id, since });
+                let timeout = timeout_ms(&mut frame).map_or(0, |ms| DEADLINE_MS_MAX.min(*ms));
+                let deadline = since + Duration::from_millis(timeout);
+                let pending = PendingRequest { frame, reply, request_id, since, deadline };
+                self.pending.insert(id, pending);
                 if let Err(error) = queued {
                     self.respond(id, Err(error));
                 }
@@ -308,6 +332,11 @@ impl SessionTask {
     }
 
     fn respond(&mut self, id: u64, response: Result<ServerFrame, RequestError>) {
+        if let (Ok(frame), Some(pending)) = (&response, self.pending.get(&id))
+            && self.backoff.defer(id, frame, pending.deadline)
+        {
+            return;
+        }
         if let Some(pending) = self.forget(id) {
             // The caller may have just given up.
             drop(pending.reply.send(response));

@@ -49,7 +49,7 @@ impl StreamSession {
             return Err(rejected(RequestError::Busy { what, retry_after_ms: 50 }));
         };
         let (left, trace) =
-            (call.deadline.saturating_sub(started.elapsed()), self.0.client.new_trace_id());
+            (call.deadline.saturating_sub(started.elapsed()), self.0.client.request_trace());
         let frame = |(id, deadline_ms)| {
             let CallRequest {
                 namespace, capabilities, content_type, body, idempotent, key, ..
@@ -62,6 +62,7 @@ impl StreamSession {
                 deadline_ms,
                 idempotent,
                 trace,
+                parent: None,
                 key: None,
                 broadcast: None,
             };

@@ -5,7 +5,7 @@
 //! `poll_timeout` returns. Then drain `poll_effect`.
 //!
 //! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
-//!   all agents are busy, the call waits for at least `BUSY_WAIT`.
+//!   all agents are busy, the call waits for at least `BUSY_WAIT`, and then for its turn (`backlog`).
 //! * After any other failure the work may have run. The failure policy may retry an idempotent call
 //!   unless part of its reply was forwarded. Any other call fails.
 //! * A full queue can drop a frame without closing its lane. So the end of a reply states the total
@@ -37,15 +37,23 @@ use crate::registry::Registry;
 use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
 
+mod backlog;
 mod retries;
 mod routing;
 
+use backlog::Backlog;
 use routing::key_of;
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
 const CALLS_MAX: usize = 10_000;
 /// Delay before rerouting when every agent is busy or none is available.
 const BUSY_WAIT: Duration = Duration::from_millis(5);
+/// The delay that a caller is told when a pool's queue is too long for the call's deadline.
+const OVERLOAD_RETRY_MS: u64 = 250;
+
+fn pool_busy(wanted: &Requirements, retry_after_ms: u64) -> RequestError {
+    RequestError::Busy { what: format!("the queue of every agent with {wanted}"), retry_after_ms }
+}
 
 /// The hosting node's response to an attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,10 +180,12 @@ struct Call {
 
 /// The calls of one node.
 pub struct Calls {
-    calls: BTreeMap<CallId, Call>,
+    /// Boxed, because removing the oldest call moves the others in its tree node.
+    calls: BTreeMap<CallId, Box<Call>>,
     deadlines: Deadlines<CallId>,
     /// The time at which each waiting call is rerouted.
     waiting: Deadlines<CallId>,
+    backlog: Backlog,
     /// The requirements of the latest call, which the next one usually shares.
     latest: Arc<Requirements>,
     pools: Pools,
@@ -205,6 +215,7 @@ impl Calls {
             calls: BTreeMap::new(),
             deadlines: Deadlines::default(),
             waiting: Deadlines::default(),
+            backlog: Backlog::default(),
             latest: Arc::default(),
             pools: Versions::from(policy).into(),
             states: PolicyStates::default(),
@@ -276,7 +287,7 @@ impl Calls {
     /// The time at which `tick` must next be called.
     pub fn poll_timeout(&self) -> Option<Time> {
         let due = [self.deadlines.earliest(), self.waiting.earliest(), self.pools.poll_timeout()];
-        due.into_iter().flatten().min()
+        due.into_iter().flatten().chain(self.backlog.poll_timeout()).min()
     }
 
     /// Starts a call.
@@ -288,12 +299,17 @@ impl Calls {
             return;
         }
         self.started += 1;
-        let deadline = now + Duration::from_millis(spec.deadline_ms);
+        let timeout = Duration::from_millis(spec.deadline_ms);
         let latest = &self.latest;
         if latest.namespace != spec.namespace || latest.capabilities.names() != spec.capabilities {
             self.latest = Arc::new(spec.requirements());
         }
-        let wanted = Arc::clone(&self.latest);
+        let (wanted, deadline) = (Arc::clone(&self.latest), now + timeout);
+        if self.backlog.is_overloaded(now, &wanted, timeout) {
+            let busy = pool_busy(&wanted, OVERLOAD_RETRY_MS);
+            self.effects.push_back(CallEffect::Reply { call: id, event: Err(busy) });
+            return;
+        }
         let call = Call {
             key: key_of(id, &spec),
             spec,
@@ -311,7 +327,7 @@ impl Calls {
             decided_by: None,
         };
         self.deadlines.set(id, deadline);
-        self.calls.insert(id, call);
+        self.calls.insert(id, Box::new(call));
         self.route(now, id, cx);
     }
 
@@ -333,7 +349,7 @@ impl Calls {
         response: Delivery,
         cx: &mut CallCtx<'_>,
     ) {
-        let at_node = |call: &&mut Call| {
+        let at_node = |call: &&mut Box<Call>| {
             call.attempts == attempt
                 && call.current.as_ref().is_some_and(|at| at.target.node == from)
         };
@@ -391,6 +407,9 @@ impl Calls {
         while let Some(id) = self.waiting.pop_expired(now) {
             self.resume(now, id, cx);
         }
+        for id in self.backlog.take_due(now) {
+            self.route(now, id, cx);
+        }
         switched
     }
 
@@ -408,6 +427,9 @@ impl Calls {
         let took = if ran { now.since(attempt.started_at) } else { Duration::ZERO };
         let took_us = micros(took);
         self.recorder.ended(attempt.recorded, took_us, outcome);
+        if ran {
+            self.backlog.on_attempt_ended(&call.wanted);
+        }
         let Some(decided) = attempt.decided else { return Some((attempt.target, attempt.epoch)) };
         // If the pool has been closed, no policy is left to observe the outcome.
         if let Some(pool) = self.pools.of(attempt.pool) {
@@ -448,10 +470,12 @@ impl Calls {
         self.effects.push_back(CallEffect::Reply { call: id, event });
     }
 
-    fn remove(&mut self, id: CallId) -> Option<Call> {
+    fn remove(&mut self, id: CallId) -> Option<Box<Call>> {
         self.deadlines.cancel(id);
         self.waiting.cancel(id);
-        self.calls.remove(&id)
+        let call = self.calls.remove(&id)?;
+        self.backlog.remove(&call.wanted, id);
+        Some(call)
     }
 }
 

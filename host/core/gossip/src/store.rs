@@ -4,6 +4,7 @@
 //! empty namespace, which no client can name, holds the *receipts* of idempotent requests.
 
 mod changes;
+mod key;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -16,6 +17,7 @@ use quorate_types::gossip::{GossipEntry, GossipPage};
 
 use self::changes::ChangeLog;
 pub use self::changes::Lagged;
+use self::key::Key;
 use crate::entry::{Entry, Sibling};
 use crate::knowledge::Knowledge;
 
@@ -113,7 +115,7 @@ impl Timers {
 
 #[derive(Debug, Default)]
 pub(crate) struct Store {
-    slots: BTreeMap<Arc<str>, Slot>,
+    slots: BTreeMap<Key, Slot>,
     timers: Timers,
     changes: ChangeLog,
     usage: Usage,
@@ -126,13 +128,17 @@ impl Store {
     }
 
     pub(crate) fn get(&self, path: &str) -> Option<&Entry> {
-        self.slots.get(path).map(|slot| &slot.entry)
+        self.slots.get(path.as_bytes()).map(|slot| &slot.entry)
     }
 
     /// The entries whose paths follow `after`, in order.
     pub(crate) fn after(&self, after: &str) -> impl Iterator<Item = (&Arc<str>, &Entry)> {
-        let range = self.slots.range::<str, _>((Bound::Excluded(after), Bound::Unbounded));
-        range.map(|(path, slot)| (path, &slot.entry))
+        self.slots_from(Bound::Excluded(after)).map(|slot| (&slot.path, &slot.entry))
+    }
+
+    fn slots_from(&self, from: Bound<&str>) -> impl Iterator<Item = &Slot> {
+        let range = (from.map(str::as_bytes), Bound::Unbounded);
+        self.slots.range::<[u8], _>(range).map(|(_key, slot)| slot)
     }
 
     /// Replaces an entry by the one that `change` derives from it, unless `change` fails.
@@ -143,7 +149,7 @@ impl Store {
         change: impl FnOnce(&Entry, &Knowledge) -> Result<Entry, E>,
     ) -> Result<(), E> {
         let Self { slots, timers, changes, usage, knowledge } = self;
-        let (slot, mut entry) = if let Some(slot) = slots.get_mut(path) {
+        let (slot, mut entry) = if let Some(slot) = slots.get_mut(path.as_bytes()) {
             let entry = change(&slot.entry, knowledge)?;
             (slot, entry)
         } else {
@@ -154,7 +160,7 @@ impl Store {
             }
             let path = Arc::<str>::from(path);
             let slot = Slot { path, entry: Entry::default(), timer: None, changed: 0 };
-            (slots.entry(Arc::clone(&slot.path)).or_insert(slot), entry)
+            (slots.entry(Key::new(&slot.path)).or_insert(slot), entry)
         };
         if entry.clock.dots().len() > CLOCK_PRUNE_ABOVE && !entry.siblings.is_empty() {
             prune(&mut entry, knowledge);
@@ -225,14 +231,14 @@ impl Store {
 
     /// Drops a tombstone once the node's own clock rejects every value that the tombstone does.
     fn collect(&mut self, now: Time, path: &str, is_forced: bool) {
-        let Some(slot) = self.slots.get_mut(path) else { return };
+        let Some(slot) = self.slots.get_mut(path.as_bytes()) else { return };
         if !is_forced && !self.knowledge.has_settled(&slot.entry.clock) {
             return self.timers.set(slot, Some((Timer::Unsettled, now + TOMBSTONE_TTL)));
         }
         self.timers.set(slot, None);
         self.knowledge.collect(&slot.entry.clock);
         self.usage.count(path, &slot.entry, |total, part| *total -= part);
-        self.slots.remove(path);
+        self.slots.remove(path.as_bytes());
     }
 
     pub(crate) fn list(
@@ -246,10 +252,10 @@ impl Store {
         let key_at = start.len() - prefix.len();
         let after = cursor.map(|cursor| path(namespace, cursor)).filter(|after| *after >= start);
         let from = after.as_deref().map_or(Bound::Included(start.as_str()), Bound::Excluded);
-        let slots = self.slots.range::<str, _>((from, Bound::Unbounded));
+        let slots = self.slots_from(from).take_while(|slot| slot.path.starts_with(&start));
         let (mut page, mut bytes, mut last) = (GossipPage::default(), 0, None);
-        for (examined, (path, slot)) in slots.take_while(|it| it.0.starts_with(&start)).enumerate()
-        {
+        for (examined, slot) in slots.enumerate() {
+            let path = &slot.path;
             let found = view(now, &path[key_at..], &slot.entry);
             let is_full = page.entries.len() >= limit.max(1) || bytes >= PAGE_BYTES;
             if is_full && !found.values.is_empty() || examined >= 4 * STEP_KEYS {
@@ -284,7 +290,7 @@ impl Store {
             if !path.starts_with(&start) {
                 continue;
             }
-            match self.slots.get(path) {
+            match self.slots.get(path.as_bytes()) {
                 // A later change of the key is in the log.
                 Some(slot) if slot.changed != *position && slot.changed != 0 => {}
                 Some(slot) => {

@@ -42,8 +42,8 @@ pub(crate) use self::call_polls::RelayFrame;
 pub(crate) use self::calls::CallKey;
 use self::calls::HostedCalls;
 use self::deployments::Deployments;
-pub(crate) use self::external::Poll;
 use self::external::Workers;
+pub(crate) use self::external::{CatchUp, Poll};
 use self::hosted::HostedAgents;
 use self::lifecycle::Lifecycle;
 use self::liveness::Liveness;
@@ -74,6 +74,10 @@ const STARTS_BATCH: usize = 4096;
 #[derive(Debug)]
 pub(crate) enum ToAgents {
     Poll(Poll),
+    /// A result that this poll counted on was refused.
+    EndWait(PendingId),
+    /// The read barrier of this open poll has ended.
+    PollCaughtUp(PendingId),
     /// An external worker's replies to calls that this node holds.
     Replies(PendingId, Vec<(WorkerCallId, AttemptResult)>),
     PublishWorkerLoads,
@@ -177,6 +181,8 @@ impl Agents {
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, message: ToAgents) {
         match message {
             ToAgents::Poll(poll) => self.on_poll(cx, poll),
+            ToAgents::PollCaughtUp(id) => self.workers.on_caught_up(id),
+            ToAgents::EndWait(id) => self.workers.end_wait(cx.now.mono, id),
             ToAgents::Replies(id, replies) => self.on_replies(cx, id, replies),
             ToAgents::PublishWorkerLoads => self.worker_calls.publish_loads(cx, cluster),
             ToAgents::Progress(id, task) => {

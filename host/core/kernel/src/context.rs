@@ -7,10 +7,11 @@
 //! the outcome of a message must be a separate call from the kernel.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{FailureControl, PolicySource};
-use quorate_ledger::{Command, FEATURE_LEVEL_REGISTRY, Views};
+use quorate_ledger::{Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, Views};
 use quorate_types::plugin::Trust;
 use quorate_types::{
     AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, Term, Time,
@@ -19,6 +20,7 @@ use quorate_types::{
 use crate::frame::{self, CallFrame, ControlFrame, OpResult, Operation};
 use crate::io::{Effect, GroupChange, KernelConfig, Now, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToLeader, ToRequests};
+use crate::proposals::{Batching, Proposals};
 
 /// Timeout of the requests that a node sends to the log on its own behalf.
 pub(crate) const INTERNAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -94,9 +96,15 @@ pub(crate) struct Outbox {
     /// Messages of methods that have returned; the last is delivered next.
     stack: Vec<Message>,
     last_ticket: u64,
+    pub(crate) proposals: Proposals,
 }
 
 impl Outbox {
+    const fn next_ticket(&mut self) -> Ticket {
+        self.last_ticket += 1;
+        Ticket(self.last_ticket)
+    }
+
     pub(crate) fn next_effect(&mut self) -> Option<Effect> {
         self.effects.pop_front()
     }
@@ -161,15 +169,53 @@ impl<'a> Ctx<'a> {
 
     /// Emits an effect under a new ticket, which the input with its result will carry.
     pub(crate) fn emit_ticketed(&mut self, effect: impl FnOnce(Ticket) -> Effect) -> Ticket {
-        self.outbox.last_ticket += 1;
-        let ticket = Ticket(self.outbox.last_ticket);
+        let ticket = self.outbox.next_ticket();
         self.emit(effect(ticket));
         ticket
     }
 
+    /// Proposes a command, which may share its entry with others.
     pub(crate) fn propose(&mut self, group: GroupId, command: impl Into<Command>) -> Ticket {
-        let entry = command.into().encode(self.ledger_time(group));
-        self.emit_ticketed(|ticket| Effect::Propose(ticket, group, entry))
+        let (command, at): (Command, _) = (command.into(), self.ledger_time(group));
+        let (entry, batching) = (command.encode(at), Batching::of(&command));
+        if batching == Batching::Bypass || !self.supports(FEATURE_LEVEL_BATCHES) {
+            return self.emit_ticketed(|ticket| Effect::Propose(ticket, group, entry));
+        }
+        let ticket = self.outbox.next_ticket();
+        let due = self.outbox.proposals.push((group, at), (ticket, entry), batching);
+        due.into_iter().flatten().for_each(|effect| self.emit(effect));
+        ticket
+    }
+
+    /// Whether a task command would wait for an earlier entry of the group.
+    pub(crate) fn is_committing(&self, group: GroupId) -> bool {
+        self.outbox.proposals.is_held(group, self.now.mono)
+    }
+
+    /// The view after the group's next entry, if that is cheap to compute and likely to come true.
+    pub(crate) fn predict(&self, group: GroupId) -> Option<Views> {
+        let entry = self.outbox.proposals.predictable(group, self.ledger_time(group))?;
+        let mut ledger = Ledger::clone(self.view.group(group)?);
+        ledger.apply(Index(ledger.index().0 + 1), &entry).ok()?;
+        let mut view = self.view.clone();
+        view.set(group, Arc::new(ledger));
+        Some(view)
+    }
+
+    /// The same context with another view.
+    pub(crate) const fn with_view<'b>(&'b mut self, view: &'b Views) -> Ctx<'b> {
+        let (now, state, config) = (self.now, self.state, self.config);
+        Ctx { now, state, config, view, failures: &mut *self.failures, outbox: &mut *self.outbox }
+    }
+
+    /// Hands the queued commands of each group to its log, unless they wait for an earlier entry.
+    pub(crate) fn flush_proposals(&mut self) {
+        for group in self.config.layout.shards() {
+            let at = self.ledger_time(group);
+            if let Some(effect) = self.outbox.proposals.flush((group, at), self.now.mono) {
+                self.emit(effect);
+            }
+        }
     }
 
     /// Proposes a command to the system group. Its outcome answers the request `id`.

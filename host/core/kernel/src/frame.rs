@@ -152,6 +152,19 @@ pub(crate) enum CallFrame {
     },
     /// A broadcast or a direct call. Needs feature level 14.
     Swarm(SwarmFrame),
+    /// The fields of `Start`, in their order and without their names. Needs feature level 16.
+    #[serde(rename = "s")]
+    CompactStart(
+        CallId,
+        u32,
+        AgentId,
+        Incarnation,
+        u64,
+        #[serde(with = "crate::routing::compact")] Box<CallSpec>,
+    ),
+    /// An attempt's last `Chunk`, with the length that `Done` would carry. Needs feature level 16.
+    #[serde(rename = "l")]
+    LastChunk(CallId, u32, u64, Bytes),
 }
 
 /// The serialized form of [`Delivery`].

@@ -155,6 +155,8 @@ pub struct KernelConfig {
     pub autopilot: Autopilot,
     /// This node's role and labels.
     pub member: crate::MemberConfig,
+    /// The limits that this node logs in the shards that it leads. `None` leaves them as they are.
+    pub task_limits: Option<quorate_ledger::TaskLimits>,
     /// Whether recent balancer decisions are recorded for inspection and replay.
     pub records_decisions: bool,
     /// Signs attested results with the key behind this node's peer id.
@@ -191,6 +193,8 @@ pub struct WorkOrder {
     pub input: Payload,
     /// The trace id.
     pub trace: TraceId,
+    /// The span under which the work is recorded. For a task, the event loop sets it.
+    pub parent: Option<quorate_types::span::SpanId>,
     /// Set if the agent has a primary or a standby: its id, and the owner of the role's keys.
     pub role: Option<(AgentId, String)>,
 }

@@ -17,7 +17,9 @@ use quorate_types::{
     DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Request, Time,
 };
 
-use self::deliver::{deliver, forget_departed_agents, on_call_effect, on_failure_event, on_frame};
+use self::deliver::{
+    deliver, forget_departed_agents, on_call_effect, on_failure_event, on_frame, on_proposed,
+};
 use crate::agents::Agents;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, Leadership, LedgerClock, NodeState, Outbox};
@@ -122,13 +124,15 @@ impl Kernel {
             Input::Leadership { group, leader, term } => {
                 self.on_leadership(now, group, Leadership { leader, term });
             }
-            Input::Proposed(ticket, result) => self.run(now, |s, cx| {
-                if s.requests.owns(ticket) {
-                    s.requests.on_proposed(cx, ticket, result);
-                } else if !s.cluster.on_proposed(cx, ticket, &result) {
-                    s.leader.on_proposed(cx, ticket, result);
+            Input::Proposed(ticket, result) => {
+                // If the entry has failed, placement has run on a prediction that did not come true.
+                if result.is_err() {
+                    self.subsystems.leader.invalidate_placement();
                 }
-            }),
+                for (ticket, result) in self.outbox.proposals.split(ticket, result) {
+                    self.run(now, |s, cx| on_proposed(s, cx, ticket, result));
+                }
+            }
             Input::Barrier(ticket, result) => {
                 self.run(now, |s, cx| s.requests.on_barrier(cx, ticket, result));
             }
@@ -194,6 +198,7 @@ impl Kernel {
         self.run(now, |s, cx| s.swarms.flush(cx));
         self.run(now, |s, cx| s.routing.save_policy_state(cx));
         self.drain_failure_events(now);
+        self.run(now, |_s, cx| cx.flush_proposals());
     }
 
     fn drain_failure_events(&mut self, now: Now) {
@@ -224,6 +229,7 @@ impl Kernel {
             s.routing.poll_timeout(),
             s.swarms.poll_timeout(),
             self.failures.poll_timeout(),
+            self.outbox.proposals.poll_timeout(),
         ];
         timeouts.into_iter().flatten().min()
     }

@@ -1,7 +1,7 @@
 //! The state and duties of a group's leader, all of which are dropped when it steps down.
 //!
 //! The system group's leader proposes that nodes are down. A shard's leader assigns tasks, expires
-//! leases, and copies the system group's decisions into its shard ("adoption").
+//! leases, fires schedules, and copies the system group's decisions into its shard ("adoption").
 //!
 //! Lease timers exist only in the leader's memory: heartbeats never enter the log, only expiries
 //! do. A task with a start timeout has a second timer, from its lease until its agent reports the
@@ -10,6 +10,7 @@
 //! restarts all timers in full, unless its predecessor hands them over. They are monotonic, so wall
 //! clock jumps do not affect them.
 
+mod assign;
 mod attempts;
 mod candidates;
 mod credits;
@@ -19,6 +20,7 @@ mod kv_leases;
 mod placement;
 mod results;
 mod round;
+mod schedules;
 mod turns;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +45,7 @@ use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
 pub(crate) use self::handover::{LeaseTimes, Timer};
 use self::kv_leases::KvLeases;
 use self::placement::Placement;
+use self::schedules::Scheduler;
 use self::turns::Turns;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -100,6 +103,8 @@ struct LedGroup {
     /// Whether the system group may have decided something that this shard has not adopted.
     adoption_stale: bool,
     sweeping: bool,
+    setting_limits: bool,
+    scheduler: Scheduler,
     /// The earliest time at which the removal of absent agents is proposed again.
     remove_agents_at: Time,
     /// Nodes proposed as down, and when to propose that again.
@@ -113,7 +118,11 @@ impl LedGroup {
     fn poll_timeout(&self) -> Option<Time> {
         let timers =
             [&self.lease_timers, &self.start_timers, &self.run_timers].map(Deadlines::earliest);
-        let others = [self.declaring_down.values().min().copied(), self.kv_leases.poll_timeout()];
+        let others = [
+            self.declaring_down.values().min().copied(),
+            self.kv_leases.poll_timeout(),
+            self.scheduler.poll_timeout(),
+        ];
         self.paused_until.or(timers.into_iter().chain(others).flatten().min())
     }
 

@@ -23,6 +23,7 @@
 #![forbid(unsafe_code)]
 
 mod agents;
+mod calendar;
 mod cluster;
 mod context;
 mod frame;
@@ -33,6 +34,7 @@ mod leader;
 mod message;
 mod metrics;
 mod plugins;
+mod proposals;
 mod request;
 mod routing;
 mod swarms;

@@ -145,6 +145,8 @@ pub(crate) enum ToRequests {
     Upstream(Option<NodeId>),
     /// Answer the request once these nodes have every write acknowledged so far.
     CatchUp(PendingId, Vec<NodeId>),
+    /// Run the read barrier that this open poll has put off.
+    CatchUpPoll(PendingId),
 }
 
 #[derive(Debug)]

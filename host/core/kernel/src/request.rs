@@ -11,6 +11,7 @@ mod keyed;
 mod kv;
 mod pending;
 mod poll;
+mod queues;
 mod read;
 mod read_index;
 mod route;
@@ -34,7 +35,7 @@ use crate::frame::{
     self, ControlFrame, OpResult, Operation, OperationError, Response, reject, reply,
 };
 use crate::io::{ApiRequestId, Effect, LogFailure, ProposalResult, Ticket};
-use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
+use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToRequests};
 
 /// Requests beyond this number are rejected as busy. The API bounds their size; the worst case is
 /// a batch of 1,024 submissions of 64 KiB. Internal requests are exempt because their sources bound
@@ -96,6 +97,7 @@ impl Requests {
             ToRequests::Finish(id, result) => self.finish(cx, id, result),
             ToRequests::Upstream(server) => self.set_upstream(cx, server),
             ToRequests::CatchUp(id, workers) => self.fan_out_barrier(cx, id, workers),
+            ToRequests::CatchUpPoll(id) => self.catch_up_open_poll(cx, id),
             ToRequests::Bind(ticket, id) => _ = self.tickets.insert(ticket, id),
             ToRequests::Propose(id, command) => self.propose(cx, id, GroupId::SYSTEM, *command),
             ToRequests::NotLeader(id) => self.on_log_failure(cx, id, LogFailure::NotLeader),
@@ -357,6 +359,7 @@ impl Requests {
             Origin::Internal(purpose) => cx.post(purpose.completed(operation, result)),
             Origin::Part(parent, part) => self.on_part_finished(cx, parent, part, result),
             Origin::Keyed(parent, step) => self.on_keyed_step(cx, parent, step, result),
+            Origin::Poll(id, poll::Step::CatchUpLate) => cx.post(ToAgents::PollCaughtUp(id)),
             Origin::Poll(poll, step) => self.prepare_poll(cx, poll, Some((step, result))),
             Origin::ReadIndex(group) => self.on_read_index(cx, group, result),
             Origin::BlobGc => blob_gc::on_checked(cx, result),

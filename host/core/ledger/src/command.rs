@@ -14,6 +14,7 @@ use quorate_types::attestation::AttemptResult;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::{PluginOrigin, RegistryChange};
+use quorate_types::queue::ScopedName;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::rollout::Plan;
 use quorate_types::worker::AttemptEnd;
@@ -23,6 +24,7 @@ use quorate_types::{
 };
 
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
+use crate::shard::schedules::ScheduleCommand;
 
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";
@@ -46,6 +48,9 @@ pub enum Command {
     RecordKey(Idempotency, Bytes),
     /// Applies a system command on behalf of the named token. Requires feature level 12.
     As(String, Box<Command>),
+    /// Applies shard commands, which may be keyed, in order and independently of each other.
+    /// Returns `Outcome::Batch`. Requires feature level 16.
+    Batch(Vec<Command>),
 }
 
 impl Command {
@@ -56,7 +61,10 @@ impl Command {
             (Some(key), Self::System(_) | Self::Shard(_) | Self::As(..)) => {
                 Self::Keyed(key, Box::new(self))
             }
-            (None, _) | (_, Self::Keyed(..) | Self::ClaimKey(_) | Self::RecordKey(..)) => self,
+            (None, _)
+            | (_, Self::Keyed(..) | Self::ClaimKey(_) | Self::RecordKey(..) | Self::Batch(_)) => {
+                self
+            }
         }
     }
 
@@ -172,6 +180,9 @@ pub enum ShardCommand {
     Submit(Vec<Submission>),
     /// Grants leases independently. Returns `Outcome::Assigned`, in the same order.
     Assign(Vec<Assignment>),
+    /// Like `Assign`, but rejected as a whole unless `Ledger::task_digest` has this value. Requires
+    /// feature level 16.
+    AssignIf(Digest, Vec<Assignment>),
     /// Completes a task.
     Complete {
         /// The task.
@@ -264,6 +275,13 @@ pub enum ShardCommand {
         /// The write.
         request: KvRequest,
     },
+    /// Pauses this shard's part of a queue, or with `false` resumes it. Requires feature level 15,
+    /// like the next command.
+    PauseQueue(ScopedName, bool),
+    /// Changes or advances schedules.
+    Schedule(ScheduleCommand),
+    /// Replaces the limits on unfinished tasks. Requires feature level 16.
+    SetLimits(crate::limits::TaskLimits),
 }
 
 /// A member of the cluster.

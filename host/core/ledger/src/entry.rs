@@ -1,7 +1,8 @@
 //! The log encoding of a command: kind (u16), version (u16) and the leader's wall time in
 //! microseconds (u64), all big-endian, followed by the body in CBOR. The body of a keyed command is
 //! its key in CBOR, followed by the whole entry of the inner command. An actor precedes its
-//! command in the same way.
+//! command in the same way. The body of a batch is the whole entry of each command, preceded by its
+//! length (u32, big-endian). Only the outermost timestamp counts.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::Serialize;
@@ -59,10 +60,15 @@ mod kind {
     pub(super) const REMOVE_TASKS: u16 = 116;
     pub(super) const AGENT_KV: u16 = 117;
     pub(super) const FINISH: u16 = 118;
+    pub(super) const PAUSE_QUEUE: u16 = 119;
+    pub(super) const SCHEDULE: u16 = 120;
+    pub(super) const ASSIGN_IF: u16 = 121;
+    pub(super) const SET_LIMITS: u16 = 122;
     pub(super) const KEYED: u16 = 201;
     pub(super) const CLAIM_KEY: u16 = 202;
     pub(super) const RECORD_KEY: u16 = 203;
     pub(super) const AS: u16 = 204;
+    pub(super) const BATCH: u16 = 205;
 }
 
 /// The version of every command kind so far.
@@ -90,7 +96,21 @@ impl Command {
             }
             Self::ClaimKey(key) => write(kind::CLAIM_KEY, at, key),
             Self::RecordKey(key, answer) => write(kind::RECORD_KEY, at, &(key, answer)),
+            Self::Batch(all) => {
+                Self::encode_batch(&all.iter().map(|one| one.encode(at)).collect::<Vec<_>>(), at)
+            }
         }
+    }
+
+    /// Encodes a [`Command::Batch`] of commands that are already encoded.
+    pub fn encode_batch(entries: &[Bytes], at: Time) -> Bytes {
+        let body: usize = entries.iter().map(|entry| size_of::<u32>() + entry.len()).sum();
+        let mut batch = header(kind::BATCH, at, HEADER_BYTES + body);
+        for entry in entries {
+            batch.put_u32(u32::try_from(entry.len()).unwrap_or(u32::MAX));
+            batch.put_slice(entry);
+        }
+        batch.freeze()
     }
 
     /// Returns whether `entry` seeds or admits `node` as a member.
@@ -152,6 +172,10 @@ impl Command {
             kind::SWARM => SystemCommand::Swarm(read(kind, body)?).into(),
             kind::SUBMIT => ShardCommand::Submit(read(kind, body)?).into(),
             kind::ASSIGN => ShardCommand::Assign(read(kind, body)?).into(),
+            kind::ASSIGN_IF => {
+                let (predicted, assignments) = read(kind, body)?;
+                ShardCommand::AssignIf(predicted, assignments).into()
+            }
             kind::COMPLETE => {
                 let (task, token, result) = read::<(TaskId, Token, Payload)>(kind, body)?;
                 ShardCommand::Complete { task, token, result }.into()
@@ -193,6 +217,12 @@ impl Command {
                 let (namespace, attempts) = read(kind, body)?;
                 ShardCommand::Finish { namespace, attempts }.into()
             }
+            kind::PAUSE_QUEUE => {
+                let (queue, paused) = read(kind, body)?;
+                ShardCommand::PauseQueue(queue, paused).into()
+            }
+            kind::SCHEDULE => ShardCommand::Schedule(read(kind, body)?).into(),
+            kind::SET_LIMITS => ShardCommand::SetLimits(read(kind, body)?).into(),
             kind::AGENT_KV => {
                 let (agent, incarnation, request) = read(kind, body)?;
                 ShardCommand::AgentKv { agent, incarnation, request }.into()
@@ -206,6 +236,7 @@ impl Command {
                 let (actor, inner) = unwrap(kind, body, |inner| inner < kind::SUBMIT)?;
                 Self::As(actor, inner)
             }
+            kind::BATCH => Self::Batch(read_batch(body)?),
             kind::CLAIM_KEY => Self::ClaimKey(read(kind, body)?),
             kind::RECORD_KEY => {
                 let (key, answer) = read(kind, body)?;
@@ -229,6 +260,28 @@ fn unwrap<T: DeserializeOwned>(
         Some(inner) if !may_hold(inner) => Err(corrupt(format!("it cannot hold kind {inner}"))),
         Some(_) | None => Ok((value, Box::new(Command::decode(body)?.0))),
     }
+}
+
+/// Decodes the commands of a batch. A batch holds no batch, which bounds the recursion.
+fn read_batch(mut body: &[u8]) -> Result<Vec<Command>, ApplyError> {
+    let corrupt = |reason: &str| ApplyError::Body { kind: kind::BATCH, reason: reason.to_owned() };
+    let mut commands = Vec::new();
+    while !body.is_empty() {
+        let split = body.split_first_chunk().and_then(|(length, rest)| {
+            rest.split_at_checked(usize::try_from(u32::from_be_bytes(*length)).ok()?)
+        });
+        let (entry, rest) = split.ok_or_else(|| corrupt("a command is truncated"))?;
+        if entry.starts_with(&kind::BATCH.to_be_bytes()) {
+            return Err(corrupt("it cannot hold a batch"));
+        }
+        let (command, _at) = Command::decode(entry)?;
+        if !matches!(command.inner(), Command::Shard(_)) {
+            return Err(corrupt("it can hold only shard commands"));
+        }
+        commands.push(command);
+        body = rest;
+    }
+    Ok(commands)
 }
 
 fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
@@ -263,6 +316,9 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
     match command {
         ShardCommand::Submit(submissions) => write(kind::SUBMIT, at, submissions),
         ShardCommand::Assign(assignments) => write(kind::ASSIGN, at, assignments),
+        ShardCommand::AssignIf(predicted, assignments) => {
+            write(kind::ASSIGN_IF, at, &(predicted, assignments))
+        }
         ShardCommand::Complete { task, token, result } => {
             write(kind::COMPLETE, at, &(task, token, result))
         }
@@ -281,6 +337,9 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
             write(kind::ADOPT_AGENTS, at, &(from, agents))
         }
         ShardCommand::AdoptPolicy(adoption) => write(kind::ADOPT_POLICY, at, adoption),
+        ShardCommand::PauseQueue(queue, paused) => write(kind::PAUSE_QUEUE, at, &(queue, paused)),
+        ShardCommand::Schedule(command) => write(kind::SCHEDULE, at, command),
+        ShardCommand::SetLimits(limits) => write(kind::SET_LIMITS, at, limits),
         ShardCommand::Sweep => write(kind::SWEEP, at, &()),
         ShardCommand::Kv(requests) => write(kind::KV, at, requests),
         ShardCommand::KvExpire(leases) => write(kind::KV_EXPIRE, at, leases),
@@ -296,11 +355,16 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
     }
 }
 
-fn write<T: Serialize>(kind: u16, at: Time, body: &T) -> Bytes {
-    let mut entry = BytesMut::with_capacity(USUAL_BYTES);
+fn header(kind: u16, at: Time, capacity: usize) -> BytesMut {
+    let mut entry = BytesMut::with_capacity(capacity);
     entry.put_u16(kind);
     entry.put_u16(VERSION);
     entry.put_u64(at.0);
+    entry
+}
+
+fn write<T: Serialize>(kind: u16, at: Time, body: &T) -> Bytes {
+    let mut entry = header(kind, at, USUAL_BYTES);
     cbor::append(&mut entry, body);
     entry.freeze()
 }

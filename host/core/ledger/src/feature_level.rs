@@ -2,7 +2,7 @@
 
 pub use quorate_types::limits::{
     FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
-    FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
+    FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
 };
 
 use quorate_types::access::AccessChange;
@@ -31,7 +31,9 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 12 | API tokens, invitations, the actor in the audit log, automatic voters and draining |
 /// | 13 | worker nodes, deployments, and external workers that take calls or name their queues |
 /// | 14 | swarms and gossip keys |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 14;
+/// | 15 | paused queues, schedules, delays, and retry and removal by label or capability |
+/// | 16 | several task commands in one entry; limits on unfinished tasks come from the log; compact call frames |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 16;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -57,6 +59,12 @@ pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
 /// The level that adds comparison of attested results.
 pub const FEATURE_LEVEL_ATTESTATION: u32 = 9;
 
+/// The level that adds entries of several commands.
+pub const FEATURE_LEVEL_BATCHES: u32 = 16;
+
+/// The level from which the log sets the limits on unfinished tasks.
+pub const FEATURE_LEVEL_TASK_LIMITS: u32 = 16;
+
 impl Command {
     /// The feature level that the cluster must reach before this command is proposed or applied.
     pub fn level(&self) -> u32 {
@@ -75,9 +83,23 @@ impl Command {
             }
             Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
             Self::System(SystemCommand::Deployment(command)) => command.level(),
+            Self::Shard(ShardCommand::SetLimits(_)) => FEATURE_LEVEL_TASK_LIMITS,
             Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
+            Self::Shard(ShardCommand::PauseQueue(..) | ShardCommand::Schedule(_)) => {
+                FEATURE_LEVEL_QUEUES
+            }
+            Self::Shard(ShardCommand::Submit(batch))
+                if batch.iter().any(|one| one.delay_ms > 0) =>
+            {
+                FEATURE_LEVEL_QUEUES
+            }
+            Self::Shard(
+                ShardCommand::RetryTasks(selector) | ShardCommand::RemoveTasks(selector),
+            ) => selector.level(),
+            Self::Shard(ShardCommand::AssignIf(..)) => FEATURE_LEVEL_BATCHES,
             Self::Shard(ShardCommand::Finish { .. }) => FEATURE_LEVEL_WORKERS,
             Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
+            Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
             Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
             Self::System(SystemCommand::Cluster(
                 ClusterCommand::JoinWorker(_)
@@ -97,8 +119,6 @@ impl Command {
             | Self::Shard(
                 ShardCommand::FailPlanned { .. }
                 | ShardCommand::Lose(_)
-                | ShardCommand::RetryTasks(_)
-                | ShardCommand::RemoveTasks(_)
                 | ShardCommand::AgentKv { .. },
             ) => FEATURE_LEVEL_FAILURE_HANDLING,
             Self::Shard(ShardCommand::Submit(batch)) if batch.iter().any(|one| one.counts_lost) => {

@@ -98,7 +98,7 @@ impl Ledger {
             (GroupRole::Both, _)
             | (_, Command::ClaimKey(_) | Command::RecordKey(..))
             | (GroupRole::System, Command::System(_))
-            | (GroupRole::Shard, Command::Shard(_)) => Ok(()),
+            | (GroupRole::Shard, Command::Shard(_) | Command::Batch(_)) => Ok(()),
             (role @ (GroupRole::System | GroupRole::Shard), _) => Err(ApplyError::Role { role }),
         }
     }
@@ -108,6 +108,10 @@ impl Ledger {
             Command::System(command) => Ok(self.system.apply(at, command, events)),
             Command::Shard(command) => Ok(self.shard.apply(at, command, events)),
             Command::Keyed(key, inner) => self.execute_once(at, &key, *inner, events),
+            Command::Batch(commands) => {
+                let execute = |one| self.execute(at, one, events).unwrap_or_else(Outcome::Rejected);
+                Ok(Outcome::Batch(commands.into_iter().map(execute).collect()))
+            }
             Command::As(actor, inner) => {
                 let outcome = self.execute(at, *inner, events);
                 self.system.name_actor(at, actor);

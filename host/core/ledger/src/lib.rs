@@ -47,21 +47,25 @@ pub use command::{
     RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, SetCapabilities, ShardCommand, SystemCommand,
 };
 pub use feature_level::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES,
-    FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
-    FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
-    FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_BATCHES,
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING,
+    FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_REGISTRY,
+    FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS, FEATURE_LEVEL_SUPPORTED,
+    FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_TASK_LIMITS, FEATURE_LEVEL_WORKERS,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;
 pub use limits::{
-    GENERATION_GAP, check_agent, check_options, check_payload, check_plan, check_task,
+    GENERATION_GAP, TaskLimits, check_agent, check_options, check_payload, check_plan, check_task,
 };
 pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
 pub use query::PlacementInputs;
-pub use query::{AttemptInfo, ReadyTask};
+pub use query::{AttemptInfo, AttemptTiming, ReadyTask};
+pub use shard::schedules::{Schedule, ScheduleCommand, ScheduleStep};
+pub use shard::spec::SharedSpec;
+pub use snapshot::SnapshotParts;
 pub use system::agent_index::Tag;
 pub use system::deployments::{
     Deployment, DeploymentCommand, NewDeployment, Placement, REPLICA_STOPPED, Replica,

@@ -1,16 +1,22 @@
 //! Size limits of the ledger, and validation of commands against them.
 //!
 //! Limits are replicated rules: a node with different limits would diverge. They are therefore
-//! constants, and change only with a feature level.
+//! constants that change only with a feature level, or like [`TaskLimits`] they come from the log.
+
+use serde::{Deserialize, Serialize};
 
 use quorate_types::agent::AgentOptions;
-use quorate_types::limits::{BLOB_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
+use quorate_types::limits::{
+    ATTEMPTS_MAX, BLOB_BYTES_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, INLINE_BYTES_MAX, LABELS_MAX,
+    REASON_BYTES_MAX, RETENTION_MS_MAX, SLOTS_PER_AGENT_MAX,
+};
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
 use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
 
 use crate::command::Activate;
 use crate::feature_level::FEATURE_LEVEL_SLOTS;
+use crate::set_hash::canonical;
 
 /// The maximum number of slots. Each agent plugin that was ever upgraded uses one. A slot with its
 /// history takes up to a few hundred KiB, so the total stays within a snapshot's size.
@@ -37,6 +43,12 @@ pub(crate) const EPOCHS_MAX: usize = 64;
 /// Records that one `Sweep` expires or purges. At microseconds each, later entries barely wait.
 pub(crate) const SWEEP_MAX: usize = 1024;
 
+/// Paused queues, in each shard and so in the cluster. Further pauses get `Full`.
+pub(crate) const PAUSED_QUEUES_MAX: usize = 4096;
+
+/// Schedules in one shard, which take 64 MiB if all have the largest input. More get `Full`.
+pub(crate) const SCHEDULES_MAX: usize = 1024;
+
 /// The retry delay for a `Busy` error, in milliseconds: enough for a few hundred completions.
 pub(crate) const BUSY_RETRY_MS: u64 = 500;
 
@@ -45,19 +57,30 @@ pub(crate) const BUSY_RETRY_MS: u64 = 500;
 pub const GENERATION_GAP: u64 = 1 << 36;
 
 const NAME_BYTES_MAX: usize = 128;
-const CAPABILITIES_MAX: usize = 64;
+const TEXT_BYTES_MAX: usize = 256;
 const AGENT_QUEUES_MAX: usize = 64;
 const AGENT_SWARMS_MAX: usize = 64;
-const LABELS_MAX: usize = 32;
-const TEXT_BYTES_MAX: usize = 256;
-const SLOTS_PER_AGENT_MAX: u32 = 10_000;
-const ATTEMPTS_MAX: u32 = 1000;
-const RETENTION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
-/// At this limit, a task runs up to eleven times.
-const BYZANTINE_MAX: u8 = 5;
+
 const STAGES_MAX: usize = 16;
 const STAGE_MS_MAX: u64 = 7 * 24 * 3600 * 1000;
 const CONFIG_BYTES_MAX: usize = 64 << 10;
+
+/// One shard's limits on unfinished tasks. Submissions beyond either limit get `Busy`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TaskLimits {
+    /// The number of unfinished tasks.
+    pub open_max: u64,
+    /// The size of their inline inputs, bytes.
+    pub open_bytes_max: u64,
+}
+
+impl TaskLimits {
+    /// A backlog of a million tasks of 1 KiB, and headroom for those that pass through meanwhile.
+    pub const DEFAULT: Self = Self { open_max: 1 << 20, open_bytes_max: 1 << 30 };
+}
+
+canonical!(TaskLimits { open_max, open_bytes_max });
 
 /// Capacity limits. Only tests use values other than the default.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,9 +88,8 @@ pub(crate) struct Limits {
     /// Registered agents, including retired ones. At the limit, the longest-retired agent is
     /// evicted, or registration fails if there is none. At under 1 KiB each, they fit in 64 MiB.
     pub(crate) agents_max: usize,
-    /// Unfinished tasks: ten seconds' worth at 10,000 completions a second. More get `Busy`.
-    pub(crate) open_max: usize,
-    /// Inline bytes of unfinished tasks: 100,000 tasks of 2.5 KiB, or 4,096 of the largest.
+    /// Unfinished tasks, and their inline bytes, until the log sets [`TaskLimits`].
+    pub(crate) open_max: u64,
     pub(crate) open_bytes_max: u64,
     /// Finished tasks. Above this limit, tasks are purged before their retention ends.
     pub(crate) finished_max: usize,
@@ -86,7 +108,7 @@ impl Default for Limits {
     }
 }
 
-/// Validates a text field of a member, a publisher or a plugin.
+/// Validates a text field of a member, a publisher, a plugin, a queue or a schedule.
 pub(crate) fn check_name(what: &str, value: &str) -> Result<(), RequestError> {
     name(what, value)
 }

@@ -110,7 +110,7 @@ impl Ledger {
     /// A task's record, without its routing history.
     pub fn task_record(&self, id: TaskId) -> Option<TaskRecord> {
         let mut task = Task::clone(self.shard.task(id)?);
-        task.decisions.clear();
+        task.progress_mut().decisions.clear();
         Some(TaskRecord(Box::new(task)))
     }
 }
@@ -163,7 +163,9 @@ impl Ledger {
         let new = task.as_ref().and_then(|task| Some((task, task.lease()?)));
         if old.map(|(_task, lease)| lease.token) != new.map(|(_task, lease)| lease.token) {
             events.extend(old.map(|(task, lease)| {
-                Task { stage: Phase::Queued, ..Task::clone(task) }.event(Some(lease), None)
+                let mut queued = Task::clone(task);
+                queued.progress_mut().stage = Phase::Queued;
+                queued.event(Some(lease), None)
             }));
             events.extend(new.map(|(task, lease)| task.event(Some(lease), None)));
         }

@@ -65,6 +65,8 @@ pub enum Outcome {
     Invitation(InvitationInfo),
     /// The id of the node that joined.
     Joined(NodeId),
+    /// One outcome per command, in response to `Batch`.
+    Batch(Vec<Outcome>),
     /// The command was rejected. Only the audit log may have changed.
     #[serde(rename = "Refused")]
     Rejected(RequestError),
@@ -104,6 +106,9 @@ pub enum AssignError {
     /// The lease's term is zero.
     #[error("the lease's term is zero")]
     Term,
+    /// The task's queue is paused.
+    #[error("the task's queue is paused")]
+    Paused,
 }
 
 /// The result of applying an entry.

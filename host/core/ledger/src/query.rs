@@ -5,37 +5,29 @@ mod cluster;
 mod deployments;
 mod kv;
 mod placement;
+mod timing;
 mod work;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_types::attestation::{AttemptResult, Attestation};
-use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::plugin::{AuditEntry, PluginRegistry, Trust};
-use quorate_types::service::TaskFilter;
-use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::view::{LeaseGrant, LeaseView, TaskPage, TaskView};
+use quorate_types::view::{LeaseGrant, LeaseView, TaskView};
 use quorate_types::{
     AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, TaskState, Time, Timeouts, Token,
-    TraceId, cbor,
+    TraceId,
 };
 
 pub use self::placement::PlacementInputs;
+pub use self::timing::AttemptTiming;
 pub use self::work::{AttemptInfo, ReadyTask};
 use crate::command::SLOT_BALANCER;
 use crate::ledger::Ledger;
-use crate::shard::TaskIndex;
+use crate::limits::TaskLimits;
 use crate::system::members::MemberList;
 use crate::system::rollout::SlotHistory;
 use crate::system::{Agent, Node, Policy};
-
-const PAGE_MAX: usize = 1000;
-/// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
-pub(crate) const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
-const _: () = assert!(2 * INLINE_BYTES_MAX < PAGE_BYTES_MAX);
-/// Records scanned per page, so that a selective filter gives short pages rather than slow ones.
-const SCAN_MAX: usize = 10_000;
 
 /// Tasks.
 impl Ledger {
@@ -48,6 +40,11 @@ impl Ledger {
     pub fn has_plugins_of(&self, other: &Self) -> bool {
         let (own, other) = (&self.system, &other.system);
         own.policies.ptr_eq(&other.policies) && own.registry.ptr_eq(&other.registry)
+    }
+
+    /// The limits on this shard's unfinished tasks.
+    pub fn task_limits(&self) -> TaskLimits {
+        self.shard.task_limits()
     }
 
     /// Looks up a task.
@@ -70,44 +67,11 @@ impl Ledger {
         self.shard.allocated(id) && self.shard.task(id).is_none()
     }
 
-    /// Appends this shard's tasks to a page, in id order. Returns false once the page is full.
-    pub(crate) fn fill_page(
-        &self,
-        filter: &TaskFilter,
-        after: Option<TaskId>,
-        budget: &mut TaskPageBudget,
-        page: &mut TaskPage,
-    ) -> bool {
-        let namespace = namespace_of(filter);
-        for id in self.shard.indexes.ids(namespace, filter.state, after) {
-            if budget.tasks == 0 || budget.scans == 0 {
-                return false;
-            }
-            budget.scans -= 1;
-            let wanted = self
-                .shard
-                .task(id)
-                .filter(|task| filter.queue.as_ref().is_none_or(|queue| *queue == task.spec.queue));
-            if let Some(view) = wanted.map(|task| task.view()) {
-                let bytes = cbor::encode(&view).len();
-                if bytes > budget.bytes && !page.tasks.is_empty() {
-                    // The cursor stays at the previous record.
-                    return false;
-                }
-                budget.bytes = budget.bytes.saturating_sub(bytes);
-                budget.tasks -= 1;
-                page.tasks.push(view);
-            }
-            page.cursor = Some(id.to_string());
-        }
-        true
-    }
-
     /// Counts a namespace's tasks by state, omitting states with no tasks.
     pub fn counts(&self, namespace: &str) -> BTreeMap<TaskState, u64> {
         let by_state = self.shard.indexes.by_state.get(namespace);
         let counts = by_state.into_iter().flat_map(|by_state| {
-            TaskState::ALL.into_iter().map(|state| (state, TaskIndex::count(by_state.of(state))))
+            TaskState::ALL.into_iter().map(|state| (state, by_state.of(state).len()))
         });
         counts.filter(|(_state, count)| *count > 0).collect()
     }
@@ -117,7 +81,7 @@ impl Ledger {
         self.shard.indexes.by_state.keys().map(Arc::as_ref)
     }
 
-    /// The blobs that this group's tasks, slots and releases refer to.
+    /// The blobs that this group's tasks, schedules, slots and releases refer to.
     pub fn blobs(&self) -> impl Iterator<Item = Digest> {
         self.shard.indexes.blobs.keys().copied().chain(self.components())
     }
@@ -154,23 +118,6 @@ impl Ledger {
     }
 }
 
-pub(crate) struct TaskPageBudget {
-    pub(crate) tasks: usize,
-    pub(crate) bytes: usize,
-    pub(crate) scans: usize,
-}
-
-impl TaskPageBudget {
-    pub(crate) fn of(filter: &TaskFilter) -> Self {
-        let tasks = usize::try_from(filter.limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
-        Self { tasks, bytes: PAGE_BYTES_MAX, scans: SCAN_MAX }
-    }
-}
-
-pub(crate) fn namespace_of(filter: &TaskFilter) -> &str {
-    if filter.namespace.is_empty() { NAMESPACE_DEFAULT } else { &filter.namespace }
-}
-
 /// Leases.
 impl Ledger {
     /// A task's lease.
@@ -182,7 +129,7 @@ impl Ledger {
     pub fn grant(&self, task: TaskId) -> Option<LeaseGrant> {
         let task = self.shard.task(task)?;
         let lease = task.lease_view()?;
-        Some(LeaseGrant { lease, spec: task.spec.as_ref().clone() })
+        Some(LeaseGrant { lease, spec: task.spec.expand() })
     }
 
     /// The unsigned attestation for an attempt's result. `None` if results are not compared.
@@ -198,7 +145,7 @@ impl Ledger {
 
     /// The token of the lease that produced the task's latest attestation.
     pub fn last_attested_token(&self, task: TaskId) -> Option<Token> {
-        self.shard.task(task)?.attestations.last().map(|signed| signed.token)
+        self.shard.task(task)?.progress().attestations.last().map(|signed| signed.token)
     }
 
     /// Returns whether the task needs matching results from several nodes.

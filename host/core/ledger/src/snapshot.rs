@@ -2,15 +2,20 @@
 //! with record counts, followed by the records. Indexes are not stored. Restoring rebuilds them and
 //! recomputes the digest, which must match the stored one.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
+use imbl::OrdMap;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, GroupId, Index, Time, cbor};
+use quorate_types::{Digest, GroupId, Index, TaskId, TaskSpec, Time, cbor};
 
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
+use crate::shard::stored::StoredTask;
+use crate::shard::task::Task;
 use crate::shard::{AdoptedAgent, AdoptedPolicy, EpochCount, ShardCounters};
 use crate::system::members::MemberList;
 use crate::system::plugin_registry::Item;
@@ -21,6 +26,8 @@ use crate::system::{Agent, Node, Policy, SystemCounters};
 const KIND: u16 = 1001;
 const VERSION: u16 = 3;
 const HEADER_BYTES: usize = 36;
+/// A part of tasks ends once it has this size, which takes a few milliseconds to encode.
+const PART_BYTES: usize = 3 << 20;
 
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -49,6 +56,11 @@ struct Header {
     /// Absent in snapshots that predate the key-value store.
     #[serde(default)]
     kv: kv::snapshot::KvHeader,
+    /// Omitted when zero, like the next field, because older binaries reject it.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    paused_queues: u64,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    schedules: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -56,9 +68,76 @@ const fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
+/// The consecutive parts of a snapshot. A large backlog would double a node's memory if it were
+/// encoded at once. Clones are cheap, and continue from the same position.
+#[derive(Clone, Debug)]
+pub struct SnapshotParts {
+    bytes: usize,
+    before: Option<Bytes>,
+    tasks: OrdMap<TaskId, Arc<Task>>,
+    next: Option<TaskId>,
+    after: Option<Bytes>,
+}
+
+impl SnapshotParts {
+    /// The length of the whole snapshot.
+    pub const fn total_bytes(&self) -> usize {
+        self.bytes
+    }
+
+    fn next_tasks(&mut self) -> Option<Bytes> {
+        let first = self.next.take()?;
+        let mut part = BytesMut::with_capacity(self.bytes.min(PART_BYTES + PART_BYTES / 4));
+        for (id, task) in self.tasks.range(first..) {
+            if part.len() >= PART_BYTES {
+                self.next = Some(*id);
+                break;
+            }
+            cbor::append(&mut part, task);
+        }
+        Some(part.freeze())
+    }
+}
+
+impl Iterator for SnapshotParts {
+    type Item = Bytes;
+
+    fn next(&mut self) -> Option<Bytes> {
+        self.before.take().or_else(|| self.next_tasks()).or_else(|| self.after.take())
+    }
+}
+
 impl Ledger {
     /// Serialises the whole state, preceded by its kind, version and digest.
     pub fn snapshot(&self) -> Bytes {
+        // Reserve up front: untouched pages are free, but growing would copy the whole buffer.
+        let mut bytes = BytesMut::with_capacity(self.shard.kv.approx_bytes());
+        self.write_before_tasks(&mut bytes);
+        self.shard.tasks.values().for_each(|task| cbor::append(&mut bytes, task));
+        self.write_after_tasks(&mut bytes);
+        bytes.freeze()
+    }
+
+    /// Like [`Self::snapshot`], but encodes the tasks only as the parts are read. Takes a pass over
+    /// all tasks to find the length.
+    pub fn snapshot_parts(&self) -> SnapshotParts {
+        let mut before = BytesMut::new();
+        let mut after = BytesMut::with_capacity(self.shard.kv.approx_bytes());
+        self.write_before_tasks(&mut before);
+        self.write_after_tasks(&mut after);
+        let tasks = self.shard.tasks.clone();
+        let bytes = before.len() + tasks.values().map(cbor::length).sum::<usize>() + after.len();
+        let next = tasks.get_min().map(|(id, _task)| *id);
+        SnapshotParts {
+            bytes,
+            before: Some(before.freeze()),
+            tasks,
+            next,
+            after: Some(after.freeze()),
+        }
+    }
+
+    fn write_before_tasks(&self, bytes: &mut BytesMut) {
         let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
         let head = Header {
             group: self.group(),
@@ -77,24 +156,27 @@ impl Ledger {
             adopted_policies: count(self.shard.policies.len()),
             decided: count(self.shard.decided.len()),
             kv: self.shard.kv.head(),
+            paused_queues: count(self.shard.indexes.by_queue.paused.len()),
+            schedules: count(self.shard.schedules.records.len()),
         };
-        // Reserve up front: untouched pages are free, but growing would copy the whole buffer.
-        let mut bytes = BytesMut::with_capacity(self.shard.kv.approx_bytes());
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
         bytes.extend_from_slice(&self.digest().0);
-        cbor::append(&mut bytes, &head);
-        self.system.nodes.values().for_each(|node| cbor::append(&mut bytes, node));
-        self.system.agents.values().for_each(|agent| cbor::append(&mut bytes, agent));
-        self.system.policies.values().for_each(|policy| cbor::append(&mut bytes, policy));
-        self.system.rollouts.values().for_each(|history| cbor::append(&mut bytes, history));
-        self.system.registry.values().for_each(|item| cbor::append(&mut bytes, item));
-        self.shard.tasks.values().for_each(|entry| cbor::append(&mut bytes, &entry.task));
-        self.shard.agents.values().for_each(|adopted| cbor::append(&mut bytes, adopted));
-        self.shard.policies.values().for_each(|adopted| cbor::append(&mut bytes, adopted));
-        self.shard.decided.values().for_each(|decided| cbor::append(&mut bytes, decided));
-        self.shard.kv.records().for_each(|record| cbor::append(&mut bytes, &record));
-        bytes.freeze()
+        cbor::append(bytes, &head);
+        self.system.nodes.values().for_each(|node| cbor::append(bytes, node));
+        self.system.agents.values().for_each(|agent| cbor::append(bytes, agent));
+        self.system.policies.values().for_each(|policy| cbor::append(bytes, policy));
+        self.system.rollouts.values().for_each(|history| cbor::append(bytes, history));
+        self.system.registry.values().for_each(|item| cbor::append(bytes, item));
+        self.shard.indexes.by_queue.paused.iter().for_each(|queue| cbor::append(bytes, queue));
+        self.shard.schedules.records.values().for_each(|record| cbor::append(bytes, record));
+    }
+
+    fn write_after_tasks(&self, bytes: &mut BytesMut) {
+        self.shard.agents.values().for_each(|adopted| cbor::append(bytes, adopted));
+        self.shard.policies.values().for_each(|adopted| cbor::append(bytes, adopted));
+        self.shard.decided.values().for_each(|decided| cbor::append(bytes, decided));
+        self.shard.kv.records().for_each(|record| cbor::append(bytes, &record));
     }
 
     /// Restores a snapshot into `empty`, a new ledger of the same group.
@@ -150,8 +232,15 @@ impl Ledger {
         for _item in 0..head.registry {
             ledger.system.store_item(read::<Item>(rest)?);
         }
+        for _queue in 0..head.paused_queues {
+            ledger.shard.store_pause(read(rest)?, true);
+        }
+        for _schedule in 0..head.schedules {
+            ledger.shard.store_schedule(read(rest)?);
+        }
         for _task in 0..head.tasks {
-            if !ledger.shard.restore_task(read(rest)?) {
+            let task = read::<StoredTask<'_, TaskSpec>>(rest)?.into_task(&mut ledger.shard.specs);
+            if !ledger.shard.restore_task(task) {
                 return Err(RestoreError::Body("duplicate task id".to_owned()));
             }
         }
@@ -175,4 +264,30 @@ impl Ledger {
 
 fn read<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<T, RestoreError> {
     cbor::decode_first(rest).map_err(|error| RestoreError::Body(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::limits::INLINE_BYTES_MAX;
+    use quorate_types::{Faults, Payload, Submission};
+
+    use super::*;
+    use crate::{Command, ShardCommand};
+
+    #[test]
+    fn parts_are_bounded_and_add_up_to_the_snapshot() {
+        let input = Payload::Inline(vec![7; INLINE_BYTES_MAX].into());
+        let spec = TaskSpec { input, ..TaskSpec::default() };
+        for (tasks, expected) in [(0, 2), (1, 3), (100, 5)] {
+            let batch = (0..tasks).map(|nth| Submission::new(spec.clone(), (1, 1, nth)));
+            let entry = Command::from(ShardCommand::Submit(batch.collect())).encode(Time(1));
+            let mut ledger = Ledger::new(&Faults::none());
+            ledger.apply(Index(1), &entry).expect("a valid entry");
+            let (whole, parts) = (ledger.snapshot(), ledger.snapshot_parts());
+            assert_eq!(parts.total_bytes(), whole.len());
+            let parts: Vec<Bytes> = parts.collect();
+            assert_eq!(parts.len(), expected);
+            assert!(parts.concat() == whole, "{tasks} tasks");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Scenario tests of the ledger, and random histories checked against an oracle.
 
 mod agent_index;
+mod batches;
 mod compat;
 pub(crate) mod digests;
 mod edges;

@@ -3,6 +3,8 @@
 
 mod agents;
 mod explain;
+mod queues;
+mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,8 +12,7 @@ use std::sync::Arc;
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::kv::{KvRead, KvReadResult};
 use quorate_types::rollout::RolloutView;
-use quorate_types::service::TaskFilter;
-use quorate_types::view::{LeaseGrant, LeaseView, PolicyView, TaskPage, TaskView};
+use quorate_types::view::{LeaseGrant, LeaseView, PolicyView, TaskView};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError, Requirements, ShardLayout,
     TaskId, TaskState, Timeouts, Token, TraceId,
@@ -19,7 +20,6 @@ use quorate_types::{
 
 use crate::kv;
 use crate::ledger::Ledger;
-use crate::query::{TaskPageBudget, namespace_of};
 use crate::system::agent_index::Tag;
 use crate::system::members::MemberList;
 use crate::system::rollout::Rollout;
@@ -98,24 +98,6 @@ impl Views {
     /// Returns whether the task once existed and has been purged.
     pub fn was_purged(&self, id: TaskId) -> bool {
         self.shard_of(id).is_some_and(|shard| shard.was_purged(id))
-    }
-
-    /// Lists one page of tasks, in id order. A short or empty page can still have a cursor.
-    ///
-    /// # Errors
-    /// `Invalid` for a malformed cursor.
-    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, RequestError> {
-        let after = filter.cursor.as_deref().map(str::parse::<TaskId>).transpose();
-        let after =
-            after.map_err(|error| RequestError::Invalid(format!("invalid cursor: {error}")))?;
-        let counts = self.counts(namespace_of(filter));
-        let mut page = TaskPage { counts, ..TaskPage::default() };
-        let mut budget = TaskPageBudget::of(filter);
-        // Each shard's ids precede the next shard's, so one cursor spans all shards.
-        if self.shards().all(|shard| shard.fill_page(filter, after, &mut budget, &mut page)) {
-            page.cursor = None;
-        }
-        Ok(page)
     }
 
     /// Counts a namespace's tasks by state, omitting states with no tasks.

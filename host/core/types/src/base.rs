@@ -14,6 +14,8 @@ pub mod network;
 pub mod parse;
 pub mod quorum;
 pub mod rng;
+pub(crate) mod schema;
+pub mod span;
 pub mod suggest;
 pub mod text;
 pub mod time;

@@ -22,7 +22,7 @@ mod protocol;
 
 pub use base::{
     address, cbor, deadlines, disk, error, faults, generation, id, limits, metrics, network, parse,
-    quorum, rng, suggest, text, time,
+    quorum, rng, span, suggest, text, time,
 };
 pub use model::*;
 pub use protocol::*;

@@ -4,5 +4,7 @@ pub mod deployment;
 pub mod http;
 pub mod http_egress;
 pub mod problem;
+pub mod queue;
+pub mod schedule;
 pub mod service;
 pub mod stream_protocol;

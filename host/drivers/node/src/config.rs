@@ -22,6 +22,8 @@ mod check;
 mod environment;
 mod gossip;
 mod paths;
+mod tasks;
+mod telemetry;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -33,6 +35,7 @@ pub use api::ApiSection;
 pub use environment::environment_overrides;
 pub use gossip::GossipSection;
 pub use paths::expand_path;
+pub use telemetry::TelemetrySection;
 
 /// The largest agent weight that policies accept.
 const WEIGHT_MAX: u32 = 1_000_000;
@@ -98,6 +101,9 @@ pub struct NodeConfig {
     /// Plugin trust and resource limits.
     #[serde(default)]
     pub plugins: PluginsSection,
+    /// The export of traces.
+    #[serde(default)]
+    pub telemetry: TelemetrySection,
     /// Agents hosted here.
     #[serde(default, rename = "agent")]
     pub agents: Vec<AgentSection>,
@@ -126,6 +132,16 @@ pub struct ClusterSection {
         deserialize_with = "values::seconds_as_millis"
     )]
     pub remove_worker_after_ms: u64,
+    /// The number of unfinished tasks that each shard accepts.
+    #[serde(default = "tasks::open_default")]
+    pub open_tasks_max: u64,
+    /// The size of those tasks' inline inputs, bytes.
+    #[serde(
+        default = "tasks::open_bytes_default",
+        rename = "open_tasks_mib",
+        deserialize_with = "tasks::mib_as_bytes"
+    )]
+    pub open_tasks_bytes: u64,
 }
 
 /// `[node]`
@@ -322,6 +338,7 @@ impl NodeConfig {
             return invalid(format!("node {} is not among the members", self.node.id));
         }
         self.check_role().or_else(invalid)?;
+        self.check_task_limits().or_else(invalid)?;
         self.gossip.config().check().or_else(|error| invalid(error.to_string()))?;
         if self.node.join && self.members.len() < 2 {
             let reason = "`join = true` needs at least one other [[member]] to contact";

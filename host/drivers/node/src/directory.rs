@@ -266,6 +266,10 @@ impl NodeDirectory {
         if let Some(millis) = settings.remove_worker_after_ms {
             config.cluster.remove_worker_after_ms = millis;
         }
+        if let Some(limits) = settings.task_limits {
+            config.cluster.open_tasks_max = limits.open_max;
+            config.cluster.open_tasks_bytes = limits.open_bytes_max;
+        }
         config.members.clear();
         for member in welcome.members {
             let address = member.address.parse::<Address>();

@@ -28,6 +28,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use parking_lot::Mutex;
+use quorate_types::metrics::Histogram;
 use quorate_types::{Disk, DiskFile, OpenMode};
 use rustix::io::Errno;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -46,6 +48,10 @@ const ZEROES_BYTES: usize = 1 << 20;
 /// Owner-only access, because the log holds tenants' data.
 const FILE_MODE: u32 = 0o600;
 const DIR_MODE: u32 = 0o700;
+/// Bucket bounds in microseconds, from an NVMe drive to a disk that loses elections.
+const SYNC_BUCKETS: &[u64] = &[
+    250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 1_000_000, 5_000_000,
+];
 
 /// A failure to open a directory as a disk.
 #[derive(Debug, thiserror::Error)]
@@ -88,6 +94,7 @@ struct WriteGuard {
     /// The first failed sync.
     sync: OnceLock<String>,
     read_only: bool,
+    log_syncs: Mutex<Histogram>,
 }
 
 impl WriteGuard {
@@ -176,7 +183,8 @@ impl FileDisk {
             Threads::start(name, count, &lock).map_err(failed("start threads for", root))
         };
         let (threads, log) = (start("disk", threads)?, start("disk-log", 1)?);
-        let guard = Arc::new(WriteGuard { sync: OnceLock::new(), read_only });
+        let log_syncs = Mutex::new(Histogram::new(SYNC_BUCKETS));
+        let guard = Arc::new(WriteGuard { sync: OnceLock::new(), read_only, log_syncs });
         let (root, lock) = (root.to_owned(), Arc::downgrade(&lock));
         let blob_files = Arc::new(Semaphore::new(BLOB_FILES_MAX));
         Ok(Self(Arc::new(Shared { root, threads, log, guard, blob_files, lock })))
@@ -186,6 +194,11 @@ impl FileDisk {
     pub fn failure(&self) -> Option<String> {
         let first = self.0.guard.sync.get()?;
         Some(format!("a sync in `{}` failed: {first}", self.0.root.display()))
+    }
+
+    /// Returns the durations of the log's syncs.
+    pub(crate) fn log_syncs(&self) -> Histogram {
+        self.0.guard.log_syncs.lock().clone()
     }
 
     /// Resolves `path`, rejecting any component that could escape the directory.
@@ -408,7 +421,10 @@ impl DiskFile for FileOnDisk {
         let work = move || {
             guard.check()?;
             file.write_all_at(&data, offset)?;
-            guard.sync(|| file.sync_data())
+            let started = Instant::now();
+            guard.sync(|| file.sync_data())?;
+            guard.log_syncs.lock().record(started.elapsed());
+            Ok(())
         };
         self.disk.0.log.run(work).await
     }

@@ -6,7 +6,8 @@
 //! * `disk`, `network`, `runtime_thread`: the I/O and the thread that the runtime uses.
 //! * `plugins`: WebAssembly agents and policies.
 //! * [`council`]: the node's BFT replica.
-//! * `metrics`: the subsystems' part of `/metrics`.
+//! * `huge_pages`: keeps a small heap on small pages.
+//! * `metrics`: the subsystems' part of `/metrics`. `trace_export`: the OTLP exporter.
 //! * [`storage`]: offline inspection of data directories and backups.
 //! * [`disaster_recovery`]: restore from a backup, and recovery from a lost quorum.
 //!
@@ -23,6 +24,7 @@ mod directory;
 pub mod disaster_recovery;
 mod disk;
 mod error;
+mod huge_pages;
 mod machine;
 mod metrics;
 mod network;
@@ -33,6 +35,7 @@ mod secrets;
 mod state_file;
 pub mod storage;
 pub mod toml_file;
+mod trace_export;
 
 pub use certificates::{Certificates, PemPair};
 pub use config::{ConfigError, NodeConfig, environment_overrides, expand_path};
@@ -40,6 +43,7 @@ pub use credentials::Credentials;
 pub use directory::{NodeDirectory, SetupError};
 pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
+pub use huge_pages::defer_huge_pages;
 pub use network::{
     CheckInError, JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, check_in, join,
     resolve, watch_membership,

@@ -1,5 +1,9 @@
-//! Renders the metrics of the transport, the log, Raft, the plugins and the council. Counters are
-//! read only during a scrape, so nothing here is on a hot path.
+//! Renders the metrics of the transport, the log, Raft, the plugins, the council and the process.
+//! Counters are read only during a scrape, so nothing here is on a hot path.
+
+mod process;
+
+pub(crate) use process::anonymous_bytes;
 
 use std::sync::Arc;
 
@@ -19,6 +23,7 @@ use crate::plugins::policies::Policies;
 pub(crate) struct MetricSources {
     pub(crate) transport: Transport,
     pub(crate) log: Log<TokioRuntime, FileDisk>,
+    pub(crate) disk: FileDisk,
     pub(crate) groups: Groups<TokioRuntime, FileDisk>,
     pub(crate) policies: Policies,
     pub(crate) agents: Arc<AgentHosts>,
@@ -29,6 +34,8 @@ impl MetricSources {
     pub(crate) fn write(&self, page: &mut Page) {
         transport(page, &self.transport.counts(), &self.transport.peers());
         log(page, &self.log.counts());
+        let help = "Duration of the fsyncs of the log.";
+        page.histogram("quorate_fsync_seconds", help, &self.disk.log_syncs());
         self::groups(page, &self.groups.statuses());
         guards(page, &self.policies.guards(), self.policies.fallback_pools());
         let engines = [("policy", self.policies.compiles()), ("agent", self.agents.compiles())];
@@ -36,6 +43,7 @@ impl MetricSources {
         if let Some(council) = &self.council {
             self::council(page, &council.counts());
         }
+        process::write(page);
     }
 }
 

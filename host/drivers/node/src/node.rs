@@ -9,6 +9,7 @@ use quorate_bft_runtime::{CouncilInbox, CouncilQueue};
 use quorate_kernel::{
     Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, MemberConfig, MemberInfo,
 };
+use quorate_otlp::OtlpTracer;
 use quorate_raft::{Profile, RaftOptions};
 use quorate_runtime::admission::Admission;
 use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
@@ -17,6 +18,7 @@ use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
 use quorate_types::service::BorrowedFuture;
+use quorate_types::span::Tracer;
 use quorate_types::text::error_chain;
 use quorate_types::{Digest, Faults, Generation, GroupId, NodeId, NodeService, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerCommand, PolicyHosts, builtin};
@@ -62,6 +64,7 @@ struct NodeParts {
     threads: AgentThreads,
     /// Merges the peers' gossip keys, so that they never delay the failure detector.
     gossip: RuntimeThread,
+    tracer: Option<Arc<OtlpTracer>>,
 }
 
 impl std::fmt::Debug for Node {
@@ -138,6 +141,7 @@ impl Node {
                 service,
                 threads,
                 gossip,
+                tracer,
             } = parts;
             if let Some(council) = &council {
                 council.replica.close();
@@ -155,6 +159,7 @@ impl Node {
             }
             thread.stop().await;
             drop((handle, admission, log, transport, service, threads));
+            crate::trace_export::stop(tracer).await;
             let failure = disk.failure();
             disk.release(CLOSE_TIMEOUT).await;
             failure
@@ -175,8 +180,11 @@ impl NodeParts {
         let shared_env = Arc::new(SharedEnv::default());
         let threads = AgentThreads::start(config.plugins.threads)?;
         let engines = engines(config, compiler.as_ref())?;
-        let components =
+        let tracer = crate::trace_export::start(config).await?;
+        let spans = tracer.clone().map(|tracer| tracer as Arc<dyn Tracer>);
+        let mut components =
             components(config, engines, (&shared_env, faults.injected().forges_results), &threads)?;
+        components.tracer.clone_from(&spans);
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 
@@ -207,6 +215,9 @@ impl NodeParts {
         let plugins = policies.clone();
         let handle =
             EventLoop::start(parts, |now| Kernel::new(kernel_config, Box::new(plugins), now));
+        if let Some(spans) = spans {
+            handle.set_tracer(spans);
+        }
         let (settings, seed) = (config.gossip.config(), u64::from_le_bytes(entropy()));
         let task = quorate_runtime::gossip::start(&handle, settings, config.id(), seed, faults);
         let gossip =
@@ -231,6 +242,7 @@ impl NodeParts {
         let sources = MetricSources {
             transport: transport.clone(),
             log: log.clone(),
+            disk: disk.clone(),
             groups: handle.groups().clone(),
             policies,
             agents,
@@ -247,7 +259,18 @@ impl NodeParts {
                 Err(error) => tracing::warn!(%error, "this node cannot admit joining nodes"),
             }
         }
-        Ok(Self { handle, disk, admission, log, transport, council, service, gossip, threads })
+        Ok(Self {
+            handle,
+            disk,
+            admission,
+            log,
+            transport,
+            council,
+            service,
+            gossip,
+            threads,
+            tracer,
+        })
     }
 }
 
@@ -371,6 +394,7 @@ fn components(
         policy_state,
         threads: threads.handle()?,
         forges_results,
+        tracer: None,
     })
 }
 
@@ -411,6 +435,7 @@ fn kernel_config(
         spans_sites: Profile::from(config.raft.profile) == Profile::Wan,
         raise_level_on_bootstrap: true,
         balance_leaders: true,
+        task_limits: Some(config.task_limits()),
         records_decisions: config.plugins.record,
         signer,
         policy_state: components.policy_state.read(),

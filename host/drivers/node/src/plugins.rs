@@ -10,7 +10,10 @@ pub(crate) mod local_agents;
 pub(crate) mod policies;
 pub(crate) mod trust;
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 
 use bytes::Bytes;
 use quorate_kernel::{
@@ -22,6 +25,7 @@ use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::progress::Listener;
 use quorate_types::service::ReplyFuture;
+use quorate_types::span::{self, ActiveSpan, Span, SpanContext, SpanKind, Tracer};
 
 use crate::state_file::StateFile;
 use local_agents::LocalAgents;
@@ -36,6 +40,17 @@ pub(crate) struct Components {
     /// The runtime on which agents run.
     pub(crate) threads: tokio::runtime::Handle,
     pub(crate) forges_results: bool,
+    pub(crate) tracer: Option<Arc<dyn Tracer>>,
+}
+
+/// Starts the span of a hosted agent's work, if the work's parent span is recorded.
+fn start_span(tracer: &Arc<dyn Tracer>, order: &WorkOrder) -> Option<ActiveSpan> {
+    let kind = if order.task.is_some() { SpanKind::Consumer } else { SpanKind::Server };
+    let parent = order.parent?;
+    let span = Span::new((order.trace, tracer.new_id()), Some(parent), kind, "agent run")
+        .text("quorate.capability", &order.capability)
+        .number("quorate.attempt", order.attempt);
+    Some(ActiveSpan::start(tracer, span))
 }
 
 fn forged(output: Payload) -> Payload {
@@ -45,6 +60,19 @@ fn forged(output: Payload) -> Payload {
     }
 }
 
+/// Reports a panic as a crash of this work alone, because other work shares its task.
+fn contain_panic(
+    mut work: impl Future<Output = Result<Payload, WorkFailure>> + Unpin,
+) -> impl Future<Output = Result<Payload, WorkFailure>> {
+    std::future::poll_fn(move |context| {
+        let poll = AssertUnwindSafe(|| Pin::new(&mut work).poll(context));
+        catch_unwind(poll).unwrap_or_else(|_panic| {
+            let message = "the node panicked while it ran the agent; see the node's log".to_owned();
+            Poll::Ready(Err(WorkFailure { crashed: true, ..WorkFailure::retryable(message) }))
+        })
+    })
+}
+
 impl PluginHost for Components {
     fn run(
         &self,
@@ -52,20 +80,23 @@ impl PluginHost for Components {
         listener: Listener,
     ) -> ReplyFuture<Result<Payload, WorkFailure>> {
         let forges_results = self.forges_results && order.task.is_some();
-        let work = Arc::clone(&self.agents).work(order, listener);
-        let work = self.threads.spawn(async move {
-            let worked = work.await;
-            if forges_results { worked.map(forged) } else { worked }
-        });
-        // Dropping the guard aborts the task, which drops the instance.
-        let guard = AbortOnDrop(work.abort_handle());
+        let active = self.tracer.as_ref().and_then(|tracer| start_span(tracer, &order));
+        // The calls that the agent makes become children of its span, or are not recorded either.
+        let context = SpanContext { trace: order.trace, span: active.as_ref().map(ActiveSpan::id) };
+        let context = self.tracer.is_some().then_some(context);
+        let work = Box::pin(Arc::clone(&self.agents).work(order, listener));
         Box::pin(async move {
-            let _guard = guard;
-            work.await.unwrap_or_else(|error| {
-                let crashed = error.is_panic();
-                Err(WorkFailure { crashed, ..WorkFailure::retryable(error.to_string()) })
-            })
+            let worked = contain_panic(span::within(context, work)).await;
+            if let Some(active) = active {
+                let error = worked.as_ref().err().map(|failure| failure.message.clone());
+                active.end(|span| Span { error, ..span });
+            }
+            if forges_results { worked.map(forged) } else { worked }
         })
+    }
+
+    fn spawn(&self, task: ReplyFuture<()>) {
+        drop(self.threads.spawn(task));
     }
 
     fn prepare(
@@ -116,10 +147,14 @@ impl PluginHost for Components {
     }
 }
 
-struct AbortOnDrop(tokio::task::AbortHandle);
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
+    #[tokio::test]
+    async fn panic_is_a_retryable_crash_of_one_work_item() {
+        let work = Box::pin(async { panic!("a bug in the host") });
+        let failure = contain_panic(work).await.expect_err("the work fails");
+        assert!(failure.crashed && failure.retry, "{failure:?}");
     }
 }

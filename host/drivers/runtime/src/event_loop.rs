@@ -3,10 +3,12 @@
 
 mod backlog;
 mod group_change;
+mod jobs;
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,20 +16,19 @@ use openraft_rt::{AsyncRuntime, Instant, Oneshot, OneshotSender, Select2};
 use parking_lot::Mutex;
 use quorate_kernel::io::Input;
 use quorate_kernel::{
-    Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkFailure, WorkId,
-    WorkOrder,
+    Effect, Kernel, LogFailure, Now, Preparation, PreparationError, Ticket, WorkId, WorkOrder,
 };
 use quorate_raft::{ProposeError, Raft, ReadError};
-use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::progress::AgentUpdate;
-use quorate_types::{Disk, GroupId, Lane, Network, Payload, RequestError, Time};
+use quorate_types::span::SpanId;
+use quorate_types::{Disk, GroupId, Lane, Network, Time};
 
-use crate::blobs::BlobExchange;
 use crate::handle::{Handle, Waiters};
 use crate::inbox::Mailbox;
 use crate::parts::Parts;
 use crate::queue::yield_now;
+use crate::telemetry::Telemetry;
 use backlog::Backlog;
+use jobs::Job;
 
 /// Inputs per step. Bounds how long effects wait behind inputs.
 const STEP_INPUTS: usize = 256;
@@ -43,7 +44,10 @@ pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     kernel: Kernel,
     parts: Parts<RT, D, W>,
     waiters: Arc<Mutex<Waiters<RT>>>,
+    telemetry: Arc<Telemetry>,
     running_work: BTreeMap<WorkId, CancelSender<RT>>,
+    /// The work that this step starts.
+    jobs: Vec<Job>,
     origin: RT::Instant,
     backlog: Backlog,
     /// The sleep and its deadline, reused because most steps leave the deadline unchanged.
@@ -65,7 +69,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let origin = <RT::Instant as Instant>::now();
         let kernel = make(Now { mono: Time::ZERO, wall: (parts.wall)() });
         let waiters = Arc::new(Mutex::new(Waiters::default()));
-        let handle = Handle::new(parts.clone(), Arc::clone(&waiters));
+        let telemetry = Arc::new(Telemetry::new((parts.wall)()));
+        let handle = Handle::new(parts.clone(), Arc::clone(&waiters), Arc::clone(&telemetry));
         let (_running, ended) = <RT::Oneshot as Oneshot>::channel();
         drop(RT::spawn(scan_blobs(parts.clone(), ended)));
         let (tunnel, events) = (parts.mailbox.tunnel.clone(), parts.mailbox.events.clone());
@@ -77,8 +82,18 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         }
         let running_work = BTreeMap::new();
         let backlog = Backlog::default();
-        let event_loop =
-            Self { kernel, parts, waiters, running_work, origin, backlog, timer: None, _running };
+        let event_loop = Self {
+            kernel,
+            parts,
+            waiters,
+            telemetry,
+            running_work,
+            jobs: Vec::new(),
+            origin,
+            backlog,
+            timer: None,
+            _running,
+        };
         drop(RT::spawn(event_loop.run()));
         handle
     }
@@ -112,6 +127,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             while let Some(effect) = self.kernel.poll_effect() {
                 self.execute(effect);
             }
+            jobs::start(&self.parts, std::mem::take(&mut self.jobs));
             self.backlog.flush(&self.parts.network);
             self.publish();
             if !self.parts.mailbox.inputs.is_empty() {
@@ -158,6 +174,12 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         }
         if let Input::GroupMembers { group: GroupId::SYSTEM, voters, .. } = &input {
             self.parts.blobs.set_holders(voters.iter().copied().collect());
+        }
+        if let Input::Leadership { group, leader, .. } = &input {
+            self.telemetry.on_leadership(*group, *leader == Some(self.kernel.node()));
+        }
+        if let Input::Applied { group, events, view, .. } = &input {
+            self.telemetry.on_applied(*group, events, view);
         }
         self.kernel.handle(now, input);
     }
@@ -260,34 +282,16 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         }));
     }
 
-    fn start_work(&mut self, work: WorkId, order: WorkOrder) {
+    fn start_work(&mut self, work: WorkId, mut order: WorkOrder) {
+        if let (Some(task), Some(tracer)) = (order.task, self.telemetry.tracer())
+            && tracer.samples(order.trace)
+        {
+            let lease = self.kernel.view().lease(task);
+            order.parent = lease.map(|lease| SpanId::of_attempt(task, lease.token));
+        }
         let (sender, cancelled) = <RT::Oneshot as Oneshot>::channel();
         self.running_work.insert(work, sender);
-        let inputs = self.parts.mailbox.inputs.clone();
-        let is_task = order.task.is_some();
-        let updates = inputs.clone();
-        let listener = Arc::new(move |update| {
-            if update == AgentUpdate::Started {
-                // Sent only once, and the work's deadlines depend on it.
-                updates.push_always(Input::WorkUpdate(work, update));
-                return Ok(());
-            }
-            updates.push(Input::WorkUpdate(work, update)).map_err(|_full| {
-                let what = "the node's mailbox".to_owned();
-                RequestError::Busy { what, retry_after_ms: 50 }
-            })
-        });
-        let running = self.parts.plugins.run(order, listener);
-        let blobs = self.parts.blobs.clone();
-        drop(RT::spawn(async move {
-            let run = async move {
-                let output = running.await?;
-                convert_output(&blobs, output, is_task).await
-            };
-            if let Select2::First(result) = RT::select2(Box::pin(run), cancelled).await {
-                inputs.push_always(Input::WorkEnded(work, result));
-            }
-        }));
+        self.jobs.push(jobs::create(&self.parts, (work, order), cancelled));
     }
 
     fn prepare(&self, ticket: Ticket, preparation: Preparation) {
@@ -306,7 +310,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
     fn publish(&self) {
         let ready = self.kernel.ready();
         let counts = self.kernel.metrics();
-        self.with_waiters(|waiters| waiters.publish(ready, counts));
+        let callers = self.with_waiters(|waiters| waiters.publish(ready, counts));
+        callers.into_iter().for_each(Waker::wake);
     }
 
     fn end(&mut self) {
@@ -329,36 +334,6 @@ impl Drop for PanicGuard {
 
 /// The mailbox is closed, so the loop must end.
 struct Closed;
-
-/// Converts output for its consumer: large task results become blobs, and call replies are inline.
-async fn convert_output<RT: AsyncRuntime, D: Disk, W: Network>(
-    blobs: &BlobExchange<RT, D, W>,
-    output: Payload,
-    is_task: bool,
-) -> Result<Payload, WorkFailure> {
-    let retryable = |error: RequestError| {
-        WorkFailure::retryable(format!("its output could not be kept: {error}"))
-    };
-    match output {
-        Payload::Inline(bytes) if is_task && bytes.len() > INLINE_BYTES_MAX => {
-            let size = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-            let digest = blobs.put_for_agent(bytes).await.map_err(retryable)?;
-            Ok(Payload::Blob { digest, size })
-        }
-        Payload::Blob { digest, .. } if !is_task => {
-            blobs.get(digest).await.map(Payload::Inline).map_err(retryable)
-        }
-        // An agent may return a blob that has since been deleted.
-        Payload::Blob { digest, size } => match blobs.bytes(digest).await.map_err(retryable)? {
-            total if total == size => Ok(Payload::Blob { digest, size }),
-            total => Err(WorkFailure::retryable(format!(
-                "its output is blob {} of {total} bytes, and it says {size}",
-                digest.short()
-            ))),
-        },
-        short @ Payload::Inline(_) => Ok(short),
-    }
-}
 
 /// Scans the blob store for garbage until the event loop drops the sender of `ended`. The task must
 /// exit promptly, because its `parts` keep the data directory locked.

@@ -2,25 +2,30 @@
 //! mailbox and matching the kernel's responses to the waiting callers.
 
 mod backup;
+mod call_stream;
 mod kv_watch;
+mod metrics;
+mod submitter;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::task::Waker;
 use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use parking_lot::{Mutex, MutexGuard};
-use quorate_kernel::io::Input;
-use quorate_kernel::{ApiRequestId, KernelMetric, KernelMetrics};
+use quorate_kernel::{ApiRequestId, KernelMetrics};
 use quorate_ledger::Views;
 use quorate_types::access::TokenInfo;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::ClusterEvent;
 use quorate_types::kv::{self, Changes, KvWatch};
+use quorate_types::limits::FEATURE_LEVEL_TRACING;
 use quorate_types::metrics::Page;
-use quorate_types::service::{BorrowedFuture, GossipKeys, ReplyFuture, Source};
+use quorate_types::service::{GossipKeys, ReplyFuture, Source};
+use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     CallId, Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply,
@@ -30,10 +35,13 @@ use quorate_types::{
 use crate::groups::Groups;
 use crate::parts::Parts;
 use crate::queue::Queue;
+use crate::telemetry::{Telemetry, spans};
 use crate::tunnel::Client;
 use backup::Backup;
 pub use backup::Origin;
+use call_stream::CallStream;
 use kv_watch::KvWatchStream;
+use submitter::{Submitter, stopping};
 
 type Response = Result<Reply, RequestError>;
 type ResponseSender<RT> = <<RT as AsyncRuntime>::Oneshot as Oneshot>::Sender<Response>;
@@ -88,6 +96,9 @@ fn chunk_bytes(event: &CallItem) -> usize {
 pub(crate) struct Waiters<RT: AsyncRuntime> {
     requests: BTreeMap<ApiRequestId, ResponseSender<RT>>,
     calls: BTreeMap<CallId, Queue<CallItem>>,
+    /// The callers that have got events in this step. Each is woken once, after the step, and then
+    /// finds a short reply complete.
+    callers: Vec<Waker>,
     unread: Unread,
     next: u64,
     ended: bool,
@@ -101,6 +112,7 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
         Self {
             requests: BTreeMap::new(),
             calls: BTreeMap::new(),
+            callers: Vec::new(),
             unread: Unread::default(),
             next: 0,
             ended: false,
@@ -119,6 +131,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
     pub(crate) fn send_event(&mut self, id: CallId, event: CallItem) -> bool {
         let last = !matches!(event, Ok(CallEvent::Chunk(_)));
         let Some(queue) = self.calls.get(&id) else { return true };
+        self.callers.extend(queue.take_reader());
         let taken = self.unread.queue(queue, event);
         if !taken {
             queue.push_always(Err(RequestError::Timeout("the caller reads too slowly".to_owned())));
@@ -130,20 +143,26 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         taken || last
     }
 
-    pub(crate) fn publish(&mut self, ready: Result<(), String>, counts: KernelMetrics) {
+    /// Ends a step. Returns the callers to wake, which should happen outside the lock.
+    pub(crate) fn publish(
+        &mut self,
+        ready: Result<(), String>,
+        counts: KernelMetrics,
+    ) -> Vec<Waker> {
         self.ready = ready;
         self.counts = Some(counts);
+        std::mem::take(&mut self.callers)
     }
 
     pub(crate) fn end(&mut self) {
-        let stopped = || RequestError::Unavailable("this node is stopping".to_owned());
         self.ended = true;
+        self.callers.drain(..).for_each(Waker::wake);
         self.ready = Err("the node is stopping".to_owned());
         for (_id, sender) in std::mem::take(&mut self.requests) {
-            drop(sender.send(Err(stopped())));
+            drop(sender.send(Err(stopping())));
         }
         for (_id, queue) in std::mem::take(&mut self.calls) {
-            queue.push_always(Err(stopped()));
+            queue.push_always(Err(stopping()));
             queue.close();
         }
     }
@@ -158,6 +177,7 @@ impl<RT: AsyncRuntime> Waiters<RT> {
 pub struct Handle<RT: AsyncRuntime, D: Disk, W: Network> {
     parts: Parts<RT, D, W>,
     waiters: Arc<Mutex<Waiters<RT>>>,
+    telemetry: Arc<Telemetry>,
     more_metrics: Arc<OnceLock<MetricsFn>>,
     origin: Arc<OnceLock<OriginFn>>,
     council: Arc<OnceLock<CouncilFn>>,
@@ -168,6 +188,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Clone for Handle<RT, D, W> {
         Self {
             parts: self.parts.clone(),
             waiters: Arc::clone(&self.waiters),
+            telemetry: Arc::clone(&self.telemetry),
             more_metrics: Arc::clone(&self.more_metrics),
             origin: Arc::clone(&self.origin),
             council: Arc::clone(&self.council),
@@ -182,9 +203,23 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> std::fmt::Debug for Handle<RT, D, W>
 }
 
 impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
-    pub(crate) fn new(parts: Parts<RT, D, W>, waiters: Arc<Mutex<Waiters<RT>>>) -> Self {
+    pub(crate) fn new(
+        parts: Parts<RT, D, W>,
+        waiters: Arc<Mutex<Waiters<RT>>>,
+        telemetry: Arc<Telemetry>,
+    ) -> Self {
         let (more_metrics, origin, council) = <_>::default();
-        Self { parts, waiters, more_metrics, origin, council }
+        Self { parts, waiters, telemetry, more_metrics, origin, council }
+    }
+
+    /// Starts recording trace spans.
+    pub fn set_tracer(&self, tracer: Arc<dyn Tracer>) {
+        self.telemetry.set_tracer(tracer);
+    }
+
+    /// Whether every member accepts a parent span in a call or message.
+    fn peers_trace(&self) -> bool {
+        self.parts.groups.view(GroupId::SYSTEM).feature_level() >= FEATURE_LEVEL_TRACING
     }
 
     /// Registers the driver's metrics, which `/metrics` reports after the kernel's.
@@ -252,53 +287,22 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
         }
     }
 
+    fn submitter(&self) -> Submitter<RT> {
+        Submitter { waiters: Arc::clone(&self.waiters), inputs: self.parts.mailbox.inputs.clone() }
+    }
+
     fn lock(&self) -> MutexGuard<'_, Waiters<RT>> {
         self.waiters.lock()
     }
 }
 
-/// Cancels a request in the kernel if its future is dropped before the response.
-struct RequestGuard<RT: AsyncRuntime, D: Disk, W: Network> {
-    handle: Handle<RT, D, W>,
-    id: ApiRequestId,
-    is_answered: bool,
-}
-
-impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for RequestGuard<RT, D, W> {
-    fn drop(&mut self) {
-        if !self.is_answered && self.handle.lock().requests.remove(&self.id).is_some() {
-            self.handle.parts.mailbox.inputs.push_always(Input::CancelRequest(self.id));
-        }
-    }
-}
-
 impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     fn request(&self, request: Request, deadline_ms: u64) -> ReplyFuture<Response> {
-        let handle = self.clone();
-        Box::pin(async move {
-            let (sender, receiver) = <RT::Oneshot as Oneshot>::channel();
-            let id = {
-                let mut waiters = handle.lock();
-                if waiters.ended {
-                    return Err(RequestError::Unavailable("this node is stopping".to_owned()));
-                }
-                let id = ApiRequestId(waiters.next_id());
-                waiters.requests.insert(id, sender);
-                id
-            };
-            let mut requester = RequestGuard { handle, id, is_answered: false };
-            let timeout = Duration::from_millis(deadline_ms);
-            let input = Input::Request { id, request, timeout };
-            if requester.handle.parts.mailbox.inputs.push(input).is_err() {
-                let what = "the node's mailbox".to_owned();
-                return Err(RequestError::Busy { what, retry_after_ms: 50 });
-            }
-            let response = receiver.await;
-            requester.is_answered = true;
-            response.unwrap_or_else(|_stopped| {
-                Err(RequestError::Unavailable("this node is stopping".to_owned()))
-            })
-        })
+        let send = |request| self.submitter().request(request, deadline_ms);
+        match self.telemetry.tracer() {
+            Some(tracer) => spans::request(tracer, request, || self.peers_trace(), send),
+            None => send(request),
+        }
     }
 
     fn council(
@@ -317,28 +321,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
         }
     }
 
-    fn call(&self, call: CallSpec) -> Box<dyn Source<CallItem>> {
-        let queue = Queue::new(CALL_EVENTS_MAX);
-        let (id, unread) = {
-            let mut waiters = self.lock();
-            let id = CallId(waiters.next_id());
-            if waiters.ended {
-                let reason = "this node is stopping".to_owned();
-                queue.push_always(Err(RequestError::Unavailable(reason)));
-                queue.close();
-            } else {
-                waiters.calls.insert(id, queue.clone());
-            }
-            (id, waiters.unread.clone())
-        };
-        let input = Input::Call { id, spec: Box::new(call) };
-        if self.parts.mailbox.inputs.push(input).is_err() {
-            self.lock().calls.remove(&id);
-            let what = "the node's mailbox".to_owned();
-            queue.push_always(Err(RequestError::Busy { what, retry_after_ms: 50 }));
-            queue.close();
-        }
-        Box::new(CallStream { handle: self.clone(), id, queue, unread })
+    fn call(&self, mut call: CallSpec) -> Box<dyn Source<CallItem>> {
+        let span = self.telemetry.tracer().and_then(|tracer| spans::start_call(tracer, &call));
+        call.parent = span.as_ref().map(ActiveSpan::id).filter(|_id| self.peers_trace());
+        Box::new(CallStream::start(self.submitter(), call, span))
     }
 
     fn put_blob(&self, content: Bytes) -> ReplyFuture<Result<Digest, RequestError>> {
@@ -425,65 +411,15 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
     }
 
     fn metrics(&self) -> String {
-        let mut page = Page::default();
-        // Cloned so that the lock is not held while the page is rendered.
-        let counts = self.lock().counts.clone();
-        let metrics = counts.map(|counts| counts.list()).unwrap_or_default();
-        for family in metrics.chunk_by(|one, next| one.name == next.name) {
-            let of_versions =
-                family.iter().filter_map(|metric| Some((metric.epoch?, metric.value)));
-            let of_versions: Vec<_> =
-                of_versions.map(|(epoch, value)| (epoch.to_string(), value)).collect();
-            match family {
-                [KernelMetric { name, help, epoch: None, value }] => {
-                    page.metric(name, help, *value)
-                }
-                [KernelMetric { name, help, .. }, ..] => {
-                    let samples = of_versions.iter();
-                    let samples =
-                        samples.map(|(epoch, value)| ([("epoch", epoch.as_str())], *value));
-                    page.counters(name, help, samples);
-                }
-                [] => {}
-            }
-        }
-        let inputs = self.parts.mailbox.inputs.len();
-        page.gauge("quorate_kernel_inputs_waiting", "Inputs queued for the kernel.", inputs);
-        self.parts.mailbox.gossip.write_metrics(&mut page);
-        if let Some(more) = self.more_metrics.get() {
-            more(&mut page);
-        }
-        page.into_text()
+        self.render_metrics()
     }
-}
 
-/// The caller's stream of call events. Dropping it cancels the call.
-struct CallStream<RT: AsyncRuntime, D: Disk, W: Network> {
-    handle: Handle<RT, D, W>,
-    id: CallId,
-    queue: Queue<CallItem>,
-    unread: Unread,
-}
-
-impl<RT: AsyncRuntime, D: Disk, W: Network> Source<CallItem> for CallStream<RT, D, W> {
-    fn next(&mut self) -> BorrowedFuture<'_, Option<CallItem>> {
-        Box::pin(async {
-            let event = self.queue.pop().await?;
-            self.unread.read(&event);
-            Some(event)
-        })
+    fn cluster_metrics(&self) -> String {
+        self.render_cluster_metrics()
     }
-}
 
-impl<RT: AsyncRuntime, D: Disk, W: Network> Drop for CallStream<RT, D, W> {
-    fn drop(&mut self) {
-        if self.handle.lock().calls.remove(&self.id).is_some() {
-            self.handle.parts.mailbox.inputs.push_always(Input::CancelCall(self.id));
-        }
-        // Nothing more can be queued, so release the unread bytes.
-        while let Some(event) = self.queue.try_pop() {
-            self.unread.read(&event);
-        }
+    fn tracer(&self) -> Option<&Arc<dyn Tracer>> {
+        self.telemetry.tracer()
     }
 }
 
@@ -492,6 +428,27 @@ mod tests {
     use openraft_rt_sim::SimRuntime;
 
     use super::*;
+
+    #[test]
+    fn caller_is_woken_once_after_the_step_or_when_the_node_stops() {
+        struct Caller(AtomicUsize);
+        impl std::task::Wake for Caller {
+            fn wake(self: Arc<Self>) {
+                self.0.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        let (mut waiters, queue) = (Waiters::<SimRuntime>::default(), Queue::new(CALL_EVENTS_MAX));
+        waiters.calls.insert(CallId(1), queue.clone());
+        let caller = Arc::new(Caller(AtomicUsize::new(0)));
+        let waker = Waker::from(Arc::clone(&caller));
+        let mut context = std::task::Context::from_waker(&waker);
+        assert!(std::pin::pin!(queue.pop()).poll(&mut context).is_pending());
+        waiters.send_event(CallId(1), Ok(CallEvent::Chunk("reply".into())));
+        waiters.send_event(CallId(1), Err(RequestError::Agent("failed".to_owned())));
+        assert_eq!((caller.0.load(Ordering::Relaxed), waiters.callers.len()), (0, 1));
+        waiters.end();
+        assert_eq!((caller.0.load(Ordering::Relaxed), queue.len()), (1, 2));
+    }
 
     #[test]
     fn unread_reply_bytes_are_bounded_across_callers() {

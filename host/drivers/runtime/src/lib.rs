@@ -10,6 +10,7 @@
 //! * [`blobs`]: blob transfer, replication and garbage collection.
 //! * [`gossip`]: the gossip keys, which run beside the kernel.
 //! * `tunnel`: the watches, backups and council requests that servers run for worker nodes.
+//! * `telemetry`: the metrics and trace spans of tasks, calls and members.
 //! * [`plugin_host`]: the interface to agents and policies.
 //! * [`queue`]: a bounded queue for any async runtime.
 
@@ -32,6 +33,7 @@ pub mod recovery;
 #[cfg(test)]
 #[path = "../../../../tests/fixtures/samples.rs"]
 mod samples;
+mod telemetry;
 mod tunnel;
 
 pub use blobs::BlobExchange;

@@ -13,11 +13,15 @@ use quorate_types::service::ReplyFuture;
 /// Runs a node's agents and prepares its plugins.
 pub trait PluginHost: Send + Sync + 'static {
     /// Runs a call or task, reporting its start and progress to `listener`. Cancelled when dropped.
+    /// The future may compute for long, so only tasks of [`Self::spawn`] poll it.
     fn run(
         &self,
         order: WorkOrder,
         listener: Listener,
     ) -> ReplyFuture<Result<Payload, WorkFailure>>;
+
+    /// Starts a task on the agents' threads. The tasks that it spawns run there too.
+    fn spawn(&self, task: ReplyFuture<()>);
 
     /// Validates and compiles a component for a slot, so that it can be instantiated without delay.
     fn prepare(

@@ -60,6 +60,28 @@ impl<T> Queue<T> {
         }
     }
 
+    /// Like [`Self::push_always`], but leaves the consumer asleep until the next push or
+    /// [`Self::wake`], so that one wake-up serves many items.
+    pub(crate) fn push_quietly(&self, item: T) {
+        let mut state = self.lock();
+        if !state.closed {
+            state.items.push_back(item);
+        }
+    }
+
+    /// Wakes the consumer if items are queued.
+    pub(crate) fn wake(&self) {
+        let state = self.lock();
+        if !state.items.is_empty() {
+            wake(state);
+        }
+    }
+
+    /// Takes the waker of a waiting consumer. The caller must wake it, because pushes no longer do.
+    pub(crate) fn take_reader(&self) -> Option<Waker> {
+        self.lock().reader.take()
+    }
+
     /// Rejects further items. Queued items can still be read.
     pub fn close(&self) {
         let mut state = self.lock();

@@ -61,6 +61,9 @@ pub enum Invariant {
     /// A swarm has one leader per token, tokens only increase, and a member gets a broadcast at
     /// most once.
     Swarm,
+    /// A schedule submits each firing once and in order, and skips one only after a long outage.
+    /// No task of a paused queue is leased.
+    Schedule,
     /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
     /// and no replaced value returns.
     Gossip,
@@ -115,6 +118,7 @@ impl fmt::Display for Invariant {
             Self::Worker => "worker node",
             Self::Deployment => "deployment",
             Self::Swarm => "swarm",
+            Self::Schedule => "schedule",
             Self::Gossip => "gossip convergence",
             Self::LeaseTime => "lease time",
             Self::ReadYourWrites => "read your writes",

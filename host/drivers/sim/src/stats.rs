@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 pub const RARE_COUNTERS: [&str; 2] = ["nodes repaired", "nodes refused"];
 
 /// The names of the counters that only seeds with worker nodes raise.
-pub const WORKER_COUNTERS: [&str; 7] = [
+pub const WORKER_COUNTERS: [&str; 8] = [
     "workers joined",
     "deployment changes",
     "results of workers",
@@ -15,6 +15,7 @@ pub const WORKER_COUNTERS: [&str; 7] = [
     "swarm leaders seen",
     "broadcast replies",
     "external replies",
+    "schedule firings",
 ];
 
 /// Declares a struct of counters from `field: key` pairs.
@@ -90,6 +91,10 @@ counters! {
         repeats: "repeated keys",
         /// Tasks of a backlog that were leased in priority order.
         ordered: "tasks in priority order",
+        /// Log entries of several commands.
+        batches: "batched entries",
+        /// Assignments that a leader made on a predicted state.
+        predicted: "predicted assignments",
         /// Writes of gossip keys acknowledged.
         gossip_writes: "gossip writes",
         /// Times that the nodes' gossip keys were found equal after a fault.
@@ -108,6 +113,8 @@ counters! {
         broadcast_replies: WORKER_COUNTERS[5],
         /// Replies of an external worker that were accepted.
         external_replies: WORKER_COUNTERS[6],
+        /// Tasks that a schedule submitted.
+        firings: WORKER_COUNTERS[7],
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::runtime::elapsed;
-use quorate_ledger::{Ledger, Views};
+use quorate_ledger::{Command, Ledger, ShardCommand, Views};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::{Digest, EventKind, GroupId, Index, NodeId, ShardLayout, Term};
 
@@ -232,7 +232,16 @@ impl World {
         let unseen = groups.get_mut(&group).and_then(|checker| checker.unseen(node, index));
         let Some(mut commands) = unseen else { return };
         commands.iter().for_each(|(_at, command)| checkers.keys.applied(command));
+        commands.iter().for_each(|(_at, command)| checkers.schedules.applied(group, command));
+        for (_at, command) in &commands {
+            journal.stats.batches += u64::from(matches!(command, Command::Batch(_)));
+        }
         let newest = commands.pop_if(|(at, _)| *at == index).map(|(_, command)| command);
+        if let Some(Command::Batch(batch)) = &newest
+            && let Some(Command::Shard(ShardCommand::AssignIf(_, assignments))) = batch.last()
+        {
+            journal.stats.predicted += u64::try_from(assignments.len()).unwrap_or(u64::MAX);
+        }
         for (at, command) in commands {
             journal.record_in(group, checkers.epochs.observe(group, at, Some(&command), &[]));
         }
@@ -249,6 +258,9 @@ impl World {
             journal.record(verdict);
             journal.record_in(group, checkers.policies.observe(group, index, event));
             let verdict = checkers.priority.observe(event, &mut journal.stats);
+            journal.record(verdict);
+            let verdict =
+                checkers.schedules.observe((group, view.time()), event, &mut journal.stats);
             journal.record(verdict);
             checkers.primaries.observe(event);
         }

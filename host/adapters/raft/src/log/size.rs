@@ -9,55 +9,55 @@ use quorate_types::Index;
 pub(crate) struct EntrySizes {
     /// Index of the first entry; meaningless while the log is empty.
     first: u64,
-    bytes_each: VecDeque<u32>,
-    bytes: u64,
+    /// The running total of bytes before the first entry, and after each entry.
+    start: u64,
+    ends: VecDeque<u64>,
 }
 
 impl EntrySizes {
     /// Records an append, which replaces any entries at `index` or later.
     pub(crate) fn append(&mut self, index: Index, bytes: usize) {
-        if self.bytes_each.is_empty() {
+        if self.ends.is_empty() {
             self.first = index.0;
         }
         self.truncate_after(Index(index.0 - 1));
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.bytes_each.push_back(bytes);
-        self.bytes += u64::from(bytes);
+        self.ends.push_back(self.end() + u64::try_from(bytes).unwrap_or(0));
     }
 
     pub(crate) fn truncate_after(&mut self, last: Index) {
-        let retained = (last.0 + 1).saturating_sub(self.first);
-        while u64::try_from(self.bytes_each.len()).is_ok_and(|count| count > retained) {
-            let Some(bytes) = self.bytes_each.pop_back() else { return };
-            self.bytes -= u64::from(bytes);
-        }
+        self.ends.truncate(self.count_upto(last));
     }
 
     pub(crate) fn purge_upto(&mut self, last: Index) {
-        while self.first <= last.0 {
-            let Some(bytes) = self.bytes_each.pop_front() else { return };
-            self.bytes -= u64::from(bytes);
-            self.first += 1;
-        }
+        let count = self.count_upto(last);
+        self.start = self.total_of(count);
+        self.first += u64::try_from(count).unwrap_or(0);
+        self.ends.drain(..count);
     }
 
     pub(crate) fn bytes_after(&self, index: Index) -> u64 {
-        let upto = usize::try_from((index.0 + 1).saturating_sub(self.first)).unwrap_or(usize::MAX);
-        self.bytes_each.iter().skip(upto).map(|one| u64::from(*one)).sum()
+        self.end() - self.total_of(self.count_upto(index))
     }
 
     /// The last entry before the longest suffix that fits `bytes_kept`; `None` if all entries fit.
     pub(crate) fn last_beyond(&self, bytes_kept: u64) -> Option<Index> {
-        let mut beyond = self.bytes.checked_sub(bytes_kept).filter(|beyond| *beyond > 0)?;
-        let mut last = self.first;
-        for bytes in &self.bytes_each {
-            beyond = beyond.saturating_sub(u64::from(*bytes));
-            if beyond == 0 {
-                break;
-            }
-            last += 1;
-        }
-        Some(Index(last))
+        let cut = self.end().checked_sub(bytes_kept).filter(|cut| *cut > self.start)?;
+        let before = self.ends.partition_point(|end| *end < cut);
+        Some(Index(self.first + u64::try_from(before).ok()?))
+    }
+
+    fn count_upto(&self, index: Index) -> usize {
+        let count = usize::try_from((index.0 + 1).saturating_sub(self.first));
+        count.unwrap_or(usize::MAX).min(self.ends.len())
+    }
+
+    /// The running total after the first `count` entries.
+    fn total_of(&self, count: usize) -> u64 {
+        count.checked_sub(1).map_or(self.start, |last| self.ends[last])
+    }
+
+    fn end(&self) -> u64 {
+        self.total_of(self.ends.len())
     }
 }
 

@@ -25,11 +25,15 @@ use crate::rpc::message::{
 use crate::rpc::outbox::{Outbox, RequestError};
 use crate::rpc::pipeline::Pipeline;
 use crate::settings::{BACKOFF, CHUNK_RETRY, Timing};
+use crate::state_machine::run_blocking;
 use crate::types::{LogId, Snapshot, Tc, Vote};
 
 /// Size of a snapshot chunk. Each chunk waits for the previous reply, so a transfer occupies one
 /// frame of its lane and this much buffer space on the peer.
 pub(crate) const CHUNK_BYTES: usize = 1 << 20;
+
+/// The rate at which a slow and busy follower decodes and stores a snapshot.
+const INSTALL_BYTES_PER_S: u64 = 8 << 20;
 
 pub(crate) struct ClientFactory<RT: AsyncRuntime> {
     pub(crate) outbox: Arc<Outbox<RT>>,
@@ -134,7 +138,9 @@ impl<RT: AsyncRuntime> Client<RT> {
     ) -> Result<SnapshotResponse<Tc<RT>>, RPCError<Tc<RT>>> {
         let Snapshot { meta, snapshot: body } = snapshot;
         let (last, membership) = (meta.last_log_id, meta.last_membership);
-        let transfer = snapshot_id(last.as_ref(), &body);
+        let whole = body.clone();
+        let hashed = run_blocking::<RT, _>(move || snapshot_id(last.as_ref(), &whole)).await;
+        let transfer = hashed.map_err(|_stopped| unreachable(RequestError::Gone))?;
         let head = Some(Box::new(SnapshotHead { vote, last, membership }));
         let (total, data) = (to_u64(body.len()), Bytes::new());
         let header = Chunk { transfer, offset: 0, total, head, data, sum: 0 };
@@ -143,6 +149,9 @@ impl<RT: AsyncRuntime> Client<RT> {
         loop {
             let sent = chunk.offset + to_u64(chunk.data.len());
             let is_head = chunk.head.is_some();
+            // The reply to the last chunk, or to a header that resumes, awaits the installation.
+            let installed = if is_head || sent == total { body.len() } else { 0 };
+            let timeout = timeout + send_duration(installed, INSTALL_BYTES_PER_S);
             let reply = match self.send_chunk(chunk, timeout).await {
                 Ok(reply) => reply,
                 Err(error) => {

@@ -19,6 +19,10 @@ use crate::types::Vote;
 /// rejected its leader's snapshot could never catch up.
 const SNAPSHOT_BYTES_MAX: u64 = 1 << 36;
 
+/// The factor by which the buffer grows. Untouched pages are free, whereas doubling would copy
+/// hundreds of megabytes on the thread that answers heartbeats.
+const GROWTH: usize = 4096;
+
 #[derive(Debug, PartialEq)]
 pub(crate) enum Step {
     Reply(Received),
@@ -128,6 +132,10 @@ impl IncomingSnapshot {
         }
         if chunk.offset == to_u64(body.len()) {
             sum.update(&chunk.data);
+            if body.capacity() - body.len() < chunk.data.len() {
+                let missing = usize::try_from(self.total - chunk.offset).unwrap_or(usize::MAX);
+                body.reserve(missing.min((body.len() + chunk.data.len()).saturating_mul(GROWTH)));
+            }
             body.extend_from_slice(&chunk.data);
         }
         let received = to_u64(body.len());

@@ -9,7 +9,7 @@ use openraft_rt_sim::SimRuntime;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_ledger::{ClusterMember, Command, Outcome, SystemCommand};
 use quorate_types::quorum::VotersError;
-use quorate_types::{DisconnectReason, GroupId, Lane, NodeId, Time};
+use quorate_types::{DisconnectReason, GroupId, Index, Lane, NodeId, Time};
 
 use super::cluster::{Cluster, GROUP, Settings, task_of};
 use super::scenarios::on_both_runtimes;
@@ -248,6 +248,7 @@ async fn invalid_membership_changes_return_specific_errors<RT: AsyncRuntime>() {
             cluster.acked.push(task_of(&answer.unwrap().1));
         }
     }
+    cluster.until("the log cut", |c| c.status(leader).purged > Index(1_000)).await;
     cluster.join(NodeId(4)).await;
     cluster.join(NodeId(5)).await;
     let behind = voters(&[1, 2, 3, 4, 5]).await;

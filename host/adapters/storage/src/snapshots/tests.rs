@@ -39,6 +39,25 @@ fn snapshot_survives_crash_at_block_boundaries() {
 }
 
 #[test]
+fn parts_of_any_size_make_one_snapshot_only_when_finished() {
+    sim(async {
+        let whole = body(20 * BLOCK_BYTES + 5);
+        for part_bytes in [1_000, BLOCK_BYTES, 3 * BLOCK_BYTES + 1] {
+            let disk = MemoryDisk::new();
+            let snapshots = Snapshots::open(disk.clone()).await.expect("opens");
+            let writer = snapshots.start_write(GROUP, &meta(9), whole.len()).await;
+            let mut writer = writer.expect("started").expect("no later snapshot");
+            for part in whole.chunks(part_bytes) {
+                writer.append(part).await.expect("written");
+            }
+            assert_eq!(snapshots.latest(GROUP).await.expect("readable"), None);
+            writer.finish().await.expect("finished");
+            assert_eq!(latest(&disk.crash()).await, Some((meta(9), whole.clone())));
+        }
+    });
+}
+
+#[test]
 fn newest_snapshot_replaces_older_ones() {
     sim(async {
         let disk = MemoryDisk::new();
@@ -191,7 +210,7 @@ fn remove_corrupt_keeps_valid_and_newer_formats() {
         assert_eq!(latest(&disk).await, Some((meta(7), body(300))));
 
         // A snapshot from a newer release is not corrupt.
-        let mut newer = encode_header(GROUP, &meta(9), &Bytes::new()).to_vec();
+        let mut newer = encode_header(GROUP, &meta(9), 0).to_vec();
         newer[8] = 3;
         let sum = crc32fast::hash(&newer[..HEADER_BYTES - CHECKSUM_BYTES]).to_le_bytes();
         newer[HEADER_BYTES - CHECKSUM_BYTES..].copy_from_slice(&sum);

@@ -13,7 +13,7 @@ use wasmtime::{Engine, Store};
 
 use super::env::{AgentEnv, Level, NoEnv};
 use super::grants::{Grants, WORLD};
-use super::instance::AgentInstance;
+use super::instance::{AgentInstance, WorkLabel};
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::agent::bindings::quorate::host::{clock, log, random};
 use crate::agent::bindings::{Agent, AgentPre};
@@ -85,6 +85,7 @@ pub(crate) struct AgentState {
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
+    pub(crate) label: WorkLabel,
     pub(crate) streamed_bytes: u64,
     output_rate: RateLimiter,
 }
@@ -186,6 +187,11 @@ impl AgentComponent {
         self.code.newest(|component| self.shared.link(self.grants, component))
     }
 
+    /// Returns the version of the code that [`Self::newest`] would return.
+    pub(crate) fn code_version(&self) -> u32 {
+        self.code.version(|component| self.shared.link(self.grants, component))
+    }
+
     /// Creates an agent. Instantiation is deferred until its first work item.
     pub fn start(self: &Arc<Self>, env: Arc<dyn AgentEnv>, seed: u64) -> AgentInstance {
         AgentInstance::new(Arc::clone(self), env, seed)
@@ -272,6 +278,7 @@ impl AgentState {
             listener: None,
             is_call: false,
             trace: TraceId::default(),
+            label: WorkLabel::default(),
             streamed_bytes: 0,
             output_rate: RateLimiter::default(),
         }
@@ -322,6 +329,7 @@ impl log::Host for AgentState {
             let mut lines = self.log.0.lock();
             lines.admit(self.env.now_ms(), self.limits.log_lines_max)
         };
+        let _span = (may || unreported > 0).then(|| self.label.span(self.trace).entered());
         if unreported > 0 {
             self.env
                 .log(Level::Warn, &format!("{unreported} log lines dropped: rate limit exceeded"));

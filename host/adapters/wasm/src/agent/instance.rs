@@ -10,7 +10,7 @@ use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
 use quorate_types::text::clipped;
 use quorate_types::{Digest, Payload, TraceId};
-use tracing::Instrument as _;
+use tracing::Span;
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
 use super::env::AgentEnv;
@@ -46,7 +46,7 @@ pub struct Work {
     pub input: Payload,
     /// Trace ID.
     pub trace: TraceId,
-    /// Timeout in milliseconds.
+    /// Timeout in milliseconds, or `u64::MAX` for none.
     pub deadline_ms: u64,
 }
 
@@ -54,7 +54,7 @@ pub struct Work {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AgentFault {
     /// The agent rejected the input. Not retried.
-    #[error("the agent refused its input: {0}")]
+    #[error("{}{}", quorate_types::problem::INPUT_REFUSED, .0)]
     Invalid(String),
     /// The agent is temporarily unavailable. Holds the retry delay in milliseconds.
     #[error("the agent is unavailable; try again in {0} ms")]
@@ -127,6 +127,29 @@ struct LiveInstance {
     code: u32,
 }
 
+/// The work that an instance runs, as log lines name it. Creating a span formats its fields, which
+/// takes longer than a short call, so the span exists only while a line is written.
+#[derive(Default)]
+pub(crate) struct WorkLabel {
+    agent: String,
+    id: String,
+    /// `None` before the instance's first work item.
+    attempt: Option<u32>,
+}
+
+impl WorkLabel {
+    fn set(&mut self, component: &AgentComponent, work: &Work) {
+        self.agent.clone_from(&component.descriptor().name);
+        self.id.clone_from(&work.id);
+        self.attempt = Some(work.attempt);
+    }
+
+    pub(crate) fn span(&self, trace: TraceId) -> Span {
+        let Some(attempt) = self.attempt else { return Span::none() };
+        tracing::info_span!("agent", name = self.agent, work = self.id, attempt, trace = %trace)
+    }
+}
+
 impl AgentInstance {
     pub(crate) fn new(component: Arc<AgentComponent>, env: Arc<dyn AgentEnv>, seed: u64) -> Self {
         let (seeds, log) = (Rng::new(seed), LogLimit::default());
@@ -156,7 +179,7 @@ impl AgentInstance {
         if self.instance.is_none() {
             let _hold = self.component.shared.hold();
             let timeout = self.env.sleep(timeout_ms);
-            let started = match select(pin!(self.start_instance()), timeout).await {
+            let started = match select(Box::pin(self.start_instance()), timeout).await {
                 Either::Left((started, _late)) => started?,
                 Either::Right(((), _begins)) => {
                     return Err(AgentFault::Start(format!("timed out after {timeout_ms} ms")));
@@ -178,41 +201,33 @@ impl AgentInstance {
         work: Work,
         listener: Option<Listener>,
     ) -> Result<Payload, AgentFault> {
-        let span = tracing::info_span!(
-            "agent",
-            name = self.component.descriptor().name,
-            work = work.id,
-            attempt = work.attempt,
-            trace = %work.trace,
-        );
-        async {
-            tracing::debug!("work begins");
-            let ended = self.handle_in_span(work, listener).await;
-            match &ended {
-                Ok(_answer) => tracing::debug!("work ended"),
-                Err(fault) => tracing::debug!(%fault, "work failed"),
-            }
-            ended
-        }
-        .instrument(span)
-        .await
-    }
-
-    async fn handle_in_span(
-        &mut self,
-        work: Work,
-        listener: Option<Listener>,
-    ) -> Result<Payload, AgentFault> {
         let _hold = self.component.shared.hold();
+        let span = tracing::enabled!(tracing::Level::DEBUG).then(|| {
+            let mut label = WorkLabel::default();
+            label.set(&self.component, &work);
+            label.span(work.trace)
+        });
+        if let Some(span) = &span {
+            span.in_scope(|| tracing::debug!("work begins"));
+        }
         let (kind, deadline_ms) = (work.kind, work.deadline_ms);
-        let deadline = self.env.sleep(deadline_ms);
+        let deadline = match deadline_ms {
+            u64::MAX => Either::Left(std::future::pending()),
+            ms => Either::Right(self.env.sleep(ms)),
+        };
         // Move the instance into the future, so that cancellation drops the store.
         let instance = self.take_instance();
-        let answer = match select(pin!(self.work(instance, work, listener)), deadline).await {
-            Either::Left((answer, _deadline)) => answer?,
-            Either::Right(((), _work)) => return Err(AgentFault::Deadline(deadline_ms)),
+        let ended = match select(pin!(self.work(instance, work, listener)), deadline).await {
+            Either::Left((answer, _deadline)) => answer.and_then(|answer| payload(kind, answer)),
+            Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
         };
-        payload(kind, answer)
+        if let Some(span) = &span {
+            span.in_scope(|| match &ended {
+                Ok(_answer) => tracing::debug!("work ended"),
+                Err(fault) => tracing::debug!(%fault, "work failed"),
+            });
+        }
+        ended
     }
 
     /// Runs the work item, and retains the instance unless it traps.
@@ -224,9 +239,16 @@ impl AgentInstance {
     ) -> Result<working::Payload, AgentFault> {
         let mut instance = match instance {
             Some(instance) => instance,
-            None => self.start_instance().await?,
+            // Boxed, so that the rare instantiation does not enlarge every work item's future.
+            None => Box::pin(self.start_instance()).await?,
         };
-        instance.store.data_mut().start_work(work.kind == WorkKind::Call, work.trace, listener);
+        if let Slice::Time(_) = self.component.shared.limits.slice {
+            // The previous slice may have ended while the instance was idle.
+            instance.store.set_epoch_deadline(1);
+        }
+        let state = instance.store.data_mut();
+        state.start_work(work.kind == WorkKind::Call, work.trace, listener);
+        state.label.set(&self.component, &work);
         let work = to_guest(work);
         let working = instance.agent.quorate_agent_working();
         match working.call_handle(&mut instance.store, &work).await {
@@ -240,6 +262,8 @@ impl AgentInstance {
                 Err(AgentFault::OutOfMemory)
             }
             Err(error) => {
+                let state = instance.store.data();
+                let _span = state.label.span(state.trace).entered();
                 tracing::warn!(reason = reason(&error), "agent trapped; dropping its instance");
                 Err(AgentFault::Trapped(Abort::of(&error).to_string()))
             }
@@ -248,7 +272,7 @@ impl AgentInstance {
 
     /// Takes the instance, or drops it if optimized code is ready. Its memory is only a cache.
     fn take_instance(&mut self) -> Option<LiveInstance> {
-        self.instance.take().filter(|instance| instance.code == self.component.newest().1)
+        self.instance.take().filter(|instance| instance.code == self.component.code_version())
     }
 
     async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {

@@ -93,7 +93,7 @@ impl Session<'_> {
         };
         check_is_agent(component, &bytes)?;
         let name = name.map_or_else(|| declared_name(component, &bytes), Ok)?;
-        Ok((name, self.client.put_blob(bytes).await?.sha256))
+        Ok((name, crate::commands::upload(&self.client, bytes).await?.sha256))
     }
 
     async fn finish(&self, view: DeploymentView, no_wait: bool) -> anyhow::Result<()> {

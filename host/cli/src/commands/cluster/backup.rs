@@ -13,6 +13,7 @@ use crate::args::cluster::BackupArgs;
 use crate::commands::Session;
 use crate::exit::{Exit, fatal};
 use crate::output::Table;
+use crate::output::progress::Progress;
 
 impl Session<'_> {
     pub(crate) async fn backup(&self, args: &BackupArgs) -> anyhow::Result<()> {
@@ -23,10 +24,13 @@ impl Session<'_> {
             return Err(fatal(Exit::Conflict, message, next));
         }
         let part = PartialFile::create(file)?;
+        let progress = Progress::bytes("downloading the backup", None);
         let mut stream = self.client.backup(!args.without_blobs).await?;
         while let Some(chunk) = stream.next().await? {
             (&part.handle).write_all(&chunk).with_context(|| part.failed("write"))?;
+            progress.advance(chunk.len() as u64);
         }
+        progress.describe("verifying the backup");
         part.handle.sync_all().with_context(|| part.failed("sync"))?;
         // Verify the copy on disk before giving it its final name.
         let contents = inspect_backup(&part.path).with_context(|| {
@@ -37,6 +41,7 @@ impl Session<'_> {
             return Err(fatal(Exit::CheckFailed, message, "quorate cluster status"));
         }
         part.persist(file)?;
+        drop(progress);
         self.output.item(&contents, |contents| backup_table(file, contents))?;
         if contents.head.blobs && !contents.missing.is_empty() {
             let message = format!(

@@ -14,6 +14,7 @@ use tokio::runtime::Runtime;
 use crate::args::cluster::{RecoverArgs, RestoreArgs};
 use crate::commands::storage::backup_advice;
 use crate::exit::{Exit, fatal};
+use crate::output::progress::Progress;
 use crate::output::{Output, Table, comma_list, notice, quote};
 
 fn runtime() -> anyhow::Result<Runtime> {
@@ -33,7 +34,9 @@ fn server_config(file: &Path) -> anyhow::Result<NodeConfig> {
 pub(crate) fn restore(args: &RestoreArgs, output: Output) -> anyhow::Result<()> {
     let config = server_config(&args.file)?;
     config.check_initial_voters(&args.file)?;
+    let progress = Progress::spinner("restoring the backup");
     let restored = runtime()?.block_on(restore_dir(&args.backup, &config, args.generation));
+    drop(progress);
     let (reset, contents) = restored.map_err(|error| restore_error(error, args, &config))?;
     output.item(&reset, |reset| {
         let mut table = reset_table(reset);

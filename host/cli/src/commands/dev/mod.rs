@@ -34,6 +34,8 @@ const MONITOR_INTERVAL: Duration = Duration::from_secs(1);
 struct ClusterInfo {
     urls: Vec<String>,
     token: String,
+    /// A link that signs in. The token is in the fragment, which a browser sends to no server.
+    dashboard: String,
     data: PathBuf,
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<PathBuf>,
@@ -187,8 +189,11 @@ fn print_info(
     guard: Option<&ContextGuard>,
     output: Output,
 ) -> anyhow::Result<()> {
+    let urls = cluster.urls();
+    let secret: String = form_urlencoded::byte_serialize(cluster.token().as_bytes()).collect();
     let info = ClusterInfo {
-        urls: cluster.urls(),
+        dashboard: format!("{}/ui/#token={secret}", urls.first().map_or("", String::as_str)),
+        urls,
         token: cluster.token().to_owned(),
         data: cluster.dir().to_owned(),
         context: guard.map(|guard| guard.path.clone()),
@@ -212,6 +217,7 @@ fn print_info(
             format!("token  {}", info.token),
             format!("{saved} In another terminal, try:"),
             "  quorate cluster status".to_owned(),
+            format!("Dashboard: {}", info.dashboard),
             "Press Ctrl-C to stop.".to_owned(),
         ]
     })

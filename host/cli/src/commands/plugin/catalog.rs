@@ -50,7 +50,7 @@ pub(super) async fn push(client: &Client, file: &Path, output: Output) -> anyhow
         return Err(fatal(Exit::Conflict, message, sign(&manifest.name)));
     }
     let size = u64::try_from(component.len())?;
-    let stored = client.put_blob(component.into()).await?;
+    let stored = crate::commands::upload(client, component.into()).await?;
     let (name, version, publisher) = (manifest.name, manifest.version, manifest.publisher);
     let release = Release { name, version, publisher, digest: stored.sha256, size };
     client.change_registry(&RegistryChange::Add(release.clone())).await?;

@@ -15,6 +15,7 @@ use serde::Serialize;
 use crate::args::plugin::CheckArgs;
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
+use crate::output::progress::Progress;
 use crate::output::{Output, Table};
 use crate::plugin::read;
 
@@ -30,6 +31,7 @@ pub(super) fn run(args: &CheckArgs, launch: &Launch, output: Output) -> anyhow::
     let component = read(&args.file)?;
     let world = world_of(&component)
         .map_err(|error| fatal(Exit::CheckFailed, format!("{file}: {error}"), ""))?;
+    let progress = Progress::spinner(&format!("checking {file}"));
     let mut checks = match world {
         World::Balancer => check_balancer(&component, args.config.as_bytes())?,
         World::Failure => check_failure(&component, args.config.as_bytes())?,
@@ -42,12 +44,14 @@ pub(super) fn run(args: &CheckArgs, launch: &Launch, output: Output) -> anyhow::
         }
     };
     if world != World::Agent && checks.iter().all(|check| check.passed) {
+        progress.describe("comparing the choices of separate processes");
         checks.push(check_nodes(&component, || {
             let mut node = launch.command()?;
             node.args(["node", "answer", &args.config]);
             Ok(node)
         }));
     }
+    drop(progress);
     let failed = checks.iter().filter(|check| !check.passed).count();
     let digest = Digest::of(&component);
     output.list(&CheckReport { passed: failed == 0, digest, checks: &checks }, &checks, rows)?;

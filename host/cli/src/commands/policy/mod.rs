@@ -22,6 +22,7 @@ use super::{Session, consistency};
 use crate::args::policy::{ApplyArgs, PolicyCommand, SLOT_BALANCER, SLOT_FAILURE};
 use crate::args::value::millis;
 use crate::exit::{Exit, fatal};
+use crate::output::progress::Progress;
 use crate::output::{Table, notice, quote};
 use crate::plugin::project::{is_component, try_component_of};
 use crate::plugin::{self, PluginRef};
@@ -135,11 +136,13 @@ impl Session<'_> {
         let builtin =
             if let PolicySource::Builtin(name) = &source { Some(name.clone()) } else { None };
         let before = self.find_slot(&args.slot).await?.map(|policy| policy.epoch);
+        let progress = Progress::spinner("uploading and compiling the policy");
         let applied = self.client.apply_policy(&args.slot, source, terms);
         let policy = match with_hint(applied, async { notice(COMPILING) }).await {
             Ok(policy) => policy,
             Err(error) => return Err(self.explain_unknown(builtin, &args.slot, error).await),
         };
+        drop(progress);
         let staged = policy.rollout.as_ref().is_some_and(|rollout| rollout.epoch != policy.epoch);
         if before == Some(policy.epoch) && !staged {
             let (name, slot) = (&policy.name, &policy.slot);
@@ -323,7 +326,7 @@ fn step_text(step: &Step) -> String {
 }
 
 fn steps(history: &[Step], versions: &Versions) -> Table {
-    let mut table = Table::new(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "NOTE"]);
+    let mut table = Table::new(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "TIME", "NOTE"]);
     for step in history {
         let turn = step_text(step);
         let turn = turn.rsplit(") ").next().unwrap_or_default().to_owned();
@@ -333,6 +336,7 @@ fn steps(history: &[Step], versions: &Versions) -> Table {
             versions.label(&step.name, step.digest),
             step.digest.short(),
             turn,
+            super::time_text(step.at),
             step.note.clone(),
         ]);
     }

@@ -18,6 +18,7 @@ use serde::Serialize;
 use crate::args::sim::{SimBugsArgs, SimCommand, SimPlanArgs, SimReplayArgs, SimRunArgs};
 use crate::exit::{Exit, fatal};
 use crate::launch::Launch;
+use crate::output::progress::Progress;
 use crate::output::{Output, notice_lines};
 
 const THREADS: usize = 2;
@@ -133,7 +134,15 @@ fn plan(args: &SimPlanArgs, faults: &Faults) -> anyhow::Result<Plan> {
 
 fn run_seeds(args: &SimRunArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
     let budget = Budget { wall: args.minutes, threads: THREADS };
-    let summary = run_batch(args.seeds.0.clone(), plan, budget, |_| false);
+    let seeds = args.seeds.0.clone();
+    // With a time limit, the range is only an upper bound.
+    let total = args.minutes.is_none().then(|| seeds.end - seeds.start);
+    let progress = Progress::steps("simulating seeds", total);
+    let summary = run_batch(seeds, plan, budget, |so_far| {
+        progress.set(so_far.seeds);
+        false
+    });
+    drop(progress);
     summary.failed.iter().for_each(|failure| notice_lines(failure.to_string().lines()));
     output.emit_lines(&run_report(&summary), |_| lines(&summary))?;
     if summary.seeds == 0 {
@@ -185,12 +194,16 @@ fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
         args.names.is_empty() || args.names.iter().any(|name| name.eq_ignore_ascii_case(bug.name))
     };
     let (mut missed, mut recorded) = (Vec::new(), String::new());
+    let total = BUGS.iter().filter(is_selected).count() as u64;
+    let progress = Progress::steps("searching", Some(total));
     for bug in &BUGS {
         if !is_selected(&bug) {
             recorded.extend(bug.seed().map(|seed| format!("{} {seed}\n", bug.name)));
             continue;
         }
+        progress.describe(bug.name);
         let found = bug.find_seed(args.seeds, THREADS);
+        progress.advance(1);
         let seed = found.as_ref().map(|found| found.seed).or_else(|| bug.seed());
         recorded.extend(seed.map(|seed| format!("{} {seed}\n", bug.name)));
         if found.is_none() {
@@ -223,6 +236,7 @@ fn find_bugs(args: &SimBugsArgs, output: Output) -> anyhow::Result<()> {
 }
 
 fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Result<()> {
+    let progress = Progress::spinner(&format!("replaying seed {}", args.seed));
     let (mut outcome, trace) = replay(args.seed, plan);
     // The failure may be nondeterminism, which only a second run reveals.
     outcome.compare(&run_seed(args.seed, plan));
@@ -231,8 +245,10 @@ fn replay_seed(args: &SimReplayArgs, plan: &Plan, output: Output) -> anyhow::Res
     let lasted = lasted.as_secs_f64();
     let failure = violations.join("; ");
     let shrinks = plan.only.is_none() && !failure.is_empty();
+    progress.describe("shrinking the fault schedule");
     let shrunk =
         if shrinks { shrink(seed, plan, SHRINK_TIMEOUT).map(Schedule::from) } else { None };
+    drop(progress);
     let report = ReplayReport {
         commit: COMMIT,
         seed,

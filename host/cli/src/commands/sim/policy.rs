@@ -16,6 +16,7 @@ use quorate_types::text::error_chain;
 
 use crate::args::sim::{SimPolicyArgs, SimSlot};
 use crate::exit::{Exit, fatal};
+use crate::output::progress::Progress;
 use crate::output::{Output, Table};
 use crate::plugin::project::try_component_of;
 
@@ -154,6 +155,7 @@ pub(super) fn run_all<P: ?Sized, R: Send>(
     run: impl Fn(&ComparedPolicy<P>) -> Result<R, RunError> + Sync,
 ) -> anyhow::Result<Vec<R>> {
     let (next, results) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+    let progress = Progress::steps(&format!("simulating {scenario}"), Some(policies.len() as u64));
     let work = || {
         while let Some(policy) = policies.get(next.fetch_add(1, Ordering::Relaxed)) {
             let result = run(policy).map_err(|error| {
@@ -161,6 +163,7 @@ pub(super) fn run_all<P: ?Sized, R: Send>(
                 fatal(Exit::CheckFailed, message, "see docs/plugins.md for the policy's contract")
             });
             results.lock().push(result);
+            progress.advance(1);
         }
     };
     std::thread::scope(|scope| {

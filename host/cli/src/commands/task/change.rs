@@ -1,5 +1,7 @@
 //! `quorate task retry` and `quorate task rm`, by id or by filter.
 
+use quorate_types::queue::TaskQuery;
+use quorate_types::service::TaskFilter;
 use quorate_types::{TaskId, TaskState};
 use serde_json::json;
 
@@ -32,11 +34,17 @@ impl Session<'_> {
         if !selection.ids.is_empty() {
             return self.change_each(change, &selection.ids).await;
         }
-        let (namespace, queue) = (self.global.namespace(), selection.queue.as_deref());
-        let state = selection.state.map(TaskState::from);
+        let filter = TaskFilter {
+            namespace: self.global.namespace().to_owned(),
+            state: selection.state.map(TaskState::from),
+            queue: selection.queue.clone(),
+            ..TaskFilter::default()
+        };
+        let (labels, capabilities) = (selection.labels.clone(), selection.capabilities.clone());
+        let query = TaskQuery { labels, capabilities, ..filter.into() };
         let counts = match change {
-            Change::Retry => self.client.retry_tasks(namespace, state, queue).await?,
-            Change::Remove => self.client.remove_tasks(namespace, state, queue).await?,
+            Change::Retry => self.client.retry_matching(&query).await?,
+            Change::Remove => self.client.remove_matching(&query).await?,
         };
         let tasks = if counts.count == 1 { "task" } else { "tasks" };
         self.output

@@ -1,29 +1,25 @@
 //! `quorate task`: submits, lists, inspects, watches, cancels, retries and removes tasks.
 
 mod change;
+mod submit;
 mod why;
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::time::Duration;
 
-use anyhow::Context as _;
-use bytes::Bytes;
-use quorate_types::http::TaskInput;
-use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::progress::Progress;
+use quorate_types::queue::TaskQuery;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Payload;
-use quorate_types::view::{Submitted, TaskView};
-use quorate_types::{TaskId, TaskSpec, TaskState};
+use quorate_types::view::TaskView;
+use quorate_types::{TaskId, TaskState};
 use serde::Serialize;
 
 use self::change::Change;
 use super::wait_hint::with_hint;
-use super::{Session, consistency, content, or_dash, time_text, warn_of_capabilities};
-use crate::args::task::{SubmitArgs, TaskCommand, TaskLsArgs};
+use super::{Session, consistency, now, or_dash, time_text};
+use crate::args::task::{TaskCommand, TaskLsArgs};
 use crate::exit::{Exit, fatal};
-use crate::input;
-use crate::output::{Table, notice, warn};
+use crate::output::{Table, notice};
 
 #[derive(Serialize)]
 struct Cancelled {
@@ -75,77 +71,12 @@ impl Session<'_> {
         }
     }
 
-    async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
-        let (spec, counts_lost) = match &args.spec {
-            Some(path) => self.spec_from_file(path)?,
-            None => (self.spec_from_flags(args).await?, false),
-        };
-        warn_of_capabilities(&spec.capabilities);
-        let submitted: Submitted = self.client.submit_counting_lost(spec, counts_lost).await?;
-        if !args.wait {
-            return self.output.emit(&submitted, |submitted| submitted.id.to_string());
-        }
-        notice(&format!("{} submitted", submitted.id));
-        self.watch(submitted.id).await
-    }
-
-    /// Also returns whether the file sets `retry.attempts_max`.
-    fn spec_from_file(&self, path: &Path) -> anyhow::Result<(TaskSpec, bool)> {
-        let invalid = |message| fatal(Exit::Usage, message, "quorate task submit --help");
-        let written: TaskInput = input::json(path, "task spec")?.map_err(invalid)?;
-        let mut namespace = self.global.given_namespace();
-        if let Some((given, own)) = namespace.zip(written.namespace()).filter(|(a, b)| a != b) {
-            let file = format!("{} names namespace `{own}`", path.display());
-            if self.global.is_flag("namespace") {
-                let message = format!("{file}, but --namespace is `{given}`");
-                return Err(fatal(Exit::Usage, message, "remove one of them"));
-            }
-            warn(format!("{file}, which overrides QUORATE_NAMESPACE=`{given}`"));
-            namespace = None;
-        }
-        let sets_attempts_max = written.sets_attempts_max();
-        let spec = written.into_spec(namespace).map_err(|error| invalid(error.to_string()))?;
-        Ok((spec, sets_attempts_max))
-    }
-
     async fn check_task_namespace(&self, id: TaskId, stale: bool) -> anyhow::Result<()> {
         if !self.global.is_flag("namespace") {
             return Ok(());
         }
         let task = self.client.task(id, consistency(stale)).await?.task;
         self.check_namespace(id, &task.spec.namespace)
-    }
-
-    async fn spec_from_flags(&self, args: &SubmitArgs) -> anyhow::Result<TaskSpec> {
-        let mut labels = BTreeMap::new();
-        for (name, value) in &args.labels {
-            if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
-                warn(format!("label `{name}` is given twice; the last value is used"));
-            }
-        }
-        let input = content(args.input.as_deref(), args.file.as_deref())?;
-        Ok(TaskSpec {
-            namespace: self.global.namespace().to_owned(),
-            queue: args.queue.clone(),
-            capabilities: args.capabilities.clone(),
-            content_type: args.content_type.clone(),
-            input: self.payload(input).await?,
-            priority: args.priority,
-            idempotency_key: args.key.clone(),
-            labels,
-            deterministic: args.deterministic,
-            liars_max: args.byzantine,
-            ..TaskSpec::default()
-        })
-    }
-
-    /// Inlines small content. Larger content is stored as a blob before the task refers to it.
-    async fn payload(&self, content: Bytes) -> anyhow::Result<Payload> {
-        if content.len() <= INLINE_BYTES_MAX {
-            return Ok(Payload::Inline(content));
-        }
-        let stored = self.client.put_blob(content).await.context("cannot store the input")?;
-        Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
     }
 
     async fn list(&self, args: &TaskLsArgs) -> anyhow::Result<()> {
@@ -156,9 +87,11 @@ impl Session<'_> {
             cursor: args.cursor.clone(),
             limit: args.limit,
         };
-        let page = self.client.tasks(&filter, consistency(args.stale)).await?;
+        let (labels, capabilities) = (args.labels.clone(), args.capabilities.clone());
+        let query = TaskQuery { filter, labels, capabilities, newest_first: args.newest };
+        let page = self.client.find_tasks(&query, consistency(args.stale)).await?;
         self.output.list(&page, &page.tasks, rows)?;
-        if !self.output.is_json() {
+        if !self.output.is_json() && !page.counts.is_empty() {
             let counts = page.counts.iter().map(|(state, count)| format!("{count} {state}"));
             notice(&format!("in this namespace: {}", counts.collect::<Vec<_>>().join(", ")));
         }
@@ -200,7 +133,16 @@ fn line(task: &TaskView) -> String {
 }
 
 fn rows(tasks: &[TaskView]) -> Table {
-    let mut table = Table::new(&["ID", "STATE", "QUEUE", "CAPABILITIES", "ATTEMPTS", "AGENT"]);
+    let mut table = Table::new(&[
+        "ID",
+        "STATE",
+        "QUEUE",
+        "CAPABILITIES",
+        "ATTEMPTS",
+        "AGENT",
+        "CREATED",
+        "ELAPSED",
+    ]);
     for task in tasks {
         table.row([
             task.id.to_string(),
@@ -209,6 +151,8 @@ fn rows(tasks: &[TaskView]) -> Table {
             task.spec.capabilities.join(","),
             task.attempts.to_string(),
             or_dash(task.lease.as_ref().map(|lease| lease.agent)),
+            time_text(task.created),
+            duration_text(task.finished.unwrap_or_else(now).since(task.created)),
         ]);
     }
     table
@@ -223,7 +167,13 @@ fn fields(task: &TaskView) -> Table {
     table.field("capabilities", task.spec.capabilities.join(", "));
     table.field("input", payload_text(&task.spec.input));
     table.field("priority", task.spec.priority);
-    for (name, time) in [("not before", task.spec.not_before), ("deadline", task.spec.deadline)] {
+    let times = [
+        ("created", Some(task.created)),
+        ("not before", task.spec.not_before),
+        ("deadline", task.spec.deadline),
+        ("finished", task.finished),
+    ];
+    for (name, time) in times {
         if let Some(time) = time {
             table.field(name, time_text(time));
         }
@@ -252,7 +202,18 @@ fn fields(task: &TaskView) -> Table {
     table
 }
 
-fn payload_text(payload: &Payload) -> String {
+/// A duration as one word, in its two largest units.
+pub(super) fn duration_text(duration: Duration) -> String {
+    match duration.as_secs() {
+        0 => format!("{}ms", duration.as_millis()),
+        seconds @ 1..60 => format!("{seconds}.{}s", duration.subsec_millis() / 100),
+        seconds @ 60..3_600 => format!("{}m{}s", seconds / 60, seconds % 60),
+        seconds @ 3_600..86_400 => format!("{}h{}m", seconds / 3_600, seconds / 60 % 60),
+        seconds => format!("{}d{}h", seconds / 86_400, seconds / 3_600 % 24),
+    }
+}
+
+pub(super) fn payload_text(payload: &Payload) -> String {
     const LINE_MAX: usize = 120;
     match payload {
         Payload::Blob { digest, size } => format!("blob {digest} of {size} B"),

@@ -3,7 +3,7 @@
 use quorate_types::recovery::{Recovery, TaskExplanation};
 use quorate_types::view::Decision;
 
-use crate::commands::or_dash;
+use crate::commands::{or_dash, time_text};
 use crate::output::Table;
 
 pub(super) fn table(why: &TaskExplanation) -> Table {
@@ -16,6 +16,7 @@ pub(super) fn table(why: &TaskExplanation) -> Table {
         "IN FLIGHT",
         "LATENCY US",
         "SUCCESS",
+        "LEASED AT",
         "OUTCOME",
     ]);
     let attempts = || (1_u32..).zip(&why.history.decisions);
@@ -50,7 +51,7 @@ fn recovery_text(recovery: &Recovery) -> String {
     format!("failure policy {policy} (epoch {epoch}{by}) decided: {actions}; {effect}{avoiding}")
 }
 
-fn cells(attempt: u32, decision: &Decision) -> [String; 9] {
+fn cells(attempt: u32, decision: &Decision) -> [String; 10] {
     let by = if decision.fallback { " (fallback)" } else { "" };
     let load = &decision.reading;
     [
@@ -62,6 +63,7 @@ fn cells(attempt: u32, decision: &Decision) -> [String; 9] {
         load.in_flight.to_string(),
         load.latency_us.to_string(),
         format!("{} %", load.success_ppm / 10_000),
+        time_text(decision.at),
         or_dash(decision.ended.as_ref()),
     ]
 }

@@ -380,9 +380,9 @@ fn equivocator_is_accused_at_once() {
     let [one, other] = [b"one", b"two"].map(|value| Some(Digest::of(value)));
     let mut member = Member::new(0);
     member.receive_vote(1, 0, Step::Prevote, one);
-    assert_eq!(member.faulty(), []);
+    assert!(member.faulty().is_empty());
     member.receive_vote(1, 0, Step::Prevote, one);
-    assert_eq!(member.faulty(), [], "a duplicate is not equivocation");
+    assert!(member.faulty().is_empty(), "a duplicate is not equivocation");
     member.receive_vote(1, 0, Step::Prevote, other);
     assert_eq!(member.faulty(), [1]);
     // The conflicting vote may also be relayed by another member.

@@ -7,7 +7,7 @@ use quorate_policy::failure::Cause;
 use quorate_policy::failure::guard::{CALL_ATTEMPTS_MAX, Next};
 use quorate_types::{CallId, NodeId, RequestError, Time};
 
-use super::{BUSY_WAIT, Call, CallCtx, Calls, Target};
+use super::{BUSY_WAIT, Call, CallCtx, Calls, Target, pool_busy};
 use crate::failure::{FailedAttempt, Member, Planned, Subject};
 
 impl Call {
@@ -94,7 +94,10 @@ impl Calls {
     /// Continues a call whose delay is over.
     pub(super) fn resume(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
         let Some(call) = self.calls.get_mut(&id) else { return };
-        call.refused_by.clear();
+        let was_refused = !std::mem::take(&mut call.refused_by).is_empty();
+        if was_refused && call.current.is_none() {
+            return self.backlog.push(now, &call.wanted, id, call.started_at);
+        }
         if let Some(next) = call.after_wait.take()
             && let Some(target) = self.abandon(now, id, Outcome::Timeout)
         {
@@ -142,8 +145,8 @@ impl Calls {
             // Less time is left than a retry needs, so the call is about to time out.
             Next::GiveUp if call.deadline <= now + BUSY_WAIT => {}
             Next::GiveUp => {
-                let what = format!("the queue of every agent with {}", call.wanted);
-                self.finish(now, id, Err(RequestError::Busy { what, retry_after_ms: 50 }), cx);
+                let busy = pool_busy(&call.wanted, 50);
+                self.finish(now, id, Err(busy), cx);
             }
         }
     }

@@ -63,6 +63,7 @@ fn spec(idempotent: bool) -> CallSpec {
         deadline_ms: 1_000,
         idempotent,
         trace: TraceId::default(),
+        parent: None,
         key: None,
         broadcast: None,
     }

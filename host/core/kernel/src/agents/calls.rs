@@ -19,6 +19,7 @@ use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::Ctx;
 use crate::frame::{CallFrame, CallUpdate};
 use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
+use crate::routing::compact::FEATURE_LEVEL_COMPACT_CALLS;
 
 /// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
 pub(super) const QUEUED_PER_SLOT: u32 = 3;
@@ -41,6 +42,19 @@ impl CallKey {
         let Self { from, call, attempt } = self;
         cx.send_call(from, CallFrame::Update { call, attempt, update });
     }
+
+    /// Sends the rest of a reply, of which `sent_bytes` were streamed, and then its end.
+    pub(super) fn send_reply(self, cx: &mut Ctx<'_>, sent_bytes: u64, mut rest: Bytes) {
+        let total = sent_bytes + u64::try_from(rest.len()).unwrap_or(u64::MAX);
+        while !rest.is_empty() {
+            if rest.len() <= CALL_BYTES_MAX && cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {
+                let last = CallFrame::LastChunk(self.call, self.attempt, total, rest);
+                return cx.send_call(self.from, last);
+            }
+            self.send(cx, CallUpdate::Chunk(rest.split_to(rest.len().min(CALL_BYTES_MAX))));
+        }
+        self.send(cx, CallUpdate::Done(total));
+    }
 }
 
 #[derive(Debug)]
@@ -57,7 +71,8 @@ struct HostedCall {
 
 #[derive(Debug, Default)]
 pub(super) struct HostedCalls {
-    table: BTreeMap<WorkId, HostedCall>,
+    /// Boxed, because removing the oldest call moves the others in its tree node.
+    table: BTreeMap<WorkId, Box<HostedCall>>,
     by_key: BTreeMap<CallKey, WorkId>,
     deadlines: Deadlines<WorkId>,
     redeliveries: Deadlines<WorkId>,
@@ -123,13 +138,14 @@ impl Agents {
             content_type: spec.content_type,
             input: Payload::Inline(spec.body),
             trace: spec.trace,
+            parent: spec.parent,
             role: standby::role_of(cx, agent),
         };
         let (work, received_at, deadline) =
             (self.next_work_id(), cx.now.mono, cx.now.mono + timeout);
         cx.emit(Effect::StartWork(work, Box::new(order.clone())));
         let call = HostedCall { key, order, received_at, deadline, started: false, sent_bytes: 0 };
-        self.calls.table.insert(work, call);
+        self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);
         self.calls.deadlines.set(work, deadline);
     }
@@ -153,7 +169,7 @@ impl Agents {
     /// because they enforce the same deadline with their own clocks.
     pub(crate) fn tick_calls(&mut self, cx: &mut Ctx<'_>) {
         while let Some(work) = self.calls.redeliveries.pop_expired(cx.now.mono) {
-            let Some(HostedCall { order, .. }) = self.calls.table.get(&work) else { continue };
+            let Some(order) = self.calls.table.get(&work).map(|call| &call.order) else { continue };
             let version =
                 self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
             cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
@@ -168,7 +184,7 @@ impl Agents {
         cx.emit(Effect::CancelWork(work));
     }
 
-    fn remove_call(&mut self, work: WorkId) -> Option<HostedCall> {
+    fn remove_call(&mut self, work: WorkId) -> Option<Box<HostedCall>> {
         let call = self.calls.table.remove(&work)?;
         self.calls.by_key.remove(&call.key);
         self.calls.deadlines.cancel(work);
@@ -185,7 +201,7 @@ impl Agents {
             return;
         }
         let Some(call) = self.remove_call(work) else { return };
-        let HostedCall { key, order, received_at, started, sent_bytes, .. } = call;
+        let HostedCall { key, order, received_at, started, sent_bytes, .. } = *call;
         if !started && delay.is_some() {
             // This node is overloaded, but another may not be.
             return key.send(cx, CallUpdate::Busy);
@@ -193,13 +209,7 @@ impl Agents {
         self.hosted.record(order.agent, now.since(received_at), result.is_ok());
         self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
         let last = match result {
-            Ok(Payload::Inline(mut rest)) => {
-                let total = sent_bytes + u64::try_from(rest.len()).unwrap_or(u64::MAX);
-                while !rest.is_empty() {
-                    key.send(cx, CallUpdate::Chunk(rest.split_to(rest.len().min(CALL_BYTES_MAX))));
-                }
-                CallUpdate::Done(total)
-            }
+            Ok(Payload::Inline(rest)) => return key.send_reply(cx, sent_bytes, rest),
             Ok(Payload::Blob { digest, .. }) => CallUpdate::Failed(format!(
                 "a call's reply must be inline, but it is blob {digest}"
             )),

@@ -6,6 +6,9 @@
 //! If that response is lost, the worker's heartbeats renew a lease that it does not know about. So
 //! a poll may list the leases that the worker holds, and any that stay missing are redelivered.
 //!
+//! An exchange polls while its results are on their way, and offers their slots. The results reach
+//! the leader first, so they and the next leases can share an entry.
+//!
 //! Shards commit their assignments separately. So a poll that could take more is not answered
 //! while a task that ranks ahead of its leases is still being assigned.
 
@@ -24,7 +27,7 @@ use super::running_tasks::LeaseKey;
 use super::{Agents, send_to_shard_leaders};
 use crate::context::{Ctx, registration_ended};
 use crate::frame::ControlFrame;
-use crate::message::PendingId;
+use crate::message::{PendingId, ToRequests};
 
 /// Offers are repeated at this interval. The leader drops one after three intervals.
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
@@ -52,6 +55,33 @@ pub(crate) struct Poll {
     pub(crate) holding: Option<Vec<Token>>,
     /// The calls whose cancellation ends the poll.
     pub(crate) running: Vec<WorkerCallId>,
+    /// The leases whose results are on their way to the log.
+    pub(crate) reported: Vec<LeaseKey>,
+    pub(crate) catch_up: CatchUp,
+}
+
+/// The read barrier without which a short poll could end before this node knows of a ready task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CatchUp {
+    /// The barrier starts at this time, unless the poll has its work by then.
+    At(Time),
+    Running,
+    /// The barrier has ended, or the poll needs none.
+    Done,
+}
+
+impl Poll {
+    fn due(&self) -> Time {
+        if let CatchUp::At(at) = self.catch_up { at.min(self.until) } else { self.until }
+    }
+
+    /// Whether a task is ready for the worker, or a result that would free a slot is on its way.
+    fn expects_lease(&self, cx: &Ctx<'_>) -> bool {
+        let is_held = |(task, token): &LeaseKey| {
+            cx.view.lease(*task).is_some_and(|lease| lease.token == *token)
+        };
+        next_tasks(cx, self.agent).next().is_some() || self.reported.iter().any(is_held)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -62,6 +92,8 @@ struct Worker {
     delivered: BTreeSet<LeaseKey>,
     /// Delivered leases that the last poll did not list, and when to redeliver each.
     missing: BTreeMap<LeaseKey, Time>,
+    /// The last offer less the leases granted since, as the leaders count it too.
+    offered: u32,
 }
 
 impl Worker {
@@ -77,6 +109,15 @@ impl Worker {
         for lease in self.delivered.iter().filter(|lease| !holds(lease)) {
             self.missing.entry(*lease).or_insert(now + REDELIVERY_DELAY);
         }
+    }
+
+    /// The number of leases that take a slot: all but those whose results are on their way.
+    fn slots_taken(&self, cx: &Ctx<'_>, agent: AgentId) -> usize {
+        let reported: BTreeSet<_> = self.polls.iter().flat_map(|poll| &poll.reported).collect();
+        if reported.is_empty() {
+            return cx.view.leases_count(agent);
+        }
+        cx.view.leases_of(agent).filter(|one| !reported.contains(&(one.task, one.token))).count()
     }
 
     fn requeue_missing(&mut self, now: Time) {
@@ -139,6 +180,44 @@ impl Workers {
         Some((agent, worker.incarnation))
     }
 
+    fn poll_mut(&mut self, id: PendingId) -> Option<&mut Poll> {
+        let worker = self.table.get_mut(self.polls.get(&id)?)?;
+        worker.polls.iter_mut().find(|poll| poll.id == id)
+    }
+
+    /// The time at which to look at an unanswered poll again, or `None` if it ends now.
+    fn next_check(&mut self, cx: &mut Ctx<'_>, id: PendingId) -> Option<Time> {
+        let (now, is_unconfirmed) = (cx.now.mono, self.call_polls.is_unconfirmed(id));
+        let poll = self.poll_mut(id)?;
+        if matches!(poll.catch_up, CatchUp::At(_)) && poll.due() <= now {
+            poll.catch_up = CatchUp::Running;
+            cx.post(ToRequests::CatchUpPoll(id));
+        }
+        if now < poll.due() {
+            return Some(poll.due());
+        }
+        let is_unsure = is_unconfirmed || poll.catch_up == CatchUp::Running;
+        let stays = now < poll.extended_until && (is_unsure || poll.expects_lease(cx));
+        stays.then(|| now + RECHECK_INTERVAL)
+    }
+
+    pub(super) fn on_caught_up(&mut self, id: PendingId) {
+        let Some(poll) = self.poll_mut(id) else { return };
+        poll.catch_up = CatchUp::Done;
+        let agent = poll.agent;
+        self.granted.insert(agent);
+        self.poll_deadlines.set(id, Time::ZERO);
+    }
+
+    /// Makes a poll one that does not wait, and withdraws the slots of its reported leases.
+    pub(super) fn end_wait(&mut self, now: Time, id: PendingId) {
+        let Some(poll) = self.poll_mut(id) else { return };
+        (poll.until, poll.reported) = (now, Vec::new());
+        let agent = poll.agent;
+        self.changed.insert(agent);
+        self.poll_deadlines.set(id, now);
+    }
+
     /// Queues a lease for delivery at the end of the step, unless the worker is not here or has it.
     pub(super) fn on_lease_granted(
         &mut self,
@@ -151,6 +230,7 @@ impl Workers {
             && !worker.delivered.contains(&lease)
         {
             worker.undelivered.insert(lease);
+            worker.offered = worker.offered.saturating_sub(1);
             self.granted.insert(agent);
         }
     }
@@ -163,6 +243,10 @@ impl Workers {
         if !worker.polls.is_empty() {
             // The freed slot joins the worker's offer.
             self.changed.insert(agent);
+        }
+        // A poll may have stayed open only for this result.
+        for poll in worker.polls.iter().filter(|poll| !poll.reported.is_empty()) {
+            self.poll_deadlines.set(poll.id, Time::ZERO);
         }
         if worker.is_idle() && !self.changed.contains(&agent) && !self.call_polls.was_served(agent)
         {
@@ -178,7 +262,8 @@ impl Workers {
     ) -> Option<(PendingId, Vec<LeaseGrant>)> {
         let lingering_until = self.lingering.remove(&agent);
         let worker = self.table.get_mut(&agent).filter(|worker| !worker.undelivered.is_empty())?;
-        let (now, poll) = (cx.now.mono, worker.polls.front()?);
+        let poll = worker.polls.front().filter(|poll| poll.catch_up != CatchUp::Running)?;
+        let now = cx.now.mono;
         let mut leases = Vec::new();
         // The view may be ahead of the event that ends a lease.
         worker.undelivered.retain(|&(task, token)| {
@@ -213,7 +298,7 @@ impl Workers {
 }
 
 impl Agents {
-    pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, poll: Poll) {
+    pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, mut poll: Poll) {
         let Poll { agent, incarnation, .. } = poll;
         self.liveness.on_contact(cx, agent, incarnation);
         let first_seen = || {
@@ -227,14 +312,24 @@ impl Agents {
         if worker.incarnation != incarnation {
             *worker = first_seen();
         }
+        for lease in &poll.reported {
+            // Another node has delivered it.
+            worker.delivered.extend(worker.undelivered.take(lease));
+        }
         if let Some(holding) = &poll.holding {
             worker.find_missing(cx.now.mono, holding);
         }
-        self.workers.call_polls.open(cx, &poll, || next_tasks(cx, agent).next().is_some());
+        if matches!(poll.catch_up, CatchUp::At(_)) && !worker.undelivered.is_empty() {
+            // Another node may have delivered these leases, and they may have ended since.
+            poll.catch_up = CatchUp::Running;
+            cx.post(ToRequests::CatchUpPoll(poll.id));
+        }
+        self.workers.call_polls.open(cx, &poll, || poll.expects_lease(cx));
         self.workers.polls.insert(poll.id, agent);
-        self.workers.poll_deadlines.set(poll.id, poll.until.min(cx.now.mono + POLL_WAIT_MAX));
+        let until = poll.until.min(cx.now.mono + POLL_WAIT_MAX);
+        self.workers.poll_deadlines.set(poll.id, poll.due().min(until));
         self.workers.changed.insert(agent);
-        worker.polls.push_back(Poll { max: poll.max.clamp(1, slots_of(cx, agent)), ..poll });
+        worker.polls.push_back(Poll { max: poll.max.clamp(1, slots_of(cx, agent)), until, ..poll });
         self.answer_polls(cx, agent);
     }
 
@@ -279,17 +374,9 @@ impl Agents {
             self.answer_polls(cx, agent);
         }
         while let Some(id) = self.workers.poll_deadlines.pop_expired(now) {
-            let worker =
-                self.workers.polls.get(&id).and_then(|agent| self.workers.table.get(agent));
-            let poll = worker.and_then(|worker| worker.polls.iter().find(|poll| poll.id == id));
-            if poll.is_some_and(|poll| {
-                now < poll.extended_until
-                    && (self.workers.call_polls.is_unconfirmed(id)
-                        || next_tasks(cx, poll.agent).next().is_some())
-            }) {
-                self.workers.poll_deadlines.set(id, now + RECHECK_INTERVAL);
-            } else {
-                self.answer_poll(cx, id, Vec::new());
+            match self.workers.next_check(cx, id) {
+                Some(at) => self.workers.poll_deadlines.set(id, at),
+                None => self.answer_poll(cx, id, Vec::new()),
             }
         }
         self.workers.call_polls.flush(cx);
@@ -347,15 +434,20 @@ impl Agents {
             self.workers.changed.extend(self.workers.polls.values());
         }
         for agent in std::mem::take(&mut self.workers.changed) {
-            let Some(worker) = self.workers.table.get(&agent) else { continue };
+            let Some(worker) = self.workers.table.get_mut(&agent) else { continue };
             let wanted = worker.polls.iter().fold(0, |sum: u32, poll| sum.saturating_add(poll.max));
             // Several polls together must not exceed the worker's slots either.
-            let held = u32::try_from(cx.view.leases_count(agent)).unwrap_or(u32::MAX);
+            let held = u32::try_from(worker.slots_taken(cx, agent)).unwrap_or(u32::MAX);
             let waiting = u32::try_from(worker.undelivered.len()).unwrap_or(u32::MAX);
             let open = wanted.saturating_sub(waiting).min(slots_of(cx, agent).saturating_sub(held));
-            let as_of = cx.state.applied.iter().map(|(group, index)| (*group, *index)).collect();
-            let incarnation = worker.incarnation;
-            send_to_shard_leaders(cx, &ControlFrame::Offer { agent, incarnation, open, as_of });
+            // An offer that is used up needs no withdrawal, except that the leaders of several
+            // shards catch up only before an offer that replaces none.
+            let left = std::mem::replace(&mut worker.offered, open);
+            if open > 0 || left > 0 || cx.config.layout != ShardLayout::ONE {
+                let as_of = cx.state.applied.iter().map(|(group, at)| (*group, *at)).collect();
+                let incarnation = worker.incarnation;
+                send_to_shard_leaders(cx, &ControlFrame::Offer { agent, incarnation, open, as_of });
+            }
             if worker.is_idle() && !self.workers.call_polls.was_served(agent) {
                 self.workers.table.remove(&agent);
             }

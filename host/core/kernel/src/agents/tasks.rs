@@ -97,6 +97,7 @@ impl Agents {
             content_type: spec.content_type,
             input: spec.input,
             trace: spec.trace,
+            parent: None,
             role: standby::role_of(cx, lease.agent),
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));

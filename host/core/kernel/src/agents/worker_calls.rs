@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
+use quorate_types::http::traceparent;
 use quorate_types::time::micros;
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
@@ -197,6 +198,7 @@ impl WorkerCalls {
                 deadline_ms: micros(call.deadline.since(now)) / 1000,
                 attempt: call.key.attempt,
                 trace: call.spec.trace,
+                traceparent: call.spec.parent.map(|span| traceparent(call.spec.trace, span.0)),
                 reply: !is_one_way(nonce),
                 swarm: call.spec.broadcast.as_ref().map(|broadcast| broadcast.swarm.clone()),
             });

@@ -106,8 +106,12 @@ impl Cluster {
     }
 
     pub(crate) fn is_bootstrapping(&self, state: &NodeState) -> bool {
-        let is_done =
-            state.view.member_list().is_seeded() && self.bootstrap.raise == InitialRaise::Idle;
+        // Only the first leader raises the level, so every other node must see it in the log.
+        let system = state.view.system();
+        let is_raised = system.feature_level() > 1 || system.supported_level() == 1;
+        let is_done = system.member_list().is_seeded()
+            && is_raised
+            && self.bootstrap.raise == InitialRaise::Idle;
         state.config.raise_level_on_bootstrap && self.bootstrap.in_grace_period && !is_done
     }
 

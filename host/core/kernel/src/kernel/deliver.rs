@@ -10,9 +10,10 @@ use quorate_types::{Lane, NodeId, Reply};
 use super::Subsystems;
 use crate::agents::CallKey;
 use crate::context::Ctx;
-use crate::frame::{self, CallFrame, ControlFrame};
-use crate::io::Effect;
+use crate::frame::{self, CallFrame, CallUpdate, ControlFrame};
+use crate::io::{Effect, ProposalResult, Ticket};
 use crate::message::{Message, PolicySlot, ToAgents};
+use crate::routing::compact::FEATURE_LEVEL_COMPACT_CALLS;
 use crate::swarms::Swarms;
 
 /// Hands a message to its recipient, and lends it the subsystems that it depends on.
@@ -71,6 +72,20 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
         Message::ListFailureDecisions(id, limit) => {
             cx.reply(id, Reply::FailureDecisions(cx.failures.decisions(cx.now.mono, limit)));
         }
+    }
+}
+
+/// Hands the result of a command to the subsystem that proposed it.
+pub(super) fn on_proposed(
+    s: &mut Subsystems,
+    cx: &mut Ctx<'_>,
+    ticket: Ticket,
+    result: ProposalResult,
+) {
+    if s.requests.owns(ticket) {
+        s.requests.on_proposed(cx, ticket, result);
+    } else if !s.cluster.on_proposed(cx, ticket, &result) {
+        s.leader.on_proposed(cx, ticket, result);
     }
 }
 
@@ -137,10 +152,16 @@ fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: C
 
 fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: CallFrame) {
     match frame {
-        CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec } => {
+        CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec }
+        | CallFrame::CompactStart(call, attempt, agent, incarnation, timeout_ms, spec) => {
             let (key, timeout) =
                 (CallKey { from, call, attempt }, Duration::from_millis(timeout_ms));
             s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
+        }
+        CallFrame::LastChunk(call, attempt, total, chunk) => {
+            for update in [CallUpdate::Chunk(chunk), CallUpdate::Done(total)] {
+                on_call_frame(s, cx, from, CallFrame::Update { call, attempt, update });
+            }
         }
         CallFrame::Relay(frame) => s.agents.on_relay_frame(cx, from, frame),
         CallFrame::Abandon { call, attempt } => {
@@ -169,7 +190,11 @@ pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallE
                 return s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
             }
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-            let start = CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec };
+            let start = if cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {
+                CallFrame::CompactStart(call, attempt, agent, incarnation, timeout_ms, spec)
+            } else {
+                CallFrame::Start { call, attempt, agent, incarnation, timeout_ms, spec }
+            };
             cx.send_call(node, start);
         }
     }

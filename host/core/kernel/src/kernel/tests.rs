@@ -2,7 +2,9 @@
 
 mod activation;
 mod autopilot;
+mod batches;
 mod blob_gc;
+mod calls;
 mod compat;
 mod completion;
 mod deployments;
@@ -24,8 +26,10 @@ mod registration;
 mod registry;
 mod retries;
 mod rollout;
+mod schedules;
 mod shards;
 mod swarms;
+mod task_limits;
 mod weights;
 mod worker_calls;
 mod worker_nodes;
@@ -89,6 +93,7 @@ struct Harness {
     omit_events: bool,
     /// The number of ticks during `advance`.
     steps: u32,
+    barriers: u32,
     work: Vec<(WorkId, WorkOrder)>,
     /// Whether work stays queued until the test starts it.
     queue_work: bool,
@@ -169,6 +174,7 @@ impl Harness {
             balance_leaders: true,
             autopilot: crate::Autopilot::default(),
             member: crate::MemberConfig::default(),
+            task_limits: None,
             records_decisions: true,
             signer: signer(NODE),
             policy_state: Vec::new(),
@@ -189,6 +195,7 @@ impl Harness {
             held: None,
             omit_events: false,
             steps: 0,
+            barriers: 0,
             work: Vec::new(),
             queue_work: false,
             dropped: Vec::new(),
@@ -254,6 +261,7 @@ impl Harness {
                     inputs.extend(self.commit(ticket, group, &entry));
                 }
                 Effect::Barrier(ticket, group) => {
+                    self.barriers += 1;
                     let (_ledger, index) = &self.ledgers[&group];
                     inputs.push(Input::Barrier(ticket, Ok(Index(*index))));
                 }
@@ -715,6 +723,7 @@ fn call(capability: &str) -> CallSpec {
         deadline_ms: 500,
         idempotent: true,
         trace: TraceId(1),
+        parent: None,
         key: None,
         broadcast: None,
     }

@@ -40,10 +40,9 @@ impl Offers {
     ) {
         let previous = self.remove(agent);
         if open == 0 {
+            // The record stays, because an assignment in flight counts against the next offer.
             self.ahead.remove(&agent);
-            return;
-        }
-        if previous.is_none() {
+        } else if previous.as_ref().is_none_or(|offer| offer.open == 0) {
             self.ahead.insert(agent, (as_of.to_vec(), now + CATCH_UP_MAX));
         }
         let mut granted = previous.map_or_else(Vec::new, |offer| offer.granted);
@@ -119,6 +118,12 @@ mod tests {
         assert_eq!(offers.remaining(agent, incarnation), 0);
         offers.replace(Time(9), agent, (incarnation, 2), &[(G0, Index(12))]);
         offers.replace(Time(9), agent, (incarnation, 0), &[(G0, Index(12))]);
+        offers.on_granted(agent, (G0, Index(13)));
+        assert_eq!(offers.remaining(agent, incarnation), 0);
+        offers.replace(Time(9), agent, (incarnation, 2), &[(G0, Index(12))]);
+        offers.tick(Time(9), &applied(13));
+        assert_eq!(offers.remaining(agent, incarnation), 1, "a lease followed the withdrawal");
+        offers.replace(Time(9), agent, (incarnation, 0), &[(G0, Index(13))]);
         assert_eq!(offers.remaining(agent, incarnation), 0);
     }
 }

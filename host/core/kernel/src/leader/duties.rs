@@ -15,7 +15,6 @@ use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, TaskId};
 
 use super::attempts::Ending;
 use super::placement::{AssignBatch, Placement};
-use super::round::Round;
 use super::{AttemptReport, Leader, LedGroup, REPROPOSE_DELAY};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -37,6 +36,8 @@ pub(super) enum Proposal {
     NodeDown(NodeId),
     Expire,
     Sweep,
+    Schedules,
+    Limits,
     RemoveAgents,
     KvExpire(Vec<LeaseId>),
 }
@@ -71,36 +72,13 @@ impl Leader {
             led.adopt(cx, group, &mut self.placement);
             led.expire(cx, group, cluster, &mut self.placement);
             led.sweep(cx, group);
+            led.set_limits(cx, group);
+            if let Some(command) = led.scheduler.poll(cx, group) {
+                led.propose(cx, group, command, Proposal::Schedules);
+            }
             assigning.push(group);
         }
-        if self.turns.start_round(now) {
-            self.place(cx, cluster, routing, assigning);
-        }
-    }
-
-    fn place(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        cluster: &Cluster,
-        routing: &mut Routing,
-        mut shards: Vec<GroupId>,
-    ) {
-        shards.retain(|group| {
-            let Some(shard) = cx.view.group(*group) else { return false };
-            let time = cx.ledger_time(*group);
-            if let Some(at) = shard.next_ready(time) {
-                self.turns.wake_after(cx.now.mono, at.since(time));
-            }
-            self.placement.can_assign(shard)
-        });
-        let round =
-            Round::new(&shards, cluster, &self.offers, &mut self.placement, &mut self.turns);
-        for (group, batch) in round.run(cx, routing) {
-            if let Some(led) = self.groups.get_mut(&group) {
-                let command = ShardCommand::Assign(batch.assignments.clone());
-                led.propose(cx, group, command, Proposal::Assign(batch));
-            }
-        }
+        self.assign(cx, cluster, routing, assigning);
     }
 
     pub(crate) fn on_proposed(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, result: ProposalResult) {
@@ -113,7 +91,9 @@ impl Leader {
         }
         match proposal {
             Proposal::Adopt => led.adopting = false,
+            Proposal::Schedules => led.scheduler.on_result(cx.now.mono, &result),
             Proposal::Sweep => led.sweeping = false,
+            Proposal::Limits => led.setting_limits = false,
             Proposal::NodeDown(node) => {
                 // Raft may reject the first proposal of a new leader, which is often this one.
                 let delay = if result.is_ok() { REPROPOSE_DELAY } else { Duration::ZERO };
@@ -161,7 +141,7 @@ impl Leader {
 }
 
 impl LedGroup {
-    fn propose(
+    pub(super) fn propose(
         &mut self,
         cx: &mut Ctx<'_>,
         group: GroupId,
@@ -276,6 +256,18 @@ impl LedGroup {
         if !leases.is_empty() {
             let command = ShardCommand::KvExpire(leases.clone());
             self.propose(cx, group, command, Proposal::KvExpire(leases));
+        }
+    }
+
+    /// Proposes this node's limits on unfinished tasks, if the shard has others.
+    fn set_limits(&mut self, cx: &mut Ctx<'_>, group: GroupId) {
+        let logged = cx.view.group(group).map(|shard| shard.task_limits());
+        if let Some(limits) = cx.config.task_limits.filter(|limits| Some(*limits) != logged)
+            && !self.setting_limits
+            && cx.supports(quorate_ledger::FEATURE_LEVEL_TASK_LIMITS)
+        {
+            self.setting_limits = true;
+            self.propose(cx, group, ShardCommand::SetLimits(limits), Proposal::Limits);
         }
     }
 

@@ -28,8 +28,8 @@ use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::routing::Routing;
 
-/// Assignments per entry. At about 100 B each, an entry stays below 64 KiB.
-const ASSIGN_BATCH: usize = 256;
+/// Assignments per command. At about 100 B each, a command stays below 64 KiB.
+pub(super) const ASSIGN_BATCH: usize = 256;
 /// Assignments in flight per shard. Beyond this, the log is the bottleneck and tasks stay queued.
 const IN_FLIGHT_MAX: usize = 1024;
 /// Tasks that wait for a particular agent, which a round looks past in one queue.
@@ -136,7 +136,7 @@ impl<'a> Round<'a> {
             let Queue { is_own, shard, .. } = self.queues[at];
             let batch = self.batches.get(&shard.group());
             if batch.is_some_and(|batch| batch.assignments.len() >= ASSIGN_BATCH) {
-                // The entry's result starts the next round.
+                // The next round goes on from here.
                 break;
             }
             // A task of a named queue comes up twice, the first time with all of its agents.

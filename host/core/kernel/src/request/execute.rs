@@ -171,6 +171,8 @@ impl Requests {
                     Some(group) => cx.reject(id, RequestError::NotFound(format!("group {group}"))),
                 }
             }
+            (Request::Queue(request), group) => self.execute_queue(cx, id, group, request),
+            (Request::Schedule(request), group) => self.execute_schedule(cx, id, group, request),
             (Request::Take { .. }, _) => self.prepare_poll(cx, id, None),
             (Request::Worker(request), group) => self.execute_worker(cx, id, group, request),
             (Request::Deployment(request), group) if group.is_some() || !request.is_write() => {
@@ -368,8 +370,8 @@ impl Requests {
                 kv::truncate_values(&mut responses);
                 reply(Reply::Kv(responses))
             }
-            Outcome::Assigned(_) | Outcome::Swept { .. } => {
-                unreachable!("leader commands are not bound to a request")
+            Outcome::Assigned(_) | Outcome::Swept { .. } | Outcome::Batch(_) => {
+                unreachable!("leader commands and whole batches are not bound to a request")
             }
         };
         self.finish(cx, id, result);

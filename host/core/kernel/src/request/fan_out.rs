@@ -1,7 +1,7 @@
 //! Splits a request that spans several groups, and replies once every part has finished.
 //!
-//! The receiving node does this for task submissions and KV writes in different shards, and for the
-//! heartbeats of a worker, which may hold leases in every shard.
+//! The receiving node does this for task submissions and KV writes in different shards, and for
+//! pausing a queue and the heartbeats of a worker, which concern every shard.
 
 use std::collections::BTreeMap;
 
@@ -158,9 +158,17 @@ impl Requests {
         agent: AgentId,
         incarnation: Incarnation,
     ) {
-        let part = |group| {
-            (Target::Leader(group), Vec::new(), Request::Heartbeat(agent, incarnation, None))
-        };
+        self.fan_out_to_shards(cx, id, |_shard| Request::Heartbeat(agent, incarnation, None));
+    }
+
+    /// Sends every shard's leader a request that has no result.
+    pub(super) fn fan_out_to_shards(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        request: impl Fn(GroupId) -> Request,
+    ) {
+        let part = |group| (Target::Leader(group), Vec::new(), request(group));
         let parts = cx.config.layout.shards().map(part).collect();
         self.fan_out(cx, id, Collected::Done(None), parts);
     }

@@ -42,6 +42,7 @@ pub(super) const fn is_one_command(request: &Request) -> bool {
             | Request::ChangeAccess(_)
             | Request::RetryTasks(_)
             | Request::RemoveTasks(_)
+            | Request::Schedule(_)
     )
 }
 

@@ -3,18 +3,21 @@
 //! A worker that is marked down is revived first. Then a read barrier brings this node up to date
 //! if a stale view could give a wrong answer: the worker is unknown here, the poll will not wait for
 //! tasks that are on their way, or several shards must be compared by priority.
+//!
+//! The barrier of a short poll matters only if the poll ends without work, or finds older leases.
+//! So it is put off, and the polls of a busy worker need none.
 
 use std::time::Duration;
 
 use quorate_types::agent::LivenessChange;
 use quorate_types::worker::WorkerRequest;
-use quorate_types::{Request, RequestError, ShardLayout};
+use quorate_types::{AgentId, Reply, Request, RequestError, ShardLayout};
 
 use super::Requests;
 use super::pending::Origin;
-use crate::agents::Poll;
+use crate::agents::{CatchUp, Poll};
 use crate::context::{Ctx, registration_ended};
-use crate::frame::{OpResult, reject};
+use crate::frame::{OpResult, Operation, reject};
 use crate::message::{PendingId, Target, ToAgents};
 
 /// A poll with a shorter wait stays open for up to this long while a task is ready for its worker,
@@ -22,11 +25,15 @@ use crate::message::{PendingId, Target, ToAgents};
 const ASSIGNMENT_WAIT: Duration = Duration::from_secs(2);
 /// A known worker's poll goes on without its preparation after this long, such as in an election.
 const STEP_TIMEOUT: Duration = Duration::from_secs(1);
+/// The time for which a short poll's barrier is put off: many commits, even on a busy cluster.
+const CATCH_UP_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
     Revive,
     CatchUp,
+    /// The barrier of a poll that is already open.
+    CatchUpLate,
 }
 
 impl Requests {
@@ -38,10 +45,10 @@ impl Requests {
         finished: Option<(Step, OpResult)>,
     ) {
         let Some(pending) = self.pending.get(id) else { return };
-        let (agent, incarnation, max, wait_ms, holding, running) =
+        let (agent, incarnation, max, wait_ms, holding, running, reported) =
             match pending.operation.as_request() {
                 Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) => {
-                    (agent, incarnation, max, wait_ms, holding, &[][..])
+                    (agent, incarnation, max, wait_ms, holding, &[][..], &[][..])
                 }
                 Some(Request::Worker(WorkerRequest::Poll(poll))) => (
                     poll.agent,
@@ -50,6 +57,7 @@ impl Requests {
                     poll.wait_ms,
                     &poll.holding,
                     &poll.running[..],
+                    &poll.reported[..],
                 ),
                 Some(_) | None => unreachable!("request {id} is not a poll"),
             };
@@ -73,8 +81,10 @@ impl Requests {
             let (origin, request) = (Origin::Poll(id, Step::Revive), Request::SetLiveness(revive));
             return self.start(cx, origin, Target::SYSTEM, request.into(), timeout);
         }
-        let must_be_current =
-            record.is_none() || wait < ASSIGNMENT_WAIT || layout != ShardLayout::ONE;
+        let may_put_off = (CATCH_UP_DELAY..ASSIGNMENT_WAIT).contains(&wait) && !cx.is_worker();
+        let must_be_current = record.is_none()
+            || wait < ASSIGNMENT_WAIT && !may_put_off
+            || layout != ShardLayout::ONE;
         // A worker node has the leases of another node's agent only after it has asked for them.
         let is_guest = cx.is_worker() && record.is_some_and(|one| one.spec.node != cx.config.node);
         if step < Some(Step::CatchUp) && (must_be_current || is_guest) {
@@ -85,13 +95,24 @@ impl Requests {
         }
         let result = match (record, finished, cx.view.agent(agent)) {
             (Some(_), ..) => {
-                let (until, holding, running) =
-                    (started_at + wait, holding.clone(), running.to_vec());
                 let extended_until = cx.now.mono + ASSIGNMENT_WAIT.min(left / 2);
                 let extended_until = extended_until.min(started_at + ASSIGNMENT_WAIT);
-                let poll =
-                    Poll { id, agent, incarnation, until, extended_until, max, holding, running };
-                return cx.post(ToAgents::Poll(poll));
+                return cx.post(ToAgents::Poll(Poll {
+                    id,
+                    agent,
+                    incarnation,
+                    until: started_at + wait,
+                    extended_until,
+                    max,
+                    holding: holding.clone(),
+                    running: running.to_vec(),
+                    reported: reported.to_vec(),
+                    catch_up: if may_put_off && step < Some(Step::CatchUp) {
+                        CatchUp::At(started_at + CATCH_UP_DELAY)
+                    } else {
+                        CatchUp::Done
+                    },
+                }));
             }
             (None, Some((_step, failed @ Err(_))), _) => failed,
             (None, _, None) => reject(RequestError::NotFound(format!("agent {agent}"))),
@@ -102,5 +123,28 @@ impl Requests {
             ))),
         };
         self.finish(cx, id, result);
+    }
+
+    pub(super) fn catch_up_open_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
+        let (origin, local) = (Origin::Poll(id, Step::CatchUpLate), Target::Node(cx.config.node));
+        let barrier = Request::ReadBarrier(cx.config.layout.groups().collect());
+        self.start(cx, origin, local, barrier.into(), STEP_TIMEOUT);
+        // This step has already requested its read indexes.
+        self.request_read_indexes(cx);
+    }
+
+    /// Ends the wait of a worker's polls that count on its results, whether or not they are open.
+    pub(super) fn end_wait(&mut self, cx: &mut Ctx<'_>, id: PendingId, agent: AgentId) {
+        for (poll_id, pending) in self.pending.iter_mut() {
+            if let Operation::Api(request) = &mut pending.operation
+                && let Request::Worker(WorkerRequest::Poll(poll)) = request.as_mut()
+                && poll.agent == agent
+                && !poll.reported.is_empty()
+            {
+                (poll.wait_ms, poll.reported) = (0, Vec::new());
+                cx.post(ToAgents::EndWait(poll_id));
+            }
+        }
+        cx.reply(id, Reply::Done);
     }
 }

@@ -10,7 +10,7 @@ use quorate_types::{
     AgentId, GroupId, Incarnation, LoadSample, Reply, Request, RequestError, TaskId,
 };
 
-use super::{Requests, blob_gc, kv};
+use super::{Requests, blob_gc, kv, queues};
 use crate::context::{Ctx, registration_ended};
 use crate::frame::{OpResult, Operation, reject, reply};
 use crate::message::{PendingId, ToAgents, ToCluster, ToLeader, ToPlugins};
@@ -55,6 +55,8 @@ impl Requests {
                 Ok(page) => reply(Reply::Tasks(TaskPage { stale, ..page })),
                 Err(error) => reject(error),
             },
+            Request::Queue(request) => queues::read_queues(cx, request, stale),
+            Request::Schedule(request) => queues::read_schedules(cx, request, stale),
             Request::RoutingHistory(task, _) => cx
                 .view
                 .explain(*task)

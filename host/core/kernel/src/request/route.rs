@@ -3,7 +3,7 @@
 
 use quorate_ledger::{
     FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING,
-    FEATURE_LEVEL_IDEMPOTENCY,
+    FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUEUES,
 };
 use quorate_types::deployment::DeploymentRequest;
 use quorate_types::kv::{KvRequest, group_of_lease};
@@ -12,7 +12,7 @@ use quorate_types::member::NodeRequest;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::{GroupId, Request, RequestError};
 
-use super::keyed;
+use super::{keyed, queues};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::Target;
 
@@ -56,9 +56,17 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
 #[expect(clippy::wildcard_enum_match_arm, reason = "most requests need no feature level")]
 const fn feature_of(request: &Request) -> &'static str {
     match request {
+        Request::RetryTasks(selector) | Request::RemoveTasks(selector)
+            if selector.level() == FEATURE_LEVEL_QUEUES =>
+        {
+            "selecting tasks by label or capability"
+        }
         Request::RetryTasks(_) => "retrying tasks",
         Request::RemoveTasks(_) => "removing tasks",
         Request::ChangeSwarm(_) => "a swarm",
+        Request::Submit(_) => "a task with a delay",
+        Request::Queue(_) => "pausing a queue",
+        Request::Schedule(_) => "a schedule",
         Request::Worker(_) => "a worker's exchange or reply",
         Request::RegisterAgent(_) | Request::Promote(..) => "a standby agent",
         Request::FailureStats | Request::FailureTrial => "a failure policy",
@@ -113,6 +121,8 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         Request::As(..) => {
             return Err(RequestError::Invalid("an actor must be outermost".to_owned()));
         }
+        Request::Queue(request) => queues::queue_target(cx, request)?,
+        Request::Schedule(request) => queues::schedule_target(cx, request),
         Request::Worker(request) => super::worker::target_of(cx, request)?,
         Request::Deployment(DeploymentRequest::Logs(node, _query)) => Target::Node(*node),
         Request::Deployment(request) if request.is_write() => Target::SYSTEM,

@@ -11,7 +11,7 @@ use crate::message::{PendingId, Target, ToAgents, ToLeader};
 pub(super) fn target_of(cx: &Ctx<'_>, request: &WorkerRequest) -> Result<Target, RequestError> {
     let own = cx.config.node;
     match request {
-        WorkerRequest::Poll(_) => Ok(Target::Node(own)),
+        WorkerRequest::Poll(_) | WorkerRequest::EndWait(_) => Ok(Target::Node(own)),
         WorkerRequest::Reply(replies) => match replies.first() {
             Some((id, _)) if cx.view.node(id.node).is_some() => Ok(Target::Node(id.node)),
             Some((id, _)) => Err(RequestError::NotFound(format!("call {id}"))),
@@ -41,6 +41,7 @@ impl Requests {
     ) {
         match (request, group) {
             (WorkerRequest::Poll(_), _) => self.prepare_poll(cx, id, None),
+            (WorkerRequest::EndWait(agent), _) => self.end_wait(cx, id, agent),
             (WorkerRequest::Reply(replies), _) => cx.post(ToAgents::Replies(id, replies)),
             (WorkerRequest::Finish { namespace, attempts }, Some(group)) => {
                 cx.post(ToLeader::FinishAttempts((id, group), namespace, attempts));

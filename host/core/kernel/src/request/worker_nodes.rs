@@ -86,6 +86,8 @@ impl Requests {
                 | Request::RoutingHistory(..)
                 | Request::Explain(..)
                 | Request::KvRead(..)
+                | Request::Queue(_)
+                | Request::Schedule(_)
         );
         pending.target = match (consistency, self.upstream) {
             (Consistency::Stale, Some(server)) => Target::Node(server),

@@ -36,6 +36,9 @@ pub(crate) struct Content {
     pub(crate) content_type: String,
     pub(crate) body: Bytes,
     pub(crate) trace: TraceId,
+    /// Absent below feature level 15.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parent: Option<quorate_types::span::SpanId>,
 }
 
 /// The reason why a recipient did not run a message.

@@ -188,6 +188,7 @@ impl Mailboxes {
             deadline_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
             idempotent: false,
             trace: *trace,
+            parent: next.content.parent,
             key: None,
             broadcast: swarm
                 .clone()

@@ -362,6 +362,7 @@ fn deliver(
         content_type: envelope.content_type.clone(),
         body: envelope.body.clone(),
         trace: envelope.trace,
+        parent: envelope.parent,
     });
     let members: Vec<(AgentId, Incarnation)> =
         agents.iter().map(|agent| (agent.id, agent.incarnation)).collect();

@@ -1,7 +1,6 @@
 //! Queries for a shard's leader: waiting tasks in dispatch order, and attempts that are ending.
 
 use std::cmp::Reverse;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::OrdMap;
@@ -11,6 +10,7 @@ use quorate_types::{AgentId, Requirements, TaskId, Time};
 
 use crate::command::{AgentAdoption, LostAttempt};
 use crate::ledger::Ledger;
+use crate::shard::schedules::Schedule;
 use crate::system::Agent;
 use crate::system::agent_index::Kind;
 
@@ -143,11 +143,11 @@ impl Ledger {
         let task = self.shard.task(task)?;
         Some(AttemptInfo {
             lease: task.lease_view()?,
-            wanted: Arc::clone(&task.wanted),
+            wanted: Arc::clone(task.wanted()),
             attempt: task.spent().saturating_add(1),
             attempts_max: task.spec.retry.attempts_max,
             counts_lost: task.recovery().counts_lost,
-            deadline: task.spec.deadline,
+            deadline: task.spec.deadline(),
             backoff_ms: u64::try_from(task.backoff(1).as_millis()).unwrap_or(u64::MAX),
         })
     }
@@ -164,8 +164,23 @@ impl Ledger {
 
     /// The earliest time after `now` at which a delayed task becomes ready.
     pub fn next_ready(&self, now: Time) -> Option<Time> {
-        let after = (Bound::Excluded((now, TaskId(u64::MAX))), Bound::Unbounded);
-        self.shard.indexes.wakes.range(after).next().map(|(from, _id)| *from)
+        self.shard.indexes.wakes.keys().map(|(from, ..)| *from).find(|from| *from > now)
+    }
+
+    /// The namespace, name, depth and oldest age in milliseconds of this shard's part of each queue.
+    pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, &str, u64, Option<u64>)> {
+        let now = now.max(self.time);
+        self.shard.indexes.by_queue.totals.iter().flat_map(move |(namespace, queues)| {
+            queues.iter().map(move |(name, totals)| {
+                (&**namespace, &**name, totals.depth(), totals.oldest_age_ms(now))
+            })
+        })
+    }
+
+    /// The schedules that will be due, earliest first, each with that time.
+    pub fn upcoming_schedules(&self) -> impl Iterator<Item = (Time, &Schedule)> {
+        let schedules = &self.shard.schedules;
+        schedules.due.iter().filter_map(|(due, id)| Some((*due, schedules.records.get(id)?)))
     }
 
     /// The earliest time at which `Sweep` has work to do.

@@ -44,7 +44,8 @@ impl Task {
     }
 
     pub(crate) fn exhausted_nodes(&self) -> impl Iterator<Item = NodeId> {
-        let exhausted = self.node_failures.iter().filter(|entry| entry.times >= NODE_TRIES_MAX);
+        let exhausted =
+            self.progress().node_failures.iter().filter(|entry| entry.times >= NODE_TRIES_MAX);
         exhausted.map(|entry| entry.node)
     }
 
@@ -52,16 +53,21 @@ impl Task {
     pub(super) fn count_failure(&mut self, lease: &TaskLease, fatal: bool) -> bool {
         let Some(attester) = lease.attester else { return true };
         let times = if fatal { NODE_TRIES_MAX } else { 1 };
-        match self.node_failures.iter_mut().find(|entry| entry.node == attester.node) {
+        let failures = &mut self.progress_mut().node_failures;
+        match failures.iter_mut().find(|entry| entry.node == attester.node) {
             Some(entry) => entry.times = entry.times.saturating_add(times),
-            None => self.node_failures.push(NodeFailures { node: attester.node, times }),
+            None => failures.push(NodeFailures { node: attester.node, times }),
         }
         self.exhausted_nodes().count() <= usize::from(self.spec.liars_max)
     }
 
     /// Describes the results that differ from `expected`. The text is stored in the task's error.
     fn dissent(&self, expected: Digest) -> Option<String> {
-        let others = self.attestations.iter().filter(|attestation| attestation.result != expected);
+        let others = self
+            .progress()
+            .attestations
+            .iter()
+            .filter(|attestation| attestation.result != expected);
         let describe = |attestation: &Attestation| {
             format!("{} found {}", attestation.witness.node, attestation.result.short())
         };
@@ -81,8 +87,9 @@ impl Shard {
         events: &mut Events,
     ) -> StepResult {
         let task = self.find(id)?;
-        let is_duplicate = task.attestations.iter().any(|attestation| attestation.token == token);
-        if is_duplicate || task.failed == Some(token) {
+        let is_duplicate =
+            task.progress().attestations.iter().any(|attestation| attestation.token == token);
+        if is_duplicate || task.progress().failed == Some(token) {
             return Ok(Outcome::Done);
         }
         if let Ok(result) = &found {
@@ -118,9 +125,13 @@ impl Shard {
         (attestation, result): (Attestation, Payload),
         events: &mut Events,
     ) {
-        task.attestations.push(attestation);
-        let matching =
-            task.attestations.iter().filter(|other| other.result == attestation.result).count();
+        task.progress_mut().attestations.push(attestation);
+        let matching = task
+            .progress()
+            .attestations
+            .iter()
+            .filter(|other| other.result == attestation.result)
+            .count();
         let wanted = usize::from(task.spec.liars_max) + 1;
         if matching >= wanted {
             let others = task.dissent(attestation.result);
@@ -128,17 +139,17 @@ impl Shard {
         }
         // A later matching result may refer to a blob that only this node has stored.
         if let Payload::Blob { digest, .. } = result {
-            task.blobs.push(digest);
+            task.progress_mut().blobs.push(digest);
         }
         let short = attestation.result.short();
         let reason = format!("{matching} of {wanted} nodes that must agree have found {short}");
         task.attempt_ended(lease.token, reason.clone());
-        if task.attestations.len() < 2 * wanted - 1 {
+        if task.progress().attestations.len() < 2 * wanted - 1 {
             return self.release(task, lease, (Phase::Queued, reason), events);
         }
         let found = task.dissent(Digest::default()).unwrap_or_default();
         let reason = format!("no {wanted} nodes have found the same: {found}");
-        task.error = Some(reason.clone());
+        task.progress_mut().error = Some(reason.clone());
         self.release(task, lease, (Phase::DeadLetter { at: at.now }, reason), events);
     }
 }

@@ -20,7 +20,7 @@ impl Shard {
         Outcome::Finished(attempts.into_iter().map(finish).collect())
     }
 
-    fn finish_attempt(
+    pub(super) fn finish_attempt(
         &mut self,
         at: ApplyAt,
         namespace: Option<&str>,

@@ -3,22 +3,25 @@
 //! ledger rebuilds the same indexes.
 
 use std::cmp::Reverse;
-use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
+use quorate_types::queue::ScopedName;
 use quorate_types::{AgentId, Digest, Payload, Requirements, TaskId, TaskState, Time};
 
-use super::task::{SubmitNonce, Task};
+use super::identities::Identities;
+use super::queues::{QueueTable, count_down, slot};
+use super::task::Task;
+use super::task_set::{Block, TaskSet};
 
 /// The waiting tasks that have the same requirements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Queue {
     /// Tasks that may be leased now, in dispatch order.
-    pub(crate) ready: OrdSet<(Reverse<u8>, TaskId)>,
+    pub(crate) ready: TaskSet<Reverse<u8>>,
     /// Delayed tasks, by the time that they become ready.
-    pub(crate) waiting: OrdSet<(Time, Reverse<u8>, TaskId)>,
+    pub(crate) waiting: TaskSet<(Time, Reverse<u8>)>,
 }
 
 impl Queue {
@@ -26,9 +29,9 @@ impl Queue {
     fn insert(&mut self, task: &Task, from: Time, now: Time) {
         let priority = Reverse(task.spec.priority);
         if from <= now {
-            self.ready.insert((priority, task.id));
+            self.ready.insert(priority, task.id);
         } else {
-            self.waiting.insert((from, priority, task.id));
+            self.waiting.insert((from, priority), task.id);
         }
     }
 
@@ -36,30 +39,39 @@ impl Queue {
     fn remove(&mut self, task: &Task, from: Time, now: Time) -> bool {
         let priority = Reverse(task.spec.priority);
         if from <= now {
-            self.ready.remove(&(priority, task.id));
+            self.ready.remove(priority, task.id);
         } else {
-            self.waiting.remove(&(from, priority, task.id));
+            self.waiting.remove((from, priority), task.id);
         }
-        self.is_empty()
-    }
-
-    fn is_empty(&self) -> bool {
         self.ready.is_empty() && self.waiting.is_empty()
     }
 
+    /// The delayed tasks that are due by `now`.
+    fn due(&self, now: Time) -> impl Iterator<Item = Block<(Time, Reverse<u8>)>> {
+        self.waiting.blocks().take_while(move |block| block.key().0 <= now)
+    }
+
+    /// Makes the delayed tasks that are due by `now` ready.
+    fn wake(&mut self, now: Time) {
+        let due: Vec<_> = self.due(now).collect();
+        for block in due {
+            self.waiting.remove_block(block);
+            self.ready.insert_block(block.with_key(block.key().1));
+        }
+    }
+
     pub(crate) fn is_ready(&self, now: Time) -> bool {
-        !self.ready.is_empty() || self.waiting.get_min().is_some_and(|(from, ..)| *from <= now)
+        !self.ready.is_empty() || self.due(now).next().is_some()
     }
 
     /// The tasks that may be leased at `now`, in dispatch order. The scan of delayed tasks is short,
     /// because it covers only those that became ready since the last entry.
     pub(crate) fn ready(&self, now: Time) -> impl Iterator<Item = TaskId> {
-        let until = (now, Reverse(0), TaskId(u64::MAX));
-        let due = self.waiting.range(..=until).map(|(_from, priority, id)| (*priority, *id));
-        let mut due: Vec<_> = due.collect();
-        due.sort_unstable();
-        let (mut due, mut ready) =
-            (due.into_iter().peekable(), self.ready.iter().copied().peekable());
+        let mut due = TaskSet::default();
+        self.due(now).for_each(|block| due.insert_block(block.with_key(block.key().1)));
+        let due: Vec<_> = due.blocks().collect();
+        let mut due = due.into_iter().flat_map(Block::tasks).peekable();
+        let mut ready = self.ready.iter().peekable();
         std::iter::from_fn(move || {
             let woken = due.next_if(|woken| ready.peek().is_none_or(|next| woken < next));
             woken.or_else(|| ready.next()).map(|(_priority, id)| id)
@@ -67,11 +79,42 @@ impl Queue {
     }
 }
 
+/// Waiting tasks, by their requirements and then by the name of their queue.
+type NamedQueues = OrdMap<Arc<Requirements>, OrdMap<Arc<str>, Queue>>;
+
+/// The time at which delayed tasks become ready, their requirements, and the name of their queue.
+type Wake = (Time, Arc<Requirements>, Arc<str>);
+
+fn wake_of(task: &Task, from: Time) -> Wake {
+    (from, Arc::clone(task.wanted()), task.spec.queue.as_str().into())
+}
+
+/// Removes the parts of a named queue, one for each set of requirements, and returns them.
+fn take_parts(from: &mut NamedQueues, id: &ScopedName) -> Vec<(Arc<Requirements>, Queue)> {
+    let name = id.name.as_str();
+    let parts = from.iter().filter(|(wanted, _named)| wanted.namespace == id.namespace);
+    let parts: Vec<_> = parts
+        .filter_map(|(wanted, named)| Some((Arc::clone(wanted), named.get(name)?.clone())))
+        .collect();
+    parts.iter().for_each(|(wanted, _part)| drop_part(from, wanted, name));
+    parts
+}
+
+fn drop_part(from: &mut NamedQueues, wanted: &Arc<Requirements>, name: &str) {
+    let emptied = from.get_mut(wanted).is_some_and(|named| {
+        named.remove(name);
+        named.is_empty()
+    });
+    if emptied {
+        from.remove(wanted);
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct TasksByState([OrdSet<TaskId>; TaskState::ALL.len()]);
+pub(crate) struct TasksByState([TaskSet; TaskState::ALL.len()]);
 
 impl TasksByState {
-    pub(crate) fn of(&self, state: TaskState) -> &OrdSet<TaskId> {
+    pub(crate) fn of(&self, state: TaskState) -> &TaskSet {
         let [queued, leased, retrying, completed, dead, cancelled] = &self.0;
         match state {
             TaskState::Queued => queued,
@@ -83,7 +126,7 @@ impl TasksByState {
         }
     }
 
-    fn of_mut(&mut self, state: TaskState) -> &mut OrdSet<TaskId> {
+    fn of_mut(&mut self, state: TaskState) -> &mut TaskSet {
         let [queued, leased, retrying, completed, dead, cancelled] = &mut self.0;
         match state {
             TaskState::Queued => queued,
@@ -104,9 +147,12 @@ pub(crate) struct TaskIndex {
     /// agents never share a queue. Empty queues are removed.
     pub(crate) queues: OrdMap<Arc<Requirements>, Queue>,
     /// The same tasks, divided further by the name of their queue, for agents that serve only some.
-    pub(crate) named: OrdMap<Arc<Requirements>, OrdMap<Arc<str>, Queue>>,
-    /// All delayed tasks, by the time that they become ready.
-    pub(crate) wakes: OrdSet<(Time, TaskId)>,
+    pub(crate) named: NamedQueues,
+    /// The waiting tasks of paused queues, which are in neither `queues` nor `named`.
+    held: NamedQueues,
+    pub(crate) by_queue: QueueTable,
+    /// The number of delayed tasks that become ready together.
+    pub(crate) wakes: OrdMap<Wake, u64>,
     /// Tasks with a deadline or a queue timeout, by the time that it passes.
     pub(super) due: OrdSet<(Time, TaskId)>,
     /// Finished tasks, by the end of their retention.
@@ -115,8 +161,7 @@ pub(crate) struct TaskIndex {
     /// The leases of suspected tasks.
     pub(crate) suspects: OrdSet<(AgentId, TaskId)>,
     pub(crate) by_state: OrdMap<Arc<str>, TasksByState>,
-    pub(super) keys: OrdMap<Arc<(String, String)>, TaskId>,
-    pub(super) nonces: OrdMap<SubmitNonce, TaskId>,
+    pub(super) identities: Identities,
     /// Reference counts of blobs.
     pub(crate) blobs: OrdMap<Digest, u64>,
     pub(super) open_bytes: u64,
@@ -142,28 +187,13 @@ impl IndexKeys {
 
 impl TaskIndex {
     pub(super) fn insert(&mut self, task: &Task) {
-        if let Some(key) = key(task) {
-            self.keys.insert(Arc::new(key), task.id);
-        }
-        if let Some(nonce) = task.nonce {
-            self.nonces.insert(nonce, task.id);
-        }
+        self.identities.insert(task);
         self.add_ref(&task.spec.input);
         self.put(task, &IndexKeys::of(task));
     }
 
-    /// Injected bug: drops the index of idempotency keys.
-    pub(super) fn clear_keys(&mut self) {
-        self.keys.clear();
-    }
-
     pub(super) fn remove(&mut self, task: &Task) {
-        if let Some(key) = key(task) {
-            self.keys.remove(&key);
-        }
-        if let Some(nonce) = task.nonce {
-            self.nonces.remove(&nonce);
-        }
+        self.identities.remove(task);
         self.drop_ref(&task.spec.input);
         self.take(task, &IndexKeys::of(task));
     }
@@ -181,21 +211,28 @@ impl TaskIndex {
     }
 
     /// Moves delayed tasks that are due by `now` to their ready queues.
-    pub(super) fn advance(&mut self, now: Time, find: impl Fn(TaskId) -> Option<Arc<Task>>) {
-        let until = (now, TaskId(u64::MAX));
-        let woken: Vec<_> = self.wakes.range(..=until).copied().collect();
-        let before = std::mem::replace(&mut self.now, now);
-        for (from, id) in woken {
-            self.wakes.remove(&(from, id));
-            let Some(task) = find(id) else { continue };
-            self.enqueue(&task, from, now);
-            self.dequeue(&task, from, before);
+    pub(super) fn advance(&mut self, now: Time) {
+        self.now = now;
+        while let Some((wake, count)) =
+            self.wakes.get_min().filter(|(wake, _count)| wake.0 <= now).cloned()
+        {
+            self.wakes.remove(&wake);
+            let (_from, wanted, name) = wake;
+            let parts = [&mut self.named, &mut self.held].into_iter();
+            let parts = parts.filter_map(|by_name| by_name.get_mut(&wanted)?.get_mut(&name));
+            parts.chain(self.queues.get_mut(&wanted)).for_each(|queue| queue.wake(now));
+            self.by_queue.count_woken(&wanted.namespace, &name, count);
         }
     }
 
     fn enqueue(&mut self, task: &Task, from: Time, now: Time) {
-        self.queues.entry(Arc::clone(&task.wanted)).or_default().insert(task, from, now);
-        let named = self.named.entry(Arc::clone(&task.wanted)).or_default();
+        let by_name = if self.by_queue.is_paused(&task.spec) {
+            &mut self.held
+        } else {
+            self.queues.entry(Arc::clone(task.wanted())).or_default().insert(task, from, now);
+            &mut self.named
+        };
+        let named = by_name.entry(Arc::clone(task.wanted())).or_default();
         let name = task.spec.queue.as_str();
         match named.get_mut(name) {
             Some(queue) => queue.insert(task, from, now),
@@ -204,21 +241,46 @@ impl TaskIndex {
     }
 
     fn dequeue(&mut self, task: &Task, from: Time, now: Time) {
+        let by_name = if self.by_queue.is_paused(&task.spec) {
+            &mut self.held
+        } else {
+            if self.queues.get_mut(task.wanted()).is_some_and(|all| all.remove(task, from, now)) {
+                self.queues.remove(task.wanted());
+            }
+            &mut self.named
+        };
         let name = task.spec.queue.as_str();
-        if self.queues.get_mut(&task.wanted).is_some_and(|all| all.remove(task, from, now)) {
-            self.queues.remove(&task.wanted);
-            self.named.remove(&task.wanted);
-        } else if let Some(named) = self.named.get_mut(&task.wanted)
-            && named.get_mut(name).is_some_and(|queue| queue.remove(task, from, now))
-        {
-            named.remove(name);
+        let queue = by_name.get_mut(task.wanted()).and_then(|named| named.get_mut(name));
+        if queue.is_some_and(|queue| queue.remove(task, from, now)) {
+            drop_part(by_name, task.wanted(), name);
         }
     }
 
-    /// Returns the queue's shared copy of the requirements, or a new `Arc` if there is no queue.
-    pub(super) fn shared(&self, wanted: Requirements) -> Arc<Requirements> {
-        let known = self.queues.get_key_value(&wanted).map(|(known, _queue)| Arc::clone(known));
-        known.unwrap_or_else(|| Arc::new(wanted))
+    /// Hides a queue's waiting tasks from placement. Blocks of tasks are touched only where
+    /// another queue has tasks with the same requirements.
+    pub(super) fn hold(&mut self, id: &ScopedName) {
+        for (wanted, part) in take_parts(&mut self.named, id) {
+            if !self.named.contains_key(&wanted) {
+                self.queues.remove(&wanted);
+            } else if let Some(all) = self.queues.get_mut(&wanted) {
+                part.ready.blocks().for_each(|block| all.ready.remove_block(block));
+                part.waiting.blocks().for_each(|block| all.waiting.remove_block(block));
+            }
+            self.held.entry(wanted).or_default().insert(id.name.as_str().into(), part);
+        }
+    }
+
+    /// Undoes [`Self::hold`].
+    pub(super) fn release(&mut self, id: &ScopedName) {
+        for (wanted, part) in take_parts(&mut self.held, id) {
+            if let Some(all) = self.queues.get_mut(&wanted) {
+                part.ready.blocks().for_each(|block| all.ready.insert_block(block));
+                part.waiting.blocks().for_each(|block| all.waiting.insert_block(block));
+            } else {
+                self.queues.insert(Arc::clone(&wanted), part.clone());
+            }
+            self.named.entry(wanted).or_default().insert(id.name.as_str().into(), part);
+        }
     }
 
     /// A namespace's task ids after `after`, ascending, optionally only those in `state`.
@@ -228,27 +290,34 @@ impl TaskIndex {
         state: Option<TaskState>,
         after: Option<TaskId>,
     ) -> impl Iterator<Item = TaskId> {
-        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
         let states = TaskState::ALL.into_iter().filter(move |one| state.is_none_or(|s| s == *one));
         let sets = self.by_state.get(namespace).into_iter();
         let sets = sets.flat_map(move |by_state| states.clone().map(|one| by_state.of(one)));
-        let mut heads: Vec<_> =
-            sets.map(|set| set.range((from, Bound::Unbounded)).copied().peekable()).collect();
+        let mut heads: Vec<_> = sets.map(|set| set.after(after).peekable()).collect();
         std::iter::from_fn(move || {
             let heads = heads.iter_mut().filter_map(|ids| ids.peek().copied().map(|id| (id, ids)));
             heads.min_by_key(|(id, _ids)| *id).and_then(|(_id, ids)| ids.next())
         })
     }
 
-    pub(crate) fn count(set: &OrdSet<TaskId>) -> u64 {
-        u64::try_from(set.len()).unwrap_or(u64::MAX)
+    /// A namespace's highest task id up to `until`, optionally among those in `state`.
+    pub(crate) fn latest(
+        &self,
+        namespace: &str,
+        state: Option<TaskState>,
+        until: TaskId,
+    ) -> Option<TaskId> {
+        let by_state = self.by_state.get(namespace)?;
+        let states = TaskState::ALL.into_iter().filter(|one| state.is_none_or(|s| s == *one));
+        states.filter_map(|one| by_state.of(one).latest(until)).max()
     }
 
     fn put(&mut self, task: &Task, keys: &IndexKeys) {
+        self.by_queue.add(task, self.now);
         if let Some(from) = keys.ready_from {
             self.enqueue(task, from, self.now);
             if from > self.now {
-                self.wakes.insert((from, task.id));
+                *self.wakes.entry(wake_of(task, from)).or_default() += 1;
             }
         }
         if let Some(due) = keys.due {
@@ -270,19 +339,15 @@ impl TaskIndex {
             *self.blobs.entry(*blob).or_default() += 1;
         }
         *self.bytes_of(keys.state) += task.inline_bytes();
-        if !self.by_state.contains_key(task.spec.namespace.as_str()) {
-            self.by_state.insert(task.spec.namespace.as_str().into(), TasksByState::default());
-        }
-        if let Some(by_state) = self.by_state.get_mut(task.spec.namespace.as_str()) {
-            by_state.of_mut(keys.state).insert(task.id);
-        }
+        slot(&mut self.by_state, &task.spec.namespace).of_mut(keys.state).insert((), task.id);
     }
 
     fn take(&mut self, task: &Task, keys: &IndexKeys) {
+        self.by_queue.remove(task, self.now);
         if let Some(from) = keys.ready_from {
             self.dequeue(task, from, self.now);
             if from > self.now {
-                self.wakes.remove(&(from, task.id));
+                count_down(&mut self.wakes, &wake_of(task, from));
             }
         }
         if let Some(due) = keys.due {
@@ -306,11 +371,11 @@ impl TaskIndex {
         if let Some(result) = task.result() {
             self.drop_ref(result);
         }
-        pending_blobs(task, keys).iter().for_each(|blob| self.drop_blob(blob));
+        pending_blobs(task, keys).iter().for_each(|blob| count_down(&mut self.blobs, blob));
         let bytes = self.bytes_of(keys.state);
         *bytes = bytes.saturating_sub(task.inline_bytes());
         let emptied = self.by_state.get_mut(task.spec.namespace.as_str()).is_some_and(|by_state| {
-            by_state.of_mut(keys.state).remove(&task.id);
+            by_state.of_mut(keys.state).remove((), task.id);
             TaskState::ALL.into_iter().all(|state| by_state.of(state).is_empty())
         });
         if emptied {
@@ -322,33 +387,19 @@ impl TaskIndex {
         if state.is_final() { &mut self.finished_bytes } else { &mut self.open_bytes }
     }
 
-    fn add_ref(&mut self, payload: &Payload) {
+    pub(super) fn add_ref(&mut self, payload: &Payload) {
         if let Payload::Blob { digest, .. } = payload {
             *self.blobs.entry(*digest).or_default() += 1;
         }
     }
 
-    fn drop_ref(&mut self, payload: &Payload) {
+    pub(super) fn drop_ref(&mut self, payload: &Payload) {
         if let Payload::Blob { digest, .. } = payload {
-            self.drop_blob(digest);
-        }
-    }
-
-    fn drop_blob(&mut self, digest: &Digest) {
-        let unused = self.blobs.get_mut(digest).is_some_and(|count| {
-            *count = count.saturating_sub(1);
-            *count == 0
-        });
-        if unused {
-            self.blobs.remove(digest);
+            count_down(&mut self.blobs, digest);
         }
     }
 }
 
 fn pending_blobs<'a>(task: &'a Task, keys: &IndexKeys) -> &'a [Digest] {
-    if keys.state.is_final() { &[] } else { &task.blobs }
-}
-
-pub(super) fn key(task: &Task) -> Option<(String, String)> {
-    task.spec.idempotency_key.clone().map(|key| (task.spec.namespace.clone(), key))
+    if keys.state.is_final() { &[] } else { &task.progress().blobs }
 }

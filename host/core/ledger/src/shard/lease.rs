@@ -27,7 +27,7 @@ impl Shard {
         Outcome::Assigned(responses.collect())
     }
 
-    fn assign_one(
+    pub(super) fn assign_one(
         &mut self,
         at: ApplyAt,
         assignment: Assignment,
@@ -37,6 +37,9 @@ impl Shard {
         let from = task.ready_from().ok_or_else(|| AssignError::NotWaiting(task.state()))?;
         if from > at.now {
             return Err(AssignError::TooEarly(from));
+        }
+        if self.indexes.by_queue.is_paused(&task.spec) {
+            return Err(AssignError::Paused);
         }
         let recorded = self.assignable(assignment.agent);
         if recorded != Some(assignment.incarnation) {
@@ -50,7 +53,7 @@ impl Shard {
             return Err(AssignError::Term);
         }
         let attester = assignment.attester.filter(|_node| task.spec.liars_max > 0);
-        let is_new = |one: &Attester| !task.wanted.excluded_nodes.contains(&one.node);
+        let is_new = |one: &Attester| !task.wanted().excluded_nodes.contains(&one.node);
         if task.spec.liars_max > 0 && !attester.as_ref().is_some_and(is_new) {
             return Err(AssignError::Attester);
         }
@@ -63,8 +66,8 @@ impl Shard {
         self.count_grant(assignment.agent);
         let Assignment { agent, incarnation, policy_epoch, term_ms, .. } = assignment;
         let lease = TaskLease { agent, incarnation, token, policy_epoch, term_ms, attester };
-        task.attempts = task.attempts.saturating_add(1);
-        task.stage = Phase::Leased(lease.clone());
+        task.progress_mut().attempts = task.progress().attempts.saturating_add(1);
+        task.progress_mut().stage = Phase::Leased(lease.clone());
         if let Some(recovery) = &mut task.recovery {
             recovery.shared = false;
         }
@@ -101,7 +104,8 @@ impl Shard {
         events: &mut Events,
     ) -> StepResult {
         let task = self.find(id)?;
-        if matches!(task.stage, Phase::Completed { token: ended, .. } if ended == token) {
+        if matches!(task.progress().stage, Phase::Completed { token: ended, .. } if ended == token)
+        {
             return Ok(Outcome::Done);
         }
         check_payload("the result", &result)?;
@@ -123,7 +127,7 @@ impl Shard {
         let nth = Some(self.counters.completions);
         let forgotten = nth == self.faults.injected().completion_dropped;
         let result = if forgotten { Payload::default() } else { result };
-        task.stage = Phase::Completed { at: at.now, token, result };
+        task.progress_mut().stage = Phase::Completed { at: at.now, token, result };
         task.attempt_ended(token, "completed".to_owned());
         let event = task.event(Some(lease), reason);
         self.store(task);
@@ -142,7 +146,7 @@ impl Shard {
         events: &mut Events,
     ) -> StepResult {
         let task = self.find(id)?;
-        if task.failed == Some(token) {
+        if task.progress().failed == Some(token) {
             return Ok(Outcome::Done);
         }
         let lease = self.check_token(&task, token)?.clone();
@@ -162,10 +166,10 @@ impl Shard {
         events: &mut Events,
     ) {
         let error = clip(error);
-        task.failures = task.failures.saturating_add(1);
-        task.failed = Some(token);
+        task.progress_mut().failures = task.progress().failures.saturating_add(1);
+        task.progress_mut().failed = Some(token);
         task.attempt_ended(token, format!("failed: {error}"));
-        task.error = Some(error.clone());
+        task.progress_mut().error = Some(error.clone());
         let again = if lease.attester.is_some() {
             task.count_failure(lease, !retry)
         } else {
@@ -191,9 +195,9 @@ impl Shard {
         (stage, reason): (Phase, String),
         events: &mut Events,
     ) {
-        task.stage = stage;
+        task.progress_mut().stage = stage;
         if lease.attester.is_some() {
-            task.wanted = self.indexes.shared(task.requirements());
+            task.exclude_nodes();
         }
         events.push(task.event(Some(lease), Some(reason)));
         self.store(task);
@@ -234,15 +238,17 @@ impl Shard {
         }
         let lease = task.lease().filter(|lease| lease.token == token)?.clone();
         let mut task = Task::clone(task);
-        task.lost = task.lost.saturating_add(1);
+        task.progress_mut().lost = task.progress().lost.saturating_add(1);
         task.attempt_ended(token, format!("lost: {reason}"));
-        let again = task.count_failure(&lease, false) && task.lost < LOST_MAX;
+        let again = task.count_failure(&lease, false) && task.progress().lost < LOST_MAX;
         let end = if again {
             (Phase::Queued, reason.to_owned())
         } else {
-            let reason =
-                format!("{} attempts were lost with their agents; last: {reason}", task.lost);
-            task.error = Some(reason.clone());
+            let reason = format!(
+                "{} attempts were lost with their agents; last: {reason}",
+                task.progress().lost
+            );
+            task.progress_mut().error = Some(reason.clone());
             (Phase::DeadLetter { at: at.now }, reason)
         };
         self.release(task, &lease, end, events);
@@ -291,12 +297,12 @@ impl Shard {
         assert!(task.finished().is_none(), "{} ended again at index {}", task.id, at.index);
         let lease = task.lease().cloned();
         let mut task = task.clone();
-        task.stage = stage;
+        task.progress_mut().stage = stage;
         if let Some(lease) = &lease {
             task.attempt_ended(lease.token, format!("ended: {reason}"));
         }
         if task.state() == TaskState::DeadLetter {
-            task.error = Some(reason.to_owned());
+            task.progress_mut().error = Some(reason.to_owned());
         }
         events.push(task.event(lease.as_ref(), Some(reason.to_owned())));
         self.store(task);
@@ -314,7 +320,7 @@ fn reject_unsigned(lease: &TaskLease, id: TaskId) -> Result<(), RequestError> {
 
 /// Returns the task's lease if `token` matches, or an error that explains the mismatch.
 fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, RequestError> {
-    let now = match &task.stage {
+    let now = match &task.progress().stage {
         Phase::Leased(lease) if lease.token == token => return Ok(lease),
         Phase::Leased(lease) => format!("the task is leased under token {}", lease.token),
         Phase::Completed { token, .. } => format!("the task was completed under token {token}"),

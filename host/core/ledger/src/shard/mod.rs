@@ -13,12 +13,19 @@ mod adopt;
 mod attestation;
 mod expiry;
 mod finish;
+mod identities;
 mod index;
 mod lease;
+mod predicted;
+mod queues;
 pub(crate) mod recovery;
+pub(crate) mod schedules;
 mod select;
+pub(crate) mod spec;
+pub(crate) mod stored;
 mod submit;
 pub(crate) mod task;
+mod task_set;
 
 use std::sync::Arc;
 
@@ -30,15 +37,16 @@ use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, PolicyEpoch, RequestError, TaskId, Time, Token,
 };
 
+use self::index::TaskIndex;
+use self::schedules::Schedules;
+use self::spec::SpecCache;
 use self::task::Task;
 use crate::command::{AdoptedStatus, ShardCommand};
 use crate::entry::ApplyAt;
 use crate::kv::Kv;
-use crate::limits::Limits;
+use crate::limits::{Limits, TaskLimits};
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
-
-pub(crate) use index::TaskIndex;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -101,17 +109,25 @@ pub(crate) struct ShardCounters {
     pub(crate) completions: u64,
     /// The system group's index at which agents were last adopted.
     pub(crate) adopted_from: Index,
+    /// Absent below feature level 16.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) limits: Option<TaskLimits>,
+}
+
+impl Canonical for ShardCounters {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { tasks, token, completions, adopted_from, limits } = *self;
+        (tasks, token).write(out);
+        (completions, adopted_from).write(out);
+        // Absent limits add nothing, so the digest matches that of older feature levels.
+        if let Some(limits) = limits {
+            limits.write(out);
+        }
+    }
 }
 
 canonical!(AdoptedPolicy { slot, epoch, index });
 canonical!(EpochCount { epoch, count });
-canonical!(ShardCounters { tasks, token, completions, adopted_from });
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct TaskEntry {
-    pub(crate) task: Arc<Task>,
-    hash: RecordHash,
-}
 
 #[derive(Clone, Debug)]
 pub(crate) struct Shard {
@@ -121,12 +137,14 @@ pub(crate) struct Shard {
     /// The number of the following shard, where a filter over all tasks continues.
     pub(crate) next_shard: Option<u16>,
     pub(crate) counters: ShardCounters,
-    pub(crate) tasks: OrdMap<TaskId, TaskEntry>,
+    pub(crate) tasks: OrdMap<TaskId, Arc<Task>>,
+    pub(crate) specs: SpecCache,
     pub(crate) agents: OrdMap<AgentId, AdoptedAgent>,
     pub(crate) policies: OrdMap<String, AdoptedPolicy>,
     pub(crate) decided: OrdMap<PolicyEpoch, EpochCount>,
     pub(crate) kv: Kv,
-    /// Derived from `tasks`.
+    pub(crate) schedules: Schedules,
+    /// Derived from `tasks`, except for the list of paused queues.
     pub(crate) indexes: TaskIndex,
     /// Derived from all records.
     sum: SetHash,
@@ -143,10 +161,12 @@ impl Shard {
             next_shard: None,
             counters: ShardCounters::default(),
             tasks: OrdMap::new(),
+            specs: SpecCache::default(),
             agents: OrdMap::new(),
             policies: OrdMap::new(),
             decided: OrdMap::new(),
             kv: Kv::of(number, faults),
+            schedules: Schedules::default(),
             indexes: TaskIndex::default(),
             sum: SetHash::default(),
             limits,
@@ -155,8 +175,7 @@ impl Shard {
     }
 
     pub(crate) fn advance(&mut self, now: Time) {
-        let tasks = &self.tasks;
-        self.indexes.advance(now, |id| tasks.get(&id).map(|entry| Arc::clone(&entry.task)));
+        self.indexes.advance(now);
     }
 
     pub(crate) fn apply(
@@ -168,6 +187,9 @@ impl Shard {
         let step = match command {
             ShardCommand::Submit(submissions) => Ok(self.submit(at, submissions, events)),
             ShardCommand::Assign(assignments) => Ok(self.assign(at, assignments, events)),
+            ShardCommand::AssignIf(predicted, assignments) => {
+                self.assign_if(at, (predicted, assignments), events)
+            }
             ShardCommand::Complete { task, token, result } => {
                 self.complete(at, task, token, result, events)
             }
@@ -195,6 +217,12 @@ impl Shard {
                 Ok(self.adopt_agents(at, from, agents, events))
             }
             ShardCommand::AdoptPolicy(adoption) => Ok(self.adopt_policy(at, adoption, events)),
+            ShardCommand::PauseQueue(queue, paused) => self.pause_queue(queue, paused),
+            ShardCommand::Schedule(command) => self.change_schedules(at, command, events),
+            ShardCommand::SetLimits(limits) => {
+                self.counters.limits = Some(limits);
+                Ok(Outcome::Done)
+            }
             ShardCommand::Sweep => Ok(self.sweep(at, events)),
             ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
             ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
@@ -203,7 +231,7 @@ impl Shard {
     }
 
     pub(crate) fn task(&self, id: TaskId) -> Option<&Arc<Task>> {
-        self.tasks.get(&id).map(|entry| &entry.task)
+        self.tasks.get(&id)
     }
 
     pub(crate) fn allocated(&self, id: TaskId) -> bool {
@@ -215,8 +243,13 @@ impl Shard {
             || self.indexes.finished_bytes > self.limits.finished_bytes_max
     }
 
-    fn open_count(&self) -> usize {
-        self.tasks.len() - self.indexes.expires.len()
+    pub(crate) fn task_limits(&self) -> TaskLimits {
+        let Limits { open_max, open_bytes_max, .. } = self.limits;
+        self.counters.limits.unwrap_or(TaskLimits { open_max, open_bytes_max })
+    }
+
+    fn open_count(&self) -> u64 {
+        u64::try_from(self.tasks.len() - self.indexes.expires.len()).unwrap_or(u64::MAX)
     }
 
     fn find(&self, id: TaskId) -> Result<Arc<Task>, RequestError> {
@@ -227,14 +260,13 @@ impl Shard {
     }
 
     fn store(&mut self, task: Task) {
-        let entry = TaskEntry { hash: task.hash(), task: Arc::new(task) };
-        self.sum.add(entry.hash);
-        let (id, after) = (entry.task.id, Arc::clone(&entry.task));
-        if let Some(before) = self.tasks.insert(id, entry) {
+        self.sum.add(task.hash());
+        let after = Arc::new(task);
+        if let Some(before) = self.tasks.insert(after.id, Arc::clone(&after)) {
             if !self.faults.injected().digest_stale {
-                self.sum.remove(before.hash);
+                self.sum.remove(before.hash());
             }
-            self.indexes.update(&before.task, &after);
+            self.indexes.update(&before, &after);
         } else {
             self.indexes.insert(&after);
         }
@@ -247,9 +279,9 @@ impl Shard {
     }
 
     pub(crate) fn purge(&mut self, id: TaskId) {
-        if let Some(entry) = self.tasks.remove(&id) {
-            self.sum.remove(entry.hash);
-            self.indexes.remove(&entry.task);
+        if let Some(task) = self.tasks.remove(&id) {
+            self.sum.remove(task.hash());
+            self.indexes.remove(&task);
         }
     }
 
@@ -285,25 +317,25 @@ impl Shard {
         let mut sum = SetHash::default();
         sum.add(RecordHash::of("shard", &self.counters));
         sum.merge(self.kv.recompute_sum());
-        self.tasks.values().for_each(|entry| sum.add(entry.task.hash()));
+        self.tasks.values().for_each(|task| sum.add(task.hash()));
         self.agents.values().for_each(|adopted| sum.add(RecordHash::of("adopted-agent", adopted)));
         self.policies
             .values()
             .for_each(|adopted| sum.add(RecordHash::of("adopted-policy", adopted)));
         self.decided.values().for_each(|decided| sum.add(RecordHash::of("decided", decided)));
+        self.indexes.by_queue.paused.iter().for_each(|queue| sum.add(queues::paused_hash(queue)));
+        self.schedules.records.values().for_each(|record| sum.add(record.hash()));
         sum
     }
 
     /// Restores a task. Returns false if its id is already present.
-    pub(crate) fn restore_task(&mut self, mut task: Task) -> bool {
+    pub(crate) fn restore_task(&mut self, task: Task) -> bool {
         if self.tasks.contains_key(&task.id) {
             return false;
         }
-        task.wanted = self.indexes.shared(task.requirements());
-        task.body = submit::body_digest(&task.spec);
         self.store(task);
         if self.faults.injected().keys_not_restored {
-            self.indexes.clear_keys();
+            self.indexes.identities.clear_keys();
         }
         true
     }

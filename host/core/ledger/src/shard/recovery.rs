@@ -69,21 +69,22 @@ impl Task {
     /// The ended attempts that count against `attempts_max`.
     pub(crate) fn spent(&self) -> u32 {
         let RecoveryState { counts_lost, losses, .. } = *self.recovery();
-        self.failures.saturating_add(if counts_lost { losses } else { 0 })
+        self.progress().failures.saturating_add(if counts_lost { losses } else { 0 })
     }
 
     /// The task's own backoff after `more` further unsuccessful attempts.
     pub(crate) fn backoff(&self, more: u32) -> Duration {
-        let ended = self.failures.saturating_add(self.recovery().losses).saturating_add(more);
+        let ended =
+            self.progress().failures.saturating_add(self.recovery().losses).saturating_add(more);
         backoff(&self.spec.retry, self.id, ended)
     }
 
     /// The agent that the policy asked to avoid after the latest attempt.
     pub(crate) fn avoid(&self) -> Option<AgentId> {
         let planned = self.recovery().decisions.last()?;
-        planned
-            .avoid
-            .filter(|_agent| self.decisions.last().is_some_and(|last| last.token == planned.token))
+        planned.avoid.filter(|_agent| {
+            self.progress().decisions.last().is_some_and(|last| last.token == planned.token)
+        })
     }
 
     /// The delay before the next attempt, or `None` if the plan gives up. A backoff that the
@@ -130,9 +131,11 @@ impl Task {
     fn count_loss(&mut self, loss: Loss, plan: Option<&RecoveryPlan>) -> Option<Duration> {
         let backs_off = matches!(loss, Loss::Worker | Loss::Timeout);
         let is_spent = backs_off && self.recovery().counts_lost;
-        self.lost = self.lost.saturating_add(u32::from(loss != Loss::Node && !is_spent));
+        self.progress_mut().lost =
+            self.progress().lost.saturating_add(u32::from(loss != Loss::Node && !is_spent));
         if !backs_off {
-            return (loss == Loss::Node || self.lost < LOST_MAX).then_some(Duration::ZERO);
+            return (loss == Loss::Node || self.progress().lost < LOST_MAX)
+                .then_some(Duration::ZERO);
         }
         let recovery = self.recovery_mut();
         recovery.losses = recovery.losses.saturating_add(1);
@@ -140,7 +143,7 @@ impl Task {
         let is_left = if is_spent {
             self.spent() < self.spec.retry.attempts_max
         } else {
-            self.lost < LOST_MAX
+            self.progress().lost < LOST_MAX
         };
         // No plan shortens this delay, or a crashing task would restart its worker in a tight loop.
         self.planned_delay(plan).filter(|_delay| is_left).map(|delay| delay.max(self.backoff(0)))
@@ -195,13 +198,13 @@ impl Shard {
                 (Phase::Retrying { at: at.now + delay }, reason)
             }
             (None, _) => {
-                let lost = task.lost.max(task.recovery().losses);
+                let lost = task.progress().lost.max(task.recovery().losses);
                 let reason = if gave_up && lost <= 1 {
                     format!("its attempt was lost and is not retried: {reason}")
                 } else {
                     format!("{lost} attempts were lost with their agents; last: {reason}")
                 };
-                task.error = Some(reason.clone());
+                task.progress_mut().error = Some(reason.clone());
                 (Phase::DeadLetter { at: at.now }, reason)
             }
         };

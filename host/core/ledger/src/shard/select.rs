@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use quorate_types::recovery::{TaskSelector, TasksChanged};
-use quorate_types::{RequestError, TaskId, TaskState};
+use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
 
 use super::Shard;
 use super::task::{Phase, Task};
@@ -44,7 +44,7 @@ impl Shard {
         let (tasks, next) = self.select(selector, &RETRY)?;
         let mut changed = TasksChanged { next, ..TasksChanged::default() };
         for task in tasks {
-            if task.spec.deadline.is_some_and(|deadline| deadline <= at.now) {
+            if task.spec.deadline().is_some_and(|deadline| deadline <= at.now) {
                 if let TaskSelector::Id(id) = selector {
                     return Err(RequestError::Conflict(format!(
                         "the deadline of task {id} has passed; submit it again with a later one"
@@ -69,20 +69,16 @@ impl Shard {
     }
 
     /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
-    fn requeue(&mut self, at: ApplyAt, task: Task, events: &mut Events) {
-        let mut task = Task {
-            stage: Phase::Queued,
-            failures: 0,
-            lost: 0,
-            error: None,
-            attestations: Vec::new(),
-            blobs: Vec::new(),
-            node_failures: Vec::new(),
-            ..task
-        };
+    fn requeue(&mut self, at: ApplyAt, mut task: Task, events: &mut Events) {
+        let progress = task.progress_mut();
+        (progress.stage, progress.error) = (Phase::Queued, None);
+        (progress.failures, progress.lost) = (0, 0);
+        progress.attestations.clear();
+        progress.blobs.clear();
+        progress.node_failures.clear();
         let recovery = task.recovery_mut();
         (recovery.losses, recovery.retried) = (0, Some(at.now));
-        task.wanted = self.indexes.shared(task.requirements());
+        task.exclude_nodes();
         events.push(task.event(None, Some("retried by its owner".to_owned())));
         self.replace(task);
     }
@@ -101,9 +97,9 @@ impl Shard {
         accepted: &Accepted,
     ) -> Result<(Vec<Arc<Task>>, Option<TaskId>), RequestError> {
         let Accepted { states, default, rule } = *accepted;
-        let (namespace, state, queue, from) = match selector {
-            TaskSelector::Matching { namespace, state, queue, from } => {
-                (namespace, state, queue, from)
+        let (namespace, state, queue, from, labels, capabilities) = match selector {
+            TaskSelector::Matching { namespace, state, queue, from, labels, capabilities } => {
+                (namespace, state, queue, from, labels, capabilities)
             }
             TaskSelector::Id(id) => {
                 let task = self.find(*id)?;
@@ -129,9 +125,13 @@ impl Shard {
             .get(PAGE_MAX)
             .copied()
             .or_else(|| self.next_shard.map(|shard| TaskId::new(shard, 0)));
+        let has_labels = |spec: &TaskSpec| labels.iter().all(|label| label.matches(spec));
         let tasks = ids.iter().take(PAGE_MAX).filter_map(|id| self.task(*id));
-        let tasks =
-            tasks.filter(|task| queue.as_ref().is_none_or(|queue| *queue == task.spec.queue));
+        let tasks = tasks.filter(|task| {
+            queue.as_ref().is_none_or(|queue| *queue == task.spec.queue)
+                && (labels.is_empty() || has_labels(&task.spec.expand()))
+                && capabilities.iter().all(|name| task.spec.capabilities.contains(name))
+        });
         Ok((tasks.cloned().collect(), next))
     }
 }

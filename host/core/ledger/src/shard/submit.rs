@@ -1,13 +1,13 @@
 //! Task submission: validates, deduplicates, checks capacity, then enqueues.
 
-use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_types::view::Submitted;
 use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
-use super::recovery::RecoveryState;
-use super::task::{Phase, SubmitNonce, Task};
+use super::spec::SubmitNonce;
+use super::task::Task;
 use crate::entry::ApplyAt;
 use crate::limits::{BUSY_RETRY_MS, check_task};
 use crate::outcome::{Events, Outcome};
@@ -40,41 +40,31 @@ impl Shard {
         Outcome::Submitted(responses.collect())
     }
 
-    fn submit_one(
+    pub(super) fn submit_one(
         &mut self,
         at: ApplyAt,
-        Submission { spec, nonce, counts_lost }: Submission,
+        Submission { mut spec, nonce, counts_lost, delay_ms }: Submission,
         events: &mut Events,
     ) -> Result<Submitted, RequestError> {
         check_task(&spec)?;
+        if delay_ms > 0 {
+            // A repetition counts from the first submission, so that it has the same spec.
+            let first = self.indexes.identities.by_key(&spec).and_then(|id| self.task(id));
+            let submitted = first.map_or(at.now, |task| task.created);
+            spec.not_before = Some(submitted + Duration::from_millis(delay_ms));
+        }
         let body = body_digest(&spec);
         if let Some(Duplicate { id, by_key }) = self.prior(&spec, nonce, body)? {
             return Ok(Submitted { id, existed: by_key });
         }
         self.admit(&spec, at.now)?;
-        let task = Task {
-            id: TaskId::new(self.number, self.counters.tasks),
-            wanted: self.indexes.shared(spec.requirements()),
-            nonce: spec.idempotency_key.is_none().then_some(nonce),
-            spec: Arc::new(spec),
-            body,
-            created: at.now,
-            stage: Phase::Queued,
-            attempts: 0,
-            failures: 0,
-            lost: 0,
-            failed: None,
-            error: None,
-            decisions: Vec::new(),
-            attestations: Vec::new(),
-            blobs: Vec::new(),
-            node_failures: Vec::new(),
-            recovery: counts_lost
-                .then(|| Box::new(RecoveryState { counts_lost, ..RecoveryState::default() })),
-        };
+        let id = TaskId::new(self.number, self.counters.tasks);
+        let mut task = Task::new(id, at.now, self.specs.compact(spec, Some(nonce)), body);
+        if counts_lost {
+            task.recovery_mut().counts_lost = true;
+        }
         self.counters.tasks += 1;
         events.push(task.event(None, None));
-        let id = task.id;
         self.store(task);
         Ok(Submitted { id, existed: false })
     }
@@ -86,14 +76,13 @@ impl Shard {
         body: Digest,
     ) -> Result<Option<Duplicate>, RequestError> {
         let Some(key) = &spec.idempotency_key else {
-            let prior = self.indexes.nonces.get(&nonce);
-            return Ok(prior.map(|id| Duplicate { id: *id, by_key: false }));
+            let prior = self.indexes.identities.by_nonce(nonce);
+            return Ok(prior.map(|id| Duplicate { id, by_key: false }));
         };
-        let scoped = (spec.namespace.clone(), key.clone());
-        let Some(task) = self.indexes.keys.get(&scoped).and_then(|id| self.task(*id)) else {
+        let Some(task) = self.indexes.identities.by_key(spec).and_then(|id| self.task(id)) else {
             return Ok(None);
         };
-        if task.body != body && !same_but_trace(&task.spec, spec) {
+        if task.body != body && !same_but_trace(&task.spec.expand(), spec) {
             return Err(RequestError::Conflict(format!(
                 "idempotency key `{key}` already belongs to task {} with another body; use \
                  another key, or resend the original request",
@@ -118,10 +107,11 @@ impl Shard {
             what: what.to_owned(),
             retry_after_ms: BUSY_RETRY_MS,
         };
-        if self.open_count() >= self.limits.open_max {
+        let limits = self.task_limits();
+        if self.open_count() >= limits.open_max {
             return Err(full("the queue"));
         }
-        if self.indexes.open_bytes >= self.limits.open_bytes_max {
+        if self.indexes.open_bytes >= limits.open_bytes_max {
             return Err(full("the queue's inline content"));
         }
         Ok(())

@@ -8,10 +8,11 @@ use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::view::{Decision, LeaseView, TaskView};
 use quorate_types::{
     AgentId, Digest, EventKind, Incarnation, NodeId, Payload, PolicyEpoch, Requirements, TaskId,
-    TaskSpec, TaskState, Time, Token,
+    TaskState, Time, Token,
 };
 
 use super::recovery::RecoveryState;
+use super::spec::Spec;
 use crate::limits::DECISIONS_MAX;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
 
@@ -51,20 +52,23 @@ pub(crate) struct TaskLease {
     pub(crate) attester: Option<Attester>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// A shard may hold millions of these, so a task that has only waited allocates nothing but the
+/// record and its input. [`super::stored`] has the encoding.
+#[derive(Clone, Debug)]
 pub(crate) struct Task {
     pub(crate) id: TaskId,
-    pub(crate) spec: Arc<TaskSpec>,
+    pub(crate) spec: Spec,
     /// The digest of `spec`, computed once and compared when the idempotency key is reused.
-    #[serde(skip)]
     pub(crate) body: Digest,
-    /// The requirements on the next agent, shared with the task's queue.
-    #[serde(skip)]
-    pub(crate) wanted: Arc<Requirements>,
-    /// The submitting node's nonce, if there is no idempotency key.
-    pub(crate) nonce: Option<SubmitNonce>,
     pub(crate) created: Time,
+    progress: Option<Box<Progress>>,
+    /// Absent below feature level 11, and for most tasks.
+    pub(crate) recovery: Option<Box<RecoveryState>>,
+}
+
+/// The part of a task's record that changes after its submission.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Progress {
     pub(crate) stage: Phase,
     /// Leases granted so far.
     pub(crate) attempts: u32,
@@ -78,18 +82,28 @@ pub(crate) struct Task {
     /// The latest routing decisions, oldest first.
     pub(crate) decisions: Vec<Decision>,
     /// The signed results so far, if results are compared.
-    #[serde(rename = "found", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) attestations: Vec<Attestation>,
     /// Attested blobs that may become the result, retained until the task finishes.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) blobs: Vec<Digest>,
     /// Failed or lost attempts per node, if results are compared.
-    #[serde(rename = "setbacks", default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) node_failures: Vec<NodeFailures>,
-    /// Absent below feature level 11, and for most tasks.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) recovery: Option<Box<RecoveryState>>,
+    /// The requirements on the next agent if they exclude nodes. Derived.
+    pub(super) wanted: Option<Arc<Requirements>>,
 }
+
+static NO_PROGRESS: Progress = Progress {
+    stage: Phase::Queued,
+    attempts: 0,
+    failures: 0,
+    lost: 0,
+    failed: None,
+    error: None,
+    decisions: Vec::new(),
+    attestations: Vec::new(),
+    blobs: Vec::new(),
+    node_failures: Vec::new(),
+    wanted: None,
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -100,9 +114,6 @@ pub(crate) struct NodeFailures {
 }
 
 canonical!(NodeFailures { node, times });
-
-/// The (node, incarnation, sequence number) of a submission.
-pub(crate) type SubmitNonce = (u64, u64, u64);
 
 impl Canonical for TaskLease {
     fn write(&self, out: &mut HashWriter) {
@@ -137,13 +148,9 @@ impl Canonical for Phase {
 
 impl Canonical for Task {
     fn write(&self, out: &mut HashWriter) {
-        let Self {
-            id,
-            spec: _,   // `body` stands for it,
-            wanted: _, // and this follows from it.
-            body,
-            nonce,
-            created,
+        // `body` stands for the specification.
+        let Self { id, spec, body, created, progress: _, recovery } = self;
+        let Progress {
             stage,
             attempts,
             failures,
@@ -154,9 +161,9 @@ impl Canonical for Task {
             attestations,
             blobs,
             node_failures,
-            recovery,
-        } = self;
-        (*id, *body, *nonce).write(out);
+            wanted: _,
+        } = self.progress();
+        (*id, *body, spec.nonce()).write(out);
         created.write(out);
         stage.write(out);
         (*attempts, *failures, *lost).write(out);
@@ -176,21 +183,45 @@ impl Canonical for Task {
 }
 
 impl Task {
+    /// Creates a queued task.
+    pub(crate) const fn new(id: TaskId, created: Time, spec: Spec, body: Digest) -> Self {
+        Self { id, spec, body, created, progress: None, recovery: None }
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        self.progress.as_deref().unwrap_or(&NO_PROGRESS)
+    }
+
+    pub(crate) fn progress_mut(&mut self) -> &mut Progress {
+        self.progress.get_or_insert_with(|| Box::new(NO_PROGRESS.clone()))
+    }
+
     pub(crate) fn hash(&self) -> RecordHash {
         RecordHash::of("task", self)
     }
 
-    /// Computes the requirements on the next agent, excluding nodes that may not run it again.
-    pub(crate) fn requirements(&self) -> Requirements {
-        let attested = self.attestations.iter().map(|signed| signed.witness.node);
+    /// The requirements on the next agent.
+    pub(crate) fn wanted(&self) -> &Arc<Requirements> {
+        self.progress().wanted.as_ref().unwrap_or_else(|| self.spec.requirements())
+    }
+
+    /// Recomputes the nodes that may not run the task again.
+    pub(super) fn exclude_nodes(&mut self) {
+        let attested = self.progress().attestations.iter().map(|signed| signed.witness.node);
         let mut excluded_nodes: Vec<NodeId> = attested.chain(self.exhausted_nodes()).collect();
         excluded_nodes.sort_unstable();
         excluded_nodes.dedup();
-        Requirements { excluded_nodes, ..self.spec.requirements() }
+        let wanted = (!excluded_nodes.is_empty()).then(|| {
+            Arc::new(Requirements {
+                excluded_nodes,
+                ..Requirements::clone(self.spec.requirements())
+            })
+        });
+        self.progress_mut().wanted = wanted;
     }
 
-    pub(crate) const fn state(&self) -> TaskState {
-        match self.stage {
+    pub(crate) fn state(&self) -> TaskState {
+        match self.progress().stage {
             Phase::Queued => TaskState::Queued,
             Phase::Retrying { .. } => TaskState::Retrying,
             Phase::Leased(_) => TaskState::Leased,
@@ -200,12 +231,12 @@ impl Task {
         }
     }
 
-    pub(crate) const fn lease(&self) -> Option<&TaskLease> {
-        if let Phase::Leased(lease) = &self.stage { Some(lease) } else { None }
+    pub(crate) fn lease(&self) -> Option<&TaskLease> {
+        if let Phase::Leased(lease) = &self.progress().stage { Some(lease) } else { None }
     }
 
-    pub(crate) const fn finished(&self) -> Option<Time> {
-        match self.stage {
+    pub(crate) fn finished(&self) -> Option<Time> {
+        match self.progress().stage {
             Phase::Completed { at, .. } | Phase::DeadLetter { at } | Phase::Cancelled { at } => {
                 Some(at)
             }
@@ -215,8 +246,8 @@ impl Task {
 
     /// The earliest time at which the task may be leased, if it is waiting.
     pub(crate) fn ready_from(&self) -> Option<Time> {
-        match self.stage {
-            Phase::Queued => Some(self.spec.not_before.unwrap_or(Time::ZERO)),
+        match self.progress().stage {
+            Phase::Queued => Some(self.spec.not_before().unwrap_or(Time::ZERO)),
             Phase::Retrying { at } => Some(at),
             Phase::Leased(_)
             | Phase::Completed { .. }
@@ -231,10 +262,10 @@ impl Task {
         if self.finished().is_some() {
             return None;
         }
-        let queue = self.spec.timeouts.queue_ms.filter(|_ms| self.attempts == 0);
+        let queue = self.spec.timeouts.queue_ms.filter(|_ms| self.progress().attempts == 0);
         let queued = self.recovery().retried.unwrap_or(self.created);
         let queue = queue.map(|ms| queued + std::time::Duration::from_millis(ms));
-        [self.spec.deadline, queue].into_iter().flatten().min()
+        [self.spec.deadline(), queue].into_iter().flatten().min()
     }
 
     /// The end of a finished task's retention.
@@ -243,8 +274,12 @@ impl Task {
         self.finished().map(|at| at + retention)
     }
 
-    pub(crate) const fn result(&self) -> Option<&Payload> {
-        if let Phase::Completed { result, .. } = &self.stage { Some(result) } else { None }
+    pub(crate) fn result(&self) -> Option<&Payload> {
+        if let Phase::Completed { result, .. } = &self.progress().stage {
+            Some(result)
+        } else {
+            None
+        }
     }
 
     pub(crate) fn inline_bytes(&self) -> u64 {
@@ -258,14 +293,18 @@ impl Task {
 
     /// Appends a routing decision, evicting the oldest at the limit.
     pub(crate) fn decided(&mut self, decision: Decision) {
-        if self.decisions.len() == DECISIONS_MAX {
-            self.decisions.remove(0);
+        let decisions = &mut self.progress_mut().decisions;
+        if decisions.len() == DECISIONS_MAX {
+            decisions.remove(0);
         }
-        self.decisions.push(decision);
+        decisions.reserve_exact(1);
+        decisions.push(decision);
     }
 
     pub(crate) fn attempt_ended(&mut self, token: Token, how: String) {
-        if let Some(last) = self.decisions.last_mut().filter(|last| last.token == token) {
+        if let Some(last) =
+            self.progress_mut().decisions.last_mut().filter(|last| last.token == token)
+        {
             last.ended = Some(how);
         }
     }
@@ -273,16 +312,16 @@ impl Task {
     pub(crate) fn view(&self) -> TaskView {
         TaskView {
             id: self.id,
-            spec: self.spec.as_ref().clone(),
+            spec: self.spec.expand(),
             state: self.state(),
-            attempts: self.attempts,
-            failures: self.failures,
+            attempts: self.progress().attempts,
+            failures: self.progress().failures,
             lease: self.lease_view(),
             result: self.result().cloned(),
-            error: self.error.clone(),
+            error: self.progress().error.clone(),
             created: self.created,
             finished: self.finished(),
-            found: self.attestations.clone(),
+            found: self.progress().attestations.clone(),
         }
     }
 
@@ -294,7 +333,7 @@ impl Task {
             token: lease.token,
             policy_epoch: lease.policy_epoch,
             term_ms: lease.term_ms,
-            attempt: self.attempts,
+            attempt: self.progress().attempts,
         })
     }
 
@@ -306,11 +345,23 @@ impl Task {
             state: self.state(),
             agent: lease.map(|lease| lease.agent),
             token: lease.map(|lease| lease.token),
-            attempt: self.attempts,
+            attempt: self.progress().attempts,
             policy_epoch: lease.map(|lease| lease.policy_epoch),
             reason,
             result: self.result().cloned(),
-            labels: self.spec.labels.clone(),
+            labels: self.spec.labels(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// With its reference counts, a record fills one 192-byte block of the allocator.
+    #[test]
+    fn record_of_a_queued_task_is_small() {
+        assert!(size_of::<Task>() <= 176, "{} bytes", size_of::<Task>());
+        assert!(size_of::<Progress>() <= 256, "{} bytes", size_of::<Progress>());
     }
 }

@@ -14,12 +14,12 @@ use quorate_types::{RequestError, Submission, cbor};
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
-use crate::DeploymentCommand;
 use crate::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
     ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption,
     Reservation, RetireAgent, Revert, SetCapabilities, ShardCommand, SystemCommand,
 };
+use crate::{DeploymentCommand, ScheduleCommand, ScheduleStep};
 
 fn system_commands() -> Samples<SystemCommand> {
     let member = || ClusterMember {
@@ -172,6 +172,7 @@ fn shard_commands() -> Samples<ShardCommand> {
     variants!(ShardCommand;
         "submit" => Submit(submissions()),
         "assign" => Assign(vec![assignment(Some(WITNESS)), assignment(None)]),
+        "assign-if" => AssignIf(DIGEST, vec![assignment(None)]),
         "complete" => Complete { task: task(), token: TOKEN, result: inline() },
         "attest-result" => Attest {
             task: task(), token: TOKEN, found: Ok(BLOB), signature: SIGNATURE,
@@ -207,6 +208,24 @@ fn shard_commands() -> Samples<ShardCommand> {
                 Some(recovery_plan(NextAttempt::After(5))),
             )],
         },
+        "submit-with-delay" => Submit(vec![Submission { delay_ms: 5, ..submissions().remove(0) }]),
+        "remove-labelled-tasks" => RemoveTasks(TaskSelector::Matching {
+            namespace: "team".into(), state: None, queue: None, from: None,
+            labels: ["a=1", "b"].map(|label| label.parse().expect("a filter")).into(),
+            capabilities: vec!["echo".into()],
+        }),
+        "set-limits" => SetLimits(crate::TaskLimits { open_max: 7, open_bytes_max: 900 }),
+        "pause-queue" => PauseQueue(scoped_name(), true),
+        "add-schedule" => Schedule(ScheduleCommand::Add(Box::new(schedule_spec()))),
+        "pause-schedule" => Schedule(ScheduleCommand::SetPaused(scoped_name(), true)),
+        "remove-schedule" => Schedule(ScheduleCommand::Remove(scoped_name())),
+        "advance-schedules" => Schedule(ScheduleCommand::Advance(vec![ScheduleStep {
+            schedule: scoped_name(),
+            revision: INDEX,
+            firing: Some((TIME, "2023-11-14T22:13:20Z".into())),
+            missed: Some(quorate_types::Time(1)),
+            next: Some(quorate_types::Time(2)),
+        }])),
         "agent-kv" => AgentKv { agent: AGENT, incarnation: INCARNATION, request: kv_request() },
     )
 }
@@ -220,6 +239,10 @@ fn log_commands_match_frozen_samples() {
         "shard" => Shard(ShardCommand::Sweep),
         "keyed" => Keyed(idempotency(), Box::new(ShardCommand::Cancel(task()).into())),
         "as" => As("deploy".into(), Box::new(SystemCommand::RemoveMember(NODE).into())),
+        "batch" => Batch(vec![
+            ShardCommand::Sweep.into(),
+            Command::from(ShardCommand::Cancel(task())).keyed(Some(idempotency())),
+        ]),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),
     ));
@@ -252,6 +275,7 @@ fn outcomes_match_frozen_samples() {
         "token" => Token(token_info()),
         "invitation" => Invitation(invitation_info()),
         "joined" => Joined(NODE),
+        "batch" => Batch(vec![Outcome::Done]),
         "rejected" => Rejected(RequestError::Conflict("why".into())),
     );
     let decode = |bytes: &[u8]| cbor::decode(bytes, bytes.len()).expect("an outcome");

@@ -1,7 +1,6 @@
 //! Every field of every record affects the digest.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use quorate_types::attestation::{Attestation, Attester};
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
@@ -9,11 +8,12 @@ use quorate_types::rollout::{Plan, RolloutEvent, Stage, Step};
 use quorate_types::view::Decision;
 use quorate_types::{
     AgentId, AgentSpec, Digest, GroupId, Incarnation, Index, LoadSample, NodeId, Payload,
-    PolicyEpoch, Requirements, TaskId, TaskSpec, Time, Token, TraceId,
+    PolicyEpoch, TaskId, TaskSpec, Time, Token, TraceId,
 };
 
 use super::fixture::{N1, World, agent, member, text};
 use crate::set_hash::{Canonical, digest_of};
+use crate::shard::spec::{Identity, SpecCache};
 use crate::shard::task::{NodeFailures, Phase, Task, TaskLease};
 use crate::system::plugin_registry::Item;
 use crate::{GenerationReset, Policy, Reservation, Rollout, SlotHistory, SystemCommand};
@@ -93,25 +93,8 @@ fn task_state_and_history_affect_digest() {
         result: Digest::default(),
         signature: [Digest::default(); 2],
     };
-    let task = Task {
-        id: TaskId::new(0, 1),
-        spec: Arc::new(TaskSpec::default()),
-        body: Digest::default(),
-        wanted: Arc::new(Requirements::default()),
-        nonce: None,
-        created: Time(1),
-        stage: Phase::Queued,
-        attempts: 0,
-        failures: 0,
-        lost: 0,
-        failed: None,
-        error: None,
-        decisions: Vec::new(),
-        attestations: Vec::new(),
-        blobs: Vec::new(),
-        node_failures: Vec::new(),
-        recovery: None,
-    };
+    let spec = SpecCache::default().compact(TaskSpec::default(), None);
+    let task = Task::new(TaskId::new(0, 1), Time(1), spec, Digest::default());
     let completed =
         |token, result: &str| Phase::Completed { at: Time(7), token, result: text(result) };
     assert_distinct::<Task>(
@@ -119,38 +102,49 @@ fn task_state_and_history_affect_digest() {
         &[
             &|task| task.id = TaskId::new(0, 2),
             &|task| task.body = Digest::of(b"x"),
-            &|task| task.nonce = Some((1, 1, 1)),
-            &|task| task.nonce = Some((1, 1, 2)),
+            &|task| task.spec.identity = Identity::Nonce((1, 1, 1)),
+            &|task| task.spec.identity = Identity::Nonce((1, 1, 2)),
             &|task| task.created = Time(2),
-            &|task| task.stage = Phase::Retrying { at: Time(7) },
-            &|task| task.stage = Phase::Retrying { at: Time(8) },
-            &|task| task.stage = Phase::Leased(lease.clone()),
-            &|task| task.stage = Phase::Leased(TaskLease { token: Token(2), ..lease.clone() }),
-            &|task| task.stage = completed(Token(1), "x"),
-            &|task| task.stage = completed(Token(1), "y"),
-            &|task| task.stage = completed(Token(2), "x"),
-            &|task| task.stage = Phase::DeadLetter { at: Time(7) },
-            &|task| task.stage = Phase::Cancelled { at: Time(7) },
-            &|task| task.attempts = 1,
-            &|task| task.failures = 1,
-            &|task| task.lost = 1,
-            &|task| task.failed = Some(Token(0)),
-            &|task| task.error = Some("x".to_owned()),
-            &|task| task.decisions = vec![decision.clone()],
-            &|task| task.decisions = vec![Decision { fallback: true, ..decision.clone() }],
+            &|task| task.progress_mut().stage = Phase::Retrying { at: Time(7) },
+            &|task| task.progress_mut().stage = Phase::Retrying { at: Time(8) },
+            &|task| task.progress_mut().stage = Phase::Leased(lease.clone()),
             &|task| {
-                task.decisions = vec![Decision { ended: Some("x".to_owned()), ..decision.clone() }]
+                task.progress_mut().stage =
+                    Phase::Leased(TaskLease { token: Token(2), ..lease.clone() })
             },
-            &|task| task.decisions = vec![decision.clone(); 2],
+            &|task| task.progress_mut().stage = completed(Token(1), "x"),
+            &|task| task.progress_mut().stage = completed(Token(1), "y"),
+            &|task| task.progress_mut().stage = completed(Token(2), "x"),
+            &|task| task.progress_mut().stage = Phase::DeadLetter { at: Time(7) },
+            &|task| task.progress_mut().stage = Phase::Cancelled { at: Time(7) },
+            &|task| task.progress_mut().attempts = 1,
+            &|task| task.progress_mut().failures = 1,
+            &|task| task.progress_mut().lost = 1,
+            &|task| task.progress_mut().failed = Some(Token(0)),
+            &|task| task.progress_mut().error = Some("x".to_owned()),
+            &|task| task.progress_mut().decisions = vec![decision.clone()],
             &|task| {
-                task.stage = Phase::Leased(TaskLease { attester: Some(witness), ..lease.clone() });
+                task.progress_mut().decisions =
+                    vec![Decision { fallback: true, ..decision.clone() }]
             },
-            &|task| task.attestations = vec![signed],
-            &|task| task.attestations = vec![Attestation { result: Digest::of(b"x"), ..signed }],
-            &|task| task.attestations = vec![signed; 2],
-            &|task| task.blobs = vec![Digest::of(b"x")],
-            &|task| task.node_failures = vec![NodeFailures { node: N1, times: 1 }],
-            &|task| task.node_failures = vec![NodeFailures { node: N1, times: 2 }],
+            &|task| {
+                task.progress_mut().decisions =
+                    vec![Decision { ended: Some("x".to_owned()), ..decision.clone() }]
+            },
+            &|task| task.progress_mut().decisions = vec![decision.clone(); 2],
+            &|task| {
+                task.progress_mut().stage =
+                    Phase::Leased(TaskLease { attester: Some(witness), ..lease.clone() });
+            },
+            &|task| task.progress_mut().attestations = vec![signed],
+            &|task| {
+                task.progress_mut().attestations =
+                    vec![Attestation { result: Digest::of(b"x"), ..signed }]
+            },
+            &|task| task.progress_mut().attestations = vec![signed; 2],
+            &|task| task.progress_mut().blobs = vec![Digest::of(b"x")],
+            &|task| task.progress_mut().node_failures = vec![NodeFailures { node: N1, times: 1 }],
+            &|task| task.progress_mut().node_failures = vec![NodeFailures { node: N1, times: 2 }],
             &|task| task.recovery = Some(Box::default()),
             &|task| task.recovery.get_or_insert_default().suspected = true,
         ],

@@ -133,6 +133,7 @@ impl History {
             Command::Shard(command) => Some(command),
             Command::System(_)
             | Command::Keyed(..)
+            | Command::Batch(_)
             | Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::As(..) => None,
@@ -145,7 +146,7 @@ impl History {
     fn task(&self, random: u64, states: &[TaskState]) -> TaskId {
         let newest = self.one.shard.counters.tasks;
         let any = TaskId::new(0, newest.saturating_sub(random + 1));
-        let fit = self.one.shard.tasks.values().map(|entry| &entry.task);
+        let fit = self.one.shard.tasks.values();
         let fit = fit.filter(|task| states.contains(&task.state())).map(|task| task.id);
         one_of(&fit.collect::<Vec<_>>(), random).filter(|_id| random < 10).unwrap_or(any)
     }
@@ -153,8 +154,9 @@ impl History {
     /// Picks a task and its latest lease token, minus `lag`.
     fn lease(&self, random: u64, lag: u64) -> (TaskId, Token) {
         let id = self.task(random, &[TaskState::Leased]);
-        let entry = self.one.shard.tasks.get(&id);
-        let newest = entry.and_then(|entry| entry.task.decisions.last().map(|last| last.token.0));
+        let task = self.one.shard.task(id);
+        let newest =
+            task.and_then(|task| task.progress().decisions.last().map(|last| last.token.0));
         (id, Token(newest.unwrap_or(0).saturating_sub(lag)))
     }
 

@@ -144,8 +144,8 @@ fn check_indexes(ledger: &Ledger) {
     assert_eq!(ledger.system.names.len(), ledger.system.agents.len(), "one name per agent");
     let indexes = &ledger.shard.indexes;
     let ready = indexes.queues.values().flat_map(|queue| {
-        let waiting = queue.waiting.iter().map(|(_from, _priority, id)| *id);
-        queue.ready.iter().map(|(_priority, id)| *id).chain(waiting)
+        let waiting = queue.waiting.iter().map(|(_from, id)| id);
+        queue.ready.iter().map(|(_priority, id)| id).chain(waiting)
     });
     let ready: Vec<_> = ready.collect();
     let leased: Vec<_> = indexes.leases.values().flatten().copied().collect();

@@ -312,8 +312,14 @@ fn task_filter_continues_in_the_next_shard() {
     for shard in [ONE, TWO] {
         let id = groups.submit(shard, task(&[]));
         groups.apply(shard, ShardCommand::Cancel(id));
-        let page =
-            TaskSelector::Matching { namespace: "default".into(), state: None, queue: None, from };
+        let page = TaskSelector::Matching {
+            namespace: "default".into(),
+            state: None,
+            queue: None,
+            from,
+            labels: Vec::new(),
+            capabilities: Vec::new(),
+        };
         assert_eq!(page.group(groups.layout), Some(shard));
         let Outcome::TasksChanged(changed) = groups.apply(shard, ShardCommand::RemoveTasks(page))
         else {

@@ -7,8 +7,8 @@ use quorate_types::view::AgentView;
 use quorate_types::{AgentId, CapabilitySet, cbor};
 
 use super::Views;
+use super::search::PAGE_BYTES_MAX;
 use crate::agent_set::AgentSet;
-use crate::query::PAGE_BYTES_MAX;
 use crate::system::Agent;
 use crate::system::agent_index::Tag;
 

@@ -22,23 +22,26 @@ impl Views {
     pub fn explain(&self, id: TaskId) -> Option<RoutingHistory> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
-        let (waits, decisions) = (self.wait_reason(shard, task), task.decisions.clone());
+        let (waits, decisions) = (self.wait_reason(shard, task), task.progress().decisions.clone());
         Some(RoutingHistory { task: id, trace: task.spec.trace, waits, decisions })
     }
 
     fn wait_reason(&self, shard: &Ledger, task: &Task) -> Option<String> {
         let from = task.ready_from()?;
+        if shard.shard.indexes.by_queue.is_paused(&task.spec) {
+            return Some(format!("queue `{}` is paused", task.spec.queue));
+        }
         if from > shard.time() {
             let until = from.since(shard.time()).as_millis();
-            return Some(if matches!(task.stage, Phase::Retrying { .. }) {
+            return Some(if matches!(task.progress().stage, Phase::Retrying { .. }) {
                 format!("its next attempt is due in {until} ms")
             } else {
                 format!("it may not start for another {until} ms")
             });
         }
-        let mut eligible: Vec<&Agent> = self.agents_for(&task.wanted).collect();
+        let mut eligible: Vec<&Agent> = self.agents_for(task.wanted()).collect();
         if eligible.is_empty() {
-            return Some(self.no_agent_reason(&task.wanted));
+            return Some(self.no_agent_reason(task.wanted()));
         }
         let (capable, queue) = (eligible.len(), &task.spec.queue);
         eligible.retain(|agent| agent.serves(queue));
@@ -46,7 +49,7 @@ impl Views {
             return Some(format!(
                 "no live agent with {} serves queue `{queue}`; matching agents that name other \
                  queues: {capable}",
-                task.wanted
+                task.wanted()
             ));
         }
         let until = if task.recovery().suspected {

@@ -5,14 +5,18 @@ use std::str::FromStr;
 use std::task::Poll;
 
 use hex::FromHex;
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest as _, Sha256};
+
+use crate::base::schema::text_schema;
 
 macro_rules! number {
     ($(#[$doc:meta])* $name:ident, $inner:ty, $prefix:literal, $kind:literal) => {
         $(#[$doc])*
         #[derive(
             Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+            JsonSchema,
         )]
         #[serde(transparent)]
         pub struct $name(pub $inner);
@@ -270,6 +274,10 @@ text_or_compact_serde!(
     |digest| serde_bytes::ByteArray::new(digest.0),
     |bytes| Digest(bytes.into_array())
 );
+
+text_schema!(TaskId, "^t[0-9a-fA-F]{16}$", "A task's id.");
+text_schema!(TraceId, "^[0-9a-fA-F]{32}$", "A W3C trace id.");
+text_schema!(Digest, "^[0-9a-fA-F]{64}$", "A SHA-256 digest or a key: 32 bytes in hexadecimal.");
 
 renamed! { BadId => ParseIdError }
 

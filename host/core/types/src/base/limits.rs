@@ -44,6 +44,24 @@ pub const REASON_BYTES_MAX: usize = 4096;
 /// Maximum namespace name, bytes.
 pub const NAMESPACE_BYTES_MAX: usize = 128;
 
+/// Maximum capabilities of a task or an agent.
+pub const CAPABILITIES_MAX: usize = 64;
+
+/// Maximum labels of a task.
+pub const LABELS_MAX: usize = 32;
+
+/// Maximum attempts of a task.
+pub const ATTEMPTS_MAX: u32 = 1000;
+
+/// Maximum time for which a finished task is stored, milliseconds.
+pub const RETENTION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
+
+/// Maximum Byzantine nodes that a task tolerates. At this limit, the task runs up to eleven times.
+pub const BYZANTINE_MAX: u8 = 5;
+
+/// Maximum concurrency of an agent.
+pub const SLOTS_PER_AGENT_MAX: u32 = 10_000;
+
 /// Maximum key, bytes.
 pub const KEY_BYTES_MAX: usize = 1 << 10;
 
@@ -92,3 +110,9 @@ pub const FEATURE_LEVEL_WORKERS: u32 = 13;
 
 /// The feature level that adds swarms and gossip keys.
 pub const FEATURE_LEVEL_SWARMS: u32 = 14;
+
+/// The feature level that adds paused queues, schedules, and submissions with a delay.
+pub const FEATURE_LEVEL_QUEUES: u32 = 15;
+
+/// The feature level from which calls and messages carry their parent span.
+pub const FEATURE_LEVEL_TRACING: u32 = 15;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AgentId, Incarnation, Index, NodeId};
@@ -13,7 +14,9 @@ use crate::view::AgentView;
 pub const AGENT_RETENTION_MS: u64 = 24 * 3600 * 1000;
 
 /// A set of capability names, sorted and deduplicated so that equal sets compare equal.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(from = "Vec<String>", into = "Vec<String>")]
 pub struct CapabilitySet(Vec<String>);
 
@@ -75,7 +78,7 @@ impl std::fmt::Display for Requirements {
 
 /// An agent's registration. Registering the same namespace and name again starts a new incarnation
 /// of that agent and fences the previous incarnation's leases.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentSpec {
     /// The agent's namespace.
     pub namespace: String,
@@ -104,7 +107,7 @@ impl AgentSpec {
 }
 
 /// The optional parts of an agent's registration. Each registration replaces them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentOptions {
     /// Whether an external worker takes calls. A hosted agent always does.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -183,7 +186,7 @@ pub enum Promote {
 }
 
 /// The record of a promotion.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Promoted {
     /// The agents' namespace.
     pub namespace: String,
@@ -210,7 +213,9 @@ pub struct Promoted {
 }
 
 /// Whether an agent gets work.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum AgentStatus {
     /// The agent is alive and gets work.
@@ -238,7 +243,7 @@ impl std::fmt::Display for AgentStatus {
 }
 
 /// A registered agent with its status.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentDetail {
     /// The registration and the load.
     #[serde(flatten)]
@@ -291,7 +296,7 @@ pub struct AgentPage {
 }
 
 /// A sample of an agent's load. Samples travel by gossip and may be stale.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LoadSample {
     /// Leases and calls in flight.
     pub in_flight: u32,

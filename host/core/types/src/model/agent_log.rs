@@ -1,5 +1,6 @@
 //! The recent log lines of hosted agents, which each node keeps in memory.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
@@ -22,7 +23,7 @@ pub struct LogQuery {
 }
 
 /// A line that an agent wrote, or that its node wrote about its crash.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogLine {
     /// The time on the node's clock. No two lines of one node have the same time.
     pub at: Time,
@@ -37,7 +38,7 @@ pub struct LogLine {
 }
 
 /// The lines that the nodes hold for an agent or a deployment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentLogs {
     /// The lines, oldest first.
     pub lines: Vec<LogLine>,

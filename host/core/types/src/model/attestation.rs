@@ -1,13 +1,14 @@
 //! Attested results. A task that must tolerate Byzantine nodes runs on several nodes. Each node
 //! signs its result, and the ledger compares the results.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AgentId, Digest, NodeId, Token};
 use crate::task::Payload;
 
 /// The node that must sign the result of a lease.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Attester {
     /// The node.
@@ -17,7 +18,7 @@ pub struct Attester {
 }
 
 /// The result of one attempt, signed by the node that ran it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Attestation {
     /// The node that signed.

@@ -2,6 +2,7 @@
 //! Messages between validators are in the `bft` crate, and signed data is in the `signing` crate.
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor;
@@ -17,7 +18,7 @@ pub const VALUE_BYTES_MAX: usize = 63 << 10;
 pub const DECISIONS_MAX: u32 = 1_000;
 
 /// A value submitted to the council for a decision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Proposal {
     /// The topic, by which readers can filter decisions.
@@ -43,7 +44,7 @@ impl Proposal {
 }
 
 /// A proposal that the council has decided. Decisions are final.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Decided {
     /// The height in the council's log, from 1.
     pub height: u64,
@@ -67,7 +68,7 @@ impl Decided {
 }
 
 /// A page of decisions.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Decisions {
     /// The decisions, in log order.
     pub decisions: Vec<Decided>,
@@ -83,7 +84,7 @@ pub fn no_council() -> RequestError {
 }
 
 /// A council reconfiguration: the body of `POST /v1/council/members`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ReconfigureRequest {
     /// The change and its authorisation, in CBOR.
@@ -133,7 +134,7 @@ pub enum CouncilReply {
 }
 
 /// A council's status as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CouncilStatus {
     /// The council's id: the SHA-256 of its genesis.
     pub council: Digest,
@@ -154,7 +155,7 @@ pub struct CouncilStatus {
 }
 
 /// A validator of the council.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CouncilMember {
     /// The public key that verifies the validator's votes.
     pub key: Digest,
@@ -164,7 +165,7 @@ pub struct CouncilMember {
 }
 
 /// Proof that a validator signed two conflicting statements for one consensus step.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Equivocation {
     /// The validator's public key.
     pub key: Digest,
@@ -181,7 +182,7 @@ pub struct Equivocation {
 pub const FEATURE_LEVEL: u32 = 8;
 
 /// A council decision that pins a policy slot to one component and configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PolicyPin {
     /// The slot.
@@ -201,7 +202,7 @@ impl PolicyPin {
 }
 
 /// A request that the cluster apply a council decision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ApplyDecision {
     /// The council's genesis, in CBOR. Used only if the cluster follows no council yet.
@@ -211,7 +212,7 @@ pub struct ApplyDecision {
 }
 
 /// The council state that the cluster has applied so far.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FollowedCouncil {
     /// The council's id: the SHA-256 of its genesis.
     pub council: Digest,

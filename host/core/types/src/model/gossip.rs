@@ -6,6 +6,7 @@
 
 mod clock;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::clock::{Clock, Dot, Writer};
@@ -39,7 +40,7 @@ pub const BATCH_MAX: usize = 1024;
 /// # use quorate_types::gossip::GossipWrite;
 /// let status = GossipWrite::put("status/indexer", "busy").last_writer_wins().ttl_ms(5_000);
 /// ```
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct GossipWrite {
@@ -60,6 +61,7 @@ pub struct GossipWrite {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub lww: bool,
     /// The value's lifetime, milliseconds.
+    #[schemars(schema_with = "crate::base::schema::optional_millis")]
     #[serde(deserialize_with = "crate::parse::de::millis")]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
@@ -118,7 +120,7 @@ impl GossipWrite {
 }
 
 /// The result of a write.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GossipWritten {
     /// The number of values that the key now has at this node.
     pub siblings: usize,
@@ -129,7 +131,7 @@ pub struct GossipWritten {
 }
 
 /// A key as one node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GossipEntry {
     /// The key.
     pub key: String,
@@ -141,7 +143,7 @@ pub struct GossipEntry {
 }
 
 /// A page of keys, in key order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GossipPage {
     /// The keys.
     pub entries: Vec<GossipEntry>,

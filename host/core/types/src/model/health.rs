@@ -5,13 +5,14 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AgentId, GroupId, NodeId};
 use crate::time::Time;
 
 /// An item of `GET /v1/cluster/events`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
 pub struct ClusterEvent {
     /// The position from which a stream resumes. Ids grow with the observer's wall clock, so
@@ -34,7 +35,7 @@ impl ClusterEvent {
 }
 
 /// The kinds of [`ClusterEvent`]. `Display` gives a one-line description.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "event")]
 #[non_exhaustive]
 pub enum ClusterEventKind {
@@ -118,6 +119,7 @@ pub enum ClusterEventKind {
         reason: String,
     },
     /// A kind that a later release added.
+    #[schemars(skip)]
     #[serde(other)]
     Unknown,
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use schemars::{Schema, SchemaGenerator, json_schema};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -13,6 +14,32 @@ pub(super) fn text_or_object<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
     text: fn(String) -> T,
 ) -> Result<T, D::Error> {
     deserializer.deserialize_any(TextOrObject { expected, text })
+}
+
+/// The schema of bytes as `{"text": …}`, `{"base64": …}` or the `other` form. Input may also be a
+/// plain string.
+pub(super) fn content_schema(
+    generator: &SchemaGenerator,
+    description: &str,
+    other: Option<Schema>,
+) -> Schema {
+    let object = |name: &str, content: Schema| {
+        json_schema!({
+            "type": "object",
+            "properties": { name: content },
+            "required": [name],
+            "additionalProperties": false,
+        })
+    };
+    let mut forms = vec![
+        object("text", json_schema!({ "type": "string" })),
+        object("base64", json_schema!({ "type": "string", "format": "byte" })),
+    ];
+    forms.extend(other);
+    if generator.contract().is_deserialize() {
+        forms.push(json_schema!({ "type": "string" }));
+    }
+    json_schema!({ "description": description, "oneOf": forms })
 }
 
 struct TextOrObject<T> {

@@ -12,16 +12,19 @@ pub mod operation;
 pub mod read;
 pub mod request_id;
 
+use std::borrow::Cow;
 use std::fmt;
 use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::base::schema::text_schema;
 use crate::id::{Index, ParseIdError, text_or_compact_serde};
-use crate::model::json::text_or_object;
+use crate::model::json::{content_schema, text_or_object};
 
 pub use key::{AGENT_KEY_PREFIX, check_key, check_prefix, group_of, group_of_lease, partition_key};
 #[doc(hidden)]
@@ -193,13 +196,27 @@ impl<'de> Deserialize<'de> for Value {
     }
 }
 
+impl JsonSchema for Value {
+    fn schema_name() -> Cow<'static, str> {
+        "Value".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        content_schema(generator, "A value: UTF-8 text, or other bytes.", None)
+    }
+}
+
+text_schema!(LeaseId, "^l[0-9a-fA-F]{16}$", "A lease's id.");
+text_schema!(Revision, "^[0-9a-fA-F]{24}$", "A position in a shard's history. It sorts as text.");
 text_or_compact_serde!(LeaseId, u64, |lease| lease.0, LeaseId);
 text_or_compact_serde!(Revision, (u64, u32), |at| (at.index.0, at.ordinal), |(index, ordinal)| {
     Revision { index: Index(index), ordinal }
 });
 
 /// A lock or an election. One lease holds either kind while other leases wait in order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum LockKind {
     /// A lock.

@@ -6,6 +6,7 @@ use std::fmt;
 use std::net::SocketAddr;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::Joiner;
@@ -18,7 +19,9 @@ const LABEL_KEY_BYTES_MAX: usize = 63;
 const LABEL_VALUE_BYTES_MAX: usize = 128;
 
 /// A member's part in the cluster, which is fixed when the member is admitted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeRole {
     /// Replicates every Raft group, and may vote.
@@ -92,7 +95,7 @@ fn check_label(key: &str, value: &str) -> Result<(), String> {
 }
 
 /// A member with its role and labels.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberDetail {
     /// The member's identity and status.
     #[serde(flatten)]
@@ -106,7 +109,7 @@ pub struct MemberDetail {
 }
 
 /// The response to `GET /v1/members`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberDetails {
     /// The members, ordered by id.
     pub members: Vec<MemberDetail>,
@@ -154,7 +157,7 @@ pub struct NewMember {
 }
 
 /// A group's new voter set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewVoters {
     /// The group.
@@ -164,7 +167,7 @@ pub struct NewVoters {
 }
 
 /// A request to raise the cluster's feature level.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewLevel {
     /// The new level. `None` selects the highest level that every member supports.
@@ -173,7 +176,7 @@ pub struct NewLevel {
 }
 
 /// A request to transfer a group's leadership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewLeader {
     /// The group.

@@ -5,14 +5,18 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::base::schema::text_schema;
 use crate::council::{ApplyDecision, FollowedCouncil};
 use crate::id::{Digest, Index, ParseIdError};
 use crate::time::Time;
 
 /// A publisher's ed25519 public key; shown as 64 hexadecimal digits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(transparent)]
 pub struct PublisherKey(Digest);
 
@@ -85,6 +89,8 @@ impl FromStr for Version {
     }
 }
 
+text_schema!(Version, r"^[0-9]+\.[0-9]+\.[0-9]+$", "A plugin's version, such as 1.2.0.");
+
 impl From<Version> for String {
     fn from(version: Version) -> Self {
         version.to_string()
@@ -155,7 +161,7 @@ pub struct PluginOrigin {
 }
 
 /// A trusted plugin publisher.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Publisher {
     /// The publisher's signing key.
@@ -168,7 +174,7 @@ pub struct Publisher {
 }
 
 /// A plugin version stored in the registry.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Release {
     /// The plugin's name.
@@ -184,7 +190,7 @@ pub struct Release {
 }
 
 /// A change to the plugin registry. Every change is idempotent.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RegistryChange {
     /// Trusts a publisher, or updates a trusted publisher's name and grants.
@@ -200,7 +206,7 @@ pub enum RegistryChange {
 }
 
 /// The contents of the plugin registry.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PluginRegistry {
     /// The trusted publishers, ordered by key.
     pub publishers: Vec<Publisher>,
@@ -212,7 +218,7 @@ pub struct PluginRegistry {
 }
 
 /// An audit log entry: a change to the cluster's members or code, or a denied attempt at one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct AuditEntry {
     /// The index in the system group's log.

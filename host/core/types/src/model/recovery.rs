@@ -1,9 +1,12 @@
 //! Recovery of tasks: lost attempts, the failure policy's plans, and the operator's retry and
 //! removal of finished tasks.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{AgentId, GroupId, PolicyEpoch, TaskId, Token};
+use crate::limits::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_QUEUES};
+use crate::queue::LabelFilter;
 use crate::sharding::ShardLayout;
 use crate::task::TaskState;
 use crate::view::RoutingHistory;
@@ -52,7 +55,7 @@ pub struct RecoveryPlan {
 }
 
 /// A failure policy's decision about one attempt, as the ledger applied it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Recovery {
     /// The token of the attempt's lease.
     pub token: Token,
@@ -73,7 +76,7 @@ pub struct Recovery {
 }
 
 /// A task's routing history together with the decisions of the failure policy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskExplanation {
     /// The routing history.
     #[serde(flatten)]
@@ -121,10 +124,28 @@ pub enum TaskSelector {
         queue: Option<String>,
         /// The previous page's [`TasksChanged::next`].
         from: Option<TaskId>,
+        /// With all these labels.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        labels: Vec<LabelFilter>,
+        /// Requiring all these capabilities.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        capabilities: Vec<String>,
     },
 }
 
 impl TaskSelector {
+    /// The feature level from which every member understands the selector.
+    pub const fn level(&self) -> u32 {
+        match self {
+            Self::Matching { labels, capabilities, .. }
+                if !labels.is_empty() || !capabilities.is_empty() =>
+            {
+                FEATURE_LEVEL_QUEUES
+            }
+            Self::Id(_) | Self::Matching { .. } => FEATURE_LEVEL_FAILURE_HANDLING,
+        }
+    }
+
     /// The group that executes the request, or `None` if an id names no shard of this cluster.
     pub fn group(&self, layout: ShardLayout) -> Option<GroupId> {
         match self {

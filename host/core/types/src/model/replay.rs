@@ -2,13 +2,14 @@
 //! Operators inspect them or replay them against another policy. The failure policy's decisions are
 //! recorded too, for inspection only.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::LoadSample;
 use crate::id::{AgentId, PolicyEpoch};
 
 /// A recorded routing decision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RecordedDecision {
     /// The decision's age, milliseconds.
     pub ago_ms: u64,
@@ -28,7 +29,9 @@ pub struct RecordedDecision {
 }
 
 /// The kind of work that a policy routes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum WorkKind {
     /// A call that this node received.
@@ -48,7 +51,7 @@ impl std::fmt::Display for WorkKind {
 }
 
 /// An endpoint as the policy saw it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointSnapshot {
     /// The agent.
     pub agent: AgentId,
@@ -61,7 +64,7 @@ pub struct EndpointSnapshot {
 }
 
 /// The duration and outcome of an attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FinishedAttempt {
     /// The duration, microseconds; 0 if the attempt never started.
     pub took_us: u64,
@@ -70,7 +73,7 @@ pub struct FinishedAttempt {
 }
 
 /// The outcome of an attempt.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum AttemptOutcome {
     /// The agent replied.
@@ -86,7 +89,7 @@ pub enum AttemptOutcome {
 }
 
 /// A recorded decision of the failure policy on a failed attempt.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailureDecision {
     /// The decision's age, milliseconds.
     pub ago_ms: u64,
@@ -112,7 +115,7 @@ pub struct FailureDecision {
 }
 
 /// The answer of one version of the failure policy.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct FailureAnswer {
     /// The version's name.
     pub policy: String,

@@ -9,6 +9,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::base::schema::text_schema;
 use crate::id::{GroupId, Index, ParseIdError};
 
 /// An event's position in its group's log: the entry's index and the ordinal within the entry.
@@ -79,6 +80,12 @@ impl<'de> Deserialize<'de> for EventRevision {
         String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }
+
+text_schema!(
+    EventRevision,
+    r"^[0-9]+-[0-9]+\.[0-9]+(_[0-9]+-[0-9]+\.[0-9]+)*$",
+    "The id of an event, after which a stream can resume."
+);
 
 #[cfg(test)]
 mod tests {

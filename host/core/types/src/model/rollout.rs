@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{Digest, Index, PolicyEpoch};
@@ -22,7 +23,7 @@ pub const CALLS_FOR_TAIL: u64 = 500;
 const CALLS_TO_EVALUATE: u64 = 100;
 
 /// A canary stage of a rollout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Stage {
     /// The share of calls that the new version routes, parts per million.
@@ -32,7 +33,7 @@ pub struct Stage {
 }
 
 /// Rollback thresholds. A new version that exceeds any of them is rolled back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Limits {
     /// Maximum error rate, parts per million. Ignored if the previous version fails as often.
@@ -69,7 +70,7 @@ impl Limits {
 }
 
 /// A rollout plan.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Plan {
     /// The canary stages, in order. Without any, the version is activated at once.
@@ -88,7 +89,7 @@ impl Default for Plan {
 }
 
 /// An event in a slot's rollout history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutEvent {
     /// A new version started a canary stage.
@@ -104,7 +105,7 @@ pub enum RolloutEvent {
 }
 
 /// An entry in a slot's rollout history.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Step {
     /// The log index of the event.
@@ -124,7 +125,7 @@ pub struct Step {
 }
 
 /// A rollout in progress, as the API shows it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutView {
     /// The new version.
     pub name: String,

@@ -177,6 +177,7 @@ mod tests {
             },
             nonce,
             counts_lost: false,
+            delay_ms: 0,
         };
         // An idempotency key decides the group, whichever node sends the submission.
         let first = many.group_of_submission(&submission("a", Some("key"), (1, 1, 1)));

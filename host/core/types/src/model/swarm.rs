@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::AgentStatus;
@@ -90,7 +91,7 @@ pub enum SwarmChange {
 }
 
 /// The body of `POST /v1/swarms/{name}/join` and `/leave`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SwarmAgents {
     /// One agent.
@@ -102,7 +103,7 @@ pub struct SwarmAgents {
 }
 
 /// An agent in a JSON body.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(untagged, expecting = "expected an agent's id as a number, or its id or name as a string")]
 pub enum AgentRef {
     /// The id, as responses show it.
@@ -121,7 +122,7 @@ impl From<AgentRef> for String {
 }
 
 /// The leader of a swarm.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmLeader {
     /// The agent.
     pub agent: AgentId,
@@ -136,7 +137,7 @@ pub struct SwarmLeader {
 }
 
 /// The response to `GET /v1/swarms/{name}/leader`, and an event of its watch.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmLeadership {
     /// The swarm.
     pub swarm: String,
@@ -145,7 +146,7 @@ pub struct SwarmLeadership {
 }
 
 /// A swarm in a list.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmSummary {
     /// The swarm's namespace.
     pub namespace: String,
@@ -158,14 +159,14 @@ pub struct SwarmSummary {
 }
 
 /// The response to `GET /v1/swarms`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmList {
     /// The swarms, ordered by namespace and name.
     pub swarms: Vec<SwarmSummary>,
 }
 
 /// A member of a swarm.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmMember {
     /// The agent.
     pub id: AgentId,
@@ -180,7 +181,7 @@ pub struct SwarmMember {
 }
 
 /// The response to `GET /v1/swarms/{name}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SwarmDetail {
     /// The swarm's namespace.
     pub namespace: String,
@@ -230,6 +231,9 @@ pub struct Envelope {
     pub body: Bytes,
     /// The trace id.
     pub trace: TraceId,
+    /// The span under which the agent's work is recorded. The node that receives the message sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<crate::span::SpanId>,
 }
 
 impl Envelope {
@@ -258,7 +262,7 @@ pub struct BroadcastInfo {
 }
 
 /// A member that did not get a broadcast, or did not reply to it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MissingMember {
     /// The agent.
     pub agent: AgentId,
@@ -269,7 +273,7 @@ pub struct MissingMember {
 }
 
 /// A member's reply to a broadcast.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberReply {
     /// The agent.
     pub agent: AgentId,
@@ -284,7 +288,7 @@ pub struct MemberReply {
 }
 
 /// The result of a broadcast. Each member either counts as delivered or is listed as missing.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BroadcastReport {
     /// The number of members whose mailbox accepted the message.
     pub delivered: u64,

@@ -1,14 +1,16 @@
 //! Task specifications, payloads and states.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
 use bytes::Bytes;
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::agent::Requirements;
 use crate::id::{Digest, TraceId};
-use crate::model::json::text_or_object;
+use crate::model::json::{content_schema, text_or_object};
 use crate::time::Time;
 
 /// The namespace of a request that names none.
@@ -59,9 +61,9 @@ struct PayloadJson {
 }
 
 #[derive(Serialize, Deserialize)]
-enum PayloadCbor {
+enum PayloadCbor<B> {
     #[serde(rename = "i")]
-    Inline(Bytes),
+    Inline(B),
     #[serde(rename = "b")]
     Blob(Digest, u64),
 }
@@ -71,7 +73,7 @@ impl Serialize for Payload {
         use base64::Engine as _;
         if !serializer.is_human_readable() {
             return match self {
-                Self::Inline(bytes) => PayloadCbor::Inline(bytes.clone()),
+                Self::Inline(bytes) => PayloadCbor::Inline(bytes),
                 Self::Blob { digest, size } => PayloadCbor::Blob(*digest, *size),
             }
             .serialize(serializer);
@@ -98,7 +100,7 @@ impl<'de> Deserialize<'de> for Payload {
         use base64::Engine as _;
         use serde::de::Error as _;
         if !deserializer.is_human_readable() {
-            return Ok(match PayloadCbor::deserialize(deserializer)? {
+            return Ok(match PayloadCbor::<Bytes>::deserialize(deserializer)? {
                 PayloadCbor::Inline(bytes) => Self::Inline(bytes),
                 PayloadCbor::Blob(digest, size) => Self::Blob { digest, size },
             });
@@ -123,8 +125,26 @@ impl<'de> Deserialize<'de> for Payload {
     }
 }
 
+impl JsonSchema for Payload {
+    fn schema_name() -> Cow<'static, str> {
+        "Payload".into()
+    }
+
+    fn json_schema(generator: &mut SchemaGenerator) -> Schema {
+        let (blob, size) = (generator.subschema_for::<Digest>(), generator.subschema_for::<u64>());
+        let reference = json_schema!({
+            "type": "object",
+            "properties": { "blob": blob, "size": size },
+            "required": ["blob", "size"],
+            "additionalProperties": false,
+        });
+        let description = "An input or result: UTF-8 text, other bytes, or a reference to a blob.";
+        content_schema(generator, description, Some(reference))
+    }
+}
+
 /// A task's four timeouts, milliseconds. An absent timeout takes the queue's default.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Timeouts {
     /// From submission to the first lease.
@@ -142,7 +162,7 @@ pub struct Timeouts {
 }
 
 /// A task's retry policy: exponential backoff with jitter, then the dead-letter state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Retry {
     /// Failed attempts before the task is dead-lettered. Attempts lost with a node do not count.
@@ -162,7 +182,7 @@ impl Default for Retry {
 }
 
 /// A task as its submitter describes it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TaskSpec {
     /// The task's namespace, which also scopes its idempotency key.
@@ -207,9 +227,8 @@ pub struct TaskSpec {
     pub liars_max: u8,
 }
 
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
-const fn is_zero(number: &u8) -> bool {
-    *number == 0
+fn is_zero<T: Default + PartialEq>(number: &T) -> bool {
+    *number == T::default()
 }
 
 impl TaskSpec {
@@ -263,17 +282,23 @@ pub struct Submission {
     /// against it. Must be false below feature level 11.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub counts_lost: bool,
+    /// If not 0, the ledger sets `not_before` to this many milliseconds after the submission. Must
+    /// be 0 below feature level 15.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub delay_ms: u64,
 }
 
 impl Submission {
     /// Creates a submission whose lost attempts do not count against `retry.attempts_max`.
     pub const fn new(spec: TaskSpec, nonce: (u64, u64, u64)) -> Self {
-        Self { spec, nonce, counts_lost: false }
+        Self { spec, nonce, counts_lost: false, delay_ms: 0 }
     }
 }
 
 /// A task's lifecycle state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "kebab-case")]
 pub enum TaskState {
     /// Waits for an agent.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::agent::{AgentSpec, LoadSample, Requirements};
@@ -15,7 +16,7 @@ use crate::task::{Payload, TaskSpec, TaskState};
 use crate::time::Time;
 
 /// The result of one submission.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Submitted {
     /// The task.
     pub id: TaskId,
@@ -24,7 +25,7 @@ pub struct Submitted {
 }
 
 /// A task's current state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskView {
     /// The task's id.
     pub id: TaskId,
@@ -63,7 +64,7 @@ impl TaskView {
 }
 
 /// A task lease.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseView {
     /// The task.
     pub task: TaskId,
@@ -82,7 +83,7 @@ pub struct LeaseView {
 }
 
 /// A lease together with its task, as handed to a worker.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseGrant {
     /// The lease.
     pub lease: LeaseView,
@@ -91,7 +92,7 @@ pub struct LeaseGrant {
 }
 
 /// One routing decision, for `why`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Decision {
     /// The chosen agent.
     pub agent: AgentId,
@@ -115,7 +116,7 @@ pub struct Decision {
 }
 
 /// The history of a task's routing, oldest first; bounded to the last 16 attempts.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RoutingHistory {
     /// The task.
     pub task: TaskId,
@@ -129,7 +130,7 @@ pub struct RoutingHistory {
 }
 
 /// A page of tasks, ordered by id.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskPage {
     /// The tasks.
     pub tasks: Vec<TaskView>,
@@ -143,7 +144,7 @@ pub struct TaskPage {
 }
 
 /// A registered agent and its load.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentView {
     /// The agent's id.
     pub id: AgentId,
@@ -159,7 +160,7 @@ pub struct AgentView {
 }
 
 /// A member as this node sees it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct MemberView {
     /// The node.
     pub node: NodeId,
@@ -178,7 +179,7 @@ pub struct MemberView {
 }
 
 /// One group on one node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GroupView {
     /// The group.
     pub group: GroupId,
@@ -198,7 +199,7 @@ pub struct GroupView {
 }
 
 /// One node's status, for `cluster`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeView {
     /// The node.
     pub node: NodeId,
@@ -221,7 +222,7 @@ const fn first_level() -> u32 {
 }
 
 /// A policy slot.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyView {
     /// The slot's name, e.g. `balancer`.
     pub slot: String,
@@ -264,6 +265,9 @@ pub struct CallSpec {
     pub idempotent: bool,
     /// The call's trace id.
     pub trace: TraceId,
+    /// The span under which the agent's work is recorded. The node that receives the call sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<crate::span::SpanId>,
     /// The affinity key. A policy that supports affinity sends calls with equal keys to one agent.
     /// Only the routing node reads the key; it is not forwarded.
     #[serde(skip)]
@@ -313,6 +317,7 @@ mod tests {
             deadline_ms: 1,
             idempotent: false,
             trace: TraceId::default(),
+            parent: None,
             key: None,
             broadcast: None,
         };

@@ -3,9 +3,11 @@
 use std::fmt;
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::attestation::AttemptResult;
+use crate::base::schema::text_schema;
 use crate::id::{
     AgentId, Digest, Incarnation, NodeId, ParseIdError, TaskId, Token, TraceId,
     text_or_compact_serde,
@@ -47,6 +49,7 @@ impl FromStr for WorkerCallId {
     }
 }
 
+text_schema!(WorkerCallId, "^c[0-9]+-[0-9]+-[0-9a-f]+$", "The id of a call from a poll.");
 text_or_compact_serde!(
     WorkerCallId,
     (NodeId, AgentId, u64),
@@ -55,7 +58,7 @@ text_or_compact_serde!(
 );
 
 /// A call, as handed to an external worker.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerCall {
     /// The id to reply to.
     pub id: WorkerCallId,
@@ -71,6 +74,9 @@ pub struct WorkerCall {
     pub attempt: u32,
     /// The call's trace id.
     pub trace: TraceId,
+    /// The W3C trace context for the worker's span, if the call is being recorded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traceparent: Option<String>,
     /// Whether the caller waits for a reply. Only a broadcast may need none.
     pub reply: bool,
     /// The swarm, if the call is a broadcast.
@@ -79,7 +85,7 @@ pub struct WorkerCall {
 }
 
 /// The answer to a poll.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Work {
     /// The leased tasks.
     pub leases: Vec<LeaseGrant>,
@@ -105,6 +111,9 @@ pub struct WorkPoll {
     pub holding: Option<Vec<Token>>,
     /// The calls whose cancellation ends the poll.
     pub running: Vec<WorkerCallId>,
+    /// Leases whose results are on their way to the log. Their slots count as free.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub reported: Vec<(TaskId, Token)>,
 }
 
 /// The end of a task's attempt, as its worker reports it.
@@ -136,6 +145,9 @@ pub enum WorkerRequest {
     },
     /// Replies to calls that one node holds. Answered by `Reply::Reported`.
     Reply(Vec<(WorkerCallId, AttemptResult)>),
+    /// Ends the wait of a worker's polls with `reported` leases, because a result was refused.
+    /// Like a poll, it never leaves its node. Answered by `Reply::Done`.
+    EndWait(AgentId),
 }
 
 #[cfg(test)]

@@ -1,8 +1,10 @@
 //! Deployments: agents whose replicas the cluster places on its nodes.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::CapabilitySet;
@@ -55,6 +57,22 @@ impl<'de> Deserialize<'de> for Replicas {
     }
 }
 
+impl JsonSchema for Replicas {
+    fn schema_name() -> Cow<'static, str> {
+        "Replicas".into()
+    }
+
+    fn json_schema(_generator: &mut SchemaGenerator) -> Schema {
+        json_schema!({
+            "description": "A number of replicas, or one on each matching node.",
+            "oneOf": [
+                { "type": "integer", "minimum": 0, "maximum": REPLICAS_MAX },
+                { "type": "string", "const": EVERY_NODE },
+            ],
+        })
+    }
+}
+
 impl fmt::Display for Replicas {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -65,7 +83,7 @@ impl fmt::Display for Replicas {
 }
 
 /// The placement and the settings of a deployment's replicas.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct DeploymentSpec {
@@ -215,7 +233,7 @@ impl DeploymentRequest {
 }
 
 /// The progress of a deployment or of one replica.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum DeploymentState {
@@ -241,7 +259,7 @@ impl fmt::Display for DeploymentState {
 }
 
 /// One replica of a deployment.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ReplicaView {
     /// The replica's agent name.
     pub name: String,
@@ -258,7 +276,7 @@ pub struct ReplicaView {
 }
 
 /// A deployment and its state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DeploymentView {
     /// The deployment's namespace.
     pub namespace: String,
@@ -288,7 +306,7 @@ pub struct DeploymentView {
 }
 
 /// The response to `GET /v1/deployments`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Deployments {
     /// The deployments, ordered by namespace and name.
     pub deployments: Vec<DeploymentView>,

@@ -9,6 +9,7 @@ mod recovery;
 mod task_input;
 mod trace;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::access::{
@@ -27,6 +28,7 @@ use crate::agent::LoadSample;
 use crate::id::{AgentId, Digest, Incarnation, PolicyEpoch, Token};
 use crate::kv::{KvRecord, LeaseId, LeaseInfo, LockInfo, Op, OpResult, RangePage, Revision, Value};
 pub use crate::limits::DEADLINE_MS_MAX;
+use crate::limits::{KV_OPERATIONS_MAX, LEASE_MS_MAX, LEASE_MS_MIN};
 use crate::plugin::AuditEntry;
 use crate::problem::Problem;
 use crate::progress::Progress;
@@ -61,7 +63,7 @@ pub struct SubmitMany {
 }
 
 /// The outcome for one task of a batch.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum SubmitOutcome {
     /// The task is committed.
@@ -71,14 +73,14 @@ pub enum SubmitOutcome {
 }
 
 /// The response to [`SubmitMany`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SubmittedMany {
     /// One outcome per task, in request order.
     pub tasks: Vec<SubmitOutcome>,
 }
 
 /// The response to `GET /v1/tasks/{id}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskResponse {
     /// The task.
     #[serde(flatten)]
@@ -88,7 +90,7 @@ pub struct TaskResponse {
 }
 
 /// The response to `GET /v1/tasks/{id}/progress`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ProgressResponse {
     /// The agent's latest report, if any.
     pub progress: Option<Progress>,
@@ -125,7 +127,7 @@ pub struct Register {
 }
 
 /// The response to [`Register`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Registered {
     /// The agent.
     pub id: AgentId,
@@ -134,7 +136,7 @@ pub struct Registered {
 }
 
 /// A worker's heartbeat: `POST /v1/agents/{id}/heartbeat`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Heartbeat {
     /// The worker's incarnation.
@@ -145,16 +147,18 @@ pub struct Heartbeat {
 }
 
 /// A long poll for work: `POST /v1/agents/{id}/leases`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Take {
     /// The worker's incarnation.
     pub incarnation: Incarnation,
     /// Leases wanted, at least 1.
     #[serde(default = "one")]
+    #[schemars(range(min = 1))]
     pub max: u32,
     /// Time to wait for the first lease, milliseconds, at most `DEADLINE_MS_MAX`.
     #[serde(default)]
+    #[schemars(range(max = DEADLINE_MS_MAX))]
     pub wait_ms: u64,
     /// Tokens of all leases that the worker knows about. If set, the node resends any other lease
     /// of the worker, which recovers from a lost response.
@@ -171,14 +175,14 @@ const fn yes() -> bool {
 }
 
 /// The response to [`Take`]; empty if the wait timed out.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Leases {
     /// The leased tasks.
     pub leases: Vec<LeaseGrant>,
 }
 
 /// A lease renewal: `POST /v1/tasks/{id}/renew`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Renew {
     /// The lease's token.
@@ -186,14 +190,14 @@ pub struct Renew {
 }
 
 /// The response to [`Renew`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Renewed {
     /// The lease's TTL from now, milliseconds.
     pub term_ms: u64,
 }
 
 /// A task's completion: `POST /v1/tasks/{id}/complete`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Complete {
     /// The lease's token.
@@ -204,7 +208,7 @@ pub struct Complete {
 }
 
 /// A failed attempt: `POST /v1/tasks/{id}/fail`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Fail {
     /// The lease's token.
@@ -234,14 +238,14 @@ pub struct Members {
 }
 
 /// The response to `GET /v1/cluster`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Cluster {
     /// Every node that answered.
     pub nodes: Vec<NodeView>,
 }
 
 /// The response to `GET /v1/policies`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Policies {
     /// The slots.
     pub policies: Vec<PolicyView>,
@@ -251,7 +255,7 @@ pub struct Policies {
 }
 
 /// The response to `GET /v1/policies/{slot}/decisions`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PolicyDecisions {
     /// The responding node's decisions, oldest first.
     pub decisions: Vec<RecordedDecision>,
@@ -265,7 +269,7 @@ pub struct Audit {
 }
 
 /// The response to `PUT /v1/blobs`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stored {
     /// The blob's digest, which identifies it.
     pub sha256: Digest,
@@ -274,7 +278,7 @@ pub struct Stored {
 }
 
 /// A request to apply a built-in or stored policy: `POST /v1/policies/{slot}` with a JSON body.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ApplyPolicy {
     /// The name of a built-in policy.
@@ -298,14 +302,14 @@ pub struct ApplyPolicy {
 }
 
 /// The response to `GET /v1/policies/{slot}/trial`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CanaryReport {
     /// Statistics per policy version, ordered by epoch.
     pub arms: Vec<VersionStatsView>,
 }
 
 /// Statistics of the calls that one policy version routed.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VersionStatsView {
     /// The version.
     pub epoch: PolicyEpoch,
@@ -342,7 +346,7 @@ renamed! {
 }
 
 /// The response to `GET /v1/kv/{key}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KvGetResponse {
     /// The key.
     #[serde(flatten)]
@@ -354,7 +358,7 @@ pub struct KvGetResponse {
 }
 
 /// The response to `GET /v1/kv?prefix=`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KvPage {
     /// The keys.
     #[serde(flatten)]
@@ -364,15 +368,16 @@ pub struct KvPage {
 }
 
 /// A batch of independent key operations: `POST /v1/kv:batch`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct KvBatch {
     /// At most `KV_OPERATIONS_MAX`.
+    #[schemars(length(min = 1, max = KV_OPERATIONS_MAX))]
     pub ops: Vec<Op>,
 }
 
 /// The outcome of one operation in a batch.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum KvOutcome {
     /// The operation succeeded.
@@ -382,14 +387,14 @@ pub enum KvOutcome {
 }
 
 /// The response to [`KvBatch`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KvOutcomes {
     /// One outcome per operation, in request order.
     pub results: Vec<KvOutcome>,
 }
 
 /// The response to `POST /v1/kv:txn`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TxnResponse {
     /// Whether all conditions held.
     pub held: bool,
@@ -398,17 +403,19 @@ pub struct TxnResponse {
 }
 
 /// A request for a lease: `POST /v1/leases`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Grant {
     /// The partition key of the keys and locks that will be attached.
+    #[schemars(regex(pattern = "^[^/]+$"))]
     pub segment: String,
     /// The lease expires this long after its last keepalive, milliseconds.
+    #[schemars(range(min = LEASE_MS_MIN, max = LEASE_MS_MAX))]
     pub ttl_ms: u64,
 }
 
 /// A page of a namespace's leases.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KvLeases {
     /// The leases.
     pub leases: Vec<LeaseInfo>,
@@ -427,7 +434,7 @@ impl KvLeases {
 }
 
 /// A request to take a lock or win an election: `POST /v1/locks/{name}`, `/v1/elections/{name}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Acquire {
     /// The lease that will hold the lock.
@@ -441,7 +448,7 @@ pub struct Acquire {
 }
 
 /// An update of an election leader's value: `PUT /v1/elections/{name}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Proclaim {
     /// The leader's lease.
@@ -451,7 +458,7 @@ pub struct Proclaim {
 }
 
 /// The state of a lock or an election at one revision.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockResponse {
     /// The lock or the election.
     #[serde(flatten)]

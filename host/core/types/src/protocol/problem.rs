@@ -1,6 +1,7 @@
 //! HTTP errors in the `application/problem+json` format (RFC 9457), and their construction from a
 //! [`RequestError`]. Clients branch on the kind, never on the message.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::RequestError;
@@ -10,8 +11,13 @@ use crate::limits::{INLINE_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 /// The start of a [`RequestError::Denied`] that concerns the caller's token, not its content.
 pub const PERMISSION_DENIED: &str = "permission denied: ";
 
+/// The start of a [`RequestError::Agent`] in which a hosted agent blames the caller's input.
+pub const INPUT_REFUSED: &str = "the agent refused its input: ";
+
 /// The machine-readable kind of a problem.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 pub enum ProblemKind {
     /// The request is invalid.
     #[serde(rename = "urn:quorate:problem:invalid")]
@@ -88,7 +94,7 @@ impl ProblemKind {
 }
 
 /// An error as `application/problem+json` (RFC 9457).
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Problem {
     /// The kind, as a URN.
     #[serde(rename = "type")]

@@ -13,6 +13,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use self::gossip::{GossipKeys, GossipResults};
@@ -38,7 +39,7 @@ pub struct Event {
 }
 
 /// The kinds of events.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "event")]
 pub enum EventKind {
     /// A task entered a state.
@@ -216,6 +217,16 @@ pub trait NodeService: Send + Sync + 'static {
 
     /// Counters and gauges in the Prometheus text format, version 0.0.4.
     fn metrics(&self) -> String;
+
+    /// The metrics of tasks, agents and nodes for the whole cluster, from this node's applied state.
+    fn cluster_metrics(&self) -> String {
+        String::new()
+    }
+
+    /// The exporter of trace spans, if one is configured.
+    fn tracer(&self) -> Option<&Arc<dyn crate::span::Tracer>> {
+        None
+    }
 }
 
 struct NoEvents;

@@ -12,7 +12,7 @@ use super::{
 use crate::toml_file::Override;
 
 /// Returns each table that occurs once in the file, with its keys.
-pub(super) fn tables() -> [(&'static str, FieldNames); 8] {
+pub(super) fn tables() -> [(&'static str, FieldNames); 9] {
     [
         ("cluster", keys::<ClusterSection>()),
         ("node", keys::<NodeSection>()),
@@ -22,6 +22,7 @@ pub(super) fn tables() -> [(&'static str, FieldNames); 8] {
         ("raft", keys::<RaftSection>()),
         ("council", keys::<CouncilSection>()),
         ("plugins", keys::<PluginsSection>()),
+        ("telemetry", keys::<super::TelemetrySection>()),
     ]
 }
 

@@ -88,7 +88,7 @@ fn valid_file_is_accepted() {
 fn complete() -> String {
     let agent = "[[agent]]\nname = \"a\"\nplugin = \"a.wasm\"\n[[supervisor]]\nagents = [\"a\"]";
     format!(
-        "{GOOD}\n[raft]\n[gossip]\n[discovery]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n"
+        "{GOOD}\n[raft]\n[gossip]\n[discovery]\n[telemetry]\n[council]\ndir = \"council\"\n[plugins]\n{agent}\n"
     )
 }
 
@@ -117,7 +117,8 @@ fn valid_keys(text: &str) -> Vec<String> {
 
 #[test]
 fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
-    const COUNTS: [&str; 13] = [
+    const COUNTS: [&str; 15] = [
+        "open_tasks_max",
         "id",
         "voters",
         "shards",
@@ -131,6 +132,7 @@ fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
         "fanout",
         "ttl",
         "max_keys",
+        "sample_ratio",
     ];
     let spellings = [
         ("_ms", ["45000", "'45000'", "'0m45s'", "'45 s'", "'0.75m'"]),
@@ -158,6 +160,25 @@ fn every_numeric_key_is_a_count_or_takes_the_shared_grammar() {
         }
     }
     assert!(checked >= 2, "{checked} keys were checked");
+}
+
+#[test]
+fn trace_export_is_off_by_default_and_its_keys_are_checked() {
+    assert!(parsed(GOOD).telemetry.otlp_endpoint.is_none());
+    let collector = with("telemetry", "otlp_endpoint", "'http://localhost:4318'");
+    assert!(parsed(&collector).telemetry.otlp_endpoint.is_some());
+    for (value, ratio) in [("0.25", 0.25), ("'0.25'", 0.25), ("0", 0.0)] {
+        assert_eq!(parsed(&with("telemetry", "sample_ratio", value)).telemetry.sample_ratio, ratio);
+    }
+    for (key, value) in [
+        ("otlp_endpoint", "'localhost:4317'"),
+        ("sample_ratio", "1.5"),
+        ("sample_ratio", "nan"),
+        ("sample_ratio", "'half'"),
+    ] {
+        let message = refused(&with("telemetry", key, value));
+        assert!(message.contains(&format!("`telemetry.{key}`")), "{message}");
+    }
 }
 
 #[test]
@@ -363,6 +384,18 @@ fn worker_joins_a_server_and_stays_out_of_the_council() {
     assert_eq!(parsed(&after("0")).remove_worker_after(), None);
     assert_eq!(parsed(&after("'2m'")).remove_worker_after(), Some(Duration::from_secs(120)));
     assert!(refused(&after("'5ms'")).contains("at least 1 second"));
+}
+
+#[test]
+fn task_limits_admit_a_million_by_default_and_are_never_zero() {
+    let default = parsed(GOOD).task_limits();
+    assert!(default.open_max > 1_000_000 && default.open_bytes_max > 1_000_000 * 256);
+    assert_eq!(parsed(&with("cluster", "open_tasks_max", "5")).task_limits().open_max, 5);
+    let large = parsed(&with("cluster", "open_tasks_mib", "'8GiB'"));
+    assert_eq!(large.task_limits().open_bytes_max, 8 << 30);
+    for key in ["open_tasks_max", "open_tasks_mib"] {
+        assert!(refused(&with("cluster", key, "0")).contains(key));
+    }
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use quorate_ledger::TaskLimits;
 use quorate_types::cbor;
 use serde::{Deserialize, Serialize};
 use toml::Value;
@@ -25,6 +26,8 @@ pub(super) struct SharedSettings {
     pub(super) voters: Option<u8>,
     pub(super) unsigned: bool,
     pub(super) remove_worker_after_ms: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) task_limits: Option<TaskLimits>,
 }
 
 /// Returns what this node gives to a node that it admits.
@@ -40,6 +43,7 @@ pub(crate) fn join_offer(config: &NodeConfig) -> Result<JoinOffer, StartError> {
         token: config.api.token_file.as_deref().map(read_token).transpose()?,
         voters: config.cluster.voters,
         remove_worker_after_ms: Some(config.cluster.remove_worker_after_ms),
+        task_limits: config.custom_task_limits(),
         ..for_workers
     };
     Ok(JoinOffer {
@@ -64,6 +68,7 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
         millis if millis % 1_000 == 0 => number(millis / 1_000),
         millis => text(&format!("{millis}ms")),
     };
+    let limits = config.custom_task_limits();
     let mut tables = vec![
         (
             "[cluster]",
@@ -73,6 +78,8 @@ pub(super) fn config_text(config: &NodeConfig, dir: &std::path::Path) -> String 
                 ("voters", cluster.voters.and_then(|voters| number(voters.into()))),
                 ("secret_file", cluster.secret_file.as_ref().and_then(path)),
                 ("remove_worker_after_s", remove_after),
+                ("open_tasks_max", limits.and_then(|it| number(it.open_max))),
+                ("open_tasks_mib", limits.and_then(|it| text(&format!("{}B", it.open_bytes_max)))),
             ],
         ),
         (

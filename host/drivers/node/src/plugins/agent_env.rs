@@ -269,6 +269,7 @@ impl AgentEnv for AgentEnvironment {
             deadline_ms,
             idempotent,
             trace,
+            parent: None,
             key: None,
             broadcast: None,
         };

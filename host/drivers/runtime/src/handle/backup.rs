@@ -3,13 +3,13 @@
 //! Each group is captured after a read barrier, so it includes everything acknowledged before the
 //! backup started. The shards are captured before the system group. Every decision that a shard has
 //! adopted is then also in the system state, and a restored cluster never waits for a lost one. A
-//! capture costs a few reference counts, and only one snapshot or blob is in memory at a time.
+//! capture costs a few reference counts, and only one blob or part of a snapshot is in memory.
 
 use std::collections::{BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
-use quorate_ledger::Ledger;
+use quorate_ledger::{Ledger, SnapshotParts};
 use quorate_storage::{BackupGroup, BackupHeader, BackupWriter};
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{
@@ -45,6 +45,8 @@ struct Content {
     writer: BackupWriter,
     groups: VecDeque<CapturedGroup>,
     blobs: BTreeSet<Digest>,
+    /// The parts of the current group that follow `rest`.
+    parts: Option<SnapshotParts>,
     /// The unwritten part of the current group or blob.
     rest: Bytes,
 }
@@ -71,11 +73,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         match std::mem::replace(&mut self.stage, Stage::Ended) {
             Stage::Header => Some(self.header().await),
             Stage::Writing(mut content) => {
+                if content.rest.is_empty() {
+                    content.rest =
+                        content.parts.as_mut().and_then(Iterator::next).unwrap_or_default();
+                }
                 let chunk = if !content.rest.is_empty() {
                     content.writer.part(&mut content.rest)
                 } else if let Some(captured) = content.groups.pop_front() {
-                    content.rest = captured.ledger.snapshot();
-                    content.writer.group(&group_header(&captured, &content.rest))
+                    let parts = captured.ledger.snapshot_parts();
+                    let header = group_header(&captured, parts.total_bytes());
+                    content.parts = Some(parts);
+                    content.writer.group(&header)
                 } else if let Some(digest) = content.blobs.pop_first() {
                     match self.handle.parts().blobs.read(digest).await {
                         Ok(found) => {
@@ -123,7 +131,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
         };
         let (writer, first) = BackupWriter::start(&head);
         let (groups, rest) = (groups.into(), Bytes::new());
-        self.stage = Stage::Writing(Box::new(Content { writer, groups, blobs, rest }));
+        self.stage = Stage::Writing(Box::new(Content { writer, groups, blobs, parts: None, rest }));
         Ok(first)
     }
 
@@ -138,13 +146,13 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
     }
 }
 
-fn group_header(captured: &CapturedGroup, snapshot: &Bytes) -> BackupGroup {
+fn group_header(captured: &CapturedGroup, bytes: usize) -> BackupGroup {
     BackupGroup {
         group: captured.group,
         index: captured.index,
         term: captured.term,
         digest: captured.ledger.digest(),
-        bytes: u64::try_from(snapshot.len()).unwrap_or(u64::MAX),
+        bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
     }
 }
 

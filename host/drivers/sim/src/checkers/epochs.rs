@@ -61,7 +61,7 @@ impl Epochs {
         let activated = |slot: &str| self.activated.get(slot).copied().unwrap_or_default();
         let shard = self.shards.entry(group).or_default();
         let mut adopted: &[AgentAdoption] = &[];
-        let mut chosen: &[Assignment] = &[];
+        let chosen = entry.map(assignments).unwrap_or_default();
         if let Some(Command::Shard(command)) = entry {
             match command {
                 ShardCommand::AdoptAgents { from, agents } if *from >= shard.from => {
@@ -78,8 +78,9 @@ impl Epochs {
                         "epoch {epoch} was adopted at {index}, but the newest activated is {newest}"
                     ));
                 }
-                ShardCommand::Assign(assignments) => chosen = assignments,
                 ShardCommand::AdoptPolicy(_)
+                | ShardCommand::Assign(_)
+                | ShardCommand::AssignIf(..)
                 | ShardCommand::Submit(_)
                 | ShardCommand::Complete { .. }
                 | ShardCommand::Finish { .. }
@@ -92,12 +93,15 @@ impl Epochs {
                 | ShardCommand::Lose(_)
                 | ShardCommand::RetryTasks(_)
                 | ShardCommand::RemoveTasks(_)
+                | ShardCommand::PauseQueue(..)
+                | ShardCommand::Schedule(_)
+                | ShardCommand::SetLimits(_)
                 | ShardCommand::AgentKv { .. }
                 | ShardCommand::Kv(_)
                 | ShardCommand::KvExpire(_) => {}
             }
         }
-        events.iter().try_for_each(|event| shard.follow(index, event, chosen))?;
+        events.iter().try_for_each(|event| shard.follow(index, event, &chosen))?;
         adopted.iter().try_for_each(|adoption| shard.is_fenced(index, adoption.agent))
     }
 
@@ -132,6 +136,17 @@ impl Epochs {
             }
         }
         Ok(())
+    }
+}
+
+/// The assignments in an entry, which may be a batch.
+fn assignments(command: &Command) -> Vec<Assignment> {
+    if let Command::Shard(ShardCommand::Assign(all) | ShardCommand::AssignIf(_, all)) = command {
+        all.clone()
+    } else if let Command::Batch(commands) = command {
+        commands.iter().flat_map(assignments).collect()
+    } else {
+        Vec::new()
     }
 }
 

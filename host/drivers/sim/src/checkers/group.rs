@@ -145,14 +145,16 @@ impl GroupChecker {
     }
 }
 
-/// Decodes assignment, adoption and KV commands. No checker reads the other, larger ones.
+/// Decodes batches, and assignment, adoption, pause and KV commands. No checker reads the others.
 fn decode_checked(record: Record) -> Option<Command> {
     const ASSIGN: u16 = 102;
     const KV: u16 = 110;
     const ADOPT: [u16; 2] = [107, 108];
+    const PAUSE_QUEUE: u16 = 119;
+    const BATCH: u16 = 205;
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
     let kind = entry.first_chunk().map(|kind| u16::from_be_bytes(*kind))?;
-    if kind != ASSIGN && kind != KV && !ADOPT.contains(&kind) {
+    if ![ASSIGN, KV, PAUSE_QUEUE, BATCH].contains(&kind) && !ADOPT.contains(&kind) {
         return None;
     }
     Command::decode(&entry).ok().map(|(command, _at)| command)

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | a file is written, truncated, synced, renamed or removed, or a directory is synced | `entries`, on the node's log |
 //! | a frame is sent or delivered, or a peer connects or disconnects | `entries`, on the sender's or receiver's log |
-//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority` |
+//! | entries are applied | `entries`, `committed` (same entries, and on a quorum), `states`, `tasks`, `policies`, `epochs`, `locks`, `primaries`, `priority`, `schedules` |
 //! | a snapshot is installed | `states`, `committed` |
 //! | the leader or term changes | `leaders`, `terms`; `committed`, on a new leader's log |
 //! | a node restarts | `committed`, on all logs before any message arrives; `terms` and `committed` once the node is up |
@@ -36,6 +36,7 @@ mod log_view;
 mod policies;
 mod primaries;
 mod priority;
+mod schedules;
 mod states;
 mod swarms;
 mod tasks;
@@ -65,6 +66,7 @@ pub(crate) struct Checkers {
     pub(crate) policies: policies::Policies,
     pub(crate) primaries: primaries::Primaries,
     pub(crate) priority: priority::Priority,
+    pub(crate) schedules: schedules::Schedules,
     pub(crate) swarms: swarms::Swarms,
     pub(crate) tasks: tasks::Tasks,
     pub(crate) watches: watches::Watches,

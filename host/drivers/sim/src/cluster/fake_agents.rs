@@ -158,6 +158,10 @@ impl PluginHost for FakeAgents {
         })
     }
 
+    fn spawn(&self, task: ReplyFuture<()>) {
+        drop(SimRuntime::spawn(task));
+    }
+
     fn prepare(
         &self,
         preparation: Preparation,

@@ -246,6 +246,7 @@ impl NodeIncarnation {
                 labels,
                 remove_workers_after: self.env.knobs.remove_workers_after,
             },
+            task_limits: Some(quorate_ledger::TaskLimits::DEFAULT),
             records_decisions: true,
             signer: signer_of(self.id),
             policy_state: Vec::new(),

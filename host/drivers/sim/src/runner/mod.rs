@@ -204,6 +204,8 @@ async fn run(seed: u64, plan: Plan, world: World) {
             workload::start_deployed(&api, &mut rng);
         }
     }
+    let schedules = (knobs.workers > 0 && !plan.store_only)
+        .then(|| SimRuntime::spawn(workload::schedules::run(api.clone(), rng.fork())));
     let gossip = (!plan.store_only)
         .then(|| SimRuntime::spawn(workload::gossip::run(api.clone(), rng.fork())));
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
@@ -221,6 +223,9 @@ async fn run(seed: u64, plan: Plan, world: World) {
         }
         if let Some(upgrade) = upgrade {
             drop(SimRuntime::timeout(SETTLE_TIMEOUT, upgrade).await);
+        }
+        if let Some(schedules) = schedules {
+            drop(SimRuntime::timeout(SETTLE_TIMEOUT, schedules).await);
         }
         settle(&world, &cluster, &api, &mut rng).await;
         if let Some(gossip) = gossip

@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use openraft_rt::AsyncRuntime as _;
+use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::rng::Rng;
+use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
     NodeService as _, Payload, Reply, Request, ShardLayout, Submission, TaskId, TaskSpec,
 };
@@ -75,8 +77,18 @@ async fn work(api: &Api, rng: &mut Rng) -> Option<()> {
     else {
         return None;
     };
+    let may_exchange = endpoint.handle.layout() == ShardLayout::ONE
+        && endpoint.handle.views().system().feature_level() >= FEATURE_LEVEL_WORKERS;
+    let mut reported = Vec::new();
     loop {
-        let take = Request::Take { agent, incarnation, max: 1, wait_ms: WAIT_MS, holding: None };
+        let (max, wait_ms, holding, running) = (1, WAIT_MS, None, Vec::new());
+        let take = if reported.is_empty() {
+            Request::Take { agent, incarnation, max, wait_ms, holding }
+        } else {
+            let reported = std::mem::take(&mut reported);
+            let poll = WorkPoll { agent, incarnation, max, wait_ms, holding, running, reported };
+            Request::Worker(WorkerRequest::Poll(poll))
+        };
         let Ok(Reply::Leases(grants)) =
             api.request(&endpoint, "take", take, WAIT_MS + TIMEOUT_MS).await?
         else {
@@ -84,6 +96,15 @@ async fn work(api: &Api, rng: &mut Rng) -> Option<()> {
         };
         let lease = &grants.first()?.lease;
         let complete = Request::Complete(lease.task, lease.token, Payload::default());
-        api.request(&endpoint, "complete", complete, TIMEOUT_MS).await?.ok()?;
+        if may_exchange && rng.bernoulli(500_000) {
+            // Like an exchange, poll while the result commits. If it does not, the lease expires.
+            reported.push((lease.task, lease.token));
+            let (api, mut rng) = (api.clone(), rng.fork());
+            drop(SimRuntime::spawn(async move {
+                drop(api.request_any(&mut rng, "complete", complete).await);
+            }));
+        } else {
+            api.request(&endpoint, "complete", complete, TIMEOUT_MS).await?.ok()?;
+        }
     }
 }

@@ -35,6 +35,7 @@ pub(super) async fn call(api: Api, mut rng: Rng, capability: &str, count: u64) {
         deadline_ms,
         idempotent,
         trace: TraceId::default(),
+        parent: None,
         key: None,
         broadcast: None,
     };

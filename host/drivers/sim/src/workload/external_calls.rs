@@ -50,8 +50,9 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
     };
     while !api.is_over() {
         let other = rng.bernoulli(300_000).then(|| api.any(rng)).flatten();
-        let (holding, running) = (None, Vec::new());
-        let poll = WorkPoll { agent, incarnation, max: 2, wait_ms: WAIT_MS, holding, running };
+        let (holding, running, reported) = (None, Vec::new(), Vec::new());
+        let poll =
+            WorkPoll { agent, incarnation, max: 2, wait_ms: WAIT_MS, holding, running, reported };
         let request = Request::Worker(WorkerRequest::Poll(poll));
         let endpoint = other.as_ref().unwrap_or(&home);
         let reply = api.request(endpoint, "poll", request, WAIT_MS + TIMEOUT_MS).await?.ok()?;

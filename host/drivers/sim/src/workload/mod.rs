@@ -14,6 +14,7 @@ pub(crate) mod membership;
 mod policies;
 mod repeats;
 pub(crate) mod rolling_upgrade;
+pub(crate) mod schedules;
 mod swarms;
 mod tasks;
 pub(crate) mod watchers;

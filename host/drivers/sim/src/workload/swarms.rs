@@ -49,6 +49,7 @@ async fn request(api: Api, mut rng: Rng, count: u64) {
             content_type: "text/plain".to_owned(),
             body: body.clone(),
             trace: TraceId::default(),
+            parent: None,
         })),
         None => SwarmRequest::Leader(namespace, SWARM.to_owned()),
     };

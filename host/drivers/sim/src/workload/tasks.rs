@@ -92,7 +92,7 @@ async fn submit(api: Api, mut rng: Rng, capability: &str, input: Payload, conten
     let counts_lost = rng.bernoulli(500_000);
     let mut resubmits = 0;
     for _ in 0..TRIES {
-        let submission = Submission { spec: spec.clone(), nonce: (0, 0, 0), counts_lost };
+        let submission = Submission { counts_lost, ..Submission::new(spec.clone(), (0, 0, 0)) };
         let answer = api.request_any(&mut rng, "submit", Request::Submit(vec![submission])).await;
         if let Some(Ok(Reply::Submitted(each))) = &answer
             && let [Ok(submitted)] = each.as_slice()

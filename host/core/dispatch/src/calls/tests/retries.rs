@@ -293,3 +293,59 @@ fn hanging_agent_is_ejected_and_timeout_says_whether_a_retry_is_safe() {
     }
     assert_eq!(router.failures.ejected().count(), 1);
 }
+
+/// Makes `count` calls that the only agent refuses, and lets their delay pass.
+fn overload(router: &mut Router, count: usize) {
+    for _call in 0..count {
+        router.start(false);
+        router.answer(Delivery::Busy);
+    }
+    router.advance(5);
+}
+
+#[test]
+fn busy_pool_retries_its_oldest_calls_as_capacity_returns() {
+    let mut router = Router::planning(1, &[Action::Requeue]);
+    overload(&mut router, 100);
+    let sent = |router: &Router| router.sent.iter().map(|sent| sent.0.0).collect::<Vec<_>>();
+    assert_eq!(sent(&router), [1, 2, 3, 4, 5, 6, 7, 8]);
+    router.answer(Delivery::Done(0));
+    router.step(|calls, now, cx| calls.cancel(now, CallId(9), cx.failures));
+    router.advance(0);
+    assert_eq!(sent(&router), [2, 3, 4, 5, 6, 7, 8, 10], "one leaves for each that ends");
+
+    while !router.sent.is_empty() {
+        router.answer(Delivery::Busy);
+    }
+    assert_eq!(router.calls.poll_timeout(), Some(router.now + BUSY_WAIT));
+    router.advance(5);
+    assert_eq!(sent(&router), [2, 3, 4, 5, 6, 7, 8, 10], "refused calls keep their places");
+
+    while !router.sent.is_empty() {
+        router.answer(Delivery::Done(0));
+        router.advance(0);
+    }
+    assert_eq!(router.ended.iter().flatten().count(), 99);
+    assert_eq!((router.calls.in_flight(), router.calls.poll_timeout()), (0, None));
+}
+
+#[test]
+fn new_call_is_refused_only_behind_a_standing_queue_that_outlasts_it() {
+    // Calls have a timeout of one second, and the agent finishes `rate` of them every 5 ms.
+    let is_refused = |rate: usize, ms: u64| {
+        let mut router = Router::planning(1, &[Action::Requeue]);
+        overload(&mut router, 400);
+        for _wait in 0..ms / 5 {
+            for nth in 0..router.sent.len() {
+                router.answer(if nth < rate { Delivery::Done(0) } else { Delivery::Busy });
+            }
+            router.advance(5);
+        }
+        router.start(false);
+        matches!(router.ended.last(), Some(Err(RequestError::Busy { retry_after_ms: 250, .. })))
+    };
+    assert!(!is_refused(1, 50), "a burst");
+    assert!(!is_refused(6, 150), "a queue that moves fast enough");
+    assert!(is_refused(1, 150));
+    assert!(is_refused(0, 150));
+}

@@ -34,6 +34,8 @@ use crate::frame::{
 use crate::leader::{LeaseTimes, Timer};
 use crate::swarms::{Content, MemberOutcome, Refusal, SwarmFrame};
 use quorate_types::deployment::{DeploymentRequest, Replicas};
+use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
+use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use quorate_types::worker::{AttemptEnd, Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
 
@@ -48,6 +50,7 @@ fn worker_call() -> WorkerCall {
         deadline_ms: 500,
         attempt: 2,
         trace: TRACE,
+        traceparent: None,
         reply: true,
         swarm: Some("team".into()),
     }
@@ -58,8 +61,9 @@ fn worker_requests() -> Samples<WorkerRequest> {
     variants!(WorkerRequest;
         "poll" => Poll(WorkPoll {
             agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30,
-            holding: Some(vec![TOKEN]), running: vec![WORKER_CALL],
+            holding: Some(vec![TOKEN]), running: vec![WORKER_CALL], reported: Vec::new(),
         }),
+        "end-wait" => EndWait(AGENT),
         "finish" => Finish { namespace: Some("team".into()), attempts: vec![end] },
         "reply" => Reply(vec![(WORKER_CALL, failure())]),
     )
@@ -87,6 +91,7 @@ fn swarm_frames() -> Samples<SwarmFrame> {
         content_type: "text/plain".into(),
         body: "hello".into(),
         trace: TRACE,
+        parent: None,
     });
     let refusals =
         variants!(Refusal; "ended" => Ended, "full" => MailboxFull, "deposed" => Deposed);
@@ -104,6 +109,67 @@ fn swarm_frames() -> Samples<SwarmFrame> {
         },
         "finished" => Finished(all(outcomes).into_iter().map(|one| (7, AGENT, one)).collect()),
     )
+}
+
+fn listing() -> Listing {
+    Listing { namespace: "team".into(), cursor: Some("cursor".into()), limit: 50 }
+}
+
+fn queue_requests() -> Samples<QueueRequest> {
+    let query = TaskQuery {
+        labels: ["a=b", "c"].map(|label| label.parse().expect("a label")).into(),
+        capabilities: vec!["index".into()],
+        newest_first: true,
+        ..TaskQuery::default()
+    };
+    variants!(QueueRequest;
+        "tasks" => Tasks(query, Consistency::Stale),
+        "list" => List(listing(), Consistency::Stale),
+        "get" => Get(scoped_name(), Consistency::Stale),
+        "set-paused" => SetPaused(scoped_name(), true),
+        "set-paused-in" => SetPausedIn(GROUP, scoped_name(), true),
+    )
+}
+
+fn schedule_requests() -> Samples<ScheduleRequest> {
+    variants!(ScheduleRequest;
+        "add" => Add(Box::new(schedule_spec())),
+        "set-paused" => SetPaused(scoped_name(), true),
+        "remove" => Remove(scoped_name()),
+        "list" => List(listing(), Consistency::Stale),
+        "get" => Get(scoped_name(), Consistency::Stale),
+    )
+}
+
+fn queue_page() -> QueuePage {
+    let queue = QueueView {
+        namespace: "team".into(),
+        name: "nightly".into(),
+        paused: true,
+        depth: 3,
+        delayed: 2,
+        oldest_age_ms: Some(1),
+        counts: [(TaskState::Queued, 3)].into(),
+    };
+    QueuePage { queues: vec![queue], cursor: Some("nightly".into()), stale: true }
+}
+
+fn schedule_page() -> SchedulePage {
+    let schedule = ScheduleView {
+        namespace: "team".into(),
+        name: "nightly".into(),
+        cron: "30 2 * * *".into(),
+        time_zone: "Europe/Berlin".into(),
+        paused: false,
+        task: task_spec(),
+        created: TIME,
+        next: Some(quorate_types::Time(3)),
+        fired: 4,
+        last: Some(quorate_types::Time(2)),
+        last_task: Some(task()),
+        last_missed: Some(quorate_types::Time(1)),
+    };
+    SchedulePage { schedules: vec![schedule], cursor: Some("nightly".into()), stale: true }
 }
 
 fn requests() -> Samples<Request> {
@@ -209,6 +275,8 @@ fn requests() -> Samples<Request> {
         "deployment-report" => Deployment(DeploymentRequest::Report(deployment_name(), node_report())),
         "deployments" => Deployment(DeploymentRequest::List(Some("team".into()), stale)),
         "deployment" => Deployment(DeploymentRequest::Get(deployment_name(), stale)),
+        "queue" => Queue(QueueRequest::SetPaused(scoped_name(), false)),
+        "schedule" => Schedule(ScheduleRequest::SetPaused(scoped_name(), false)),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
     );
@@ -223,6 +291,8 @@ fn requests() -> Samples<Request> {
         "reserve" => Reserve(voters()),
     );
     requests.extend(wrap("membership", membership, Request::Membership));
+    requests.extend(wrap("queue", queue_requests(), Request::Queue));
+    requests.extend(wrap("schedule", schedule_requests(), Request::Schedule));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
 }
@@ -447,6 +517,8 @@ fn replies() -> Samples<Reply> {
         "joined" => Joined(NODE),
         "member-details" => MemberDetails(Vec::new()),
         "deployments" => Deployments(vec![deployment_view()]),
+        "queues" => Queues(queue_page()),
+        "schedules" => Schedules(schedule_page()),
         "agent-logs" => AgentLogs(vec![log_line()]),
         "done" => Done,
         "recorded" => Recorded(Some("answer".into())),
@@ -532,11 +604,20 @@ fn call_frames_match_frozen_samples() {
         deadline_ms: 2000,
         idempotent: true,
         trace: TRACE,
+        parent: None,
         // The routing key stays on the caller's node.
         key: None,
         broadcast: None,
     });
+    let parent = Some(quorate_types::span::SpanId(0xb7ad));
+    let traced = Box::new(CallSpec { parent, ..CallSpec::clone(&spec) });
     let mut frames = variants!(CallFrame;
+        "compact-start" => CompactStart(call, attempt, AGENT, INCARNATION, 500, spec.clone()),
+        "compact-start-traced" => CompactStart(call, attempt, AGENT, INCARNATION, 500, traced.clone()),
+        "last-chunk" => LastChunk(call, attempt, 7, "hello".into()),
+        "start-traced" => Start {
+            call, attempt, agent: AGENT, incarnation: INCARNATION, timeout_ms: 500, spec: traced,
+        },
         "start" => Start {
             call, attempt, agent: AGENT, incarnation: INCARNATION, timeout_ms: 500, spec,
         },

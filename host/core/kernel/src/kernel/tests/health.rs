@@ -199,6 +199,23 @@ fn gossip_records_of_unknown_agents_are_swept() {
 }
 
 #[test]
+fn follower_of_a_new_cluster_is_ready_once_the_level_is_raised_or_the_grace_period_ends() {
+    for is_raised in [true, false] {
+        let mut env = follower(3);
+        env.kernel.state.config.raise_level_on_bootstrap = true;
+        assert!(env.ledger().member_list().is_seeded());
+        let reason = env.kernel.ready().expect_err("the level is still 1");
+        assert!(reason.contains("bootstrapping"), "{reason}");
+        if is_raised {
+            env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
+        } else {
+            env.advance(4 * SECOND);
+        }
+        assert_eq!(env.kernel.ready(), Ok(()));
+    }
+}
+
+#[test]
 fn new_leader_soon_repeats_a_rejected_proposal_that_a_node_is_down() {
     let (mut env, node) = (follower(3), NodeId(2));
     let up = quorate_ledger::NodeUp { node, name: "n2".to_owned(), api: None, shards: 1, boot: 1 };

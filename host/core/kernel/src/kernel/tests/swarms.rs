@@ -83,6 +83,7 @@ fn message(to: Recipients, body: &'static str) -> Request {
         content_type: "text/plain".to_owned(),
         body: body.into(),
         trace: TraceId::default(),
+        parent: None,
     };
     Request::Swarm(SwarmRequest::Send(Box::new(envelope)), Consistency::Linearizable)
 }
@@ -253,6 +254,7 @@ fn deposed_leader_refuses_a_call_and_the_next_one_gets_it() {
         content_type: String::new(),
         body: Bytes::new(),
         trace: TraceId::default(),
+        parent: None,
     });
     let members = vec![(first.agent, first.incarnation)];
     from_peer(&mut env, SwarmFrame::Deliver { message: 1, members, timeout_ms: 100, content });

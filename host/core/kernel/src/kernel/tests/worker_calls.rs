@@ -35,7 +35,15 @@ fn start(env: &mut Harness, id: u64, idempotent: bool) {
 
 fn poll(env: &mut Harness, (agent, incarnation): Worker, running: &[WorkerCallId]) -> ApiRequestId {
     let running = running.to_vec();
-    let poll = WorkPoll { agent, incarnation, max: 16, wait_ms: 3_000, holding: None, running };
+    let poll = WorkPoll {
+        agent,
+        incarnation,
+        max: 16,
+        wait_ms: 3_000,
+        holding: None,
+        running,
+        reported: Vec::new(),
+    };
     env.request(Request::Worker(WorkerRequest::Poll(poll)))
 }
 

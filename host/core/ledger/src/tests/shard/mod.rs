@@ -2,6 +2,8 @@
 
 mod attestation;
 mod delivery;
+mod limits;
+mod queues;
 mod recovery;
 mod select;
 mod time;

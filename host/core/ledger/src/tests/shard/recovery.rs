@@ -32,7 +32,8 @@ fn retrying(attempts_max: u32, backoff_ms: u64) -> TaskSpec {
 }
 
 fn submit_counting(world: &mut World, spec: TaskSpec) -> TaskId {
-    let submission = Submission { spec, nonce: (9, 9, world.ledger.index().0), counts_lost: true };
+    let submission =
+        Submission { counts_lost: true, ..Submission::new(spec, (9, 9, world.ledger.index().0)) };
     let Outcome::Submitted(each) = world.outcome(ShardCommand::Submit(vec![submission])) else {
         panic!("not submitted")
     };

@@ -6,7 +6,7 @@ use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::{RequestError, Submission, TaskId, TaskSpec, TaskState, Timeouts};
 
 use crate::tests::fixture::{World, complete, fail, task};
-use crate::{Outcome, ShardCommand};
+use crate::{Command, Outcome, ShardCommand};
 
 fn matching(state: Option<TaskState>, queue: Option<&str>, from: Option<TaskId>) -> TaskSelector {
     TaskSelector::Matching {
@@ -14,6 +14,8 @@ fn matching(state: Option<TaskState>, queue: Option<&str>, from: Option<TaskId>)
         state,
         queue: queue.map(str::to_owned),
         from,
+        labels: Vec::new(),
+        capabilities: Vec::new(),
     }
 }
 
@@ -93,4 +95,31 @@ fn filter_pages_through_its_namespace_state_and_queue() {
     assert_eq!((first.tasks.len(), second.tasks.len(), second.next), (500, 100, None));
     let dead = |namespace| world.ledger.counts(namespace)[&TaskState::DeadLetter];
     assert_eq!((dead("default"), dead("other"), world.state(open)), (600, 600, TaskState::Queued));
+}
+
+#[test]
+fn filter_needs_every_label_and_capability() {
+    let mut world = World::newest();
+    let tasks: [(&str, &[&str]); 3] = [("1", &["a", "b"]), ("1", &["a"]), ("2", &["a", "b"])];
+    let [both, one, other] = tasks.map(|(customer, capabilities)| {
+        let labels = [("customer".to_owned(), customer.to_owned())].into();
+        let id = world.submit(TaskSpec { labels, ..task(capabilities) });
+        world.apply(ShardCommand::Cancel(id));
+        id
+    });
+    let having = |label: &str, capability: &str| TaskSelector::Matching {
+        namespace: "default".into(),
+        state: Some(TaskState::Cancelled),
+        queue: None,
+        from: None,
+        labels: vec![label.parse().expect("a filter")],
+        capabilities: vec![capability.to_owned()],
+    };
+    let retry = ShardCommand::RetryTasks(having("customer=1", "b"));
+    let plain = ShardCommand::RetryTasks(matching(None, None, None));
+    assert_eq!([plain, retry.clone()].map(|command| Command::from(command).level()), [11, 15]);
+    assert_eq!(changed(&mut world, retry).tasks, [both]);
+    assert_eq!(changed(&mut world, ShardCommand::RemoveTasks(having("region", "a"))).tasks, []);
+    let removed = changed(&mut world, ShardCommand::RemoveTasks(having("customer", "a")));
+    assert_eq!(removed.tasks, [one, other]);
 }

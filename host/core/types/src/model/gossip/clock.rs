@@ -6,6 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::base::schema::text_schema;
 use crate::id::{NodeId, ParseIdError};
 use crate::text::clipped;
 
@@ -134,6 +135,12 @@ impl<'de> Deserialize<'de> for Clock {
         String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
     }
 }
+
+text_schema!(
+    Clock,
+    r"^(n[0-9]+\.[0-9a-f]+:[0-9]+(,n[0-9]+\.[0-9a-f]+:[0-9]+)*)?$",
+    "A vector clock, as a read of the key returns it."
+);
 
 #[cfg(test)]
 mod tests {

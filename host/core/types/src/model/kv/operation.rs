@@ -3,6 +3,7 @@
 //! The ledger stores the errors of [`KvOperation::check`] in its deduplication table, so their text
 //! is part of the state digest and must not change.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{RequestError, check_size};
@@ -18,7 +19,7 @@ use crate::limits::{
 use crate::sharding::ShardLayout;
 
 /// A condition on a key.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Expect {
     /// The key does not exist.
@@ -49,7 +50,7 @@ pub fn is_unmet_expectation(error: &RequestError) -> bool {
 }
 
 /// An operation on one key or on the keys under a prefix.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Op {
     /// Reads a key.
@@ -112,7 +113,7 @@ impl Op {
 }
 
 /// One condition of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Compare {
     /// The key.
@@ -122,7 +123,7 @@ pub struct Compare {
 }
 
 /// An atomic transaction: runs `then` if all conditions hold, and `otherwise` if not.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Txn {
     /// The conditions.
@@ -354,7 +355,7 @@ impl KvRequest {
 }
 
 /// The result of an [`Op`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OpResult {
     /// To `Get`.
@@ -376,7 +377,7 @@ pub enum OpResult {
 }
 
 /// A lease's status with respect to a lock.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum LockStatus {
     /// The lease holds the lock.

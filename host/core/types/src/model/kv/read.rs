@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::{GroupId, Token};
@@ -10,7 +11,7 @@ use crate::kv::{LeaseId, LockKind, Revision, Value, group_of, group_of_lease, pa
 use crate::sharding::ShardLayout;
 
 /// A key with its value and metadata.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct KvRecord {
     /// The key.
     pub key: Arc<str>,
@@ -28,7 +29,7 @@ pub struct KvRecord {
 }
 
 /// A lease.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LeaseInfo {
     /// The lease's id.
     pub lease: LeaseId,
@@ -45,7 +46,7 @@ pub struct LeaseInfo {
 }
 
 /// The holder of a lock or an election.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Holder {
     /// The holder's lease.
     pub lease: LeaseId,
@@ -58,7 +59,7 @@ pub struct Holder {
 }
 
 /// The state of a lock or an election.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockInfo {
     /// Lock or election.
     pub kind: LockKind,
@@ -143,7 +144,7 @@ impl KvRead {
 }
 
 /// A page of keys.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RangePage {
     /// The keys.
     pub keys: Vec<KvRecord>,
@@ -156,7 +157,7 @@ pub struct RangePage {
 }
 
 /// A page of locks or elections.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LockPage {
     /// The locks or elections.
     pub seats: Vec<LockInfo>,

@@ -2,34 +2,40 @@
 
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{InvitationInfo, Role, TokenInfo};
 use crate::member::NodeRole;
 
 /// A request for an API token: `POST /v1/tokens`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NewToken {
     /// A unique name, under which the audit log records the token's actions.
+    #[schemars(length(min = 1))]
     pub name: String,
     /// The token's role.
     pub role: Role,
     /// The namespaces that the token is limited to. If empty, it is not limited.
     #[serde(default)]
+    #[schemars(inner(length(min = 1)))]
     pub namespaces: Vec<String>,
     /// Time until the token expires, milliseconds. Without one, the token lasts until revoked.
     #[serde(default)]
+    #[schemars(range(min = 1))]
     pub ttl_ms: Option<u64>,
 }
 
 /// A request for a join token: `POST /v1/cluster/invitations`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewInvitation {
     /// The number of nodes that may join. The default is 1.
+    #[schemars(range(min = 1))]
     pub uses: Option<u32>,
     /// Time until the invitation expires, milliseconds. The default is an hour.
+    #[schemars(range(min = 1))]
     pub ttl_ms: Option<u64>,
     /// The role of the nodes that join. The default is `server`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -37,7 +43,8 @@ pub struct NewInvitation {
 }
 
 /// A new secret with its record. The cluster stores only the secret's hash. `Debug` omits it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "Issued{T}")]
 pub struct Issued<T> {
     /// The secret.
     pub token: String,
@@ -59,14 +66,14 @@ pub type IssuedToken = Issued<TokenInfo>;
 pub type IssuedInvitation = Issued<InvitationInfo>;
 
 /// The response to `GET /v1/tokens`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Tokens {
     /// The tokens, without their secrets.
     pub tokens: Vec<TokenInfo>,
 }
 
 /// The response to `GET /v1/cluster/invitations`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Invitations {
     /// The invitations, without their secrets.
     pub invitations: Vec<InvitationInfo>,

@@ -1,17 +1,19 @@
 //! The bodies with which external workers reply to calls, and exchange results for more work.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{one, yes};
 use crate::attestation::{AttemptFailure, AttemptResult};
 use crate::id::{Incarnation, TaskId, Token};
+use crate::limits::DEADLINE_MS_MAX;
 use crate::problem::Problem;
 use crate::task::Payload;
 use crate::view::{LeaseGrant, LeaseView};
-use crate::worker::{WorkerCall, WorkerCallId};
+use crate::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 
 /// A reply to a call: `POST /v1/calls/{id}/reply`. It has either a result or an error.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CallAnswer {
     /// The reply, inline and at most `CALL_BYTES_MAX`.
@@ -37,7 +39,7 @@ impl From<AttemptResult> for CallAnswer {
 }
 
 /// A reply to a call within an [`Exchange`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct CallReport {
     /// The call.
@@ -62,7 +64,7 @@ impl CallReport {
 }
 
 /// A task's result or failure within an [`Exchange`]. With neither, the result is empty.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TaskReport {
     /// The task.
@@ -89,7 +91,7 @@ impl TaskReport {
 }
 
 /// A worker's reports and its next poll: `POST /v1/agents/{id}/exchange`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Exchange {
@@ -97,15 +99,18 @@ pub struct Exchange {
     pub incarnation: Incarnation,
     /// The outcomes of tasks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
     pub results: Vec<TaskReport>,
     /// The outcomes of calls.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
     pub replies: Vec<CallReport>,
     /// Leases or calls wanted. With 0, the request takes no work and does not wait.
     #[serde(default = "one")]
     pub max: u32,
     /// Time to wait for work, milliseconds, at most `DEADLINE_MS_MAX`.
     #[serde(default)]
+    #[schemars(range(max = DEADLINE_MS_MAX))]
     pub wait_ms: u64,
     /// Tokens of the leases that the worker goes on holding. The node renews the worker's leases if
     /// the list has any, and resends a lease that it lacks.
@@ -113,6 +118,7 @@ pub struct Exchange {
     pub holding: Option<Vec<Token>>,
     /// The calls that the worker is running. The wait ends if one of them is cancelled.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
     pub running: Vec<WorkerCallId>,
 }
 
@@ -125,7 +131,7 @@ impl Exchange {
 }
 
 /// The answer to one result or reply.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Receipt {
     /// Whether the result is committed, or the reply is on its way to the caller.
     pub accepted: bool,
@@ -141,7 +147,7 @@ impl From<Result<(), Problem>> for Receipt {
 }
 
 /// The response to [`Exchange`].
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Exchanged {
     /// One receipt per result, in request order.
     pub results: Vec<Receipt>,

@@ -2,36 +2,45 @@
 
 use std::collections::BTreeSet;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::Register;
 use crate::agent::AgentDetail;
+use crate::limits::{CAPABILITIES_MAX, SLOTS_PER_AGENT_MAX};
 use crate::recovery::TaskExplanation;
 
 /// The body of `POST /v1/agents` with all its fields. [`Register`] has the usual ones.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Registration {
     /// The worker's namespace, unless the query names it or it is the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1))]
     pub namespace: Option<String>,
     /// A name unique in the namespace. Reusing a name fences the previous incarnation.
+    #[schemars(length(min = 1))]
     pub name: String,
     /// The worker's capabilities.
+    #[schemars(length(min = 1, max = CAPABILITIES_MAX), inner(length(min = 1)))]
     pub capabilities: Vec<String>,
     /// Maximum concurrent leases.
+    #[schemars(range(min = 1, max = SLOTS_PER_AGENT_MAX))]
     pub slots: u32,
     /// The name of the agent that this one replaces on promotion. Until then it gets no work.
     #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1))]
     pub standby_for: Option<String>,
     /// Whether the worker also takes calls.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub calls: bool,
     /// The queues that the worker takes tasks from. With none, it serves every queue.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(inner(length(min = 1)))]
     pub queues: BTreeSet<String>,
     /// The swarms that the worker joins.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    #[schemars(inner(length(min = 1)))]
     pub swarms: BTreeSet<String>,
 }
 
@@ -62,7 +71,7 @@ impl From<Register> for Registration {
 }
 
 /// The response to `GET /v1/agents` with all its fields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentDetails {
     /// The agents.
     pub agents: Vec<AgentDetail>,
@@ -74,7 +83,7 @@ pub struct AgentDetails {
 }
 
 /// The response to `GET /v1/agents/{id}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AgentResponse {
     /// The agent.
     #[serde(flatten)]
@@ -84,7 +93,7 @@ pub struct AgentResponse {
 }
 
 /// The response to `GET /v1/tasks/{id}/why` with all its fields.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplanationResponse {
     /// The decisions of the balancer and the failure policy.
     #[serde(flatten)]
@@ -95,7 +104,7 @@ pub struct ExplanationResponse {
 }
 
 /// The response to `POST /v1/tasks:retry` and `POST /v1/tasks:remove`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskCounts {
     /// Tasks that were retried or removed.
     pub count: u64,

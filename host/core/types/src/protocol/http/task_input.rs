@@ -4,46 +4,84 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::error::RequestError;
 use crate::id::TraceId;
+use crate::limits::{ATTEMPTS_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, LABELS_MAX, RETENTION_MS_MAX};
 use crate::parse;
 use crate::task::{Payload, Retry, TaskSpec, Timeouts};
 use crate::time::Time;
 
 /// The fields of a [`TaskSpec`], each optional. Times are RFC 3339, or Unix times in any unit.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct TaskInput {
+    /// The namespace, which must agree with the query parameter.
+    #[schemars(length(min = 1))]
     namespace: Option<String>,
+    /// The queue; `default` if omitted.
+    #[schemars(length(min = 1))]
     queue: Option<String>,
+    /// The capabilities that the agent must have.
+    #[schemars(length(max = CAPABILITIES_MAX), inner(length(min = 1)))]
     capabilities: Vec<String>,
+    /// The input's media type; `application/octet-stream` if omitted.
+    #[schemars(length(min = 1))]
     content_type: Option<String>,
+    /// The input. More than 64 KiB must be a blob.
     input: Payload,
+    /// A higher priority runs first; 5 if omitted.
+    #[schemars(range(max = 9))]
     priority: Option<u8>,
+    /// The earliest start.
+    #[schemars(schema_with = "crate::base::schema::optional_time")]
     #[serde(deserialize_with = "parse::de::time")]
     not_before: Option<Time>,
+    /// The time at which an unfinished task becomes a dead letter.
+    #[schemars(schema_with = "crate::base::schema::optional_time")]
     #[serde(deserialize_with = "parse::de::time")]
     deadline: Option<Time>,
+    /// Sets `not_before` to this many milliseconds after the cluster accepts the task.
+    delay_ms: u64,
+    /// Limits on the phases of an attempt.
     timeouts: Timeouts,
+    /// The attempts and the back-off between them.
     retry: RetryInput,
+    /// A repeated submission with this key returns the first task.
+    #[schemars(length(min = 1))]
     idempotency_key: Option<String>,
+    /// Free-form labels, by which listings can filter.
     #[serde(deserialize_with = "distinct_labels")]
+    #[schemars(extend("maxProperties" = LABELS_MAX, "propertyNames" = { "minLength": 1 }))]
     labels: BTreeMap<String, String>,
+    /// The trace id; that of the request if omitted.
     trace: TraceId,
+    /// The time for which the finished task is stored, milliseconds; a day if omitted.
+    #[schemars(range(max = RETENTION_MS_MAX))]
     retention_ms: Option<u64>,
+    /// Whether the same input always gives the same result.
     deterministic: bool,
+    /// Tolerates this many Byzantine nodes by comparing results. Requires `deterministic`.
+    #[schemars(range(max = BYZANTINE_MAX))]
     liars_max: u8,
 }
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+/// A retry policy, with a default for each omitted field.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 struct RetryInput {
+    /// Attempts before the task becomes a dead letter.
+    #[schemars(range(min = 1, max = ATTEMPTS_MAX))]
     attempts_max: Option<u32>,
+    /// The wait after the first failure, milliseconds. It doubles with each further failure.
     backoff_ms: Option<u64>,
+    /// The longest wait, milliseconds.
     backoff_max_ms: Option<u64>,
+    /// Random variation of each wait, parts per million.
+    #[schemars(range(max = 1_000_000))]
     jitter_ppm: Option<u32>,
 }
 
@@ -80,6 +118,11 @@ impl TaskInput {
         self.namespace.as_deref()
     }
 
+    /// The delay of the task's start, which is not part of its spec, milliseconds.
+    pub const fn delay_ms(&self) -> u64 {
+        self.delay_ms
+    }
+
     /// Whether the author chose `retry.attempts_max`. A serialised default [`Retry`], which client
     /// libraries send with every task, is not a choice.
     pub fn sets_attempts_max(&self) -> bool {
@@ -96,6 +139,10 @@ impl TaskInput {
     /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
     /// with `Invalid` if the input names another.
     pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {
+        if self.delay_ms > 0 && self.not_before.is_some() {
+            let reason = "the fields `delay_ms` and `not_before` exclude each other; remove one";
+            return Err(RequestError::Invalid(reason.to_owned()));
+        }
         let (default, retry) = (TaskSpec::default(), self.retry);
         Ok(TaskSpec {
             namespace: agreed_namespace(namespace, self.namespace)?,

@@ -3,6 +3,8 @@
 use std::fmt;
 
 use crate::id::TraceId;
+use crate::span::SpanId;
+use crate::view::LeaseGrant;
 
 const SAMPLED: u8 = 0x01;
 const RANDOM: u8 = 0x02;
@@ -24,6 +26,17 @@ impl TraceParent {
         Self { trace, span, flags: SAMPLED }
     }
 
+    /// Whether the sender records the trace.
+    pub const fn is_sampled(self) -> bool {
+        self.flags & SAMPLED != 0
+    }
+
+    /// The sender's span. A sender that names a trace without recording spans repeats the first
+    /// half of the trace id instead, and then has none.
+    pub fn parent(self) -> Option<SpanId> {
+        (u128::from(self.span) != (self.trace.0 >> 64).max(1)).then_some(SpanId(self.span))
+    }
+
     /// Parses a header. Returns `None` for an invalid one, which the receiver must ignore.
     pub fn parse(header: &str) -> Option<Self> {
         let mut fields = header.trim_matches([' ', '\t']).split('-');
@@ -38,6 +51,14 @@ impl TraceParent {
         let (span, flags) = (u64::try_from(span).ok()?, u8::try_from(flags).ok()?);
         let parent = Self { trace: TraceId(trace), span, flags: flags & (SAMPLED | RANDOM) };
         (is_complete && version != 0xff && trace != 0 && span != 0).then_some(parent)
+    }
+}
+
+impl LeaseGrant {
+    /// The W3C trace context of this attempt, for the worker's span. `None` if the task has no trace.
+    pub fn traceparent(&self) -> Option<String> {
+        let SpanId(span) = SpanId::of_attempt(self.lease.task, self.lease.token);
+        (self.spec.trace != TraceId::default()).then(|| traceparent(self.spec.trace, span))
     }
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo};
@@ -35,7 +36,7 @@ use crate::view::{
 use crate::worker::{Work, WorkerRequest};
 
 /// The consistency level of a read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
     /// Sees every write acknowledged before the read began (ReadIndex, Raft thesis 6.4).
@@ -294,6 +295,10 @@ pub enum Request {
     Nodes(NodeRequest),
     /// Changes or reads the deployments, or reads the logs of hosted agents.
     Deployment(DeploymentRequest),
+    /// Searches for tasks, or reads or pauses queues.
+    Queue(crate::queue::QueueRequest),
+    /// Changes or reads schedules.
+    Schedule(crate::schedule::ScheduleRequest),
 }
 
 impl Request {
@@ -305,6 +310,11 @@ impl Request {
             Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
             Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
             Self::ChangeSwarm(_) => crate::limits::FEATURE_LEVEL_SWARMS,
+            Self::Submit(batch) if batch.iter().any(|one| one.delay_ms > 0) => {
+                crate::limits::FEATURE_LEVEL_QUEUES
+            }
+            Self::Schedule(_) => crate::limits::FEATURE_LEVEL_QUEUES,
+            Self::Queue(request) => request.level(),
             Self::Nodes(request) => request.level(),
             Self::ChangeAccess(AccessChange::InviteWorkers(_)) => {
                 crate::limits::FEATURE_LEVEL_WORKERS
@@ -312,9 +322,8 @@ impl Request {
             Self::Deployment(request) => request.level(),
             Self::Worker(_) => crate::limits::FEATURE_LEVEL_WORKERS,
             Self::RegisterAgent(registration) => registration.level(),
-            Self::RetryTasks(_)
-            | Self::RemoveTasks(_)
-            | Self::SetLiveness(_)
+            Self::RetryTasks(selector) | Self::RemoveTasks(selector) => selector.level(),
+            Self::SetLiveness(_)
             | Self::Promote(..)
             | Self::AgentKv(..)
             | Self::FailureStats
@@ -449,6 +458,10 @@ pub enum Reply {
     Deployments(Vec<DeploymentView>),
     /// To a read of agents' logs, oldest first.
     AgentLogs(Vec<LogLine>),
+    /// To a read of queues.
+    Queues(crate::queue::QueuePage),
+    /// To a read of schedules.
+    Schedules(crate::schedule::SchedulePage),
     /// To every other request: success.
     Done,
 }

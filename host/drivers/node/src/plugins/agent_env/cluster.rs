@@ -37,7 +37,8 @@ impl ClusterEnv for AgentEnvironment {
     fn send(&self, message: AgentMessage) -> ReplyFuture<Result<SwarmReply, RequestError>> {
         let AgentMessage { to, capability, content_type, body, timeout_ms, trace } = message;
         let namespace = self.namespace.clone();
-        let envelope = Envelope { namespace, to, capability, content_type, body, trace };
+        let envelope =
+            Envelope { namespace, to, capability, content_type, body, trace, parent: None };
         self.swarm_request(SwarmRequest::Send(Box::new(envelope)), timeout_ms)
     }
 

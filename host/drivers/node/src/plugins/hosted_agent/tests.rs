@@ -51,6 +51,7 @@ fn order() -> WorkOrder {
         content_type: String::new(),
         input: Payload::default(),
         trace: TraceId(1),
+        parent: None,
     }
 }
 

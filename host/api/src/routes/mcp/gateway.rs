@@ -1,0 +1,169 @@
+//! In-process requests to `/v1` with the MCP caller's token. Tools reach the cluster in no other
+//! way, so they have exactly the roles, namespaces, limits and errors of the routes.
+
+use axum::Router;
+use axum::body::Body;
+use axum::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, HOST};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, Method, Request};
+use axum::response::Response;
+use bytes::Bytes;
+use http_body_util::BodyExt as _;
+use hyper::service::Service as _;
+use hyper_util::service::TowerToHyperService;
+use quorate_types::access::Role;
+use quorate_types::http::{path_segment, traceparent};
+use quorate_types::kv::key::check_namespace;
+use quorate_types::problem::Problem;
+use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::{RequestError, span};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use crate::routes::table::ROUTES;
+use crate::server::access::Access;
+use crate::server::params::unknown;
+use crate::server::{ApiError, ApiResult, route};
+
+const TRACEPARENT: &str = "traceparent";
+
+/// A path and its query.
+pub(super) struct Target(String);
+
+impl Target {
+    pub(super) fn new(path: &str) -> Self {
+        Self(path.to_owned())
+    }
+
+    /// The path `{before}/{name}{after}`. `field` is the argument that supplied the name.
+    pub(super) fn named(before: &str, field: &str, name: &str, after: &str) -> ApiResult<Self> {
+        if name.is_empty() {
+            return Err(ApiError::invalid(format!("`{field}` is empty"), "give it a value"));
+        }
+        Ok(Self(format!("{before}/{}{after}", encode(&path_segment(name)))))
+    }
+
+    /// Adds the parameter once for each value.
+    pub(super) fn with(
+        mut self,
+        name: &str,
+        values: impl IntoIterator<Item = impl ToString>,
+    ) -> Self {
+        for value in values {
+            let separator = if self.0.contains('?') { '&' } else { '?' };
+            self.0 += &format!("{separator}{name}={}", encode(&value.to_string()));
+        }
+        self
+    }
+}
+
+/// Percent-encodes text for a path or a query.
+fn encode(text: &str) -> String {
+    form_urlencoded::byte_serialize(text.as_bytes()).collect::<String>().replace('+', "%20")
+}
+
+pub(super) struct Gateway {
+    rest: Router,
+    headers: HeaderMap,
+    access: Access,
+    /// The `?namespace=` of the MCP endpoint.
+    pub(super) named_namespace: Option<String>,
+}
+
+impl Gateway {
+    pub(super) fn new(rest: Router, parts: &Parts) -> ApiResult<Self> {
+        let access = parts.extensions.get::<Access>().cloned().unwrap_or_default();
+        access.check_role(Role::Viewer, "MCP")?;
+        let mut named_namespace = None;
+        let query = parts.uri.query().unwrap_or_default();
+        for (name, value) in form_urlencoded::parse(query.as_bytes()) {
+            if name != "namespace" {
+                let detail = format!("unknown query parameter `{name}`");
+                return Err(ApiError::invalid(detail, unknown(&name, &["namespace"])));
+            }
+            check_namespace(&value)?;
+            access.check_namespace(&value)?;
+            if named_namespace.replace(value.into_owned()).is_some() {
+                let detail = "duplicate query parameter `namespace`";
+                return Err(ApiError::invalid(detail, "pass it once"));
+            }
+        }
+        let mut headers = HeaderMap::new();
+        // The MCP request's own host has passed the allow-list.
+        headers.insert(HOST, HeaderValue::from_static("127.0.0.1"));
+        if let Some(token) = parts.headers.get(AUTHORIZATION) {
+            headers.insert(AUTHORIZATION, token.clone());
+        }
+        let own = span::current().and_then(|at| Some(traceparent(at.trace, at.span?.0)));
+        let own = own.and_then(|text| HeaderValue::try_from(text).ok());
+        if let Some(parent) = own.or_else(|| parts.headers.get(TRACEPARENT).cloned()) {
+            headers.insert(TRACEPARENT, parent);
+        }
+        Ok(Self { rest, headers, access, named_namespace })
+    }
+
+    /// The namespace of a tool call: its own, the endpoint's, the token's first, or the default.
+    pub(super) fn namespace(&self, given: Option<String>) -> String {
+        let home = self.access.home_namespace().unwrap_or(NAMESPACE_DEFAULT);
+        given.or_else(|| self.named_namespace.clone()).unwrap_or_else(|| home.to_owned())
+    }
+
+    /// Whether the caller's role admits this row of the route table.
+    pub(super) fn may_use(&self, (method, path): (route::Method, &str)) -> bool {
+        let row = ROUTES.iter().find(|row| row.method == method && row.path == path);
+        row.is_some_and(|row| self.access.check_route(row).is_ok())
+    }
+
+    /// Sends a request, with a media type and a body if it has one. Fails unless it succeeds.
+    pub(super) async fn send(
+        &self,
+        method: Method,
+        target: Target,
+        content: Option<(String, Bytes)>,
+    ) -> ApiResult {
+        let request = self.request(method, &target, content)?;
+        let sent = TowerToHyperService::new(self.rest.clone()).call(request);
+        let Ok(response) = sent.await;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        Err(read_json::<Problem>(response).await?.into())
+    }
+
+    pub(super) async fn get(&self, target: Target) -> ApiResult<Value> {
+        read_json(self.send(Method::GET, target, None).await?).await
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        target: &Target,
+        content: Option<(String, Bytes)>,
+    ) -> ApiResult<Request<Body>> {
+        let mut request = Request::builder().method(method).uri(target.0.as_str());
+        for (name, value) in &self.headers {
+            request = request.header(name, value);
+        }
+        let request = match content {
+            Some((media_type, bytes)) => request
+                .header(CONTENT_TYPE, media_type)
+                .header(CONTENT_LENGTH, bytes.len())
+                .body(Body::from(bytes)),
+            None => request.body(Body::empty()),
+        };
+        request.map_err(|error| {
+            let next = "use shorter names, and a `content_type` without control characters";
+            ApiError::invalid(format!("invalid arguments: {error}"), next)
+        })
+    }
+}
+
+pub(super) async fn read_bytes(response: Response) -> ApiResult<Bytes> {
+    let whole = response.into_body().collect().await;
+    Ok(whole.map_err(|error| RequestError::Unavailable(error.to_string()))?.to_bytes())
+}
+
+pub(super) async fn read_json<T: DeserializeOwned>(response: Response) -> ApiResult<T> {
+    let bytes = read_bytes(response).await?;
+    serde_json::from_slice(&bytes).map_err(|_other| ApiError::unexpected("a JSON body"))
+}

@@ -1,0 +1,95 @@
+//! The query parameters of the route table, with the types that the OpenAPI document gives them.
+
+use quorate_types::gossip::{Clock, TTL_MS_MAX};
+use quorate_types::http::DEADLINE_MS_MAX;
+use quorate_types::kv::{LeaseId, Revision};
+use quorate_types::service::Consistency;
+use quorate_types::{EventRevision, Incarnation, PolicyEpoch, TaskState, Time};
+
+use crate::server::params::LIMIT_MAX;
+use crate::server::route::Param;
+
+/// A key, or the name of a lock or an election.
+pub(super) const KEY_PATTERN: &str = "^[^/]+(/[^/]+)*$";
+
+/// Defines constants: `NAME: TYPE = "name", "description";`, then any methods of [`Param`].
+macro_rules! parameters {
+    ($($constant:ident: $type:ty = $name:literal, $description:literal
+        $(, $method:ident($($argument:expr),*))*;)*) => {$(
+        pub(crate) const $constant: Param =
+            Param::new::<$type>($name, $description)$(.$method($($argument),*))*;
+    )*};
+}
+
+// Listings and reads.
+parameters! {
+    CONSISTENCY: Consistency = "consistency", "`stale` reads this node's own copy.";
+    LIMIT: u32 = "limit", "The page size; 100 by default.", within(1, LIMIT_MAX as u64);
+    RECENT: u32 = "limit", "The number of recent entries; 100 by default.";
+    CURSOR: String = "cursor", "The `cursor` of the previous page.";
+    LEASE_CURSOR: LeaseId = "cursor", "The `cursor` of the previous page.";
+    PREFIX: String = "prefix", "Selects the keys that start with this text.";
+    WATCH: bool = "watch", "Streams the changes as server-sent events.";
+}
+
+// Tasks, agents and calls.
+parameters! {
+    STATE: TaskState = "state", "Selects the tasks in this state.";
+    QUEUE: String = "queue", "Selects the tasks of this queue.";
+    LABEL: String = "label", "Selects the tasks with this label: `NAME=VALUE`, or `NAME`.",
+        matching("^[^=]");
+    TASK_CAPABILITY: String = "capability", "Selects the tasks that require this capability.";
+    ORDER: String = "order", "`id`, the default, or `newest` for the latest submission first.",
+        one_of(&["id", "newest"]);
+    ALL: bool = "all", "Selects every finished task.";
+    CAPABILITY: String = "capability", "A capability that the agent must have.";
+    CALLABLE: bool = "callable", "Selects the agents that take calls.";
+    INCARNATION: Incarnation = "incarnation", "The agent's incarnation.", required();
+    DEADLINE_MS: u64 = "deadline_ms", "Overrides the header `quorate-deadline-ms`.",
+        within(1, DEADLINE_MS_MAX);
+    IDEMPOTENT: bool = "idempotent", "Allows a retry after an attempt that may have run.";
+    STREAM: bool = "stream", "Streams the reply, with the routing headers as trailers.";
+    ROUTING_KEY: String = "key", "The key by which a hashing policy picks the agent.";
+    WAIT: bool = "wait", "With `false`, a call that no agent can serve fails at once with 404.";
+    REPLIES: bool = "replies", "Gathers the replies of all members.";
+    FIRST: u32 = "first", "Gathers the first replies, up to this number.", within(1, u32::MAX as u64);
+    AFTER_TIME: Time = "after", "Selects the lines after this time.";
+}
+
+// The cluster, policies and the council.
+parameters! {
+    AFTER_EVENT: EventRevision = "after", "Starts after the event with this id.";
+    AFTER_CLUSTER_EVENT: String = "after", "Starts after the event with this id, or `now`.",
+        matching("^(now|[0-9]+)$");
+    BLOBS: bool = "blobs", "With `false`, the backup omits the blobs.";
+    EPOCH: PolicyEpoch = "epoch", "The version's epoch, from `GET /v1/policies`.", required();
+    POLICY_NAME: String = "name", "The policy's name. Required if the body is a component.";
+    FORCE: bool = "force", "Applies the component even if a live member is not ready.";
+    ALLOW_SLOW: bool = "allow_slow", "Applies the component even if it embeds a slow runtime.";
+    PLAN: String = "plan", "The component's rollout plan, as JSON.";
+    CONFIG: String = "config", "The component's configuration, as JSON.";
+    ACTORS: bool = "actors", "Names the admin token as an actor too.";
+    DECISIONS_LIMIT: u32 = "limit", "The page size; 100 by default.", within(1, u32::MAX as u64);
+    AFTER_HEIGHT: u64 = "after", "Selects the decisions above this height.";
+    TOPIC: String = "topic", "Selects the decisions on this topic.";
+    WAIT_MS: u64 = "wait_ms", "The time to wait for a first decision, milliseconds.";
+}
+
+// Keys, locks and gossip keys.
+parameters! {
+    KEY: String = "key", "The key to watch. Pass either this or `prefix`.",
+        matching(KEY_PATTERN);
+    SEGMENT_PREFIX: String = "prefix", "Selects the keys under a whole first segment, as in `app/`.",
+        matching("^([^/]+/)+[^/]*$");
+    AFTER_REVISION: Revision = "after", "Starts the watch after this revision.";
+    LEASE: LeaseId = "lease", "Deletes the key when this lease ends.";
+    HOLDER: LeaseId = "lease", "The lease that holds the lock or waits for it.", required();
+    ABSENT: bool = "absent", "Requires that the key does not exist.";
+    PRESENT: bool = "present", "Requires that the key exists.";
+    VERSION: u64 = "version", "Requires that the key has this version.";
+    MODIFIED: Revision = "modified", "Requires that the key was last modified at this revision.";
+    CLOCK: Clock = "clock", "Replaces the values that were read with this clock.";
+    LWW: bool = "lww", "Lets the last writer win, instead of keeping siblings.";
+    TTL_MS: u64 = "ttl_ms", "Deletes the value after this time, milliseconds.", within(1, TTL_MS_MAX);
+    INITIAL: bool = "initial", "Sends the current state of every key first.";
+}

@@ -1,0 +1,33 @@
+//! `/v1/queues`: the backlog of each queue, and pausing.
+
+use quorate_types::Request;
+use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, ScopedName};
+
+use super::tasks::done;
+use crate::server::answer::{Json, NoContent};
+use crate::server::{ApiError, ApiResult, Input, only, reply};
+
+/// The queue or schedule in the path.
+pub(super) fn named(input: &Input) -> ScopedName {
+    ScopedName::new(input.namespace(), &input.segment)
+}
+
+pub(super) fn listing(input: &Input) -> Result<Listing, ApiError> {
+    let (cursor, limit) = (input.params.one("cursor")?, input.params.page_size()?);
+    Ok(Listing { namespace: input.namespace(), cursor, limit })
+}
+
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<QueuePage>> {
+    let request = QueueRequest::List(listing(input)?, input.params.consistency()?);
+    Ok(Json(reply!(Queues, input.request(Request::Queue(request)))))
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<QueueView>> {
+    let request = QueueRequest::Get(named(input), input.params.consistency()?);
+    Ok(Json(only(reply!(Queues, input.request(Request::Queue(request))).queues)?))
+}
+
+pub(crate) async fn pause(input: &Input, paused: bool) -> ApiResult<NoContent> {
+    let request = Request::Queue(QueueRequest::SetPaused(named(input), paused));
+    done(input.write(request, input.deadline()).await?)
+}

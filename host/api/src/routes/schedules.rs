@@ -1,0 +1,50 @@
+//! `/v1/schedules`: tasks that the cluster submits at the times of a cron expression.
+
+use quorate_types::Request;
+use quorate_types::queue::ScopedName;
+use quorate_types::schedule::{NewSchedule, SchedulePage, ScheduleRequest, ScheduleView};
+use quorate_types::service::Consistency;
+
+use super::blobs::check_payload;
+use super::queues::{listing, named};
+use super::tasks::done;
+use crate::server::answer::{Created, Json, NoContent};
+use crate::server::{ApiResult, Input, only, reply};
+
+async fn read(input: &Input, id: ScopedName, consistency: Consistency) -> ApiResult<ScheduleView> {
+    let request = Request::Schedule(ScheduleRequest::Get(id, consistency));
+    only(reply!(Schedules, input.request(request)).schedules)
+}
+
+async fn change(input: &Input, request: ScheduleRequest) -> ApiResult<NoContent> {
+    done(input.write(Request::Schedule(request), input.deadline()).await?)
+}
+
+pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleView>> {
+    let spec = body.into_spec(input.named_namespace())?;
+    input.access.check_namespace(&spec.task.namespace)?;
+    input.warn_of_capabilities(&spec.task.capabilities);
+    check_payload(input, "the input", &spec.task.input).await?;
+    let id = spec.id();
+    let NoContent = change(input, ScheduleRequest::Add(Box::new(spec))).await?;
+    let namespace: String = form_urlencoded::byte_serialize(id.namespace.as_bytes()).collect();
+    let location = format!("/v1/schedules/{}?namespace={namespace}", id.name);
+    Ok(Created { location, body: read(input, id, Consistency::Linearizable).await? })
+}
+
+pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulePage>> {
+    let request = ScheduleRequest::List(listing(input)?, input.params.consistency()?);
+    Ok(Json(reply!(Schedules, input.request(Request::Schedule(request)))))
+}
+
+pub(crate) async fn one(input: &Input) -> ApiResult<Json<ScheduleView>> {
+    Ok(Json(read(input, named(input), input.params.consistency()?).await?))
+}
+
+pub(crate) async fn pause(input: &Input, paused: bool) -> ApiResult<NoContent> {
+    change(input, ScheduleRequest::SetPaused(named(input), paused)).await
+}
+
+pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
+    change(input, ScheduleRequest::Remove(named(input))).await
+}

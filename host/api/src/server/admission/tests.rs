@@ -1,0 +1,167 @@
+//! The gates in front of a model of a node, on virtual time.
+
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::*;
+
+const DEADLINE_MS: u64 = 10_000;
+const TICK: Duration = Duration::from_millis(10);
+const TICKS_PER_SECOND: usize = 100;
+
+/// A node that serves its requests in order, so many per tick.
+struct Node {
+    admission: Admission,
+    turns: Semaphore,
+}
+
+impl Node {
+    fn start(per_tick: usize, stall: Duration) -> Arc<Self> {
+        let node = Arc::new(Self { admission: Admission::new(), turns: Semaphore::new(0) });
+        let serving = Arc::clone(&node);
+        tokio::spawn(async move {
+            sleep(stall).await;
+            loop {
+                sleep(TICK).await;
+                serving.turns.add_permits(per_tick);
+                serving.turns.forget_permits(per_tick);
+            }
+        });
+        node
+    }
+
+    async fn serve(&self) {
+        self.turns.acquire().await.expect("never closed").forget();
+    }
+
+    /// Returns the time at which the submission was committed, or `None` if it was refused.
+    async fn submit(self: Arc<Self>, bytes: usize) -> Option<Instant> {
+        let _permit = self.admission.admit(NewWork::Submission, bytes, DEADLINE_MS).await.ok()?;
+        self.serve().await;
+        Some(Instant::now())
+    }
+
+    /// Starts submissions at a fixed rate, without waiting for their answers.
+    async fn offer(self: &Arc<Self>, per_tick: usize, seconds: usize) -> JoinSet<Option<Instant>> {
+        let mut requests = JoinSet::new();
+        for _tick in 0..seconds * TICKS_PER_SECOND {
+            for _request in 0..per_tick {
+                requests.spawn(Arc::clone(self).submit(256));
+            }
+            sleep(TICK).await;
+        }
+        requests
+    }
+
+    fn assert_empty(&self) {
+        let state = self.admission.submissions.state.lock();
+        assert_eq!((state.requests, state.units, state.waiting_units), (0, 0, 0));
+        assert!(state.long_queue.is_none());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn fivefold_load_keeps_goodput_and_a_short_queue() {
+    let (node, started) = (Node::start(20, Duration::ZERO), Instant::now());
+    let mut requests = node.offer(100, 11).await.join_all().await;
+    let served = requests.iter().flatten();
+    let served = served.filter(|at| **at <= started + Duration::from_secs(11)).count();
+    assert!(served >= 11 * 1_950, "{served} of a possible 22,000");
+    requests.retain(Option::is_none);
+    assert!(requests.len() > 80_000, "{} were refused", requests.len());
+    assert!(started.elapsed() < Duration::from_secs(12), "no long queue was left");
+    node.assert_empty();
+    let after = node.offer(19, 2).await.join_all().await;
+    assert!(after.iter().all(Option::is_some), "refusals end with the overload");
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_is_never_refused() {
+    let node = Node::start(20, Duration::ZERO);
+    let burst: JoinSet<_> = (0..12_000).map(|_| Arc::clone(&node).submit(256)).collect();
+    assert!(burst.join_all().await.iter().all(Option::is_some));
+    node.assert_empty();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_disk_is_not_overload() {
+    let node = Node::start(100, Duration::from_secs(5));
+    assert!(node.offer(20, 8).await.join_all().await.iter().all(Option::is_some));
+}
+
+#[tokio::test(start_paused = true)]
+async fn few_clients_with_large_batches_only_wait() {
+    let node = Node::start(1, Duration::ZERO);
+    let client = |_| {
+        let node = Arc::clone(&node);
+        async move {
+            for _batch in 0..5 {
+                Arc::clone(&node).submit(400 << 10).await.expect("admitted");
+            }
+        }
+    };
+    (0..200).map(client).collect::<JoinSet<_>>().join_all().await;
+    node.assert_empty();
+}
+
+#[tokio::test(start_paused = true)]
+async fn overload_leaves_workers_their_share() {
+    // Half of 40 turns per tick are for reports, so 20 submissions per tick are sustainable.
+    let node = Node::start(40, Duration::ZERO);
+    let completed = Arc::new(AtomicUsize::new(0));
+    for _worker in 0..32 {
+        let (node, completed) = (Arc::clone(&node), Arc::clone(&completed));
+        tokio::spawn(async move {
+            let report = WorkerRequest::Finish { namespace: None, attempts: Vec::new() };
+            let report = Request::Worker(report);
+            loop {
+                let _counted = node.admission.count_report(&report).expect("a report");
+                node.serve().await;
+                completed.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+    let _onset = node.offer(100, 2).await;
+    completed.store(0, Ordering::Relaxed);
+    let _overload = node.offer(100, 2).await;
+    let completed = completed.load(Ordering::Relaxed);
+    // Reports and submissions share 8,000 turns, and each keep 0.8 of their half.
+    assert!((3_200..=4_800).contains(&completed), "{completed} of a sustainable 4,000");
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_ends_before_the_deadline_and_counts_against_it() {
+    let admission = Admission::new();
+    let admit = || admission.admit(NewWork::KeyWrite, 4 << 20, 1_000);
+    let mut held = Vec::new();
+    for _request in 0..16 {
+        held.push(admit().await.expect("admitted"));
+    }
+    admission.admit(NewWork::Submission, 0, 1).await.expect("the other gate is open");
+    let started = Instant::now();
+    assert!(matches!(admit().await, Err(RequestError::Busy { retry_after_ms: 1_000, .. })));
+    assert_eq!(started.elapsed(), Duration::from_millis(750));
+    let release = async {
+        sleep(Duration::from_millis(300)).await;
+        held.pop();
+    };
+    let (permit, ()) = tokio::join!(admit(), release);
+    assert_eq!(permit.expect("admitted").time_left_ms(1_000), 700);
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_is_bounded_and_abandoned_requests_free_it() {
+    let node = Node::start(0, Duration::ZERO);
+    let mut requests: JoinSet<_> = (0..100).map(|_| Arc::clone(&node).submit(4 << 20)).collect();
+    sleep(TICK).await;
+    // 16 are in flight, and 63 fit into the queue.
+    assert_eq!(std::iter::from_fn(|| requests.try_join_next()).count(), 21);
+    requests.shutdown().await;
+    node.assert_empty();
+
+    let admit_call = || node.admission.admit_call(1 << 20).ok();
+    let mut calls: Vec<_> = std::iter::from_fn(admit_call).take(1_000).collect();
+    assert_eq!(calls.len(), 504);
+    calls.pop();
+    assert!(admit_call().is_some());
+}

@@ -1,0 +1,149 @@
+// The list of agents, and one agent.
+
+import { get } from "../api.js";
+import { h } from "../dom.js";
+import { NONE, duration, percent, sentence } from "../format.js";
+import {
+  PAGE_SIZE,
+  badge,
+  card,
+  empty,
+  facts,
+  filters,
+  heading,
+  link,
+  mono,
+  notice,
+  pager,
+  table,
+  tabs,
+  tags,
+  tile,
+  time,
+  values,
+} from "../widgets.js";
+
+/** The agents that one page of a search examines, which is the most that the node returns. */
+const SCAN_MAX = 1000;
+const STATUSES = ["up", "suspect", "down", "ejected", "standby"];
+
+const kind = ({ spec }) => (spec.hosted ? "hosted" : "external");
+const latency = ({ reading }) => duration(reading?.latency_us || null);
+const success = ({ reading }) => (reading ? percent(reading.success_ppm / 1e6) : NONE);
+
+/** Returns a function from a node's id to its name. */
+export async function nodeNames() {
+  const { members } = await get("/v1/members");
+  return (id) => members.find((member) => member.node === id)?.name ?? `n${id}`;
+}
+
+/** One page of agents. The node cannot select by name or status, so that happens here. */
+async function search({ namespace, params: { capability, cursor, name = "", status } }) {
+  const limit = name || status ? SCAN_MAX : PAGE_SIZE;
+  const page = await get("/v1/agents", {
+    namespace,
+    capability: values(capability),
+    cursor,
+    limit,
+  });
+  const found = page.agents.filter(
+    (agent) =>
+      (!status || agent.status === status) &&
+      agent.spec.name.toLowerCase().includes(name.trim().toLowerCase()),
+  );
+  const agents = found.slice(0, PAGE_SIZE);
+  return { agents, cursor: found.length > PAGE_SIZE ? `a${agents.at(-1).id}` : page.cursor };
+}
+
+async function list(route) {
+  const { namespace, params } = route;
+  const [page, nodeName] = await Promise.all([search(route), nodeNames()]);
+  const isFiltered = params.name || params.status || params.capability || params.cursor;
+  const slots = ({ leases, spec }) => [
+    h("progress", { max: spec.slots, value: leases, "aria-hidden": "true" }),
+    ` ${leases} / ${spec.slots}`,
+  ];
+  return [
+    heading("Agents", `Hosted agents and external workers in namespace ${namespace}.`),
+    tabs(route, "Agent statuses", "status", [
+      ["", "All"],
+      ...STATUSES.map((status) => [status, sentence(status)]),
+    ]),
+    card(
+      null,
+      null,
+      filters(route, [
+        ["name", "Name"],
+        ["capability", "Capability"],
+      ]),
+      table(
+        page.agents,
+        (agent) => agent.id,
+        [
+          [
+            "Agent",
+            (agent) =>
+              link(["agents", `a${agent.id}`], { namespace: params.namespace }, agent.spec.name),
+          ],
+          ["Status", (agent) => badge(agent.status)],
+          ["Kind", kind, "tight"],
+          ["Node", (agent) => nodeName(agent.spec.node), "tight"],
+          ["Capabilities", (agent) => tags(agent.spec.capabilities)],
+          ["Tasks", slots, "tight"],
+          ["Latency", latency, "number"],
+          ["Success", success, "number"],
+          ["Last seen", (agent) => time(agent.last_seen), "number"],
+        ],
+        empty(
+          page.cursor
+            ? "No agent on this page matches. The search continues on the next page."
+            : isFiltered
+              ? "No agent matches."
+              : "No agent is registered in this namespace.",
+        ),
+      ),
+      pager(route, page.cursor),
+    ),
+  ];
+}
+
+async function one({ path, params }) {
+  const [agent, nodeName] = await Promise.all([
+    get(`/v1/agents/${encodeURIComponent(path[1])}`),
+    nodeNames(),
+  ]);
+  const { spec } = agent;
+  const swarm = (name) => link(["swarms", name], { namespace: spec.namespace }, name);
+  return [
+    heading(
+      [spec.name, " ", badge(agent.status)],
+      [link(["agents"], { namespace: params.namespace }, "Agents"), ` / a${agent.id}`],
+    ),
+    agent.reason && notice("warn", agent.reason),
+    h(
+      "div.tiles",
+      null,
+      tile("Tasks", agent.leases, `concurrency ${spec.slots}`),
+      tile("Latency", latency(agent), "recent average"),
+      tile("Success", success(agent), "of recent work"),
+      tile("Last seen", time(agent.last_seen), `on ${nodeName(spec.node)}`),
+    ),
+    card(
+      "Details",
+      null,
+      facts([
+        ["Id", [mono(`a${agent.id}`), `, incarnation ${agent.incarnation}`]],
+        ["Namespace", spec.namespace],
+        ["Kind", kind(agent)],
+        ["Capabilities", tags(spec.capabilities)],
+        ["Takes", spec.hosted || agent.calls ? "tasks and calls" : "tasks"],
+        ["Queues", agent.queues ? tags(agent.queues) : "all"],
+        ["Swarms", agent.swarms && h("span.tags", null, agent.swarms.map(swarm))],
+        ["Deployment", agent.deployment],
+        ["Standby for", agent.standby_for],
+      ]),
+    ),
+  ];
+}
+
+export const agents = (route) => (route.path[1] ? one(route) : list(route));

@@ -1,0 +1,224 @@
+// The policy slots: the active version, a rollout's live comparison, and the history.
+
+import { get, post } from "../api.js";
+import { h } from "../dom.js";
+import { NONE, count, duration, percent } from "../format.js";
+import {
+  action,
+  badge,
+  card,
+  describe,
+  digest,
+  empty,
+  facts,
+  heading,
+  muted,
+  notice,
+  table,
+  tabs,
+  time,
+} from "../widgets.js";
+import { nodeNames } from "./agents.js";
+
+const EXAMPLES = {
+  balancer: "quorate policy apply load-aware --canary 5%,25%",
+  failure: "quorate policy apply adaptive-retry --slot failure",
+};
+
+const STEPS = {
+  "on-trial": "stage started",
+  withdrawn: "rolled back",
+  "rolled-back": "rolled back automatically",
+};
+
+const isSoaking = (policy) => policy.rollout?.epoch === policy.epoch;
+
+/** Each request names the epoch on display, so it fails if the slot has changed since. */
+function controls(policy) {
+  const { slot, rollout } = policy;
+  const { name, epoch } = rollout ?? policy;
+  const run = (verb) => () => post(`/v1/policies/${slot}/${verb}`, { epoch });
+  const promote = isSoaking(policy)
+    ? { question: `End the soak period and keep ${name}?`, run: run("keep") }
+    : {
+        question: `Skip the remaining stages and activate ${name} on every node?`,
+        run: run("promote"),
+      };
+  const question =
+    rollout && !isSoaking(policy)
+      ? `Withdraw ${name}? ${policy.name} stays active.`
+      : `Replace ${name} with the last version that completed its soak?`;
+  return [
+    (rollout || epoch > 0) &&
+      action("Roll back", {
+        question,
+        run: run("rollback"),
+        done: `Rolled back ${name}.`,
+        style: "danger",
+      }),
+    rollout && action("Promote", { ...promote, done: `Promoted ${name}.`, style: "primary" }),
+  ];
+}
+
+function stages({ plan, stage, since }) {
+  const named = plan.stages.map(({ share_ppm, span_ms }) => [
+    share_ppm ? `Canary ${percent(share_ppm / 1e6)}` : "Shadow",
+    span_ms,
+  ]);
+  const elapsed = Math.max(0, Date.now() * 1000 - since);
+  const item = ([label, spanMs], index) => {
+    const span = spanMs * 1000;
+    const value = index < stage ? 1 : index > stage ? 0 : Math.min(1, elapsed / (span || 1));
+    const note =
+      index < stage
+        ? "done"
+        : index > stage
+          ? duration(span)
+          : value < 1
+            ? `${duration(span - elapsed)} left`
+            : "waiting for traffic";
+    return h(
+      "li",
+      { "aria-current": index === stage && "step" },
+      h("progress", { value, "aria-label": label }),
+      h("strong", null, label),
+      muted(` · ${note}`),
+    );
+  };
+  return h("ol.stages", null, [...named, ["Soak", plan.soak_ms]].map(item));
+}
+
+function thresholds({ error_ppm, p99_percent, traps }) {
+  const limits = [
+    error_ppm != null && `errors exceed ${percent(error_ppm / 1e6)}`,
+    p99_percent != null && `p99 rises by more than ${p99_percent}%`,
+    traps != null && `traps exceed ${traps}`,
+  ].filter(Boolean);
+  return limits.length ? `rolls back if ${limits.join(", or ")}` : "no automatic rollback";
+}
+
+/** The measures of a version, as `[label, value, format, whether lower is better]`. */
+const MEASURES = [
+  ["Decisions", (arm) => arm.choices, count],
+  ["Calls routed", (arm) => arm.calls, count],
+  [
+    "Error rate",
+    (arm) => (arm.calls ? arm.errors / arm.calls : null),
+    (share) => (share == null ? NONE : percent(share)),
+    true,
+  ],
+  ["Latency p50", (arm) => arm.p50_us, duration, true],
+  ["Latency p99", (arm) => arm.p99_us, duration, true],
+  ["Traps", (arm) => arm.traps, count, true],
+  ["Chose differently", (arm) => arm.differed, count],
+];
+
+function comparison(policy, arms) {
+  const { rollout } = policy;
+  const candidate = arms.find((arm) => arm.epoch === rollout.epoch) ?? { epoch: rollout.epoch };
+  const previous = isSoaking(policy)
+    ? arms.findLast((arm) => arm.epoch < rollout.epoch)
+    : arms.find((arm) => arm.epoch === policy.epoch);
+  const name = (arm) =>
+    [rollout, policy, ...(policy.history ?? [])].find(({ epoch }) => epoch === arm.epoch)?.name ??
+    "default";
+  const column = (role, arm) => [
+    `${role}: ${name(arm)}`,
+    ([, value, format]) => format(value(arm)),
+    "number",
+  ];
+  const change = ([, value, , lowerIsBetter]) => {
+    const [old, fresh] = [value(previous), value(candidate)];
+    if (!lowerIsBetter || old == null || fresh == null || old === fresh) return NONE;
+    const text = old
+      ? `${fresh > old ? "+" : "−"}${Math.round(Math.abs(fresh / old - 1) * 100)}%`
+      : "higher";
+    return h(`span.change.${fresh > old ? "bad" : "good"}`, null, text);
+  };
+  return table(MEASURES, ([label]) => label, [
+    ["Measure", ([label]) => label],
+    previous && column(isSoaking(policy) ? "Previous" : "Active", previous),
+    column("New", candidate),
+    previous && ["Change", change, "number"],
+  ]);
+}
+
+async function slotCards(slot, policy) {
+  if (!policy)
+    return card(
+      null,
+      null,
+      empty("Nodes use the built-in default until you apply a policy:", EXAMPLES[slot]),
+    );
+  const { rollout } = policy;
+  const [nodeName, trial] = await Promise.all([
+    nodeNames(),
+    rollout && get(`/v1/policies/${slot}/trial`).catch((error) => ({ error })),
+  ]);
+  const statuses = Object.entries(policy.nodes);
+  const unready = statuses.filter(([, status]) => status !== "ready");
+  return [
+    card(
+      "Active version",
+      !rollout && controls(policy),
+      facts([
+        [
+          "Policy",
+          [h("strong", null, policy.name), " ", badge(isSoaking(policy) ? "soaking" : "active")],
+        ],
+        [
+          "Version",
+          [
+            `epoch ${policy.epoch}`,
+            /[^0]/.test(policy.digest) && [", component ", digest(policy.digest)],
+          ],
+        ],
+        [
+          "Nodes",
+          statuses.length > 0 && [
+            `${statuses.length - unready.length} of ${statuses.length} ready`,
+            unready.map(([node, status]) =>
+              h("p.muted", null, `${nodeName(Number(node))}: ${status}`),
+            ),
+          ],
+        ],
+      ]),
+    ),
+    rollout &&
+      card(
+        `Rollout of ${rollout.name}`,
+        [h("small.muted", null, thresholds(rollout.plan.limits)), controls(policy)],
+        stages(rollout),
+        trial.error ? notice("bad", describe(trial.error)) : comparison(policy, trial.arms),
+      ),
+    card(
+      "History",
+      null,
+      table(
+        [...(policy.history ?? [])].reverse(),
+        (step) => `${step.index} ${step.turn}`,
+        [
+          ["Step", (step) => badge(step.turn, STEPS[step.turn]), "tight"],
+          ["Policy", (step) => step.name],
+          ["Epoch", (step) => step.epoch],
+          ["Note", (step) => step.note || NONE],
+          ["When", (step) => time(step.at), "number"],
+        ],
+        empty("The slot has no history."),
+      ),
+    ),
+  ];
+}
+
+export async function policies(route) {
+  const slot = route.params.slot === "failure" ? "failure" : "balancer";
+  const policy = (await get("/v1/policies")).policies.find((policy) => policy.slot === slot);
+  return [
+    heading("Policies", "The plugins that choose agents and handle failures, and their rollouts."),
+    tabs(route, "Slots", "slot", [
+      ["", "Balancer"],
+      ["failure", "Failure policy"],
+    ]),
+    await slotCards(slot, policy),
+  ];
+}

@@ -1,0 +1,243 @@
+// The components that pages are made of.
+
+import { hasRole, queryString } from "./api.js";
+import { h, update } from "./dom.js";
+import { NONE, date, relative, sentence } from "./format.js";
+
+const TOAST_MS = 6000;
+/** Rows per page. Lists are paginated by the node, so a page's cost does not grow with the cluster. */
+export const PAGE_SIZE = 50;
+
+const TONES = {
+  good: [
+    "alive",
+    "up",
+    "completed",
+    "ready",
+    "active",
+    "kept",
+    "activated",
+    "healthy",
+    "node-up",
+    "partition-healed",
+    "breaker-closed",
+  ],
+  info: ["leased", "leader", "canary", "shadow", "soaking", "on-trial", "agent-promoted"],
+  warn: [
+    "suspect",
+    "retrying",
+    "ejected",
+    "paused",
+    "withdrawn",
+    "node-suspect",
+    "breaker-opened",
+    "breaker-half-open",
+    "node-isolated",
+  ],
+  bad: [
+    "down",
+    "dead-letter",
+    "rolled-back",
+    "byzantine",
+    "no leader",
+    "node-down",
+    "partition-detected",
+    "policy-fault",
+  ],
+};
+
+export const tone = (status) =>
+  Object.keys(TONES).find((name) => TONES[name].includes(status)) ?? "plain";
+export const badge = (status, text = status.replaceAll("-", " ")) =>
+  h(`span.badge.${tone(status)}`, null, text);
+export const mono = (text) => h("code", null, text);
+export const muted = (...children) => h("span.muted", null, children);
+export const digest = (hex) => h("code", { title: hex }, hex.slice(0, 12));
+export const time = (at) => (at ? h("time", { title: date(at) }, relative(at)) : NONE);
+export const tags = (names) =>
+  names?.length
+    ? h(
+        "span.tags",
+        null,
+        names.map((name) => h("span.tag", null, name)),
+      )
+    : NONE;
+export const labels = (map) =>
+  tags(Object.entries(map ?? {}).map(([key, value]) => `${key}=${value}`));
+
+/** The address of a page, such as `href(["tasks", id])`. */
+export const href = (path, params) =>
+  `#/${path.map(encodeURIComponent).join("/")}${queryString(params)}`;
+export const link = (path, params, ...children) => h("a", { href: href(path, params) }, children);
+
+export function heading(title, subtitle, ...actions) {
+  return h(
+    "header.heading",
+    null,
+    h("div", null, h("h1", null, title), h("p.muted", null, subtitle)),
+    h("div.actions", null, actions),
+  );
+}
+
+export function card(title, actions, ...body) {
+  const header = title && h("header", null, h("h2", null, title), h("div.actions", null, actions));
+  return h("section.card", { "data-key": title }, header, body);
+}
+
+export function tile(label, value, note, target) {
+  return h(
+    target ? "a.tile" : "div.tile",
+    { href: target },
+    muted(label),
+    h("strong", null, value),
+    h("small.muted", null, note),
+  );
+}
+
+export const notice = (kind, ...children) =>
+  h(`p.notice.${kind}`, { role: kind === "bad" && "alert" }, children);
+
+/** An error's cause and next step. */
+export const describe = (error) =>
+  sentence(error.message) + (error.next ? `. ${sentence(error.next)}` : "");
+
+export const empty = (text, command) =>
+  h("div.empty", null, h("p", null, text), command && mono(command));
+
+/** A list of `[name, value]` pairs. Pairs without a value are left out. */
+export function facts(pairs) {
+  const shown = pairs.filter(([, value]) => value || value === 0);
+  return h(
+    "dl",
+    null,
+    shown.map(([name, value]) => [h("dt", null, name), h("dd", null, value)]),
+  );
+}
+
+/** A table. A column is `[title, cell, class]`, and `key` identifies a row across refreshes. */
+export function table(rows, key, columns, whenEmpty) {
+  if (!rows.length) return whenEmpty;
+  const shown = columns.filter(Boolean);
+  const head = shown.map(([title, , style]) => h("th", { scope: "col", class: style }, title));
+  const cells = (row) => shown.map(([, cell, style]) => h("td", { class: style }, cell(row)));
+  const body = rows.map((row) => h("tr", { "data-key": key(row) }, cells(row)));
+  return h(
+    "div.scroll",
+    null,
+    h("table", null, h("thead", null, h("tr", null, head)), h("tbody", null, body)),
+  );
+}
+
+/** Links to the first page and to the page at `cursor`. */
+export function pager({ path, params }, cursor) {
+  if (!cursor && !params.cursor) return null;
+  const to = (text, cursor) =>
+    h("a.button", { href: href(path, { ...params, cursor }), "data-key": text }, text);
+  return h(
+    "nav.pager",
+    { "aria-label": "Pagination" },
+    params.cursor && to("First page", null),
+    cursor ? to("Next page", cursor) : null,
+  );
+}
+
+/** Links that set `parameter` in the page's address. Each option is `[value, ...label]`. */
+export function tabs({ path, params }, name, parameter, options) {
+  const selected = params[parameter] ?? "";
+  const tab = ([value, ...label]) =>
+    h(
+      "a",
+      {
+        href: href(path, { ...params, [parameter]: value, cursor: null }),
+        "aria-current": value === selected && "true",
+      },
+      label,
+    );
+  return h("nav.tabs", { "aria-label": name }, options.map(tab));
+}
+
+/** A form whose fields, each `[parameter, label]`, set parameters of the page's address. */
+export function filters({ path, params }, fields) {
+  const onsubmit = (event) => {
+    event.preventDefault();
+    location.hash = href(path, {
+      ...params,
+      ...Object.fromEntries(new FormData(event.target)),
+      cursor: null,
+    });
+  };
+  const input = ([name, label]) =>
+    h("input", {
+      name,
+      type: "search",
+      value: params[name] ?? "",
+      placeholder: label,
+      "aria-label": label,
+      autocomplete: "off",
+    });
+  return h(
+    "form.filters",
+    { role: "search", onsubmit },
+    fields.map(input),
+    h("button", null, "Filter"),
+  );
+}
+
+/** Splits a filter such as `gpu, resize` into its values. */
+export const values = (text = "") => text.split(",").map((value) => value.trim());
+
+let toastTimer;
+
+function toast(kind, text) {
+  const region = document.getElementById("toast");
+  update(region, h(`p.notice.${kind}`, null, text));
+  clearTimeout(toastTimer);
+  toastTimer = setTimeout(() => update(region), kind === "bad" ? 3 * TOAST_MS : TOAST_MS);
+}
+
+function confirmed(label, question) {
+  const buttons = [
+    h("button", { value: "" }, "Go back"),
+    h("button.primary", { value: "yes" }, label),
+  ];
+  const dialog = h(
+    "dialog",
+    { "aria-label": label },
+    h("h2", null, label),
+    h("p", null, question),
+    h("form.actions", { method: "dialog" }, buttons),
+  );
+  document.body.append(dialog);
+  dialog.showModal();
+  return new Promise((resolve) => {
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      resolve(dialog.returnValue === "yes");
+    });
+  });
+}
+
+/** The buttons whose writes are in flight, which ignore further clicks. */
+const busy = new WeakSet();
+
+/**
+ * A button for operators. It asks `question` if there is one, awaits `run`, and shows `done` or the
+ * error. `done` may be a function of the result.
+ */
+export function action(label, { question, run, done, style }) {
+  const onclick = async ({ currentTarget: button }) => {
+    if (busy.has(button) || (question && !(await confirmed(label, question)))) return;
+    busy.add(button);
+    try {
+      const result = await run();
+      toast("good", typeof done === "function" ? done(result) : done);
+    } catch (error) {
+      toast("bad", describe(error));
+    }
+    busy.delete(button);
+    dispatchEvent(new Event("refresh"));
+  };
+  const disabled = !hasRole("operator");
+  const title = disabled && "This action needs the operator role";
+  return h("button", { onclick, disabled, title, class: style, "data-key": label }, label);
+}

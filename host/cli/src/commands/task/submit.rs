@@ -1,0 +1,147 @@
+//! `quorate task submit`, and the task that its flags or a file describe.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use quorate_types::http::TaskInput;
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
+
+use crate::args::task::{SubmitArgs, TaskArgs};
+use crate::args::value::millis;
+use crate::commands::{Session, content, now, time_text, upload, warn_of_capabilities};
+use crate::exit::{Exit, fatal};
+use crate::input;
+use crate::output::{notice, warn};
+
+/// A task, with the settings that are not part of its spec.
+pub(in crate::commands) struct DescribedTask {
+    pub(in crate::commands) spec: TaskSpec,
+    /// Whether the user set the attempt limit.
+    pub(in crate::commands) counts_lost: bool,
+    pub(in crate::commands) delay: Duration,
+}
+
+impl Session<'_> {
+    pub(super) async fn submit(&self, args: &SubmitArgs) -> anyhow::Result<()> {
+        let DescribedTask { mut spec, counts_lost, delay } = self.describe_task(&args.task).await?;
+        let delay = args.delay.unwrap_or(delay);
+        spec.idempotency_key = args.key.clone().or(spec.idempotency_key);
+        spec.not_before = args.at.or(spec.not_before);
+        spec.deadline = args.finish_by.or(spec.deadline);
+        if let Some(at) = args.at.filter(|at| *at < now()) {
+            warn(format!("the start time {} has passed, so the task may start now", time_text(at)));
+        }
+        warn_if_late(&spec, delay);
+        let submitted = self.client.submit_after(spec, counts_lost, delay).await?;
+        if !args.wait {
+            return self.output.emit(&submitted, |submitted| submitted.id.to_string());
+        }
+        notice(&format!("{} submitted", submitted.id));
+        self.watch(submitted.id).await
+    }
+
+    pub(in crate::commands) async fn describe_task(
+        &self,
+        args: &TaskArgs,
+    ) -> anyhow::Result<DescribedTask> {
+        let task = match &args.spec {
+            Some(path) => self.task_from_file(path)?,
+            None => DescribedTask {
+                spec: self.spec_from_flags(args).await?,
+                counts_lost: args.attempts.is_some(),
+                delay: Duration::ZERO,
+            },
+        };
+        warn_of_capabilities(&task.spec.capabilities);
+        Ok(task)
+    }
+
+    fn task_from_file(&self, path: &Path) -> anyhow::Result<DescribedTask> {
+        let invalid = |message| fatal(Exit::Usage, message, "quorate task submit --help");
+        let written: TaskInput = input::json(path, "task spec")?.map_err(invalid)?;
+        let mut namespace = self.global.given_namespace();
+        if let Some((given, own)) = namespace.zip(written.namespace()).filter(|(a, b)| a != b) {
+            let file = format!("{} names namespace `{own}`", path.display());
+            if self.global.is_flag("namespace") {
+                let message = format!("{file}, but --namespace is `{given}`");
+                return Err(fatal(Exit::Usage, message, "remove one of them"));
+            }
+            warn(format!("{file}, which overrides QUORATE_NAMESPACE=`{given}`"));
+            namespace = None;
+        }
+        let (counts_lost, delay_ms) = (written.sets_attempts_max(), written.delay_ms());
+        let spec = written.into_spec(namespace).map_err(|error| invalid(error.to_string()))?;
+        Ok(DescribedTask { spec, counts_lost, delay: Duration::from_millis(delay_ms) })
+    }
+
+    async fn spec_from_flags(&self, args: &TaskArgs) -> anyhow::Result<TaskSpec> {
+        let mut labels = BTreeMap::new();
+        for (name, value) in &args.labels {
+            if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
+                warn(format!("label `{name}` is given twice; the last value is used"));
+            }
+        }
+        let (default, retry) = (TaskSpec::default(), retry(args)?);
+        let input = content(args.input.as_deref(), args.file.as_deref())?;
+        Ok(TaskSpec {
+            namespace: self.global.namespace().to_owned(),
+            queue: args.queue.clone(),
+            capabilities: args.capabilities.clone(),
+            content_type: args.content_type.clone(),
+            input: self.payload(input).await?,
+            priority: args.priority,
+            timeouts: Timeouts {
+                queue_ms: args.queue_timeout.map(millis),
+                start_ms: args.start_timeout.map(millis),
+                heartbeat_ms: args.heartbeat_timeout.map(millis),
+                run_ms: args.run_timeout.map(millis),
+            },
+            retry,
+            labels,
+            retention_ms: args.retention.map_or(default.retention_ms, millis),
+            deterministic: args.deterministic,
+            liars_max: args.byzantine,
+            ..default
+        })
+    }
+
+    /// Inlines small content. Larger content is stored as a blob before the task refers to it.
+    async fn payload(&self, content: Bytes) -> anyhow::Result<Payload> {
+        if content.len() <= INLINE_BYTES_MAX {
+            return Ok(Payload::Inline(content));
+        }
+        let stored = upload(&self.client, content).await.context("cannot store the input")?;
+        Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
+    }
+}
+
+/// The retry policy of the flags. A default never contradicts a back-off that the user gave.
+fn retry(args: &TaskArgs) -> anyhow::Result<Retry> {
+    let default = Retry::default();
+    let (first, max) = (args.backoff.map(millis), args.backoff_max.map(millis));
+    let backoff_ms = first.unwrap_or(default.backoff_ms.min(max.unwrap_or(u64::MAX)));
+    let backoff_max_ms = max.unwrap_or(default.backoff_max_ms.max(backoff_ms));
+    if backoff_ms > backoff_max_ms {
+        let message = "--backoff is longer than --backoff-max";
+        return Err(fatal(Exit::Usage, message, "raise --backoff-max, or omit it"));
+    }
+    let attempts_max = args.attempts.unwrap_or(default.attempts_max);
+    Ok(Retry { attempts_max, backoff_ms, backoff_max_ms, ..default })
+}
+
+fn warn_if_late(spec: &TaskSpec, delay: Duration) {
+    let now = now();
+    let start = spec.not_before.unwrap_or(now + delay);
+    let queue_end = spec.timeouts.queue_ms.map(|ms| now + Duration::from_millis(ms));
+    let limits =
+        [("deadline", spec.deadline), ("queue timeout, which counts from submission,", queue_end)];
+    for (limit, end) in limits {
+        if start > now && end.is_some_and(|end| end <= start) {
+            warn(format!("the task can never run: its {limit} passes before it may start"));
+        }
+    }
+}

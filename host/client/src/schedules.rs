@@ -1,0 +1,73 @@
+//! Client methods for schedules.
+
+use quorate_types::queue::{Listing, ScopedName};
+use quorate_types::schedule::{SchedulePage, ScheduleSpec, ScheduleView};
+use quorate_types::service::Consistency;
+use reqwest::Method;
+use serde_json::json;
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::queues::{list, named};
+use crate::retry::HttpRequest;
+use crate::tasks::{consistency_name, task_body};
+
+impl Client {
+    /// Adds a schedule. Fails with a conflict if its name belongs to another definition.
+    ///
+    /// ```no_run
+    /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+    /// use quorate_types::TaskSpec;
+    /// use quorate_types::schedule::ScheduleSpec;
+    /// let task = TaskSpec { capabilities: vec!["report".to_owned()], ..TaskSpec::default() };
+    /// let mut spec = ScheduleSpec::new("nightly", "30 2 * * *", task);
+    /// spec.time_zone = "Europe/Berlin".to_owned();
+    /// println!("first firing: {:?}", client.add_schedule(&spec).await?.next);
+    /// # Ok(()) }
+    /// ```
+    pub async fn add_schedule(&self, spec: &ScheduleSpec) -> Result<ScheduleView, ClientError> {
+        let body = json!({
+            "name": spec.name,
+            "cron": spec.cron,
+            "time_zone": spec.time_zone,
+            "paused": spec.paused,
+            "task": task_body(&spec.task, spec.counts_lost),
+        });
+        let request = HttpRequest::post(&["v1", "schedules"]);
+        self.send(self.once(request.query("namespace", &spec.task.namespace).json(&body)?)).await
+    }
+
+    /// Reads a page of schedules.
+    pub async fn schedules(
+        &self,
+        listing: &Listing,
+        consistency: Consistency,
+    ) -> Result<SchedulePage, ClientError> {
+        self.send(list("schedules", listing, consistency)).await
+    }
+
+    /// Reads a schedule.
+    pub async fn schedule(
+        &self,
+        id: &ScopedName,
+        consistency: Consistency,
+    ) -> Result<ScheduleView, ClientError> {
+        let request = named(Method::GET, "schedules", id, None);
+        self.send(request.query("consistency", consistency_name(consistency))).await
+    }
+
+    /// Pauses a schedule. The firings that fall into the pause are never submitted.
+    pub async fn pause_schedule(&self, id: &ScopedName) -> Result<(), ClientError> {
+        self.send_discarding(self.once(named(Method::POST, "schedules", id, Some("pause")))).await
+    }
+
+    /// Resumes a paused schedule with its next firing after now.
+    pub async fn resume_schedule(&self, id: &ScopedName) -> Result<(), ClientError> {
+        self.send_discarding(self.once(named(Method::POST, "schedules", id, Some("resume")))).await
+    }
+
+    /// Removes a schedule. The tasks that it has submitted stay.
+    pub async fn remove_schedule(&self, id: &ScopedName) -> Result<(), ClientError> {
+        self.send_discarding(self.once(named(Method::DELETE, "schedules", id, None))).await
+    }
+}

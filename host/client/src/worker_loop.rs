@@ -1,0 +1,170 @@
+//! A [`Worker`] serves tasks, calls and broadcasts with async functions.
+
+mod attempt;
+mod job;
+mod poll;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use quorate_types::http::Registration;
+
+use self::attempt::Attempts;
+pub use self::job::{Job, JobError};
+use self::poll::Poller;
+use crate::client::Client;
+use crate::error::ClientError;
+
+/// Shorter than the 30 s after which Kubernetes kills a process that it has asked to stop.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
+
+type Function = Arc<dyn Fn(Job) -> BoxFuture<'static, Result<Bytes, JobError>> + Send + Sync>;
+
+/// An external agent. It registers, polls, renews leases, fetches and stores blobs, reports
+/// outcomes, fails over between nodes and drains when it stops.
+///
+/// ```no_run
+/// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
+/// use quorate_client::{Job, Worker};
+/// Worker::new(client)
+///     .concurrency(4)
+///     .task("shout", |job: Job| async move { Ok(job.text()?.to_uppercase()) })
+///     .run()
+///     .await
+/// # }
+/// ```
+#[must_use = "a worker does nothing until it is run"]
+pub struct Worker {
+    client: Client,
+    registration: Registration,
+    functions: BTreeMap<String, Function>,
+    drain_timeout: Duration,
+}
+
+impl fmt::Debug for Worker {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Worker").field("registration", &self.registration).finish_non_exhaustive()
+    }
+}
+
+impl Worker {
+    /// Creates a worker with a unique name and a concurrency of 1, which also answers calls.
+    pub fn new(client: Client) -> Self {
+        let unique = client.new_trace_id().0;
+        let name = format!("worker-{:012x}", (unique >> 64) & 0xffff_ffff_ffff);
+        let registration =
+            Registration { calls: true, ..Registration::new(name, Vec::<String>::new(), 1) };
+        Self { client, registration, functions: BTreeMap::new(), drain_timeout: DRAIN_TIMEOUT }
+    }
+
+    /// Sets the agent's name. Two processes with one name evict each other.
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.registration.name = name.into();
+        self
+    }
+
+    /// Sets the namespace to serve.
+    pub fn namespace(mut self, namespace: impl Into<String>) -> Self {
+        self.registration.namespace = Some(namespace.into());
+        self
+    }
+
+    /// Runs up to this many tasks at once, and as many calls.
+    pub fn concurrency(mut self, concurrency: u32) -> Self {
+        self.registration.slots = concurrency;
+        self
+    }
+
+    /// Adds a queue to take tasks from. A worker that names none serves all queues.
+    pub fn queue(mut self, queue: impl Into<String>) -> Self {
+        self.registration.queues.insert(queue.into());
+        self
+    }
+
+    /// Adds a swarm to join.
+    pub fn swarm(mut self, swarm: impl Into<String>) -> Self {
+        self.registration.swarms.insert(swarm.into());
+        self
+    }
+
+    /// Sets whether the worker answers calls.
+    pub fn calls(mut self, calls: bool) -> Self {
+        self.registration.calls = calls;
+        self
+    }
+
+    /// Makes the worker a standby for the agent of this name.
+    pub fn standby_for(mut self, primary: impl Into<String>) -> Self {
+        self.registration.standby_for = Some(primary.into());
+        self
+    }
+
+    /// Sets the time that running jobs get to finish at shutdown. The default is 25 s.
+    pub fn drain_timeout(mut self, timeout: Duration) -> Self {
+        self.drain_timeout = timeout;
+        self
+    }
+
+    /// Sets the function that serves a capability. An error or a panic fails the attempt. The
+    /// worker cancels a job by dropping its future.
+    pub fn task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
+    where
+        F: Fn(Job) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<T, JobError>> + Send + 'static,
+        T: Into<Bytes> + 'static,
+    {
+        let erased: Function = Arc::new(move |job: Job| {
+            function(job).map(|outcome| outcome.map(Into::<Bytes>::into)).boxed()
+        });
+        self.functions.insert(capability.into(), erased);
+        self
+    }
+
+    /// Serves until SIGTERM or SIGINT, and then drains. A second signal ends the drain.
+    ///
+    /// The worker outlasts any outage. It returns an error only if a retry cannot help, as with a
+    /// revoked token.
+    #[cfg(unix)]
+    pub async fn run(self) -> Result<(), ClientError> {
+        use tokio::signal::unix::{SignalKind, signal};
+        let listen = |kind| signal(kind).map_err(|error| ClientError::Setup(error.into()));
+        let mut terminate = listen(SignalKind::terminate())?;
+        let mut interrupt = listen(SignalKind::interrupt())?;
+        let signals = stream::poll_fn(move |context| {
+            let terminated = terminate.poll_recv(context);
+            if terminated.is_ready() { terminated } else { interrupt.poll_recv(context) }
+        });
+        self.serve(signals).await
+    }
+
+    /// Serves until `shutdown` completes, and then drains. Installs no signal handler.
+    pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ClientError> {
+        self.serve(stream::once(shutdown).chain(stream::pending())).await
+    }
+
+    async fn serve(self, stops: impl Stream<Item = ()>) -> Result<(), ClientError> {
+        let Self { client, mut registration, functions, drain_timeout } = self;
+        registration.capabilities = functions.keys().cloned().collect();
+        let attempts = Attempts::new(client.clone(), functions, registration.slots);
+        let mut poller = Poller::new(client, registration, attempts);
+        let mut stops = pin!(stops);
+        let outcome = tokio::select! {
+            error = poller.run() => Err(error),
+            _ = stops.next() => Ok(()),
+        };
+        if outcome.is_ok() {
+            tokio::select! {
+                _ = tokio::time::timeout(drain_timeout, poller.drain()) => {}
+                _ = stops.next() => {}
+            }
+        }
+        poller.leave().await;
+        outcome
+    }
+}

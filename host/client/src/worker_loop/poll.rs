@@ -1,0 +1,160 @@
+//! Keeps a worker registered, polls for work, and owns the running attempts.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_types::http::{Exchange, Exchanged, Registered, Registration};
+use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
+use quorate_types::{TaskId, Token};
+use tokio::task::{AbortHandle, JoinError, JoinSet};
+use tokio::time::{sleep, timeout};
+
+use super::attempt::{Attempts, RETRY_PAUSE, has_ended, persist};
+use crate::client::Client;
+use crate::error::ClientError;
+
+const POLL_WAIT_MS: u64 = 5_000;
+/// Broadcasts without replies take no slot at the node. Polling pauses while this many jobs wait
+/// for a local slot, so that further messages stay in the node's bounded mailbox.
+const BACKLOG_MAX: usize = 256;
+/// The time for each step of leaving. The cluster recovers the tasks of a worker that gives up.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The longest pause between registrations that end before their first poll is answered.
+const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(8);
+
+type LeaseKey = (TaskId, Token);
+
+pub(super) struct Poller {
+    client: Client,
+    registration: Registration,
+    attempts: Arc<Attempts>,
+    agent: Option<Registered>,
+    /// Each job returns its lease if it had one and its outcome was recorded.
+    jobs: JoinSet<Option<LeaseKey>>,
+    leases: BTreeMap<LeaseKey, AbortHandle>,
+    calls: BTreeMap<WorkerCallId, AbortHandle>,
+    /// The latest recorded leases, because a node that lags may deliver one again.
+    reported: VecDeque<LeaseKey>,
+    register_pause: Duration,
+}
+
+impl Poller {
+    pub(super) fn new(client: Client, registration: Registration, attempts: Attempts) -> Self {
+        Self {
+            client,
+            registration,
+            attempts: Arc::new(attempts),
+            agent: None,
+            jobs: JoinSet::new(),
+            leases: BTreeMap::new(),
+            calls: BTreeMap::new(),
+            reported: VecDeque::new(),
+            register_pause: RETRY_PAUSE,
+        }
+    }
+
+    /// Takes work until a retry cannot help. The jobs go on if this future is dropped.
+    pub(super) async fn run(&mut self) -> ClientError {
+        loop {
+            let (client, registration) = (&self.client, &self.registration);
+            let agent = match persist("register", || client.register_worker(registration)).await {
+                Ok(agent) => agent,
+                Err(error) => return error,
+            };
+            self.agent = Some(agent);
+            let error = self.poll(agent).await;
+            if !has_ended(&error) {
+                return error;
+            }
+            tracing::warn!(%error, "registering again");
+            self.agent = None;
+            self.jobs.abort_all();
+            self.leases.clear();
+            self.calls.clear();
+            sleep(self.register_pause).await;
+            self.register_pause = (self.register_pause * 2).min(REGISTER_PAUSE_MAX);
+        }
+    }
+
+    async fn poll(&mut self, agent: Registered) -> ClientError {
+        let slots = self.registration.slots;
+        loop {
+            self.reap();
+            while self.jobs.len() >= (slots as usize).saturating_mul(2).saturating_add(BACKLOG_MAX)
+            {
+                let joined = self.jobs.join_next().await;
+                self.remember(joined);
+            }
+            let mut exchange = Exchange::new(agent.incarnation, slots, POLL_WAIT_MS);
+            exchange.holding = Some(self.leases.keys().map(|(_task, token)| *token).collect());
+            exchange.running = self.calls.keys().copied().take(EXCHANGE_ITEMS_MAX).collect();
+            let (client, exchange) = (&self.client, &exchange);
+            let polled = persist("poll", || client.exchange(agent.id, exchange)).await;
+            match polled {
+                Ok(work) => self.accept(agent, work),
+                Err(error) => return error,
+            }
+        }
+    }
+
+    fn accept(&mut self, agent: Registered, work: Exchanged) {
+        self.register_pause = RETRY_PAUSE;
+        self.reap();
+        for grant in work.leases {
+            let key = (grant.lease.task, grant.lease.token);
+            if self.leases.contains_key(&key) || self.reported.contains(&key) {
+                continue;
+            }
+            let attempts = Arc::clone(&self.attempts);
+            let job = self.jobs.spawn(async move { attempts.task(&grant).await.then_some(key) });
+            self.leases.insert(key, job);
+        }
+        for call in work.calls {
+            let (attempts, id, needs_reply) = (Arc::clone(&self.attempts), call.id, call.reply);
+            let job = self.jobs.spawn(async move {
+                attempts.call(agent, &call).await;
+                None
+            });
+            if needs_reply {
+                self.calls.insert(id, job);
+            }
+        }
+        for id in work.cancelled {
+            if let Some(job) = self.calls.remove(&id) {
+                job.abort();
+            }
+        }
+    }
+
+    fn reap(&mut self) {
+        self.leases.retain(|_key, job| !job.is_finished());
+        self.calls.retain(|_id, job| !job.is_finished());
+        while let joined @ Some(_) = self.jobs.try_join_next() {
+            self.remember(joined);
+        }
+    }
+
+    fn remember(&mut self, joined: Option<Result<Option<LeaseKey>, JoinError>>) {
+        if let Some(Ok(Some(key))) = joined {
+            self.reported.truncate(EXCHANGE_ITEMS_MAX - 1);
+            self.reported.push_front(key);
+        }
+    }
+
+    /// Waits for the running jobs.
+    pub(super) async fn drain(&mut self) {
+        while self.jobs.join_next().await.is_some() {}
+    }
+
+    /// Cancels the remaining jobs and deregisters, which hands their tasks to other agents at once.
+    pub(super) async fn leave(mut self) {
+        timeout(LEAVE_TIMEOUT, self.jobs.shutdown()).await.ok();
+        let Some(agent) = self.agent else { return };
+        match timeout(LEAVE_TIMEOUT, self.client.deregister(agent.id, agent.incarnation)).await {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => tracing::warn!(%error, "cannot deregister"),
+            Err(error) => tracing::warn!(%error, "cannot deregister"),
+        }
+    }
+}

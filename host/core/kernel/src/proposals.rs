@@ -1,0 +1,164 @@
+//! Group commit of task commands.
+//!
+//! A proposal to an idle log leaves at the end of its step. While that entry commits, later
+//! commands queue up, and then share the next entry. So one sync, one append to each follower and
+//! one new view serve many requests. Each command keeps its own ticket and gets its own outcome,
+//! and commands enter the log in the order of their proposal.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_ledger::{Command, Outcome, ShardCommand};
+use quorate_types::{GroupId, Time};
+
+use crate::io::{Effect, ProposalResult, Ticket};
+
+/// Commands wait at most this long for the previous entry, so a distant quorum gets a pipeline.
+const HOLD_MAX: Duration = Duration::from_millis(10);
+/// A command that would take a queue beyond this size sends the queue to the log at once. Applying
+/// such an entry takes a few milliseconds. A larger command is an entry by itself.
+const ENTRY_BYTES: usize = 128 << 10;
+
+/// The largest queue whose effect is predicted, in commands and bytes. A prediction applies each
+/// command a second time, which pays while commits are the bottleneck and the processor is not.
+const PREDICTED_MAX: (usize, usize) = (8, 4 << 10);
+
+/// The way in which a command enters the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Batching {
+    /// The command shares an entry with others.
+    Shared,
+    /// The command changes the rules of assignments, so its index is a boundary for readers of the
+    /// log. It follows the queued commands in an entry of its own.
+    Alone,
+    /// The command concerns no task, and bypasses the queue.
+    Bypass,
+}
+
+impl Batching {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "any command may be an entry by itself")]
+    pub(crate) fn of(command: &Command) -> Self {
+        let Command::Shard(command) = command.inner() else { return Self::Bypass };
+        match command {
+            ShardCommand::Submit(_)
+            | ShardCommand::Assign(_)
+            | ShardCommand::AssignIf(..)
+            | ShardCommand::Complete { .. }
+            | ShardCommand::Attest { .. }
+            | ShardCommand::Finish { .. }
+            | ShardCommand::Fail { .. }
+            | ShardCommand::FailPlanned { .. }
+            | ShardCommand::Expire { .. }
+            | ShardCommand::Lose(_)
+            | ShardCommand::Cancel(_)
+            | ShardCommand::Sweep => Self::Shared,
+            ShardCommand::Kv(_) | ShardCommand::KvExpire(_) | ShardCommand::AgentKv { .. } => {
+                Self::Bypass
+            }
+            _ => Self::Alone,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    tickets: Vec<Ticket>,
+    entries: Vec<Bytes>,
+    bytes: usize,
+    /// The tickets of the commands in each entry in flight. An entry uses its first command's.
+    in_flight: BTreeMap<Ticket, Vec<Ticket>>,
+    /// The end of the wait for the entries in flight.
+    held_until: Option<Time>,
+}
+
+impl Queue {
+    fn is_held(&self, now: Time) -> bool {
+        self.held_until.is_some_and(|until| now < until)
+    }
+
+    fn take_entry(&mut self, group: GroupId, at: Time) -> Option<Effect> {
+        let ticket = *self.tickets.first()?;
+        let entry = match self.entries.as_slice() {
+            [only] => only.clone(),
+            all => Command::encode_batch(all, at),
+        };
+        self.entries.clear();
+        self.bytes = 0;
+        self.in_flight.insert(ticket, std::mem::take(&mut self.tickets));
+        Some(Effect::Propose(ticket, group, entry))
+    }
+}
+
+/// The task commands of each group that wait for an entry, or for its result. The pending requests
+/// and the leader's assignments in flight bound their number.
+#[derive(Debug, Default)]
+pub(crate) struct Proposals(BTreeMap<GroupId, Queue>);
+
+impl Proposals {
+    pub(crate) fn poll_timeout(&self) -> Option<Time> {
+        self.0.values().filter_map(|queue| queue.held_until).min()
+    }
+
+    /// Whether a command would wait for an earlier entry, rather than leave in this step.
+    pub(crate) fn is_held(&self, group: GroupId, now: Time) -> bool {
+        self.0.get(&group).is_some_and(|queue| queue.is_held(now))
+    }
+
+    /// The group's queued commands as one entry, if they are few and no other is in flight.
+    pub(crate) fn predictable(&self, group: GroupId, at: Time) -> Option<Bytes> {
+        let (queue, (commands, bytes)) = (self.0.get(&group)?, PREDICTED_MAX);
+        let is_small = (1..=commands).contains(&queue.entries.len()) && queue.bytes <= bytes;
+        (is_small && queue.in_flight.is_empty()).then(|| Command::encode_batch(&queue.entries, at))
+    }
+
+    /// Queues an encoded command, and returns the entries that cannot wait.
+    pub(crate) fn push(
+        &mut self,
+        (group, at): (GroupId, Time),
+        (ticket, entry): (Ticket, Bytes),
+        batching: Batching,
+    ) -> [Option<Effect>; 2] {
+        let queue = self.0.entry(group).or_default();
+        let is_alone = batching != Batching::Shared || entry.len() > ENTRY_BYTES;
+        let fits = !is_alone && queue.bytes + entry.len() <= ENTRY_BYTES;
+        let earlier = if fits { None } else { queue.take_entry(group, at) };
+        queue.bytes += entry.len();
+        queue.tickets.push(ticket);
+        queue.entries.push(entry);
+        [earlier, if is_alone { queue.take_entry(group, at) } else { None }]
+    }
+
+    /// Returns the group's next entry, unless the queue is empty or held.
+    pub(crate) fn flush(&mut self, (group, at): (GroupId, Time), now: Time) -> Option<Effect> {
+        let queue = self.0.get_mut(&group).filter(|queue| !queue.is_held(now))?;
+        let entry = queue.take_entry(group, at);
+        queue.held_until = entry.is_some().then(|| now + HOLD_MAX);
+        entry
+    }
+
+    /// Turns the result of an entry into the results of its commands.
+    pub(crate) fn split(
+        &mut self,
+        ticket: Ticket,
+        result: ProposalResult,
+    ) -> Vec<(Ticket, ProposalResult)> {
+        let tickets = self.0.values_mut().find_map(|queue| {
+            let tickets = queue.in_flight.remove(&ticket)?;
+            if queue.in_flight.is_empty() {
+                queue.held_until = None;
+            }
+            Some(tickets)
+        });
+        match (tickets, result) {
+            (Some(tickets), Ok((index, Outcome::Batch(outcomes)))) => {
+                assert_eq!(outcomes.len(), tickets.len(), "an entry must answer each command");
+                tickets.into_iter().zip(outcomes.into_iter().map(|one| Ok((index, one)))).collect()
+            }
+            (Some(tickets), Err(failure)) => {
+                tickets.into_iter().map(|ticket| (ticket, Err(failure))).collect()
+            }
+            (_, result) => vec![(ticket, result)],
+        }
+    }
+}

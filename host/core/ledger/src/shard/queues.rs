@@ -1,0 +1,186 @@
+//! The totals of each named queue, and pausing. Every shard pauses its own part of a queue.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use quorate_types::queue::ScopedName;
+use quorate_types::{RequestError, TaskState, Time};
+
+use super::Shard;
+use super::spec::Spec;
+use super::task::Task;
+use crate::limits::{PAUSED_QUEUES_MAX, check_name};
+use crate::outcome::{Outcome, StepResult};
+use crate::set_hash::{RecordHash, canonical};
+
+canonical!(ScopedName { namespace, name });
+
+/// One shard's part of a queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QueueTotals {
+    pub(crate) paused: bool,
+    /// In the order of [`TaskState::ALL`].
+    counts: [u64; TaskState::ALL.len()],
+    /// The number of waiting tasks, by the time from which they may start.
+    waiting: OrdMap<Time, u64>,
+    /// The number of those that may not start at ledger time.
+    delayed: u64,
+}
+
+impl QueueTotals {
+    pub(crate) fn by_state(&self) -> impl Iterator<Item = (TaskState, u64)> + use<> {
+        TaskState::ALL.into_iter().zip(self.counts).filter(|(_state, count)| *count > 0)
+    }
+
+    pub(crate) fn depth(&self) -> u64 {
+        let waits = |state| matches!(state, TaskState::Queued | TaskState::Retrying);
+        self.by_state().filter_map(|(state, count)| waits(state).then_some(count)).sum()
+    }
+
+    /// The number of waiting tasks that may not start at `now`, which may be after ledger time.
+    pub(crate) fn delayed(&self, ledger_time: Time, now: Time) -> u64 {
+        let later = self.waiting.range((Bound::Excluded(ledger_time), Bound::Unbounded));
+        let due = later.take_while(|(from, _count)| **from <= now).map(|(_from, count)| *count);
+        self.delayed.saturating_sub(due.sum())
+    }
+
+    pub(crate) fn oldest_age_ms(&self, now: Time) -> Option<u64> {
+        let (from, _count) = self.waiting.get_min()?;
+        now.0.checked_sub(from.0).map(|micros| micros / 1000)
+    }
+
+    fn count_of(&mut self, state: TaskState) -> Option<&mut u64> {
+        let mut counts = TaskState::ALL.into_iter().zip(&mut self.counts);
+        counts.find(|(one, _count)| *one == state).map(|(_one, count)| count)
+    }
+}
+
+/// The queues that have tasks or are paused.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct QueueTable {
+    /// By namespace, and then by name.
+    pub(crate) totals: OrdMap<Arc<str>, OrdMap<Arc<str>, QueueTotals>>,
+    /// Replicated state, unlike the totals, which are derived.
+    pub(crate) paused: OrdSet<ScopedName>,
+}
+
+/// The time since which a task has waited for an agent, or at which it will start to.
+fn waits_from(task: &Task) -> Option<Time> {
+    task.ready_from().map(|from| from.max(task.recovery().retried.unwrap_or(task.created)))
+}
+
+fn is_delayed(task: &Task, now: Time) -> bool {
+    task.ready_from().is_some_and(|from| from > now)
+}
+
+/// Decrements a count, and removes it at 0.
+pub(super) fn count_down<K: Ord + Clone>(counts: &mut OrdMap<K, u64>, key: &K) {
+    match counts.get_mut(key) {
+        Some(count) if *count > 1 => *count -= 1,
+        Some(_) | None => _ = counts.remove(key),
+    }
+}
+
+/// Like `entry().or_default()`, but allocates a key only for a new entry.
+pub(super) fn slot<'a, V: Clone + Default>(
+    map: &'a mut OrdMap<Arc<str>, V>,
+    key: &str,
+) -> &'a mut V {
+    if !map.contains_key(key) {
+        map.insert(key.into(), V::default());
+    }
+    map.get_mut(key).unwrap_or_else(|| unreachable!("the entry was just inserted"))
+}
+
+impl QueueTable {
+    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<&QueueTotals> {
+        self.totals.get(namespace)?.get(name)
+    }
+
+    pub(crate) fn is_paused(&self, spec: &Spec) -> bool {
+        !self.paused.is_empty()
+            && self.get(&spec.namespace, &spec.queue).is_some_and(|totals| totals.paused)
+    }
+
+    pub(super) fn add(&mut self, task: &Task, now: Time) {
+        self.update(&task.spec.namespace, &task.spec.queue, |totals| {
+            if let Some(count) = totals.count_of(task.state()) {
+                *count += 1;
+            }
+            if let Some(from) = waits_from(task) {
+                *totals.waiting.entry(from).or_default() += 1;
+            }
+            totals.delayed += u64::from(is_delayed(task, now));
+        });
+    }
+
+    pub(super) fn remove(&mut self, task: &Task, now: Time) {
+        self.update(&task.spec.namespace, &task.spec.queue, |totals| {
+            if let Some(count) = totals.count_of(task.state()) {
+                *count = count.saturating_sub(1);
+            }
+            if let Some(from) = waits_from(task) {
+                count_down(&mut totals.waiting, &from);
+            }
+            totals.delayed = totals.delayed.saturating_sub(u64::from(is_delayed(task, now)));
+        });
+    }
+
+    pub(super) fn count_woken(&mut self, namespace: &str, name: &str, count: u64) {
+        self.update(namespace, name, |totals| {
+            totals.delayed = totals.delayed.saturating_sub(count)
+        });
+    }
+
+    /// Changes a queue's totals, and drops them if nothing is left.
+    fn update(&mut self, namespace: &str, name: &str, change: impl FnOnce(&mut QueueTotals)) {
+        let queues = slot(&mut self.totals, namespace);
+        let totals = slot(queues, name);
+        change(totals);
+        if !totals.paused && totals.counts.iter().all(|count| *count == 0) {
+            queues.remove(name);
+            if queues.is_empty() {
+                self.totals.remove(namespace);
+            }
+        }
+    }
+}
+
+pub(super) fn paused_hash(queue: &ScopedName) -> RecordHash {
+    RecordHash::of("paused-queue", queue)
+}
+
+impl Shard {
+    pub(super) fn pause_queue(&mut self, queue: ScopedName, paused: bool) -> StepResult {
+        check_name("namespace", &queue.namespace)?;
+        check_name("queue", &queue.name)?;
+        let known = &self.indexes.by_queue.paused;
+        if paused && known.len() >= PAUSED_QUEUES_MAX && !known.contains(&queue) {
+            return Err(RequestError::Full {
+                what: format!("the table of {PAUSED_QUEUES_MAX} paused queues"),
+                next: "resume a queue first".to_owned(),
+            });
+        }
+        self.store_pause(queue, paused);
+        Ok(Outcome::Done)
+    }
+
+    pub(crate) fn store_pause(&mut self, queue: ScopedName, paused: bool) {
+        let table = &mut self.indexes.by_queue;
+        if table.paused.contains(&queue) == paused {
+            return;
+        }
+        table.update(&queue.namespace, &queue.name, |totals| totals.paused = paused);
+        if paused {
+            self.sum.add(paused_hash(&queue));
+            self.indexes.hold(&queue);
+            self.indexes.by_queue.paused.insert(queue);
+        } else {
+            self.sum.remove(paused_hash(&queue));
+            self.indexes.release(&queue);
+            self.indexes.by_queue.paused.remove(&queue);
+        }
+    }
+}

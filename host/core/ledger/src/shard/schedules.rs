@@ -1,0 +1,272 @@
+//! Schedules. One entry both submits a firing's task and advances its schedule, and only if the
+//! schedule is unchanged since the leader read it. No firing is therefore submitted twice.
+//!
+//! The ledger evaluates no cron expression and knows no time zone. The leader computes the times,
+//! and the log carries them.
+
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use quorate_types::queue::ScopedName;
+use quorate_types::schedule::{
+    LABEL_SCHEDULE, LABEL_SCHEDULED_FOR, ScheduleSpec, ScheduleView, schedule_not_found,
+};
+use quorate_types::view::Submitted;
+use quorate_types::{Index, RequestError, Submission, TaskId, TaskSpec, Time, TraceId};
+
+use super::Shard;
+use crate::entry::ApplyAt;
+use crate::limits::{SCHEDULES_MAX, check_name, check_task};
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical, digest_of};
+
+/// A change to a shard's schedules.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScheduleCommand {
+    /// Adds a schedule, unless it exists with the same definition.
+    Add(Box<ScheduleSpec>),
+    /// Pauses a schedule, or with `false` resumes it from now on.
+    SetPaused(ScopedName, bool),
+    /// Removes a schedule.
+    Remove(ScopedName),
+    /// Takes independent steps. Returns `Outcome::Submitted`, for the steps that submit a task.
+    Advance(Vec<ScheduleStep>),
+}
+
+/// The leader's decision for a schedule that is due.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScheduleStep {
+    /// The schedule.
+    pub schedule: ScopedName,
+    /// The revision that the leader read. The step is ignored at any other.
+    pub revision: Index,
+    /// The firing to submit: its time, and the same in RFC 3339 for the task's label.
+    pub firing: Option<(Time, String)>,
+    /// The latest firing that this step skips.
+    pub missed: Option<Time>,
+    /// The following firing, if there is one.
+    pub next: Option<Time>,
+}
+
+/// A schedule's record.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Schedule {
+    /// The definition.
+    pub spec: Arc<ScheduleSpec>,
+    /// The index of the entry that last changed the record.
+    pub revision: Index,
+    /// No firing at or before this time will be submitted.
+    pub after: Time,
+    /// The time of the leader's next step. It equals `after` until the first firing is computed.
+    pub due: Option<Time>,
+    created: Time,
+    fired: u64,
+    last: Option<(Time, TaskId)>,
+    last_missed: Option<Time>,
+}
+
+impl Canonical for ScheduleSpec {
+    fn write(&self, out: &mut HashWriter) {
+        [&self.name, &self.cron, &self.time_zone].into_iter().for_each(|text| text.write(out));
+        (self.paused, self.counts_lost).write(out);
+        self.task.write(out);
+    }
+}
+
+canonical!(Schedule { spec, revision, after, due, created, fired, last, last_missed });
+
+impl Schedule {
+    pub(super) fn hash(&self) -> RecordHash {
+        RecordHash::of("schedule", self)
+    }
+
+    /// The API's view. Its `next` is [`Self::due`].
+    pub fn view(&self) -> ScheduleView {
+        let spec = &self.spec;
+        ScheduleView {
+            namespace: spec.task.namespace.clone(),
+            name: spec.name.clone(),
+            cron: spec.cron.clone(),
+            time_zone: spec.time_zone.clone(),
+            paused: spec.paused,
+            task: spec.task.clone(),
+            created: self.created,
+            next: self.due,
+            fired: self.fired,
+            last: self.last.map(|(time, _task)| time),
+            last_task: self.last.map(|(_time, task)| task),
+            last_missed: self.last_missed,
+        }
+    }
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Schedules {
+    pub(crate) records: OrdMap<ScopedName, Schedule>,
+    /// Derived from `records`.
+    pub(crate) due: OrdSet<(Time, ScopedName)>,
+}
+
+fn labelled_task(spec: &ScheduleSpec, time: String) -> TaskSpec {
+    let mut task = spec.task.clone();
+    task.labels.insert(LABEL_SCHEDULE.to_owned(), spec.name.clone());
+    task.labels.insert(LABEL_SCHEDULED_FOR.to_owned(), time);
+    task
+}
+
+/// Validates everything but the cron expression and the time zone, which the proposer checks.
+fn check_schedule(spec: &ScheduleSpec) -> Result<(), RequestError> {
+    let (name, task) = (&spec.name, &spec.task);
+    check_name("the field `name`", name)?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
+    if !name.starts_with(|c: char| c.is_ascii_alphanumeric()) || !name.chars().all(is_plain) {
+        return Err(RequestError::Invalid(format!(
+            "the field `name` is invalid: `{name}` must start with a letter or digit, and contain \
+             only letters, digits, `.`, `_` and `-`"
+        )));
+    }
+    let per_firing = [
+        ("not_before", task.not_before.is_some()),
+        ("deadline", task.deadline.is_some()),
+        ("idempotency_key", task.idempotency_key.is_some()),
+        ("labels.schedule", task.labels.contains_key(LABEL_SCHEDULE)),
+        ("labels.scheduled-for", task.labels.contains_key(LABEL_SCHEDULED_FOR)),
+    ];
+    if let Some((field, _is_set)) = per_firing.into_iter().find(|(_field, is_set)| *is_set) {
+        return Err(RequestError::Invalid(format!(
+            "the field `task.{field}` is not allowed in a schedule; remove it"
+        )));
+    }
+    check_task(&labelled_task(spec, String::new()))
+}
+
+impl Shard {
+    pub(super) fn change_schedules(
+        &mut self,
+        at: ApplyAt,
+        command: ScheduleCommand,
+        events: &mut Events,
+    ) -> StepResult {
+        match command {
+            ScheduleCommand::Add(spec) => self.add_schedule(at, *spec)?,
+            ScheduleCommand::SetPaused(id, paused) => self.pause_schedule(at, &id, paused)?,
+            ScheduleCommand::Remove(id) => {
+                self.drop_schedule(&id).ok_or_else(|| schedule_not_found(&id))?;
+            }
+            ScheduleCommand::Advance(steps) => {
+                let submitted = steps.into_iter().filter_map(|step| self.step(at, step, events));
+                return Ok(Outcome::Submitted(submitted.collect()));
+            }
+        }
+        Ok(Outcome::Done)
+    }
+
+    fn add_schedule(&mut self, at: ApplyAt, mut spec: ScheduleSpec) -> Result<(), RequestError> {
+        check_schedule(&spec)?;
+        if let Some(existing) = self.schedules.records.get(&spec.id()) {
+            // A script that adds its schedules at every deployment must not undo or trip on a pause.
+            spec.paused |= existing.spec.paused;
+            if *existing.spec == spec {
+                return Ok(());
+            }
+            return Err(RequestError::Conflict(format!(
+                "schedule `{}` already exists with another definition; remove it first, or choose \
+                 another name",
+                spec.name
+            )));
+        }
+        if self.schedules.records.len() >= SCHEDULES_MAX {
+            return Err(RequestError::Full {
+                what: format!("the shard's table of {SCHEDULES_MAX} schedules"),
+                next: "remove a schedule first".to_owned(),
+            });
+        }
+        self.store_schedule(Schedule {
+            due: (!spec.paused).then_some(at.now),
+            spec: Arc::new(spec),
+            revision: at.index,
+            after: at.now,
+            created: at.now,
+            fired: 0,
+            last: None,
+            last_missed: None,
+        });
+        Ok(())
+    }
+
+    fn pause_schedule(
+        &mut self,
+        at: ApplyAt,
+        id: &ScopedName,
+        paused: bool,
+    ) -> Result<(), RequestError> {
+        let record = self.schedules.records.get(id).ok_or_else(|| schedule_not_found(id))?;
+        if record.spec.paused != paused {
+            let mut record = record.clone();
+            Arc::make_mut(&mut record.spec).paused = paused;
+            (record.revision, record.after) = (at.index, record.after.max(at.now));
+            record.due = (!paused).then_some(record.after);
+            self.store_schedule(record);
+        }
+        Ok(())
+    }
+
+    /// Takes a step, and returns the result of its submission. If the queue is full, the schedule
+    /// stays due.
+    fn step(
+        &mut self,
+        at: ApplyAt,
+        ScheduleStep { schedule, revision, firing, missed, next }: ScheduleStep,
+        events: &mut Events,
+    ) -> Option<Result<Submitted, RequestError>> {
+        let record = self.schedules.records.get(&schedule);
+        let mut record = record.filter(|record| record.revision == revision)?.clone();
+        let mut submitted = None;
+        if let Some((time, text)) = firing {
+            // No node has this id, and the sequence number makes the nonce unique in the shard.
+            let nonce = (u64::MAX, u64::MAX, self.counters.tasks);
+            let digest = digest_of("firing", &(schedule, time, at.index));
+            let trace =
+                TraceId(digest.0.first_chunk().map_or(0, |bytes| u128::from_be_bytes(*bytes)));
+            let task = TaskSpec { trace, ..labelled_task(&record.spec, text) };
+            let counts_lost = record.spec.counts_lost;
+            let submission = Submission { counts_lost, ..Submission::new(task, nonce) };
+            let task = match self.submit_one(at, submission, events) {
+                Ok(task) => task,
+                Err(error) => return Some(Err(error)),
+            };
+            (record.after, record.last) = (time, Some((time, task.id)));
+            record.fired += 1;
+            submitted = Some(Ok(task));
+        }
+        (record.revision, record.due) = (at.index, next);
+        record.last_missed = missed.or(record.last_missed);
+        self.store_schedule(record);
+        submitted
+    }
+
+    pub(crate) fn store_schedule(&mut self, record: Schedule) {
+        let id = record.spec.id();
+        self.drop_schedule(&id);
+        self.sum.add(record.hash());
+        self.indexes.add_ref(&record.spec.task.input);
+        if let Some(due) = record.due {
+            self.schedules.due.insert((due, id.clone()));
+        }
+        self.schedules.records.insert(id, record);
+    }
+
+    fn drop_schedule(&mut self, id: &ScopedName) -> Option<Schedule> {
+        let record = self.schedules.records.remove(id)?;
+        self.sum.remove(record.hash());
+        self.indexes.drop_ref(&record.spec.task.input);
+        if let Some(due) = record.due {
+            self.schedules.due.remove(&(due, id.clone()));
+        }
+        Some(record)
+    }
+}

@@ -1,0 +1,144 @@
+//! Pages of tasks. A page reads a bounded number of records, so a selective query gives short
+//! pages rather than slow ones.
+
+use std::collections::BinaryHeap;
+
+use quorate_types::limits::{FRAME_BYTES_MAX, INLINE_BYTES_MAX};
+use quorate_types::queue::TaskQuery;
+use quorate_types::service::TaskFilter;
+use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::view::TaskPage;
+use quorate_types::{RequestError, TaskId, cbor};
+
+use super::Views;
+use crate::shard::task::Task;
+
+const PAGE_MAX: usize = 1000;
+/// The encoded size limit of a page, a quarter of a frame. A task that does not fit ends the page.
+pub(super) const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
+const _: () = assert!(2 * INLINE_BYTES_MAX < PAGE_BYTES_MAX);
+/// Records scanned per page.
+const SCAN_MAX: usize = 10_000;
+
+/// A page that is being filled, and what is left of its limits.
+struct Filling<'a> {
+    query: &'a TaskQuery,
+    page: TaskPage,
+    tasks: usize,
+    bytes: usize,
+    scans: usize,
+}
+
+impl Filling<'_> {
+    /// Examines a task, and adds it if it matches. Returns false if it belongs to the next page.
+    fn offer(&mut self, task: &Task) -> bool {
+        if self.tasks == 0 || self.scans == 0 {
+            return false;
+        }
+        self.scans -= 1;
+        if self.query.matches(&task.spec.expand()) {
+            let view = task.view();
+            let bytes = cbor::encode(&view).len();
+            if bytes > self.bytes && !self.page.tasks.is_empty() {
+                return false;
+            }
+            self.bytes = self.bytes.saturating_sub(bytes);
+            self.tasks -= 1;
+            self.page.tasks.push(view);
+        }
+        true
+    }
+}
+
+fn parse_cursor(text: &str) -> Result<TaskId, RequestError> {
+    text.parse().map_err(|error| RequestError::Invalid(format!("invalid cursor: {error}")))
+}
+
+impl Views {
+    /// Lists one page of tasks, in id order. A short or empty page can still have a cursor.
+    ///
+    /// # Errors
+    /// `Invalid` for a malformed cursor.
+    pub fn tasks(&self, filter: &TaskFilter) -> Result<TaskPage, RequestError> {
+        self.find_tasks(&filter.clone().into())
+    }
+
+    /// Like [`Self::tasks`], with more conditions and a choice of order.
+    ///
+    /// # Errors
+    /// `Invalid` for a malformed cursor.
+    pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
+        let TaskFilter { namespace, limit, .. } = &query.filter;
+        let namespace = if namespace.is_empty() { NAMESPACE_DEFAULT } else { namespace.as_str() };
+        let mut filling = Filling {
+            query,
+            page: TaskPage { counts: self.counts(namespace), ..TaskPage::default() },
+            tasks: usize::try_from(*limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX),
+            bytes: PAGE_BYTES_MAX,
+            scans: SCAN_MAX,
+        };
+        let cursor = if query.newest_first {
+            self.fill_newest_first(namespace, &mut filling)?
+        } else {
+            self.fill_by_id(namespace, &mut filling)?
+        };
+        Ok(TaskPage { cursor, ..filling.page })
+    }
+
+    /// Each shard's ids precede the next shard's, so the last id examined is the cursor.
+    fn fill_by_id(
+        &self,
+        namespace: &str,
+        filling: &mut Filling<'_>,
+    ) -> Result<Option<String>, RequestError> {
+        let query = filling.query;
+        let after = query.filter.cursor.as_deref().map(parse_cursor).transpose()?;
+        let mut last = after;
+        for shard in self.shards().map(|ledger| &ledger.shard) {
+            for id in shard.indexes.ids(namespace, query.filter.state, after) {
+                if shard.task(id).is_some_and(|task| !filling.offer(task)) {
+                    return Ok(last.map(|id| id.to_string()));
+                }
+                last = Some(id);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Merges the shards by time of submission. The cursor lists the next task of each shard that
+    /// has one left.
+    fn fill_newest_first(
+        &self,
+        namespace: &str,
+        filling: &mut Filling<'_>,
+    ) -> Result<Option<String>, RequestError> {
+        let query = filling.query;
+        let task = |id| self.shard_of(id)?.shard.task(id);
+        let head = |id| Some((task(id)?.created, id));
+        let latest = |until: TaskId| {
+            let indexes = &self.shard_of(until)?.shard.indexes;
+            head(indexes.latest(namespace, query.filter.state, until)?)
+        };
+        let mut starts: Vec<TaskId> = match &query.filter.cursor {
+            Some(cursor) => cursor.split('.').map(parse_cursor).collect::<Result<_, _>>()?,
+            None => {
+                let shards = self.shards().map(|ledger| &ledger.shard);
+                shards.filter_map(|shard| shard.tasks.get_max()).map(|(id, _task)| *id).collect()
+            }
+        };
+        starts.sort_unstable();
+        starts.dedup_by_key(|id| id.shard());
+        let mut heads: BinaryHeap<_> = starts.into_iter().filter_map(latest).collect();
+        while let Some((_created, id)) = heads.peek().copied() {
+            if task(id).is_some_and(|task| !filling.offer(task)) {
+                let ids: Vec<_> = heads.iter().map(|(_created, id)| id.to_string()).collect();
+                return Ok(Some(ids.join(".")));
+            }
+            heads.pop();
+            if id.sequence() > 0 {
+                heads.extend(latest(TaskId(id.0 - 1)));
+            }
+        }
+        Ok(None)
+    }
+}

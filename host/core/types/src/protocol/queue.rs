@@ -1,0 +1,185 @@
+//! Queues, and searches for tasks. A queue exists while it has tasks or is paused.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::id::GroupId;
+use crate::limits::FEATURE_LEVEL_QUEUES;
+use crate::service::{Consistency, TaskFilter};
+use crate::task::{TaskSpec, TaskState};
+
+/// The name of a queue or a schedule, with its namespace.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ScopedName {
+    /// The namespace.
+    pub namespace: String,
+    /// The name within the namespace.
+    pub name: String,
+}
+
+impl ScopedName {
+    /// Creates a name.
+    pub fn new(namespace: impl Into<String>, name: impl Into<String>) -> Self {
+        Self { namespace: namespace.into(), name: name.into() }
+    }
+}
+
+/// The position and size of one page of a namespace's queues or schedules.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Listing {
+    /// The namespace.
+    pub namespace: String,
+    /// The previous page's cursor.
+    pub cursor: Option<String>,
+    /// Maximum items to return, 1–1,000.
+    pub limit: u32,
+}
+
+/// A queue and its backlog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct QueueView {
+    /// The queue's namespace.
+    pub namespace: String,
+    /// The queue's name.
+    pub name: String,
+    /// Whether the queue's tasks are withheld from agents.
+    pub paused: bool,
+    /// The number of waiting tasks, which are queued or retrying.
+    pub depth: u64,
+    /// The number of waiting tasks whose start time or next attempt is in the future.
+    pub delayed: u64,
+    /// The longest wait of a task that may start, counted from when it could, milliseconds.
+    pub oldest_age_ms: Option<u64>,
+    /// The queue's tasks by state. States without tasks are omitted.
+    pub counts: BTreeMap<TaskState, u64>,
+}
+
+/// One page of queues, ordered by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct QueuePage {
+    /// The queues.
+    pub queues: Vec<QueueView>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+/// A condition on a task's labels, written as `NAME=VALUE`, or as `NAME` for any value.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LabelFilter {
+    /// The label that the task must have.
+    pub name: String,
+    /// The label's value, or `None` for any.
+    pub value: Option<String>,
+}
+
+impl LabelFilter {
+    /// Whether a task meets the condition.
+    pub fn matches(&self, spec: &TaskSpec) -> bool {
+        let own = spec.labels.get(&self.name);
+        own.is_some_and(|own| self.value.as_ref().is_none_or(|value| value == own))
+    }
+}
+
+impl FromStr for LabelFilter {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let (name, value) =
+            text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
+        if name.is_empty() {
+            return Err("expected NAME=VALUE or NAME");
+        }
+        Ok(Self { name: name.to_owned(), value: value.map(str::to_owned) })
+    }
+}
+
+impl fmt::Display for LabelFilter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.name)?;
+        self.value.as_ref().map_or(Ok(()), |value| write!(f, "={value}"))
+    }
+}
+
+/// A search for tasks. A task must meet every condition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TaskQuery {
+    /// The namespace, state, queue and page.
+    pub filter: TaskFilter,
+    /// Labels that the task must have.
+    pub labels: Vec<LabelFilter>,
+    /// Capabilities that the task must require. It may require others too.
+    pub capabilities: Vec<String>,
+    /// Orders by descending time of submission, instead of by id.
+    pub newest_first: bool,
+}
+
+impl TaskQuery {
+    /// Whether `filter` alone says the same, so that every release can answer the query.
+    pub fn is_plain(&self) -> bool {
+        self.labels.is_empty() && self.capabilities.is_empty() && !self.newest_first
+    }
+
+    /// Whether a task has the queue, the labels and the capabilities of this query.
+    pub fn matches(&self, spec: &TaskSpec) -> bool {
+        self.filter.queue.as_ref().is_none_or(|queue| *queue == spec.queue)
+            && self.labels.iter().all(|label| label.matches(spec))
+            && self.capabilities.iter().all(|name| spec.capabilities.contains(name))
+    }
+}
+
+impl From<TaskFilter> for TaskQuery {
+    fn from(filter: TaskFilter) -> Self {
+        Self { filter, ..Self::default() }
+    }
+}
+
+/// A request about queues or their tasks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum QueueRequest {
+    /// Lists the tasks that match. The reply is `Tasks`.
+    Tasks(TaskQuery, Consistency),
+    /// Lists queues. The reply is `Queues`, as for the next request.
+    List(Listing, Consistency),
+    /// Reads one queue, which is empty if no task names it.
+    Get(ScopedName, Consistency),
+    /// Pauses a queue in every shard, or with `false` resumes it.
+    SetPaused(ScopedName, bool),
+    /// The part of `SetPaused` for one shard.
+    SetPausedIn(GroupId, ScopedName, bool),
+}
+
+impl QueueRequest {
+    /// The feature level that the request needs. A server answers reads itself, at any level.
+    pub const fn level(&self) -> u32 {
+        match self {
+            Self::Tasks(..) | Self::List(..) | Self::Get(..) => 1,
+            Self::SetPaused(..) | Self::SetPausedIn(..) => FEATURE_LEVEL_QUEUES,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn label_filter_matches_by_name_or_by_exact_value() {
+        let labels = [("url".to_owned(), "a=b".to_owned())].into();
+        let spec = TaskSpec { labels, ..TaskSpec::default() };
+        for (text, matches) in [("url", true), ("url=a=b", true), ("url=", false), ("ur", false)] {
+            let label: LabelFilter = text.parse().expect("a filter");
+            assert_eq!(label.to_string(), text);
+            let query = TaskQuery { labels: vec![label], ..TaskQuery::default() };
+            assert_eq!(query.matches(&spec), matches, "{text}");
+        }
+        assert!("=x".parse::<LabelFilter>().is_err() && "".parse::<LabelFilter>().is_err());
+    }
+}

@@ -1,0 +1,152 @@
+//! Schedules, which submit a task at the times of a cron expression.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::error::RequestError;
+use crate::http::TaskInput;
+use crate::id::{GroupId, TaskId};
+use crate::queue::{Listing, ScopedName};
+use crate::service::Consistency;
+use crate::sharding::ShardLayout;
+use crate::task::TaskSpec;
+use crate::time::Time;
+
+/// The label that names the schedule of a scheduled task.
+pub const LABEL_SCHEDULE: &str = "schedule";
+
+/// The label with the time for which a task was scheduled, in RFC 3339.
+pub const LABEL_SCHEDULED_FOR: &str = "scheduled-for";
+
+/// The time zone of a schedule that names none.
+pub const TIME_ZONE_DEFAULT: &str = "UTC";
+
+/// The definition of a schedule, which is in the namespace of its task.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ScheduleSpec {
+    /// The schedule's name: letters, digits, `.`, `_` and `-`.
+    pub name: String,
+    /// A cron expression of five fields, or of six with the seconds first.
+    pub cron: String,
+    /// The IANA name of the time zone in which `cron` is read.
+    pub time_zone: String,
+    /// Whether the schedule is paused.
+    pub paused: bool,
+    /// The task to submit. It may have no start time, deadline or idempotency key.
+    pub task: TaskSpec,
+    /// Whether attempts lost with a worker count against the task's `retry.attempts_max`.
+    pub counts_lost: bool,
+}
+
+impl ScheduleSpec {
+    /// Defines an active schedule in UTC.
+    pub fn new(name: impl Into<String>, cron: impl Into<String>, task: TaskSpec) -> Self {
+        let (name, cron, time_zone) = (name.into(), cron.into(), TIME_ZONE_DEFAULT.to_owned());
+        Self { name, cron, time_zone, paused: false, task, counts_lost: false }
+    }
+
+    /// The schedule's name with its namespace.
+    pub fn id(&self) -> ScopedName {
+        ScopedName::new(&self.task.namespace, &self.name)
+    }
+}
+
+/// A new schedule: the body of `POST /v1/schedules`.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NewSchedule {
+    /// The schedule's name: letters, digits, `.`, `_` and `-`.
+    pub name: String,
+    /// A cron expression of five fields, or of six with the seconds first.
+    pub cron: String,
+    /// The IANA name of the time zone in which `cron` is read. The default is UTC.
+    #[serde(default, alias = "timezone")]
+    pub time_zone: Option<String>,
+    /// Whether the schedule starts paused.
+    #[serde(default)]
+    pub paused: bool,
+    /// The task to submit. It may have no start time, delay, deadline or idempotency key.
+    pub task: TaskInput,
+}
+
+impl NewSchedule {
+    /// Fills in the defaults, like [`TaskInput::into_spec`].
+    pub fn into_spec(self, namespace: Option<&str>) -> Result<ScheduleSpec, RequestError> {
+        let Self { name, cron, time_zone, paused, task } = self;
+        if task.delay_ms() > 0 {
+            let reason = "the field `task.delay_ms` is not allowed in a schedule; remove it";
+            return Err(RequestError::Invalid(reason.to_owned()));
+        }
+        let time_zone = time_zone.unwrap_or_else(|| TIME_ZONE_DEFAULT.to_owned());
+        let (counts_lost, task) = (task.sets_attempts_max(), task.into_spec(namespace)?);
+        Ok(ScheduleSpec { name, cron, time_zone, paused, task, counts_lost })
+    }
+}
+
+/// A schedule and its firings.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ScheduleView {
+    /// The schedule's namespace.
+    pub namespace: String,
+    /// The schedule's name.
+    pub name: String,
+    /// The cron expression.
+    pub cron: String,
+    /// The time zone in which `cron` is read.
+    pub time_zone: String,
+    /// Whether the schedule is paused.
+    pub paused: bool,
+    /// The task that each firing submits.
+    pub task: TaskSpec,
+    /// The time at which the schedule was added.
+    pub created: Time,
+    /// The next firing. There is none while the schedule is paused, or after its last one.
+    pub next: Option<Time>,
+    /// The number of tasks submitted so far.
+    pub fired: u64,
+    /// The latest firing that was submitted.
+    pub last: Option<Time>,
+    /// The task of that firing.
+    pub last_task: Option<TaskId>,
+    /// The latest firing that was skipped because the cluster could not submit it in time.
+    pub last_missed: Option<Time>,
+}
+
+/// One page of schedules, ordered by name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct SchedulePage {
+    /// The schedules.
+    pub schedules: Vec<ScheduleView>,
+    /// The cursor for the next page; absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cursor: Option<String>,
+    /// Whether the read skipped the leader and may be stale.
+    pub stale: bool,
+}
+
+/// A request about schedules. Requires feature level 15.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ScheduleRequest {
+    /// Adds a schedule, unless it exists with the same definition.
+    Add(Box<ScheduleSpec>),
+    /// Pauses a schedule, or with `false` resumes it.
+    SetPaused(ScopedName, bool),
+    /// Removes a schedule. The tasks that it has submitted stay.
+    Remove(ScopedName),
+    /// Lists schedules. The reply is `Schedules`, as for the next request.
+    List(Listing, Consistency),
+    /// Reads one schedule.
+    Get(ScopedName, Consistency),
+}
+
+/// The shard that stores a schedule and the tasks that it submits.
+pub fn group_of_schedule(layout: ShardLayout, id: &ScopedName) -> GroupId {
+    layout.group_of_key(&[id.namespace.as_bytes(), id.name.as_bytes()])
+}
+
+/// The error for a schedule that does not exist. The ledger stores this text.
+pub fn schedule_not_found(id: &ScopedName) -> RequestError {
+    RequestError::NotFound(format!("schedule `{}` in namespace `{}`", id.name, id.namespace))
+}

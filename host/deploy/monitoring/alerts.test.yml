@@ -1,0 +1,81 @@
+# Run with: promtool test rules alerts.test.yml
+rule_files:
+  - alerts.yml
+
+tests:
+  - name: a group has no leader only when no node knows one
+    interval: 1m
+    input_series:
+      - series: 'quorate_raft_leader{job="quorate", instance="a", group="g0"}'
+        values: 0x10
+      - series: 'quorate_raft_leader{job="quorate", instance="b", group="g0"}'
+        values: 2x5 0x4
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateNoLeader
+      - eval_time: 8m
+        alertname: QuorateNoLeader
+        exp_alerts:
+          - exp_labels: {job: quorate, group: g0, severity: critical}
+            exp_annotations:
+              summary: "Group g0 has no leader."
+              description: "Its writes fail until a majority of the voters is back. Run `quorate cluster status`."
+  - name: a stalled queue is one alert, and a server that is cut off raises none
+    interval: 1m
+    input_series:
+      - series: 'quorate_task_queue_oldest_age_seconds{job="quorate", instance="a", namespace="default", queue="mail"}'
+        values: 0+60x28
+      - series: 'quorate_task_queue_oldest_age_seconds{job="quorate", instance="b", namespace="default", queue="mail"}'
+        values: 0+60x28
+      - series: 'quorate_task_queue_oldest_age_seconds{job="quorate", instance="c", namespace="default", queue="mail"}'
+        values: 0x28
+      - series: 'quorate_task_queue_oldest_age_seconds{job="quorate", instance="a", namespace="default", queue="images"}'
+        values: 0x28
+      - series: 'quorate_task_queue_oldest_age_seconds{job="quorate", instance="b", namespace="default", queue="images"}'
+        values: 0x28
+      - series: 'quorate_task_queue_oldest_age_seconds{job="quorate", instance="c", namespace="default", queue="images"}'
+        values: 0+60x28
+    alert_rule_test:
+      - eval_time: 15m
+        alertname: QuorateQueueStalled
+      - eval_time: 22m
+        alertname: QuorateQueueStalled
+        exp_alerts:
+          - exp_labels: {job: quorate, namespace: default, queue: mail, severity: warning}
+            exp_annotations:
+              summary: "A task in queue mail has waited for more than 15 minutes."
+              description: "Run `quorate queue ls`, and `quorate task why` for a waiting task."
+  - name: the first dead letter alerts
+    interval: 1m
+    input_series:
+      - series: 'quorate_tasks_finished_total{job="quorate", instance="a", state="dead-letter"}'
+        values: 0x5 1x5
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: QuorateTasksDeadLettered
+      - eval_time: 7m
+        alertname: QuorateTasksDeadLettered
+        exp_alerts:
+          - exp_labels: {job: quorate, severity: warning}
+            exp_annotations:
+              summary: "Tasks were dead-lettered in the last 15 minutes."
+              description: "Run `quorate task ls --state dead-letter`."
+  - name: only a slow disk alerts
+    interval: 1m
+    input_series:
+      - series: 'quorate_fsync_seconds_bucket{job="quorate", instance="a", le="0.1"}'
+        values: 0+60x20 1200x20
+      - series: 'quorate_fsync_seconds_bucket{job="quorate", instance="a", le="0.25"}'
+        values: 0+60x41
+      - series: 'quorate_fsync_seconds_bucket{job="quorate", instance="a", le="+Inf"}'
+        values: 0+60x41
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: QuorateSlowFsync
+      - eval_time: 35m
+        alertname: QuorateSlowFsync
+        exp_alerts:
+          - exp_labels: {job: quorate, instance: a, severity: warning}
+            exp_annotations:
+              summary: "The p99 fsync latency of a is above 100 ms."
+              description: "Every write waits for an fsync. Give the data directory a faster or a dedicated disk."

@@ -1,0 +1,77 @@
+//! The events of a call, as its caller reads them.
+
+use openraft_rt::AsyncRuntime;
+use quorate_kernel::io::Input;
+use quorate_types::CallId;
+use quorate_types::service::{BorrowedFuture, Source};
+use quorate_types::span::ActiveSpan;
+use quorate_types::view::{CallEvent, CallSpec};
+
+use super::submitter::{Submitter, stopping};
+use super::{CALL_EVENTS_MAX, CallItem, Unread};
+use crate::queue::Queue;
+use crate::telemetry::spans;
+
+/// The caller's stream of call events. Dropping it cancels the call.
+pub(super) struct CallStream<RT: AsyncRuntime> {
+    submitter: Submitter<RT>,
+    id: CallId,
+    queue: Queue<CallItem>,
+    unread: Unread,
+    span: Option<ActiveSpan>,
+    /// Whether the last event was read, so that nothing is left to cancel.
+    has_ended: bool,
+}
+
+impl<RT: AsyncRuntime> CallStream<RT> {
+    pub(super) fn start(
+        submitter: Submitter<RT>,
+        call: CallSpec,
+        span: Option<ActiveSpan>,
+    ) -> Self {
+        let queue = Queue::new(CALL_EVENTS_MAX);
+        let (id, unread, is_stopping) = {
+            let mut waiters = submitter.waiters.lock();
+            let id = CallId(waiters.next_id());
+            if !waiters.ended {
+                waiters.calls.insert(id, queue.clone());
+            }
+            (id, waiters.unread.clone(), waiters.ended)
+        };
+        let input = Input::Call { id, spec: Box::new(call) };
+        let pushed = if is_stopping { Err(stopping()) } else { submitter.push(input) };
+        if let Err(error) = pushed {
+            submitter.waiters.lock().calls.remove(&id);
+            queue.push_always(Err(error));
+            queue.close();
+        }
+        Self { submitter, id, queue, unread, span, has_ended: false }
+    }
+}
+
+impl<RT: AsyncRuntime> Source<CallItem> for CallStream<RT> {
+    fn next(&mut self) -> BorrowedFuture<'_, Option<CallItem>> {
+        Box::pin(async {
+            let event = self.queue.pop().await?;
+            self.unread.read(&event);
+            self.has_ended = !matches!(event, Ok(CallEvent::Chunk(_)));
+            spans::on_call_event(&mut self.span, &event);
+            Some(event)
+        })
+    }
+}
+
+impl<RT: AsyncRuntime> Drop for CallStream<RT> {
+    fn drop(&mut self) {
+        if self.has_ended {
+            return;
+        }
+        if self.submitter.waiters.lock().calls.remove(&self.id).is_some() {
+            self.submitter.inputs.push_always(Input::CancelCall(self.id));
+        }
+        // Nothing more can be queued, so release the unread bytes.
+        while let Some(event) = self.queue.try_pop() {
+            self.unread.read(&event);
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! Metrics and trace spans that derive from the replicated state.
+//!
+//! Every server applies every entry, so each one reports the metrics of the whole cluster, with or
+//! without a leader. Only a group's leader exports the group's spans, so that each appears once.
+
+mod queue_labels;
+pub(crate) mod spans;
+mod task_counts;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
+
+use parking_lot::Mutex;
+use quorate_ledger::{Ledger, Views};
+use quorate_types::metrics::Page;
+use quorate_types::span::Tracer;
+use quorate_types::{EventKind, GroupId, TaskState, Time};
+
+use queue_labels::QueueLabels;
+use task_counts::TaskCounts;
+
+#[derive(Default)]
+struct State {
+    leads: BTreeSet<GroupId>,
+    counts: TaskCounts,
+}
+
+/// The state that the event loop updates and scrapes read.
+pub(crate) struct Telemetry {
+    /// The wall time at which the node started. Older entries are replayed, and not counted again.
+    started: Time,
+    state: Mutex<State>,
+    /// Locked only by scrapes, so that scanning the queues never delays the event loop.
+    queues: Mutex<QueueLabels>,
+    tracer: OnceLock<Arc<dyn Tracer>>,
+}
+
+impl Telemetry {
+    pub(crate) fn new(started: Time) -> Self {
+        Self { started, state: Mutex::default(), queues: Mutex::default(), tracer: OnceLock::new() }
+    }
+
+    pub(crate) fn set_tracer(&self, tracer: Arc<dyn Tracer>) {
+        assert!(self.tracer.set(tracer).is_ok(), "the tracer is set only once");
+    }
+
+    pub(crate) fn tracer(&self) -> Option<&Arc<dyn Tracer>> {
+        self.tracer.get()
+    }
+
+    pub(crate) fn on_leadership(&self, group: GroupId, leads: bool) {
+        let mut state = self.state.lock();
+        if leads {
+            state.leads.insert(group);
+        } else {
+            state.leads.remove(&group);
+        }
+    }
+
+    pub(crate) fn on_applied(&self, group: GroupId, events: &[EventKind], ledger: &Ledger) {
+        if events.is_empty() || ledger.time() < self.started {
+            return;
+        }
+        let mut state = self.state.lock();
+        let leads = state.leads.contains(&group);
+        for event in events {
+            let EventKind::Task { task, token, .. } = event else { continue };
+            let timing = token.and_then(|token| ledger.attempt_timing(*task, token));
+            state.counts.record(event, timing, ledger.time());
+            if let Some(tracer) = self.tracer().filter(|_tracer| leads) {
+                spans::export_task_event(&**tracer, event, timing, ledger);
+            }
+        }
+    }
+
+    pub(crate) fn write(&self, page: &mut Page, views: &Views, now: Time) {
+        let shards: Vec<&Ledger> = views.shards().map(Arc::as_ref).collect();
+        self.queues.lock().write(page, shards.iter().flat_map(|shard| shard.backlogs(now)), now);
+        write_tasks(page, &shards);
+        let counts = self.state.lock().counts.clone();
+        counts.write(page);
+        write_members(page, views.system());
+    }
+}
+
+fn write_tasks(page: &mut Page, shards: &[&Ledger]) {
+    let mut tasks = TaskState::ALL.map(|state| (state, state.to_string(), 0_u64));
+    for shard in shards {
+        for counts in shard.namespaces().map(|namespace| shard.counts(namespace)) {
+            for (state, _label, sum) in &mut tasks {
+                *sum += counts.get(&*state).copied().unwrap_or(0);
+            }
+        }
+    }
+    let samples = tasks.iter().map(|(_state, label, sum)| ([("state", label.as_str())], *sum));
+    page.gauges("quorate_tasks", "Tasks whose records are retained, by state.", samples);
+}
+
+fn write_members(page: &mut Page, system: &Ledger) {
+    let [up, standby, down] = system.agents_by_status();
+    let samples = [("up", up), ("standby", standby), ("down", down)];
+    let samples = samples.map(|(status, count)| ([("status", status)], count));
+    page.gauges("quorate_agents", "Registered agents, by replicated status.", samples);
+    let nodes = |is_up: bool| {
+        let members = system.nodes().filter(|node| !system.member_list().is_former(node.id));
+        members.filter(|node| node.down.is_none() == is_up).count()
+    };
+    let samples = [([("status", "up")], nodes(true)), ([("status", "down")], nodes(false))];
+    page.gauges("quorate_nodes", "Registered nodes, by replicated status.", samples);
+}

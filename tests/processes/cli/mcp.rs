@@ -1,0 +1,43 @@
+//! The framing of `quorate mcp`. `tests/mcp` runs the tools with the official client library.
+
+use serde_json::{Value, json};
+
+use super::shared::Shell;
+
+fn tool_call(id: &str, name: &str, arguments: &Value) -> String {
+    let params = json!({ "name": name, "arguments": arguments });
+    json!({ "jsonrpc": "2.0", "id": id, "method": "tools/call", "params": params }).to_string()
+}
+
+#[test]
+fn stdio_answers_every_request_that_is_not_cancelled() {
+    let shell = Shell::open("mcp");
+    let task = shell.run("quorate task submit -c none -o json").is(0).json()["id"].clone();
+    let lines = [
+        tool_call("cancelled", "watch_task", &json!({ "id": task, "timeout_ms": 300_000 })),
+        "not json".to_owned(),
+        String::new(),
+        "x".repeat(5 << 20),
+        r#"{"jsonrpc": "2.0", "id": "methodless"}"#.to_owned(),
+        r#"{"jsonrpc": "2.0", "method": "notifications/initialized"}"#.to_owned(),
+        r#"{"jsonrpc": "2.0", "method": "notifications/cancelled", "params": {"requestId": "cancelled"}}"#
+            .to_owned(),
+        tool_call("list", "list_tasks", &json!({})),
+    ];
+    shell.write("messages", &lines.join("\n"));
+    let ran = shell.run("quorate mcp < messages").is(0);
+    let parse = |line: &str| serde_json::from_str::<Value>(line).expect("only JSON is printed");
+    let responses: Vec<Value> = ran.out.lines().map(parse).collect();
+    let summary: Vec<_> =
+        responses.iter().map(|it| json!([it["id"], it["error"]["code"]])).collect();
+    assert_eq!(
+        json!(summary),
+        json!([[null, -32700], [null, -32700], ["methodless", -32600], ["list", null]])
+    );
+    let listed = &responses[3]["result"]["structuredContent"]["tasks"];
+    assert_eq!(listed[0]["id"], task, "the CLI's namespace is the tools' default");
+
+    shell.write("ping", r#"{"jsonrpc": "2.0", "id": 1, "method": "ping"}"#);
+    let refused = shell.run("quorate mcp --token wrong < ping").is(0).json();
+    assert_eq!(refused["error"]["message"], "invalid bearer token");
+}

@@ -1,0 +1,205 @@
+//! The spans that the nodes of a cluster export to an OTLP receiver.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Empty};
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use opentelemetry_proto::tonic::common::v1::any_value;
+use parking_lot::Mutex;
+use prost::Message as _;
+use quorate_client::CallRequest;
+use quorate_types::http::{Exchange, Registration, TraceParent, traceparent};
+use quorate_types::span::SpanId;
+use quorate_types::{Payload, TraceId};
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::guests;
+use crate::harness::{self, Program, TIMEOUT, agent, client, create_cluster, until, until_async};
+
+/// The span of the application that sends the requests.
+const CALLER: u64 = 0xb7ad_6b71_6920_3331;
+
+/// An agent that calls its own capability, without a body, if its input is not empty.
+const RELAYS: &str = "(if (local.get 10) (then
+      (call $call (i32.const 80) (i32.const 3) (i32.const 0) (i32.const 0) (i32.const 0)
+        (i32.const 0) (i32.const 60000) (i32.const 0) (i32.const 384))))
+    (call $inline (i32.const 64) (i32.const 6))";
+
+#[derive(Clone, Debug)]
+struct Span {
+    trace: TraceId,
+    id: u64,
+    parent: Option<u64>,
+    name: String,
+    node: String,
+    error: Option<String>,
+}
+
+/// An OTLP/HTTP receiver on loopback.
+#[derive(Clone, Default)]
+struct Receiver(Arc<Mutex<Vec<Span>>>);
+
+impl Receiver {
+    async fn serve(self, listener: TcpListener) {
+        while let Ok((stream, _peer)) = listener.accept().await {
+            let receiver = self.clone();
+            let service = service_fn(move |request| receiver.clone().export(request));
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service));
+        }
+    }
+
+    async fn export(
+        self,
+        request: hyper::Request<Incoming>,
+    ) -> hyper::Result<hyper::Response<Empty<Bytes>>> {
+        assert_eq!(request.uri().path(), "/v1/traces");
+        assert_eq!(request.headers()["content-type"], "application/x-protobuf");
+        let body = request.into_body().collect().await?.to_bytes();
+        for batch in ExportTraceServiceRequest::decode(body).expect("OTLP").resource_spans {
+            let attributes = batch.resource.expect("a resource").attributes;
+            let node = attributes.into_iter().find(|it| it.key == "service.instance.id");
+            let Some(any_value::Value::StringValue(node)) = node.and_then(|it| it.value?.value)
+            else {
+                panic!("the resource names no node")
+            };
+            for span in batch.scope_spans.into_iter().flat_map(|scope| scope.spans) {
+                assert!((1..=span.end_time_unix_nano).contains(&span.start_time_unix_nano));
+                let id = |bytes: Vec<u8>| <[u8; 8]>::try_from(bytes).ok().map(u64::from_be_bytes);
+                self.0.lock().push(Span {
+                    trace: TraceId(u128::from_be_bytes(
+                        span.trace_id.try_into().expect("16 bytes"),
+                    )),
+                    id: id(span.span_id).expect("8 bytes"),
+                    parent: id(span.parent_span_id),
+                    name: span.name,
+                    node: node.clone(),
+                    error: span.status.map(|status| status.message).filter(|it| !it.is_empty()),
+                });
+            }
+        }
+        Ok(hyper::Response::new(Empty::new()))
+    }
+
+    /// Waits for a trace's spans, and asserts that they form this tree below `root`. Each line of
+    /// `tree` is a span's name, indented by its depth, and siblings are in the order of their names.
+    #[track_caller]
+    fn expect(&self, trace: TraceId, root: Option<u64>, tree: &[&str]) -> Vec<Span> {
+        let mut spans = until(&format!("the spans of {tree:?}"), || {
+            let spans: Vec<_> =
+                self.0.lock().iter().filter(|it| it.trace == trace).cloned().collect();
+            (spans.len() >= tree.len()).then_some(spans)
+        });
+        let ids: BTreeSet<u64> = spans.iter().map(|span| span.id).collect();
+        assert_eq!((ids.len(), spans.len()), (tree.len(), tree.len()), "{spans:#?}");
+        spans.sort_by(|one, other| one.name.cmp(&other.name));
+        assert_eq!(outline(&spans, root), tree, "{spans:#?}");
+        spans
+    }
+}
+
+fn outline(spans: &[Span], parent: Option<u64>) -> Vec<String> {
+    let mut lines = Vec::new();
+    for span in spans.iter().filter(|span| span.parent == parent) {
+        lines.push(span.name.clone());
+        lines.extend(outline(spans, Some(span.id)).iter().map(|line| format!(" {line}")));
+    }
+    lines
+}
+
+fn named<'a>(spans: &'a [Span], name: &str) -> &'a Span {
+    spans.iter().find(|span| span.name == name).expect(name)
+}
+
+/// Node 1 takes the requests, node 2 has the external worker, and node 3 hosts the agent.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_calls_and_broadcasts_each_give_one_connected_trace() {
+    let (receiver, listener) = (Receiver::default(), TcpListener::bind("127.0.0.1:0").await);
+    let listener = listener.expect("a port");
+    let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
+    tokio::spawn(receiver.clone().serve(listener));
+
+    let dir = tempfile::tempdir().expect("a folder");
+    let plugin = dir.path().join("digger.wasm");
+    std::fs::write(&plugin, guests::agent(&["call"], RELAYS)).expect("writable");
+    let mut digger = agent("digger", plugin.to_str().expect("UTF-8"), 4);
+    digger.swarms.push("crew".to_owned());
+    let cluster = create_cluster(dir.path(), 3, vec![Vec::new(), Vec::new(), vec![digger]]);
+    let (urls, token, data) = (cluster.urls(), cluster.token(), dir.path().display().to_string());
+    let context = dir.path().join("context.json").display().to_string();
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+        ("OTEL_BSP_SCHEDULE_DELAY", "50"),
+        ("QUORATE_CONTEXT", &context),
+    ];
+    let arguments = ["dev", "--nodes", "3", "--data", &data, "-o", "json"];
+    let mut dev = Program::start(&arguments, dir.path().join("dev.log"), &variables);
+    dev.first_json();
+    let post = async |path: &str, header: String, body: Value| {
+        let request = harness::http().post(format!("{}{path}", urls[0])).bearer_auth(token);
+        let request = request.header("traceparent", header).header("quorate-deadline-ms", "50000");
+        let response = request.json(&body).send().await.expect("an answer");
+        assert!(response.status().is_success(), "{path}: {:?}", response.text().await);
+    };
+    let from_caller = |trace| traceparent(TraceId(trace), CALLER);
+
+    post("/v1/tasks", from_caller(1), json!({ "capabilities": ["dig"] })).await;
+    let tree = ["POST /v1/tasks", " task submit", "  task attempt", "   agent run", "  task wait"];
+    let spans = receiver.expect(TraceId(1), Some(CALLER), &tree);
+    assert_eq!(named(&spans, "task submit").node, "n1");
+    assert_eq!(named(&spans, "agent run").node, "n3");
+    assert!(spans.iter().all(|span| span.error.is_none()), "{spans:#?}");
+
+    post("/v1/call/dig", from_caller(2).replace("-01", "-00"), json!({})).await;
+    post("/v1/call/dig", from_caller(3), json!({})).await;
+    let tree = ["POST /v1/call/{capability}", " call", "  agent run", "   call", "    agent run"];
+    receiver.expect(TraceId(3), Some(CALLER), &tree);
+    assert!(receiver.0.lock().iter().all(|span| span.trace != TraceId(2)), "it was not sampled");
+
+    post("/v1/swarms/crew/broadcast?replies=true", from_caller(4), json!({})).await;
+    let route = "POST /v1/swarms/{name}/broadcast";
+    let tree = [route, " broadcast", "  agent run", "   call", "    agent run"];
+    receiver.expect(TraceId(4), Some(CALLER), &tree);
+
+    // An external worker can continue each attempt of a task.
+    let second = client([urls[1].clone()], token);
+    let registration = Registration { calls: true, ..Registration::new("outside", ["lift"], 1) };
+    let worker = second.register_worker(&registration).await.expect("registered");
+    let poll = Exchange::new(worker.incarnation, 1, 1_000);
+    let work = async || second.exchange(worker.id, &poll).await.expect("work");
+    let span_of = |header: Option<String>| TraceParent::parse(&header?)?.parent();
+    post("/v1/tasks", from_caller(5), json!({ "capabilities": ["lift"] })).await;
+    let failed = until_async("a lease", async || work().await.leases.pop()).await;
+    second.fail(failed.lease.task, failed.lease.token, "too heavy", true).await.expect("reported");
+    let done = until_async("a second lease", async || work().await.leases.pop()).await;
+    second.complete(done.lease.task, done.lease.token, Payload::default()).await.expect("reported");
+    let tree =
+        ["POST /v1/tasks", " task submit", "  task attempt", "  task attempt", "  task wait"];
+    let spans = receiver.expect(TraceId(5), Some(CALLER), &tree);
+    for (grant, error) in [(failed, Some("too heavy")), (done, None)] {
+        let parent = span_of(grant.traceparent());
+        let attempt = spans.iter().find(|span| Some(SpanId(span.id)) == parent).expect("exported");
+        assert_eq!((attempt.name.as_str(), attempt.error.as_deref()), ("task attempt", error));
+    }
+
+    // The Rust client names a trace but records no span, so the request's span is the root.
+    let first = client([urls[0].clone()], token);
+    let call = CallRequest { deadline: TIMEOUT, ..CallRequest::new("lift", "x") };
+    let (reply, header) = tokio::join!(first.call(&call), async {
+        let call = until_async("a call", async || work().await.calls.pop()).await;
+        second.reply(call.id, Ok(Payload::default())).await.expect("accepted");
+        call.traceparent
+    });
+    let trace = reply.expect("a reply").trace;
+    let spans = receiver.expect(trace, None, &["POST /v1/call/{capability}", " call"]);
+    assert_eq!(span_of(header), Some(SpanId(named(&spans, "call").id)));
+
+    let traces: BTreeSet<TraceId> = receiver.0.lock().iter().map(|span| span.trace).collect();
+    assert_eq!(traces.len(), 5, "polls, reports and probes start no trace");
+}
