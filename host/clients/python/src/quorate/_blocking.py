@@ -1,0 +1,132 @@
+"""The blocking client, which runs the asyncio client on a background thread."""
+
+import asyncio
+import functools
+import os
+import threading
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterator, Sequence
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, contextmanager
+from typing import Concatenate, ParamSpec, Self, TypeVar
+
+from ._client import AsyncClient
+from ._lease import Lease, Lock
+from ._values import Change
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+_starting = threading.Lock()
+# By process id, because the loop's thread does not survive a fork.
+_loops: dict[int, asyncio.AbstractEventLoop] = {}
+
+
+def _loop() -> asyncio.AbstractEventLoop:
+    with _starting:
+        if os.getpid() not in _loops:
+            loop = _loops[os.getpid()] = asyncio.new_event_loop()
+            threading.Thread(target=loop.run_forever, name="quorate", daemon=True).start()
+        return _loops[os.getpid()]
+
+
+def _run(awaitable: Awaitable[T]) -> T:
+    async def run() -> T:
+        return await awaitable
+
+    future = asyncio.run_coroutine_threadsafe(run(), _loop())
+    try:
+        return future.result()
+    finally:
+        future.cancel()  # after a KeyboardInterrupt
+
+
+def _close(client: AsyncClient) -> None:
+    """Closes a client that was dropped, or is still open when the interpreter exits."""
+    if loop := _loops.get(os.getpid()):
+        closed = asyncio.run_coroutine_threadsafe(client.close(), loop)
+        # The garbage collector may run on the loop's own thread, which cannot wait for itself.
+        if threading.current_thread() is threading.main_thread():
+            closed.result()
+
+
+def _blocking(
+    method: Callable[Concatenate[AsyncClient, P], Awaitable[T]],
+) -> Callable[Concatenate["Client", P], T]:
+    @functools.wraps(method)
+    def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _run(method(self._client, *args, **kwargs))
+
+    return wrapper
+
+
+class Client:
+    """The blocking form of `AsyncClient`, with the same methods. Threads may share one."""
+
+    def __init__(
+        self,
+        url: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ca_cert: str | os.PathLike[str] | None = None,
+        namespace: str | None = None,
+        timeout: float = 30,
+    ) -> None:
+        """Omitted settings come from the CLI's variables, and then from its context file."""
+        self._client = AsyncClient(
+            url, token=token, ca_cert=ca_cert, namespace=namespace, timeout=timeout
+        )
+        weakref.finalize(self, _close, self._client)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.close()
+
+    close = _blocking(AsyncClient.close)
+    request = _blocking(AsyncClient.request)
+    submit = _blocking(AsyncClient.submit)
+    task = _blocking(AsyncClient.task)
+    wait = _blocking(AsyncClient.wait)
+    result = _blocking(AsyncClient.result)
+    cancel = _blocking(AsyncClient.cancel)
+    call = _blocking(AsyncClient.call)
+    broadcast = _blocking(AsyncClient.broadcast)
+    put_blob = _blocking(AsyncClient.put_blob)
+    get_blob = _blocking(AsyncClient.get_blob)
+    get = _blocking(AsyncClient.get)
+    put = _blocking(AsyncClient.put)
+    delete = _blocking(AsyncClient.delete)
+    keys = _blocking(AsyncClient.keys)
+    txn = _blocking(AsyncClient.txn)
+
+    def watch(
+        self, key: str, *, prefix: bool = False, after: str | None = None
+    ) -> Generator[Change, None, None]:
+        """Returns the changes to a key or prefix from now on, or `after` a revision."""
+        return self._iterate(_run(self._client.watch(key, prefix=prefix, after=after)))
+
+    def lease(self, partition_key: str, *, ttl: float = 10) -> AbstractContextManager[Lease]:
+        """Keeps a lease alive during a `with` block, and then revokes it."""
+        return self._hold(self._client.lease(partition_key, ttl=ttl))
+
+    def lock(
+        self, name: str, *, ttl: float = 10, timeout: float | None = None
+    ) -> AbstractContextManager[Lock]:
+        """Holds a lock during a `with` block. Waits for it for at most `timeout`."""
+        return self._hold(self._client.lock(name, ttl=ttl, timeout=timeout))
+
+    # These two are methods so that a watch or a lock keeps its client from being closed.
+
+    def _iterate(self, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+        # The event loop closes `items` when it is dropped.
+        while (item := _run(anext(items, None))) is not None:
+            yield item
+
+    @contextmanager
+    def _hold(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:
+        value = _run(manager.__aenter__())
+        try:
+            yield value
+        finally:
+            _run(manager.__aexit__(None, None, None))

@@ -1,0 +1,70 @@
+"""The library's exceptions."""
+
+import json
+from typing import Any
+
+
+class QuorateError(Exception):
+    """A failed request. `kind` is the API's problem kind, such as `invalid` or `forbidden`."""
+
+    def __init__(
+        self, detail: str, kind: str = "", status: int | None = None, trace: str | None = None
+    ) -> None:
+        super().__init__(detail)
+        self.kind = kind
+        self.status = status
+        self.trace = trace
+        self.retry_after = 0.0
+
+    @property
+    def transient(self) -> bool:
+        """Whether the same request may succeed later or at another node."""
+        return self.kind in ("unavailable", "timeout", "busy")
+
+
+class NotFoundError(QuorateError):
+    """The resource does not exist."""
+
+
+class ConflictError(QuorateError):
+    """A condition is false, a lease has ended or an idempotency key was reused."""
+
+
+class UnavailableError(QuorateError):
+    """No node could serve the request. A write may or may not have been applied."""
+
+
+class TimedOutError(QuorateError, TimeoutError):
+    """The time limit passed. A write may or may not have been applied."""
+
+
+class TaskFailedError(QuorateError):
+    """The awaited task ended without a result. `kind` is `dead-letter` or `cancelled`."""
+
+
+class PermanentError(Exception):
+    """Raise this in a handler to fail the task or call without another attempt."""
+
+
+_CLASSES = {
+    "not-found": NotFoundError,
+    "conflict": ConflictError,
+    "unavailable": UnavailableError,
+    "timeout": TimedOutError,
+}
+
+
+def from_response(status: int, body: bytes) -> QuorateError:
+    try:
+        return from_problem(json.loads(body))
+    except (ValueError, KeyError, TypeError):  # for example, a proxy's error page
+        kind = "unavailable" if status in (502, 503, 504) else "unexpected"
+        return _CLASSES.get(kind, QuorateError)(f"HTTP {status}: {body[:200]!r}", kind, status)
+
+
+def from_problem(problem: dict[str, Any]) -> QuorateError:
+    kind = problem["type"].rpartition(":")[2]
+    detail = "; ".join(filter(None, [problem["detail"], problem.get("next")]))
+    error = _CLASSES.get(kind, QuorateError)(detail, kind, problem["status"], problem.get("trace"))
+    error.retry_after = problem.get("retry_after_ms", 0) / 1000
+    return error

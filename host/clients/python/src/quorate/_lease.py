@@ -1,0 +1,93 @@
+"""Leases that keep themselves alive, and the locks that they hold."""
+
+import asyncio
+import math
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+
+from ._errors import ConflictError, QuorateError, TimedOutError
+from ._transport import Transport, segment
+from ._values import milliseconds
+
+# A waiter queues again after this many seconds, which bounds its wait at a silent node.
+_LOCK_WAIT = 60.0
+
+
+class Lease:
+    """A lease. Keys that are attached to it are deleted when it ends."""
+
+    def __init__(self, id: str, expires: float) -> None:
+        self.id = id
+        self._expires = expires
+
+    @property
+    def lost(self) -> bool:
+        """Whether the lease has ended, or no keepalive has succeeded for its TTL."""
+        return time.monotonic() >= self._expires
+
+
+class Lock:
+    """A held lock. Pass the fencing `token` to the resource that the lock protects."""
+
+    def __init__(self, lease: Lease, token: int) -> None:
+        self.lease = lease
+        self.token = token
+
+    @property
+    def lost(self) -> bool:
+        """Whether another client may hold the lock now."""
+        return self.lease.lost
+
+
+@asynccontextmanager
+async def lease(http: Transport, key: str, ttl: float) -> AsyncIterator[Lease]:
+    body = {"segment": key.partition("/")[0], "ttl_ms": milliseconds(ttl)}
+    sent, query = time.monotonic(), {"namespace": http.namespace}
+    granted = await http.json("POST", "/v1/leases", body, query=query, once=True)
+    held = Lease(granted["lease"], sent + ttl)
+    keeper = asyncio.create_task(_keep_alive(http, held, ttl))
+    try:
+        yield held
+    finally:
+        keeper.cancel()
+        held._expires = -math.inf
+        with suppress(QuorateError):  # the lease then expires by itself
+            path = f"/v1/leases/{held.id}"
+            await http.send("DELETE", path, query=query, timeout=min(ttl, http.timeout))
+
+
+async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
+    while True:
+        await asyncio.sleep(max(held._expires - time.monotonic() - ttl * 2 / 3, 0.05))
+        sent = time.monotonic()
+        try:
+            await http.send("POST", f"/v1/leases/{held.id}/keep", timeout=ttl / 3)
+            held._expires = sent + ttl
+        except QuorateError as error:
+            if not error.transient:
+                held._expires = -math.inf
+                return
+
+
+@asynccontextmanager
+async def lock(
+    http: Transport, name: str, ttl: float, timeout: float | None
+) -> AsyncIterator[Lock]:
+    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+    path, query = f"/v1/locks/{segment(name)}", {"namespace": http.namespace}
+    async with lease(http, name, ttl) as held:
+        while True:
+            wait = min(max(deadline - time.monotonic(), 0), _LOCK_WAIT)
+            body = {"lease": held.id, "wait_ms": milliseconds(wait)}
+            try:
+                status = await http.json("POST", path, body, query=query, wait=wait)
+                break
+            except (TimedOutError, ConflictError) as error:
+                if time.monotonic() >= deadline - 0.001:
+                    raise TimedOutError(str(error), "timeout", error.status) from None
+                if isinstance(error, ConflictError):
+                    raise
+        if "holds" not in status:
+            raise ConflictError(f"the lease ended while it waited for lock {name!r}", "conflict")
+        yield Lock(held, status["holds"]["token"])

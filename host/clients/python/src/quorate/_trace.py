@@ -1,0 +1,58 @@
+"""W3C trace context. Uses OpenTelemetry if the application has installed it."""
+
+import hashlib
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+
+try:
+    from opentelemetry import trace
+    from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
+
+    _HAS_OPENTELEMETRY = True
+except ImportError:
+    _HAS_OPENTELEMETRY = False
+
+_current: ContextVar[str | None] = ContextVar("quorate_traceparent", default=None)
+
+
+def current() -> str | None:
+    """The `traceparent` header for a request that is sent now."""
+    carrier: dict[str, str] = {}
+    if _HAS_OPENTELEMETRY:
+        TraceContextTextMapPropagator().inject(carrier)
+    return carrier.get("traceparent") or _current.get()
+
+
+def of_task(trace_id: str, task: str, token: int) -> str | None:
+    """The context of an attempt's span, whose id the node derives in the same way."""
+    span_id = hashlib.sha256(f"{task}/{token}".encode()).hexdigest()[:16]
+    return f"00-{trace_id}-{span_id}-01" if trace_id.strip("0") else None
+
+
+def of_unrecorded_call(trace_id: str) -> str | None:
+    """Keeps the trace id. Nodes read a parent id that repeats its start as "no parent"."""
+    return f"00-{trace_id}-{trace_id[:16]}-00" if trace_id.strip("0") else None
+
+
+@contextmanager
+def use_traceparent(traceparent: str | None) -> Iterator[None]:
+    """Makes the requests in the block part of a trace, unless an OpenTelemetry span is active."""
+    token = _current.set(traceparent)
+    try:
+        yield
+    finally:
+        _current.reset(token)
+
+
+@contextmanager
+def handler_span(name: str, traceparent: str | None, is_task: bool) -> Iterator[None]:
+    with use_traceparent(traceparent):
+        if not _HAS_OPENTELEMETRY:
+            yield
+            return
+        parent = TraceContextTextMapPropagator().extract({"traceparent": traceparent or ""})
+        kind = trace.SpanKind.CONSUMER if is_task else trace.SpanKind.SERVER
+        tracer = trace.get_tracer("quorate")
+        with tracer.start_as_current_span(name, parent, kind):
+            yield

@@ -1,0 +1,40 @@
+/** A failed request. `kind` is the API's problem kind, such as `invalid` or `forbidden`. */
+export class QuorateError extends Error {
+  /** @internal */
+  retryAfterMs = 0;
+
+  constructor(
+    message: string,
+    readonly kind: string,
+    readonly status?: number,
+    readonly trace?: string,
+  ) {
+    super(message);
+    this.name = new.target.name;
+  }
+
+  /** Whether the same request may succeed later or at another node. */
+  get transient(): boolean {
+    return ["unavailable", "timeout", "busy"].includes(this.kind);
+  }
+}
+
+/** The resource does not exist. */
+export class NotFoundError extends QuorateError {}
+
+/** A condition is false, a lease has ended or an idempotency key was reused. */
+export class ConflictError extends QuorateError {}
+
+/** No node could serve the request. A write may or may not have been applied. */
+export class UnavailableError extends QuorateError {}
+
+/** The time limit passed. A write may or may not have been applied. */
+export class TimedOutError extends QuorateError {}
+
+/** The awaited task ended without a result. `kind` is `dead-letter` or `cancelled`. */
+export class TaskFailedError extends QuorateError {}
+
+/** Throw this in a handler to fail the task or call without another attempt. */
+export class PermanentError extends Error {
+  override name = "PermanentError";
+}

@@ -1,0 +1,11 @@
+/** Client and worker library for Quorate. Start with {@link Worker} or {@link Client}. */
+
+export { Client } from "./client.js";
+export type * from "./options.js";
+export * from "./errors.js";
+export { Job, type Handler } from "./job.js";
+export { Lease, Lock } from "./lease.js";
+export { withTraceparent } from "./trace.js";
+export { Entry, Payload } from "./values.js";
+export type { Broadcast, Change, Listing, Reply, Task, TaskState } from "./values.js";
+export { Worker } from "./worker.js";

@@ -1,0 +1,116 @@
+/** Leases that keep themselves alive, and the locks that they hold. */
+
+import { ConflictError, TimedOutError } from "./errors.js";
+import type { LockOptions } from "./options.js";
+import { isTransient } from "./problems.js";
+import { segment, sleep, type Transport } from "./transport.js";
+
+// A waiter queues again after this time, which bounds its wait at a silent node.
+const LOCK_WAIT_MS = 60_000;
+
+/** A lease. Keys that are attached to it are deleted when it ends. */
+export class Lease {
+  readonly #ended = new AbortController();
+
+  private constructor(
+    readonly id: string,
+    private readonly http: Transport,
+    private readonly ttlMs: number,
+    private expires: number,
+  ) {}
+
+  /** @internal */
+  static async grant(http: Transport, key: string, ttlMs = 10_000): Promise<Lease> {
+    const sent = performance.now();
+    const granted = await http.json<{ lease: string }>(
+      { method: "POST", path: "/v1/leases", query: http.scope(), once: true },
+      { segment: key.split("/")[0], ttl_ms: ttlMs },
+    );
+    const lease = new Lease(granted.lease, http, ttlMs, sent + ttlMs);
+    lease.#keepAlive().catch((error: unknown) => lease.#ended.abort(error));
+    return lease;
+  }
+
+  /** Aborts when the lease has ended, or no keepalive has succeeded for its TTL. */
+  get signal(): AbortSignal {
+    return this.#ended.signal;
+  }
+
+  /** Like `signal.aborted`, and also true right after a pause of the process. */
+  get lost(): boolean {
+    return this.signal.aborted || performance.now() >= this.expires;
+  }
+
+  /** Revokes the lease. If the cluster is unreachable, the lease expires by itself. */
+  async release(): Promise<void> {
+    this.#ended.abort(new ConflictError(`lease ${this.id} was released`, "conflict"));
+    const [path, timeoutMs] = [`/v1/leases/${this.id}`, Math.min(this.ttlMs, this.http.timeoutMs)];
+    const query = this.http.scope();
+    await this.http.send({ method: "DELETE", path, query, timeoutMs }).catch(() => undefined);
+  }
+
+  async #keepAlive(): Promise<never> {
+    const [signal, path] = [this.#ended.signal, `/v1/leases/${this.id}/keep`];
+    for (;;) {
+      await sleep(Math.max(this.expires - performance.now() - (this.ttlMs * 2) / 3, 20), signal);
+      const sent = performance.now();
+      try {
+        const timeoutMs = Math.min(this.ttlMs / 3, this.lost ? Infinity : this.expires - sent);
+        await this.http.send({ method: "POST", path, timeoutMs, signal });
+        this.expires = sent + this.ttlMs;
+      } catch (error) {
+        if (!isTransient(error) || this.lost) throw error;
+      }
+    }
+  }
+}
+
+/** A held lock. Pass the fencing `token` to the resource that the lock protects. */
+export class Lock {
+  private constructor(
+    readonly lease: Lease,
+    readonly token: number,
+  ) {}
+
+  /** @internal */
+  static async acquire(http: Transport, name: string, options: LockOptions): Promise<Lock> {
+    const deadline = performance.now() + (options.timeoutMs ?? Infinity);
+    const [path, query] = [`/v1/locks/${segment(name)}`, http.scope()];
+    const lease = await Lease.grant(http, name, options.ttlMs);
+    try {
+      for (;;) {
+        const waitMs = Math.ceil(Math.min(Math.max(deadline - performance.now(), 0), LOCK_WAIT_MS));
+        try {
+          const status = await http.json<{ holds?: { token: number } }>(
+            { method: "POST", path, query, waitMs, signal: options.signal },
+            { lease: lease.id, wait_ms: waitMs },
+          );
+          if (status.holds && !lease.lost) return new Lock(lease, status.holds.token);
+          throw new ConflictError(`the lease ended while it waited for lock "${name}"`, "conflict");
+        } catch (error) {
+          const isHeld = error instanceof ConflictError && waitMs === 0;
+          if (!(isHeld || error instanceof TimedOutError)) throw error;
+          if (performance.now() < deadline) continue;
+          throw new TimedOutError(error.message, "timeout", error.status);
+        }
+      }
+    } catch (error) {
+      await lease.release();
+      throw error;
+    }
+  }
+
+  /** Aborts when another client may hold the lock. */
+  get signal(): AbortSignal {
+    return this.lease.signal;
+  }
+
+  /** Whether another client may hold the lock now. */
+  get lost(): boolean {
+    return this.lease.lost;
+  }
+
+  release(): Promise<void> {
+    return this.lease.release();
+  }
+}

@@ -1,0 +1,94 @@
+/** The options of the client and the worker. */
+
+/** Omitted settings come from the CLI's variables, and then from its context file. */
+export interface ClientOptions {
+  /** Node URLs, as a list or separated by commas. */
+  url?: string | readonly string[];
+  token?: string;
+  /** The path of a PEM file with the only certificates to trust, such as a node's `ca.pem`. */
+  caCert?: string;
+  namespace?: string;
+  /** The time for one request, including failovers. The default is 30 seconds. */
+  timeoutMs?: number;
+}
+
+export interface WorkerOptions extends ClientOptions {
+  /** The agent's name. Each process needs its own, which the default is. */
+  name?: string;
+  /** The worker runs up to this many tasks, and as many calls. The default is 1. */
+  concurrency?: number;
+  /** The queues to take tasks from. The default is all. */
+  queues?: readonly string[];
+  swarms?: readonly string[];
+  /** Whether the worker answers calls. The default is true. */
+  calls?: boolean;
+  /** Makes the worker a standby for the agent of this name. */
+  standbyFor?: string;
+  /** The time that running jobs get to finish at shutdown. The default is 25 seconds. */
+  drainTimeoutMs?: number;
+  /** Receives warnings. The default is `console`. */
+  logger?: { warn(message: string): void };
+}
+
+export interface SubmitOptions {
+  /** The idempotency key. */
+  key?: string;
+  queue?: string;
+  priority?: number;
+  labels?: Record<string, string>;
+  delayMs?: number;
+  notBefore?: Date;
+  deadline?: Date;
+  attempts?: number;
+  backoffMs?: number;
+  backoffMaxMs?: number;
+  queueTimeoutMs?: number;
+  startTimeoutMs?: number;
+  runTimeoutMs?: number;
+  heartbeatTimeoutMs?: number;
+  /** Any other task fields of the API. */
+  fields?: Record<string, unknown>;
+}
+
+export interface WaitOptions {
+  timeoutMs?: number;
+  signal?: AbortSignal;
+}
+
+export interface CallOptions extends WaitOptions {
+  /** Allows a repeat even if the call may already have run. */
+  idempotent?: boolean;
+  /** Sends calls with the same key to the same agent, if the policy supports it. */
+  key?: string;
+}
+
+export interface BroadcastOptions extends WaitOptions {
+  capability?: string;
+  /** Gathers the members' replies until the timeout. */
+  replies?: boolean;
+  /** Gathers only this many successful replies. */
+  first?: number;
+}
+
+export interface DeleteOptions {
+  ifVersion?: number;
+  ifModified?: string;
+}
+
+export interface PutOptions extends DeleteOptions {
+  ifAbsent?: boolean;
+  lease?: { readonly id: string };
+}
+
+export interface WatchOptions {
+  prefix?: boolean;
+  /** The revision to start after. The default is now. */
+  after?: string;
+  /** Ends the iteration. */
+  signal?: AbortSignal;
+}
+
+export interface LockOptions extends WaitOptions {
+  /** The lock is released this long after the last keepalive. The default is 10 seconds. */
+  ttlMs?: number;
+}

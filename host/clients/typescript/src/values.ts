@@ -1,0 +1,108 @@
+/** The values that requests take and return. */
+
+/** An input, a result or a value. */
+export class Payload {
+  constructor(readonly data: Uint8Array) {}
+
+  /** The content, decoded as UTF-8. Throws if it is not valid. */
+  get text(): string {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(this.data);
+  }
+
+  /** The content, parsed as JSON. */
+  json<T = unknown>(): T {
+    return JSON.parse(this.text) as T;
+  }
+}
+
+export type Inline = { text: string } | { base64: string };
+export type Stored = Inline | { blob: string; size: number };
+
+/** Returns the bytes and the media type of bytes, text, `undefined` or any JSON value. */
+export function encode(value: unknown): { data: Uint8Array; contentType: string } {
+  const binary = (data: Uint8Array) => ({ data, contentType: "application/octet-stream" });
+  if (value === undefined) return binary(new Uint8Array());
+  if (value instanceof Payload) return binary(value.data);
+  if (value instanceof ArrayBuffer) return binary(new Uint8Array(value));
+  if (ArrayBuffer.isView(value)) {
+    return binary(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
+  }
+  if (typeof value === "string") {
+    return { data: Buffer.from(value), contentType: "text/plain; charset=utf-8" };
+  }
+  return { data: Buffer.from(JSON.stringify(value)), contentType: "application/json" };
+}
+
+export function toInline(data: Uint8Array): Inline {
+  return { base64: Buffer.from(data).toString("base64") };
+}
+
+export function fromInline(payload: Inline): Uint8Array {
+  return "text" in payload ? Buffer.from(payload.text) : Buffer.from(payload.base64, "base64");
+}
+
+export type TaskState =
+  "queued" | "leased" | "retrying" | "completed" | "dead-letter" | "cancelled";
+
+/** A task's record, as the API returns it. Times are microseconds since 1970. */
+export interface Task {
+  id: string;
+  state: TaskState;
+  attempts: number;
+  failures: number;
+  error?: string;
+  result?: Stored;
+  spec: Record<string, unknown>;
+  created: number;
+  finished?: number;
+}
+
+export interface KeyRecord {
+  key: string;
+  value: Inline;
+  version: number;
+  modified: string;
+}
+
+/** A key with its value. */
+export class Entry extends Payload {
+  readonly key: string;
+  readonly version: number;
+  /** The revision of the latest write. */
+  readonly modified: string;
+
+  constructor(record: KeyRecord) {
+    super(fromInline(record.value));
+    this.key = record.key;
+    this.version = record.version;
+    this.modified = record.modified;
+  }
+}
+
+/** The keys under a prefix. A watch that starts after `revision` misses no change. */
+export interface Listing {
+  entries: Entry[];
+  revision: string;
+}
+
+/** A change to a key. `entry` is missing if the key was deleted. */
+export interface Change {
+  key: string;
+  revision: string;
+  entry?: Entry;
+}
+
+/** One member's reply to a broadcast: a result or an error. */
+export interface Reply {
+  name: string;
+  result?: Payload;
+  error?: string;
+}
+
+/** The outcome of a broadcast. */
+export interface Broadcast {
+  delivered: number;
+  replies: Reply[];
+  missing: { name: string; reason: string }[];
+  unanswered: { name: string; reason: string }[];
+}
