@@ -4,9 +4,16 @@ import { createRequire } from "node:module";
 const require = createRequire(new URL("../target/linters/", import.meta.url));
 
 export default [
-  { ignores: ["**/target/"] },
+  { ignores: ["**/target/", "**/dist/"] },
   require("@eslint/js").configs.recommended,
   // The templates spell out every parameter of the WIT functions that they implement.
   { rules: { "no-unused-vars": ["error", { args: "none" }] } },
   { languageOptions: { globals: { TextDecoder: "readonly", TextEncoder: "readonly" } } },
+  ...require("typescript-eslint").configs.recommended.map((config) => ({
+    ...config,
+    files: ["host/clients/**/*.ts"],
+  })),
+  { files: ["host/api/ui/**"], languageOptions: { globals: require("globals").browser } },
+  { files: ["tests/browser/*.mjs"], languageOptions: { globals: require("globals").nodeBuiltin } },
+  { files: ["host/clients/**/*.js"], languageOptions: { globals: require("globals").nodeBuiltin } },
 ];

@@ -1,0 +1,82 @@
+// A `quorate dev` cluster in a temporary folder, and a client of its API.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { randomUUID } from "node:crypto";
+import { once } from "node:events";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+
+const BINARY =
+  process.env.QUORATE_BIN ?? fileURLToPath(new URL("../../target/debug/quorate", import.meta.url));
+
+/** The limit of every wait. Only a failing test reaches it. */
+export const WAIT_MS = 90_000;
+
+/** Calls `attempt` until it returns a value. */
+export async function until(what, attempt) {
+  for (const deadline = Date.now() + WAIT_MS; Date.now() < deadline; await sleep(100)) {
+    const value = await attempt();
+    if (value) return value;
+  }
+  assert.fail(`${what}: not within ${WAIT_MS} ms`);
+}
+
+export async function startCluster(nodes) {
+  const home = mkdtempSync(join(tmpdir(), "quorate-browser-"));
+  const env = { PATH: process.env.PATH, HOME: home, XDG_CONFIG_HOME: home, XDG_STATE_HOME: home };
+  const args = ["dev", "--nodes", `${nodes}`, "--data", join(home, "data"), "-o", "jsonl"];
+  const dev = spawn(BINARY, args, { env, stdio: ["ignore", "pipe", "inherit"] });
+  const exited = once(dev, "exit");
+  const [line] = await Promise.race([once(createInterface(dev.stdout), "line"), exited]);
+  assert.equal(typeof line, "string", "`quorate dev` exited before it was ready");
+  const { urls, token, dashboard } = JSON.parse(line);
+  const admin = { authorization: `Bearer ${token}`, "content-type": "application/json" };
+
+  /** Sends a request as the admin, and returns its JSON. Retries while the node is unavailable. */
+  async function request(method, path, body) {
+    const headers = {
+      ...admin,
+      "quorate-deadline-ms": `${WAIT_MS / 2}`,
+      ...(method !== "GET" && { "idempotency-key": randomUUID() }),
+    };
+    const options = { method, headers, body: body && JSON.stringify(body) };
+    const response = await until(`${method} ${path}`, async () => {
+      // The node may close an idle connection just as it is reused.
+      const response = await fetch(urls[0] + path, options).catch(() => null);
+      return response && ![429, 503, 504].includes(response.status) && response;
+    });
+    const text = await response.text();
+    assert.ok(response.ok, `${method} ${path}: ${text}`);
+    return text && JSON.parse(text);
+  }
+
+  const heartbeats = [];
+
+  /** Registers an external worker. `lease` waits for its next task, while it holds no other. */
+  async function worker(registration) {
+    const { id, incarnation } = await request("POST", "/v1/agents", { slots: 1, ...registration });
+    const heartbeat = { method: "POST", headers: admin, body: JSON.stringify({ incarnation }) };
+    const beat = () =>
+      fetch(`${urls[0]}/v1/agents/${id}/heartbeat`, heartbeat)
+        .then((it) => it.text())
+        .catch(() => {});
+    heartbeats.push(setInterval(beat, 1000));
+    const poll = { incarnation, wait_ms: 5000, holding: [] };
+    const next = async () => (await request("POST", `/v1/agents/${id}/leases`, poll)).leases[0];
+    return { id, lease: async () => (await until("a lease", next)).lease };
+  }
+
+  async function stop() {
+    heartbeats.forEach(clearInterval);
+    dev.kill("SIGTERM");
+    await exited;
+    rmSync(home, { recursive: true, force: true, maxRetries: 5 });
+  }
+
+  return { dashboard, request, worker, stop };
+}
