@@ -5,19 +5,24 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_cli::load::{Plan, Report, Run, stamped_body};
+use quorate_client::{Job, Worker};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::cluster::args::size;
 use crate::cluster::program;
-use crate::quorate::{Answers, BODY_BYTES, ECHO_SLOTS, Quorate, Requester, TaskWorker};
+use crate::quorate::{Answers, BODY_BYTES, NODES, Quorate, Requester, TaskWorker};
 use crate::{CLIENTS, Results, peak_mib, timed};
 
 const TASK_BATCH: usize = 64;
 /// The length of the closed-loop runs that warm up and then find the sustainable rate.
 const PEAK_SECONDS: [usize; 2] = [1, 3];
 const TICK: Duration = Duration::from_millis(1);
+/// Slow agents limit the rate of calls. The generator shares the nodes' cores, and could not send five
+/// times what hosted echo agents answer.
+const CALL_TIME: Duration = Duration::from_millis(50);
+const CALL_CONCURRENCY: u32 = 8;
 
 pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
     let files = getrlimit(Resource::Nofile);
@@ -39,7 +44,9 @@ pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
     print("tasks", (&peak, plan), (answers, goodput), &quorate, results);
     drop(quorate);
 
-    let quorate = Quorate::start(&program(), &["dev-echo"], ECHO_SLOTS).await;
+    let quorate = Quorate::start(&program(), &[], 0).await;
+    let serve = |node| slow_echo(&quorate, node).run_until(std::future::pending());
+    let _workers: JoinSet<_> = (0..NODES).map(serve).collect();
     for seconds in PEAK_SECONDS {
         let callers = quorate.callers(CLIENTS).await?;
         peak = Run::start(timed(seconds, 1)).requests(callers).await?;
@@ -49,6 +56,14 @@ pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
     let goodput = in_time as f64 / plan.duration.as_secs_f64();
     print("calls", (&peak, plan), (answers, goodput), &quorate, results);
     Ok(())
+}
+
+fn slow_echo(quorate: &Quorate, node: usize) -> Worker {
+    let echo = |job: Job| async move {
+        tokio::time::sleep(CALL_TIME).await;
+        Ok(job.data)
+    };
+    Worker::new(quorate.client(node)).concurrency(CALL_CONCURRENCY).task("echo", echo)
 }
 
 /// Sends requests on a fixed schedule. A request that finds no free connection is left out. Returns
