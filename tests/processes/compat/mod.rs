@@ -5,6 +5,7 @@ mod samples;
 #[path = "../../fixtures/values.rs"]
 mod values;
 
+mod batches;
 mod council;
 mod data;
 mod deployments;

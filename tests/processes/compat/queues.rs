@@ -1,4 +1,4 @@
-//! The data directories and the backup of a cluster at feature level 15: schedules, paused queues
+//! The data directories and the backup of a cluster at feature level 16: schedules, paused queues
 //! and delayed tasks, both in snapshots and in the log after them.
 
 use std::collections::BTreeSet;
@@ -44,7 +44,7 @@ async fn assert_queues(fixture: &Fixture, client: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_starts_from_level_15_data_directories() {
+async fn cluster_starts_from_level_16_data_directories() {
     let mut fixture = Fixture::unpack("v4/cluster.tar.gz", 3);
     let client = fixture.start().await;
     assert_stored_state(&fixture).await;
@@ -58,7 +58,7 @@ async fn cluster_starts_from_level_15_data_directories() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn level_15_backup_is_verified_and_restored() {
+async fn level_16_backup_is_verified_and_restored() {
     let mut fixture = Fixture::unpack("v4/cluster.tar.gz", 3);
     untar("v4/backup.tar.gz", &fixture.file(""));
     assert_eq!(fixture.run("storage verify DIR/cluster.backup")["sound"], true);

@@ -1,0 +1,19 @@
+//! The data directories of a one-shard cluster at feature level 16, whose log holds entries of
+//! several commands and predicted assignments.
+
+use super::fixture::Fixture;
+use crate::harness::TIMEOUT;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn batched_entries_replay_to_the_recorded_tasks() {
+    let mut fixture = Fixture::unpack("v4/batches.tar.gz", 3);
+    fixture.start().await;
+    let responses = fixture.responses();
+    let routes: Vec<_> = responses.keys().map(String::as_str).collect();
+    assert_eq!(routes.len(), 72, "the record and the history of 36 tasks");
+    fixture.assert_routes(&routes).await;
+    fixture.cluster.stop(TIMEOUT);
+    for node in 1..=3 {
+        fixture.run(&format!("storage verify DIR/node-{node}/data"));
+    }
+}
