@@ -174,6 +174,8 @@ struct Problems {
     no_answer: BTreeSet<String>,
     not_ready: Option<String>,
     foreign: Option<String>,
+    /// The last node that completed a handshake. A cluster exists, even if no reply follows.
+    connected: Option<String>,
 }
 
 impl Problems {
@@ -182,10 +184,13 @@ impl Problems {
         if details.is_empty() {
             details.extend(seeds.iter().map(|seed| format!("{seed}: timed out")));
         }
-        match (self.not_ready, self.foreign) {
-            (Some(reason), _) => JoinError::NotReady(reason),
-            (None, Some(reason)) => JoinError::Refused(reason),
-            (None, None) => JoinError::NoAnswer(details.join("; ")),
+        match (self.not_ready, self.foreign, self.connected) {
+            (Some(reason), _, _) => JoinError::NotReady(reason),
+            (None, Some(reason), _) => JoinError::Refused(reason),
+            (None, None, Some(target)) => {
+                JoinError::NotReady(format!("{target}: no reply in time; it may lack a quorum"))
+            }
+            (None, None, None) => JoinError::NoAnswer(details.join("; ")),
         }
     }
 
@@ -231,6 +236,9 @@ impl Applicant<'_> {
                 Some(_literal) => address.to_string(),
                 None => format!("{seed} ({address})"),
             };
+            if connection.is_ok() {
+                problems.connected = Some(target.clone());
+            }
             match self.ask(connection).await {
                 Ok(welcome) => return Ok(Some(welcome)),
                 Err(Failure::Refused(reason)) => return Err(JoinError::Refused(reason)),
@@ -464,6 +472,19 @@ mod tests {
     async fn outcome(credential: JoinCredential, timeout_ms: u64) -> Result<NodeId, JoinError> {
         let (own, timeout) = ("127.0.0.1:1".parse().unwrap(), Duration::from_millis(timeout_ms));
         join(&credential, &[2; 32], "new", &own, timeout).await.map(|welcome| welcome.node)
+    }
+
+    /// After `NoAnswer`, the node named by `--first` would create a second cluster.
+    #[tokio::test]
+    async fn member_that_holds_the_request_counts_as_a_cluster() {
+        let listen = "127.0.0.1:0".parse().unwrap();
+        let options = TransportOptions::new(MEMBER, NodeId(1), listen, Default::default());
+        let transport = Transport::start(options, NoInbox).unwrap();
+        let _unanswered = transport.join_requests();
+        let seeds = vec![transport.local_addr().into()];
+        let shared = JoinCredential::Shared { secret: Digest::of(b"secret"), seeds };
+        let result = outcome(shared, 4_000).await;
+        assert!(matches!(result, Err(JoinError::NotReady(_))), "{result:?}");
     }
 
     #[tokio::test]
