@@ -276,6 +276,17 @@ fn join_that_is_killed_after_each_file_uses_one_invitation() {
 }
 
 #[test]
+fn first_start_keeps_a_secret_that_is_already_in_the_directory() {
+    let machine = Machine::new();
+    let (secret, file) = (quorate_node::new_key(), machine.path("a/secret"));
+    fs::create_dir(machine.path("a")).expect("writable");
+    fs::write(&file, &secret).expect("writable");
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).expect("ours");
+    let _first = machine.start(&Flags::new("a"), &[], 1);
+    assert_eq!(machine.read("a/secret"), secret);
+}
+
+#[test]
 fn nodes_with_a_shared_secret_form_one_cluster() {
     let machine = Machine::new();
     let secret = |name: &str| {

@@ -189,8 +189,11 @@ impl NodeDirectory {
             ));
         }
         self.refuse_worker_role()?;
+        let stored = self.dir.join("secret");
         let secret = match self.shared_secret(draft)? {
             Some(secret) => secret,
+            // The operator may have put back the only copy, to restore a cluster.
+            None if stored.exists() => ClusterSecret::read(&stored)?,
             None => self.write_secret(ClusterSecret::generate())?,
         };
         let mut config = draft.clone();
