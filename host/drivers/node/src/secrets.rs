@@ -51,6 +51,9 @@ pub(crate) fn read_secret<T>(
 pub(crate) fn refuse_open_file(file: &Path) -> Result<(), StartError> {
     use std::os::unix::fs::PermissionsExt as _;
     let bad = |reason: String| StartError::File { file: file.to_owned(), reason };
+    if file.is_dir() {
+        return Err(bad("it is a directory, not a file".to_owned()));
+    }
     let mode =
         std::fs::metadata(file).map_err(|error| bad(error.to_string()))?.permissions().mode();
     if mode & 0o007 == 0 {
@@ -77,6 +80,13 @@ pub fn read_token(file: &Path) -> Result<String, StartError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn directory_is_not_reported_as_a_wrong_mode() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let message = read_token(dir.path()).expect_err("not a file").to_string();
+        assert!(message.contains("a directory, not a file"), "{message}");
+    }
 
     #[test]
     fn secrets_are_read_as_editors_save_them_and_never_echoed() {
