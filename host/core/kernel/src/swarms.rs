@@ -52,9 +52,17 @@ struct Parked {
     deadline: Time,
 }
 
+impl Parked {
+    fn bytes(&self) -> usize {
+        if let SwarmRequest::Send(envelope) = &self.request { envelope.body.len() } else { 0 }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Swarms {
     parked: BTreeMap<ApiRequestId, Parked>,
+    /// The bodies of the parked messages, which share a limit with those that were sent.
+    parked_bytes: usize,
     /// The time at which each parked request stops waiting.
     timers: Deadlines<ApiRequestId>,
     /// The requests for the next read barrier.
@@ -123,8 +131,7 @@ impl Swarms {
             return self.serve(cx, cluster, id, parked);
         }
         self.next_barrier.push(id);
-        self.timers.set(id, until);
-        self.parked.insert(id, parked);
+        self.park(id, parked, until);
     }
 
     fn admit(&self, cx: &Ctx<'_>, request: &SwarmRequest) -> Result<(), RequestError> {
@@ -132,7 +139,9 @@ impl Swarms {
             let reason = "this node was removed from the cluster; use another member";
             return Err(RequestError::Unavailable(reason.to_owned()));
         }
-        if self.parked.len() + self.outgoing.len() >= REQUESTS_MAX || self.outgoing.is_full() {
+        let lacks_memory =
+            matches!(request, SwarmRequest::Send(_)) && self.outgoing.is_full(self.parked_bytes);
+        if self.parked.len() + self.outgoing.len() >= REQUESTS_MAX || lacks_memory {
             let what = "the node's table of broadcasts and direct calls".to_owned();
             return Err(RequestError::Busy { what, retry_after_ms: 50 });
         }
@@ -151,8 +160,15 @@ impl Swarms {
         self.polls.on_cancelled(cx, id);
     }
 
+    fn park(&mut self, id: ApiRequestId, parked: Parked, until: Time) {
+        self.timers.set(id, until.min(parked.deadline));
+        self.parked_bytes += parked.bytes();
+        self.parked.insert(id, parked);
+    }
+
     fn unpark(&mut self, id: ApiRequestId) -> Option<Parked> {
         let parked = self.parked.remove(&id)?;
+        self.parked_bytes -= parked.bytes();
         self.timers.cancel(id);
         self.watching.remove(&id);
         Some(parked)
@@ -160,9 +176,8 @@ impl Swarms {
 
     /// Parks a request until the view changes, or until `until`.
     fn watch(&mut self, id: ApiRequestId, parked: Parked, until: Time) {
-        self.timers.set(id, until.min(parked.deadline));
         self.watching.insert(id);
-        self.parked.insert(id, parked);
+        self.park(id, parked, until);
     }
 
     fn serve(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, id: ApiRequestId, parked: Parked) {

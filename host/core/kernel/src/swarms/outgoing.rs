@@ -76,8 +76,8 @@ impl Outgoing {
         self.table.len()
     }
 
-    pub(super) const fn is_full(&self) -> bool {
-        self.bytes >= BYTES_MAX
+    pub(super) const fn is_full(&self, unsent_bytes: usize) -> bool {
+        self.bytes + unsent_bytes >= BYTES_MAX
     }
 
     pub(super) const fn broadcasts(&self) -> u64 {

@@ -75,7 +75,7 @@ fn add_peer(env: &mut Harness, names: &[&str]) -> Vec<AgentId> {
     names.iter().map(register).collect()
 }
 
-fn message(to: Recipients, body: &'static str) -> Request {
+fn message(to: Recipients, body: impl Into<Bytes>) -> Request {
     let envelope = Envelope {
         namespace: "default".to_owned(),
         to,
@@ -297,6 +297,23 @@ fn messages_need_the_feature_level_and_only_leaders_need_a_quorum() {
     for id in [id, call] {
         assert!(matches!(env.response(id), Some(Err(RequestError::Unavailable(_)))));
     }
+}
+
+#[test]
+fn calls_that_wait_for_a_quorum_count_against_the_memory_limit() {
+    let mut env = cluster(&["echo"], &[NODE]);
+    env.lead(false);
+    let body = Bytes::from(vec![0_u8; 1 << 20]);
+    let to_leader = || message(Recipients::Leader("s".to_owned()), body.clone());
+    let waiting: Vec<_> = (0..256).map(|_call| env.request(to_leader())).collect();
+    assert!(waiting.iter().all(|id| env.response(*id).is_none()));
+    assert!(matches!(env.error(to_leader()), RequestError::Busy { .. }));
+    let list = env.reply(Request::Swarm(SwarmRequest::List(None), Consistency::Stale));
+    assert!(matches!(list, Reply::Swarm(SwarmReply::List(_))), "reads are still served");
+
+    env.feed(Input::CancelRequest(waiting[0]));
+    let next = env.request(to_leader());
+    assert!(env.response(next).is_none(), "a cancelled call frees its memory");
 }
 
 #[test]
