@@ -295,6 +295,13 @@ class Workers(Case):
                 until(lambda id=id: self.client.task(id).state in ("queued", "retrying"))
                 self.assertEqual(self.client.task(id).record["failures"], 0)
 
+    def test_terminating_a_forked_child_does_not_stop_the_worker(self):
+        worker = self.worker()
+        for _ in range(2):
+            self.assertEqual(self.result(self.submit("fork")).json(), -SIGTERM)
+        worker.terminate()
+        self.assertEqual(worker.wait(WAIT), 0)
+
     def test_killed_worker_loses_no_task(self):
         worker = self.worker()
         id = self.submit("hold", "a", heartbeat_timeout=3)

@@ -5,8 +5,10 @@ Its first argument prefixes its capabilities, swarm and keys. The second has its
 
 import asyncio
 import json
+import multiprocessing
 import os
 import sys
+import time
 
 from quorate import AsyncClient, Client, Job, PermanentError, Worker
 
@@ -64,6 +66,15 @@ def name(job: Job) -> str:
 @worker.task(f"{NAME}.nest")
 def nest(job: Job) -> object:
     return {"parent": job.traceparent, "child": client.submit("nobody")}
+
+
+@worker.task(f"{NAME}.fork")
+def fork(job: Job) -> int | None:
+    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
+    child.start()
+    child.terminate()
+    child.join()
+    return child.exitcode
 
 
 worker.run()

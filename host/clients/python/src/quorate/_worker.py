@@ -3,13 +3,14 @@
 import asyncio
 import os
 import secrets
-import signal
 import socket
 import threading
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import TypeVar, overload
 
+from . import _signals
 from ._client import AsyncClient
 from ._errors import QuorateError
 from ._job import Handler
@@ -87,22 +88,17 @@ class Worker:
             raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
         loop = asyncio.get_running_loop()
         is_main = threading.current_thread() is threading.main_thread()
-        signals = [signal.SIGTERM, signal.SIGINT] if handle_signals and is_main else []
+        signals = _signals.handled_by(self.stop) if handle_signals and is_main else nullcontext()
         async with self._connect() as client:
             runner = Runner(client, self._registration, self._handlers, self._drain_timeout)
             self._stop_runner = lambda: loop.call_soon_threadsafe(runner.stop)
             if self._stop_requested:
                 runner.stop()
-            previous = {one: signal.getsignal(one) for one in signals}
-            for one in signals:
-                loop.add_signal_handler(one, self.stop)
             try:
-                await runner.run()
+                with signals:
+                    await runner.run()
             finally:
                 self._stop_runner, self._stop_requested = None, False
-                for one, handler in previous.items():
-                    loop.remove_signal_handler(one)
-                    signal.signal(one, handler or signal.SIG_DFL)
 
     def stop(self) -> None:
         """Starts the drain, from any thread. A second call cancels the jobs that still run."""
