@@ -6,12 +6,18 @@ import time
 import unittest
 from http.server import BaseHTTPRequestHandler, HTTPServer
 
-from quorate import Client
+from quorate import Client, TimedOutError, UnavailableError
 
 BUSY = {"type": "urn:quorate:problem:busy", "status": 429, "detail": "full", "retry_after_ms": 300}
 
 
 class Overload(unittest.TestCase):
+    def serve(self, handler):
+        server = self.enterContext(HTTPServer(("127.0.0.1", 0), handler))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        self.addCleanup(server.shutdown)
+        return f"http://127.0.0.1:{server.server_port}"
+
     def test_refused_call_is_repeated_after_the_pause(self):
         arrivals = []
 
@@ -25,10 +31,20 @@ class Overload(unittest.TestCase):
                 self.end_headers()
                 self.wfile.write(body)
 
-        server = self.enterContext(HTTPServer(("127.0.0.1", 0), Handler))
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        self.addCleanup(server.shutdown)
-        with Client(f"http://127.0.0.1:{server.server_port}", token="unchecked") as client:
+        with Client(self.serve(Handler), token="unchecked") as client:
             self.assertEqual(client.call("echo", "a", timeout=120).text, "a")
         first, second = arrivals
         self.assertGreater(second - first, 0.29)
+
+    def test_write_that_may_have_been_applied_is_not_reported_as_busy(self):
+        first = [BUSY | {"type": "urn:quorate:problem:unavailable", "status": 503}]
+
+        class Handler(BaseHTTPRequestHandler):
+            def do_DELETE(self):
+                problem = first.pop() if first else BUSY
+                self.send_response(problem["status"])
+                self.end_headers()
+                self.wfile.write(json.dumps(problem).encode())
+
+        with Client(self.serve(Handler), token="unchecked", timeout=0.8) as client:
+            self.assertRaises((UnavailableError, TimedOutError), client.delete, "a/b")

@@ -159,6 +159,8 @@ export class Transport {
     if (request.data) headers["content-type"] = request.contentType ?? "application/json";
     if (request.data) headers["content-length"] = String(request.data.byteLength);
     if (request.once) headers["idempotency-key"] = randomUUID();
+    // The error of an attempt that may have had an effect, which a later `busy` must not deny.
+    let uncertain: QuorateError | undefined;
     for (let failures = 1; ; failures++) {
       const node = this.#preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
@@ -182,7 +184,10 @@ export class Transport {
       }
       const pause = this.#failOver(node, failures, error);
       const hadNoEffect = !attempt.connected || error.kind === "busy";
-      if (!(repeatable || hadNoEffect) || performance.now() + pause >= deadline) throw error;
+      if (!hadNoEffect) uncertain = error;
+      if (!(repeatable || hadNoEffect) || performance.now() + pause >= deadline) {
+        throw uncertain && error.kind === "busy" ? uncertain : error;
+      }
       await sleep(pause, signal);
     }
   }

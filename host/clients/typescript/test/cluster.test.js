@@ -105,6 +105,19 @@ test("a call that an overloaded node refuses is repeated after the pause", async
   assert.ok(arrivals[1] - arrivals[0] > 290);
 });
 
+test("a write that may have been applied is not reported as busy", async (t) => {
+  const kinds = ["unavailable"];
+  const server = createServer((_request, response) => {
+    const type = `urn:quorate:problem:${kinds.pop() ?? "busy"}`;
+    response.writeHead(503).end(JSON.stringify({ type, status: 503, retry_after_ms: 300 }));
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  t.after(() => server.close().closeAllConnections());
+  const url = `http://127.0.0.1:${server.address().port}`;
+  const own = new Client({ url, token: "unchecked", timeoutMs: 800 });
+  await assert.rejects(own.delete("a/b"), { kind: /^(unavailable|timeout)$/ });
+});
+
 test("keys and watches", async () => {
   const stop = new AbortController();
   const changes = await client.watch("kv/", { prefix: true, signal: stop.signal });

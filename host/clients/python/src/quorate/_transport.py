@@ -74,6 +74,8 @@ class Transport:
         if once:
             headers["Idempotency-Key"] = uuid.uuid4().hex
         failures = 0
+        # The error of an attempt that may have had an effect, which a later `busy` must not deny.
+        uncertain: QuorateError | None = None
         while True:
             node, left = self._preferred, max(deadline - time.monotonic(), 0.001)
             if call:
@@ -97,10 +99,12 @@ class Transport:
             except _NETWORK_ERRORS as cause:
                 error = self._network_error(node, cause, failures)
                 had_no_effect = isinstance(cause, _NOT_SENT)
+            if not had_no_effect:
+                uncertain = error
             failures += 1
             pause = self._fail_over(node, failures, error)
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
-                raise error
+                raise uncertain if uncertain and error.kind == "busy" else error
             await asyncio.sleep(pause)
 
     async def events(
