@@ -136,7 +136,9 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
   });
 
   await t.test("a queue is paused and resumed", async () => {
-    const row = page.getByRole("row", { name: "reports" });
+    // A browser removes this name from a path unless it is escaped.
+    await submit({ queue: "..", capabilities: ["absent"] });
+    const row = page.getByRole("row", { name: ".." });
     await button("Pause", row).click();
     await button("Pause", page.getByRole("dialog")).click();
     await see("#toast", "is paused");
@@ -204,6 +206,8 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
   await t.test("agents are found by name and by status", async () => {
     await open("agents?name=MAIL");
     await see("td", "mailer");
+    // All of this worker's tasks have failed.
+    assert.doesNotMatch(await page.locator("tbody").innerText(), /100%/);
     assert.equal(await page.locator("tbody tr").count(), 1);
     await page.getByRole("link", { name: "Standby" }).click();
     await see(".empty", "No agent matches.");

@@ -23,6 +23,9 @@ export class ApiError extends Error {
   }
 }
 
+/** Escapes a name for a path. The browser would remove the names `.` and `..`. */
+export const segment = (name) => encodeURIComponent(/^\.\.?$/.test(name) ? `/${name}` : name);
+
 /** Encodes the parameters that have a value. An array repeats its parameter. */
 export function queryString(params = {}) {
   const pairs = Object.entries(params).flatMap(([name, value]) =>

@@ -29,7 +29,9 @@ const STATUSES = ["up", "suspect", "down", "ejected", "standby"];
 
 const kind = ({ spec }) => (spec.hosted ? "hosted" : "external");
 const latency = ({ reading }) => duration(reading?.latency_us || null);
-const success = ({ reading }) => (reading ? percent(reading.success_ppm / 1e6) : NONE);
+/** An agent without any measurement has a latency of zero and a success rate of 100%. */
+const success = ({ reading }) =>
+  reading?.latency_us || reading?.success_ppm < 1e6 ? percent(reading.success_ppm / 1e6) : NONE;
 
 /** Returns a function from a node's id to its name. */
 export async function nodeNames() {
@@ -125,7 +127,7 @@ async function one({ path, params }) {
       null,
       tile("Tasks", agent.leases, `concurrency ${spec.slots}`),
       tile("Latency", latency(agent), "recent average"),
-      tile("Success", success(agent), "of recent work"),
+      tile("Success", success(agent), spec.hosted ? "of recent work" : "of calls, or self-reported"),
       tile("Last seen", time(agent.last_seen), `on ${nodeName(spec.node)}`),
     ),
     card(

@@ -1,6 +1,6 @@
 // The overview: headline figures, live charts and queues.
 
-import { get, isLimited, post } from "../api.js";
+import { get, isLimited, post, segment } from "../api.js";
 import { chart } from "../chart.js";
 import { h } from "../dom.js";
 import { compact, count, duration, sum } from "../format.js";
@@ -71,10 +71,7 @@ function queueTable({ queues, cursor }, route) {
       question:
         !paused &&
         `Pause the queue ${name}? Running tasks finish, but no others start until you resume it.`,
-      run: () =>
-        post(`/v1/queues/${encodeURIComponent(name)}/${paused ? "resume" : "pause"}`, {
-          namespace,
-        }),
+      run: () => post(`/v1/queues/${segment(name)}/${paused ? "resume" : "pause"}`, { namespace }),
       done: `The queue ${name} is ${paused ? "active again" : "paused"}.`,
     });
   return card(

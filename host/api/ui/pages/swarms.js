@@ -1,6 +1,6 @@
 // The list of swarms, and the members of one.
 
-import { get } from "../api.js";
+import { get, segment } from "../api.js";
 import { NONE, count, plural } from "../format.js";
 import { PAGE_SIZE, badge, card, empty, heading, link, pager, table, time } from "../widgets.js";
 import { nodeNames } from "./agents.js";
@@ -48,7 +48,7 @@ async function list(route) {
 async function one(route) {
   const { namespace, params, path } = route;
   const [swarm, nodeName] = await Promise.all([
-    get(`/v1/swarms/${encodeURIComponent(path[1])}`, { namespace }),
+    get(`/v1/swarms/${segment(path[1])}`, { namespace }),
     nodeNames(),
   ]);
   const [rows, next] = slice(swarm.members, params);

@@ -18,6 +18,7 @@ import {
   tone,
 } from "../widgets.js";
 
+const SUBMITTED = "Submitted";
 const ENDINGS = {
   completed: "Completed",
   "dead-letter": "Became a dead letter",
@@ -74,7 +75,7 @@ function timeline(task, why, names, params) {
         h(
           "time.muted",
           { title: date(at) },
-          at === task.created ? date(at) : `+${duration(at - task.created)}`,
+          title === SUBMITTED ? date(at) : `+${duration(at - task.created)}`,
         ),
       ),
       details.filter(Boolean).map((detail) => h("p", null, detail)),
@@ -112,12 +113,7 @@ function timeline(task, why, names, params) {
   return h(
     "ol.timeline",
     null,
-    step(
-      "plain",
-      task.created,
-      "Submitted",
-      muted(`The task entered the queue ${task.spec.queue}.`),
-    ),
+    step("plain", task.created, SUBMITTED, muted(`The task entered the queue ${task.spec.queue}.`)),
     why.decisions.map(attempt),
     task.finished &&
       step(
@@ -184,7 +180,7 @@ export async function task(route) {
           ["Not before", spec.not_before && date(spec.not_before)],
           ["Deadline", spec.deadline && date(spec.deadline)],
           ["Finished", task.finished && date(task.finished)],
-          ["Idempotency key", spec.idempotency_key],
+          ["Idempotency key", spec.idempotency_key && mono(spec.idempotency_key)],
           ["Trace", mono(spec.trace)],
         ]),
       ),

@@ -64,7 +64,7 @@ export async function tasks(route) {
     limit: PAGE_SIZE,
   });
   const isDeadLetters = state === "dead-letter";
-  // The bulk route selects by queue only, so it would retry tasks that the other filters hide.
+  // The button selects by queue only, so it would retry tasks that the other filters hide.
   const canRetryAll = isDeadLetters && page.tasks.length > 0 && !params.capability && !params.label;
   const isFiltered = state || queue || cursor || params.capability || params.label;
   const nothing = page.cursor
