@@ -46,3 +46,4 @@ pub use raft::transfer::TransferError;
 pub use raft::{GroupStatus, Raft, RaftOptions, StartError};
 pub use rpc::message::{FRAME_VERSION, group_of, version_of};
 pub use settings::{Compaction, LogSize, Profile, SNAPSHOT_BYTES_PER_S};
+pub use state_machine::run_blocking;

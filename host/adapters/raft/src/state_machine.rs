@@ -138,7 +138,7 @@ impl<T: Iterator<Item = Bytes> + Clone + Send + Sync + 'static> Parts for T {}
 
 /// Runs `work` on a blocking thread, since processing a large state takes seconds and must not
 /// delay heartbeats. The simulated runtime has no threads and runs it inline.
-pub(crate) async fn run_blocking<RT: AsyncRuntime, T: Send + 'static>(
+pub async fn run_blocking<RT: AsyncRuntime, T: Send + 'static>(
     work: impl Fn() -> T + Clone + Send + 'static,
 ) -> io::Result<T> {
     match RT::spawn_blocking(work.clone()).await {

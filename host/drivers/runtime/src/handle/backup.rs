@@ -10,6 +10,7 @@ use std::collections::{BTreeSet, VecDeque};
 use bytes::Bytes;
 use openraft_rt::AsyncRuntime;
 use quorate_ledger::{Ledger, SnapshotParts};
+use quorate_raft::run_blocking;
 use quorate_storage::{BackupGroup, BackupHeader, BackupWriter};
 use quorate_types::service::{BorrowedFuture, Source};
 use quorate_types::{
@@ -18,6 +19,7 @@ use quorate_types::{
 };
 
 use super::Handle;
+use super::submitter::stopping;
 
 /// Timeout of a read barrier, long enough to replace a lost leader.
 const BARRIER_MS: u64 = 10_000;
@@ -80,7 +82,11 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Backup<RT, D, W> {
                 let chunk = if !content.rest.is_empty() {
                     content.writer.part(&mut content.rest)
                 } else if let Some(captured) = content.groups.pop_front() {
-                    let parts = captured.ledger.snapshot_parts();
+                    // This visits every task, and a worker node's backup is polled on the thread
+                    // that sends the server's heartbeats.
+                    let ledger = captured.ledger.clone();
+                    let parts = run_blocking::<RT, _>(move || ledger.snapshot_parts()).await;
+                    let Ok(parts) = parts else { return Some(Err(stopping())) };
                     let header = group_header(&captured, parts.total_bytes());
                     content.parts = Some(parts);
                     content.writer.group(&header)
