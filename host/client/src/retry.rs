@@ -221,6 +221,8 @@ impl Client {
         let trace = request.trace.unwrap_or_else(|| self.request_trace());
         let nodes = self.0.nodes.len();
         let (mut tried, mut untrusted, mut busy_since) = (0, 0, None);
+        // The error of a write that may have taken effect, which a later `Busy` must not deny.
+        let mut uncertain = None;
         loop {
             let node = self.preferred() % nodes;
             let url = self.url(node, &request);
@@ -240,7 +242,8 @@ impl Client {
             if self.preferred() % nodes == node {
                 self.prefer(node + 1);
             }
-            if error.kind() == Some(ProblemKind::Busy)
+            let is_busy = error.kind() == Some(ProblemKind::Busy);
+            if is_busy
                 && busy_since.get_or_insert_with(Instant::now).elapsed() >= request.busy_max
                 && tried >= nodes
             {
@@ -249,7 +252,10 @@ impl Client {
             let pause =
                 if tried % nodes == 0 { after.unwrap_or(ROUND_PAUSE) } else { Duration::ZERO };
             if started.elapsed() + pause >= total {
-                return Err(error);
+                return Err(uncertain.filter(|_earlier| is_busy).unwrap_or(error));
+            }
+            if request.method != Method::GET && may_have_applied(&error) {
+                uncertain = Some(error);
             }
             tokio::time::sleep(pause).await;
         }
@@ -394,6 +400,12 @@ fn encode_segment(name: &str) -> String {
     encoded
 }
 
+/// Whether a node may have accepted the attempt that ended with this retryable error.
+fn may_have_applied(error: &ClientError) -> bool {
+    let not_sent = matches!(error, ClientError::Unreachable { source, .. } if source.is_connect());
+    !not_sent && !error.is_tls() && error.kind() != Some(ProblemKind::Busy)
+}
+
 fn retry_if(retryable: bool, error: ClientError, after: Option<Duration>) -> Attempt {
     if retryable { Attempt::Retryable { error, after } } else { Attempt::Fatal(error) }
 }
@@ -445,12 +457,16 @@ mod tests {
 
     /// Runs `request` against a server that loses its first response, and returns what it received.
     async fn attempts(request: impl AsyncFnOnce(&Client)) -> Vec<String> {
+        attempts_ending_with("HTTP/1.1 204 No Content\r\n\r\n", request).await
+    }
+
+    async fn attempts_ending_with(last: &str, request: impl AsyncFnOnce(&Client)) -> Vec<String> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let url = listener.local_addr().expect("bound").to_string();
         let client = Client::new(ClientOptions::new([url], None)).expect("valid");
         let serve = async {
             let mut received = Vec::new();
-            for response in ["", "HTTP/1.1 204 No Content\r\n\r\n"] {
+            for response in ["", last] {
                 let (mut stream, _peer) = listener.accept().await.expect("a connection");
                 let mut bytes = Vec::new();
                 // Each request ends with its JSON body.
@@ -484,6 +500,19 @@ mod tests {
             keys.extend(sent.iter().map(|text| after(text, r#""key":""#)));
         }
         assert!(keys[0] == keys[1] && keys[2] == keys[3] && keys[0] != keys[2], "{keys:?}");
+    }
+
+    #[tokio::test]
+    async fn write_with_a_lost_response_does_not_end_as_busy() {
+        let busy = RequestError::Busy { what: "the queue".to_owned(), retry_after_ms: 3_600_000 };
+        let problem = serde_json::to_string(&Problem::from(busy)).expect("JSON");
+        let response = format!("HTTP/1.1 429 Too Many Requests\r\n\r\n{problem}");
+        attempts_ending_with(&response, async |client| {
+            let write = HttpRequest::post(&["v1", "tasks"]).body("application/json", "{}".into());
+            let error = client.send_discarding(write).await.expect_err("no success");
+            assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+        })
+        .await;
     }
 
     #[test]
