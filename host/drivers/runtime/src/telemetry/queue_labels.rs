@@ -51,8 +51,8 @@ impl QueueLabels {
         deepest.sort_by_key(|(_name, backlog)| Reverse(backlog.depth));
         let mut other = Backlog::default();
         for (name, backlog) in deepest {
-            let has_room = self.0.len() < NAMED_MAX && name.0 != OTHER;
-            if has_room || self.0.contains_key(name) {
+            let has_capacity = self.0.len() < NAMED_MAX && name.0 != OTHER;
+            if has_capacity || self.0.contains_key(name) {
                 self.0.insert(name.clone(), now);
             } else {
                 other = other.plus(*backlog);
