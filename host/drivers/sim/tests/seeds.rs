@@ -325,7 +325,7 @@ fn five_nodes_break_no_invariant(tier: Tier) {
 fn workers_and_deployments_break_no_invariant(tier: Tier) {
     let _serial = serialize();
     let plan = Plan { workers: Some(2), seconds: tier.pick(40, 72), ..Plan::default() };
-    let summary = run(tier.pick(19..23, 1..121), &plan);
+    let summary = run(tier.pick(20..24, 1..121), &plan);
     for (name, count) in summary.stats.counts() {
         assert!(count > 0 || !WORKER_COUNTERS.contains(&name), "no {name}: {summary}");
     }
