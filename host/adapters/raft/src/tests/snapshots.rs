@@ -77,8 +77,8 @@ fn deferred_snapshot_is_taken_without_further_writes() {
 fn earlier_snapshot_build_waits_for_transfer() {
     SimRuntime::with_seed(7).block_on(async {
         let (mut cluster, leader, offline) = left_behind::<SimRuntime>().await;
-        // The latest snapshot may cover every entry, and the next must have one to add.
-        cluster.submit(1).await;
+        // The latest snapshot may cover every entry, and the next must add more than the log keeps.
+        cluster.submit(25).await;
         let sent = cluster.status(leader).snapshot;
         cluster.disk(leader).set_stalled(true);
         cluster.handle(leader).snapshot_upto(cluster.applied(leader));
