@@ -282,7 +282,7 @@ in its config file. To make it a voter: quorate cluster voters set …")]
         #[arg(long, default_value = "server", value_parser = node_role())]
         role: NodeRole,
     },
-    /// Remove a member that is not a voter in any group. Its id is never reused.
+    /// Remove a member that does not vote, or a voter that is down. Its id is never reused.
     #[command(after_help = "Example:\n  quorate cluster member remove 4")]
     Remove {
         /// Node id.

@@ -2,7 +2,8 @@
 //! 4.3).
 //!
 //! Preconditions are checked before proposing, so a rejected change has no effect. The voter count
-//! must be odd. New voters must be admitted, be learners already, respond and be nearly caught up.
+//! must be odd, except from the removal of a silent voter until its successor is added. New voters
+//! must be admitted, be learners already, respond and be nearly caught up.
 //! A quorum of the new set must respond, or nothing could commit again, not even a rollback. A
 //! leader outside the new set transfers leadership first, to avoid leaving the group leaderless. If
 //! a leader dies during joint consensus, the next leader's supervisor completes the change.
@@ -13,7 +14,7 @@ use std::time::Duration;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::{ChangeMembers, ServerState};
 use openraft_rt::{AsyncRuntime, Select2, WatchReceiver};
-use quorate_types::quorum::{VotersError, check_voters, fault_tolerance};
+use quorate_types::quorum::{VotersError, check_voter_change, fault_tolerance};
 use quorate_types::{Disk, NodeId};
 
 use crate::instance::{BusyGuard, Instance, MemberConfig};
@@ -105,13 +106,15 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
     /// A leader outside `voters` transfers leadership and returns `NotLeader`. Retry on its
     /// successor.
     pub async fn change_voters(&self, voters: BTreeSet<NodeId>) -> Result<(), MembersError> {
-        check_voters(voters.len())?;
         let (instance, _guard) = self.lock_membership()?;
         let config = MemberConfig::of(&instance);
         if config.is_joint() {
             return Err(MembersError::InProgress);
         }
         let old = config.voters();
+        let timeout = self.inner.profile.timing().election_max();
+        let is_silent = |node| node != self.inner.node && !self.inner.outbox.answers(node, timeout);
+        check_voter_change(&old, &voters, is_silent)?;
         if old == voters {
             return Ok(());
         }

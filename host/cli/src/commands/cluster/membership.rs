@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::Context as _;
 use quorate_types::http::Cluster;
 use quorate_types::member::NodeRole;
+use quorate_types::problem::ProblemKind;
 use quorate_types::view::NodeView;
 use quorate_types::{GroupId, NodeId};
 use serde::Serialize;
@@ -15,6 +17,10 @@ use crate::commands::Session;
 use crate::commands::wait_hint::with_hint;
 use crate::exit::{Exit, fatal};
 use crate::output::{Output, Table, comma_list, notice};
+
+/// A suspect voter is watched for five seconds before it loses its vote.
+const SUSPECT_CHECKS: u32 = 20;
+const SUSPECT_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Serialize)]
 struct MemberChanged {
@@ -68,9 +74,59 @@ impl Session<'_> {
     }
 
     pub(crate) async fn remove_member(&self, node: NodeId) -> anyhow::Result<()> {
-        self.client.remove_member(node).await?;
+        let mut lacks_voter = false;
+        match self.client.remove_member(node).await {
+            Err(votes) if votes.kind() == Some(ProblemKind::Conflict) => {
+                let Some(left) = self.drop_lost_voter(node).await? else {
+                    return Err(votes.into());
+                };
+                lacks_voter = left.is_multiple_of(2);
+                self.client.remove_member(node).await?;
+            }
+            removed => removed?,
+        }
         let removed = MemberChanged { node, member: false };
-        self.output.emit(&removed, |_| format!("{node} removed"))
+        self.output.emit(&removed, |_| format!("{node} removed"))?;
+        if lacks_voter {
+            notice(
+                "note: a spare server, or the next one that joins, takes over its vote; with \
+                 hand-written config files, run `quorate cluster voters set`",
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether a member is down, or stays suspect for longer than a stall lasts.
+    async fn is_lost(&self, node: NodeId) -> anyhow::Result<bool> {
+        for _check in 0..SUSPECT_CHECKS {
+            let members = self.client.members().await?;
+            match members.iter().find(|member| member.node == node).map(|it| it.status.as_str()) {
+                Some("down") => break,
+                Some("suspect") => tokio::time::sleep(SUSPECT_INTERVAL).await,
+                Some(_) | None => return Ok(false),
+            }
+        }
+        Ok(true)
+    }
+
+    /// Takes away the votes of a member that is down, and returns the number of voters left. Returns
+    /// `None` if the member is up, has no vote, or the cluster's feature level does not allow it.
+    async fn drop_lost_voter(&self, node: NodeId) -> anyhow::Result<Option<usize>> {
+        if !self.is_lost(node).await? {
+            return Ok(None);
+        }
+        let mut left = None;
+        for (group, mut voters) in self.client.voters().await? {
+            // An even number shows an earlier attempt, which may be half done.
+            if voters.remove(&node) || voters.len().is_multiple_of(2) {
+                left = Some(voters.len());
+                match self.client.set_voters(group, voters).await {
+                    Err(error) if error.kind() == Some(ProblemKind::Invalid) => return Ok(None),
+                    set => set?,
+                }
+            }
+        }
+        Ok(left)
     }
 
     pub(crate) async fn replace_member(

@@ -1,8 +1,8 @@
 //! Membership changes that need no operator: a leader adds voters to its group and removes workers
 //! that stay down, and a node corrects its own address and labels.
 //!
-//! Voters are added in pairs, so that their number stays odd, and are never removed. Raft declines
-//! a learner that has not caught up. A member that an operator passed over stays a learner.
+//! Voters are added so that their number is odd afterwards, and are never removed. Raft declines a
+//! learner that has not caught up. A member that an operator passed over stays a learner.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -154,11 +154,13 @@ impl Cluster {
                 && !system.is_drained(*node)
                 && self.is_reachable(cx, *node)
         };
-        let missing = most.checked_sub(voters.len()).filter(|missing| *missing >= 2)?;
+        let missing = most.checked_sub(voters.len()).filter(|missing| *missing > 0)?;
         let mut added: Vec<_> =
             self.members.learners(group).into_iter().filter(is_candidate).take(missing).collect();
-        added.truncate(added.len() / 2 * 2);
-        let may_grow = voters.len() % 2 == 1 && !added.is_empty();
+        if (voters.len() + added.len()).is_multiple_of(2) {
+            added.pop();
+        }
+        let may_grow = !voters.is_empty() && !added.is_empty();
         may_grow.then(|| NewVoters { group, voters: voters.into_iter().chain(added).collect() })
     }
 }

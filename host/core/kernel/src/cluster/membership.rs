@@ -5,13 +5,13 @@
 //! removes learners that are no longer members, so a leader that fails halfway through an admission
 //! leaves nothing undone. Voters change only on request, which [`super::autopilot`] may send.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_ledger::{ClusterMember, MemberList, Outcome, Reservation, SystemCommand};
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
-use quorate_types::quorum::check_voters;
+use quorate_types::quorum::check_voter_change;
 use quorate_types::{GroupId, NodeId, Reply, RequestError, Time};
 
 use super::{Cluster, feature_level};
@@ -20,6 +20,9 @@ use crate::frame::{OpResult, Operation, OperationError};
 use crate::io::{ChangeResult, GroupChange, GroupChangeError, MemberInfo, ProposalResult, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToRequests};
 use crate::request::Requests;
+
+/// From this level a group may drop a lost voter, because every leader can grow an even number.
+const FEATURE_LEVEL_LOST_VOTERS: u32 = 17;
 
 /// The pause after a reconciliation step, unless Raft reports the group's new members first.
 const STEP_PAUSE: Duration = Duration::from_millis(500);
@@ -99,10 +102,14 @@ impl Cluster {
             }
             MemberRequest::Remove(node) => {
                 if let Some(group) = self.voter_in(cx, node) {
-                    let reason = format!(
+                    let mut reason = format!(
                         "node {node} votes in group {group}, or is about to; first set the voters \
                          without it: `quorate cluster voters set A,B,C`"
                     );
+                    if cx.supports(FEATURE_LEVEL_LOST_VOTERS) {
+                        reason += ". Or stop it: `quorate cluster member remove` takes away the \
+                                   vote of a node that is down";
+                    }
                     return cx.reject(id, RequestError::Conflict(reason));
                 }
                 // Only a connected server can hand over its blobs. A worker's are mere copies.
@@ -143,7 +150,9 @@ impl Cluster {
         change: NewVoters,
     ) {
         let NewVoters { group, voters } = &change;
-        if let Err(error) = check_voters(voters.len()) {
+        let old: BTreeSet<NodeId> = self.members.voters(*group).into_iter().collect();
+        let is_lost = |node| cx.supports(FEATURE_LEVEL_LOST_VOTERS) && !self.is_reachable(cx, node);
+        if let Err(error) = check_voter_change(&old, voters, is_lost) {
             return cx.reject(id, RequestError::Invalid(error.to_string()));
         }
         if let Some(unknown) =
@@ -156,7 +165,6 @@ impl Cluster {
             let reason = format!("{worker} is a worker, and never votes; choose among the servers");
             return cx.reject(id, RequestError::Conflict(reason));
         }
-        let old = self.members.voters(*group);
         let is_up = |node: &NodeId| *node == cx.config.node || cx.state.connected.contains(node);
         let reason = if let Some(absent) = voters.iter().find(|id| !old.contains(id) && !is_up(id))
         {

@@ -33,16 +33,17 @@ impl Cluster {
         if !is_enabled(cx) {
             return change_voters(cx, id, change);
         }
+        // An even number lacks a lost voter's successor, so it passes over no learner.
+        let is_chosen = requests.member_request(id).is_some() && change.voters.len() % 2 == 1;
         change.voters.extend(self.members.voters(change.group));
         // A voter that was removed from the list at feature level 1 cannot be reserved or removed.
         change.voters.retain(|voter| cx.view.member_list().get(*voter).is_some());
         if let Some(timeout) = requests.time_left(cx, id) {
-            let request =
-                if requests.member_request(id).is_some() && cx.supports(FEATURE_LEVEL_ACCESS) {
-                    Request::ReserveChosen(change)
-                } else {
-                    Request::Membership(MemberRequest::Reserve(change))
-                };
+            let request = if is_chosen && cx.supports(FEATURE_LEVEL_ACCESS) {
+                Request::ReserveChosen(change)
+            } else {
+                Request::Membership(MemberRequest::Reserve(change))
+            };
             cx.request(Purpose::ReserveVoters(id), Target::SYSTEM, request, timeout);
         }
     }

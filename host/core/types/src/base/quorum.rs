@@ -1,5 +1,9 @@
 //! Quorum arithmetic for Raft groups, and validation of voter counts.
 
+use std::collections::BTreeSet;
+
+use crate::id::NodeId;
+
 /// Maximum voters of a group. Seven tolerate three failures; more would only slow every commit.
 pub const VOTERS_MAX: usize = 7;
 
@@ -30,6 +34,25 @@ pub const fn check_voters(voters: usize) -> Result<(), VotersError> {
     }
 }
 
+/// Like [`check_voters`], for a change of the voters from `old` to `new`.
+///
+/// Dropping one lost voter may leave an even number, and later changes may keep that number. The
+/// quorum then is as large as before, so the group is no less safe or available than with the lost
+/// voter.
+pub fn check_voter_change(
+    old: &BTreeSet<NodeId>,
+    new: &BTreeSet<NodeId>,
+    is_lost: impl Fn(NodeId) -> bool,
+) -> Result<(), VotersError> {
+    let drops_one_lost = new.len() + 1 == old.len()
+        && new.is_subset(old)
+        && old.difference(new).copied().all(is_lost);
+    match check_voters(new.len()) {
+        Err(VotersError::Even(count)) if drops_one_lost || count == old.len() => Ok(()),
+        checked => checked,
+    }
+}
+
 /// The smallest majority of `voters` crash-prone voters (Raft): ⌊n/2⌋ + 1.
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
@@ -52,6 +75,21 @@ mod tests {
         }
         assert_eq!(check_voters(0), Err(VotersError::Empty));
         assert_eq!(check_voters(9), Err(VotersError::TooMany(9)));
+    }
+
+    #[test]
+    fn even_count_arises_only_by_dropping_one_lost_voter() {
+        let check = |old: &[u64], new: &[u64]| {
+            let [old, new] = [old, new].map(|ids| ids.iter().copied().map(NodeId).collect());
+            check_voter_change(&old, &new, |node| node.0 >= 3)
+        };
+        assert_eq!(check(&[1, 2, 3], &[1, 2]), Ok(()));
+        assert_eq!(check(&[1, 2], &[1, 4]), Ok(()));
+        assert_eq!(check(&[1, 2], &[1, 2, 4]), Ok(()));
+        assert_eq!(check(&[1, 2, 3], &[1, 3]), Err(VotersError::Even(2)));
+        assert_eq!(check(&[1, 3, 4], &[1, 2]), Err(VotersError::Even(2)));
+        assert_eq!(check(&[1, 2, 3, 4, 5], &[1, 2]), Err(VotersError::Even(2)));
+        assert_eq!(check(&[3], &[]), Err(VotersError::Empty));
     }
 
     #[test]

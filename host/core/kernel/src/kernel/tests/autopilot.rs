@@ -101,6 +101,27 @@ fn voters_grow_in_pairs_only_where_configured_and_not_against_an_operator() {
 }
 
 #[test]
+fn lost_voter_is_dropped_from_level_17_and_a_spare_server_takes_its_vote() {
+    let mut env = cluster(&[]);
+    env.kernel.state.config.autopilot.voters = Some(3);
+    (2..=4).for_each(|id| start(&mut env, id));
+    env.group(&[1, 2, 3], &[4]);
+    let without = |lost| {
+        let voters = [1, 2, 3].into_iter().filter(|id| *id != lost).map(NodeId).collect();
+        Request::Membership(MemberRequest::Voters(NewVoters { group: GroupId::SYSTEM, voters }))
+    };
+    env.peers.remove(&NodeId(3));
+    let down = NetworkEvent::PeerDown(NodeId(3), quorate_types::DisconnectReason::Refused);
+    env.feed(Input::Network(down));
+    assert!(matches!(env.error(without(3)), RequestError::Invalid(_)), "below the level");
+    env.apply(SystemCommand::RaiseFeatureLevel(17));
+    assert!(matches!(env.error(without(2)), RequestError::Invalid(_)), "node 2 is up");
+    assert_eq!(env.reply(without(3)), Reply::Done);
+    env.group(&[1, 2], &[3, 4]);
+    assert_eq!(voter_changes(&mut env), [vec![1, 2], vec![1, 2, 4]]);
+}
+
+#[test]
 fn node_corrects_its_listed_address() {
     let mut env = cluster(&[]);
     env.kernel.state.config.autopilot.advertise = Some("moved:7401".to_owned());
