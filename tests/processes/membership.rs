@@ -7,8 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::harness::{
-    self, Program, QUORATE, TIMEOUT, advances, client, create_sharded_cluster, log_lines_with,
-    until,
+    self, Program, QUORATE, TIMEOUT, advances, client, create_sharded_cluster, until,
 };
 use quorate_cli::local::LocalCluster;
 use quorate_cli::ports;
@@ -217,14 +216,8 @@ async fn cluster_grows_to_seven_and_shrinks_to_three_under_load() {
     assert_tasks_exist(&client, &acked).await;
     let members = client.members().await.expect("a reply");
     assert_eq!(members.iter().map(|member| member.node.0).collect::<Vec<_>>(), [1, 3, 5]);
-    // The removed node is now rejected as an unknown peer.
-    let log = env.dir.path().join("node-1/log.jsonl");
-    env.until("an unknown peer warning", async |_| !log_lines_with(&log, UNKNOWN_PEER).is_empty())
-        .await;
+    assert_eq!(until("a removed server exits", || env.cluster.exit_status(1)).code(), Some(5));
 }
-
-const UNKNOWN_PEER: &str =
-    "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn replacement_member_votes_and_survives_restart() {

@@ -14,6 +14,7 @@ use anyhow::Context as _;
 use quorate_node::{
     CheckInError, Credentials, Node, NodeConfig, NodeDirectory, StartupState, environment_overrides,
 };
+use quorate_types::join::JoinToken;
 use quorate_types::{ByzantineBehaviour, Faults, NodeId};
 use sd_notify::NotifyState;
 use serde::Serialize;
@@ -53,6 +54,8 @@ struct Prepared {
     listener: std::net::TcpListener,
     /// The directory of `quorate node start`.
     dir: Option<NodeDirectory>,
+    /// The join token of this start, whose servers a worker asks too.
+    token: Option<JoinToken>,
 }
 
 pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow::Result<()> {
@@ -68,12 +71,12 @@ pub(crate) fn run(args: &NodeRunArgs, launch: &Launch, output: Output) -> anyhow
         let mut config = NodeConfig::read_with(&args.file, &overrides)?;
         config.check_initial_voters(&args.file)?;
         if config.api.credentials_file.is_some() {
-            confirm_worker(&config).await.map_err(|error| start::explain(error.into()))?;
+            or_stored_credentials(&config, confirm_worker(&config).await)?;
         }
         let credentials = Credentials::read(&config)?;
         let in_file = || format!("cannot start the node of {}", args.file.display());
         let listener = api::bind(&mut config).await.with_context(in_file)?;
-        let prepared = Prepared { config, credentials, listener, dir: None };
+        let prepared = Prepared { config, credentials, listener, dir: None, token: None };
         serve(prepared, &faults, launch, shutdown, output).await
     })
 }
@@ -86,20 +89,27 @@ pub(crate) fn start(args: &NodeStartArgs, launch: &Launch, output: Output) -> an
     })
 }
 
-/// Renews a worker's credentials, if a server answers, and fails if the worker was removed.
+/// Renews a worker's credentials. Fails if no server answers, or if the worker was removed.
 async fn confirm_worker(config: &NodeConfig) -> Result<(), CheckInError> {
     if !config.is_worker() {
         return Ok(());
     }
-    if Credentials::read(config).is_err() {
-        return quorate_node::check_in(config, FIRST_CHECK_IN_TIMEOUT).await;
-    }
-    match quorate_node::check_in(config, CHECK_IN_TIMEOUT).await {
-        Err(error @ CheckInError::NoAnswer(_)) => {
+    let has_credentials = Credentials::read(config).is_ok();
+    let timeout = if has_credentials { CHECK_IN_TIMEOUT } else { FIRST_CHECK_IN_TIMEOUT };
+    quorate_node::check_in(config, timeout).await
+}
+
+/// Lets a worker that no server answered start if it has credentials from an earlier start.
+fn or_stored_credentials(
+    config: &NodeConfig,
+    confirmed: Result<(), CheckInError>,
+) -> anyhow::Result<()> {
+    match confirmed {
+        Err(error @ CheckInError::NoAnswer(_)) if Credentials::read(config).is_ok() => {
             tracing::info!(%error, "starting with the stored credentials");
             Ok(())
         }
-        done => done,
+        done => done.map_err(|error| start::explain(error.into())),
     }
 }
 
@@ -185,7 +195,7 @@ async fn wait_until_ready(node: &Node, startup: &StartupState) {
 }
 
 async fn serve(
-    Prepared { config, credentials, listener, dir }: Prepared,
+    Prepared { config, credentials, listener, dir, token }: Prepared,
     faults: &Faults,
     launch: &Launch,
     mut shutdown: Shutdown,
@@ -195,7 +205,7 @@ async fn serve(
     let (startup, ca_pem) = (StartupState::default(), credentials.ca_pem());
     let mut server = ApiServer::open(listener, &config, credentials, startup.clone())?;
     let service = OnceLock::new();
-    let mut removal = quorate_node::watch_membership(&config, &service);
+    let mut removal = quorate_node::watch_membership(&config, token.as_ref(), &startup, &service);
     let node = tokio::select! {
         removed = &mut removal => return Err(start::explain(removed.into())),
         started = Node::start_reporting(&config, faults, compiler, startup.clone()) => started?,

@@ -45,8 +45,8 @@ pub use disk::{FileDisk, FileDiskError, sync_name};
 pub use error::StartError;
 pub use huge_pages::defer_huge_pages;
 pub use network::{
-    CheckInError, JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, check_in, join,
-    resolve, watch_membership,
+    CheckInError, JoinCredential, JoinError, StartupState, Welcome, WelcomeMember, check_in,
+    check_in_by_token, join, resolve, watch_membership,
 };
 pub use node::{Node, builtin_balancers, builtin_policies};
 pub use quorate_runtime::AdmissionError;

@@ -2,6 +2,7 @@
 
 mod check_in;
 mod join;
+mod removal;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_runtime::boot::{Connector, OnFormerMembers};
+use quorate_runtime::discovery::{KnownServers, ServerSource};
 use quorate_runtime::{Contact, Dial};
 pub use quorate_transport::resolve;
 use quorate_transport::{PeerAddress, Peers, StartError, Transport, TransportOptions};
@@ -17,7 +19,7 @@ use quorate_types::{Inbox, NodeId};
 use tokio::sync::watch;
 
 use crate::config::NodeConfig;
-pub use check_in::{CheckInError, check_in, watch_membership};
+pub use check_in::{CheckInError, check_in, check_in_by_token, watch_membership};
 pub use join::{JoinCredential, JoinError, Welcome, WelcomeMember, join};
 pub(crate) use join::{JoinOffer, serve_joins};
 
@@ -25,13 +27,20 @@ pub(crate) use join::{JoinOffer, serve_joins};
 const WORKER_PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The progress of a starting node, for health probes. Clones share state.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Default)]
 pub struct StartupState(Arc<Mutex<Progress>>);
 
-#[derive(Debug, Default)]
+impl std::fmt::Debug for StartupState {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("StartupState").finish_non_exhaustive()
+    }
+}
+
+#[derive(Default)]
 struct Progress {
     step: Option<String>,
     peers: Option<watch::Receiver<Peers>>,
+    servers: Option<ServerSource>,
 }
 
 impl StartupState {
@@ -51,6 +60,11 @@ impl StartupState {
             }
         }
         reason
+    }
+
+    /// The servers in the node's member list, from the time that it has read that list.
+    fn known_servers(&self) -> Option<KnownServers> {
+        self.0.lock().servers.as_ref().and_then(|source| source())
     }
 }
 
@@ -104,6 +118,10 @@ impl Connector for TransportConnector<'_> {
 
     fn report_wait(&self, reason: String) {
         self.startup.set(reason);
+    }
+
+    fn report_servers(&self, servers: ServerSource) {
+        self.startup.0.lock().servers = Some(servers);
     }
 
     async fn disconnect(&self, transport: Transport) {

@@ -255,7 +255,10 @@ impl NodeParts {
             let known = handle.clone();
             let is_former = Box::new(move |node| known.views().member_list().is_former(node));
             match crate::directory::join_offer(config) {
-                Ok(offer) => serve_joins(&transport, Arc::clone(&service), offer, is_former),
+                Ok(offer) => {
+                    let (service, generation) = (Arc::clone(&service), admission.generation());
+                    serve_joins(&transport, service, offer, generation, is_former);
+                }
                 Err(error) => tracing::warn!(%error, "this node cannot admit joining nodes"),
             }
         }

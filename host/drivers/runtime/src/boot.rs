@@ -23,7 +23,9 @@ use quorate_types::{Disk, Faults, Inbox, Network, NodeId};
 
 use crate::access_flush::AccessFlush;
 use crate::blobs::BlobExchange;
-use crate::discovery::{Contact, Dial, Discovery, DiscoveryFilter, DiscoveryObserver};
+use crate::discovery::{
+    Contact, Dial, Discovery, DiscoveryFilter, DiscoveryObserver, ServerSource,
+};
 use crate::generation::LocalGeneration;
 use crate::groups::Groups;
 use crate::inbox::{Mailbox, Router};
@@ -64,6 +66,9 @@ pub trait Connector: Sync {
 
     /// Receives what the starting node waits for, in words that name no file and no secret.
     fn report_wait(&self, _reason: String) {}
+
+    /// Receives the source of the servers that the node knows, before the node waits for them.
+    fn report_servers(&self, _servers: ServerSource) {}
 
     /// Shuts a network down so that another can be opened.
     fn disconnect(&self, network: Self::Network) -> impl Future<Output = ()> + Send;
@@ -218,6 +223,7 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let (network, dial) = connected.map_err(AdmitError::Network)?;
         admission.open(network.clone());
         discovery.open::<RT, _>(network.clone(), dial, disk).await;
+        connector.report_servers(discovery.server_source());
         let report = |reason| connector.report_wait(reason);
         if let Err(error) = admission.admit(&file, || discovery.listing(&peer), report).await {
             connector.disconnect(network).await;

@@ -18,6 +18,7 @@
 #[cfg(test)]
 mod compat_tests;
 mod filter;
+mod known_servers;
 mod observer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::generation::LocalGeneration;
 pub use filter::DiscoveryFilter;
+pub use known_servers::{KnownServers, ServerSource};
 pub use observer::DiscoveryObserver;
 
 /// Request interval. Messages can be lost, and members can start at any time.

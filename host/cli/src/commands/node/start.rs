@@ -7,12 +7,13 @@ use anyhow::Context as _;
 use quorate_node::toml_file::Override;
 use quorate_node::{
     CheckInError, Credentials, JoinError, NodeConfig, NodeDirectory, SetupError, StartupState,
+    check_in_by_token,
 };
 use quorate_types::join::JoinToken;
 use quorate_types::parse;
 
 use super::api::{self, ApiServer};
-use super::{Prepared, Shutdown, confirm_worker, notify_status};
+use super::{Prepared, Shutdown, confirm_worker, notify_status, or_stored_credentials};
 use crate::args::node::NodeStartArgs;
 use crate::exit::{Exit, fatal};
 
@@ -60,7 +61,8 @@ fn join_token(args: &NodeStartArgs) -> anyhow::Result<Option<JoinToken>> {
 
 pub(super) fn explain(error: SetupError) -> anyhow::Error {
     match &error {
-        SetupError::Join(JoinError::Refused(_)) | SetupError::CheckIn(CheckInError::Removed(_)) => {
+        SetupError::Join(JoinError::Refused(_))
+        | SetupError::CheckIn(CheckInError::Removed(_) | CheckInError::ServerRemoved(_)) => {
             fatal(Exit::Denied, error.to_string(), "")
         }
         SetupError::Join(_) | SetupError::CheckIn(CheckInError::NoAnswer(_)) => {
@@ -119,26 +121,40 @@ pub(super) async fn prepare(
     if let Err(error) = save_context(&config, &credentials) {
         tracing::warn!(error = format!("{error:#}"), "cannot save a CLI context");
     }
-    Ok(Some(Prepared { config, credentials, listener, dir: Some(dir) }))
+    let token = join_token(args).ok().flatten();
+    Ok(Some(Prepared { config, credentials, listener, dir: Some(dir), token }))
 }
 
-/// Returns the config of a restarting node. A worker that was removed joins again with the token.
+/// Returns the config of a restarting node. A worker joins again with the token if it was removed,
+/// or if only the token's servers answer, as after a restore or a replacement of all servers.
 async fn resume(
     args: &NodeStartArgs,
     dir: &NodeDirectory,
     config: NodeConfig,
 ) -> anyhow::Result<NodeConfig> {
-    match confirm_worker(&config).await {
-        Ok(()) => Ok(config),
-        Err(removed @ CheckInError::Removed(_)) => match join_token(args)? {
-            Some(token) => {
-                tracing::warn!(node = %config.id(), "this worker was removed; joining again");
-                dir.rejoin(&config, token, JOIN_TIMEOUT).await.map_err(explain)
+    let mut confirmed = confirm_worker(&config).await;
+    if let Err(CheckInError::NoAnswer(_)) = confirmed
+        && let Ok(Some(token)) = join_token(args)
+        && let Some(answer) = check_in_by_token(&config, &token, SEED_TIMEOUT).await
+    {
+        if answer.is_ok() {
+            match dir.rejoin(&config, token, false, JOIN_TIMEOUT).await {
+                // The worker's saved member list may still lead to a server.
+                Err(SetupError::Join(error)) => {
+                    tracing::warn!(%error, "cannot learn the current servers with the join token");
+                }
+                rejoined => return rejoined.map_err(explain),
             }
-            None => Err(explain(removed.into())),
-        },
-        Err(error) => Err(explain(error.into())),
+        }
+        confirmed = answer;
     }
+    if let Err(CheckInError::Removed(_)) = confirmed
+        && let Some(token) = join_token(args)?
+    {
+        tracing::info!(node = %config.id(), "this worker was removed; joining again");
+        return dir.rejoin(&config, token, true, JOIN_TIMEOUT).await.map_err(explain);
+    }
+    or_stored_credentials(&config, confirmed).map(|()| config)
 }
 
 /// A member needs no token, so one that is unreadable by now does not matter. A foreign one does.

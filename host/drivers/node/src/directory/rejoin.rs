@@ -1,4 +1,5 @@
-//! Lets a worker that was removed join again under a new id, with its key and its config.
+//! Lets a worker join again with its key and its config: under a new id if it was removed, and
+//! under its own if it only knows no current server.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -17,18 +18,20 @@ use crate::toml_file;
 
 impl NodeDirectory {
     /// Joins again as the worker that `old` describes, and returns the new config. The worker's
-    /// data is only a cache, and is deleted. An interrupted call can be repeated.
+    /// data is only a cache, and is deleted unless it is outside the directory. An interrupted call
+    /// can be repeated.
     pub fn rejoin<'a>(
         &'a self,
         old: &'a NodeConfig,
         token: JoinToken,
+        was_removed: bool,
         timeout: Duration,
     ) -> BorrowedFuture<'a, Result<NodeConfig, SetupError>> {
         Box::pin(async move {
             let (data, file) = (&old.node.data_dir, self.config_file());
             // Another directory may hold files that are not the node's.
             let is_own = *data == self.dir.join("data");
-            if !is_own && data.join("identity").exists() {
+            if was_removed && !is_own && data.join("identity").exists() {
                 let data = data.display();
                 return refuse(format!(
                     "this worker was removed; to join again, first empty {data}"

@@ -1,7 +1,8 @@
 //! A worker's check-in: it asks a server whether it is still a member, and for fresh credentials.
 //!
 //! The exchange uses the join protocol, because a worker that was removed gets no other connection.
-//! The transport proves both keys, and the worker believes only a key that it knows as a server's.
+//! The transport proves both keys, and the worker believes only a key that it knows as a server's,
+//! from its config, its member list or a join token.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -9,12 +10,15 @@ use std::time::{Duration, SystemTime};
 
 use quorate_transport::{JoinConnection, resolve};
 use quorate_types::address::Address;
-use quorate_types::member::{MemberDetail, NodeRequest, NodeRole};
+use quorate_types::join::JoinToken;
+use quorate_types::member::{MemberDetail, NodeRequest, NodeRole, peer_of_key};
 use quorate_types::service::BorrowedFuture;
 use quorate_types::{GroupId, NodeId, NodeService, Reply, Request, RequestError, cbor};
 use rcgen::KeyPair;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
+use super::{StartupState, removal};
 use crate::certificates::{is_due, since_epoch};
 use crate::config::NodeConfig;
 use crate::credentials::certificate_names;
@@ -62,6 +66,12 @@ pub enum CheckInError {
          invite --role worker`"
     )]
     Removed(NodeId),
+    /// The cluster no longer has this server.
+    #[error(
+        "server {0} was removed from the cluster, and a node id is never reused. To use this \
+         machine again, add it as a new node with an empty directory: `quorate cluster invite`"
+    )]
+    ServerRemoved(NodeId),
     /// No server gave an answer in time.
     #[error("no server has confirmed this worker: {0}")]
     NoAnswer(String),
@@ -81,10 +91,6 @@ pub(super) async fn current_members(
     service: &dyn NodeService,
 ) -> Result<Vec<MemberDetail>, RequestError> {
     service.request(Request::ReadBarrier(vec![GroupId::SYSTEM]), BARRIER_TIMEOUT_MS).await?;
-    known_members(service).await
-}
-
-async fn known_members(service: &dyn NodeService) -> Result<Vec<MemberDetail>, RequestError> {
     let reply = service.request(Request::Nodes(NodeRequest::List), BARRIER_TIMEOUT_MS).await?;
     let Reply::MemberDetails(members) = reply else {
         return Err(RequestError::Unavailable("the node did not list its members".to_owned()));
@@ -124,11 +130,33 @@ impl CheckIn {
 }
 
 /// The servers' addresses, by peer id.
-type Servers = BTreeMap<String, Address>;
+pub(super) type Servers = BTreeMap<String, Address>;
 
 fn configured_servers(config: &NodeConfig) -> Servers {
     let others = config.members.iter().filter(|member| member.id != config.node.id);
     others.map(|member| (member.peer.clone(), member.address.clone())).collect()
+}
+
+/// The servers in the node's config and in its member list.
+pub(super) fn known_servers(config: &NodeConfig, startup: &StartupState) -> Servers {
+    let listed = startup.known_servers().into_iter().flat_map(|known| known.contacts);
+    let mut servers = configured_servers(config);
+    servers.extend(listed.filter_map(|it| Some((it.peer, it.address.parse().ok()?))));
+    servers
+}
+
+fn invited_servers(token: &JoinToken) -> Servers {
+    token.seeds.iter().map(|seed| (peer_of_key(&seed.key), seed.address.clone())).collect()
+}
+
+/// The addresses of the servers and the seeds, starting where this node's id points so that workers
+/// spread over the servers.
+pub(super) fn addresses(config: &NodeConfig, servers: &Servers) -> Vec<Address> {
+    let mut addresses: Vec<Address> = servers.values().cloned().collect();
+    let first = usize::try_from(config.node.id).unwrap_or(0).checked_rem(addresses.len());
+    addresses.rotate_left(first.unwrap_or(0));
+    addresses.extend(config.discovery.seeds.iter().cloned());
+    addresses
 }
 
 /// Asks the servers in the config until one answers or `timeout` has passed. Writes
@@ -137,31 +165,54 @@ pub fn check_in(
     config: &NodeConfig,
     timeout: Duration,
 ) -> BorrowedFuture<'_, Result<(), CheckInError>> {
+    Box::pin(ask_until(config, configured_servers(config), timeout))
+}
+
+/// Like [`check_in`], but asks the servers that a join token names. Returns `None` if the config
+/// lists all of them.
+pub fn check_in_by_token<'a>(
+    config: &'a NodeConfig,
+    token: &JoinToken,
+    timeout: Duration,
+) -> BorrowedFuture<'a, Option<Result<(), CheckInError>>> {
+    let (servers, configured) = (invited_servers(token), configured_servers(config));
+    let has_news = servers.iter().any(|(peer, address)| configured.get(peer) != Some(address));
     Box::pin(async move {
-        let (servers, mut problem) = (configured_servers(config), "timed out".to_owned());
-        let rounds = async {
-            loop {
-                match ask_all(config, &servers).await {
-                    Err(CheckInError::NoAnswer(cause)) => problem = cause,
-                    done => return done,
-                }
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
-        };
-        let done = tokio::time::timeout(timeout, rounds).await;
-        done.unwrap_or(Err(CheckInError::NoAnswer(problem)))
+        if has_news { Some(ask_until(config, servers, timeout).await) } else { None }
     })
 }
 
-/// Checks in whenever the worker is not ready or its credentials are due for renewal. Completes
-/// only if the worker was removed, and never on a server. `service` is set once the node runs.
+async fn ask_until(
+    config: &NodeConfig,
+    servers: Servers,
+    timeout: Duration,
+) -> Result<(), CheckInError> {
+    let mut problem = "timed out".to_owned();
+    let rounds = async {
+        loop {
+            match ask_all(config, &servers).await {
+                Err(CheckInError::NoAnswer(cause)) => problem = cause,
+                done => return done,
+            }
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
+    };
+    let done = tokio::time::timeout(timeout, rounds).await;
+    done.unwrap_or(Err(CheckInError::NoAnswer(problem)))
+}
+
+/// Completes only if the node was removed. A worker checks in whenever it is not ready or its
+/// credentials are due for renewal, also at the servers of its join token. `service` is set once
+/// the node runs.
 pub fn watch_membership<'a>(
     config: &'a NodeConfig,
+    token: Option<&'a JoinToken>,
+    startup: &'a StartupState,
     service: &'a OnceLock<Arc<dyn NodeService>>,
 ) -> BorrowedFuture<'a, CheckInError> {
     Box::pin(async move {
         if !config.is_worker() {
-            return std::future::pending().await;
+            return removal::watch(config, startup, service).await;
         }
         let stored = || WorkerCredentials::read(config.api.credentials_file.as_deref()?).ok();
         let mut issued = stored().map(|credentials| credentials.issued());
@@ -175,12 +226,8 @@ pub fn watch_membership<'a>(
             if !renews && service.get().is_some_and(|service| service.ready().is_ok()) {
                 continue;
             }
-            let mut servers = configured_servers(config);
-            if let Some(service) = service.get() {
-                let members = known_members(&**service).await.unwrap_or_default().into_iter();
-                let members = members.filter(|it| it.role == NodeRole::Server).map(|it| it.member);
-                servers.extend(members.filter_map(|it| Some((it.peer, it.address.parse().ok()?))));
-            }
+            let mut servers = token.map(invited_servers).unwrap_or_default();
+            servers.extend(known_servers(config, startup));
             match ask_all(config, &servers).await {
                 Ok(()) => (issued, is_stale) = (stored().map(|it| it.issued()), false),
                 Err(removed @ CheckInError::Removed(_)) => return removed,
@@ -196,8 +243,7 @@ pub fn watch_membership<'a>(
     })
 }
 
-/// Asks each server and seed once, one at a time, starting where this node's id points so that
-/// workers spread over the servers.
+/// Asks each server and seed once, one at a time.
 async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
     let (node_key, file) = (read_key(&config.node.key_file)?, &config.api.credentials_file);
     let tls_key = KeyPair::generate().map_err(StartError::Certificate)?;
@@ -210,14 +256,9 @@ async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInEr
         let reason = "api.allowed_hosts is too long for a worker's certificate; use `*.suffix`";
         return Err(StartError::Setup(reason.to_owned()).into());
     }
-    let mut addresses: Vec<&Address> = servers.values().collect();
-    let first = usize::try_from(config.node.id).unwrap_or(0).checked_rem(addresses.len());
-    addresses.rotate_left(first.unwrap_or(0));
     let mut problems = Vec::new();
-    for address in addresses.into_iter().chain(&config.discovery.seeds) {
-        let asked =
-            tokio::time::timeout(ADDRESS_TIMEOUT, ask(&node_key, address, servers, &request));
-        match asked.await.unwrap_or_else(|_elapsed| Err("timed out".to_owned())) {
+    for address in addresses(config, servers) {
+        match ask(&node_key, &address, servers, &request).await {
             Ok(Answer::Member(grant)) => {
                 if let Some((file, grant)) = file.as_deref().zip(grant) {
                     WorkerCredentials::new(grant, &tls_key, SystemTime::now()).write(file)?;
@@ -239,23 +280,27 @@ async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInEr
 }
 
 /// Sends the request to the first record of `address` at which a known server answers.
-async fn ask(
+pub(super) async fn ask<A: DeserializeOwned>(
     key: &[u8; 32],
     address: &Address,
     servers: &Servers,
     request: &[u8],
-) -> Result<Answer, String> {
-    let mut problem = String::new();
-    for record in resolve(address).await? {
-        match JoinConnection::open(key, record).await {
-            Ok(connection) if servers.contains_key(connection.peer_id()) => {
-                let answer = connection.exchange(request).await.map_err(|it| it.to_string())?;
-                let answer = answer.ok_or("the node is starting")?;
-                return cbor::decode(&answer, answer.len()).map_err(|error| error.to_string());
+) -> Result<A, String> {
+    let asked = async {
+        let mut problem = String::new();
+        for record in resolve(address).await? {
+            match JoinConnection::open(key, record).await {
+                Ok(connection) if servers.contains_key(connection.peer_id()) => {
+                    let answer = connection.exchange(request).await.map_err(|it| it.to_string())?;
+                    let answer = answer.ok_or("the node is starting")?;
+                    return cbor::decode(&answer, answer.len()).map_err(|error| error.to_string());
+                }
+                Ok(_unknown) => "the node there is not a known server".clone_into(&mut problem),
+                Err(error) => problem = error.to_string(),
             }
-            Ok(_unknown) => "the node there is not a known server".clone_into(&mut problem),
-            Err(error) => problem = error.to_string(),
         }
-    }
-    Err(problem)
+        Err(problem)
+    };
+    let asked = tokio::time::timeout(ADDRESS_TIMEOUT, asked).await;
+    asked.unwrap_or_else(|_elapsed| Err("timed out".to_owned()))
 }

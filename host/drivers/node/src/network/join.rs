@@ -15,11 +15,12 @@ use quorate_types::access::{Joiner, hash_secret};
 use quorate_types::address::Address;
 use quorate_types::join::JoinToken;
 use quorate_types::member::{NodeRole, peer_of_key};
-use quorate_types::{Digest, NodeId, NodeService, Reply, Request, RequestError, cbor};
+use quorate_types::{Digest, Generation, NodeId, NodeService, Reply, Request, RequestError, cbor};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
 use super::check_in::{CheckIn, IsFormer, current_members};
+use super::removal::RemovalQuery;
 use crate::credentials::worker::Issuer;
 
 /// The pause between two rounds of the seeds.
@@ -318,12 +319,13 @@ pub(crate) struct JoinOffer {
     pub(crate) issuer: Issuer,
 }
 
-/// Answers join requests and workers' check-ins on the current runtime until it stops. The transport
-/// bounds their number.
+/// Answers join requests, workers' check-ins and servers' removal queries on the current runtime
+/// until it stops. The transport bounds their number.
 pub(crate) fn serve_joins(
     transport: &Transport,
     service: Arc<dyn NodeService>,
     offer: JoinOffer,
+    generation: Generation,
     is_former: IsFormer,
 ) {
     let mut requests = transport.join_requests();
@@ -333,12 +335,17 @@ pub(crate) fn serve_joins(
         while let Some(JoinRequest { peer, body, response }) = requests.recv().await {
             let member = Arc::clone(&member);
             drop(tokio::spawn(async move {
-                let answer = match cbor::decode::<CheckIn>(&body, body.len()) {
-                    Ok(check_in) => {
-                        let server = (&member.offer.issuer, &member.is_former);
-                        cbor::encode(&check_in.answer(&peer, &*member.service, server).await)
-                    }
-                    Err(_other) => cbor::encode(&member.answer(peer, &body).await),
+                let answer = if let Ok(check_in) = cbor::decode::<CheckIn>(&body, body.len()) {
+                    let server = (&member.offer.issuer, &member.is_former);
+                    cbor::encode(&check_in.answer(&peer, &*member.service, server).await)
+                } else if let Ok(query) = cbor::decode::<RemovalQuery>(&body, body.len()) {
+                    cbor::encode(&query.answer(
+                        &member.offer.cluster,
+                        generation,
+                        &member.is_former,
+                    ))
+                } else {
+                    cbor::encode(&member.answer(peer, &body).await)
                 };
                 // The applicant may have gone. It gets the same answer when it asks again.
                 response.send(answer).ok();
