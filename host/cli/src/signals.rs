@@ -1,4 +1,5 @@
 //! SIGINT and SIGTERM. Callers shut down gracefully on the first signal, and at once on the second.
+//! A node also takes SIGHUP, which reloads its certificate.
 
 use anyhow::Context as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -16,6 +17,12 @@ impl StopSignal {
             Self::Terminate => "terminated",
         }
     }
+}
+
+/// Listens for SIGHUP. After the first call the signal never terminates the process, even if
+/// nothing listens any more.
+pub(crate) fn hangups() -> anyhow::Result<Signal> {
+    signal(SignalKind::hangup()).context("cannot listen for signals")
 }
 
 #[derive(Debug)]

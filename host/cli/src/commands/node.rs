@@ -26,7 +26,7 @@ use crate::args::run::NodeRunArgs;
 use crate::exit::{Exit, fatal, with_details};
 use crate::launch::Launch;
 use crate::output::Output;
-use crate::signals::Signals;
+use crate::signals::{Signals, hangups};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A worker has no log whose failure is urgent, and should wake rarely.
@@ -154,7 +154,11 @@ fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> 
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     quorate_node::defer_huge_pages(runtime.handle());
-    let result = runtime.block_on(node);
+    let result = runtime.block_on(async {
+        // SIGHUP must not end a node that is still starting, or that has no certificate.
+        let _hangups = hangups()?;
+        node.await
+    });
     // After a second signal, do not wait for a stuck disk.
     runtime.shutdown_background();
     result

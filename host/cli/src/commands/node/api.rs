@@ -12,7 +12,9 @@ use quorate_types::NodeService;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use tokio::task::{JoinHandle, JoinSet};
+
+use crate::signals::hangups;
 
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -50,7 +52,7 @@ pub(super) struct ApiServer {
     node: Option<oneshot::Sender<Arc<dyn NodeService>>>,
     close: oneshot::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
-    _renewal: Option<mpsc::Sender<()>>,
+    _renewal: Option<JoinSet<()>>,
 }
 
 impl ApiServer {
@@ -118,15 +120,18 @@ impl ApiServer {
     }
 }
 
-/// Renews or reloads the certificate on a thread of its own, until the returned sender is dropped.
+/// Replaces the certificate when it is due or its files change, and at each SIGHUP. This runs on a
+/// thread of its own, until the returned tasks are dropped.
 fn keep_current(
     mut certificates: Certificates,
     tls: Tls,
     mut current: PemPair,
-) -> std::io::Result<mpsc::Sender<()>> {
-    let mut refresh = move || {
+) -> anyhow::Result<JoinSet<()>> {
+    let mut refresh = move |is_forced: bool| {
         let now = SystemTime::now();
-        if let Some(pair) = certificates.refresh(now)? {
+        let new =
+            if is_forced { Some(certificates.load(now)?) } else { certificates.refresh(now)? };
+        if let Some(pair) = new {
             pair.check_expiry(now).map_err(anyhow::Error::msg)?;
             tls.replace(pair.chain.as_bytes(), pair.key.as_bytes())?;
             tracing::info!("the API's certificate was replaced");
@@ -134,12 +139,24 @@ fn keep_current(
         }
         current.check_expiry(now).map_err(anyhow::Error::msg)
     };
-    let (stop, stopped) = mpsc::channel();
+    // A signal that finds a reload waiting needs no second one.
+    let (reload, reloads) = mpsc::sync_channel(1);
+    let (mut hangups, mut tasks) = (hangups()?, JoinSet::new());
+    tasks.spawn(async move {
+        while hangups.recv().await.is_some() {
+            reload.try_send(()).ok();
+        }
+    });
     let mut reported: Option<String> = None;
     std::thread::Builder::new().name("quorate-tls".to_owned()).spawn(move || {
-        while stopped.recv_timeout(CERTIFICATE_INTERVAL) == Err(RecvTimeoutError::Timeout) {
-            let problem = refresh().err().map(|error: anyhow::Error| format!("{error:#}"));
-            if let Some(error) = problem.as_deref().filter(|_| problem != reported) {
+        loop {
+            let is_forced = match reloads.recv_timeout(CERTIFICATE_INTERVAL) {
+                Ok(()) => true,
+                Err(RecvTimeoutError::Timeout) => false,
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            let problem = refresh(is_forced).err().map(|error: anyhow::Error| format!("{error:#}"));
+            if let Some(error) = problem.as_deref().filter(|_| is_forced || problem != reported) {
                 tracing::error!(
                     error,
                     "no new certificate is usable; the API keeps its current one"
@@ -148,5 +165,5 @@ fn keep_current(
             reported = problem;
         }
     })?;
-    Ok(stop)
+    Ok(tasks)
 }
