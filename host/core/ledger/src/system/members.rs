@@ -32,6 +32,9 @@ const SERVERS_MAX: usize = 64;
 /// Servers and workers together. Every member holds a connection to every other.
 const MEMBERS_MAX: usize = 256;
 
+/// From this level, the records of removed nodes do not accumulate.
+const FEATURE_LEVEL_FORMER_NODES: u32 = 17;
+
 static NO_LABELS: Labels = Labels::new();
 
 /// The cluster's members and voter reservations.
@@ -319,6 +322,9 @@ impl System {
                  first"
             )));
         }
+        if self.counters.feature_level >= FEATURE_LEVEL_FORMER_NODES {
+            self.drop_former_nodes();
+        }
         let mut list = MemberList::clone(&self.member_list);
         list.members.remove(&id);
         list.workers.remove(&id);
@@ -332,6 +338,17 @@ impl System {
             self.retire_agents_of(at, id, "its node was removed from the cluster", events);
         }
         Ok(Outcome::Done)
+    }
+
+    /// Drops the records of the nodes that were removed earlier. The node that is being removed
+    /// keeps its record until the next removal, because that record fences it if it still runs.
+    fn drop_former_nodes(&mut self) {
+        for (id, node) in self.nodes.clone() {
+            if self.member_list.is_former(id) {
+                self.sum.remove(RecordHash::of("node", &*node));
+                self.nodes.remove(&id);
+            }
+        }
     }
 
     pub(crate) fn reserve_voters(&mut self, reservation: Reservation) -> StepResult {

@@ -95,6 +95,23 @@ fn command_above_agreed_level_is_an_error() {
 }
 
 #[test]
+fn records_of_removed_nodes_accumulate_only_below_level_17() {
+    for (level, records) in [(16, 51), (17, 2)] {
+        let mut world = World::with(&Faults::none(), Limits::default());
+        world.apply(SystemCommand::SeedMembers(vec![member(1)]));
+        world.apply(raise(level));
+        world.start(NodeId(1), 1);
+        for id in 2..52 {
+            world.apply(SystemCommand::AdmitMember(member(id)));
+            world.start(NodeId(id), 1);
+            world.apply(SystemCommand::RemoveMember(NodeId(id)));
+        }
+        assert_eq!(world.ledger.nodes().count(), records, "at level {level}");
+        assert_eq!(world.ledger.digest(), world.ledger.recompute_digest());
+    }
+}
+
+#[test]
 fn reservation_and_removal_exclude_each_other() {
     let mut world = World::with(&Faults::none(), Limits::default());
     world.apply(SystemCommand::SeedMembers([1, 2, 3, 4].map(member).into()));
