@@ -98,14 +98,15 @@ impl Cluster {
         self.sweep_records(cx);
     }
 
-    /// Deletes this node's gossip records of agents that the ledger no longer has. An agent must be
+    /// Deletes this node's gossip records of agents that are retired or unknown. An agent must be
     /// missing twice, because this node may not have applied its registration yet.
     fn sweep_records(&mut self, cx: &Ctx<'_>) {
         if cx.now.mono < self.sweep.due {
             return;
         }
         let published = self.gossip.published_agents();
-        let missing: BTreeSet<_> = published.filter(|id| cx.view.agent(*id).is_none()).collect();
+        let is_gone = |id: &AgentId| cx.view.agent(*id).is_none_or(|one| one.retired.is_some());
+        let missing: BTreeSet<_> = published.filter(is_gone).collect();
         missing.intersection(&self.sweep.missing).for_each(|agent| self.gossip.retract(*agent));
         self.sweep = Sweep { due: cx.now.mono + SWEEP_INTERVAL, missing };
     }
@@ -183,6 +184,8 @@ impl Cluster {
     }
 
     pub(super) fn publish_weight(&mut self, cx: &mut Ctx<'_>, agent: AgentId, weight: u32) {
+        // The agent has registered, although this node's view may still show it as retired.
+        self.sweep.missing.remove(&agent);
         if weight != self.gossip.weight(cx.config.node, agent).unwrap_or(WEIGHT_DEFAULT) {
             self.gossip.publish_weight(agent, weight);
             cx.post(Message::WeightChanged(agent));

@@ -181,7 +181,7 @@ fn node_that_starts_alone_reports_it_after_a_grace() {
 }
 
 #[test]
-fn gossip_records_of_unknown_agents_are_swept() {
+fn gossip_records_of_retired_agents_are_swept() {
     let mut env = follower(3);
     env.lead(true);
     let (agent, incarnation) = env.register("echo");
@@ -191,10 +191,8 @@ fn gossip_records_of_unknown_agents_are_swept() {
     env.advance(SECOND);
     assert!(is_gossiped(&env));
     env.reply(Request::Deregister(agent, incarnation));
-    env.apply(SystemCommand::RaiseFeatureLevel(quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING));
-    env.apply(SystemCommand::RemoveAgents { absent_ms: 0 });
-    assert!(env.ledger().agent(agent).is_none());
     env.advance(125 * SECOND);
+    assert!(env.ledger().agent(agent).is_some(), "the ledger keeps the record for a day");
     assert!(!is_gossiped(&env));
 }
 
