@@ -12,10 +12,11 @@ use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use crate::exit::{Exit, fatal};
 use crate::output::escape;
 
-/// A node's default log filter; libraries log only problems. Otherwise an openraft leader would
-/// report an unreachable member at every heartbeat, 26 lines a second.
-const NODE_LOG: &str = "info,openraft=warn,openraft::core::heartbeat=error,openraft::replication=error,\
-    openraft::engine::handler::replication_handler=error,libp2p=warn,libp2p_swarm=warn";
+/// A node's default log filter; libraries log only problems.
+const NODE_LOG: &str = "info,libp2p=warn,libp2p_swarm=warn";
+/// openraft logs each clean stop as an error, and each message to a stopped peer as a warning. The
+/// `raft` crate reports its real failures, with their causes.
+const SILENT_LIBRARIES: &str = "openraft=off";
 /// Holds a `tracing` filter. The defaults for libraries still apply unless the filter names them,
 /// so that `info` does not enable every library's output.
 const LOG_VARIABLE: &str = "QUORATE_LOG";
@@ -33,12 +34,14 @@ pub(crate) fn init(is_node: bool) -> anyhow::Result<()> {
     let silences = |text: &str| ["off", "error"].iter().any(|it| text.eq_ignore_ascii_case(it));
     let is_quiet = directives.split(',').any(silences);
     let default = if is_node && !is_quiet { NODE_LOG } else { "warn" };
-    let filter = EnvFilter::try_new(format!("{default},{directives}")).map_err(|error| {
-        let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
-        let next =
-            format!("unset it, or use a filter such as {LOG_VARIABLE}=quorate_raft=debug,info");
-        fatal(Exit::Usage, message, next)
-    })?;
+    let filter = EnvFilter::try_new(format!("{default},{SILENT_LIBRARIES},{directives}")).map_err(
+        |error| {
+            let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");
+            let next =
+                format!("unset it, or use a filter such as {LOG_VARIABLE}=quorate_raft=debug,info");
+            fatal(Exit::Usage, message, next)
+        },
+    )?;
     let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
     // The subscriber would report a failed write on standard error too, and panic. A full log disk
     // must not crash the thread that logs.

@@ -212,7 +212,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Inbox for Router<RT, D, W> {
                 }
                 Lane::Gossip | Lane::Call | Lane::Control => {
                     let event = NetworkEvent::Frame { from, lane, frame };
-                    if state.mailbox.inputs.push(Input::Network(event)).is_err() {
+                    let inputs = &state.mailbox.inputs;
+                    // A node that is stopping has closed its mailbox.
+                    if inputs.push(Input::Network(event)).is_err() && !inputs.is_closed() {
                         tracing::warn!(%from, ?lane, "dropped a frame: the kernel's mailbox is full");
                     }
                 }

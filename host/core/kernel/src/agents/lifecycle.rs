@@ -27,6 +27,8 @@ use crate::message::{Purpose, Target, ToCluster};
 const TRUST_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a replica whose registration was rejected tries again.
 const REJECTION_DELAY: Duration = Duration::from_secs(2);
+/// Part of the ledger's rejection of a replica. This node may not have applied the change yet.
+const NOT_PLACED: &str = "is not placed on node";
 const LEVEL_TOO_LOW: &str =
     "the cluster's feature level is too low; run: quorate cluster feature-level raise";
 
@@ -252,8 +254,12 @@ impl Agents {
         let Some(local) = self.local(cx.config, index) else { return };
         let (agent, is_replica) = (&local.name, local.deployment.is_some());
         let delay = if let Some(reason) = permanent(error) {
-            // The spec is invalid, or another incarnation of this node or of the agent won.
-            tracing::error!(agent, %reason, "agent registration was rejected");
+            if is_replica && reason.to_string().contains(NOT_PLACED) {
+                tracing::debug!(agent, "a replica was moved or removed before it registered");
+            } else {
+                // The spec is invalid, or another incarnation of this node or of the agent won.
+                tracing::error!(agent, %reason, "agent registration was rejected");
+            }
             is_replica.then_some(REJECTION_DELAY)
         } else {
             tracing::debug!(agent, ?error, "agent registration failed; retrying");

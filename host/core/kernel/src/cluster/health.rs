@@ -150,7 +150,11 @@ impl Cluster {
             }
             None => ClusterEventKind::PartitionHealed { reachable },
         };
-        tracing::warn!(at = %cx.config.node, detail = %event, "{}", event.name());
+        if current.is_some() {
+            tracing::warn!(at = %cx.config.node, detail = %event, "{}", event.name());
+        } else {
+            tracing::info!(at = %cx.config.node, detail = %event, "{}", event.name());
+        }
         cx.emit(Effect::ClusterEvent(event));
         (self.health.reported, self.health.report_at) = (current, None);
     }
