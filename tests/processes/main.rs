@@ -18,6 +18,7 @@ mod agents;
 mod backups;
 mod bad_input;
 mod byzantine;
+mod churn;
 mod cli;
 mod compat;
 mod complete_flow;
