@@ -1,4 +1,6 @@
-//! Runs the commands and environments of the files in `host/deploy`, in network namespaces.
+//! Runs the commands and environments of the files in `host/deploy`, in network namespaces, and the
+//! procedures of `docs/deployment.md` that use them. The tests stand in for kubectl, systemctl and
+//! docker.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,6 +10,7 @@ use serde_json::Value;
 
 use crate::harness::{TIMEOUT, until};
 use crate::lan::{Lan, Process};
+use crate::manual::{DEPLOYMENT, Host, relocate};
 
 const MANIFEST: &str = include_str!("../../host/deploy/kubernetes.yaml");
 const UNIT: &str = include_str!("../../host/deploy/quorate.service");
@@ -25,16 +28,22 @@ fn block(key: &str) -> Vec<&'static str> {
     lines.take_while(|line| indentation(line) > outer).map(str::trim).collect()
 }
 
-/// Moves the absolute paths of a deployment into the host's home directory.
-fn relocate(lan: &Lan, host: usize, text: &str) -> String {
-    let root = lan.home(host).display().to_string();
-    let moved = |text: String, path| text.replace(path, &format!("{root}{path}"));
-    ["/var/lib/quorate", "/etc/quorate"].into_iter().fold(text.to_owned(), moved)
+fn image_home() -> &'static str {
+    DOCKERFILE.lines().find_map(|line| line.strip_prefix("ENV HOME=")).expect("a home")
+}
+
+/// A shell in a host's container, in which `exec` of kubectl and docker runs the rest of the line.
+fn container(lan: &Lan, host: usize) -> Host<'_> {
+    let shell = Host::new(lan, host);
+    shell.define(&format!("export HOME={0}; mkdir -p {0}", image_home()));
+    shell.define(r#"kubectl() { [ "$1 $3" = "exec --" ]; shift 3; "$@"; }"#);
+    shell.define(r#"docker() { [ "$1" = exec ]; shift 2; "$@"; }"#);
+    shell
 }
 
 /// Starts a pod's container as the kubelet would: mounts its volumes, resolves its environment, and
 /// expands `$(NAME)` in later variables and in the arguments.
-fn start_pod(lan: &Lan, pod: usize) -> Process {
+fn start_pod(lan: &Lan, pod: usize, secret_text: &str) -> Process {
     for mount in block("volumeMounts:").iter().filter_map(|line| line.strip_prefix("mountPath: ")) {
         fs::create_dir_all(relocate(lan, pod, mount)).expect("a folder");
     }
@@ -43,7 +52,7 @@ fn start_pod(lan: &Lan, pod: usize) -> Process {
     let mode = volumes.iter().find_map(|line| line.strip_prefix("defaultMode: "));
     let mode = fs::Permissions::from_mode(mode.expect("a mode").parse().expect("a number"));
     if !fs::exists(&secret).expect("readable") {
-        fs::write(&secret, "4f".repeat(32)).expect("written");
+        fs::write(&secret, secret_text).expect("written");
         fs::set_permissions(&secret, mode).expect("our file");
     }
 
@@ -53,8 +62,7 @@ fn start_pod(lan: &Lan, pod: usize) -> Process {
         };
         relocate(lan, pod, &variables.iter().fold(text.trim_matches('"').to_owned(), set))
     };
-    let image_home = DOCKERFILE.lines().find_map(|line| line.strip_prefix("ENV HOME="));
-    let mut variables = vec![("HOME", relocate(lan, pod, image_home.expect("a home")))];
+    let mut variables = vec![("HOME", relocate(lan, pod, image_home()))];
     let mut name = "";
     for (key, value) in block("env:").iter().filter_map(|line| line.split_once(": ")) {
         match (key, value) {
@@ -107,7 +115,7 @@ fn wait_until_formed(lan: &Lan) {
 }
 
 #[test]
-fn stateful_set_forms_a_cluster_and_survives_rescheduling() {
+fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     let Some(lan) = Lan::new(4) else { return };
     for service in ["quorate", "quorate-api"] {
         lan.set_records(&format!("{service}.{NAMESPACE}.svc"), &PODS);
@@ -116,24 +124,50 @@ fn stateful_set_forms_a_cluster_and_survives_rescheduling() {
         lan.set_records(&format!("quorate-{pod}.quorate.{NAMESPACE}.svc"), &[pod]);
     }
 
+    let (mut steps, admin) = (DEPLOYMENT.steps("Kubernetes"), Host::new(&lan, CLIENT));
+    admin.define(r#"kubectl() { printf %s "${5#--from-literal=secret=}"; }"#);
+    let secret = admin.run(&steps.take("kubectl create secret generic quorate"));
+    steps.skip("kubectl apply -f host/deploy/kubernetes.yaml", "`start_pod` reads the manifest");
+    let start_pod = |pod| start_pod(&lan, pod, &secret);
+
     // A pod that starts before the first one is alive, but waits.
-    let early = start_pod(&lan, 2);
+    let early = start_pod(2);
     until("the pod is alive", || probe(&lan, 2, "livenessProbe:").then_some(()));
     assert!(!probe(&lan, 2, "readinessProbe:"), "{}", early.log());
-    let others = [0, 1].map(|pod| start_pod(&lan, pod));
+    let others = [0, 1].map(start_pod);
     wait_until_formed(&lan);
     assert!(client(&lan, "kv put app/config hello").is_some());
+    let first = container(&lan, 0);
+    first.run(&steps.take("quorate-0 -- quorate cluster status"));
+    let token = first.run(&steps.take("quorate-0 -- quorate token create"));
+    first.run(&steps.take("> ca.pem"));
+    first.copy("ca.pem", &admin, "ca.pem");
+    let url = format!("https://quorate-api.{NAMESPACE}.svc:7400");
+    admin.run(&format!("quorate task submit -c echo --url {url} --token {token} --ca-cert ca.pem"));
 
     // Rescheduled pods keep their volumes and names, and get new addresses.
     drop((early, others));
     lan.renumber();
-    let _pods = PODS.map(|pod| start_pod(&lan, pod));
+    let [lost, _second, _third] = PODS.map(start_pod);
+    wait_until_formed(&lan);
+
+    // The pod that may create a cluster loses its volume, and is refused until the command has run.
+    drop(lost);
+    first.run("rm -r /var/lib/quorate");
+    let mut refused = start_pod(0);
+    assert_eq!(until("the pod exits", || refused.exit_status()).code(), Some(5));
+    assert!(refused.log().contains("`quorate cluster member remove 1`"));
+    let second = container(&lan, 1);
+    second.await_json("quorate member ls", |listed| listed["members"][0]["status"] == "down");
+    second.run(&DEPLOYMENT.steps("Replace a lost volume").take("quorate-1 -- quorate cluster"));
+    let _replacement = start_pod(0);
+    second.await_voters(&[2, 3, 4]);
     wait_until_formed(&lan);
     assert_eq!(client(&lan, "kv get app/config").as_deref().map(str::trim), Some("hello"));
 }
 
 #[test]
-fn systemd_unit_and_image_start_a_node_that_reports_readiness() {
+fn systemd_unit_starts_a_node_that_reports_readiness_and_reloads() {
     let setting = |key| UNIT.lines().find_map(|line| line.strip_prefix(key)).expect("a setting");
     let instruction = |key| -> Vec<String> {
         let list = DOCKERFILE.lines().find_map(|line| line.strip_prefix(key));
@@ -144,20 +178,40 @@ fn systemd_unit_and_image_start_a_node_that_reports_readiness() {
     assert_eq!(setting("Type="), "notify");
 
     let Some(lan) = Lan::new(1) else { return };
-    let home = relocate(&lan, 0, setting("Environment=HOME="));
-    fs::create_dir_all(&home).expect("the state directory");
+    let (mut steps, admin) = (DEPLOYMENT.steps("systemd"), Host::new(&lan, 0));
+    steps.skip("systemctl enable --now quorate", "the test runs the unit's command");
     let path = lan.home(0).join("notify").display().to_string();
     let systemd = UnixDatagram::bind(&path).expect("a socket");
     systemd.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
-    let command = relocate(&lan, 0, command);
-    let arguments: Vec<&str> = command.split(' ').skip(1).collect();
-    let _node = lan.spawn(0, &arguments, &[("HOME", &home), ("NOTIFY_SOCKET", &path)]);
+    let (variables, command) = (setting("Environment="), command.trim_start_matches("/usr/bin/"));
+    let mut node = admin.spawn(&format!("{variables} NOTIFY_SOCKET={path} {command}"));
     until("the node reports readiness", || {
         let mut message = [0; 4096];
         let length = systemd.recv(&mut message).expect("a notification");
         String::from_utf8_lossy(&message[..length]).contains("READY=1").then_some(())
     });
-    // The node has saved a context, so a command needs no flags.
-    let (code, _out, err) = lan.quorate(0, &["kv", "put", "a", "b"], &[("HOME", &home)]);
-    assert_eq!(code, Some(0), "{err}");
+
+    admin.run(&format!("export MAINPID={}; {}", node.pid(), setting("ExecReload=")));
+    node.await_output("the API's certificate was replaced");
+    admin.define(r#"sudo() { "$@"; }"#);
+    assert!(admin.run(&steps.take("cluster invite")).starts_with("qjoin1-"));
+    node.stop();
+}
+
+#[test]
+fn image_starts_a_node_that_another_container_joins() {
+    let Some(lan) = Lan::new(2) else { return };
+    let [first, second] = [0, 1].map(|host| {
+        lan.set_records(&format!("node-{}.example.org", host + 1), &[host]);
+        container(&lan, host)
+    });
+    let mut steps = DEPLOYMENT.steps("Containers");
+    steps.skip("docker build -f host/deploy/Dockerfile", "it needs a container registry");
+    let run = steps.take("docker run");
+    let (_options, command) =
+        run.split_once(":/var/lib/quorate ").expect("a volume, then the image");
+    let _first = first.serve(command);
+    let token = first.run(&steps.take("docker exec quorate"));
+    let _second = second.serve(&format!("QUORATE_JOIN={token} {}", command.replace("-1", "-2")));
+    assert!(second.run("quorate member ls").contains("node-2.example.org"));
 }

@@ -38,6 +38,8 @@ mod joining;
 mod keys;
 mod kills;
 mod lifecycle;
+mod log_levels;
+mod manual;
 mod membership;
 mod metrics;
 mod observability;

@@ -1,0 +1,100 @@
+//! Reads commands from the pages of the manual.
+
+use std::collections::VecDeque;
+
+pub(crate) const OPERATIONS: Page = Page(include_str!("../../../docs/operations.md"));
+pub(crate) const DEPLOYMENT: Page = Page(include_str!("../../../docs/deployment.md"));
+pub(crate) const WORKERS: Page = Page(include_str!("../../../docs/workers.md"));
+
+/// The text of a page.
+#[derive(Clone, Copy)]
+pub(crate) struct Page(&'static str);
+
+/// The text from one heading to the next.
+#[derive(Default)]
+struct Section {
+    heading: &'static str,
+    prose: String,
+    /// The lines of the shell blocks, joined where they continue.
+    commands: VecDeque<String>,
+    toml: String,
+}
+
+impl Page {
+    fn sections(self) -> Vec<Section> {
+        let (mut sections, mut language) = (Vec::<Section>::new(), None);
+        let mut continues = false;
+        for line in self.0.lines().map(str::trim) {
+            if language.is_none() && line.starts_with('#') {
+                let heading = line.trim_start_matches(['#', ' ']);
+                sections.push(Section { heading, ..Section::default() });
+                continue;
+            }
+            let section = sections.last_mut().expect("a page starts with a heading");
+            match (language, line.strip_prefix("```")) {
+                (None, Some(opened)) => language = Some(opened),
+                (Some(_), Some(_)) => language = None,
+                (None, None) => section.prose += &format!("{line} "),
+                (Some("toml"), None) => section.toml += &format!("{line}\n"),
+                (Some("sh"), None) => {
+                    let start = if continues { section.commands.pop_back() } else { None };
+                    let code = line.split(" #").next().unwrap_or_default().trim_end();
+                    continues = code.ends_with('\\');
+                    let command = start.unwrap_or_default() + code.trim_end_matches('\\');
+                    section.commands.push_back(command);
+                }
+                (Some(_other), None) => {}
+            }
+        }
+        sections
+    }
+
+    pub(super) fn headings_with_commands(self) -> impl Iterator<Item = &'static str> {
+        let sections = self.sections().into_iter();
+        sections.filter(|section| !section.commands.is_empty()).map(|section| section.heading)
+    }
+
+    pub(crate) fn steps(self, heading: &str) -> Steps {
+        let section = self.sections().into_iter().find(|section| section.heading == heading);
+        Steps(section.unwrap_or_else(|| panic!("the page has no heading `{heading}`")))
+    }
+}
+
+/// The commands of one section. Dropping it fails the test if one of a shell block was left out.
+pub(crate) struct Steps(Section);
+
+impl Steps {
+    /// Takes the next command of the section's shell blocks, which must contain `fragment`.
+    #[track_caller]
+    pub(crate) fn take(&mut self, fragment: &str) -> String {
+        let command = self.0.commands.pop_front().unwrap_or_default();
+        let heading = self.0.heading;
+        assert!(command.contains(fragment), "`{heading}` has `{command}`, not `{fragment}`");
+        command
+    }
+
+    /// Passes over the next command, which no test can run.
+    #[track_caller]
+    pub(crate) fn skip(&mut self, fragment: &str, _reason: &str) {
+        self.take(fragment);
+    }
+
+    /// The first command in the section's sentences and tables that contains `fragment`.
+    #[track_caller]
+    pub(crate) fn inline(&self, fragment: &str) -> String {
+        let mut spans = self.0.prose.split('`').skip(1).step_by(2);
+        let found = spans.find(|span| span.contains("quorate ") && span.contains(fragment));
+        found.unwrap_or_else(|| panic!("`{}` has no `{fragment}`", self.0.heading)).to_owned()
+    }
+
+    pub(crate) fn toml(&self) -> &str {
+        &self.0.toml
+    }
+}
+
+impl Drop for Steps {
+    fn drop(&mut self) {
+        let Section { heading, commands, .. } = &self.0;
+        assert!(commands.is_empty() || std::thread::panicking(), "`{heading}` has {commands:?}");
+    }
+}
