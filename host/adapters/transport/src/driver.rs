@@ -387,6 +387,10 @@ impl Driver {
         };
         if denial == Some(&Denial::UnknownPeer) {
             self.counters.unknown_peers_refused.add();
+            // A removed node dials for a few seconds more, until it learns of its removal.
+            if peer.is_some_and(|peer| self.members.was_listed(&peer)) {
+                return tracing::debug!(?peer, %from, "refused a removed member");
+            }
             tracing::warn!(
                 ?peer, %from,
                 "refused an unknown peer; to admit it: quorate cluster member add ID@ADDR --peer PEER"

@@ -1,6 +1,6 @@
 //! The member list that decides which peers may connect: validated at startup, replaceable later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use libp2p::PeerId;
 use libp2p::identity::{Keypair, PublicKey};
@@ -9,6 +9,9 @@ use quorate_types::NodeId;
 use quorate_types::address::Address;
 
 use crate::options::{PeerAddress, StartError, TransportOptions};
+
+/// Removed peers that are remembered: one whole cluster. Beyond this, the oldest is forgotten.
+const FORMER_MAX: usize = 256;
 
 #[expect(clippy::expect_used, reason = "every 32 bytes are an ed25519 seed")]
 pub(crate) fn keypair_of(seed: &[u8; 32]) -> Keypair {
@@ -97,13 +100,15 @@ pub(crate) struct Members {
     own: NodeId,
     own_peer: PeerId,
     table: Mutex<Table>,
+    /// The peers that have left the list, the latest first.
+    former: Mutex<VecDeque<PeerId>>,
 }
 
 impl Members {
     pub(crate) fn from_options(options: &TransportOptions) -> Result<Self, StartError> {
         let own_peer = keypair_of(&options.key).public().to_peer_id();
         let table = Table::read((options.node, own_peer), &options.peers, Err)?;
-        Ok(Self { own: options.node, own_peer, table: Mutex::new(table) })
+        Ok(Self { own: options.node, own_peer, table: Mutex::new(table), former: Mutex::default() })
     }
 
     /// Builds the table for an updated list. Invalid entries are skipped, because the list is
@@ -117,7 +122,16 @@ impl Members {
     }
 
     pub(crate) fn replace(&self, table: Table) {
-        *self.table() = table;
+        let (mut current, mut former) = (self.table(), self.former.lock());
+        let left = current.by_peer.keys().filter(|peer| !table.by_peer.contains_key(peer));
+        left.for_each(|peer| former.push_front(*peer));
+        former.truncate(FORMER_MAX);
+        *current = table;
+    }
+
+    /// Whether the peer was a member earlier in the life of this process.
+    pub(crate) fn was_listed(&self, peer: &PeerId) -> bool {
+        self.former.lock().contains(peer)
     }
 
     fn table(&self) -> MutexGuard<'_, Table> {
