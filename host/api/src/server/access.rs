@@ -56,9 +56,9 @@ fn denied(reason: &str) -> RequestError {
     RequestError::Denied(format!("{PERMISSION_DENIED}{reason}"))
 }
 
-fn check_unexpired(token: &TokenInfo) -> Result<(), ApiError> {
+fn check_unexpired(api: &Api, token: &TokenInfo) -> Result<(), ApiError> {
     let now = Time::ZERO + SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    if token.is_expired(now) {
+    if token.is_expired(api.node.cluster_time(now)) {
         return Err(unauthorized(format!("token `{}` has expired", token.name)));
     }
     Ok(())
@@ -72,7 +72,7 @@ impl Access {
         }
         let hash = hash_secret(token.as_bytes());
         let Some(info) = api.node.token(&hash) else { return Ok(None) };
-        check_unexpired(&info)?;
+        check_unexpired(api, &info)?;
         Ok(Some(Self::Token(Arc::new((hash, info)))))
     }
 
@@ -158,7 +158,7 @@ impl Access {
     pub(crate) fn check_valid(&self, api: &Api) -> Result<(), ApiError> {
         let Self::Token(token) = self else { return Ok(()) };
         let revoked = || unauthorized(format!("token `{}` was revoked", token.1.name));
-        check_unexpired(&api.node.token(&token.0).ok_or_else(revoked)?)
+        check_unexpired(api, &api.node.token(&token.0).ok_or_else(revoked)?)
     }
 
     /// Awaits `work` for as long as the token is valid. A later result is withheld.

@@ -9,6 +9,7 @@ use croner::parser::{CronParser, FixedTimeRule};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime};
 
+use quorate_ledger::Schedule;
 use quorate_types::error::check_size;
 use quorate_types::schedule::ScheduleSpec;
 use quorate_types::{RequestError, Time};
@@ -79,6 +80,24 @@ impl Calendar {
     pub(crate) fn next_after(&self, time: Time) -> Option<Time> {
         let next = self.cron.find_next_occurrence(&self.local(time)?, false).ok()?;
         time_of(&next).filter(|next| *next > time)
+    }
+
+    /// The first firing after `time` that the schedule did not submit before a step of the clock.
+    pub(crate) fn next_firing(&self, schedule: &Schedule, time: Time) -> Option<Time> {
+        let mut next = self.next_after(time)?;
+        while let Some((_start, end)) = schedule.fired_period(next) {
+            next = self.next_after(end)?;
+        }
+        Some(next)
+    }
+
+    /// Like [`Self::next_firing`], for the latest firing at or before `time`.
+    pub(crate) fn latest_firing(&self, schedule: &Schedule, time: Time) -> Option<Time> {
+        let mut latest = self.latest(time)?;
+        while let Some((start, _end)) = schedule.fired_period(latest) {
+            latest = self.latest(start)?;
+        }
+        Some(latest)
     }
 
     /// The latest firing at or before `time`.

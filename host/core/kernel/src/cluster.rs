@@ -2,6 +2,7 @@
 //! status, leader balancing and worker nodes.
 
 mod autopilot;
+mod clock_repair;
 mod drain;
 mod feature_level;
 mod feed;
@@ -12,6 +13,7 @@ mod liveness;
 mod membership;
 mod mirror;
 mod status;
+mod vitals;
 mod voter_reservation;
 mod workers;
 
@@ -22,6 +24,7 @@ use quorate_types::member::NewVoters;
 use quorate_types::{AgentId, GroupId, NodeId, Reply, Time};
 
 use self::autopilot::Attempts;
+use self::clock_repair::ClockRepair;
 use self::drain::Drains;
 use self::feature_level::Bootstrap;
 use self::feed::Feed;
@@ -31,6 +34,8 @@ use self::liveness::Sweep;
 use self::membership::Members;
 use self::mirror::Mirror;
 use self::status::StatusQuery;
+use self::vitals::Vitals;
+pub(crate) use self::vitals::VitalsFrame;
 pub use self::workers::{MemberConfig, Upstream};
 pub(crate) use self::workers::{MirrorFrame, ToWorkers};
 use crate::context::Ctx;
@@ -52,6 +57,8 @@ pub(crate) struct Cluster {
     autopilot: Attempts,
     drains: Drains,
     bootstrap: Bootstrap,
+    vitals: Vitals,
+    clock_repair: ClockRepair,
     balance: LeaderBalance,
     status_queries: BTreeMap<PendingId, StatusQuery>,
     /// The members whose status is down, which a leader asks about in every step.
@@ -74,6 +81,8 @@ impl Cluster {
             autopilot: Attempts::default(),
             drains: Drains::default(),
             bootstrap: Bootstrap::default(),
+            vitals: Vitals::default(),
+            clock_repair: ClockRepair::default(),
             balance: LeaderBalance::default(),
             status_queries: BTreeMap::new(),
             down: BTreeSet::new(),
@@ -92,6 +101,7 @@ impl Cluster {
             balance,
             self.autopilot.poll_timeout(),
             self.drains.poll_timeout(),
+            self.vitals.poll_timeout(),
             self.feed.poll_timeout(),
             self.mirror.as_ref().and_then(Mirror::poll_timeout),
         ]
@@ -123,6 +133,8 @@ impl Cluster {
             ToCluster::Drain(id, node, drain) => self.drain(cx, id, node, drain),
             ToCluster::AwaitDrain(id, node) => self.drains.wait(cx, id, node),
             ToCluster::InitialLevelRaised(result) => self.bootstrap.on_raised(cx, result),
+            ToCluster::RaisedForClock(result) => self.clock_repair.on_raised(cx, &result),
+            ToCluster::VitalsSupport(node, result) => self.vitals.on_status(cx, node, result),
         }
     }
 
@@ -135,6 +147,7 @@ impl Cluster {
     ) {
         self.balance.on_change(now.mono);
         self.health.invalidate(now.mono);
+        self.vitals.invalidate(now.mono);
         self.members.set_group(group, voters, learners);
     }
 

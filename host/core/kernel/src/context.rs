@@ -11,14 +11,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_dispatch::{FailureControl, PolicySource};
-use quorate_ledger::{Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, Views};
+use quorate_ledger::{
+    ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, Views,
+};
 use quorate_types::plugin::Trust;
 use quorate_types::{
     AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, Term, Time,
 };
 
+use crate::clock::{ClusterClock, LedgerClock};
 use crate::frame::{self, CallFrame, ControlFrame, OpResult, Operation};
-use crate::io::{Effect, GroupChange, KernelConfig, Now, Ticket};
+use crate::io::{DiskHealth, Effect, GroupChange, KernelConfig, Now, Ticket};
 use crate::message::{Message, PendingId, Purpose, Target, ToLeader, ToRequests};
 use crate::proposals::{Batching, Proposals};
 
@@ -32,31 +35,6 @@ pub(crate) struct Leadership {
     pub(crate) term: Term,
 }
 
-/// A leader's estimate of ledger time.
-///
-/// An earlier leader with a fast clock may have left ledger time in the future. Ledger time then
-/// advances with the monotonic clock for as long as the wall clock is behind it. Otherwise every
-/// delayed task would wait until the wall clock had caught up.
-#[derive(Debug, Default)]
-pub(crate) struct LedgerClock {
-    /// The last ledger time that was ahead of the estimate.
-    observed: Time,
-    /// The monotonic time of that observation.
-    observed_at: Time,
-}
-
-impl LedgerClock {
-    fn estimate(&self, now: Now) -> Time {
-        self.observed + now.mono.since(self.observed_at)
-    }
-
-    pub(crate) fn observe(&mut self, now: Now, ledger: Time) {
-        if ledger > self.estimate(now) {
-            (self.observed, self.observed_at) = (ledger, now.mono);
-        }
-    }
-}
-
 /// Facts that come from the kernel's inputs. The kernel writes them and subsystems only read them.
 pub(crate) struct NodeState {
     pub(crate) config: KernelConfig,
@@ -66,6 +44,8 @@ pub(crate) struct NodeState {
     pub(crate) leadership: BTreeMap<GroupId, Leadership>,
     /// One clock for each group that this node leads.
     pub(crate) ledger_clocks: BTreeMap<GroupId, LedgerClock>,
+    pub(crate) clock: ClusterClock,
+    pub(crate) disk: DiskHealth,
     pub(crate) connected: BTreeSet<NodeId>,
 }
 
@@ -76,6 +56,11 @@ impl NodeState {
 
     pub(crate) fn leads(&self, group: GroupId) -> bool {
         self.leader(group) == Some(self.config.node)
+    }
+
+    /// Whether this node's copy of a group falls behind, because its log accepts no entries.
+    pub(crate) fn cannot_follow(&self, group: GroupId) -> bool {
+        self.disk.full && !self.leads(group)
     }
 
     pub(crate) fn groups_led(&self) -> usize {
@@ -150,8 +135,24 @@ impl<'a> Ctx<'a> {
 
     /// The time that a group's leader stamps on entries and compares ledger times with.
     pub(crate) fn ledger_time(&self, group: GroupId) -> Time {
-        let clock = self.state.ledger_clocks.get(&group);
-        clock.map_or(self.now.wall, |clock| self.now.wall.max(clock.estimate(self.now)))
+        match self.state.ledger_clocks.get(&group) {
+            Some(clock) => clock.time(self.now.mono),
+            None => self.clock_offset(group).undo(self.cluster_time()),
+        }
+    }
+
+    /// The civil time of an entry that this node would propose to the group now.
+    pub(crate) fn civil_time(&self, group: GroupId) -> Time {
+        self.clock_offset(group).apply(self.ledger_time(group))
+    }
+
+    /// The civil time that the voters agree on, which may differ from this node's wall clock.
+    pub(crate) fn cluster_time(&self) -> Time {
+        self.state.clock.time(self.now)
+    }
+
+    fn clock_offset(&self, group: GroupId) -> ClockOffset {
+        self.view.group(group).map(|ledger| ledger.clock_offset()).unwrap_or_default()
     }
 
     /// Queues an effect behind everything that the messages posted so far will cause.
@@ -279,6 +280,13 @@ impl<'a> Ctx<'a> {
     pub(crate) fn reject(&mut self, id: PendingId, error: RequestError) {
         self.finish(id, frame::reject(error));
     }
+}
+
+/// The error of a node that [cannot follow](NodeState::cannot_follow). The client tries another.
+pub(crate) fn disk_full() -> RequestError {
+    RequestError::Unavailable(
+        "this node's disk is full, so its state is out of date; use another node".to_owned(),
+    )
 }
 
 pub(crate) fn needs_upgrade(feature: &str) -> RequestError {

@@ -125,6 +125,8 @@ pub(crate) enum ControlFrame {
     Seen(Vec<Sighting>),
     /// Between a worker node and a server. Needs feature level 13.
     Mirror(crate::cluster::MirrorFrame),
+    /// Between a member and a voter, if both binaries support feature level 17.
+    Vitals(crate::cluster::VitalsFrame),
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

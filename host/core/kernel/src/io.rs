@@ -18,6 +18,7 @@ use quorate_types::{
     NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, TaskId, Term, Time,
     TraceId,
 };
+use serde::{Deserialize, Serialize};
 
 use crate::hosting::{DeploymentLoad, Hosting};
 
@@ -26,8 +27,17 @@ use crate::hosting::{DeploymentLoad, Hosting};
 pub struct Now {
     /// Monotonic time since the node started. All timers use it.
     pub mono: Time,
-    /// Time since the Unix epoch. Stamped on commands and never used for timers.
+    /// This machine's time since the Unix epoch, which may be wrong. Never used for timers.
     pub wall: Time,
+}
+
+/// The state of the disk that holds a server's log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskHealth {
+    /// The log accepts no entries for lack of space.
+    pub full: bool,
+    /// Syncs have recently taken longer than an election, time and again.
+    pub slow: bool,
 }
 
 /// Identifies a request received by this node's API.
@@ -398,6 +408,8 @@ pub enum Input {
         /// The non-voting members.
         learners: Vec<NodeId>,
     },
+    /// The state of this node's disk changed.
+    Disk(DiskHealth),
     /// Running work started, made progress, or produced part of its reply.
     WorkUpdate(WorkId, AgentUpdate),
     /// The result of `Effect::StartWork`.

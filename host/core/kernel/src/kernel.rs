@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use quorate_dispatch::{FailureControl, PolicySource};
-use quorate_ledger::{Ledger, Views};
+use quorate_ledger::{ClockOffset, Command, FEATURE_LEVEL_CLOCK, Ledger, Views};
 use quorate_types::rng::Rng;
 use quorate_types::{
     DisconnectReason, EventKind, GroupId, Index, NetworkEvent, NodeId, Request, Time,
@@ -21,9 +21,10 @@ use self::deliver::{
     deliver, forget_departed_agents, on_call_effect, on_failure_event, on_frame, on_proposed,
 };
 use crate::agents::Agents;
+use crate::clock::{ClusterClock, LedgerClock};
 use crate::cluster::Cluster;
-use crate::context::{Ctx, Leadership, LedgerClock, NodeState, Outbox};
-use crate::io::{Effect, Input, KernelConfig, Now};
+use crate::context::{Ctx, Leadership, NodeState, Outbox};
+use crate::io::{DiskHealth, Effect, Input, KernelConfig, Now};
 use crate::leader::Leader;
 use crate::message::PolicySlot;
 use crate::metrics::KernelMetrics;
@@ -85,6 +86,8 @@ impl Kernel {
             applied: BTreeMap::new(),
             leadership: BTreeMap::new(),
             ledger_clocks: BTreeMap::new(),
+            clock: ClusterClock::default(),
+            disk: DiskHealth::default(),
             connected: BTreeSet::new(),
         };
         let mut kernel = Self { state, failures, outbox: Outbox::default(), subsystems };
@@ -94,6 +97,7 @@ impl Kernel {
 
     /// Processes one input.
     pub fn handle(&mut self, now: Now, input: Input) {
+        self.update_clocks(now);
         match input {
             Input::Request { id, request: Request::Swarm(request, consistency), timeout } => {
                 let request = (request, consistency);
@@ -145,6 +149,10 @@ impl Kernel {
             Input::GroupMembers { group, voters, learners } => {
                 self.subsystems.cluster.on_group_members(now, group, voters, learners);
             }
+            Input::Disk(disk) => {
+                self.state.disk = disk;
+                self.run(now, |s, cx| s.cluster.on_disk_changed(cx));
+            }
             Input::WorkUpdate(work, update) => {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
             }
@@ -167,6 +175,8 @@ impl Kernel {
         while let Some(input) = self.run(now, |s, cx| s.cluster.poll_input(cx)) {
             self.handle(now, input);
         }
+        self.update_clocks(now);
+        self.step_clocks(now);
         self.failures.tick(now.mono);
         self.drain_failure_events(now);
         self.run(now, |s, cx| {
@@ -185,6 +195,8 @@ impl Kernel {
         self.run(now, |s, cx| s.plugins.tick_rollout(cx, &s.routing));
         self.run(now, |s, cx| s.requests.flush_kv(cx));
         self.run(now, |s, cx| s.cluster.tick_bootstrap(cx));
+        self.run(now, |s, cx| s.cluster.tick_vitals(cx));
+        self.run(now, |s, cx| s.cluster.tick_clock_repair(cx));
         self.run(now, |s, cx| s.cluster.reconcile(cx));
         self.run(now, |s, cx| s.cluster.tick_autopilot(cx));
         self.run(now, |s, cx| s.cluster.tick_drain(cx, &s.requests));
@@ -249,6 +261,11 @@ impl Kernel {
         &self.state.view
     }
 
+    /// The offset from this node's wall clock to the time that the voters agree on.
+    pub fn clock_correction(&self) -> ClockOffset {
+        self.state.clock.correction()
+    }
+
     /// Takes a snapshot of the kernel's metrics.
     pub fn metrics(&self) -> KernelMetrics {
         let s = &self.subsystems;
@@ -263,6 +280,8 @@ impl Kernel {
         let (state, s) = (&self.state, &self.subsystems);
         Err(if state.is_removed() {
             "this node was removed from the cluster".to_owned()
+        } else if state.disk.full {
+            "this node's disk is full; free some space for its data directory".to_owned()
         } else if let Err(reason) = s.cluster.check_leaders() {
             reason
         } else if s.agents.node_incarnation().is_none() {
@@ -271,6 +290,8 @@ impl Kernel {
             "this node is catching up: it has not loaded the active policy yet".to_owned()
         } else if s.cluster.is_bootstrapping(state) {
             "the cluster is bootstrapping and waits for its remaining members".to_owned()
+        } else if s.cluster.awaits_clock_repair() {
+            "the cluster's time is ahead of the clocks, and is being corrected".to_owned()
         } else {
             return Ok(());
         })
@@ -298,8 +319,13 @@ impl Kernel {
         assert!(index >= previous, "entries must be applied in order");
         let same_plugins = self.state.view.group(group).is_some_and(|it| it.has_plugins_of(&view));
         let same_agents = self.state.view.group(group).is_some_and(|old| old.has_agents_of(&view));
+        if self.state.view.group(group).is_some_and(|old| old.clock_offset() != view.clock_offset())
+        {
+            self.subsystems.leader.invalidate_placement();
+        }
         self.run(now, |s, cx| s.cluster.before_applied(cx, &view));
         self.state.view.set(group, view);
+        self.update_clocks(now);
         self.run(now, |s, cx| s.cluster.on_applied(cx, events));
         let agents_changed = !same_agents;
         if agents_changed {
@@ -316,15 +342,40 @@ impl Kernel {
         }
         self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));
         self.run(now, |s, cx| s.leader.on_applied(cx, (group, index), events, agents_changed));
-        self.observe_ledger_time(now, group);
         self.run(now, |s, cx| s.agents.on_applied(cx, group, events));
         self.run(now, |s, cx| s.requests.serve_reads(cx, group));
     }
 
-    fn observe_ledger_time(&mut self, now: Now, group: GroupId) {
-        let NodeState { ledger_clocks, view, .. } = &mut self.state;
-        if let (Some(clock), Some(ledger)) = (ledger_clocks.get_mut(&group), view.group(group)) {
-            clock.observe(now, ledger.time());
+    /// Runs before anything reads the time, so that no entry is stamped by a clock that has jumped.
+    fn update_clocks(&mut self, now: Now) {
+        self.subsystems.cluster.update_clock(now, &mut self.state);
+        let can_step = self.can_step_clocks();
+        let NodeState { ledger_clocks, view, clock, .. } = &mut self.state;
+        for (group, ledger_clock) in ledger_clocks {
+            if let Some(ledger) = view.group(*group) {
+                ledger_clock.follow(now.mono, clock.time(now), ledger, can_step);
+            }
+        }
+    }
+
+    fn can_step_clocks(&self) -> bool {
+        self.state.view.system().feature_level() >= FEATURE_LEVEL_CLOCK
+    }
+
+    /// Sets the civil time of the groups that this node leads to the time that the voters agree on.
+    fn step_clocks(&mut self, now: Now) {
+        if !self.can_step_clocks() || !self.state.clock.is_agreed() {
+            return;
+        }
+        let civil = self.state.clock.time(now);
+        let clocks = self.state.ledger_clocks.iter_mut();
+        let due = clocks.filter_map(|(group, it)| it.poll_step(now.mono, civil).then_some(*group));
+        for group in due.collect::<Vec<_>>() {
+            self.run(now, |_s, cx| {
+                let step_ms = ClockOffset::between(cx.civil_time(group), civil).0 / 1_000;
+                tracing::warn!(%group, step_ms, "setting the group's time to the voters' clocks");
+                cx.propose(group, Command::SetClock(civil));
+            });
         }
     }
 
@@ -336,7 +387,7 @@ impl Kernel {
         self.run(now, |s, cx| s.cluster.on_leader_changed(cx, group));
         if self.state.leads(group) && !was_leader {
             self.state.ledger_clocks.insert(group, LedgerClock::default());
-            self.observe_ledger_time(now, group);
+            self.update_clocks(now);
             self.run(now, |s, cx| s.leader.step_up(cx, group, leadership.term));
         } else if was_leader && !self.state.leads(group) {
             self.state.ledger_clocks.remove(&group);
@@ -357,6 +408,7 @@ impl Kernel {
 
     fn on_peer_up(&mut self, now: Now, peer: NodeId) {
         self.state.connected.insert(peer);
+        self.subsystems.cluster.reset_vitals(now, peer);
         self.run(now, |s, cx| s.cluster.on_peer_up(cx, peer));
         self.redirect_requests(now);
         self.subsystems.plugins.on_peer_up(now);
@@ -368,6 +420,7 @@ impl Kernel {
     fn on_peer_gone(&mut self, now: Now, peer: NodeId, how: DisconnectReason) {
         tracing::info!(node = %self.state.config.node, %peer, ?how, "peer disconnected");
         self.state.connected.remove(&peer);
+        self.subsystems.cluster.reset_vitals(now, peer);
         self.run(now, |s, cx| s.cluster.on_peer_gone(cx, peer, how));
         self.run(now, |s, cx| {
             s.routing.refresh(cx, &s.cluster);

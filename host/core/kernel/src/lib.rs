@@ -24,6 +24,7 @@
 
 mod agents;
 mod calendar;
+mod clock;
 mod cluster;
 mod context;
 mod frame;
@@ -43,7 +44,7 @@ pub use cluster::{MemberConfig, Upstream};
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{
-    ApiRequestId, Autopilot, CRASH_WINDOW, CRASHES_MAX, DryRun, Effect, GroupChange,
+    ApiRequestId, Autopilot, CRASH_WINDOW, CRASHES_MAX, DiskHealth, DryRun, Effect, GroupChange,
     GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberInfo,
     Now, PREPARED_CACHE_SIZE, Preparation, PreparationError, PreparedComponent, RestartRule,
     Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,

@@ -56,6 +56,10 @@ pub(crate) enum Purpose {
     ReserveVoters(PendingId),
     TrimReservation(PendingId),
     RaiseInitialLevel,
+    /// Raise the feature level, so that a clock that is ahead can be set back.
+    RaiseForClock,
+    /// Learn whether a voter's binary answers probes of its clock.
+    VitalsSupport(NodeId),
     /// Grow a group's voters, or correct this node's address.
     Autopilot,
     Prepare(PendingId, NodeId),
@@ -82,6 +86,8 @@ impl Purpose {
             Self::ReserveVoters(id) => ToCluster::VotersReserved(id, result).into(),
             Self::TrimReservation(id) => ToCluster::ReservationTrimmed(id, result).into(),
             Self::RaiseInitialLevel => ToCluster::InitialLevelRaised(result).into(),
+            Self::RaiseForClock => ToCluster::RaisedForClock(result).into(),
+            Self::VitalsSupport(node) => ToCluster::VitalsSupport(node, result).into(),
             Self::Autopilot => ToCluster::AutopilotFinished(result).into(),
             Self::Prepare(id, node) => ToPlugins::PeerPrepared(id, node, result).into(),
             Self::CanaryStats(slot, node) => ToPlugins::StatsReceived(slot, node, result).into(),
@@ -162,6 +168,8 @@ pub(crate) enum ToCluster {
     VotersReserved(PendingId, OpResult),
     ReservationTrimmed(PendingId, OpResult),
     InitialLevelRaised(OpResult),
+    RaisedForClock(OpResult),
+    VitalsSupport(NodeId, OpResult),
     GrowVoters(PendingId, GroupId),
     AutopilotFinished(OpResult),
     Drain(PendingId, NodeId, bool),

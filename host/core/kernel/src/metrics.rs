@@ -27,9 +27,11 @@ pub struct KernelMetrics {
     /// Values in the order of `UNLABELLED`.
     unlabelled: [u64; UNLABELLED.len()],
     by_version: Vec<(PolicyEpoch, VersionTotals)>,
+    /// This node's wall clock minus the voters' time, once a majority of them has agreed on one.
+    pub clock_skew_ms: Option<i64>,
 }
 
-const UNLABELLED: [(&str, &str); 20] = [
+const UNLABELLED: [(&str, &str); 22] = [
     ("quorate_calls_total", "Calls received by this node's API."),
     ("quorate_call_retries_total", "Call attempts after the first."),
     ("quorate_calls_in_flight", "Calls received by this node's API that have not finished."),
@@ -62,6 +64,11 @@ const UNLABELLED: [(&str, &str); 20] = [
         "quorate_mailbox_dropped_total",
         "Accepted messages whose deadline passed, or whose agent ended, before they finished.",
     ),
+    (
+        "quorate_disk_full",
+        "1 if this node's log accepts no entries for lack of space, otherwise 0.",
+    ),
+    ("quorate_disk_slow", "1 if syncs of this node's log have stalled repeatedly, otherwise 0."),
 ];
 
 impl KernelMetrics {
@@ -95,10 +102,12 @@ impl KernelMetrics {
             swarms.broadcasts,
             swarms.accepted,
             swarms.dropped,
+            u64::from(state.disk.full),
+            u64::from(state.disk.slow),
         ];
         let by_version =
             calls.version_stats.totals().iter().map(|(epoch, counters)| (*epoch, *counters));
-        Self { unlabelled, by_version: by_version.collect() }
+        Self { unlabelled, by_version: by_version.collect(), clock_skew_ms: state.clock.skew_ms() }
     }
 
     /// Lists all samples. Samples of the same metric are adjacent.

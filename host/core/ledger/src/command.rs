@@ -20,7 +20,7 @@ use quorate_types::rollout::Plan;
 use quorate_types::worker::AttemptEnd;
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, NodeId, Payload,
-    PolicyEpoch, Submission, TaskId, Token,
+    PolicyEpoch, Submission, TaskId, Time, Token,
 };
 
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
@@ -51,6 +51,8 @@ pub enum Command {
     /// Applies shard commands, which may be keyed, in order and independently of each other.
     /// Returns `Outcome::Batch`. Requires feature level 16.
     Batch(Vec<Command>),
+    /// States the civil time at this entry, in any group. Requires feature level 17.
+    SetClock(Time),
 }
 
 impl Command {
@@ -62,9 +64,14 @@ impl Command {
                 Self::Keyed(key, Box::new(self))
             }
             (None, _)
-            | (_, Self::Keyed(..) | Self::ClaimKey(_) | Self::RecordKey(..) | Self::Batch(_)) => {
-                self
-            }
+            | (
+                _,
+                Self::Keyed(..)
+                | Self::ClaimKey(_)
+                | Self::RecordKey(..)
+                | Self::Batch(_)
+                | Self::SetClock(_),
+            ) => self,
         }
     }
 

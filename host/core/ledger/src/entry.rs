@@ -1,4 +1,4 @@
-//! The log encoding of a command: kind (u16), version (u16) and the leader's wall time in
+//! The log encoding of a command: kind (u16), version (u16) and the leader's ledger time in
 //! microseconds (u64), all big-endian, followed by the body in CBOR. The body of a keyed command is
 //! its key in CBOR, followed by the whole entry of the inner command. An actor precedes its
 //! command in the same way. The body of a batch is the whole entry of each command, preceded by its
@@ -69,21 +69,25 @@ mod kind {
     pub(super) const RECORD_KEY: u16 = 203;
     pub(super) const AS: u16 = 204;
     pub(super) const BATCH: u16 = 205;
+    pub(super) const SET_CLOCK: u16 = 206;
 }
 
 /// The version of every command kind so far.
 const VERSION: u16 = 1;
 
-/// The ledger time and log index of the entry being applied.
+/// The times and the log index of the entry being applied.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ApplyAt {
+    /// Ledger time, from which durations count.
     pub(crate) now: Time,
+    /// Civil time, for appointments and for times that are only displayed.
+    pub(crate) civil: Time,
     pub(crate) index: Index,
 }
 
 impl Command {
     /// Encodes the command as a log entry, which the caller must keep within `COMMAND_BYTES_MAX`.
-    /// Ledger time advances to `at`, the proposing leader's wall time, if that is later.
+    /// Ledger time advances to `at`, the proposing leader's estimate of it, if that is later.
     pub fn encode(&self, at: Time) -> Bytes {
         match self {
             Self::System(command) => encode_system(command, at),
@@ -94,6 +98,7 @@ impl Command {
             Self::As(actor, inner) => {
                 [write(kind::AS, at, actor), inner.encode(at)].concat().into()
             }
+            Self::SetClock(civil) => write(kind::SET_CLOCK, at, civil),
             Self::ClaimKey(key) => write(kind::CLAIM_KEY, at, key),
             Self::RecordKey(key, answer) => write(kind::RECORD_KEY, at, &(key, answer)),
             Self::Batch(all) => {
@@ -237,6 +242,7 @@ impl Command {
                 Self::As(actor, inner)
             }
             kind::BATCH => Self::Batch(read_batch(body)?),
+            kind::SET_CLOCK => Self::SetClock(read(kind, body)?),
             kind::CLAIM_KEY => Self::ClaimKey(read(kind, body)?),
             kind::RECORD_KEY => {
                 let (key, answer) = read(kind, body)?;

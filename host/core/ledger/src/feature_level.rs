@@ -9,6 +9,7 @@ use quorate_types::access::AccessChange;
 use quorate_types::plugin::RegistryChange;
 
 use crate::command::{AdoptedStatus, ClusterCommand, Command, ShardCommand, SystemCommand};
+use crate::shard::schedules::ScheduleCommand;
 
 /// The feature level of a new cluster.
 pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
@@ -33,7 +34,8 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 14 | swarms and gossip keys |
 /// | 15 | paused queues, schedules, delays, and retry and removal by label or capability |
 /// | 16 | several task commands in one entry; limits on unfinished tasks come from the log; compact call frames |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 16;
+/// | 17 | corrections of civil time |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 17;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -65,6 +67,9 @@ pub const FEATURE_LEVEL_BATCHES: u32 = 16;
 /// The level from which the log sets the limits on unfinished tasks.
 pub const FEATURE_LEVEL_TASK_LIMITS: u32 = 16;
 
+/// The level that separates civil time from ledger time.
+pub const FEATURE_LEVEL_CLOCK: u32 = 17;
+
 impl Command {
     /// The feature level that the cluster must reach before this command is proposed or applied.
     pub fn level(&self) -> u32 {
@@ -85,6 +90,11 @@ impl Command {
             Self::System(SystemCommand::Deployment(command)) => command.level(),
             Self::Shard(ShardCommand::SetLimits(_)) => FEATURE_LEVEL_TASK_LIMITS,
             Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
+            Self::Shard(ShardCommand::Schedule(ScheduleCommand::Advance(steps)))
+                if steps.iter().any(|step| step.closes_period) =>
+            {
+                FEATURE_LEVEL_CLOCK
+            }
             Self::Shard(ShardCommand::PauseQueue(..) | ShardCommand::Schedule(_)) => {
                 FEATURE_LEVEL_QUEUES
             }
@@ -108,6 +118,7 @@ impl Command {
                 | ClusterCommand::ChangeAccess(AccessChange::InviteWorkers(_)),
             )) => FEATURE_LEVEL_WORKERS,
             Self::System(SystemCommand::Cluster(_)) => FEATURE_LEVEL_ACCESS,
+            Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
             Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
             Self::System(SystemCommand::Swarm(_)) => FEATURE_LEVEL_SWARMS,
             Self::System(SystemCommand::Register(registration)) => registration.level(),

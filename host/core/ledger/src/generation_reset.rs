@@ -35,7 +35,7 @@ impl Ledger {
     pub fn reset_generation(mut self, last: Index, reset: &GenerationReset) -> Self {
         assert!(self.index <= last, "the state is ahead of its log");
         self.index = Index(last.0 + GENERATION_GAP);
-        let at = ApplyAt { now: self.time, index: self.index };
+        let at = self.position();
         if self.group() == GroupId::SYSTEM {
             let review = self.system.review_swarms(None);
             self.system.reset_generation(at, reset);

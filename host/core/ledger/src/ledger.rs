@@ -7,6 +7,7 @@ use quorate_types::{
 };
 
 use crate::adoptions::Adoptions;
+use crate::clock::ClockOffset;
 use crate::command::{Command, ShardCommand, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
@@ -86,17 +87,21 @@ impl Ledger {
         self.index = index;
         self.advance(stamp);
         self.retain_for_workers(&command);
-        let at = ApplyAt { now: self.time, index };
+        let at = self.position();
         let mut events = Vec::new();
         let outcome = self.execute(at, command, &mut events).unwrap_or_else(Outcome::Rejected);
         Ok(Applied { outcome, events })
+    }
+
+    pub(crate) fn position(&self) -> ApplyAt {
+        ApplyAt { now: self.time, civil: self.civil_time(), index: self.index }
     }
 
     /// Checks that this group runs the state machine that the command is for.
     fn check_role(&self, command: &Command) -> Result<(), ApplyError> {
         match (self.role, command.inner()) {
             (GroupRole::Both, _)
-            | (_, Command::ClaimKey(_) | Command::RecordKey(..))
+            | (_, Command::ClaimKey(_) | Command::RecordKey(..) | Command::SetClock(_))
             | (GroupRole::System, Command::System(_))
             | (GroupRole::Shard, Command::Shard(_) | Command::Batch(_)) => Ok(()),
             (role @ (GroupRole::System | GroupRole::Shard), _) => Err(ApplyError::Role { role }),
@@ -116,6 +121,10 @@ impl Ledger {
                 let outcome = self.execute(at, *inner, events);
                 self.system.name_actor(at, actor);
                 outcome
+            }
+            Command::SetClock(civil) => {
+                self.shard.set_clock(at, civil);
+                Ok(Outcome::Done)
             }
             Command::ClaimKey(key) => self.shard.kv.claim(&key).map(Outcome::Recorded),
             Command::RecordKey(key, answer) => {
@@ -175,6 +184,21 @@ impl Ledger {
         self.time
     }
 
+    /// Civil time minus ledger time.
+    pub fn clock_offset(&self) -> ClockOffset {
+        self.shard.clock.offset()
+    }
+
+    /// The civil time of the last entry.
+    pub fn civil_time(&self) -> Time {
+        self.clock_offset().apply(self.time)
+    }
+
+    /// The civil time at which something with this ledger time happened.
+    pub fn display_time(&self, time: Time) -> Time {
+        self.shard.clock.display(time)
+    }
+
     /// The agreed feature level. Commands up to this level may be proposed.
     pub const fn feature_level(&self) -> u32 {
         self.system.counters.feature_level
@@ -199,6 +223,10 @@ impl Ledger {
         let mut sum = system;
         sum.merge(shard);
         sum.add(RecordHash::of("ledger", &(self.group(), self.index, self.time)));
+        // A clock that was never set adds nothing, so the digest matches that of older levels.
+        if !self.shard.clock.is_unset() {
+            sum.add(RecordHash::of("clock", &self.shard.clock));
+        }
         sum.digest()
     }
 

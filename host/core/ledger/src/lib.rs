@@ -19,6 +19,7 @@
 
 mod adoptions;
 mod agent_set;
+mod clock;
 mod command;
 mod entry;
 mod feature_level;
@@ -41,6 +42,7 @@ mod tests;
 
 pub use adoptions::Adoptions;
 pub use agent_set::AgentSet;
+pub use clock::{CLOCK_STEP_MIN, ClockOffset};
 pub use command::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
     ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, PolicyAdoption, Reservation,
@@ -48,10 +50,11 @@ pub use command::{
 };
 pub use feature_level::{
     FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_BATCHES,
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FAILURE_HANDLING,
-    FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_REGISTRY,
-    FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS, FEATURE_LEVEL_SUPPORTED,
-    FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_TASK_LIMITS, FEATURE_LEVEL_WORKERS,
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_COUNCIL,
+    FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUEUES,
+    FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
+    FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_TASK_LIMITS,
+    FEATURE_LEVEL_WORKERS,
 };
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;

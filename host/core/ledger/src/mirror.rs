@@ -8,7 +8,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
-use quorate_types::{Digest, EventKind, Faults, Index, TaskId, Time};
+use quorate_types::{Digest, EventKind, Faults, GroupId, Index, TaskId, Time};
 
 use crate::command::Command;
 use crate::ledger::Ledger;
@@ -58,9 +58,11 @@ pub struct TaskRecord(Box<Task>);
 
 /// The server's side.
 impl Ledger {
-    /// Retains a command that is about to be executed, if it is for the system state machine.
+    /// Retains a command that is about to be executed, if the system state depends on it.
     pub(crate) fn retain_for_workers(&mut self, command: &Command) {
-        if !matches!(command.inner(), Command::System(_)) {
+        let is_system_clock =
+            matches!(command, Command::SetClock(_)) && self.group() == GroupId::SYSTEM;
+        if !matches!(command.inner(), Command::System(_)) && !is_system_clock {
             return;
         }
         if self.system.member_list.workers().is_empty() {
@@ -99,6 +101,7 @@ impl Ledger {
     pub fn system_snapshot(&self) -> Bytes {
         let mut system = self.clone();
         system.shard = Shard::new(self.group(), &Faults::none(), Limits::default());
+        system.shard.store_clock(self.shard.clock.clone());
         system.snapshot()
     }
 
@@ -126,6 +129,7 @@ impl Ledger {
         let restored = Self::restore(empty, snapshot)?;
         self.mirror_position(restored.index, restored.time);
         self.system = restored.system;
+        self.shard.store_clock(restored.shard.clock);
         Ok(())
     }
 

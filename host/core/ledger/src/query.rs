@@ -49,7 +49,7 @@ impl Ledger {
 
     /// Looks up a task.
     pub fn task(&self, id: TaskId) -> Option<TaskView> {
-        self.shard.task(id).map(|task| task.view())
+        self.shard.task(id).map(|task| task.view(&self.shard.clock))
     }
 
     /// A task's timeouts.

@@ -25,6 +25,8 @@ use quorate_types::{
     Payload, PolicyEpoch, Retry, TaskId, TaskSpec, Time, Timeouts, Token, TraceId,
 };
 
+use crate::clock::ClockOffset;
+
 /// The hash of one record as a 256-bit number, least significant limb first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct RecordHash([u64; 4]);
@@ -117,7 +119,7 @@ macro_rules! big_endian {
         }
     )+};
 }
-big_endian!(u8, u16, u32, u64, u128);
+big_endian!(u8, u16, u32, u64, u128, i64);
 
 macro_rules! wrapped {
     ($($name:ident),+) => {$(
@@ -129,6 +131,7 @@ macro_rules! wrapped {
     )+};
 }
 wrapped!(AgentId, GroupId, Incarnation, Index, NodeId, PolicyEpoch, TaskId, Time, Token, TraceId);
+wrapped!(ClockOffset);
 wrapped!(LeaseId, RecordHash, Value, Version);
 
 fn length(count: usize) -> u64 {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, GroupId, Index, TaskId, TaskSpec, Time, cbor};
 
+use crate::clock::CivilClock;
 use crate::kv;
 use crate::ledger::Ledger;
 use crate::outcome::RestoreError;
@@ -56,11 +57,13 @@ struct Header {
     /// Absent in snapshots that predate the key-value store.
     #[serde(default)]
     kv: kv::snapshot::KvHeader,
-    /// Omitted when zero, like the next field, because older binaries reject it.
+    /// Omitted when empty, like the next fields, because older binaries reject them.
     #[serde(default, skip_serializing_if = "is_zero")]
     paused_queues: u64,
     #[serde(default, skip_serializing_if = "is_zero")]
     schedules: u64,
+    #[serde(default, skip_serializing_if = "CivilClock::is_unset")]
+    clock: CivilClock,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -158,6 +161,7 @@ impl Ledger {
             kv: self.shard.kv.head(),
             paused_queues: count(self.shard.indexes.by_queue.paused.len()),
             schedules: count(self.shard.schedules.records.len()),
+            clock: self.shard.clock.clone(),
         };
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -214,6 +218,7 @@ impl Ledger {
         ledger.index = head.index;
         ledger.journal = crate::mirror::Journal::restored(head.index);
         ledger.advance(head.time);
+        ledger.shard.store_clock(head.clock);
         ledger.system.counters = head.system;
         ledger.system.store_member_list(head.member_list);
         ledger.shard.counters = head.shard;

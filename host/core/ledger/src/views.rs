@@ -246,7 +246,9 @@ impl Views {
                 adopted: adopted.collect(),
                 nodes: BTreeMap::new(),
                 decisions: self.decisions(&policy.slot),
-                rollout: history.and_then(|history| history.rollout.as_ref()).map(rollout_view),
+                rollout: history
+                    .and_then(|history| history.rollout.as_ref())
+                    .map(|rollout| rollout_view(self.system(), rollout)),
                 history: history.map(|history| history.steps.clone()).unwrap_or_default(),
             }
         });
@@ -262,8 +264,9 @@ impl Views {
     }
 }
 
-fn rollout_view(rollout: &Rollout) -> RolloutView {
+fn rollout_view(system: &Ledger, rollout: &Rollout) -> RolloutView {
     let Rollout { policy, plan, stage, since, origin: _ } = rollout;
     let (name, digest, epoch) = (policy.name.clone(), policy.digest, policy.epoch);
-    RolloutView { name, digest, epoch, plan: plan.clone(), stage: *stage, since: *since }
+    let since = system.display_time(*since);
+    RolloutView { name, digest, epoch, plan: plan.clone(), stage: *stage, since }
 }

@@ -2,6 +2,7 @@
 //! and executes the resulting effects.
 
 mod backlog;
+mod disk_watch;
 mod group_change;
 mod jobs;
 
@@ -28,6 +29,7 @@ use crate::parts::Parts;
 use crate::queue::yield_now;
 use crate::telemetry::Telemetry;
 use backlog::Backlog;
+use disk_watch::DiskWatch;
 use jobs::Job;
 
 /// Inputs per step. Bounds how long effects wait behind inputs.
@@ -50,6 +52,7 @@ pub struct EventLoop<RT: AsyncRuntime, D: Disk, W: Network> {
     jobs: Vec<Job>,
     origin: RT::Instant,
     backlog: Backlog,
+    disk: DiskWatch,
     /// The sleep and its deadline, reused because most steps leave the deadline unchanged.
     timer: Option<(Time, Pin<Box<RT::Sleep>>)>,
     /// Dropped with the loop, which ends blob garbage collection.
@@ -91,6 +94,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             jobs: Vec::new(),
             origin,
             backlog,
+            disk: DiskWatch::default(),
             timer: None,
             _running,
         };
@@ -118,6 +122,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             for _ in 1..STEP_INPUTS {
                 let Some(input) = self.parts.mailbox.inputs.try_pop() else { break };
                 self.feed(now, input);
+            }
+            if let Some(disk) = self.disk.poll(now.mono, &self.parts.groups) {
+                self.feed(now, Input::Disk(disk));
             }
             self.kernel.tick(now);
             // Before the responses, so that a client finds what it has waited for.
@@ -232,7 +239,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             Effect::Prepare(ticket, preparation) => self.prepare(ticket, preparation),
             Effect::ClusterEvent(kind) => {
                 let observer = self.kernel.node();
-                self.parts.mailbox.cluster_events.append((self.parts.wall)(), observer, kind);
+                let now = self.kernel.clock_correction().apply((self.parts.wall)());
+                self.parts.mailbox.cluster_events.append(now, observer, kind);
             }
             Effect::Stop(reason) => self.parts.mailbox.fail(reason),
             Effect::SavePolicyState(state) => {
@@ -310,7 +318,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
     fn publish(&self) {
         let ready = self.kernel.ready();
         let counts = self.kernel.metrics();
-        let callers = self.with_waiters(|waiters| waiters.publish(ready, counts));
+        let callers = self.with_waiters(|waiters| {
+            waiters.clock_correction = self.kernel.clock_correction();
+            waiters.publish(ready, counts)
+        });
         callers.into_iter().for_each(Waker::wake);
     }
 

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_kernel::{ApiRequestId, KernelMetrics};
-use quorate_ledger::Views;
+use quorate_ledger::{ClockOffset, Views};
 use quorate_types::access::TokenInfo;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
 use quorate_types::health::ClusterEvent;
@@ -29,7 +29,7 @@ use quorate_types::span::{ActiveSpan, Tracer};
 use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{
     CallId, Digest, Disk, Event, EventRevision, GroupId, Network, NodeId, NodeService, Reply,
-    Request, RequestError, ShardLayout, TaskId,
+    Request, RequestError, ShardLayout, TaskId, Time,
 };
 
 use crate::groups::Groups;
@@ -105,6 +105,8 @@ pub(crate) struct Waiters<RT: AsyncRuntime> {
     ready: Result<(), String>,
     /// None before the kernel's first step.
     counts: Option<KernelMetrics>,
+    /// The offset from this machine's wall clock to the cluster's time.
+    pub(crate) clock_correction: ClockOffset,
 }
 
 impl<RT: AsyncRuntime> Default for Waiters<RT> {
@@ -118,6 +120,7 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
             ended: false,
             ready: Err("the node is starting".to_owned()),
             counts: None,
+            clock_correction: ClockOffset::default(),
         }
     }
 }
@@ -377,6 +380,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> NodeService for Handle<RT, D, W> {
 
     fn token(&self, hash: &Digest) -> Option<TokenInfo> {
         self.parts.groups.view(GroupId::SYSTEM).token(hash)
+    }
+
+    fn cluster_time(&self, wall: Time) -> Time {
+        self.lock().clock_correction.apply(wall)
     }
 
     fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {

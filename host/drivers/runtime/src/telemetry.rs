@@ -60,7 +60,7 @@ impl Telemetry {
     }
 
     pub(crate) fn on_applied(&self, group: GroupId, events: &[EventKind], ledger: &Ledger) {
-        if events.is_empty() || ledger.time() < self.started {
+        if events.is_empty() || ledger.civil_time() < self.started {
             return;
         }
         let mut state = self.state.lock();

@@ -61,12 +61,14 @@ pub enum Invariant {
     /// A swarm has one leader per token, tokens only increase, and a member gets a broadcast at
     /// most once.
     Swarm,
-    /// A schedule submits each firing once and in order, and skips one only after a long outage.
-    /// No task of a paused queue is leased.
+    /// A schedule submits each firing once. Unless the clock is set, it does so in order, and skips
+    /// one only after a long outage. No task of a paused queue is leased.
     Schedule,
     /// After every healed fault, the nodes hold the same gossip keys. No concurrent write is lost,
     /// and no replaced value returns.
     Gossip,
+    /// A minority of wrong clocks moves no time, and civil time follows the majority both ways.
+    Clock,
     /// A leader transfer does not extend a lease.
     LeaseTime,
     /// An acknowledged write has been applied, and later reads see it.
@@ -93,6 +95,7 @@ pub enum Invariant {
 impl fmt::Display for Invariant {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+            Self::Clock => "clock",
             Self::LogMatching => "log matching",
             Self::ElectionSafety => "election safety",
             Self::LeaderCompleteness => "leader completeness",

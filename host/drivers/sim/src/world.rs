@@ -246,6 +246,7 @@ impl World {
             journal.record_in(group, checkers.epochs.observe(group, at, Some(&command), &[]));
         }
         journal.record_in(group, checkers.epochs.observe(group, index, newest.as_ref(), events));
+        checkers.schedules.follow_clock(group, view.clock_offset());
         checkers.watches.compacted(group, view.kv_compacted());
         journal.record_in(group, checkers.locks.follow(view, elapsed()));
         // The state may be ahead of the reported entry.
@@ -260,7 +261,7 @@ impl World {
             let verdict = checkers.priority.observe(event, &mut journal.stats);
             journal.record(verdict);
             let verdict =
-                checkers.schedules.observe((group, view.time()), event, &mut journal.stats);
+                checkers.schedules.observe((group, view.civil_time()), event, &mut journal.stats);
             journal.record(verdict);
             checkers.primaries.observe(event);
         }

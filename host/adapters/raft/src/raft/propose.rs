@@ -116,6 +116,16 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
         self.inner.reads.confirm().await
     }
 
+    /// Whether the log rejects entries for lack of space. All groups of a node share the log.
+    pub fn is_disk_full(&self) -> bool {
+        self.inner.log.is_full()
+    }
+
+    /// Whether a write of this group has waited for its sync for so long that a leader hands over.
+    pub fn is_disk_stalled(&self) -> bool {
+        self.inner.log.unsynced_for().is_some_and(|age| age > self.inner.profile.timing().stall())
+    }
+
     fn leading_instance(&self) -> Result<Instance<RT, D>, ProposeError> {
         let instance = self.inner.slot.current().ok_or_else(|| {
             if self.inner.slot.has_ended() {

@@ -19,7 +19,7 @@ use quorate_types::{GroupId, NodeId, Time};
 use super::Cluster;
 use crate::context::Ctx;
 use crate::frame::ControlFrame;
-use crate::io::{ChangeResult, GroupChange, Ticket};
+use crate::io::{ChangeResult, DiskHealth, GroupChange, Ticket};
 
 const QUIET_PERIOD: Duration = Duration::from_secs(10);
 /// The extra wait for each member with a lower id. Longer than a transfer takes to become visible.
@@ -136,6 +136,7 @@ impl Cluster {
                 return None;
             }
             voters.retain(|voter| !cx.view.system().is_drained(*voter));
+            voters.retain(|voter| self.disk_of(cx, *voter) == DiskHealth::default());
             current.insert(group, (cx.state.leader(group)?, voters));
         }
         choose(cx.config.node, &current, &self.balance.pinned)

@@ -227,7 +227,8 @@ impl Cluster {
     /// Tells the workers of changes to the leaders and voters.
     pub(super) fn publish_leaders(&mut self, cx: &Ctx<'_>) {
         let leaders = cx.config.layout.groups().map(|group| GroupLeader {
-            leader: self.live_leader(cx, group),
+            // Workers leave a server that names no leader.
+            leader: self.live_leader(cx, group).filter(|_leader| !cx.state.cannot_follow(group)),
             term: cx.state.leadership.get(&group).map_or(Term(0), |known| known.term),
             voters: self.members.voters(group),
         });

@@ -144,6 +144,7 @@ fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: C
             s.leader.on_offer(cx, agent, (incarnation, open), &as_of);
         }
         ControlFrame::Mirror(frame) => s.cluster.on_mirror_frame(cx, from, frame),
+        ControlFrame::Vitals(frame) => s.cluster.on_vitals(cx, from, frame),
         ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
         ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
         ControlFrame::Seen(workers) => s.agents.on_seen(cx, &workers),

@@ -218,6 +218,8 @@ impl<'a> Candidates<'a> {
         !kind.wanted.excluded_nodes.contains(&agent.spec.node)
             && self.cluster.is_reachable(cx, agent.spec.node)
             && !cx.view.system().is_draining(agent)
+            // A node that accepts no entries would not learn of the lease.
+            && !(agent.spec.hosted && self.cluster.disk_of(cx, agent.spec.node).full)
     }
 
     /// Computes an agent's capacity, once in a round, and returns its free slots.

@@ -5,7 +5,9 @@
 
 use std::time::Duration;
 
-use quorate_ledger::{Outcome, Schedule, ScheduleCommand, ScheduleStep, ShardCommand};
+use quorate_ledger::{
+    FEATURE_LEVEL_CLOCK, Outcome, Schedule, ScheduleCommand, ScheduleStep, ShardCommand,
+};
 use quorate_types::{GroupId, RequestError, Time};
 
 use super::REPROPOSE_DELAY;
@@ -36,7 +38,7 @@ impl Scheduler {
         self.wake_at = None;
         let shard = cx.view.group(group).filter(|_shard| !self.in_flight)?;
         let (first, _schedule) = shard.upcoming_schedules().next()?;
-        let (now, mono) = (cx.ledger_time(group), cx.now.mono);
+        let (now, mono) = (cx.civil_time(group), cx.now.mono);
         let start = self.retry_at.max(mono + first.since(now));
         if start > mono {
             self.wake_at = Some(start);
@@ -47,7 +49,9 @@ impl Scheduler {
             let warn = |error: &RequestError| {
                 tracing::warn!(schedule = %schedule.spec.name, %error, "cannot evaluate a schedule");
             };
-            next_step(schedule, now).inspect_err(warn).ok()
+            let step = next_step(schedule, now).inspect_err(warn).ok()?;
+            let closes_period = step.missed.is_some() && cx.supports(FEATURE_LEVEL_CLOCK);
+            Some(ScheduleStep { closes_period, ..step })
         });
         let steps: Vec<_> = steps.take(STEPS_MAX).collect();
         if steps.is_empty() {
@@ -74,14 +78,16 @@ fn next_step(schedule: &Schedule, now: Time) -> Result<ScheduleStep, RequestErro
         revision: schedule.revision,
         firing: None,
         missed: None,
-        next: calendar.next_after(schedule.after),
+        next: calendar.next_firing(schedule, schedule.after),
+        closes_period: false,
     };
     let Some(first) = step.next.filter(|first| *first <= now) else { return Ok(step) };
     let is_missed = now.since(first) > CATCH_UP_MAX;
-    let time = if is_missed { calendar.latest(now).unwrap_or(first).max(first) } else { first };
+    let latest = if is_missed { calendar.latest_firing(schedule, now) } else { None };
+    let time = latest.unwrap_or(first).max(first);
     if time > first {
         step.missed = calendar.latest(time - Duration::from_secs(1));
     }
-    (step.firing, step.next) = (Some((time, rfc_3339(time))), calendar.next_after(time));
+    (step.firing, step.next) = (Some((time, rfc_3339(time))), calendar.next_firing(schedule, time));
     Ok(step)
 }

@@ -54,7 +54,7 @@ impl Requests {
     ) {
         let group = GroupId::SYSTEM;
         let join = if as_worker { Ledger::join_worker } else { Ledger::join };
-        match join(cx.view.system(), cx.ledger_time(group), invitation, joiner) {
+        match join(cx.view.system(), cx.civil_time(group), invitation, joiner) {
             Ok(command) => self.propose(cx, id, group, SystemCommand::Cluster(command)),
             Err(error) => self.finish(cx, id, reject(error)),
         }

@@ -16,7 +16,7 @@ use quorate_types::{AgentId, Reply, Request, RequestError, ShardLayout};
 use super::Requests;
 use super::pending::Origin;
 use crate::agents::{CatchUp, Poll};
-use crate::context::{Ctx, registration_ended};
+use crate::context::{Ctx, disk_full, registration_ended};
 use crate::frame::{OpResult, Operation, reject};
 use crate::message::{PendingId, Target, ToAgents};
 
@@ -44,6 +44,9 @@ impl Requests {
         id: PendingId,
         finished: Option<(Step, OpResult)>,
     ) {
+        if cx.config.layout.shards().any(|group| cx.state.cannot_follow(group)) {
+            return self.finish(cx, id, reject(disk_full()));
+        }
         let Some(pending) = self.pending.get(id) else { return };
         let (agent, incarnation, max, wait_ms, holding, running, reported) =
             match pending.operation.as_request() {

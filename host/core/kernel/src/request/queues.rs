@@ -96,7 +96,7 @@ impl Requests {
             }
             (_, None) => return self.finish(cx, id, Err(OperationError::NotLeader(None))),
             (ScheduleRequest::Add(spec), Some(group)) => {
-                if let Err(error) = Calendar::check(&spec, cx.ledger_time(group)) {
+                if let Err(error) = Calendar::check(&spec, cx.civil_time(group)) {
                     return self.finish(cx, id, reject(error));
                 }
                 (ScheduleCommand::Add(spec), group)
@@ -122,11 +122,11 @@ pub(super) fn read_queues(cx: &Ctx<'_>, request: &QueueRequest, stale: bool) -> 
                 .map_or_else(reject, |page| reply(Reply::Tasks(TaskPage { stale, ..page })));
         }
         QueueRequest::Get(id, _) => {
-            (vec![cx.view.queue(&id.namespace, &id.name, cx.now.wall)], None)
+            (vec![cx.view.queue(&id.namespace, &id.name, cx.cluster_time())], None)
         }
         QueueRequest::List(listing, _) => {
             let mut all =
-                cx.view.queues(&listing.namespace, listing.cursor.as_deref(), cx.now.wall);
+                cx.view.queues(&listing.namespace, listing.cursor.as_deref(), cx.cluster_time());
             let queues: Vec<_> = all.by_ref().take(page_size(listing)).collect();
             let cursor = all.next().and(queues.last()).map(|last| last.name.clone());
             (queues, cursor)
@@ -169,7 +169,7 @@ fn view(schedule: &Schedule) -> ScheduleView {
     let mut view = schedule.view();
     if schedule.due == Some(schedule.after) {
         let calendar = Calendar::of(&schedule.spec).ok();
-        view.next = calendar.and_then(|calendar| calendar.next_after(schedule.after));
+        view.next = calendar.and_then(|calendar| calendar.next_firing(schedule, schedule.after));
     }
     view
 }

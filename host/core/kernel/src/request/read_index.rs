@@ -11,7 +11,7 @@ use quorate_types::{GroupId, Index, RequestError, Time};
 
 use super::Requests;
 use super::pending::Origin;
-use crate::context::Ctx;
+use crate::context::{Ctx, disk_full};
 use crate::frame::{OpResult, Operation, OperationError, Response, reject};
 use crate::message::{PendingId, Target};
 
@@ -87,6 +87,11 @@ impl Requests {
         let Some(queue) = self.reads.queues.get_mut(&group) else { return };
         let ids = queue.in_flight.take().unwrap_or_default().into_iter();
         match result {
+            Ok(Response::Barrier(index))
+                if cx.state.cannot_follow(group) && cx.state.applied.get(&group) < Some(&index) =>
+            {
+                ids.for_each(|id| self.finish(cx, id, reject(disk_full())));
+            }
             Ok(Response::Barrier(index)) => {
                 queue.awaiting_apply.extend(ids.map(|id| (index, id)));
                 self.serve_reads(cx, group);

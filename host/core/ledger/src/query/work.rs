@@ -21,7 +21,7 @@ pub struct ReadyTask {
     pub id: TaskId,
     /// The task's priority.
     pub priority: u8,
-    /// The ledger time of submission.
+    /// The time of submission, in a form that can be compared across shards.
     pub created: Time,
     /// Whether the task is suspected of crashing its worker, and needs an agent with no other task.
     pub alone: bool,
@@ -49,7 +49,7 @@ pub struct AttemptInfo {
     pub attempts_max: u32,
     /// Whether an attempt that is lost with its worker counts against that limit.
     pub counts_lost: bool,
-    /// The task's deadline.
+    /// The task's deadline, in ledger time.
     pub deadline: Option<Time>,
     /// The task's own backoff if this attempt fails, milliseconds.
     pub backoff_ms: u64,
@@ -112,7 +112,7 @@ impl Ledger {
         ids.filter_map(|id| self.shard.task(id)).map(move |task| ReadyTask {
             id: task.id,
             priority: if is_ignored { 0 } else { task.spec.priority },
-            created: task.created,
+            created: self.clock_offset().apply(task.created),
             alone: task.recovery().suspected,
             avoid: task.avoid(),
         })
@@ -147,7 +147,7 @@ impl Ledger {
             attempt: task.spent().saturating_add(1),
             attempts_max: task.spec.retry.attempts_max,
             counts_lost: task.recovery().counts_lost,
-            deadline: task.spec.deadline(),
+            deadline: task.spec.deadline().map(|at| self.clock_offset().undo(at)),
             backoff_ms: u64::try_from(task.backoff(1).as_millis()).unwrap_or(u64::MAX),
         })
     }
@@ -167,9 +167,10 @@ impl Ledger {
         self.shard.indexes.wakes.keys().map(|(from, ..)| *from).find(|from| *from > now)
     }
 
-    /// The namespace, name, depth and oldest age in milliseconds of this shard's part of each queue.
+    /// The namespace, name, depth and oldest age in milliseconds of this shard's part of each queue,
+    /// at civil time `now`.
     pub fn backlogs(&self, now: Time) -> impl Iterator<Item = (&str, &str, u64, Option<u64>)> {
-        let now = now.max(self.time);
+        let now = self.clock_offset().undo(now).max(self.time);
         self.shard.indexes.by_queue.totals.iter().flat_map(move |(namespace, queues)| {
             queues.iter().map(move |(name, totals)| {
                 (&**namespace, &**name, totals.depth(), totals.oldest_age_ms(now))
@@ -177,7 +178,7 @@ impl Ledger {
         })
     }
 
-    /// The schedules that will be due, earliest first, each with that time.
+    /// The schedules that will be due, earliest first, each with that civil time.
     pub fn upcoming_schedules(&self) -> impl Iterator<Item = (Time, &Schedule)> {
         let schedules = &self.shard.schedules;
         schedules.due.iter().filter_map(|(due, id)| Some((*due, schedules.records.get(id)?)))

@@ -49,7 +49,7 @@ impl Shard {
     fn time_out(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) {
         let task = self.task(id).cloned();
         let Some(task) = task else { unreachable!("{id} is indexed but has no record") };
-        let passed = task.spec.deadline().is_some_and(|deadline| deadline <= at.now);
+        let passed = task.spec.deadline().is_some_and(|deadline| deadline <= at.civil);
         let reason = if passed {
             "its deadline passed"
         } else {

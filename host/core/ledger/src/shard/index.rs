@@ -14,6 +14,7 @@ use super::identities::Identities;
 use super::queues::{QueueTable, count_down, slot};
 use super::task::Task;
 use super::task_set::{Block, TaskSet};
+use crate::clock::ClockOffset;
 
 /// The waiting tasks that have the same requirements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -143,6 +144,8 @@ impl TasksByState {
 pub(crate) struct TaskIndex {
     /// Tasks that are ready at this time or earlier are in `ready`, and others in `waiting`.
     now: Time,
+    /// Turns appointments into the ledger times by which they are indexed.
+    pub(super) offset: ClockOffset,
     /// One queue per set of requirements, ordered by namespace first. Tasks that need different
     /// agents never share a queue. Empty queues are removed.
     pub(crate) queues: OrdMap<Arc<Requirements>, Queue>,
@@ -178,8 +181,9 @@ struct IndexKeys {
 }
 
 impl IndexKeys {
-    fn of(task: &Task) -> Self {
-        let (ready_from, due, expires) = (task.ready_from(), task.due(), task.expires());
+    fn of(task: &Task, offset: ClockOffset) -> Self {
+        let (ready_from, due, expires) =
+            (task.ready_from(offset), task.due(offset), task.expires());
         let holder = task.lease().map(|lease| lease.agent);
         Self { ready_from, due, expires, holder, state: task.state() }
     }
@@ -189,18 +193,19 @@ impl TaskIndex {
     pub(super) fn insert(&mut self, task: &Task) {
         self.identities.insert(task);
         self.add_ref(&task.spec.input);
-        self.put(task, &IndexKeys::of(task));
+        self.put(task, &IndexKeys::of(task, self.offset));
     }
 
     pub(super) fn remove(&mut self, task: &Task) {
         self.identities.remove(task);
         self.drop_ref(&task.spec.input);
-        self.take(task, &IndexKeys::of(task));
+        self.take(task, &IndexKeys::of(task, self.offset));
     }
 
     /// Reindexes a task after a state change. A task's specification never changes.
     pub(super) fn update(&mut self, before: &Task, after: &Task) {
-        let (mut old, mut new) = (IndexKeys::of(before), IndexKeys::of(after));
+        let (mut old, mut new) =
+            (IndexKeys::of(before, self.offset), IndexKeys::of(after, self.offset));
         assert!(old.state != new.state, "{} was stored without a state change", after.id);
         if old.due == new.due {
             (old.due, new.due) = (None, None);
@@ -313,7 +318,7 @@ impl TaskIndex {
     }
 
     fn put(&mut self, task: &Task, keys: &IndexKeys) {
-        self.by_queue.add(task, self.now);
+        self.by_queue.add(task, keys.ready_from, self.now);
         if let Some(from) = keys.ready_from {
             self.enqueue(task, from, self.now);
             if from > self.now {
@@ -343,7 +348,7 @@ impl TaskIndex {
     }
 
     fn take(&mut self, task: &Task, keys: &IndexKeys) {
-        self.by_queue.remove(task, self.now);
+        self.by_queue.remove(task, keys.ready_from, self.now);
         if let Some(from) = keys.ready_from {
             self.dequeue(task, from, self.now);
             if from > self.now {

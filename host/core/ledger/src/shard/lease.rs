@@ -34,7 +34,8 @@ impl Shard {
         events: &mut Events,
     ) -> Result<Token, AssignError> {
         let task = self.task(assignment.task).ok_or(AssignError::NoTask)?;
-        let from = task.ready_from().ok_or_else(|| AssignError::NotWaiting(task.state()))?;
+        let from = task.ready_from(self.clock.offset());
+        let from = from.ok_or_else(|| AssignError::NotWaiting(task.state()))?;
         if from > at.now {
             return Err(AssignError::TooEarly(from));
         }

@@ -21,6 +21,7 @@ mod queues;
 pub(crate) mod recovery;
 pub(crate) mod schedules;
 mod select;
+mod set_clock;
 pub(crate) mod spec;
 pub(crate) mod stored;
 mod submit;
@@ -41,6 +42,7 @@ use self::index::TaskIndex;
 use self::schedules::Schedules;
 use self::spec::SpecCache;
 use self::task::Task;
+use crate::clock::CivilClock;
 use crate::command::{AdoptedStatus, ShardCommand};
 use crate::entry::ApplyAt;
 use crate::kv::Kv;
@@ -144,6 +146,8 @@ pub(crate) struct Shard {
     pub(crate) decided: OrdMap<PolicyEpoch, EpochCount>,
     pub(crate) kv: Kv,
     pub(crate) schedules: Schedules,
+    /// The whole group's clock. It is here because the order of the indexes depends on it.
+    pub(crate) clock: CivilClock,
     /// Derived from `tasks`, except for the list of paused queues.
     pub(crate) indexes: TaskIndex,
     /// Derived from all records.
@@ -167,6 +171,7 @@ impl Shard {
             decided: OrdMap::new(),
             kv: Kv::of(number, faults),
             schedules: Schedules::default(),
+            clock: CivilClock::default(),
             indexes: TaskIndex::default(),
             sum: SetHash::default(),
             limits,

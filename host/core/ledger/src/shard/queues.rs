@@ -67,12 +67,8 @@ pub(crate) struct QueueTable {
 }
 
 /// The time since which a task has waited for an agent, or at which it will start to.
-fn waits_from(task: &Task) -> Option<Time> {
-    task.ready_from().map(|from| from.max(task.recovery().retried.unwrap_or(task.created)))
-}
-
-fn is_delayed(task: &Task, now: Time) -> bool {
-    task.ready_from().is_some_and(|from| from > now)
+fn waits_from(task: &Task, ready_from: Time) -> Time {
+    ready_from.max(task.recovery().retried.unwrap_or(task.created))
 }
 
 /// Decrements a count, and removes it at 0.
@@ -104,27 +100,27 @@ impl QueueTable {
             && self.get(&spec.namespace, &spec.queue).is_some_and(|totals| totals.paused)
     }
 
-    pub(super) fn add(&mut self, task: &Task, now: Time) {
+    pub(super) fn add(&mut self, task: &Task, ready_from: Option<Time>, now: Time) {
         self.update(&task.spec.namespace, &task.spec.queue, |totals| {
             if let Some(count) = totals.count_of(task.state()) {
                 *count += 1;
             }
-            if let Some(from) = waits_from(task) {
-                *totals.waiting.entry(from).or_default() += 1;
+            if let Some(from) = ready_from {
+                *totals.waiting.entry(waits_from(task, from)).or_default() += 1;
+                totals.delayed += u64::from(from > now);
             }
-            totals.delayed += u64::from(is_delayed(task, now));
         });
     }
 
-    pub(super) fn remove(&mut self, task: &Task, now: Time) {
+    pub(super) fn remove(&mut self, task: &Task, ready_from: Option<Time>, now: Time) {
         self.update(&task.spec.namespace, &task.spec.queue, |totals| {
             if let Some(count) = totals.count_of(task.state()) {
                 *count = count.saturating_sub(1);
             }
-            if let Some(from) = waits_from(task) {
-                count_down(&mut totals.waiting, &from);
+            if let Some(from) = ready_from {
+                count_down(&mut totals.waiting, &waits_from(task, from));
+                totals.delayed = totals.delayed.saturating_sub(u64::from(from > now));
             }
-            totals.delayed = totals.delayed.saturating_sub(u64::from(is_delayed(task, now)));
         });
     }
 

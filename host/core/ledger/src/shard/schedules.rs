@@ -2,7 +2,7 @@
 //! schedule is unchanged since the leader read it. No firing is therefore submitted twice.
 //!
 //! The ledger evaluates no cron expression and knows no time zone. The leader computes the times,
-//! and the log carries them.
+//! and the log carries them. All times here are civil times.
 
 use std::sync::Arc;
 
@@ -20,7 +20,10 @@ use super::Shard;
 use crate::entry::ApplyAt;
 use crate::limits::{SCHEDULES_MAX, check_name, check_task};
 use crate::outcome::{Events, Outcome, StepResult};
-use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical, digest_of};
+use crate::set_hash::{Canonical, HashWriter, RecordHash, digest_of};
+
+/// Periods that a schedule remembers as fired. Beyond this, the two earliest are merged.
+const PERIODS_MAX: usize = 8;
 
 /// A change to a shard's schedules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +52,10 @@ pub struct ScheduleStep {
     pub missed: Option<Time>,
     /// The following firing, if there is one.
     pub next: Option<Time>,
+    /// Whether to remember the firings before the skipped ones, in case the clock has jumped and
+    /// comes back. Requires feature level 17.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub closes_period: bool,
 }
 
 /// A schedule's record.
@@ -67,6 +74,9 @@ pub struct Schedule {
     fired: u64,
     last: Option<(Time, TaskId)>,
     last_missed: Option<Time>,
+    /// Earlier periods whose firings were all submitted, in order. Each excludes its start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    periods: Vec<(Time, Time)>,
 }
 
 impl Canonical for ScheduleSpec {
@@ -77,9 +87,50 @@ impl Canonical for ScheduleSpec {
     }
 }
 
-canonical!(Schedule { spec, revision, after, due, created, fired, last, last_missed });
+impl Canonical for Schedule {
+    fn write(&self, out: &mut HashWriter) {
+        let Self { spec, revision, after, due, created, fired, last, last_missed, periods } = self;
+        spec.write(out);
+        (*revision, *after, *due).write(out);
+        (*created, *fired).write(out);
+        (*last, *last_missed).write(out);
+        // An empty list adds nothing, so the digest matches that of older feature levels.
+        if !periods.is_empty() {
+            periods.write(out);
+        }
+    }
+}
 
 impl Schedule {
+    /// The period around `time` whose firings were submitted before the clock was set back.
+    pub fn fired_period(&self, time: Time) -> Option<(Time, Time)> {
+        self.periods.iter().copied().find(|(start, end)| *start < time && time <= *end)
+    }
+
+    /// Remembers the firings since the last skipped one, before the schedule leaves that sequence.
+    fn close_period(&mut self) {
+        let start = self.last_missed.unwrap_or(self.created);
+        let end = self.last.map_or(Time::ZERO, |(time, _task)| time.min(self.after));
+        if start >= end {
+            return;
+        }
+        self.periods.push((start, end));
+        self.periods.sort_unstable();
+        if self.periods.len() > PERIODS_MAX {
+            let (first, second) = (self.periods.remove(0), self.periods[0]);
+            self.periods[0] = (first.0, first.1.max(second.1));
+        }
+    }
+
+    /// Continues at `now`, to which the clock was set back. Firings that a jump forward has skipped
+    /// are then still to come, and those that were submitted are not repeated.
+    fn rewind(&mut self, now: Time) {
+        self.close_period();
+        self.last_missed.take_if(|missed| *missed > now);
+        (self.after, self.created) = (now, self.created.min(now));
+        self.due = (!self.spec.paused).then_some(now);
+    }
+
     pub(super) fn hash(&self) -> RecordHash {
         RecordHash::of("schedule", self)
     }
@@ -186,14 +237,15 @@ impl Shard {
             });
         }
         self.store_schedule(Schedule {
-            due: (!spec.paused).then_some(at.now),
+            due: (!spec.paused).then_some(at.civil),
             spec: Arc::new(spec),
             revision: at.index,
-            after: at.now,
-            created: at.now,
+            after: at.civil,
+            created: at.civil,
             fired: 0,
             last: None,
             last_missed: None,
+            periods: Vec::new(),
         });
         Ok(())
     }
@@ -208,7 +260,7 @@ impl Shard {
         if record.spec.paused != paused {
             let mut record = record.clone();
             Arc::make_mut(&mut record.spec).paused = paused;
-            (record.revision, record.after) = (at.index, record.after.max(at.now));
+            (record.revision, record.after) = (at.index, record.after.max(at.civil));
             record.due = (!paused).then_some(record.after);
             self.store_schedule(record);
         }
@@ -220,11 +272,14 @@ impl Shard {
     fn step(
         &mut self,
         at: ApplyAt,
-        ScheduleStep { schedule, revision, firing, missed, next }: ScheduleStep,
+        ScheduleStep { schedule, revision, firing, missed, next, closes_period }: ScheduleStep,
         events: &mut Events,
     ) -> Option<Result<Submitted, RequestError>> {
         let record = self.schedules.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
+        if closes_period {
+            record.close_period();
+        }
         let mut submitted = None;
         if let Some((time, text)) = firing {
             // No node has this id, and the sequence number makes the nonce unique in the shard.
@@ -247,6 +302,18 @@ impl Shard {
         record.last_missed = missed.or(record.last_missed);
         self.store_schedule(record);
         submitted
+    }
+
+    /// Rewinds the schedules that are ahead of the clock, which was set to `now`. All get a new
+    /// revision, because a step in flight was computed by the old clock.
+    pub(super) fn rewind_schedules(&mut self, index: Index, now: Time) {
+        for record in self.schedules.records.clone().values() {
+            let mut record = Schedule { revision: index, ..record.clone() };
+            if record.after > now {
+                record.rewind(now);
+            }
+            self.store_schedule(record);
+        }
     }
 
     pub(crate) fn store_schedule(&mut self, record: Schedule) {

@@ -44,7 +44,7 @@ impl Shard {
         let (tasks, next) = self.select(selector, &RETRY)?;
         let mut changed = TasksChanged { next, ..TasksChanged::default() };
         for task in tasks {
-            if task.spec.deadline().is_some_and(|deadline| deadline <= at.now) {
+            if task.spec.deadline().is_some_and(|deadline| deadline <= at.civil) {
                 if let TaskSelector::Id(id) = selector {
                     return Err(RequestError::Conflict(format!(
                         "the deadline of task {id} has passed; submit it again with a later one"

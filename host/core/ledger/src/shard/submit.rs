@@ -50,14 +50,14 @@ impl Shard {
         if delay_ms > 0 {
             // A repetition counts from the first submission, so that it has the same spec.
             let first = self.indexes.identities.by_key(&spec).and_then(|id| self.task(id));
-            let submitted = first.map_or(at.now, |task| task.created);
+            let submitted = self.clock.display(first.map_or(at.now, |task| task.created));
             spec.not_before = Some(submitted + Duration::from_millis(delay_ms));
         }
         let body = body_digest(&spec);
         if let Some(Duplicate { id, by_key }) = self.prior(&spec, nonce, body)? {
             return Ok(Submitted { id, existed: by_key });
         }
-        self.admit(&spec, at.now)?;
+        self.admit(&spec, at.civil)?;
         let id = TaskId::new(self.number, self.counters.tasks);
         let mut task = Task::new(id, at.now, self.specs.compact(spec, Some(nonce)), body);
         if counts_lost {

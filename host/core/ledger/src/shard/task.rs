@@ -13,6 +13,7 @@ use quorate_types::{
 
 use super::recovery::RecoveryState;
 use super::spec::Spec;
+use crate::clock::{CivilClock, ClockOffset};
 use crate::limits::DECISIONS_MAX;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, canonical};
 
@@ -244,10 +245,10 @@ impl Task {
         }
     }
 
-    /// The earliest time at which the task may be leased, if it is waiting.
-    pub(crate) fn ready_from(&self) -> Option<Time> {
+    /// The earliest ledger time at which the task may be leased, if it is waiting.
+    pub(crate) fn ready_from(&self, offset: ClockOffset) -> Option<Time> {
         match self.progress().stage {
-            Phase::Queued => Some(self.spec.not_before().unwrap_or(Time::ZERO)),
+            Phase::Queued => Some(self.spec.not_before().map_or(Time::ZERO, |at| offset.undo(at))),
             Phase::Retrying { at } => Some(at),
             Phase::Leased(_)
             | Phase::Completed { .. }
@@ -256,16 +257,16 @@ impl Task {
         }
     }
 
-    /// The time at which the task times out: its deadline, or its queue timeout if that is earlier
-    /// and the task was never leased.
-    pub(crate) fn due(&self) -> Option<Time> {
+    /// The ledger time at which the task times out: its deadline, or its queue timeout if that is
+    /// earlier and the task was never leased.
+    pub(crate) fn due(&self, offset: ClockOffset) -> Option<Time> {
         if self.finished().is_some() {
             return None;
         }
         let queue = self.spec.timeouts.queue_ms.filter(|_ms| self.progress().attempts == 0);
         let queued = self.recovery().retried.unwrap_or(self.created);
         let queue = queue.map(|ms| queued + std::time::Duration::from_millis(ms));
-        [self.spec.deadline(), queue].into_iter().flatten().min()
+        [self.spec.deadline().map(|at| offset.undo(at)), queue].into_iter().flatten().min()
     }
 
     /// The end of a finished task's retention.
@@ -309,7 +310,7 @@ impl Task {
         }
     }
 
-    pub(crate) fn view(&self) -> TaskView {
+    pub(crate) fn view(&self, clock: &CivilClock) -> TaskView {
         TaskView {
             id: self.id,
             spec: self.spec.expand(),
@@ -319,8 +320,8 @@ impl Task {
             lease: self.lease_view(),
             result: self.result().cloned(),
             error: self.progress().error.clone(),
-            created: self.created,
-            finished: self.finished(),
+            created: clock.display(self.created),
+            finished: self.finished().map(|at| clock.display(at)),
             found: self.progress().attestations.clone(),
         }
     }

@@ -234,7 +234,7 @@ impl System {
             SystemCommand::AdvancePolicy(advance) => self.advance(at, advance, events),
             SystemCommand::RevertPolicy(revert) => self.revert(at, revert, events),
             SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
-            SystemCommand::Cluster(command) => self.change_cluster(at.now, command),
+            SystemCommand::Cluster(command) => self.change_cluster(at.civil, command),
             SystemCommand::Deployment(command) => self.change_deployments(at, command, events),
             SystemCommand::Audit(note) => self.audit(at, note),
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),

@@ -274,7 +274,7 @@ impl System {
     /// Appends a completed or denied operation to the audit log.
     pub(crate) fn audit(&mut self, at: ApplyAt, note: AuditNote) -> StepResult {
         let AuditNote { operation: act, subject, denied } = note;
-        let (index, at) = (at.index, at.now);
+        let (index, at) = (at.index, at.civil);
         let sanitize = |text: String| printable(&clip(text));
         let (act, subject, denied) = (sanitize(act), sanitize(subject), denied.map(sanitize));
         let is_denial = |item: &Item| matches!(item, Item::Audit(entry) if entry.denied.is_some());

@@ -142,7 +142,7 @@ impl SlotHistory {
         note: String,
     ) -> EventKind {
         let Policy { slot, name, digest, epoch, .. } = policy.clone();
-        let (index, at) = (at.index, at.now);
+        let (index, at) = (at.index, at.civil);
         self.steps.push(Step { index, at, turn, name: name.clone(), digest, epoch, note });
         let step = step_name(turn).to_owned();
         EventKind::Policy { slot, name, epoch, step, group: GroupId::SYSTEM }

@@ -348,7 +348,7 @@ impl System {
             previous: previous.as_ref().map(|previous| previous.id),
             previous_name: previous.as_ref().map(|previous| previous.spec.name.clone()),
             reason,
-            at: at.now,
+            at: at.civil,
             index: at.index,
         };
         let inherited = previous.as_ref().map(|previous| previous.spec.capabilities.clone());

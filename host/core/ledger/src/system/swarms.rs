@@ -330,7 +330,7 @@ impl System {
             name: agent.spec.name.clone(),
             incarnation: agent.incarnation,
             token: Token(at.index.0),
-            since: at.now,
+            since: at.civil,
         };
         self.store_item(Item::SwarmLeader(namespace, swarm, leader));
     }

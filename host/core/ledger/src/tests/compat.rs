@@ -224,6 +224,7 @@ fn shard_commands() -> Samples<ShardCommand> {
             revision: INDEX,
             firing: Some((TIME, "2023-11-14T22:13:20Z".into())),
             missed: Some(quorate_types::Time(1)),
+            closes_period: false,
             next: Some(quorate_types::Time(2)),
         }])),
         "agent-kv" => AgentKv { agent: AGENT, incarnation: INCARNATION, request: kv_request() },
@@ -243,6 +244,7 @@ fn log_commands_match_frozen_samples() {
             ShardCommand::Sweep.into(),
             Command::from(ShardCommand::Cancel(task())).keyed(Some(idempotency())),
         ]),
+        "set-clock" => SetClock(TIME),
         "claim-key" => ClaimKey(idempotency()),
         "record-key" => RecordKey(idempotency(), "answer".into()),
     ));

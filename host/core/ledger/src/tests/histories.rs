@@ -134,6 +134,7 @@ impl History {
             Command::System(_)
             | Command::Keyed(..)
             | Command::Batch(_)
+            | Command::SetClock(_)
             | Command::ClaimKey(_)
             | Command::RecordKey(..)
             | Command::As(..) => None,

@@ -82,10 +82,11 @@ impl Views {
             (true, false) => AgentStatus::Up,
         };
         let primary = self.system().system.peers(agent).find(|peer| !peer.is_standby());
+        let last_seen = agent.down.or(agent.retired.as_ref().map(|retired| retired.at));
         AgentDetail {
             agent: self.agent_view(agent),
             status,
-            last_seen: agent.down.or(agent.retired.as_ref().map(|retired| retired.at)),
+            last_seen: last_seen.map(|at| self.system().display_time(at)),
             standby_for: primary.map(|primary| primary.spec.name.clone()),
             role: agent.role.as_ref().map(|role| role.name.clone()),
             keys: agent.role.as_ref().map(|role| format!("{AGENT_KEY_PREFIX}{}/", role.keys)),

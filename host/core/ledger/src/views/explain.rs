@@ -22,12 +22,14 @@ impl Views {
     pub fn explain(&self, id: TaskId) -> Option<RoutingHistory> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
-        let (waits, decisions) = (self.wait_reason(shard, task), task.progress().decisions.clone());
+        let (waits, mut decisions) =
+            (self.wait_reason(shard, task), task.progress().decisions.clone());
+        decisions.iter_mut().for_each(|decision| decision.at = shard.display_time(decision.at));
         Some(RoutingHistory { task: id, trace: task.spec.trace, waits, decisions })
     }
 
     fn wait_reason(&self, shard: &Ledger, task: &Task) -> Option<String> {
-        let from = task.ready_from()?;
+        let from = task.ready_from(shard.clock_offset())?;
         if shard.shard.indexes.by_queue.is_paused(&task.spec) {
             return Some(format!("queue `{}` is paused", task.spec.queue));
         }

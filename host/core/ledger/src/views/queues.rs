@@ -17,7 +17,7 @@ impl Views {
         namespaces.map(|namespace| &**namespace).collect()
     }
 
-    /// A queue's backlog at wall time `now`. The queue is paused if any shard has paused it.
+    /// A queue's backlog at civil time `now`. The queue is paused if any shard has paused it.
     pub fn queue(&self, namespace: &str, name: &str, now: Time) -> QueueView {
         let mut view = QueueView {
             namespace: namespace.to_owned(),
@@ -30,7 +30,7 @@ impl Views {
             for (state, count) in totals.by_state() {
                 *view.counts.entry(state).or_default() += count;
             }
-            let now = now.max(shard.time());
+            let now = shard.clock_offset().undo(now).max(shard.time());
             view.depth += totals.depth();
             view.delayed += totals.delayed(shard.time(), now);
             view.oldest_age_ms = view.oldest_age_ms.max(totals.oldest_age_ms(now));

@@ -11,6 +11,7 @@ use quorate_types::view::TaskPage;
 use quorate_types::{RequestError, TaskId, cbor};
 
 use super::Views;
+use crate::shard::Shard;
 use crate::shard::task::Task;
 
 const PAGE_MAX: usize = 1000;
@@ -31,13 +32,13 @@ struct Filling<'a> {
 
 impl Filling<'_> {
     /// Examines a task, and adds it if it matches. Returns false if it belongs to the next page.
-    fn offer(&mut self, task: &Task) -> bool {
+    fn offer(&mut self, shard: &Shard, task: &Task) -> bool {
         if self.tasks == 0 || self.scans == 0 {
             return false;
         }
         self.scans -= 1;
         if self.query.matches(&task.spec.expand()) {
-            let view = task.view();
+            let view = task.view(&shard.clock);
             let bytes = cbor::encode(&view).len();
             if bytes > self.bytes && !self.page.tasks.is_empty() {
                 return false;
@@ -96,7 +97,7 @@ impl Views {
         let mut last = after;
         for shard in self.shards().map(|ledger| &ledger.shard) {
             for id in shard.indexes.ids(namespace, query.filter.state, after) {
-                if shard.task(id).is_some_and(|task| !filling.offer(task)) {
+                if shard.task(id).is_some_and(|task| !filling.offer(shard, task)) {
                     return Ok(last.map(|id| id.to_string()));
                 }
                 last = Some(id);
@@ -113,8 +114,11 @@ impl Views {
         filling: &mut Filling<'_>,
     ) -> Result<Option<String>, RequestError> {
         let query = filling.query;
-        let task = |id| self.shard_of(id)?.shard.task(id);
-        let head = |id| Some((task(id)?.created, id));
+        let task = |id| {
+            let shard = &self.shard_of(id)?.shard;
+            Some((shard, shard.task(id)?))
+        };
+        let head = |id| task(id).map(|(shard, task)| (shard.clock.display(task.created), id));
         let latest = |until: TaskId| {
             let indexes = &self.shard_of(until)?.shard.indexes;
             head(indexes.latest(namespace, query.filter.state, until)?)
@@ -130,7 +134,7 @@ impl Views {
         starts.dedup_by_key(|id| id.shard());
         let mut heads: BinaryHeap<_> = starts.into_iter().filter_map(latest).collect();
         while let Some((_created, id)) = heads.peek().copied() {
-            if task(id).is_some_and(|task| !filling.offer(task)) {
+            if task(id).is_some_and(|(shard, task)| !filling.offer(shard, task)) {
                 let ids: Vec<_> = heads.iter().map(|(_created, id)| id.to_string()).collect();
                 return Ok(Some(ids.join(".")));
             }

@@ -91,6 +91,8 @@ pub struct Bugs {
     pub lock_stolen: bool,
     /// ledger: a repeated request with an idempotency key is applied again.
     pub key_forgotten: bool,
+    /// ledger: civil time stays ahead when the clocks come back.
+    pub clock_not_set_back: bool,
     /// ledger: waiting tasks are offered in order of arrival, whatever their priority.
     pub priority_ignored: bool,
     /// ledger: a promotion does not fence the previous primary.

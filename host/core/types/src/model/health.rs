@@ -18,7 +18,7 @@ pub struct ClusterEvent {
     /// The position from which a stream resumes. Ids grow with the observer's wall clock, so
     /// another node, or the same node after a restart, resumes at about the same moment.
     pub id: u64,
-    /// The observer's wall clock.
+    /// The cluster's time, as the observer knows it.
     pub at: Time,
     /// The node that reports the event.
     pub observer: NodeId,

@@ -195,6 +195,11 @@ pub trait NodeService: Send + Sync + 'static {
         None
     }
 
+    /// Converts a reading of this machine's wall clock to the time that the voters agree on.
+    fn cluster_time(&self, wall: crate::Time) -> crate::Time {
+        wall
+    }
+
     /// Returns this node's gossip keys. Fails if the cluster's feature level is too low for them.
     fn gossip(&self) -> Result<Arc<dyn GossipKeys>, RequestError> {
         Err(RequestError::Conflict("this node serves no gossip keys".to_owned()))

@@ -34,12 +34,17 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
     fn write_ledger(&self, page: &mut Page) {
         // A worker node holds only the tasks that are leased to its agents.
         if !self.parts.groups.is_worker() {
-            self.telemetry.write(page, &self.views(), (self.parts.wall)());
+            let now = self.lock().clock_correction.apply((self.parts.wall)());
+            self.telemetry.write(page, &self.views(), now);
         }
     }
 }
 
 fn write_kernel(page: &mut Page, counts: &KernelMetrics) {
+    if let Some(ms) = counts.clock_skew_ms {
+        let help = "This node's wall clock minus the time that a majority of the voters agree on.";
+        page.gauge("quorate_clock_skew_seconds", help, ms as f64 / 1e3);
+    }
     for family in counts.list().chunk_by(|one, next| one.name == next.name) {
         let of_versions = family.iter().filter_map(|metric| Some((metric.epoch?, metric.value)));
         let of_versions: Vec<_> =

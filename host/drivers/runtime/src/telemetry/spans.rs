@@ -129,7 +129,11 @@ pub(super) fn export_task_event(
     };
     let Some(trace) = ledger.trace_of(*task).filter(|trace| tracer.samples(*trace)) else { return };
     if is_submission(event) && labels.contains_key(LABEL_SCHEDULED_FOR) {
-        return tracer.export(submission(trace, *task, None), ledger.time(), ledger.time());
+        return tracer.export(
+            submission(trace, *task, None),
+            ledger.civil_time(),
+            ledger.civil_time(),
+        );
     }
     let (Some(timing), Some(agent), Some(token)) = (timing, agent, token) else { return };
     let span = |id, kind, name: &str| {
@@ -148,9 +152,13 @@ pub(super) fn export_task_event(
         // A task whose results are compared is queued again after each result.
         let awaits_more = *state == TaskState::Queued && timing.spec.is_compared();
         let error = reason.clone().filter(|_it| *state != TaskState::Completed && !awaits_more);
-        tracer.export(Span { error, ..span }, timing.leased, ledger.time());
+        tracer.export(
+            Span { error, ..span },
+            ledger.display_time(timing.leased),
+            ledger.civil_time(),
+        );
     } else if *attempt == 1 {
         let span = span(tracer.new_id(), SpanKind::Internal, "task wait");
-        tracer.export(span, timing.ready, timing.leased);
+        tracer.export(span, ledger.display_time(timing.ready), ledger.display_time(timing.leased));
     }
 }

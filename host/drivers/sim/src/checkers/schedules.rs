@@ -1,22 +1,27 @@
 //! Checks that a schedule submits each firing once, and that a paused queue leases nothing. The
 //! workload has one schedule, which fires every second into a queue of its own.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_ledger::{Command, ShardCommand};
+use quorate_ledger::{ClockOffset, Command, ShardCommand};
 use quorate_types::schedule::LABEL_SCHEDULED_FOR;
 use quorate_types::{EventKind, GroupId, TaskState, Time, parse};
 
 use crate::invariant::{Invariant, Verdict};
 use crate::stats::Stats;
 
+const SECOND: Duration = Duration::from_secs(1);
 /// A schedule may skip firings only after this delay.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
 
 #[derive(Default)]
 pub(crate) struct Schedules {
+    fired: BTreeSet<Time>,
+    /// The latest firing.
     last: Option<Time>,
+    /// Each group's offset of civil time, and whether it has changed since the latest firing.
+    clocks: BTreeMap<GroupId, (ClockOffset, bool)>,
     /// The shards in which the schedule's queue is paused.
     paused: BTreeSet<GroupId>,
 }
@@ -24,7 +29,9 @@ pub(crate) struct Schedules {
 impl Schedules {
     /// Follows one entry. Called once per entry, in log order, before its events.
     pub(crate) fn applied(&mut self, group: GroupId, command: &Command) {
-        if let Command::Shard(ShardCommand::PauseQueue(_queue, paused)) = command.inner() {
+        if let Command::SetClock(_civil) = command {
+            self.clocks.entry(group).or_default().1 = true;
+        } else if let Command::Shard(ShardCommand::PauseQueue(_queue, paused)) = command.inner() {
             if *paused {
                 self.paused.insert(group);
             } else {
@@ -33,7 +40,13 @@ impl Schedules {
         }
     }
 
-    /// Checks one event, which happened by ledger time `now`.
+    /// Follows a group's clock in a state that may be ahead of the events that are checked next.
+    pub(crate) fn follow_clock(&mut self, group: GroupId, offset: ClockOffset) {
+        let (known, was_set) = self.clocks.entry(group).or_default();
+        *was_set |= std::mem::replace(known, offset) != offset;
+    }
+
+    /// Checks one event, which happened by civil time `now` unless the clock was set.
     pub(crate) fn observe(
         &mut self,
         (group, now): (GroupId, Time),
@@ -50,7 +63,16 @@ impl Schedules {
         }
         stats.firings += 1;
         let time = parse::time(label).unwrap_or_default();
-        let expected = self.last.replace(time).map_or(time, |last| last + Duration::from_secs(1));
+        let mut expected = self.last.replace(time).map_or(time, |last| last + SECOND);
+        while self.fired.contains(&expected) {
+            expected += SECOND;
+        }
+        if !self.fired.insert(time) {
+            return Invariant::Schedule.violated(format!("{task} repeats the firing of {time}"));
+        }
+        if std::mem::take(&mut self.clocks.entry(group).or_default().1) {
+            return Ok(());
+        }
         if time > now || time < expected || time > expected && now.since(expected) <= CATCH_UP_MAX {
             let message =
                 format!("{task} is the firing of {time} at {now}, but {expected} was due");
@@ -93,6 +115,12 @@ mod tests {
         }
         for (second, now) in [(70, 71), (72, 72), (73, 72)] {
             assert_violates(observe(&mut checker, queued, second, now), Invariant::Schedule);
+        }
+        for (second, verdict) in [(69, true), (71, true), (74, true), (3, true), (2, false)] {
+            if second < 70 {
+                checker.applied(GroupId::SYSTEM, &Command::SetClock(Time::ZERO));
+            }
+            assert_eq!(observe(&mut checker, queued, second, 80).is_ok(), verdict, "{second}");
         }
         assert_eq!(observe(&mut checker, TaskState::Leased, 1, 80), Ok(()));
         let pause = ShardCommand::PauseQueue(ScopedName::new("default", "scheduled"), true);

@@ -28,6 +28,7 @@ use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
 use crate::agents::Sighting;
 use crate::agents::{Pull, RelayFrame};
+use crate::cluster::VitalsFrame;
 use crate::frame::{
     Abort, CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
 };
@@ -570,6 +571,7 @@ fn control_frames_match_frozen_samples() {
         "key" => Key(lease()),
     );
     let left_ms = all(timers).into_iter().map(|timer| (timer, 1_500)).collect();
+    let disk = crate::DiskHealth { full: true, slow: false };
     let mut frames = variants!(ControlFrame;
         "request" => Request { id: 1, group: None, operation: Operation::Barrier, timeout_ms: 500 },
         "response" => Response { id: 1, result: Err(OperationError::NotLeader(None)) },
@@ -578,6 +580,8 @@ fn control_frames_match_frozen_samples() {
         "offer" => Offer {
             agent: AGENT, incarnation: INCARNATION, open: 2, as_of: vec![(GROUP, INDEX)],
         },
+        "vitals-probe" => Vitals(VitalsFrame::Probe { sent: TIME, disk }),
+        "vitals-answer" => Vitals(VitalsFrame::Answer { sent: TIME, wall: TIME, disk }),
         "leader-pinned" => Pin(GROUP),
         "mirror" => Mirror(crate::cluster::MirrorFrame::Ping(TIME)),
         "lease-times" => LeaseTimes(LeaseTimes { group: GROUP, term: Term(4), left_ms }),

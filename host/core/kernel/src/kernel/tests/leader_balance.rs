@@ -47,9 +47,10 @@ impl Harness {
         responses
     }
 
+    /// The id of the latest request to a leader.
     fn last_request(&mut self) -> u64 {
         let id = |(_to, _lane, frame): (NodeId, Lane, Bytes)| match frame::decode(&frame) {
-            Ok(ControlFrame::Request { id, .. }) => Some(id),
+            Ok(ControlFrame::Request { id, group: Some(_), .. }) => Some(id),
             Ok(_) | Err(_) => None,
         };
         self.sent.drain(..).rev().find_map(id).expect("a request")

@@ -1,6 +1,7 @@
 //! Tests of the shard state machine.
 
 mod attestation;
+mod clock;
 mod delivery;
 mod limits;
 mod queues;

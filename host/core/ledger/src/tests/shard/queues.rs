@@ -135,6 +135,7 @@ fn fire(world: &World) -> ShardCommand {
         revision: world.views().schedule(&named("s")).expect("a schedule").revision,
         firing: Some((world.now, "now".to_owned())),
         missed: None,
+        closes_period: false,
         next: Some(world.now + SECOND),
     };
     ShardCommand::Schedule(ScheduleCommand::Advance(vec![step]))

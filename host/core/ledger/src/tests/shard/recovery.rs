@@ -58,7 +58,15 @@ fn lose(task: TaskId, token: Token, loss: Loss, plan: Option<RecoveryPlan>) -> S
 
 /// The milliseconds until the task may run again, or `None` if it has finished.
 fn delay_ms(world: &World, id: TaskId) -> Option<u128> {
-    Some(world.ledger.shard.task(id)?.ready_from()?.since(world.now).as_millis())
+    Some(
+        world
+            .ledger
+            .shard
+            .task(id)?
+            .ready_from(world.ledger.clock_offset())?
+            .since(world.now)
+            .as_millis(),
+    )
 }
 
 fn ready(world: &World) -> Vec<ReadyTask> {
