@@ -16,8 +16,8 @@ use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
     PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, WORKER_COUNTERS, idle_elections,
-    run_backlog, run_batch, run_failover, run_growth, run_partition, run_rolling_upgrade, run_seed,
-    run_transfers, shrink,
+    run_backlog, run_batch, run_failover, run_full_disk, run_growth, run_partition,
+    run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
 };
 
 /// The allocator of the `quorate` binary.
@@ -75,6 +75,8 @@ sweeps! {
     jitter_causes_no_election_in_an_idle_cluster,
     backlog_is_leased_in_priority_order_across_shards,
     leader_transfers_do_not_extend_leases,
+    time_follows_the_majority_of_the_clocks,
+    full_disk_of_the_leader_stops_no_work,
     invited_nodes_become_voters_and_a_drained_node_stays_idle,
 }
 
@@ -343,6 +345,20 @@ fn leader_transfers_do_not_extend_leases(tier: Tier) {
     let _serial = serialize();
     for (seed, shards) in (1..=tier.pick(2, 40)).zip([1, 3].into_iter().cycle()) {
         assert_eq!(run_transfers(seed, shards).violations, [], "seed {seed}");
+    }
+}
+
+fn time_follows_the_majority_of_the_clocks(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.pick(2, 20)).zip([1, 2].into_iter().cycle()) {
+        assert_eq!(run_wrong_clocks(seed, shards).violations, [], "seed {seed}");
+    }
+}
+
+fn full_disk_of_the_leader_stops_no_work(tier: Tier) {
+    let _serial = serialize();
+    for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 3].into_iter().cycle()) {
+        assert_eq!(run_full_disk(seed, shards).violations, [], "seed {seed}");
     }
 }
 

@@ -35,6 +35,8 @@ enum Undo {
     Heal,
     Thaw(NodeId),
     RestoreLatency,
+    /// Takes back a jump of this many microseconds.
+    RestoreClock(NodeId, i64),
     /// Repairs the disk, and restarts the node if the failure stopped it.
     RepairDisk(NodeId),
 }
@@ -102,7 +104,11 @@ impl FaultInjector {
     }
 
     pub(crate) fn heal(&mut self) {
-        self.due.clear();
+        for (_at, undo) in std::mem::take(&mut self.due) {
+            if matches!(undo, Undo::RestoreClock(..)) {
+                self.undo(undo);
+            }
+        }
         self.env.world.set_stable(BTreeSet::new());
         self.env.network.stop_faults();
         self.env.network.heal();
@@ -136,6 +142,7 @@ impl FaultInjector {
                 }
             }
             Undo::RestoreLatency => self.env.network.restore_latency(),
+            Undo::RestoreClock(id, by_us) => runtime::jump(id, -by_us),
             Undo::Boot(id) => {
                 self.cluster.on(id, |node| {
                     if self.has_only_stale_peers(node) {
@@ -259,6 +266,14 @@ impl FaultInjector {
                 let node = self.target(target);
                 self.note(&fault, node);
                 runtime::jump(node, by_ms.saturating_mul(1_000));
+            }
+            FaultKind::WrongClocks { nodes, by_ms } => {
+                let ids = (0..u64::BITS).zip(self.cluster.ids());
+                for (_bit, node) in ids.filter(|(bit, _node)| nodes >> bit & 1 == 1) {
+                    self.note(&fault, node);
+                    runtime::jump(node, by_ms * 1_000);
+                    self.due.push((elapsed() + duration, Undo::RestoreClock(node, by_ms * 1_000)));
+                }
             }
             FaultKind::TransferLeader { target, to } => {
                 self.transfer_leader(self.target(target), to, &fault)

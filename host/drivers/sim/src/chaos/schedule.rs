@@ -62,6 +62,11 @@ pub(crate) enum FaultKind {
     Slow(Target, Duration),
     /// The wall clock jumps by this many milliseconds.
     ClockJump(Target, i64),
+    /// The wall clocks of some nodes are wrong for a while. Bit N selects the node at index N.
+    WrongClocks {
+        nodes: u64,
+        by_ms: i64,
+    },
     /// A leadership transfer, requested at `target`. Without an index `to`, the leader chooses.
     TransferLeader {
         target: Target,
@@ -90,7 +95,7 @@ impl FaultKind {
             | Self::Rot(target, _)
             | Self::Wipe(target)
             | Self::Misdirect(target, _) => Some(target),
-            Self::Blackout { .. } => None,
+            Self::Blackout { .. } | Self::WrongClocks { .. } => None,
         }
     }
 }
@@ -132,6 +137,9 @@ impl fmt::Display for Fault {
             FaultKind::Freeze(target) => write!(f, "{target} is paused"),
             FaultKind::Slow(target, by) => write!(f, "{target} has {by:?} of extra latency"),
             FaultKind::ClockJump(target, ms) => write!(f, "the clock of {target} jumps by {ms} ms"),
+            FaultKind::WrongClocks { nodes, by_ms } => {
+                write!(f, "the clocks of the nodes {nodes:#b} are wrong by {by_ms} ms")
+            }
             FaultKind::TransferLeader { target, to: None } => {
                 write!(f, "{target} requests a leader transfer")
             }
@@ -318,6 +326,9 @@ pub(crate) fn draw(plan: &Plan, knobs: &Knobs, rng: &mut Rng) -> Vec<Fault> {
     if knobs.workers > 0 {
         draw_worker_faults(&mut draw, (plan, knobs), &categories, &mut planned);
     }
+    if categories.contains(&Category::ClockJump) {
+        draw_wrong_clocks(&mut draw, plan, &mut planned);
+    }
     planned.sort_by_key(|fault| fault.at);
     planned
 }
@@ -348,6 +359,21 @@ fn draw_worker_faults(
         };
         planned.push(Fault { at, kind, duration });
         at += duration / 2 + draw.ms(500, 10_000);
+    }
+}
+
+/// Makes the clocks of any subset of the nodes wrong, and right again. The error stays below the
+/// lifetime of an invitation.
+fn draw_wrong_clocks(draw: &mut Draw<'_>, plan: &Plan, planned: &mut Vec<Fault>) {
+    const ERROR_MS_MAX: i64 = 600_000;
+    let mut at = draw.ms(0, 40_000);
+    while at.as_secs() < plan.seconds {
+        let drawn = i64::try_from(draw.below(2 * ERROR_MS_MAX.unsigned_abs())).unwrap_or(0);
+        let kind =
+            FaultKind::WrongClocks { nodes: draw.below(1 << 10), by_ms: drawn - ERROR_MS_MAX };
+        let duration = draw.ms(100, 10_000);
+        planned.push(Fault { at, kind, duration });
+        at += duration + draw.ms(0, 40_000);
     }
 }
 

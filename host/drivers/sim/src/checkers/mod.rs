@@ -24,6 +24,7 @@
 
 mod blobs;
 mod calls;
+pub(crate) mod clocks;
 mod committed;
 mod deployments;
 mod entries;

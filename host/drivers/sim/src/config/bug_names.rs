@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 41] = [
+pub(crate) const FLAGS: [(&str, Flag); 42] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -50,6 +50,7 @@ pub(crate) const FLAGS: [(&str, Flag); 41] = [
     ("skipped-changes", |faults| &mut faults.inject().changes_skipped),
     ("untold-compaction", |faults| &mut faults.inject().compaction_unreported),
     ("forgotten-key", |faults| &mut faults.inject().key_forgotten),
+    ("clock-stays-ahead", |faults| &mut faults.inject().clock_not_set_back),
     ("ignored-priority", |faults| &mut faults.inject().priority_ignored),
     ("unfenced-primary", |faults| &mut faults.inject().primary_unfenced),
     ("skipped-gossip-repair", |faults| &mut faults.inject().gossip_repair_skipped),

@@ -113,7 +113,7 @@ const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 43] = [
+pub const BUGS: [Bug; 44] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -151,6 +151,7 @@ pub const BUGS: [Bug; 43] = [
     bug("skipped-changes", &[Watch]),
     bug("untold-compaction", &[Watch]),
     bug("forgotten-key", &[Idempotency]),
+    Bug { seconds: 30, ..bug("clock-stays-ahead", &[Invariant::Clock]) },
     bug("ignored-priority", &[Priority]),
     bug("unfenced-primary", &[OnePrimary]),
     Bug { seconds: 30, ..bug("skipped-gossip-repair", &[Invariant::Gossip]) },

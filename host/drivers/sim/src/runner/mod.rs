@@ -15,10 +15,11 @@ use crate::runtime::{SimInstant, SimRuntime, TIME_STALLED, elapsed, set_clock, s
 use openraft_rt::{AsyncRuntime as _, Instant as _};
 use quorate_types::rng::Rng;
 use quorate_types::service::Consistency;
-use quorate_types::{Digest, NodeId, NodeService as _, Request};
+use quorate_types::{Digest, GroupId, NodeId, NodeService as _, Request};
 
 use crate::chaos::FaultInjector;
 use crate::chaos::schedule::{self, Fault};
+use crate::checkers::clocks;
 use crate::cluster::Cluster;
 use crate::cluster::node::{ClusterEnv, Handles, SimHandle, SimNode};
 use crate::config::{Knobs, Plan};
@@ -268,6 +269,7 @@ pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mu
             None => world.report(Invariant::Liveness, format!("{node} is down")),
         }
     }
+    check_clocks(world, cluster);
     let end = SimInstant::now() + CONVERGE_TIMEOUT;
     while !world.has_violations() {
         let verdict = worker_nodes::check_final(world, cluster, &live_members(cluster));
@@ -275,6 +277,22 @@ pub(crate) async fn settle(world: &World, cluster: &Cluster, api: &Api, rng: &mu
             return world.record(verdict);
         }
         SimRuntime::sleep(SETTLE_STEP).await;
+    }
+}
+
+/// Checks the groups' times, unless a voter is lost: the others may then have no majority.
+fn check_clocks(world: &World, cluster: &Cluster) {
+    let live = live_members(cluster);
+    let is_server = |(node, _): &&(NodeId, _)| !cluster.workers().contains(node);
+    let Some(handle) = live.iter().filter(is_server).find_map(|(_, it)| it.as_ref()) else {
+        return;
+    };
+    let Some(system) = handle.groups().get(GroupId::SYSTEM) else { return };
+    let voters: BTreeSet<_> = system.status().voters.into_iter().collect();
+    if voters.iter().all(|voter| live.iter().any(|(node, _)| node == voter)) {
+        for group in handle.layout().groups() {
+            world.record(clocks::check_final(&handle.views(), group, &voters));
+        }
     }
 }
 

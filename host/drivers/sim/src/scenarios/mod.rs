@@ -2,6 +2,7 @@
 
 pub(crate) mod failover;
 pub(crate) mod growth;
+pub(crate) mod machines;
 pub(crate) mod ordering;
 pub(crate) mod partition;
 pub(crate) mod rolling_upgrade;
