@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 
 use crate::council::{decided, motion};
 use crate::harness::{
-    self, QUORATE, TIMEOUT, create_cluster, create_sharded_cluster, log_lines, scale, until,
+    self, QUORATE, TIMEOUT, agent, create_cluster, create_sharded_cluster, log_lines, scale, until,
     until_async,
 };
 use crate::mounts::{FaultyBinary, Mount, need, signal};
@@ -339,6 +339,73 @@ async fn full_disk_rejects_writes_until_freed() {
     cluster.start_node(0).expect("started");
     ready(&mut cluster).await;
     assert_all_there(&client, &acked).await;
+}
+
+/// Mounts a small file system for the data directory of each of three nodes, and starts them with
+/// one agent each.
+async fn cluster_on_own_disks(dir: &Path) -> Option<(Vec<Mount>, LocalCluster)> {
+    let agents = (1..=3).map(|node| vec![agent(&format!("echo-{node}"), "dev-echo", 4)]);
+    let (mut cluster, mut mounts) = (create_cluster(dir, 3, agents.collect()), Vec::new());
+    for node in 1..=3 {
+        let mount = need("a tmpfs", Mount::tmpfs(100))?;
+        let data = mount.point.join("data");
+        fs::create_dir(&data).expect("writable");
+        std::os::unix::fs::symlink(data, dir.join(format!("node-{node}/data"))).expect("a link");
+        mounts.push(mount);
+    }
+    cluster.start().expect("started");
+    ready(&mut cluster).await;
+    Some((mounts, cluster))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_with_full_disk_hands_over_and_says_so() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let Some((mounts, mut cluster)) = cluster_on_own_disks(dir.path()).await else { return };
+    let client = client(&cluster);
+    let leader = async || client.cluster().await.ok()?.first()?.groups.first()?.leader;
+    let full = until_async("a leader", leader).await;
+    let index = usize::try_from(full.0 - 1).expect("an index");
+    let at_full = harness::client([cluster.urls().remove(index)], cluster.token());
+    let ballast = fill(&mounts[index]);
+
+    // More than a log segment, so the writes go on after the leader has run out of space.
+    let (mut acked, mut longest) = (Vec::new(), Duration::ZERO);
+    for _batch in 0..40 {
+        let started = Instant::now();
+        let answers = client.submit_many((0..8).map(|_| spec(60_000)).collect()).await;
+        acked.extend(
+            answers.expect("two nodes have space").into_iter().map(|it| it.expect("ok").id),
+        );
+        longest = longest.max(started.elapsed());
+    }
+    eprintln!("the longest write took {longest:?}");
+    assert!(!harness::checks_timing() || longest < Duration::from_secs(2), "{longest:?}");
+    let url = format!("{}/readyz", cluster.urls()[index]);
+    let health = harness::http().get(url).bearer_auth(cluster.token()).send().await;
+    let health = health.expect("the node runs");
+    assert_eq!(health.status(), 503);
+    assert!(health.text().await.expect("a body").contains("disk is full"));
+    assert!(at_full.metrics().await.expect("metrics").contains("\nquorate_disk_full 1\n"));
+
+    // No task waits for the full node's agent, and a client that starts at that node reads on.
+    let mut urls = cluster.urls();
+    urls.swap(0, index);
+    let client = harness::client(urls, cluster.token());
+    let echo = TaskSpec { capabilities: vec!["echo".to_owned()], ..TaskSpec::default() };
+    for answer in client.submit_many(vec![echo; 24]).await.expect("accepted") {
+        let id = answer.expect("valid").id;
+        let result = async || client.task(id, Consistency::Linearizable).await.ok()?.task.result;
+        until_async("the task completes", result).await;
+        let task = client.task(id, Consistency::Linearizable).await.expect("the task").task;
+        assert_eq!(task.attempts, 1, "{id}");
+    }
+    client.put_blob(vec![1; 1 << 20].into()).await.expect("two nodes have space");
+
+    fs::remove_file(&ballast).expect("I/O");
+    ready(&mut cluster).await;
+    replicated(&client).await;
+    assert_all_there(&at_full, &acked).await;
 }
 
 fn copy_tree(from: &Path, to: &Path) {

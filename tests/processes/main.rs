@@ -20,6 +20,7 @@ mod bad_input;
 mod byzantine;
 mod churn;
 mod cli;
+mod clocks;
 mod compat;
 mod complete_flow;
 mod council;

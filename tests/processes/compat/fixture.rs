@@ -38,6 +38,11 @@ pub(super) struct Fixture {
 impl Fixture {
     /// Unpacks an archive into a temporary directory and moves the API to free ports.
     pub(super) fn unpack(archive: &str, nodes: u8) -> Self {
+        Self::unpack_for(archive, nodes, Path::new(QUORATE))
+    }
+
+    /// Like [`Self::unpack`], with a wrapper that starts the nodes.
+    pub(super) fn unpack_for(archive: &str, nodes: u8, program: &Path) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         untar(archive, dir.path());
         let config = NodeConfig::read(&dir.path().join("node-1/node.toml")).expect("a config file");
@@ -58,7 +63,7 @@ impl Fixture {
             signed: true,
         };
         let cluster =
-            LocalCluster::create(&layout, Launch::with_binary(QUORATE)).expect("a cluster");
+            LocalCluster::create(&layout, Launch::with_binary(program)).expect("a cluster");
         Self { cluster, _addresses: addresses, dir }
     }
 

@@ -6,6 +6,7 @@ mod samples;
 mod values;
 
 mod batches;
+mod clock;
 mod council;
 mod data;
 mod deployments;

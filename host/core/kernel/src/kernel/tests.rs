@@ -5,6 +5,7 @@ mod autopilot;
 mod batches;
 mod blob_gc;
 mod calls;
+mod clocks;
 mod compat;
 mod completion;
 mod deployments;
@@ -41,7 +42,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_dispatch::NativeSource;
 use quorate_ledger::{
-    Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, NodeDown, Outcome, SystemCommand,
+    ClockOffset, Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, NodeDown, Outcome, SystemCommand,
 };
 use quorate_membership::Membership;
 use quorate_signing::council::Signer;
@@ -83,6 +84,8 @@ struct Harness {
     kernel: Kernel,
     ledgers: BTreeMap<GroupId, (Ledger, u64)>,
     now: Time,
+    /// The wall clock minus the monotonic clock.
+    wall_offset: ClockOffset,
     last_id: u64,
     responses: Vec<(ApiRequestId, Result<Reply, RequestError>)>,
     events: Vec<Result<CallEvent, RequestError>>,
@@ -188,6 +191,7 @@ impl Harness {
                 .map(|group| (group, (Ledger::for_group(layout, group, &Faults::none()), 0)))
                 .collect(),
             now,
+            wall_offset: ClockOffset::default(),
             last_id: 0,
             responses: Vec::new(),
             events: Vec::new(),
@@ -214,7 +218,7 @@ impl Harness {
     }
 
     fn now(&self) -> Now {
-        Now { mono: self.now, wall: self.now }
+        Now { mono: self.now, wall: self.wall_offset.apply(self.now) }
     }
 
     /// The ledger of the system group, which in most tests is the only one.
