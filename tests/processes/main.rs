@@ -10,6 +10,7 @@ mod harness;
 mod history;
 mod lan;
 mod mounts;
+mod switched;
 
 mod address_space;
 mod agent_interfaces;

@@ -19,8 +19,8 @@ pub(crate) struct Netns {
 }
 
 impl Netns {
-    pub(crate) fn new(node: usize) -> Result<Self, String> {
-        let netns = Self { name: format!("{}{node}", Self::prefix()) };
+    pub(crate) fn new(suffix: &str) -> Result<Self, String> {
+        let netns = Self { name: format!("{}{suffix}", Self::prefix()) };
         run("ip", &["netns", "add", &netns.name])?;
         netns.ip("link set lo up")?;
         Ok(netns)

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use crate::netns::Netns;
+use super::netns::Netns;
 
 /// The proxies of all nodes, running until dropped.
 pub(crate) struct Proxies {

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use quorate_types::rng::Rng;
 use rustix::ioctl::{Setter, ioctl};
 
-use crate::netns::Netns;
+use super::netns::Netns;
 
 /// Large frames spare the switch most of its work.
 const MTU: usize = 9_000;
@@ -76,9 +76,15 @@ fn number(node: usize) -> u8 {
 impl Network {
     /// Creates one namespace per node, joined by healthy links.
     pub(crate) fn new(nodes: usize, seed: u64) -> Result<Self, String> {
+        Self::labelled("", nodes, seed)
+    }
+
+    /// Like `new`, for a process with several networks. The label precedes each node's number in
+    /// the name of its namespace.
+    pub(crate) fn labelled(label: &str, nodes: usize, seed: u64) -> Result<Self, String> {
         Netns::sweep();
-        let namespaces =
-            (0..nodes).map(|node| Netns::new(node + 1)).collect::<Result<Vec<_>, _>>()?;
+        let namespaces = (1..=nodes).map(|number| Netns::new(&format!("{label}{number}")));
+        let namespaces = namespaces.collect::<Result<Vec<_>, _>>()?;
         let mut taps = Vec::new();
         for (node, netns) in namespaces.iter().enumerate() {
             let tap = netns.inside(open_tap).join().expect("no panic");
