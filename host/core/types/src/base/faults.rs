@@ -103,6 +103,8 @@ pub struct Bugs {
     pub compaction_unreported: bool,
     /// gossip: a node skips the keys of an anti-entropy page, but records that it has seen them.
     pub gossip_repair_skipped: bool,
+    /// kernel: no frames are relayed around a cut link.
+    pub link_not_relayed: bool,
 }
 
 impl Faults {
