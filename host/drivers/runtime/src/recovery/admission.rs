@@ -392,6 +392,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
                 let (known, own) = (Box::new(known), Box::new(own));
                 AdmissionError::Behind { node, witness, known, own }
             }
+            ClaimVerdict::Duplicate if self.is_worker() => {
+                let evidence = format!("according to node {witness}");
+                AdmissionError::CopiedWorker { node, evidence }
+            }
             ClaimVerdict::Duplicate => AdmissionError::DuplicateProcess { node, witness },
         });
     }

@@ -56,6 +56,18 @@ pub enum AdmissionError {
         /// The rejecting peer.
         witness: NodeId,
     },
+    /// This worker was started from a copy of a running worker's directory.
+    #[error(
+        "another process runs as worker node {node} {evidence}, so this directory is a copy. To \
+         add a worker node, start it in an empty directory with `--join` and a token from `quorate \
+         cluster invite --role worker`; to move this one, stop the other process first"
+    )]
+    CopiedWorker {
+        /// This node.
+        node: NodeId,
+        /// Where the other process was found, or who reported it.
+        evidence: String,
+    },
     /// The cluster has started a later generation without this node.
     #[error(
         "the data directory of node {node} belongs to generation {own}, but node {witness} \

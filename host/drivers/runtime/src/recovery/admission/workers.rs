@@ -1,7 +1,7 @@
 //! Admission of worker nodes, which have no votes to forget.
 //!
 //! A worker's directory is only a cache, so nobody records it. Servers check its generation, and
-//! stop the older of two processes with one key. A worker checks no directory, so its acceptance
+//! stop the newer of two processes with one key. A worker checks no directory, so its acceptance
 //! never counts towards an admission. Once accepted, claims between a worker and a server are rare,
 //! and those between workers stop.
 
@@ -19,8 +19,37 @@ use crate::discovery::Listing;
 /// Heartbeat intervals between two claims of a worker and a server: four seconds.
 const WORKER_ROUNDS: u64 = 20;
 
-/// The boot ids of each worker's latest process, and of the one before it.
-pub(super) type Boots = BTreeMap<NodeId, (u64, Option<u64>)>;
+pub(super) type Boots = BTreeMap<NodeId, Processes>;
+
+/// The processes that have claimed to be one worker.
+pub(super) struct Processes {
+    latest: VoterClaim,
+    /// The boot id of the process before `latest`, which has presumably ended.
+    replaced: Option<u64>,
+    /// The boot id of a process that runs from a copy.
+    copy: Option<u64>,
+}
+
+impl Processes {
+    /// A new process is a restart, until the one that it replaced turns out to be running.
+    fn check(&mut self, claim: &VoterClaim) -> ClaimVerdict {
+        let latest = self.latest;
+        if self.replaced.take_if(|boot| *boot == claim.boot_id).is_some() {
+            // Boot counts give the same answer on a server that has met the copy first.
+            let is_copy =
+                claim.directory == latest.directory && claim.boot_count > latest.boot_count;
+            let (original, copy) = if is_copy { (latest, *claim) } else { (*claim, latest) };
+            (self.latest, self.copy) = (original, Some(copy.boot_id));
+        }
+        if self.copy == Some(claim.boot_id) {
+            return ClaimVerdict::Duplicate;
+        }
+        if self.latest.boot_id != claim.boot_id {
+            self.replaced = Some(std::mem::replace(&mut self.latest, *claim).boot_id);
+        }
+        ClaimVerdict::Valid
+    }
+}
 
 /// Returns the workers in the newest known member list.
 pub(super) type Workers = Box<dyn Fn() -> Arc<BTreeSet<NodeId>> + Send + Sync>;
@@ -51,14 +80,8 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> AdmissionState<RT, D, W> {
         if !boots.contains_key(&from) {
             boots.retain(|node, _boots| workers.contains(node));
         }
-        let (latest, replaced) = boots.entry(from).or_insert((claim.boot_id, None));
-        if *replaced == Some(claim.boot_id) {
-            return Some(ClaimVerdict::Duplicate);
-        }
-        if *latest != claim.boot_id {
-            *replaced = Some(std::mem::replace(latest, claim.boot_id));
-        }
-        Some(ClaimVerdict::Valid)
+        let first = Processes { latest: *claim, replaced: None, copy: None };
+        Some(boots.entry(from).or_insert(first).check(claim))
     }
 
     /// Rejects a config file whose role is not the one in the member list.
