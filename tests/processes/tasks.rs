@@ -366,7 +366,7 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
         (is_over && states == [TaskState::Completed].into()).then_some(())
     })
     .await;
-    let [(first, _), (second, 1), (third, 1)] = deliveries[..] else { panic!("{deliveries:?}") };
+    let [(first, _), (second, _), (third, 1)] = deliveries[..] else { panic!("{deliveries:?}") };
     assert!(
         second - first >= Duration::from_millis(490)
             && third - second >= Duration::from_millis(990)
@@ -383,6 +383,33 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
     assert_eq!(env.api(1, Method::GET, &format!("/v1/tasks/{poison}"), None).await.0, 404);
     env.run("task rm --state completed");
     assert_eq!(env.api(2, Method::GET, "/v1/tasks", None).await.1["tasks"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_worker_runs_a_retried_task_and_its_child_together() {
+    let env = Env::start(1).await;
+    let client = env.at(0);
+    let start = async || client.register(&worker("big", &["work"], 100)).await.expect("new");
+    let submit = async || {
+        let task = json!({"capabilities": ["work"], "timeouts": {"heartbeat_ms": 600_000}});
+        let (_status, body) = env.api(0, Method::POST, "/v1/tasks", Some(task)).await;
+        body["id"].as_str().expect("an id").parse::<TaskId>().expect("an id")
+    };
+    let parent = submit().await;
+    assert_eq!(take_one(&client, &start().await).await.task, parent);
+    let restarted = start().await;
+    let running = take_one(&client, &restarted).await;
+    assert_eq!(running.task, parent);
+    let child = submit().await;
+    let why = env.run(&format!("task why {child}"));
+    assert!(why.contains("to poll for work"), "{why}");
+    let grant = until_async("the child starts", async || {
+        let holding = [running.token];
+        let grants = client.take(restarted.id, restarted.incarnation, &holding, 1, POLL).await;
+        grants.expect("the poll succeeds").pop()
+    });
+    assert_eq!(grant.await.lease.task, child);
+    assert_eq!(env.task(parent).await.attempts, 2);
 }
 
 /// The completions that the cluster acknowledged, and their number.

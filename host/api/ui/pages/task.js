@@ -143,7 +143,7 @@ export async function task(route) {
     ),
     why.waits && notice("info", h("strong", null, "Why it waits: "), why.waits),
     why.suspected &&
-      notice("warn", "This task is suspected of crashing its worker, so it runs alone."),
+      notice("warn", "This task is suspected of crashing its worker. It runs alone after a second loss."),
     progress &&
       notice(
         "info",

@@ -139,6 +139,7 @@ struct Target {
     node: NodeId,
     /// Whether the attempt tests a half-open breaker.
     probe: bool,
+    started_at: Time,
 }
 
 #[derive(Debug)]
@@ -147,7 +148,6 @@ struct Attempt {
     pool: PoolId,
     /// `None` if the host chose the agent, rather than the balancer.
     decided: Option<ChoiceToken>,
-    started_at: Time,
     epoch: PolicyEpoch,
     /// The decision's number in the recorder, if it was sampled.
     recorded: Option<u64>,
@@ -424,7 +424,7 @@ impl Calls {
             Outcome::Refused | Outcome::Unused => false,
             Outcome::Ok | Outcome::Error | Outcome::Timeout => true,
         };
-        let took = if ran { now.since(attempt.started_at) } else { Duration::ZERO };
+        let took = if ran { now.since(attempt.target.started_at) } else { Duration::ZERO };
         let took_us = micros(took);
         self.recorder.ended(attempt.recorded, took_us, outcome);
         if ran {

@@ -48,6 +48,8 @@ pub struct FailedAttempt<'a> {
     pub node: NodeId,
     /// The cause of the failure.
     pub cause: Cause,
+    /// The time at which the attempt was sent to the agent.
+    pub started_at: Time,
     /// The attempt number, from 1.
     pub attempt: u32,
     /// The attempt limit.

@@ -106,6 +106,9 @@ impl Command {
             Self::Shard(
                 ShardCommand::RetryTasks(selector) | ShardCommand::RemoveTasks(selector),
             ) => selector.level(),
+            Self::Shard(ShardCommand::Lose(lost)) if lost.iter().any(|one| one.spares_suspect) => {
+                crate::LostAttempt::FEATURE_LEVEL_SPARING
+            }
             Self::Shard(ShardCommand::AssignIf(..)) => FEATURE_LEVEL_BATCHES,
             Self::Shard(ShardCommand::Finish { .. }) => FEATURE_LEVEL_WORKERS,
             Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),

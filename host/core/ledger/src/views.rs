@@ -8,6 +8,7 @@ mod search;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_types::attestation::{AttemptResult, Attestation};
 use quorate_types::kv::{KvRead, KvReadResult};
@@ -15,7 +16,7 @@ use quorate_types::rollout::RolloutView;
 use quorate_types::view::{LeaseGrant, LeaseView, PolicyView, TaskView};
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, NodeId, PolicyEpoch, RequestError, Requirements, ShardLayout,
-    TaskId, TaskState, Timeouts, Token, TraceId,
+    TaskId, TaskState, Time, Timeouts, Token, TraceId,
 };
 
 use crate::kv;
@@ -154,9 +155,18 @@ impl Views {
         self.shards().map(|shard| shard.leases_count(agent)).sum()
     }
 
-    /// Returns whether the agent holds the lease of a task that must run alone.
-    pub fn runs_suspect(&self, agent: AgentId) -> bool {
-        self.shards().any(|shard| shard.runs_suspect(agent))
+    /// The task that has this agent to itself, and the time for which it still does. `now` gives the
+    /// time of a shard. An agent that holds several tasks isolates none.
+    pub fn isolated_on(
+        &self,
+        agent: AgentId,
+        now: impl Fn(&Ledger) -> Time,
+    ) -> Option<(TaskId, Duration)> {
+        let isolated = self.shards().find_map(|shard| {
+            let (task, until) = shard.isolated_on(agent)?;
+            Some((task, until.since(now(shard))))
+        });
+        isolated.filter(|(_task, left)| !left.is_zero() && self.leases_count(agent) == 1)
     }
 
     /// The number of leases ever granted to an agent.

@@ -30,7 +30,8 @@ pub(super) fn table(why: &TaskExplanation) -> Table {
         table.note(format!("after {failed}: {}", recovery_text(recovery)));
     }
     if why.suspected {
-        table.note("suspected of crashing its worker, so it runs alone".to_owned());
+        table
+            .note("suspected of crashing its worker; it runs alone after a second loss".to_owned());
     }
     if let Some(waits) = &why.history.waits {
         table.note(format!("waiting: {waits}"));

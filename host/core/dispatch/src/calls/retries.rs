@@ -28,7 +28,7 @@ impl Call {
     pub(super) fn plan(
         &mut self,
         (now, id): (Time, CallId),
-        Target { agent, node, probe }: Target,
+        Target { agent, node, probe, started_at, .. }: Target,
         cause: Cause,
         cx: &mut CallCtx<'_>,
     ) -> Planned {
@@ -43,6 +43,7 @@ impl Call {
             agent,
             node,
             cause,
+            started_at,
             attempt,
             attempts_max: CALL_ATTEMPTS_MAX,
             left: Some(self.deadline.since(now)),

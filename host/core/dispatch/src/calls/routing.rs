@@ -50,9 +50,10 @@ impl Calls {
             fallback = choice.as_ref().is_some_and(|choice| choice.fallback),
             "call routed"
         );
-        let target = Target { agent, node, probe: cx.failures.started(now, agent) };
+        let target =
+            Target { agent, node, probe: cx.failures.started(now, agent), started_at: now };
         let decided = choice.as_ref().map(|choice| choice.decided);
-        call.current = Some(Attempt { target, pool, decided, started_at: now, epoch, recorded });
+        call.current = Some(Attempt { target, pool, decided, epoch, recorded });
         self.effects.push_back(CallEffect::Dispatch {
             call: id,
             attempt: call.attempts,

@@ -1,10 +1,11 @@
 //! The agents and nodes that the failure policy has taken out of service on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use quorate_policy::failure::Ejection;
 use quorate_policy::failure::breakers::{BreakerState, Breakers};
 use quorate_policy::failure::guard::Decision;
+use quorate_policy::failure::{Cause, Ejection};
 use quorate_types::{AgentId, NodeId, PolicyEpoch, Time};
 
 use super::instances::Author;
@@ -12,6 +13,8 @@ use super::{Events, FailedAttempt, FailureCounts, FailureEvent, Member};
 
 const EJECTION_REFUSED: &str = "at most half of a pool is ejected, and never its last agent";
 const ISOLATION_REFUSED: &str = "at most half of a pool's nodes are isolated, and never its last";
+/// A crash counts as a repetition for this long after an agent's first.
+const CRASH_MEMORY: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Default)]
 pub(super) struct Outliers {
@@ -20,6 +23,8 @@ pub(super) struct Outliers {
     /// The version behind each entry of `agents` and of `nodes`, which bound these maps.
     ejected_by: BTreeMap<AgentId, PolicyEpoch>,
     isolated_by: BTreeMap<NodeId, PolicyEpoch>,
+    /// The time of each agent's first crash. A new entry evicts those older than [`CRASH_MEMORY`].
+    first_crashes: BTreeMap<AgentId, Time>,
     revision: u64,
     opened: u64,
     probes: u64,
@@ -45,6 +50,10 @@ impl Outliers {
         };
         if probe {
             self.probe_ended(now, agent, false);
+        }
+        // The policy sees a failure for each attempt that a crash ends, so it is not at fault.
+        if self.is_first_crash(now, failed) && !probe {
+            decision.eject = None;
         }
         if let Some(ejection) = decision.eject {
             if self.agents.eject(now_ms, agent.0, ejection, &ids(|member| member.0.0)) {
@@ -77,6 +86,18 @@ impl Outliers {
             }
         }
         refused
+    }
+
+    /// Notes a crash. Returns whether the attempt was already running at its agent's first crash.
+    fn is_first_crash(&mut self, now: Time, failed: &FailedAttempt<'_>) -> bool {
+        if failed.cause != Cause::Crashed {
+            return false;
+        }
+        let is_recent = |at: &Time| now < *at + CRASH_MEMORY;
+        if !self.first_crashes.get(&failed.agent).is_some_and(is_recent) {
+            self.first_crashes.retain(|_agent, at| is_recent(at));
+        }
+        failed.started_at < *self.first_crashes.entry(failed.agent).or_insert(now)
     }
 
     fn changed(&mut self, event: FailureEvent) {

@@ -102,6 +102,7 @@ fn fail(handler: &mut FailureControl, call: u64, (agent, node): Member) -> Plann
         agent,
         node,
         cause: Cause::Error,
+        started_at: NOW,
         attempt: 1,
         attempts_max: 10,
         left: None,

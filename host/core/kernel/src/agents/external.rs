@@ -464,7 +464,8 @@ fn next_tasks<'a>(cx: &Ctx<'a>, agent: AgentId) -> impl Iterator<Item = ReadyTas
     let (view, held) = (cx.view, cx.view.leases_count(agent));
     let record = view.agent(agent).filter(|record| {
         let has_slot = u32::try_from(held).is_ok_and(|held| held < record.spec.slots);
-        has_slot && !record.is_standby() && !view.runs_suspect(agent)
+        let now = |shard: &quorate_ledger::Ledger| cx.ledger_time(shard.group());
+        has_slot && !record.is_standby() && view.isolated_on(agent, now).is_none()
     });
     let times: Vec<_> = view.shards().map(|shard| (shard, cx.ledger_time(shard.group()))).collect();
     times.into_iter().flat_map(move |(shard, now)| {

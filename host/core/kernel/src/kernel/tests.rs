@@ -14,6 +14,7 @@ mod external;
 mod failure_slot;
 mod handover;
 mod health;
+mod isolation;
 mod keyed;
 mod kv;
 mod leader_balance;

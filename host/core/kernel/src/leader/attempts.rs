@@ -64,6 +64,7 @@ impl Plans {
             agent: agent.id,
             node: agent.spec.node,
             cause: cause(ending),
+            started_at: placement.started_at(task).unwrap_or_default(),
             attempt: info.attempt,
             // A loss that does not count is never the last attempt.
             attempts_max: info.attempts_max.max(info.attempt + u32::from(!counts)),

@@ -110,11 +110,13 @@ pub(super) struct Candidates<'a> {
     cluster: &'a Cluster,
     offers: &'a Offers,
     pub(super) capacities: BTreeMap<AgentId, Capacity<'a>>,
+    /// Whether a suspected task keeps slots from other tasks. No entry marks the end of that.
+    pub(super) has_isolation: bool,
 }
 
 impl<'a> Candidates<'a> {
     pub(super) const fn new(own: &'a [GroupId], cluster: &'a Cluster, offers: &'a Offers) -> Self {
-        Self { own, cluster, offers, capacities: BTreeMap::new() }
+        Self { own, cluster, offers, capacities: BTreeMap::new(), has_isolation: false }
     }
 
     /// The free slots of these agents.
@@ -239,11 +241,12 @@ impl<'a> Candidates<'a> {
             self.offers.remaining(agent.id, agent.incarnation)
         };
         let mut free = open.saturating_sub(reserved);
-        if leases > 0 && cx.view.runs_suspect(agent.id) {
-            free = 0;
-        }
         if free == 0 && !self.offers.is_early(agent.id) {
             placement.vacancies.full.insert(agent.id);
+        }
+        let now = |shard: &Ledger| cx.ledger_time(shard.group());
+        if leases == 1 && cx.view.isolated_on(agent.id, now).is_some() {
+            (free, self.has_isolation) = (0, true);
         }
         // A new agent waits until all these shards know it, or the fastest would skip the order.
         let mut own = self.own.iter().filter_map(|group| cx.view.group(*group));

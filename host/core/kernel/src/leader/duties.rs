@@ -131,8 +131,9 @@ impl Leader {
             (Some(retry), None) => ShardCommand::Fail { task, token, error: reason, retry },
             (None, None) => ShardCommand::Expire { leases: vec![(task, token)], reason },
             (None, plan) => {
-                let (loss, shared) = (Loss::Released, false);
-                ShardCommand::Lose(vec![LostAttempt { task, token, loss, reason, shared, plan }])
+                let (loss, shared, spares_suspect) = (Loss::Released, false, false);
+                let lost = LostAttempt { task, token, loss, reason, shared, spares_suspect, plan };
+                ShardCommand::Lose(vec![lost])
             }
         };
         let ticket = cx.propose(group, Command::from(command).keyed(key));
@@ -200,6 +201,7 @@ impl LedGroup {
                 let planned = self.plans.plan(cx, placement, lease, Ending::Lost(loss));
                 attempt.plan = planned.map(|(plan, _wait)| plan);
                 attempt.shared |= is_shared(cx, attempt.task);
+                attempt.spares_suspect = cx.supports(LostAttempt::FEATURE_LEVEL_SPARING);
             }
             self.lose(cx, group, &lost);
         }
@@ -245,7 +247,16 @@ impl LedGroup {
                     planned => {
                         let (reason, plan) = (reason.to_owned(), planned.map(|(plan, _wait)| plan));
                         let shared = is_shared(cx, task);
-                        lost.push(LostAttempt { task, token, loss, reason, shared, plan });
+                        let spares_suspect = cx.supports(LostAttempt::FEATURE_LEVEL_SPARING);
+                        lost.push(LostAttempt {
+                            task,
+                            token,
+                            loss,
+                            reason,
+                            shared,
+                            spares_suspect,
+                            plan,
+                        });
                     }
                 }
             }

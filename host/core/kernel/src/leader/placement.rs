@@ -202,6 +202,11 @@ impl Placement {
         }
     }
 
+    /// The start of a task's attempt, unless an earlier leader assigned it.
+    pub(super) fn started_at(&self, task: TaskId) -> Option<Time> {
+        self.running.get(&task).map(|(_token, _pick, started)| *started)
+    }
+
     /// Returns whether a task's attempt is a probe, whose result the caller must then report.
     pub(super) fn take_probe(&mut self, task: TaskId) -> bool {
         self.running.get_mut(&task).is_some_and(|(_, pick, _)| std::mem::take(&mut pick.probe))

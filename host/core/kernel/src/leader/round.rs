@@ -36,8 +36,8 @@ const IN_FLIGHT_MAX: usize = 1024;
 const SELECTIVE_MAX: usize = 64;
 /// A retry waits this long for a busy agent before it returns to the one that just failed.
 const AVOID_MAX: Duration = Duration::from_secs(2);
-/// A suspected task waits this long for an agent to drain, then joins the tasks that still run.
-const DRAIN_MAX: Duration = Duration::from_secs(30);
+/// The interval between rounds that look for the end of a suspected task's isolation.
+const ISOLATION_CHECK: Duration = Duration::from_millis(500);
 
 impl Capacity<'_> {
     fn fits(&self, shard: &Ledger, task: &ReadyTask) -> bool {
@@ -157,6 +157,9 @@ impl<'a> Round<'a> {
             let next = queue.agents[queue.placed.min(queue.agents.len() - 1)];
             self.placement.vacancies.slide(queue.kind, next);
         }
+        if self.found.has_isolation {
+            self.turns.wake_after(cx.now.mono, ISOLATION_CHECK);
+        }
         self.batches.retain(|_group, batch| !batch.assignments.is_empty());
         self.turns.end_round(cx.now.mono, &self.withheld, !self.batches.is_empty());
         self.batches
@@ -274,7 +277,8 @@ impl<'a> Round<'a> {
         };
         if agents.iter().any(is_idle) {
             agents.retain(is_idle);
-        } else if self.turns.may_wait(now, task.id, DRAIN_MAX) {
+        } else {
+            self.found.has_isolation = true;
             let busy = agents.iter().map(|id| &self.found.capacities[id]);
             let busy = busy.filter(|one| one.held > 0 && !one.draining);
             let nearest = busy.map(|one| (one.held, one.agent.id)).min();

@@ -61,10 +61,15 @@ impl Requests {
                 .view
                 .explain(*task)
                 .map_or_else(|| task_not_found(*task), |why| reply(Reply::RoutingHistory(why))),
-            Request::Explain(task, _) => match cx.view.explanation(*task) {
-                Some(explanation) => reply(Reply::Explanation(Box::new(explanation))),
-                None => task_not_found(*task),
-            },
+            Request::Explain(task, _) => {
+                let now = |shard: &quorate_ledger::Ledger| {
+                    shard.time().max(cx.ledger_time(shard.group()))
+                };
+                match cx.view.explanation(*task, &now) {
+                    Some(explanation) => reply(Reply::Explanation(Box::new(explanation))),
+                    None => task_not_found(*task),
+                }
+            }
             Request::FindAgents(query, _) => return cx.post(ToAgents::Find(id, query.clone())),
             Request::AgentDetails(filter, _) => {
                 return cx.post(ToAgents::List(id, filter.clone()));

@@ -20,8 +20,17 @@ pub struct LostAttempt {
     pub reason: String,
     /// Whether the agent also holds leases in other shards.
     pub shared: bool,
+    /// Whether a task that shared its worker survives even if it was already suspected. Needs
+    /// feature level 17.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub spares_suspect: bool,
     /// The failure policy's plan, if the policy was asked.
     pub plan: Option<RecoveryPlan>,
+}
+
+impl LostAttempt {
+    /// The feature level that adds `spares_suspect`.
+    pub const FEATURE_LEVEL_SPARING: u32 = 17;
 }
 
 /// A routing decision made by the leader. Applying it checks the epochs but never runs a policy.

@@ -23,7 +23,7 @@ pub struct ReadyTask {
     pub priority: u8,
     /// The time of submission, in a form that can be compared across shards.
     pub created: Time,
-    /// Whether the task is suspected of crashing its worker, and needs an agent with no other task.
+    /// Whether the task is suspected of crashing workers, and waits for an agent with no other task.
     pub alone: bool,
     /// The agent that should get the task only if no other can.
     pub avoid: Option<AgentId>,
@@ -113,7 +113,7 @@ impl Ledger {
             id: task.id,
             priority: if is_ignored { 0 } else { task.spec.priority },
             created: self.clock_offset().apply(task.created),
-            alone: task.recovery().suspected,
+            alone: task.isolated_until().is_some_and(|until| now < until),
             avoid: task.avoid(),
         })
     }
@@ -132,10 +132,11 @@ impl Ledger {
         })
     }
 
-    /// Returns whether the agent holds the lease of a task that must run alone.
-    pub fn runs_suspect(&self, agent: AgentId) -> bool {
+    /// A task on this agent that was to run alone, with the end of its isolation.
+    pub(crate) fn isolated_on(&self, agent: AgentId) -> Option<(TaskId, Time)> {
         let first = self.shard.indexes.suspects.get_next(&(agent, TaskId(0)));
-        first.is_some_and(|(holder, _task)| *holder == agent)
+        let (_holder, id) = first.filter(|(holder, _task)| *holder == agent)?;
+        Some((*id, self.shard.task(*id)?.isolated_until()?))
     }
 
     /// A leased task's attempt.

@@ -21,7 +21,15 @@ impl AgentAdoption {
     /// The loss of a lease that this adoption fences, if the adoption states a cause.
     pub(crate) fn lost_attempt(&self, task: TaskId, token: Token) -> Option<LostAttempt> {
         let (loss, reason) = (self.loss?, self.reason.clone());
-        Some(LostAttempt { task, token, loss, reason, shared: false, plan: None })
+        Some(LostAttempt {
+            task,
+            token,
+            loss,
+            reason,
+            shared: false,
+            spares_suspect: false,
+            plan: None,
+        })
     }
 }
 

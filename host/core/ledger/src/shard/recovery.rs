@@ -4,8 +4,9 @@
 //! task's own limits, and applies the same limits when there is no plan.
 //!
 //! A worker that crashes loses all its attempts, and any of those tasks may be the cause. Each of
-//! them is therefore *suspected*, and the leader gives it an agent of its own. A task is
-//! dead-lettered for a crash only if it ran alone.
+//! them is therefore *suspected*. Most crashes have other causes, so the leader gives a suspect an
+//! agent of its own only after a second loss, and only for a limited time. A crash that a task
+//! shared with others does not make it a dead letter.
 
 use std::time::Duration;
 
@@ -27,6 +28,15 @@ use crate::set_hash::canonical;
 /// A policy returns at most this many actions. Each is described in a few words.
 const ACTIONS_MAX: usize = 8;
 const TEXT_BYTES_MAX: usize = 128;
+
+/// The losses after which a suspected task runs alone.
+const ISOLATION_LOSSES: u32 = 2;
+/// The length of the first isolation, and the limit of its doubling with each further loss.
+const ISOLATION_FIRST: Duration = Duration::from_secs(30);
+const ISOLATION_MAX: Duration = Duration::from_secs(600);
+/// The losses that a task survives because it shared its worker. The last of them follows the
+/// longest isolation.
+const SPARED_LOSSES_MAX: u32 = 8;
 
 /// The part of a task's record that feature level 11 adds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +80,23 @@ impl Task {
     pub(crate) fn spent(&self) -> u32 {
         let RecoveryState { counts_lost, losses, .. } = *self.recovery();
         self.progress().failures.saturating_add(if counts_lost { losses } else { 0 })
+    }
+
+    /// The end of the task's wait for an idle agent, or of its exclusive use of the agent that runs
+    /// it. Both are limited, because the task may depend on a task that it keeps from starting.
+    pub(crate) fn isolated_until(&self) -> Option<Time> {
+        let RecoveryState { suspected, losses, .. } = *self.recovery();
+        let doublings = losses.checked_sub(ISOLATION_LOSSES).filter(|_count| suspected)?;
+        let length = ISOLATION_FIRST.saturating_mul(2_u32.saturating_pow(doublings));
+        let from = match self.progress().stage {
+            Phase::Retrying { at } => at,
+            Phase::Leased(_) => self.progress().decisions.last()?.at,
+            Phase::Queued
+            | Phase::Completed { .. }
+            | Phase::DeadLetter { .. }
+            | Phase::Cancelled { .. } => return None,
+        };
+        Some(from + length.min(ISOLATION_MAX))
     }
 
     /// The task's own backoff after `more` further unsuccessful attempts.
@@ -173,7 +200,7 @@ impl Shard {
     pub(super) fn lose_attempt(
         &mut self,
         at: ApplyAt,
-        LostAttempt { task: id, token, loss, reason, shared, plan }: LostAttempt,
+        LostAttempt { task: id, token, loss, reason, shared, spares_suspect, plan }: LostAttempt,
         events: &mut Events,
     ) -> Option<bool> {
         let task = self.task(id)?;
@@ -184,7 +211,8 @@ impl Shard {
         let (mut task, reason) = (Task::clone(task), clip(reason));
         let is_shared = loss == Loss::Worker
             && (task.recovery().shared || self.mark_shared(lease.agent, id) || shared);
-        let is_spared = is_shared && !task.recovery().suspected;
+        let RecoveryState { suspected, losses, .. } = *task.recovery();
+        let is_spared = is_shared && (!suspected || spares_suspect && losses < SPARED_LOSSES_MAX);
         task.attempt_ended(token, format!("lost: {reason}"));
         let delay =
             task.count_loss(loss, plan.as_ref()).or_else(|| is_spared.then(|| task.backoff(0)));

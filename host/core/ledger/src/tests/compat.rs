@@ -165,6 +165,7 @@ fn shard_commands() -> Samples<ShardCommand> {
         loss,
         reason: "why".into(),
         shared: true,
+        spares_suspect: false,
         plan: plans.next(),
     };
     let anonymous =
@@ -197,6 +198,10 @@ fn shard_commands() -> Samples<ShardCommand> {
             plan: recovery_plan(NextAttempt::After(5)),
         },
         "lose" => Lose(all(losses).into_iter().map(lost).collect()),
+        "lose-sparing-suspect" => Lose(vec![LostAttempt {
+            task: task(), token: TOKEN, loss: Loss::Worker, reason: "why".into(), shared: true,
+            spares_suspect: true, plan: None,
+        }]),
         "retry-tasks" => RetryTasks(TaskSelector::Id(task())),
         "remove-tasks" => RemoveTasks(task_filter_page()),
         "finish" => Finish {

@@ -2,39 +2,54 @@
 
 use quorate_types::recovery::TaskExplanation;
 use quorate_types::view::RoutingHistory;
-use quorate_types::{Requirements, TaskId};
+use quorate_types::{Requirements, TaskId, Time};
 
 use super::Views;
+use crate::ReadyTask;
 use crate::ledger::Ledger;
 use crate::shard::task::{Phase, Task};
 use crate::system::Agent;
 use crate::system::agent_index::Tag;
 
 impl Views {
-    /// A task's routing history together with the failure policy's decisions.
-    pub fn explanation(&self, id: TaskId) -> Option<TaskExplanation> {
+    /// A task's routing history together with the failure policy's decisions. `now` gives the time
+    /// of a shard, which is later than that of its last entry while the shard is idle.
+    pub fn explanation(
+        &self,
+        id: TaskId,
+        now: &dyn Fn(&Ledger) -> Time,
+    ) -> Option<TaskExplanation> {
         let recovery = self.shard_of(id)?.shard.task(id)?.recovery();
         let (recoveries, suspected) = (recovery.decisions.clone(), recovery.suspected);
-        Some(TaskExplanation { history: self.explain(id)?, recoveries, suspected })
+        Some(TaskExplanation { history: self.history(id, now)?, recoveries, suspected })
     }
 
     /// A task's routing history, and the reason that it is waiting.
     pub fn explain(&self, id: TaskId) -> Option<RoutingHistory> {
+        self.history(id, &Ledger::time)
+    }
+
+    fn history(&self, id: TaskId, now: &dyn Fn(&Ledger) -> Time) -> Option<RoutingHistory> {
         let shard = self.shard_of(id)?;
         let task = shard.shard.task(id)?;
         let (waits, mut decisions) =
-            (self.wait_reason(shard, task), task.progress().decisions.clone());
+            (self.wait_reason(shard, task, now), task.progress().decisions.clone());
         decisions.iter_mut().for_each(|decision| decision.at = shard.display_time(decision.at));
         Some(RoutingHistory { task: id, trace: task.spec.trace, waits, decisions })
     }
 
-    fn wait_reason(&self, shard: &Ledger, task: &Task) -> Option<String> {
+    fn wait_reason(
+        &self,
+        shard: &Ledger,
+        task: &Task,
+        now: &dyn Fn(&Ledger) -> Time,
+    ) -> Option<String> {
         let from = task.ready_from(shard.clock_offset())?;
         if shard.shard.indexes.by_queue.is_paused(&task.spec) {
             return Some(format!("queue `{}` is paused", task.spec.queue));
         }
-        if from > shard.time() {
-            let until = from.since(shard.time()).as_millis();
+        if from > now(shard) {
+            let until = from.since(now(shard)).as_millis();
             return Some(if matches!(task.progress().stage, Phase::Retrying { .. }) {
                 format!("its next attempt is due in {until} ms")
             } else {
@@ -54,14 +69,48 @@ impl Views {
                 task.wanted()
             ));
         }
-        let until = if task.recovery().suspected {
-            "with no other task, because a worker was lost with this one"
-        } else if eligible.iter().any(|agent| self.has_capacity(agent)) {
-            "to poll for work"
-        } else {
-            "with free capacity"
-        };
+        let until = self.blocker(shard, task, &eligible, now);
         Some(format!("eligible agents: {}; waiting for one {until}", eligible.len()))
+    }
+
+    /// The kind of agent that a ready task lacks, although these agents are eligible.
+    fn blocker(
+        &self,
+        shard: &Ledger,
+        task: &Task,
+        eligible: &[&Agent],
+        now: &dyn Fn(&Ledger) -> Time,
+    ) -> String {
+        if task.isolated_until().is_some_and(|until| now(shard) < until) {
+            return "with no other task, because workers were lost with this one".to_owned();
+        }
+        let (mut isolation, mut needs_poll) = (None, false);
+        for agent in eligible {
+            match self.isolation_of(agent, now) {
+                Some(reason) => isolation = isolation.or(Some(reason)),
+                None => needs_poll |= self.has_capacity(agent),
+            }
+        }
+        match isolation {
+            _ if needs_poll => "to poll for work".to_owned(),
+            Some(reason) => {
+                format!("with free capacity; {reason}, because workers were lost with that task")
+            }
+            None => "with free capacity".to_owned(),
+        }
+    }
+
+    /// Describes how a suspected task keeps other tasks from the agent, if one does.
+    fn isolation_of(&self, agent: &Agent, now: &dyn Fn(&Ledger) -> Time) -> Option<String> {
+        let id = agent.id;
+        if let Some((task, left)) = self.isolated_on(id, now) {
+            let seconds = left.as_millis().div_ceil(1000);
+            return Some(format!("agent {id} runs task {task} alone for up to {seconds} s"));
+        }
+        let ready = self.shards().flat_map(|shard| shard.first_ready_for(agent, now(shard)));
+        let next = ready.min_by_key(ReadyTask::order).filter(|next| next.alone)?;
+        (self.leases_count(id) > 0)
+            .then(|| format!("agent {id} may get no new task until task {} can run alone", next.id))
     }
 
     /// Returns whether an external agent has free capacity and only needs to poll.

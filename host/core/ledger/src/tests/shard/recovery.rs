@@ -12,6 +12,8 @@ use crate::tests::fixture::{N1, World, complete, task, worker};
 use crate::{LostAttempt, Outcome, ReadyTask, ShardCommand};
 
 const HOUR: Duration = Duration::from_secs(3600);
+/// After a short backoff, and within the first isolation.
+const SOON: Duration = Duration::from_secs(10);
 
 fn with_worker() -> (World, (AgentId, Incarnation)) {
     let mut world = World::newest();
@@ -52,6 +54,7 @@ fn lose(task: TaskId, token: Token, loss: Loss, plan: Option<RecoveryPlan>) -> S
         loss,
         reason: "gone".into(),
         shared: false,
+        spares_suspect: true,
         plan,
     }])
 }
@@ -71,6 +74,12 @@ fn delay_ms(world: &World, id: TaskId) -> Option<u128> {
 
 fn ready(world: &World) -> Vec<ReadyTask> {
     world.ledger.ready(&task(&["work"]).requirements(), world.now + HOUR).collect()
+}
+
+/// Whether each task that is ready soon then waits for an idle agent.
+fn alone(world: &World) -> Vec<bool> {
+    let ready = world.ledger.ready(&task(&["work"]).requirements(), world.now + SOON);
+    ready.map(|task| task.alone).collect()
 }
 
 #[test]
@@ -130,23 +139,28 @@ fn attempt_lost_with_its_node_is_requeued_at_once() {
 }
 
 #[test]
-fn tasks_that_shared_a_lost_worker_survive_and_run_alone() {
+fn tasks_that_shared_a_lost_worker_survive_and_run_alone_after_a_second_loss() {
     let (mut world, worker) = with_worker();
     let tasks = [(); 3].map(|()| submit_counting(&mut world, retrying(1, 100)));
-    let tokens = tasks.map(|id| world.assign(id, worker));
-    assert!(!world.ledger.runs_suspect(worker.0));
-    // The leases expire one by one, so the last is the only one left by then.
-    for (id, token) in tasks.into_iter().zip(tokens) {
-        world.apply(lose(id, token, Loss::Worker, Some(plan(NextAttempt::GiveUp))));
-        world.restart();
+    let isolated = |world: &World| world.ledger.isolated_on(worker.0);
+    for is_alone in [false, true] {
+        world.wait(HOUR);
+        let tokens = tasks.map(|id| world.assign(id, worker));
+        assert_eq!(isolated(&world), None);
+        // The leases expire one by one, so the last is the only one left by then.
+        for (id, token) in tasks.into_iter().zip(tokens) {
+            world.apply(lose(id, token, Loss::Worker, Some(plan(NextAttempt::GiveUp))));
+            world.restart();
+        }
+        assert_eq!(alone(&world), [is_alone; 3]);
     }
-    assert_eq!(ready(&world).iter().map(|task| task.alone).collect::<Vec<_>>(), [true; 3]);
     let [healthy, poison, _] = tasks;
     let token = world.wait(HOUR).assign(healthy, worker);
-    assert!(world.ledger.runs_suspect(worker.0));
+    assert_eq!(alone(&world), [false; 2], "their wait for an idle agent is over");
     world.restart();
+    assert_eq!(isolated(&world).map(|(task, _until)| task), Some(healthy));
     world.apply(complete(healthy, token, "ok"));
-    assert!(!world.ledger.runs_suspect(worker.0));
+    assert_eq!(isolated(&world), None);
     world.assign(poison, worker);
     restart_worker(&mut world);
     assert_eq!(
@@ -192,7 +206,8 @@ fn plan_applies_within_the_limits_of_the_task() {
         }
         world.restart();
         assert_eq!(delay_ms(&world, id), expected, "{case:?}");
-        let explained = world.views().explanation(id).expect("a task").recoveries;
+        let explained =
+            world.views().explanation(id, &crate::Ledger::time).expect("a task").recoveries;
         let [recovery] = &explained[..] else { panic!("{explained:?}") };
         assert_eq!(
             (recovery.token, &*recovery.policy, recovery.epoch),
