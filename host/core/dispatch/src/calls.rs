@@ -6,6 +6,8 @@
 //!
 //! * A node without capacity answers `Busy` before the work starts. The router picks again, and if
 //!   all agents are busy, the call waits for at least `BUSY_WAIT`, and then for its turn (`backlog`).
+//! * A node answers `TooLate` if its agent would not finish in time. If all do, the call is refused.
+//! * A timeout counts against an agent only if the agent had nearly all of the call's time.
 //! * After any other failure the work may have run. The failure policy may retry an idempotent call
 //!   unless part of its reply was forwarded. Any other call fails.
 //! * A full queue can drop a frame without closing its lane. So the end of a reply states the total
@@ -15,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_policy::failure::Cause;
 use quorate_policy::failure::guard::Next;
 use quorate_policy::{Outcome, Snapshot};
@@ -38,10 +39,12 @@ use crate::version_stats::StatsByVersion;
 use crate::versions::Versions;
 
 mod backlog;
+mod delivery;
 mod retries;
 mod routing;
 
 use backlog::Backlog;
+pub use delivery::Delivery;
 use routing::key_of;
 
 /// Limit of in-flight calls per node: 10 MiB of 1 KiB bodies. Further callers are told to retry.
@@ -51,30 +54,14 @@ const BUSY_WAIT: Duration = Duration::from_millis(5);
 /// The delay that a caller is told when a pool's queue is too long for the call's deadline.
 const OVERLOAD_RETRY_MS: u64 = 250;
 
-fn pool_busy(wanted: &Requirements, retry_after_ms: u64) -> RequestError {
-    RequestError::Busy { what: format!("the queue of every agent with {wanted}"), retry_after_ms }
+/// The longest wait of a call with this timeout that is negligible. The failure policy does not hear
+/// of the timeout of an attempt that started later.
+pub fn negligible_wait(timeout: Duration) -> Duration {
+    timeout / 10
 }
 
-/// The hosting node's response to an attempt.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Delivery {
-    /// A part of the reply.
-    Chunk(Bytes),
-    /// The end of the reply, with its total length in bytes.
-    Done(u64),
-    /// The agent has no capacity. The work did not start.
-    Busy,
-    /// The node does not host this agent or incarnation. The work did not start.
-    Unknown,
-    /// The agent rejected the input, so another attempt would fail too.
-    Failed(String),
-    /// The agent failed, and another attempt may succeed.
-    Faulted {
-        /// The agent's error.
-        message: String,
-        /// Whether the agent crashed.
-        crashed: bool,
-    },
+fn pool_busy(wanted: &Requirements, retry_after_ms: u64) -> RequestError {
+    RequestError::Busy { what: format!("the queue of every agent with {wanted}"), retry_after_ms }
 }
 
 /// The parts of the node that calls depend on.
@@ -140,6 +127,8 @@ struct Target {
     /// Whether the attempt tests a half-open breaker.
     probe: bool,
     started_at: Time,
+    /// Whether the call had used a good part of its time before the agent got it.
+    is_delayed: bool,
 }
 
 #[derive(Debug)]
@@ -172,6 +161,8 @@ struct Call {
     avoid: Option<AgentId>,
     /// Agents that were busy in this round.
     refused_by: BTreeSet<AgentId>,
+    /// Whether one of those agents may still have time for the call.
+    is_worth_waiting: bool,
     forwarded_bytes: u64,
     started_at: Time,
     /// The version that made the latest decision.
@@ -322,6 +313,7 @@ impl Calls {
             after_wait: None,
             avoid: None,
             refused_by: BTreeSet::new(),
+            is_worth_waiting: false,
             forwarded_bytes: 0,
             started_at: now,
             decided_by: None,
@@ -374,7 +366,12 @@ impl Calls {
                     self.finish(now, id, Ok(event), cx);
                 }
             }
-            Delivery::Busy | Delivery::Unknown => self.refused(now, id, cx),
+            Delivery::Busy | Delivery::Unknown => {
+                call.is_worth_waiting = true;
+                self.refused(now, id, cx);
+            }
+            Delivery::TooLate => self.refused(now, id, cx),
+            Delivery::Delayed => call.current.iter_mut().for_each(|at| at.target.is_delayed = true),
             Delivery::Failed(reason) => {
                 if let Some((target, _epoch)) = self.close(now, id, Outcome::Error) {
                     // The agent works. Otherwise one caller's bad input could eject healthy agents.
@@ -398,8 +395,12 @@ impl Calls {
             let Some(call) = self.calls.get_mut(&id) else { continue };
             let mut reason = call.timeout_reason();
             if let Some(target) = target {
-                // No time is left for a retry, but the policy may eject an agent that hangs.
-                call.plan((now, id), target, Cause::Timeout, cx);
+                if target.is_delayed {
+                    cx.failures.unused(now, target.agent, target.probe);
+                } else {
+                    // No time is left for a retry, but the policy may eject an agent that hangs.
+                    call.plan((now, id), target, Cause::Timeout, cx);
+                }
                 reason = call.in_doubt(reason);
             }
             self.finish(now, id, Err(RequestError::Timeout(reason)), cx);

@@ -28,7 +28,7 @@ pub mod router;
 pub mod version_stats;
 pub mod versions;
 
-pub use calls::{CallCtx, CallEffect, Calls, Delivery};
+pub use calls::{CallCtx, CallEffect, Calls, Delivery, negligible_wait};
 pub use canary_analysis::{has_enough_calls, rollback_reason};
 pub use endpoints::{Candidate, Endpoints, TableChange};
 pub use failure::{

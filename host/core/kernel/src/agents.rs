@@ -346,7 +346,7 @@ impl Agents {
     pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: AgentUpdate) {
         match update {
             AgentUpdate::Started => {
-                if !self.calls.mark_started(work) {
+                if !self.calls.mark_started(cx, work) {
                     self.on_task_started(cx, work);
                 }
             }

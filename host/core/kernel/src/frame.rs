@@ -183,6 +183,10 @@ pub(crate) enum CallUpdate {
         message: String,
         crashed: bool,
     },
+    /// Sent as `Busy` below feature level 17.
+    TooLate,
+    /// Not sent below feature level 17.
+    Delayed,
 }
 
 impl From<CallUpdate> for Delivery {
@@ -191,6 +195,8 @@ impl From<CallUpdate> for Delivery {
             CallUpdate::Chunk(bytes) => Self::Chunk(bytes),
             CallUpdate::Done(bytes) => Self::Done(bytes),
             CallUpdate::Busy => Self::Busy,
+            CallUpdate::TooLate => Self::TooLate,
+            CallUpdate::Delayed => Self::Delayed,
             CallUpdate::Unknown => Self::Unknown,
             CallUpdate::Failed(reason) => Self::Failed(reason),
             CallUpdate::Faulted { message, crashed } => Self::Faulted { message, crashed },

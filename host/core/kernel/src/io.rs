@@ -207,6 +207,8 @@ pub struct WorkOrder {
     pub parent: Option<quorate_types::span::SpanId>,
     /// Set if the agent has a primary or a standby: its id, and the owner of the role's keys.
     pub role: Option<(AgentId, String)>,
+    /// The longest wait for a slot. After it, the work fails as overloaded, and never starts.
+    pub start_within: Option<Duration>,
 }
 
 /// The failure of a task or call on a hosted agent.

@@ -7,7 +7,7 @@ use quorate_policy::failure::Cause;
 use quorate_policy::failure::guard::{CALL_ATTEMPTS_MAX, Next};
 use quorate_types::{CallId, NodeId, RequestError, Time};
 
-use super::{BUSY_WAIT, Call, CallCtx, Calls, Target, pool_busy};
+use super::{BUSY_WAIT, Call, CallCtx, Calls, OVERLOAD_RETRY_MS, Target, pool_busy};
 use crate::failure::{FailedAttempt, Member, Planned, Subject};
 
 impl Call {
@@ -95,6 +95,7 @@ impl Calls {
     /// Continues a call whose delay is over.
     pub(super) fn resume(&mut self, now: Time, id: CallId, cx: &mut CallCtx<'_>) {
         let Some(call) = self.calls.get_mut(&id) else { return };
+        call.is_worth_waiting = false;
         let was_refused = !std::mem::take(&mut call.refused_by).is_empty();
         if was_refused && call.current.is_none() {
             return self.backlog.push(now, &call.wanted, id, call.started_at);
@@ -139,6 +140,11 @@ impl Calls {
             return;
         }
         let Some(call) = self.calls.get_mut(&id) else { return };
+        if !call.is_worth_waiting {
+            let busy = pool_busy(&call.wanted, OVERLOAD_RETRY_MS);
+            self.abandon(now, id, Outcome::Timeout);
+            return self.finish(now, id, Err(busy), cx);
+        }
         match call.plan((now, id), Target { probe: false, ..target }, Cause::Refused, cx).next {
             Next::Retry { after_ms, .. } => {
                 self.waiting.set(id, now + BUSY_WAIT.max(Duration::from_millis(after_ms.into())));

@@ -4,7 +4,7 @@ use quorate_policy::{Outcome, Snapshot};
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Digest, Time, TraceId};
 
-use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target};
+use super::{Attempt, BUSY_WAIT, Call, CallCtx, CallEffect, Calls, Target, negligible_wait};
 use crate::endpoints::Candidate;
 use crate::failure::{FailureControl, Member};
 use crate::policy_loader::{GuardedPolicy, PolicyRef};
@@ -50,8 +50,10 @@ impl Calls {
             fallback = choice.as_ref().is_some_and(|choice| choice.fallback),
             "call routed"
         );
-        let target =
-            Target { agent, node, probe: cx.failures.started(now, agent), started_at: now };
+        let timeout = call.deadline.since(call.started_at);
+        let is_delayed = now.since(call.started_at) > negligible_wait(timeout);
+        let probe = cx.failures.started(now, agent);
+        let target = Target { agent, node, probe, started_at: now, is_delayed };
         let decided = choice.as_ref().map(|choice| choice.decided);
         call.current = Some(Attempt { target, pool, decided, epoch, recorded });
         self.effects.push_back(CallEffect::Dispatch {

@@ -6,6 +6,7 @@ mod scale;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use bytes::Bytes;
 use quorate_types::{CapabilitySet, Digest, LoadSample, TraceId};
 
 use super::*;

@@ -4,6 +4,8 @@
 //! rejected as busy and the caller's router picks another agent. A call is cancelled at its
 //! deadline even if the caller stays silent. An agent can defer a call until before that deadline.
 
+pub(super) mod timing;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -14,6 +16,7 @@ use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Payload, Time};
 
+use self::timing::Budget;
 use super::supervision::CrashCause;
 use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::Ctx;
@@ -64,7 +67,9 @@ struct HostedCall {
     order: WorkOrder,
     received_at: Time,
     deadline: Time,
-    started: bool,
+    started_at: Option<Time>,
+    /// Set while a routed call waits for a slot.
+    queued: Option<Budget>,
     /// Bytes of the reply that were streamed before the end.
     sent_bytes: u64,
 }
@@ -83,8 +88,14 @@ impl HostedCalls {
         self.deadlines.earliest().into_iter().chain(self.redeliveries.earliest()).min()
     }
 
-    pub(super) fn mark_started(&mut self, work: WorkId) -> bool {
-        self.table.get_mut(&work).map(|call| call.started = true).is_some()
+    /// Returns false if the work is not a call.
+    pub(super) fn mark_started(&mut self, cx: &mut Ctx<'_>, work: WorkId) -> bool {
+        let Some(call) = self.table.get_mut(&work) else { return false };
+        (call.started_at, call.order.start_within) = (Some(cx.now.mono), None);
+        if let Some(budget) = call.queued.take() {
+            call.key.report_delay(cx, budget);
+        }
+        true
     }
 
     pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, work: WorkId, chunk: Bytes) {
@@ -96,8 +107,9 @@ impl HostedCalls {
     /// Schedules a redelivery if the deadline allows, and no chunk would be sent twice.
     fn defer(&mut self, work: WorkId, until: Time) -> bool {
         let call = self.table.get(&work);
-        let may =
-            call.is_some_and(|call| call.started && call.sent_bytes == 0 && until < call.deadline);
+        let may = call.is_some_and(|call| {
+            call.started_at.is_some() && call.sent_bytes == 0 && until < call.deadline
+        });
         if may {
             self.redeliveries.set(work, until);
         }
@@ -121,6 +133,11 @@ impl Agents {
         if self.calls.by_key.contains_key(&key) {
             return;
         }
+        let (now, budget) = (cx.now.mono, Budget::of(key, &spec, cx.now.mono, timeout));
+        if budget.is_some_and(|budget| !self.hosted.can_finish(index, now, budget)) {
+            return key.refuse_as_late(cx);
+        }
+        let start_within = budget.and_then(|budget| self.hosted.wait_max(index, now, budget));
         if !self.hosted.admit_call(index, QUEUED_PER_SLOT) {
             return key.send(cx, CallUpdate::Busy);
         }
@@ -140,11 +157,20 @@ impl Agents {
             trace: spec.trace,
             parent: spec.parent,
             role: standby::role_of(cx, agent),
+            start_within,
         };
-        let (work, received_at, deadline) =
-            (self.next_work_id(), cx.now.mono, cx.now.mono + timeout);
+        let (work, deadline, queued) =
+            (self.next_work_id(), now + timeout, start_within.and(budget));
         cx.emit(Effect::StartWork(work, Box::new(order.clone())));
-        let call = HostedCall { key, order, received_at, deadline, started: false, sent_bytes: 0 };
+        let call = HostedCall {
+            key,
+            order,
+            received_at: now,
+            deadline,
+            started_at: None,
+            queued,
+            sent_bytes: 0,
+        };
         self.calls.table.insert(work, Box::new(call));
         self.calls.by_key.insert(key, work);
         self.calls.deadlines.set(work, deadline);
@@ -180,7 +206,11 @@ impl Agents {
     }
 
     fn cancel_call_work(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
-        self.remove_call(work);
+        if let Some(call) = self.remove_call(work)
+            && let Some((at, time)) = call.started_at.zip(self.hosted.call_time(call.order.agent))
+        {
+            time.record_unfinished(cx.now.mono.since(at));
+        }
         cx.emit(Effect::CancelWork(work));
     }
 
@@ -201,10 +231,13 @@ impl Agents {
             return;
         }
         let Some(call) = self.remove_call(work) else { return };
-        let HostedCall { key, order, received_at, started, sent_bytes, .. } = *call;
-        if !started && delay.is_some() {
+        let HostedCall { key, order, received_at, started_at, sent_bytes, .. } = *call;
+        if started_at.is_none() && delay.is_some() {
             // This node is overloaded, but another may not be.
             return key.send(cx, CallUpdate::Busy);
+        }
+        if let Some((at, time)) = started_at.zip(self.hosted.call_time(order.agent)) {
+            time.record(now.since(at));
         }
         self.hosted.record(order.agent, now.since(received_at), result.is_ok());
         self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);

@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use quorate_types::{AgentId, Incarnation, LoadSample};
+use quorate_types::{AgentId, Incarnation, LoadSample, Time};
+
+use super::calls::timing::{Budget, RunTime};
 
 #[derive(Debug, Default)]
 struct HostedAgent {
@@ -13,6 +15,7 @@ struct HostedAgent {
     tasks: u32,
     latency_us: u64,
     success_ppm: u32,
+    call_time: RunTime,
     published: Option<LoadSample>,
 }
 
@@ -119,6 +122,26 @@ impl HostedAgents {
     pub(super) fn with_tasks(&self) -> Vec<(AgentId, Incarnation)> {
         let busy = self.table.values().filter(|hosted| hosted.tasks > 0);
         busy.filter_map(|hosted| hosted.registration).collect()
+    }
+
+    /// Whether the agent is likely to finish a new call in time.
+    pub(super) fn can_finish(&self, index: usize, now: Time, budget: Budget) -> bool {
+        self.table.get(&index).is_some_and(|hosted| {
+            let (calls, slots) = (hosted.calls as usize, hosted.slots.max(1) as usize);
+            hosted.call_time.can_finish(now, budget, calls, slots)
+                && self.wait_max(index, now, budget).is_none_or(|time| !time.is_zero())
+        })
+    }
+
+    /// The longest wait of a new call for a slot, or `None` if a slot is free.
+    pub(super) fn wait_max(&self, index: usize, now: Time, budget: Budget) -> Option<Duration> {
+        let hosted = self.table.get(&index)?;
+        let is_full = hosted.calls + hosted.tasks >= hosted.slots.max(1);
+        is_full.then(|| hosted.call_time.fixed_wait_max(now, budget))
+    }
+
+    pub(super) fn call_time(&mut self, index: usize) -> Option<&mut RunTime> {
+        self.table.get_mut(&index).map(|hosted| &mut hosted.call_time)
     }
 
     /// Counts a call unless every slot already has one running and `queued` waiting.

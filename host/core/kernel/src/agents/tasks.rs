@@ -99,6 +99,7 @@ impl Agents {
             trace: spec.trace,
             parent: None,
             role: standby::role_of(cx, lease.agent),
+            start_within: None,
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));
     }

@@ -23,6 +23,7 @@ use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Reply, Re
 
 use super::Agents;
 use super::call_polls::{PULL_INTERVAL, Pull, RelayFrame};
+use super::calls::timing::{Budget, RunTime};
 use super::calls::{CallKey, QUEUED_PER_SLOT};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
@@ -49,6 +50,10 @@ struct Call {
     spec: CallSpec,
     received_at: Time,
     deadline: Time,
+    budget: Option<Budget>,
+    /// Whether the call found all of the worker's slots in use.
+    had_to_wait: bool,
+    taken_at: Time,
     /// The node whose poll took the call, or `None` while the call is queued.
     taken_by: Option<NodeId>,
 }
@@ -79,10 +84,15 @@ struct Inbox {
     /// Moving averages, in which a new sample weighs 1/8.
     latency_us: u64,
     failure_ppm: u32,
+    call_time: RunTime,
     published: Option<LoadSample>,
 }
 
 impl Inbox {
+    fn held(&self) -> usize {
+        self.queued.len() + self.running.len()
+    }
+
     fn is_absent(&self, now: Time) -> bool {
         self.pulls.is_empty() && self.running.is_empty() && self.active_at + PICKUP_MAX <= now
     }
@@ -100,6 +110,8 @@ pub(super) struct WorkerCalls {
     table: BTreeMap<u64, Call>,
     by_key: BTreeMap<CallKey, u64>,
     deadlines: Deadlines<u64>,
+    /// The time at which each call that waits for a slot is refused.
+    start_by: Deadlines<u64>,
     held_bytes: usize,
     /// An inbox stays until its worker's registration ends.
     inboxes: BTreeMap<Worker, Inbox>,
@@ -110,7 +122,8 @@ pub(super) struct WorkerCalls {
 
 impl WorkerCalls {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.deadlines.earliest().map(|deadline| deadline.min(self.check_at))
+        let due = self.deadlines.earliest().into_iter().chain(self.start_by.earliest()).min();
+        due.map(|due| due.min(self.check_at))
     }
 
     fn inbox(&mut self, now: Time, worker: Worker) -> &mut Inbox {
@@ -121,6 +134,7 @@ impl WorkerCalls {
         let call = self.table.remove(&nonce)?;
         self.by_key.remove(&call.key);
         self.deadlines.cancel(nonce);
+        self.start_by.cancel(nonce);
         self.held_bytes -= held_size(&call.spec);
         self.changed.insert(call.worker);
         if let Some(inbox) = self.inboxes.get_mut(&call.worker) {
@@ -135,7 +149,11 @@ impl WorkerCalls {
 
     /// Ends a call without its worker's reply, and tells a poll that lists it as running.
     fn end(&mut self, cx: &mut Ctx<'_>, nonce: u64, update: Option<CallUpdate>) {
-        let Some(Call { key, worker, .. }) = self.remove(nonce) else { return };
+        let Some(Call { key, worker, taken_at, taken_by, .. }) = self.remove(nonce) else { return };
+        if update.is_none() && taken_by.is_some() {
+            let now = cx.now.mono;
+            self.inbox(now, worker).call_time.record_unfinished(now.since(taken_at));
+        }
         if let Some(update) = update {
             key.send(cx, update);
         }
@@ -180,6 +198,7 @@ impl WorkerCalls {
         let cancelled: Vec<_> = pull.running.iter().filter(has_ended).copied().collect();
         let max = usize::try_from(pull.max).unwrap_or(usize::MAX).min(EXCHANGE_ITEMS_MAX);
         let (mut calls, mut bytes, slots) = (Vec::new(), 0, slots_of(cx, worker));
+        let mut late = Vec::new();
         while calls.len() < max
             && bytes < HAND_BYTES_MAX
             && let Some(&nonce) = inbox.queued.front()
@@ -187,8 +206,16 @@ impl WorkerCalls {
             && let Some(call) = self.table.get_mut(&nonce)
         {
             inbox.queued.pop_front();
+            if call.budget.is_some_and(|budget| !inbox.call_time.can_start(now, budget)) {
+                late.push(nonce);
+                continue;
+            }
+            if let Some(budget) = call.budget.filter(|_budget| call.had_to_wait) {
+                call.key.report_delay(cx, budget);
+            }
+            self.start_by.cancel(nonce);
             inbox.running.extend((!is_one_way(nonce)).then_some(nonce));
-            call.taken_by = Some(node);
+            (call.taken_by, call.taken_at) = (Some(node), now);
             bytes += held_size(&call.spec);
             calls.push(WorkerCall {
                 id: WorkerCallId { node: cx.config.node, agent: worker.0, nonce },
@@ -203,13 +230,14 @@ impl WorkerCalls {
                 swarm: call.spec.broadcast.as_ref().map(|broadcast| broadcast.swarm.clone()),
             });
         }
-        if calls.is_empty() && cancelled.is_empty() {
-            return false;
+        let is_answered = !calls.is_empty() || !cancelled.is_empty();
+        if is_answered {
+            inbox.pulls.remove(at);
+            inbox.active_at = now;
+            RelayFrame::Hand { poll, calls, cancelled }.send(cx, node);
         }
-        inbox.pulls.remove(at);
-        inbox.active_at = now;
-        RelayFrame::Hand { poll, calls, cancelled }.send(cx, node);
-        true
+        late.into_iter().for_each(|nonce| self.refuse_as_late(cx, nonce));
+        is_answered
     }
 
     fn on_pull(&mut self, cx: &mut Ctx<'_>, from: NodeId, pull: Pull) {
@@ -267,6 +295,7 @@ impl WorkerCalls {
         };
         let inbox = self.inbox(cx.now.mono, call.worker);
         inbox.record(cx.now.mono.since(call.received_at), result.is_ok());
+        inbox.call_time.record(cx.now.mono.since(call.taken_at));
         inbox.active_at = cx.now.mono;
         let last = match result {
             Ok(body) => {
@@ -289,8 +318,7 @@ impl WorkerCalls {
     pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster) {
         for worker in std::mem::take(&mut self.changed) {
             let Some(inbox) = self.inboxes.get_mut(&worker) else { continue };
-            let calls = inbox.queued.len() + inbox.running.len();
-            let in_flight = calls + cx.view.leases_count(worker.0);
+            let in_flight = inbox.held() + cx.view.leases_count(worker.0);
             let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
             let load = LoadSample {
                 in_flight: narrow(in_flight),
@@ -334,17 +362,24 @@ impl Agents {
         let (now, one_way) = (cx.now.mono, !wants_reply(&spec));
         let per_slot = 1 + usize::try_from(QUEUED_PER_SLOT).unwrap_or_default();
         let limit = if one_way { EXCHANGE_ITEMS_MAX } else { slots_of(cx, worker) * per_slot };
-        let inbox = self.worker_calls.inbox(now, worker);
-        let (held, is_absent) = (inbox.queued.len() + inbox.running.len(), inbox.is_absent(now));
+        let is_absent = self.worker_calls.inbox(now, worker).is_absent(now);
         // A call that has had as many attempts as there are other agents waits for a while.
         // Otherwise, workers that poll rarely would pass it around and never see it.
-        if held >= limit
-            || self.worker_calls.held_bytes + held_size(&spec) > HELD_BYTES_MAX
+        if self.worker_calls.held_bytes + held_size(&spec) > HELD_BYTES_MAX
             || is_absent && self.has_other_agents(cx, (key, worker), &spec, key.attempt)
         {
             return key.send(cx, CallUpdate::Busy);
         }
-        let calls = &mut self.worker_calls;
+        let (calls, budget) = (&mut self.worker_calls, Budget::of(key, &spec, now, timeout));
+        if budget.is_some_and(|budget| !calls.make_time(cx, worker, budget, now + timeout)) {
+            return key.refuse_as_late(cx);
+        }
+        let inbox = calls.inbox(now, worker);
+        let (held, call_time) = (inbox.held(), inbox.call_time);
+        if held >= limit {
+            return key.send(cx, CallUpdate::Busy);
+        }
+        let had_to_wait = held + cx.view.leases_count(worker.0) >= slots_of(cx, worker);
         let nonce = loop {
             let nonce = (self.rng.next_u64() & !1) | u64::from(one_way);
             if !calls.table.contains_key(&nonce) {
@@ -353,9 +388,22 @@ impl Agents {
         };
         let deadline = now + timeout;
         calls.held_bytes += held_size(&spec);
-        calls
-            .table
-            .insert(nonce, Call { key, worker, spec, received_at: now, deadline, taken_by: None });
+        let (received_at, taken_at, taken_by) = (now, now, None);
+        let call = Call {
+            key,
+            worker,
+            spec,
+            received_at,
+            deadline,
+            budget,
+            had_to_wait,
+            taken_at,
+            taken_by,
+        };
+        calls.table.insert(nonce, call);
+        if let Some(budget) = budget.filter(|_budget| had_to_wait) {
+            calls.start_by.set(nonce, now + call_time.wait_max(now, budget));
+        }
         calls.by_key.insert(key, nonce);
         calls.deadlines.set(nonce, deadline);
         calls.changed.insert(worker);

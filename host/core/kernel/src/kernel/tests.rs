@@ -4,6 +4,7 @@ mod activation;
 mod autopilot;
 mod batches;
 mod blob_gc;
+mod call_overload;
 mod calls;
 mod clocks;
 mod compat;

@@ -249,12 +249,13 @@ impl Mailboxes {
         mailbox.running -= 1;
         let outcome = match (update, reply) {
             // The work did not start. An unknown agent's registration is still on its way here.
-            (CallUpdate::Busy | CallUpdate::Unknown, _) => {
+            (CallUpdate::Busy | CallUpdate::TooLate | CallUpdate::Unknown, _) => {
                 let at = mailbox.queue.partition_point(|queued| queued.number < received.number);
                 mailbox.queue.insert(at, received);
                 mailbox.throttle = Some(mailbox.running);
                 return;
             }
+            (CallUpdate::Delayed, _) => unreachable!("only a routed call is reported as delayed"),
             (CallUpdate::Failed(message) | CallUpdate::Faulted { message, .. }, _) => {
                 MemberOutcome::Failed(message)
             }

@@ -267,7 +267,11 @@ impl HostedAgent {
         listener: Listener,
         evict: impl Fn(&AgentComponent) -> bool,
     ) -> Result<Payload, AgentFault> {
-        let Ok(_permit) = self.free.acquire().await else {
+        let permit = match order.start_within {
+            Some(limit) => tokio::time::timeout(limit, self.free.acquire()).await,
+            None => Ok(self.free.acquire().await),
+        };
+        let Ok(_permit) = permit.map_err(|_elapsed| AgentFault::Full)? else {
             return Err(AgentFault::Unavailable(0));
         };
         let role = order.role.clone();

@@ -2,15 +2,50 @@
 
 use std::time::Duration;
 
+use quorate_types::Time;
 use quorate_types::view::CallSpec;
 
-use super::{Call, PICKUP_MAX, Worker, has_ended};
+use super::{Call, PICKUP_MAX, Worker, WorkerCalls, has_ended, slots_of};
+use crate::agents::calls::timing::Budget;
 use crate::agents::{Agents, CallKey};
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
 use crate::message::ToAgents;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+impl WorkerCalls {
+    /// Refuses a queued call that its worker would not finish in time.
+    pub(super) fn refuse_as_late(&mut self, cx: &mut Ctx<'_>, nonce: u64) {
+        if let Some(call) = self.remove(nonce) {
+            call.key.refuse_as_late(cx);
+        }
+    }
+
+    /// Returns whether the worker can finish a new call in time. If the queue is one call too long
+    /// for that, the oldest call leaves instead, so that the failures of a burst end with the burst.
+    pub(super) fn make_time(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        worker: Worker,
+        budget: Budget,
+        deadline: Time,
+    ) -> bool {
+        let (now, slots) = (cx.now.mono, slots_of(cx, worker));
+        let inbox = self.inbox(now, worker);
+        let (held, call_time, oldest) =
+            (inbox.held(), inbox.call_time, inbox.queued.front().copied());
+        if call_time.can_finish(now, budget, held, slots) {
+            return true;
+        }
+        let is_older = |call: &Call| call.budget.is_some() && call.deadline < deadline;
+        let displaced = oldest.filter(|nonce| {
+            self.table.get(nonce).is_some_and(is_older)
+                && call_time.can_finish(now, budget, held - 1, slots)
+        });
+        displaced.inspect(|nonce| self.refuse_as_late(cx, *nonce)).is_some()
+    }
+}
 
 impl Agents {
     /// Whether the call's router can choose among `count` other agents that seem to be alive.
@@ -32,6 +67,9 @@ impl Agents {
     /// deadline, because they enforce it with their own clocks.
     pub(in crate::agents) fn tick_worker_calls(&mut self, cx: &mut Ctx<'_>) {
         let now = cx.now.mono;
+        while let Some(nonce) = self.worker_calls.start_by.pop_expired(now) {
+            self.worker_calls.refuse_as_late(cx, nonce);
+        }
         while let Some(nonce) = self.worker_calls.deadlines.pop_expired(now) {
             self.worker_calls.end(cx, nonce, None);
         }

@@ -634,6 +634,8 @@ fn call_frames_match_frozen_samples() {
         "chunk" => Chunk("hello".into()),
         "done" => Done(5),
         "busy" => Busy,
+        "too-late" => TooLate,
+        "delayed" => Delayed,
         "unknown" => Unknown,
         "failed" => Failed("why".into()),
         "faulted" => Faulted { message: "why".into(), crashed: true },

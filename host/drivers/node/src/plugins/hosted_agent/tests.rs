@@ -52,6 +52,7 @@ fn order() -> WorkOrder {
         input: Payload::default(),
         trace: TraceId(1),
         parent: None,
+        start_within: None,
     }
 }
 
@@ -147,4 +148,15 @@ async fn isolated_agent_reuses_no_instance() {
         assert!(matches!(ended, Err(AgentFault::Invalid(_))), "there is nothing to index");
         assert_eq!(all[0].idle().instances.len(), usize::from(!fresh));
     }
+}
+
+#[tokio::test]
+async fn work_that_gets_no_slot_in_time_never_starts() {
+    let agent = Fixture::new().agent(1, &[]).expect("hosted");
+    let _taken = agent.free.acquire().await.expect("open");
+    let order = WorkOrder { start_within: Some(Duration::from_millis(1)), ..order() };
+    let listener: Listener = Arc::new(|update| panic!("{update:?}"));
+    let ended = agent.work(own(&agent), order, listener, |_pool| false).await;
+    let fault = fault_of(&ended.expect_err("the slot stays taken"));
+    assert!(fault.overloaded && fault.retry_after.is_some() && !fault.crashed, "{fault:?}");
 }
