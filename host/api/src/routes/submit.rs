@@ -73,6 +73,7 @@ pub(crate) async fn submit(input: &Input) -> ApiResult<Either<One, Many>> {
 }
 
 async fn submit_one(input: &Input, task: TaskInput) -> ApiResult<One> {
+    input.count_tasks(1);
     let submission = submission(input, task)?;
     let submission = checked(input, submission, input.key.as_deref()).await?;
     let submitted = only(reply!(Submitted, input.request(Request::Submit(vec![submission]))))??;
@@ -88,6 +89,7 @@ async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult<Many> {
             "send them in several requests",
         ));
     }
+    input.count_tasks(tasks.len());
     let all = tasks.into_iter().map(|task| submission(input, task));
     let all = all.collect::<Result<Vec<_>, _>>()?;
     let specs: Vec<_> = all.iter().map(|one| &one.spec).collect();

@@ -5,21 +5,21 @@
 //! and probes, which pass no gate, stay fast.
 //!
 //! A gate tells a burst from overload as CoDel does: overload is a queue that does not shrink.
-//! A request that arrives during overload waits only briefly before it is refused, and submissions
-//! then enter at the pace of the workers' reports.
+//! A request that arrives during overload waits only briefly before it is refused.
+//!
+//! A shard's leader delays submissions while they would slow down the tasks that are finishing. The
+//! gate limits the tasks in flight, so that this delay stays short and the surplus waits here.
 //!
 //! A call may run for minutes, so calls pass no gate and only have a limit.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_types::RequestError;
 use quorate_types::metrics::Page;
 use quorate_types::stream_protocol::permits_for;
-use quorate_types::worker::WorkerRequest;
-use quorate_types::{Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::Instant;
 
@@ -30,13 +30,15 @@ const UNITS_MAX: usize = 512;
 const UNIT_BYTES: usize = 4 << 10;
 /// The most units that one request takes, so that 16 of the largest can overlap.
 const REQUEST_UNITS_MAX: usize = UNITS_MAX / 16;
+/// Submitted tasks in flight. One batch counts with at most half, so that two can overlap.
+const TASKS_MAX: usize = 1_024;
 /// Units that may wait at a gate, which is 256 MiB. Further requests are refused at once.
 const WAITING_UNITS_MAX: usize = 65_536;
 
-/// A queue of at most this many requests is back pressure on a few clients, and never overload.
+/// A queue of at most this many requests is back pressure on a few clients, unless they time out.
 const SHORT_QUEUE: usize = 256;
-/// A longer queue is watched in windows of at least this time and this many admitted units. An
-/// election or a stalled disk admits nothing, so it falls into one window however long it lasts.
+/// A longer queue is watched in windows of at least this time and this many admitted units or tasks.
+/// An election or a stalled disk admits nothing, so it falls into one window however long it lasts.
 const WINDOW_TIME: Duration = Duration::from_millis(500);
 const WINDOW_UNITS: usize = 4 * UNITS_MAX;
 /// Overload starts after this many consecutive windows in which the queue has not shrunk.
@@ -44,12 +46,9 @@ const OVERLOAD_WINDOWS: u32 = 2;
 /// The wait of a request that arrives during overload. An immediate refusal would let clients that
 /// ignore `Retry-After` use up the CPU.
 const OVERLOAD_WAIT: Duration = Duration::from_millis(500);
+/// Overload also starts when a request times out after at least this wait in a queue that moves.
+const LONG_WAIT: Duration = Duration::from_secs(2);
 const RETRY_AFTER_MS: u64 = 1_000;
-
-/// Submissions that may be in flight however few reports are.
-const PACED_MIN: usize = 8;
-/// The arrivals over which the number of reports in flight is averaged.
-const REPORT_SAMPLES: usize = 256;
 
 /// Permits for calls in flight: 512 MiB of bodies, or half of the node's mailbox. Further calls are
 /// refused at once.
@@ -102,18 +101,6 @@ impl Admission {
         permit.map_err(|_full| busy("the node's buffer for calls"))
     }
 
-    /// Counts a request while it is in flight, if it is a worker's report on its tasks.
-    pub(crate) fn count_report(&self, request: &Request) -> Option<Report<'_>> {
-        let request = if let Request::Keyed(_key, inner) = request { &**inner } else { request };
-        let is_report = matches!(
-            request,
-            Request::Complete(..)
-                | Request::Fail(..)
-                | Request::Worker(WorkerRequest::Finish { .. })
-        );
-        is_report.then(|| Report::new(&self.submissions.reports))
-    }
-
     pub(crate) fn write_metrics(&self, page: &mut Page) {
         let gates = [("submissions", &self.submissions), ("key_writes", &self.key_writes)];
         page.gauges(
@@ -133,42 +120,26 @@ fn busy(what: &str) -> RequestError {
     RequestError::Busy { what: what.to_owned(), retry_after_ms: RETRY_AFTER_MS }
 }
 
-/// A worker's report in flight.
-pub(crate) struct Report<'a>(&'a AtomicUsize);
-
-impl<'a> Report<'a> {
-    fn new(count: &'a AtomicUsize) -> Self {
-        count.fetch_add(1, Ordering::Relaxed);
-        Self(count)
-    }
-}
-
-impl Drop for Report<'_> {
-    fn drop(&mut self) {
-        self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 /// A limit on the requests in flight, with a queue in front of it.
 #[derive(Default)]
 struct Gate {
     state: Mutex<GateState>,
-    /// The requests in flight that drain the work which enters here.
-    reports: AtomicUsize,
 }
 
 #[derive(Default)]
 struct GateState {
-    requests: usize,
     units: usize,
+    tasks: usize,
+    /// The size of the latest batch of tasks, which stands in for batches that are not parsed yet.
+    latest_batch: usize,
     /// The queue, by ticket.
     waiting: BTreeMap<u64, Waiter>,
     waiting_units: usize,
     next_ticket: u64,
+    /// The time at which a request last left the queue for the node.
+    moved_at: Option<Instant>,
     /// Set from the time at which the queue becomes long until it is empty.
     long_queue: Option<LongQueue>,
-    /// The moving average of the reports in flight, times [`REPORT_SAMPLES`].
-    report_sum: usize,
     refused: u64,
 }
 
@@ -203,28 +174,37 @@ impl LongQueue {
 
 struct Waiter {
     units: usize,
+    tasks: usize,
     admitted: oneshot::Sender<()>,
 }
 
 impl Gate {
     async fn enter(self: &Arc<Self>, units: usize, deadline: Duration) -> Option<Permit> {
-        let permit =
-            |ticket| Permit { gate: Arc::clone(self), units, ticket, waited: Duration::ZERO };
         let (mut permit, admitted, timeout) = {
             let mut state = self.state.lock();
-            state.report_sum -= state.report_sum.div_ceil(REPORT_SAMPLES);
-            state.report_sum += self.reports.load(Ordering::Relaxed);
-            if state.waiting.is_empty() && state.try_admit(units) {
+            let tasks = state.latest_batch;
+            let permit = |ticket| Permit {
+                gate: Arc::clone(self),
+                units,
+                tasks,
+                ticket,
+                waited: Duration::ZERO,
+            };
+            if state.waiting.is_empty() && state.try_admit(units, tasks) {
                 return Some(permit(None));
             }
-            let (ticket, admitted) = state.enqueue(units)?;
+            let (ticket, admitted) = state.enqueue(units, tasks)?;
             // An admitted request needs some of its time, or it would end in doubt.
             let most = deadline * 3 / 4;
             let timeout = if state.is_overloaded() { most.min(OVERLOAD_WAIT) } else { most };
             (permit(Some(ticket)), admitted, timeout)
         };
         let started = Instant::now();
-        tokio::time::timeout(timeout, admitted).await.ok()?.ok()?;
+        let Ok(admitted) = tokio::time::timeout(timeout, admitted).await else {
+            self.state.lock().on_timeout(timeout);
+            return None;
+        };
+        admitted.ok()?;
         permit.waited = started.elapsed();
         Some(permit)
     }
@@ -235,35 +215,34 @@ impl GateState {
         self.long_queue.as_ref().is_some_and(LongQueue::is_overloaded)
     }
 
-    /// Whether a further request would take CPU time from the workers that drain the backlog. A
-    /// submission takes as long as a report, so equal numbers in flight give equal rates. A quarter
-    /// more keeps the workers supplied.
-    fn is_ahead_of_reports(&self) -> bool {
-        let has_reports = self.report_sum >= REPORT_SAMPLES;
-        let paced = PACED_MIN.max(self.report_sum * 5 / 4 / REPORT_SAMPLES);
-        has_reports && self.requests >= paced && self.is_overloaded()
+    fn on_timeout(&mut self, waited: Duration) {
+        if waited >= LONG_WAIT && self.moved_at.is_some_and(|at| at.elapsed() < LONG_WAIT) {
+            let (since, length) = (Instant::now(), self.waiting.len());
+            self.long_queue =
+                Some(LongQueue { since, length, units: 0, standing: OVERLOAD_WINDOWS });
+        }
     }
 
-    fn try_admit(&mut self, units: usize) -> bool {
+    fn try_admit(&mut self, units: usize, tasks: usize) -> bool {
         let units = units.min(REQUEST_UNITS_MAX);
-        if self.units + units > UNITS_MAX || self.is_ahead_of_reports() {
+        if self.units + units > UNITS_MAX || self.tasks + tasks > TASKS_MAX {
             return false;
         }
-        self.requests += 1;
         self.units += units;
+        self.tasks += tasks;
         if let Some(queue) = &mut self.long_queue {
-            queue.on_admitted(units, self.waiting.len());
+            queue.on_admitted(units.max(tasks), self.waiting.len());
         }
         true
     }
 
-    fn enqueue(&mut self, units: usize) -> Option<(u64, oneshot::Receiver<()>)> {
+    fn enqueue(&mut self, units: usize, tasks: usize) -> Option<(u64, oneshot::Receiver<()>)> {
         if self.waiting_units + units > WAITING_UNITS_MAX {
             return None;
         }
         let (admitted, receiver) = oneshot::channel();
         self.next_ticket += 1;
-        self.waiting.insert(self.next_ticket, Waiter { units, admitted });
+        self.waiting.insert(self.next_ticket, Waiter { units, tasks, admitted });
         self.waiting_units += units;
         let length = self.waiting.len();
         if length > SHORT_QUEUE && self.long_queue.is_none() {
@@ -274,10 +253,11 @@ impl GateState {
     }
 
     fn admit_waiting(&mut self) {
-        while let Some(units) = self.waiting.values().next().map(|waiter| waiter.units) {
-            if !self.try_admit(units) {
+        while let Some((_ticket, &Waiter { units, tasks, .. })) = self.waiting.first_key_value() {
+            if !self.try_admit(units, tasks) {
                 return;
             }
+            self.moved_at = Some(Instant::now());
             self.waiting_units -= units;
             if let Some((_ticket, waiter)) = self.waiting.pop_first() {
                 // A waiter that has just given up frees the units when it drops its permit.
@@ -292,11 +272,20 @@ impl GateState {
 pub(crate) struct Permit {
     gate: Arc<Gate>,
     units: usize,
+    tasks: usize,
     ticket: Option<u64>,
     waited: Duration,
 }
 
 impl Permit {
+    /// Replaces the estimate of the request's tasks with their number.
+    pub(crate) fn count_tasks(&mut self, tasks: usize) {
+        let (mut state, tasks) = (self.gate.state.lock(), tasks.min(TASKS_MAX / 2));
+        state.tasks = state.tasks - self.tasks + tasks;
+        (self.tasks, state.latest_batch) = (tasks, tasks);
+        state.admit_waiting();
+    }
+
     /// The part of a deadline that is left after the wait at the gate.
     pub(crate) fn time_left_ms(&self, deadline_ms: u64) -> u64 {
         let waited_ms = u64::try_from(self.waited.as_millis()).unwrap_or(u64::MAX);
@@ -310,7 +299,7 @@ impl Drop for Permit {
         if self.ticket.and_then(|ticket| state.waiting.remove(&ticket)).is_some() {
             state.waiting_units -= self.units;
         } else {
-            state.requests -= 1;
+            state.tasks -= self.tasks;
             state.units -= self.units.min(REQUEST_UNITS_MAX);
         }
         state.admit_waiting();

@@ -1,8 +1,6 @@
 //! The request extractor. [`dispatch`] checks a request against its row of the route table, and is
 //! the only caller of handlers, so no route can ignore a role, parameter, precondition or body.
 
-use std::sync::OnceLock;
-
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request as HttpRequest};
 use axum::http::HeaderValue;
@@ -49,7 +47,7 @@ pub(crate) struct Input {
     pub(crate) segment: String,
     deadline_ms: Option<u64>,
     gate: Option<NewWork>,
-    permit: OnceLock<Permit>,
+    permit: Mutex<Option<Permit>>,
     body: Mutex<Body>,
     warnings: Mutex<Vec<String>>,
 }
@@ -127,7 +125,7 @@ impl Input {
             segment,
             deadline_ms: headers::one(headers, HEADER_DEADLINE_MS, deadline)?,
             gate: route.gate,
-            permit: OnceLock::new(),
+            permit: Mutex::new(None),
             params,
             parts,
             body: Mutex::default(),
@@ -176,7 +174,7 @@ impl Input {
 
     pub(crate) fn deadline_or(&self, default_ms: u64) -> u64 {
         let deadline_ms = self.deadline_ms.unwrap_or(default_ms);
-        self.permit.get().map_or(deadline_ms, |permit| permit.time_left_ms(deadline_ms))
+        self.permit.lock().as_ref().map_or(deadline_ms, |permit| permit.time_left_ms(deadline_ms))
     }
 
     pub(crate) fn deadline(&self) -> u64 {
@@ -217,11 +215,18 @@ impl Input {
     pub(crate) async fn bytes(&self, what: &str, limit: u64) -> Result<Bytes, ApiError> {
         let bytes =
             body::read(&self.api, &self.parts.headers, self.take_body(), what, limit).await?;
-        if let Some(work) = self.gate.filter(|_work| self.permit.get().is_none()) {
+        if let Some(work) = self.gate.filter(|_work| self.permit.lock().is_none()) {
             let permit = self.api.admission.admit(work, bytes.len(), self.deadline()).await?;
-            self.permit.get_or_init(|| permit);
+            *self.permit.lock() = Some(permit);
         }
         Ok(bytes)
+    }
+
+    /// Tells the route's gate how many tasks the body holds.
+    pub(crate) fn count_tasks(&self, tasks: usize) {
+        if let Some(permit) = &mut *self.permit.lock() {
+            permit.count_tasks(tasks);
+        }
     }
 
     pub(crate) async fn json_bytes(&self) -> Result<Bytes, ApiError> {

@@ -80,7 +80,6 @@ impl Api {
         deadline_ms: u64,
     ) -> Result<Reply, RequestError> {
         let timeout = Duration::from_millis(deadline_ms) + GRACE;
-        let _report = self.admission.count_report(&request);
         let reply = tokio::time::timeout(timeout, self.node.request(request, deadline_ms)).await;
         reply.map_err(|_elapsed| deadline_error())?
     }
@@ -92,7 +91,10 @@ impl Api {
         request: Request,
         deadline_ms: u64,
     ) -> Result<Reply, RequestError> {
-        let permit = self.admission.admit(work, bytes, deadline_ms).await?;
+        let mut permit = self.admission.admit(work, bytes, deadline_ms).await?;
+        if let Request::Submit(batch) = &request {
+            permit.count_tasks(batch.len());
+        }
         self.request_raw(request, permit.time_left_ms(deadline_ms)).await
     }
 

@@ -201,6 +201,7 @@ impl Kernel {
         self.run(now, |s, cx| s.cluster.tick_autopilot(cx));
         self.run(now, |s, cx| s.cluster.tick_drain(cx, &s.requests));
         self.run(now, |s, cx| s.leader.tick(cx, &s.cluster, &mut s.routing));
+        self.run(now, |s, cx| s.requests.admit_submissions(cx, s.leader.take_load()));
         self.run(now, |s, cx| s.cluster.balance_leaders(cx));
         self.run(now, |s, cx| s.cluster.tick_gossip(cx));
         while let Some(effect) = self.subsystems.routing.poll_effect() {

@@ -45,6 +45,7 @@ use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
 pub(crate) use self::handover::{LeaseTimes, Timer};
 use self::kv_leases::KvLeases;
 use self::placement::Placement;
+pub(crate) use self::placement::PlacementLoad;
 use self::schedules::Scheduler;
 use self::turns::Turns;
 use crate::cluster::Cluster;
@@ -237,6 +238,10 @@ impl Leader {
 
     pub(crate) const fn leases_granted(&self) -> u64 {
         self.leases_granted
+    }
+
+    pub(crate) fn take_load(&mut self) -> PlacementLoad {
+        self.placement.take_load()
     }
 
     pub(crate) fn recorder(&self) -> &Recorder {

@@ -7,6 +7,7 @@ mod access;
 mod blob_gc;
 mod execute;
 mod fan_out;
+mod intake;
 mod keyed;
 mod kv;
 mod pending;
@@ -27,6 +28,7 @@ use quorate_types::member::MemberRequest;
 use quorate_types::{GroupId, Index, Lane, NodeId, Reply, Request, RequestError, Time};
 
 use self::fan_out::FanOut;
+use self::intake::Intake;
 use self::kv::KvBatches;
 use self::pending::{BACKOFF_INITIAL, Origin, Pending, PendingTable, Stage};
 use self::read_index::Reads;
@@ -56,6 +58,7 @@ pub(crate) struct Requests {
     reads: Reads,
     fan_outs: BTreeMap<PendingId, FanOut>,
     kv: KvBatches,
+    intake: Intake,
     /// The server that this worker node follows.
     upstream: Option<NodeId>,
 }
@@ -66,7 +69,8 @@ impl Requests {
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
-        self.pending.next_due().into_iter().chain(self.reads.poll_timeout()).min()
+        let due = [self.pending.next_due(), self.reads.poll_timeout(), self.intake.poll_timeout()];
+        due.into_iter().flatten().min()
     }
 
     pub(crate) fn time_left(&self, cx: &Ctx<'_>, id: PendingId) -> Option<Duration> {
@@ -369,6 +373,7 @@ impl Requests {
     fn remove(&mut self, cx: &mut Ctx<'_>, id: PendingId) -> Option<Pending> {
         let pending = self.pending.remove(id)?;
         self.reads.remove(id);
+        self.intake.remove(id);
         self.fan_outs.remove(&id);
         cx.post(Message::RequestClosed(id));
         Some(pending)

@@ -55,7 +55,7 @@ impl Node {
 
     fn assert_empty(&self) {
         let state = self.admission.submissions.state.lock();
-        assert_eq!((state.requests, state.units, state.waiting_units), (0, 0, 0));
+        assert_eq!((state.tasks, state.units, state.waiting_units), (0, 0, 0));
         assert!(state.long_queue.is_none());
     }
 }
@@ -105,28 +105,29 @@ async fn few_clients_with_large_batches_only_wait() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overload_leaves_workers_their_share() {
-    // Half of 40 turns per tick are for reports, so 20 submissions per tick are sustainable.
-    let node = Node::start(40, Duration::ZERO);
-    let completed = Arc::new(AtomicUsize::new(0));
-    for _worker in 0..32 {
-        let (node, completed) = (Arc::clone(&node), Arc::clone(&completed));
-        tokio::spawn(async move {
-            let report = WorkerRequest::Finish { namespace: None, attempts: Vec::new() };
-            let report = Request::Worker(report);
-            loop {
-                let _counted = node.admission.count_report(&report).expect("a report");
-                node.serve().await;
-                completed.fetch_add(1, Ordering::Relaxed);
-            }
+async fn admitted_batches_meet_their_deadline_behind_a_slow_leader() {
+    // The leader takes 2,000 tasks per second, and the clients send five times as many. Their bodies
+    // are small, and too few wait to make a long queue.
+    let (admission, leader) = (Arc::new(Admission::new()), Arc::new(Semaphore::new(1)));
+    let (mut requests, started) = (JoinSet::new(), Instant::now());
+    for _batch in 0..400 {
+        let (admission, leader) = (Arc::clone(&admission), Arc::clone(&leader));
+        requests.spawn(async move {
+            let sent = Instant::now();
+            let admitted = admission.admit(NewWork::Submission, 16 << 10, DEADLINE_MS).await;
+            let Ok(mut permit) = admitted else { return (sent, sent.elapsed(), false) };
+            permit.count_tasks(500);
+            let _turn = leader.acquire().await.expect("never closed");
+            sleep(Duration::from_millis(250)).await;
+            (sent, sent.elapsed(), true)
         });
+        sleep(Duration::from_millis(50)).await;
     }
-    let _onset = node.offer(100, 2).await;
-    completed.store(0, Ordering::Relaxed);
-    let _overload = node.offer(100, 2).await;
-    let completed = completed.load(Ordering::Relaxed);
-    // Reports and submissions share 8,000 turns, and each keep 0.8 of their half.
-    assert!((3_200..=4_800).contains(&completed), "{completed} of a sustainable 4,000");
+    let answers = requests.join_all().await;
+    assert!(answers.iter().all(|(_sent, took, _)| *took <= Duration::from_millis(8_000)));
+    assert!(answers.iter().filter(|(.., is_accepted)| *is_accepted).count() >= 80);
+    let mut late = answers.iter().filter(|(sent, ..)| *sent > started + Duration::from_secs(10));
+    assert!(late.all(|(_sent, took, _)| took.as_millis() <= 1_000), "overload is recognised");
 }
 
 #[tokio::test(start_paused = true)]

@@ -15,6 +15,7 @@ mod external;
 mod failure_slot;
 mod handover;
 mod health;
+mod intake;
 mod isolation;
 mod keyed;
 mod kv;

@@ -24,6 +24,21 @@ use crate::context::Ctx;
 use crate::io::KernelConfig;
 use crate::routing::Routing;
 
+/// A task that is this old when it is assigned is part of a backlog.
+const BACKLOG_AGE: Duration = Duration::from_millis(100);
+
+/// The work of placement, by which submissions are paced.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PlacementLoad {
+    /// The slots that wait for the commit of an assignment from a backlog.
+    pub(crate) assigning: usize,
+    /// The slots that hold a lease.
+    pub(crate) leased: usize,
+    /// The assignments that were committed since the last reading, and their commands.
+    pub(crate) assigned: usize,
+    pub(crate) batches: usize,
+}
+
 /// A policy's choice whose outcome is not known yet.
 #[derive(Debug)]
 struct Pick {
@@ -43,6 +58,8 @@ struct Pick {
 pub(super) struct AssignBatch {
     pub(super) assignments: Vec<Assignment>,
     picks: Vec<Pick>,
+    /// The number of tasks that come from a backlog.
+    backlogged: usize,
 }
 
 pub(super) struct Placement {
@@ -56,6 +73,7 @@ pub(super) struct Placement {
     reserved: BTreeMap<AgentId, u32>,
     /// Picks whose leases are running, with their start times.
     running: BTreeMap<TaskId, (Token, Pick, Time)>,
+    load: PlacementLoad,
 }
 
 impl Placement {
@@ -72,6 +90,7 @@ impl Placement {
             in_flight: BTreeSet::new(),
             reserved: BTreeMap::new(),
             running: BTreeMap::new(),
+            load: PlacementLoad::default(),
         }
     }
 
@@ -91,6 +110,12 @@ impl Placement {
 
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight.len()
+    }
+
+    pub(super) fn take_load(&mut self) -> PlacementLoad {
+        let load = PlacementLoad { leased: self.running.len(), ..self.load };
+        (self.load.assigned, self.load.batches) = (0, 0);
+        load
     }
 
     pub(super) fn reserved(&self, agent: AgentId) -> u32 {
@@ -171,6 +196,10 @@ impl Placement {
         routing.count_choice(choice);
         let recorded = self.recorder.decided(cx.now.mono, wanted, pool, choice);
         let (probe, decided) = (cx.failures.started(cx.now.mono, agent), choice.decided);
+        if task.created + BACKLOG_AGE <= cx.civil_time(shard.group()) {
+            batch.backlogged += 1;
+            self.load.assigning += 1;
+        }
         batch.assignments.push(assignment);
         batch.picks.push(Pick { agent, slots, probe, pool: id, decided, recorded });
     }
@@ -182,6 +211,9 @@ impl Placement {
         batch: AssignBatch,
         tokens: &[Result<Token, AssignError>],
     ) {
+        self.load.assigning -= batch.backlogged;
+        self.load.assigned += tokens.len();
+        self.load.batches += usize::from(!tokens.is_empty());
         for (at, (assignment, pick)) in batch.assignments.iter().zip(batch.picks).enumerate() {
             let task = assignment.task;
             self.in_flight.remove(&task);

@@ -36,6 +36,11 @@ impl Requests {
         {
             return self.finish(cx, id, reject(error));
         }
+        if let (Some(Request::Submit(batch)), Some(group)) = (pending.operation.as_request(), group)
+            && !self.intake.enter(cx.now.mono, (id, pending.deadline), group, batch.len())
+        {
+            return;
+        }
         // KV writes are the hot path, so they skip the clone below.
         if let (Some(Request::Kv(_)), Some(group)) = (pending.operation.as_request(), group) {
             return self.kv.enqueue(group, id);
