@@ -5,7 +5,8 @@
 //!
 //! Options: `--only idle,backlog,overload`, `--tasks 1000000`, `--rounds 5` and `--seconds 2` of the
 //! throughput comparison, `--keys` to give the tasks idempotency keys, and for the overload
-//! `--factor 5`, `--connections 6000` and `--overload-seconds 20`. `--settle-seconds 5` scales the
+//! `--loads external,hosted,calls,bursts`, `--factor 5`, `--connections 6000`,
+//! `--overload-seconds 20` and `--slots 64` of each hosted agent. `--settle-seconds 5` scales the
 //! waits before memory is read.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]

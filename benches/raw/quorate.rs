@@ -30,7 +30,7 @@ pub(crate) const NODES: usize = 3;
 pub(crate) const BODY_BYTES: usize = 256;
 /// The concurrency of a hosted echo agent.
 pub(crate) const ECHO_SLOTS: u32 = 64;
-const CAPABILITY: &str = "bench";
+pub(crate) const CAPABILITY: &str = "bench";
 
 /// A cluster with the default settings, and the tasks that it has acknowledged.
 pub(crate) struct Quorate {
@@ -105,8 +105,17 @@ impl Quorate {
     }
 
     pub(crate) async fn submitters(&self, count: usize) -> anyhow::Result<Vec<Submitter>> {
+        self.submitters_of(CAPABILITY, count).await
+    }
+
+    pub(crate) async fn submitters_of(
+        &self,
+        capability: &'static str,
+        count: usize,
+    ) -> anyhow::Result<Vec<Submitter>> {
         let has_keys = crate::cluster::args::has("--keys");
-        let submitter = |http| Submitter { http, has_keys, tasks: Arc::clone(&self.tasks) };
+        let tasks = || Arc::clone(&self.tasks);
+        let submitter = |http| Submitter { http, capability, has_keys, tasks: tasks() };
         Ok(self.connect(count).await?.into_iter().map(submitter).collect())
     }
 
@@ -164,6 +173,8 @@ pub(crate) struct Answers {
     /// 429 without one.
     pub(crate) bare: usize,
     pub(crate) other: usize,
+    /// Lost with their connection.
+    pub(crate) unanswered: usize,
 }
 
 impl Answers {
@@ -197,7 +208,7 @@ impl Response {
         Some(Self { status, has_retry_after, body })
     }
 
-    fn error(&self) -> anyhow::Error {
+    pub(crate) fn error(&self) -> anyhow::Error {
         let start = &self.body[..self.body.len().min(400)];
         anyhow!("status {}: {}", self.status, String::from_utf8_lossy(start))
     }
@@ -337,6 +348,7 @@ impl Sender for Pipeline {
 /// Submits tasks over HTTP.
 pub(crate) struct Submitter {
     http: Http,
+    capability: &'static str,
     /// Whether tasks carry idempotency keys, as they do when a client library submits them.
     has_keys: bool,
     tasks: Arc<Mutex<Acknowledged>>,
@@ -357,8 +369,9 @@ enum TaskAnswer {
 impl Requester for Submitter {
     async fn request(&mut self, body: &str, count: usize) -> anyhow::Result<(Answers, Response)> {
         static KEYS: AtomicU64 = AtomicU64::new(0);
+        let capability = self.capability;
         let mut json =
-            format!(r#"{{"capabilities":["{CAPABILITY}"],"input":{{"text":"{body}"}}}}"#);
+            format!(r#"{{"capabilities":["{capability}"],"input":{{"text":"{body}"}}}}"#);
         if count > 1 {
             json = format!(r#"{{"tasks":[{}]}}"#, vec![json.as_str(); count].join(","));
         }
