@@ -375,6 +375,8 @@ pub enum Input {
     CancelCall(CallId),
     /// A peer connected, disconnected, or sent a frame on the `Gossip`, `Call` or `Control` lane.
     Network(NetworkEvent),
+    /// The peer's next connection passes through a relay, or no longer does.
+    Relayed(NodeId, bool),
     /// A group applied entries or installed a snapshot.
     Applied {
         /// The group.
@@ -435,6 +437,8 @@ pub enum Effect {
     CallEvent(CallId, Result<CallEvent, RequestError>),
     /// Send a frame, with no guarantee of delivery.
     Send(NodeId, Lane, Bytes),
+    /// Send this peer's frames through a server, because the link to it is cut, or stop doing so.
+    Relay(NodeId, Option<NodeId>),
     /// Propose a command, and report `Input::Proposed`.
     Propose(Ticket, GroupId, Bytes),
     /// Run a read barrier, and report `Input::Barrier`.

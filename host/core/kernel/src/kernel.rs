@@ -122,6 +122,9 @@ impl Kernel {
             Input::Network(NetworkEvent::Frame { from, lane, frame }) => {
                 self.run(now, |s, cx| on_frame(s, cx, from, lane, &frame));
             }
+            Input::Relayed(peer, is_relayed) => {
+                self.subsystems.cluster.on_relayed(now, peer, is_relayed);
+            }
             Input::Applied { group, index, events, view } => {
                 self.on_applied(now, group, index, &events, view);
             }
@@ -227,7 +230,7 @@ impl Kernel {
 
     /// Returns the next effect to execute.
     pub fn poll_effect(&mut self) -> Option<Effect> {
-        self.outbox.next_effect()
+        self.outbox.next_effect().inspect(|effect| self.subsystems.cluster.observe(effect))
     }
 
     /// Returns the time of the next `tick` if no input arrives before it.

@@ -7,13 +7,15 @@
 //! The failure policy must agree to both steps. It is asked only about peers whose probes failed,
 //! and a peer is not down before Lifeguard's timeout, so no policy adds false positives.
 //!
-//! Probes between a server and a worker are slower. Workers do not probe each other periodically,
-//! which would cost each of them a ping per member: the servers' accusations tell them whom to
-//! probe. Only servers relay probes, because only they can carry a vote.
+//! Probes between a server and a worker are slower. A worker probes the other workers in turn, one
+//! a second, and sooner if it waits for one or a server accuses one. Only servers relay probes,
+//! because only they can carry a vote.
 //!
 //! Timeouts change a status only in `tick`. A late tick probes again first, because half of all
 //! false positives come from the observer's own stall.
 
+mod detour;
+mod relays;
 mod timing;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -22,10 +24,11 @@ use std::time::Duration;
 use quorate_types::rng::Rng;
 use quorate_types::{DisconnectReason, NodeId, Time};
 
+pub(crate) use self::detour::Detour;
 use crate::config::{Config, Detection};
-use crate::frame::{Message, Nonce, PingReq, PingReqReply};
+use crate::frame::{Message, Nonce, PingReq};
 use crate::health::Health;
-use crate::indirect_probe::{RelayedProbe, RelayedProbes};
+use crate::indirect_probe::RelayedProbes;
 use crate::io::{Link, Reason, Silence, Status};
 use crate::probe::{Peer, Probe, Suspicion};
 use crate::record::Version;
@@ -50,6 +53,8 @@ pub(crate) enum Action {
         reason: Reason,
     },
     LinkChanged(NodeId, Link),
+    /// A peer needs this relay, or none any more.
+    Relay(NodeId, Option<NodeId>),
 }
 
 /// The local view of every other member's status.
@@ -60,6 +65,8 @@ pub(crate) struct Detector {
     period: Duration,
     peers: BTreeMap<NodeId, Peer>,
     workers: BTreeSet<NodeId>,
+    /// The peers whose connection passes through a relay, which carries no probes.
+    relayed: BTreeSet<NodeId>,
     accusations: Accusations,
     relayed_probes: RelayedProbes,
     health: Health,
@@ -78,6 +85,7 @@ impl Detector {
             period: Duration::ZERO,
             peers: BTreeMap::new(),
             workers,
+            relayed: BTreeSet::new(),
             accusations: Accusations::default(),
             relayed_probes: RelayedProbes::default(),
             health: Health::default(),
@@ -95,7 +103,11 @@ impl Detector {
         let rounds = u32::try_from(rounds).unwrap_or(u32::MAX);
         self.period = self.timing.probe_every.saturating_mul(rounds);
         let micros = quorate_types::time::micros(self.period).max(1);
-        self.peers.retain(|node, _peer| members.contains(node));
+        let removed = self.peers.keys().filter(|node| !members.contains(node));
+        for node in removed.copied().collect::<Vec<_>>() {
+            self.end_detour(node);
+            self.peers.remove(&node);
+        }
         for node in members.iter().filter(|node| **node != self.me) {
             if !self.peers.contains_key(node) {
                 let probe_at = now + Duration::from_micros(self.rng.below(micros));
@@ -136,7 +148,7 @@ impl Detector {
         let Some(peer) = self.peers.get_mut(&node) else { return };
         peer.connected = true;
         peer.probe = Probe::Idle(Some(now));
-        self.set_link(node, Link::Direct);
+        self.set_link(node, if self.is_relayed(node) { Link::Relayed } else { Link::Direct });
     }
 
     pub(crate) fn peer_gone(&mut self, now: Time, node: NodeId, gone: DisconnectReason) {
@@ -163,7 +175,7 @@ impl Detector {
 
     /// Records a frame from this peer. Frames of a disconnected peer may be stale and are ignored.
     pub(crate) fn on_frame(&mut self, now: Time, node: NodeId) {
-        let next = (!self.is_passive(node)).then(|| now + self.silence(node));
+        let next = Some(now + self.silence(node));
         let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.connected) else { return };
         peer.last_frame_at = Some(now);
         peer.stall_excused = false;
@@ -188,44 +200,6 @@ impl Detector {
         if let Some(relayed) = self.relayed_probes.complete(nonce, from) {
             self.report(&relayed, true);
         }
-    }
-
-    pub(crate) fn on_ping_req(&mut self, now: Time, requester: NodeId, request: PingReq) {
-        let target = NodeId(request.target);
-        let until = now + self.paced(target, self.timing.ping_timeout);
-        let relayed = RelayedProbe { requester, nonce: request.nonce, target, until };
-        let ping = self.next_nonce();
-        let reachable = self.peers.get(&target).is_some_and(|peer| peer.connected);
-        if reachable && self.relayed_probes.insert(ping, relayed) {
-            self.actions.push_back(Action::Send(target, Message::Ping(Nonce { nonce: ping })));
-        } else {
-            self.report(&relayed, false);
-        }
-    }
-
-    pub(crate) fn on_ping_req_reply(&mut self, now: Time, from: NodeId, answer: PingReqReply) {
-        let node = NodeId(answer.target);
-        let period = self.paced(node, self.period);
-        let Some(peer) = self.peers.get_mut(&node) else { return };
-        let (relays, until) = match &mut peer.probe {
-            Probe::Indirect { nonce, relays, until } if *nonce == answer.nonce => (relays, until),
-            Probe::Idle(_) | Probe::Direct { .. } | Probe::Indirect { .. } => return,
-        };
-        let waiting = relays.len();
-        relays.retain(|other| *other != from);
-        if relays.len() == waiting {
-            return;
-        }
-        if !answer.reached {
-            if relays.is_empty() {
-                *until = now;
-            }
-            return;
-        }
-        peer.probe = Probe::Idle(Some(now + period));
-        peer.stall_excused = false;
-        self.degrade_link(node, Link::Relayed);
-        self.on_alive(now, node, Reason::IndirectAck);
     }
 
     /// Handles a newer presence record of this peer, received directly or relayed.
@@ -367,7 +341,11 @@ impl Detector {
                 if !relays.is_empty() {
                     self.health.worsen(now);
                 }
-                self.failed(now, node);
+                if self.distrust_relay(node) {
+                    self.probe_indirectly(now, node);
+                } else {
+                    self.failed(now, node);
+                }
             }
         }
     }
@@ -400,6 +378,9 @@ impl Detector {
     }
 
     fn set_link(&mut self, node: NodeId, link: Link) {
+        if matches!(link, Link::Direct | Link::Absent) {
+            self.end_detour(node);
+        }
         if let Some(peer) = self.peers.get_mut(&node).filter(|peer| peer.link != link) {
             peer.link = link;
             self.actions.push_back(Action::LinkChanged(node, link));
@@ -425,6 +406,9 @@ impl Detector {
             peer.probe = Probe::Idle(None);
         }
         self.actions.push_back(Action::StatusChanged { node, from, to, at, reason });
+        if to == Status::Down {
+            self.end_detour(node);
+        }
     }
 
     fn suspicion_timeout(&self, node: NodeId) -> Duration {
@@ -436,29 +420,6 @@ impl Detector {
         let others =
             self.peers.keys().filter(|peer| **peer == node || !self.workers.contains(peer));
         suspicion::timeout(others.count() + 1, confirmed, suspicion_min, suspicion_max)
-    }
-
-    /// Picks up to k reachable relays at random.
-    fn choose_relays(&mut self, target: NodeId) -> Vec<NodeId> {
-        let eligible = |(node, peer): (&NodeId, &Peer)| {
-            let is_usable = peer.connected && peer.status != Status::Down;
-            (*node != target && is_usable && !self.workers.contains(node)).then_some(*node)
-        };
-        let mut others: Vec<NodeId> = self.peers.iter().filter_map(eligible).collect();
-        let count = self.timing.indirect_probes.min(others.len());
-        for index in 0..count {
-            let left = u64::try_from(others.len() - index).unwrap_or(u64::MAX);
-            let offset = usize::try_from(self.rng.below(left)).unwrap_or(0);
-            others.swap(index, index + offset);
-        }
-        others.truncate(count);
-        others
-    }
-
-    fn report(&mut self, relayed: &RelayedProbe, reached: bool) {
-        let RelayedProbe { requester, nonce, target, .. } = relayed;
-        let answer = PingReqReply { nonce: *nonce, target: target.0, reached };
-        self.actions.push_back(Action::Send(*requester, Message::PingReqReply(answer)));
     }
 
     fn set_probe(&mut self, node: NodeId, probe: Probe) {

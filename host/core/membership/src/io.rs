@@ -45,6 +45,14 @@ pub enum Effect {
     },
     /// The [`Link`] to a member may have changed.
     LinkChanged(NodeId),
+    /// The link to a member is cut, and its frames should pass through a server. The effect repeats
+    /// with every probe.
+    Relay {
+        /// The member.
+        node: NodeId,
+        /// The server, or `None` once the link works again or the member is down.
+        via: Option<NodeId>,
+    },
     /// A remote agent's weight was added, changed or removed.
     WeightChanged(AgentId),
     /// A load sample was added, changed or removed.

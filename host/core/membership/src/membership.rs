@@ -81,9 +81,15 @@ impl Membership {
         // After a one-way cut, only the peer knows that this node's frames are lost.
         let is_unheard = || self.has_flag(node, Key::unheard(self.config.node));
         Some(match self.detector.as_ref()?.link(node)? {
+            Link::Direct if self.is_relayed(node) => Link::Relayed,
             Link::Direct if is_unheard() => Link::Cut,
             link @ (Link::Direct | Link::Relayed | Link::Cut | Link::Absent) => link,
         })
+    }
+
+    /// Whether the connection to a member passes through a relay.
+    pub fn is_relayed(&self, node: NodeId) -> bool {
+        self.detector.as_ref().is_some_and(|detector| detector.is_relayed(node))
     }
 
     /// Whether a member that is alive has published its ejection of this agent.
@@ -197,7 +203,7 @@ impl Membership {
 
     /// Names the members that are workers, which may include this node. Call it before
     /// `set_members` adds them. Servers probe workers and send to them less often than to each
-    /// other, and a worker probes another only after an accusation or a lost connection.
+    /// other, and a worker probes the other workers in turn.
     pub fn set_workers(&mut self, workers: BTreeSet<NodeId>) {
         self.gossip.set_workers(workers.clone());
         if let Some(detector) = &mut self.detector {
@@ -209,8 +215,24 @@ impl Membership {
     /// Counts a message of another protocol as a sign that its sender is alive.
     pub fn heard_from(&mut self, now: Time, node: NodeId) {
         self.now = now;
-        self.detector(now).on_frame(now, node);
-        self.drain();
+        // A relayed message says nothing about the link.
+        if !self.is_relayed(node) {
+            self.detector(now).on_frame(now, node);
+            self.drain();
+        }
+    }
+
+    /// Notes that another protocol waits for a peer, which must then be probed if it is silent.
+    pub fn expect_frame(&mut self, node: NodeId) {
+        if let Some(detector) = &mut self.detector {
+            detector.expect_frame(self.now, node);
+        }
+    }
+
+    /// Records whether a peer's next connection passes through a relay. Call it before `peer_up`.
+    pub fn set_relayed(&mut self, now: Time, node: NodeId, is_relayed: bool) {
+        self.now = now;
+        self.detector(now).set_relayed(node, is_relayed);
     }
 
     /// Handles a peer's connection.
@@ -418,6 +440,7 @@ impl Membership {
                     self.write(Key::unheard(node), is_shared.then_some(record::FLAG));
                     self.effects.push_back(Effect::LinkChanged(node));
                 }
+                Action::Relay(node, via) => self.effects.push_back(Effect::Relay { node, via }),
                 Action::StatusChanged { node, from, to, at, reason } => {
                     let verdict = match to {
                         Status::Alive => None,

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use quorate_types::{NodeId, Time};
 
+use crate::detector::Detour;
 use crate::heartbeats::Heartbeats;
 use crate::io::{Link, Status};
 use crate::record::Version;
@@ -55,6 +56,7 @@ pub(crate) struct Peer {
     pub(crate) connected: bool,
     /// As this node observes it; the peer may report a cut that is invisible here.
     pub(crate) link: Link,
+    pub(crate) detour: Option<Detour>,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) last_frame_at: Option<Time>,
     /// Whether a local stall extended the peer's timeouts since its last frame. This happens only
@@ -74,6 +76,7 @@ impl Peer {
             status: Status::Suspect,
             connected: false,
             link: Link::Absent,
+            detour: None,
             heartbeats: Heartbeats::new(started, period),
             last_frame_at: None,
             stall_excused: false,

@@ -13,7 +13,7 @@ use quorate_otlp::OtlpTracer;
 use quorate_raft::{Profile, RaftOptions};
 use quorate_runtime::admission::Admission;
 use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
-use quorate_runtime::{EventLoop, Handle, Origin, Parts};
+use quorate_runtime::{EventLoop, Handle, Origin, Parts, Relay};
 use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
@@ -43,7 +43,7 @@ const DEFAULT_POLICY: &str = "peak-ewma";
 /// Closing the log flushes pending writes, which takes milliseconds unless the disk is stuck.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-type NodeHandle = Handle<TokioRuntime, FileDisk, Transport>;
+type NodeHandle = Handle<TokioRuntime, FileDisk, Relay<Transport>>;
 
 /// A running node.
 pub struct Node {
@@ -55,7 +55,7 @@ pub struct Node {
 struct NodeParts {
     handle: NodeHandle,
     disk: FileDisk,
-    admission: Admission<TokioRuntime, FileDisk, Transport>,
+    admission: Admission<TokioRuntime, FileDisk, Relay<Transport>>,
     log: Log<TokioRuntime, FileDisk>,
     transport: Transport,
     council: Option<CouncilReplica>,
@@ -202,13 +202,14 @@ impl NodeParts {
         })?;
         let groups =
             admitted.start(options, |listener| listener).await.map_err(StartError::Raft)?;
-        let Admitted { log, admission, network: transport, mailbox, blobs, .. } = admitted;
+        let Admitted { log, admission, network, mailbox, blobs, .. } = admitted;
+        let transport = network.direct().clone();
         let (policies, agents) = (components.policies.clone(), components.agents.hosts());
         let parts = Parts {
             mailbox,
             groups,
             blobs,
-            network: transport.clone(),
+            network: network.clone(),
             plugins: Arc::new(components),
             wall: Arc::new(wall_clock),
         };
@@ -231,7 +232,7 @@ impl NodeParts {
         }));
         let mut council = None;
         if let (Some(section), Some(inbox)) = (&config.council, inbox) {
-            let (storage, links) = ((log.clone(), disk.clone()), (transport.clone(), inbox));
+            let (storage, links) = ((log.clone(), disk.clone()), (network, inbox));
             let member = crate::council::open(section, config.id(), faults, storage, links).await?;
             let replica = member.replica.clone();
             handle.join_council(Box::new(move |request, deadline_ms| {

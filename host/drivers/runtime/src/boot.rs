@@ -33,6 +33,7 @@ use crate::recovery::admission::{Admission, AdmissionError, AdmissionFilter, Fen
 use crate::recovery::repair::{
     ClusterIdentity, RepairClient, RepairError, RepairFilter, RepairInbox, RepairServer,
 };
+use crate::relay::{Relay, RelayFilter};
 
 /// The segment size of a worker's log, to which nothing is appended.
 const WORKER_SEGMENT_BYTES: u32 = 64 << 10;
@@ -197,8 +198,8 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         self,
         connector: &N,
         boot: u64,
-        wrap: impl FnOnce(Router<RT, D, N::Network>) -> I,
-    ) -> Result<Admitted<RT, D, N::Network>, AdmitError<N::Error>> {
+        wrap: impl FnOnce(Router<RT, D, Relay<N::Network>>) -> I,
+    ) -> Result<Admitted<RT, D, Relay<N::Network>>, AdmitError<N::Error>> {
         let Self { log, disk, identity, boot_count, directories, snapshots, blobs } = self;
         let Identity { cluster, node, peer, directory, generation } = identity;
         let generation = LocalGeneration::from(generation);
@@ -218,15 +219,20 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         let router = Router::new(mailbox.clone());
         let inner = RepairFilter { server: server.clone(), inner: wrap(router.clone()) };
         let inner = AdmissionFilter { admission: admission.clone(), inner };
-        let filter = DiscoveryFilter { discovery: discovery.clone(), inner };
-        let connected = connector.connect(filter, admission.former_members_callback()).await;
-        let (network, dial) = connected.map_err(AdmitError::Network)?;
+        let inner = DiscoveryFilter { discovery: discovery.clone(), inner };
+        let listed = discovery.clone();
+        let roles = Box::new(move |node| listed.role(node));
+        let filter = RelayFilter::<RT, _, _>::new(node, boot, roles, mailbox.clone(), inner);
+        let connected =
+            connector.connect(filter.clone(), admission.former_members_callback()).await;
+        let (direct, dial) = connected.map_err(AdmitError::Network)?;
+        let network = filter.open(direct);
         admission.open(network.clone());
         discovery.open::<RT, _>(network.clone(), dial, disk).await;
         connector.report_servers(discovery.server_source());
         let report = |reason| connector.report_wait(reason);
         if let Err(error) = admission.admit(&file, || discovery.listing(&peer), report).await {
-            connector.disconnect(network).await;
+            connector.disconnect(network.direct().clone()).await;
             return Err(AdmitError::Refused(error));
         }
         let step = if role.is_worker() { "starting the worker" } else { "replaying the log" };

@@ -33,6 +33,7 @@ use quorate_kernel::Upstream;
 use quorate_ledger::{ClusterMember, Ledger, MemberList};
 use quorate_storage::{load_members, save_members};
 use quorate_types::limits::FRAME_BYTES_MAX;
+use quorate_types::member::NodeRole;
 use quorate_types::{Disk, Generation, Index, Lane, Network, NodeId, cbor};
 use serde::{Deserialize, Serialize};
 
@@ -232,6 +233,13 @@ impl<W: Network> Discovery<W> {
     /// Returns the known members that are workers.
     pub(crate) fn workers(&self) -> Arc<BTreeSet<NodeId>> {
         Arc::clone(&self.0.state().workers)
+    }
+
+    /// Returns a node's role, or `None` if it is not a known member.
+    pub(crate) fn role(&self, node: NodeId) -> Option<NodeRole> {
+        let state = self.0.state();
+        let role = if state.workers.contains(&node) { NodeRole::Worker } else { NodeRole::Server };
+        state.listed.contains_key(&node).then_some(role)
     }
 
     pub(crate) fn listing(&self, peer: &str) -> Listing {

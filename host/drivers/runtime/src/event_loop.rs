@@ -213,6 +213,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
                     tracing::debug!(%to, ?lane, %error, "cannot send a frame");
                 }
             }
+            Effect::Relay(peer, via) => self.parts.mailbox.routes.set_relay(peer, via),
             Effect::Propose(ticket, group, command) => self.propose(ticket, group, command),
             Effect::Barrier(ticket, group) => self.barrier(ticket, group),
             Effect::ChangeGroup(ticket, group, change) => {

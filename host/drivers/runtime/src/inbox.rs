@@ -22,6 +22,7 @@ use crate::blobs::BlobExchange;
 use crate::gossip::GossipPort;
 use crate::groups::Groups;
 use crate::queue::Queue;
+use crate::relay::Routes;
 use crate::tunnel::Tunnel;
 use cluster_events::ClusterEventLog;
 use events::EventLog;
@@ -41,6 +42,7 @@ pub struct Mailbox {
     pub(crate) changed: Notifier,
     pub(crate) tunnel: Tunnel,
     pub(crate) gossip: GossipPort,
+    pub(crate) routes: Routes,
     failed: Arc<OnceLock<String>>,
 }
 
@@ -53,6 +55,7 @@ impl Default for Mailbox {
             changed: Notifier::default(),
             tunnel: Tunnel::default(),
             gossip: GossipPort::default(),
+            routes: Routes::default(),
             failed: Arc::new(OnceLock::new()),
         }
     }

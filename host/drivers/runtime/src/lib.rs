@@ -7,6 +7,7 @@
 //! * [`inbox`]: routes incoming frames and applied entries to their consumers.
 //! * [`recovery`]: admission of data directories, and repair of corrupt logs and snapshots.
 //! * [`discovery`]: the peers to connect to. [`generation`]: the cluster generation.
+//! * [`relay`]: detours around cut links.
 //! * [`blobs`]: blob transfer, replication and garbage collection.
 //! * [`gossip`]: the gossip keys, which run beside the kernel.
 //! * `tunnel`: the watches, backups and council requests that servers run for worker nodes.
@@ -30,6 +31,7 @@ pub mod parts;
 pub mod plugin_host;
 pub mod queue;
 pub mod recovery;
+pub mod relay;
 #[cfg(test)]
 #[path = "../../../../tests/fixtures/samples.rs"]
 mod samples;
@@ -45,3 +47,4 @@ pub use parts::Parts;
 pub use plugin_host::PluginHost;
 pub use recovery::admission::AdmissionError;
 pub use recovery::{admission, repair};
+pub use relay::Relay;

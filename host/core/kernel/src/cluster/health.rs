@@ -82,7 +82,9 @@ impl Cluster {
     /// A group's leader, unless this node has lost that leader or the group's quorum.
     pub(super) fn live_leader(&self, cx: &Ctx<'_>, group: GroupId) -> Option<NodeId> {
         let leader = cx.state.leader(group)?;
-        (!self.is_lost(cx, leader) && self.quorum_loss(cx, group).is_none()).then_some(leader)
+        let is_relayed = self.gossip.is_relayed(leader) && self.link(cx, leader) == Link::Relayed;
+        let is_usable = is_relayed || !self.is_lost(cx, leader);
+        (is_usable && self.quorum_loss(cx, group).is_none()).then_some(leader)
     }
 
     pub(super) fn tick_health(&mut self, cx: &mut Ctx<'_>) {

@@ -20,6 +20,9 @@ use crate::message::Message;
 const IDLE: LoadSample =
     LoadSample { in_flight: 0, load: 0, latency_us: 0, success_ppm: 1_000_000 };
 
+/// The feature level from which servers relay frames around cut links.
+const FEATURE_LEVEL_RELAY: u32 = 17;
+
 const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The search for gossip records of removed agents. It runs at the first tick after `due`.
@@ -79,6 +82,18 @@ impl Cluster {
         self.drain_gossip(cx);
     }
 
+    pub(crate) fn on_relayed(&mut self, now: Now, peer: NodeId, is_relayed: bool) {
+        self.gossip.set_relayed(now.mono, peer, is_relayed);
+        self.health.invalidate(now.mono);
+    }
+
+    /// A worker node probes another one sooner if the two exchange calls.
+    pub(crate) fn observe(&mut self, effect: &Effect) {
+        if let (Effect::Send(to, Lane::Call, _frame), Some(_worker)) = (effect, &self.mirror) {
+            self.gossip.expect_frame(*to);
+        }
+    }
+
     pub(crate) fn on_gossip(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: &[u8]) {
         // A node can connect to a new member before it has applied that member's admission.
         if !cx.config.members.contains_key(&from) {
@@ -128,6 +143,12 @@ impl Cluster {
                     self.report_status(cx, node, to, reason);
                 }
                 gossip::Effect::LinkChanged(_node) => self.health.invalidate(cx.now.mono),
+                gossip::Effect::Relay { node, via } => {
+                    let is_skipped = cx.config.faults.injected().link_not_relayed;
+                    if cx.supports(FEATURE_LEVEL_RELAY) && !is_skipped {
+                        cx.emit(Effect::Relay(node, via));
+                    }
+                }
                 gossip::Effect::ReadingChanged { agent, .. } => {
                     cx.post(Message::LoadChanged(agent))
                 }

@@ -282,6 +282,7 @@ impl Harness {
                 }
                 Effect::CancelWork(gone) => self.work.retain(|(work, _order)| *work != gone),
                 Effect::ClusterEvent(event) => self.cluster_events.push(event),
+                Effect::Relay(..) => {}
                 Effect::Stop(why) => self.stopped = Some(why),
                 Effect::DropBlobs(blobs) => self.dropped.extend(blobs),
                 Effect::SavePolicyState(state) => self.policy_state = Some(state),

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_types::NodeId;
+use quorate_types::{NodeId, Time};
 
 use super::Detector;
+use crate::probe::Probe;
 
 /// The probe period of a pair with a worker. Its timeouts grow in proportion.
 const WORKER_PERIOD: Duration = Duration::from_secs(1);
@@ -24,7 +25,17 @@ impl Detector {
         time.saturating_mul(u32::try_from(factor).unwrap_or(u32::MAX).max(1))
     }
 
-    /// Whether this node probes the peer only for a reason.
+    /// Brings forward the probe of a peer from which this node expects a frame.
+    pub(crate) fn expect_frame(&mut self, now: Time, node: NodeId) {
+        let (period, is_passive) = (self.paced(node, self.period), self.is_passive(node));
+        if let Some(peer) = self.peers.get_mut(&node).filter(|_peer| is_passive)
+            && let Probe::Idle(Some(at)) = &mut peer.probe
+        {
+            *at = (*at).min(peer.last_frame_at.map_or(now, |heard| now.max(heard + period)));
+        }
+    }
+
+    /// Whether this node probes the peer only in its turn, or for a reason.
     pub(super) fn is_passive(&self, node: NodeId) -> bool {
         self.workers.contains(&self.me) && self.workers.contains(&node)
     }
@@ -32,6 +43,10 @@ impl Detector {
     /// The silence after which this node pings. The lower ID pings first, so its peer need not.
     pub(super) fn silence(&self, node: NodeId) -> Duration {
         let period = self.paced(node, self.period);
+        if self.is_passive(node) {
+            return period
+                .saturating_mul(u32::try_from(self.workers.len() - 1).unwrap_or(u32::MAX));
+        }
         if self.me < node { period * 7 / 8 } else { period }
     }
 

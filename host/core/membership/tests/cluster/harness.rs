@@ -63,6 +63,8 @@ pub(crate) struct Cluster {
     pub(crate) now: Time,
     pub(crate) rng: Rng,
     pub(crate) status_changes: Vec<StatusChange>,
+    /// The latest choice of a relay, by node and peer.
+    pub(crate) relays: BTreeMap<(NodeId, NodeId), Option<NodeId>>,
     pub(crate) faults: Vec<String>,
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
@@ -95,6 +97,7 @@ impl Cluster {
             now: Time::from_millis(1000),
             rng: Rng::new(seed),
             status_changes: Vec::new(),
+            relays: BTreeMap::new(),
             faults: Vec::new(),
             frames: 0,
             bytes: 0,
@@ -363,6 +366,7 @@ impl Cluster {
                 self.status_changes.push(StatusChange { at, by, of, to, incarnation, reason });
             }
             Effect::LinkChanged(node) => self.hash(&node.0.to_le_bytes()),
+            Effect::Relay { node, via } => _ = self.relays.insert((by, node), via),
             Effect::WeightChanged(agent) => self.hash(&agent.0.to_le_bytes()),
             Effect::ReadingChanged { agent, node } => {
                 self.hash(&agent.0.to_le_bytes());

@@ -277,6 +277,7 @@ fn relayed_newer_presence_refutes_suspicion() {
             Effect::StatusChanged { .. }
             | Effect::Send { .. }
             | Effect::LinkChanged(_)
+            | Effect::Relay { .. }
             | Effect::WeightChanged(_)
             | Effect::ReadingChanged { .. } => None,
         })
@@ -302,6 +303,7 @@ fn digest_replies_are_rate_limited() {
         Effect::Send { frame, .. } => frame.len(),
         Effect::StatusChanged { .. }
         | Effect::LinkChanged(_)
+        | Effect::Relay { .. }
         | Effect::WeightChanged(_)
         | Effect::ReadingChanged { .. } => 0,
     };

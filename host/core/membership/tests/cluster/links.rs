@@ -52,3 +52,39 @@ fn ejection_is_visible_while_its_publisher_is_alive() {
     cluster.run(ms(50));
     assert!(!cluster.core(n(1)).is_ejected(agent));
 }
+
+#[test]
+fn relay_of_a_cut_link_is_kept_until_it_fails_or_the_link_heals() {
+    let mut cluster = Cluster::settled(5, 54);
+    let relay = |cluster: &Cluster| cluster.relays.get(&(n(1), n(2))).copied().flatten();
+    cluster.cut(n(1), n(2));
+    cluster.run(ms(400));
+    assert_eq!(relay(&cluster), None, "one late ack is no cut");
+    cluster.run(ms(1000));
+    let first = relay(&cluster).unwrap();
+    for _ in 0..50 {
+        cluster.run(ms(100));
+        assert_eq!(relay(&cluster), Some(first));
+    }
+    cluster.cut(first, n(2));
+    cluster.run(ms(1000));
+    assert!(relay(&cluster).is_some_and(|second| second != first));
+    cluster.heal();
+    cluster.run_until(ms(1000), |cluster| relay(cluster).is_none());
+}
+
+#[test]
+fn workers_find_a_cut_between_them_at_both_ends() {
+    let mut cluster = Cluster::settled(12, 55);
+    for node in 1..=12 {
+        cluster.command(n(node), |core| core.set_workers((4..=12).map(n).collect()));
+    }
+    cluster.run(ms(10_000));
+    cluster.cut(n(4), n(5));
+    let is_found =
+        |cluster: &Cluster, by, of| cluster.core(n(by)).link(n(of)) == Some(Link::Relayed);
+    // A worker that waits for an answer probes before its turn.
+    cluster.command(n(4), |core| core.expect_frame(n(5)));
+    cluster.run_until(ms(1600), |cluster| is_found(cluster, 4, 5));
+    cluster.run_until(ms(9000), |cluster| is_found(cluster, 5, 4));
+}

@@ -1,4 +1,4 @@
-//! The outermost inbound filter, which handles member discovery.
+//! The inbound filter that handles member discovery.
 
 use quorate_types::{Inbox, Lane, Network, NetworkEvent};
 

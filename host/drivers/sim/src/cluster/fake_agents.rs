@@ -24,10 +24,10 @@ use quorate_types::{Digest, NodeId, Payload, RequestError, TaskId};
 use crate::checkers::{BROADCAST, DEPLOYED, result_under};
 use crate::disk::SimDisk;
 use crate::invariant::Invariant;
-use crate::network::SimTransport;
+use crate::network::SimRelay;
 use crate::world::World;
 
-type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimTransport>;
+type SimBlobs = BlobExchange<SimRuntime, SimDisk, SimRelay>;
 
 /// An input with this prefix produces a result too large to store inline.
 pub(crate) const LARGE: &[u8] = b"large-";

@@ -34,7 +34,7 @@ use super::node::{
 use crate::cluster::fake_agents::FakeAgents;
 use crate::disk::SimDisk;
 use crate::invariant::Invariant;
-use crate::network::SimTransport;
+use crate::network::{SimRelay, SimTransport};
 use crate::runtime::{self, SimRuntime};
 use crate::world::World;
 
@@ -156,7 +156,7 @@ impl NodeIncarnation {
 
     async fn start(
         &mut self,
-        admitted: &Admitted<SimRuntime, SimDisk, SimTransport>,
+        admitted: &Admitted<SimRuntime, SimDisk, SimRelay>,
     ) -> Result<SimHandle, String> {
         let (id, world, knobs) = (self.id, self.env.world.clone(), self.env.knobs);
         if self.role.is_server() {
@@ -287,7 +287,7 @@ impl Connector for NodeIncarnation {
 
 /// Copies Raft's notifications for the event loop to the checkers, until the incarnation ends.
 struct CheckedObserver {
-    inner: DiscoveryObserver<SimTransport>,
+    inner: DiscoveryObserver<SimRelay>,
     world: World,
     id: NodeId,
     ended: Arc<AtomicBool>,

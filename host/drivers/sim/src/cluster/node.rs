@@ -20,11 +20,11 @@ use super::incarnation::NodeIncarnation;
 use crate::checkers::{GroupLog, LogView as _};
 use crate::config::Knobs;
 use crate::disk::{SimDisk, SimLog};
-use crate::network::{SimNetwork, SimTransport};
+use crate::network::{SimNetwork, SimRelay};
 use crate::runtime::{self, SimRuntime};
 use crate::world::World;
 
-pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimTransport>;
+pub(crate) type SimHandle = Handle<SimRuntime, SimDisk, SimRelay>;
 
 /// The incarnation number and handle of each running node. Clones share the map.
 pub(crate) type Handles = Arc<Mutex<BTreeMap<NodeId, (u64, SimHandle)>>>;

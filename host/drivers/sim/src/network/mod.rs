@@ -329,6 +329,9 @@ pub(crate) struct SimTransport {
     incarnation: u64,
 }
 
+/// The network as a started node uses it.
+pub(crate) type SimRelay = quorate_runtime::Relay<SimTransport>;
+
 impl Network for SimTransport {
     fn send(&self, to: NodeId, lane: Lane, frame: Bytes) -> Result<(), SendError> {
         self.network.send(self, to, lane, frame)?;

@@ -160,13 +160,17 @@ impl Fixture {
         self.statuses().iter().map(|(_, status)| status.term).max().unwrap_or_default()
     }
 
-    /// Whether there is a leader that a quorum follows and can reply to.
+    /// Whether there is a leader that a quorum follows and can reply to, directly or by a relay.
     fn has_leader(&self) -> bool {
         let statuses = self.statuses();
         let leads = |(leader, own): &(NodeId, GroupStatus)| {
             let follows = |(node, status): &&(NodeId, GroupStatus)| {
                 let agrees = (status.leader, status.term) == (Some(*leader), own.term);
-                node == leader || agrees && self.env.network.is_healthy((*leader, *node))
+                let reaches =
+                    |one: NodeId, other| one == other || self.env.network.is_healthy((one, other));
+                let mut relays = statuses.iter().map(|(relay, _status)| *relay);
+                node == leader
+                    || agrees && relays.any(|via| reaches(*leader, via) && reaches(via, *node))
             };
             let quorum = majority(self.nodes);
             own.is_leader && statuses.iter().filter(follows).count() >= quorum

@@ -539,7 +539,8 @@ fn idle_workers_exchange_few_frames_whatever_the_servers_commit() {
     let of_plain =
         nodes.frames.iter().filter(|((from, to), _count)| *from == PLAIN || *to == PLAIN);
     let frames: u32 = of_plain.map(|(_pair, count)| count).sum();
-    assert!(frames <= 90, "{frames} frames in ten seconds");
+    // Of these, about 40 are the probes between workers: one per second, sent and received.
+    assert!(frames <= 130, "{frames} frames in ten seconds");
 
     // The servers' accusations make a worker probe a silent one.
     nodes.cut.insert(HOST);
