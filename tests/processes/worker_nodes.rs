@@ -1,5 +1,5 @@
 //! Worker nodes as real processes: a fleet that loses a third of its workers, workers that are cut
-//! off, and `quorate dev --workers`.
+//! off or copied, and `quorate dev --workers`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -17,8 +17,10 @@ use tokio::sync::watch;
 
 use crate::guests;
 use crate::harness::{
-    Program, TIMEOUT, agent, client, create_cluster_with_workers, quorate, until_async, worker,
+    Program, TIMEOUT, agent, client, create_cluster_with_workers, quorate, until, until_async,
+    worker,
 };
+use crate::mounts::{run, text};
 
 const POLL: Duration = Duration::from_millis(20);
 /// Every node compiles each component, and all of them share the machine.
@@ -252,6 +254,36 @@ async fn late_result_of_a_cut_off_worker_is_fenced() {
         TaskState::Completed
     );
     assert_eq!(read(&server, task).await.result, Some(fresh));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn copy_of_a_running_worker_exits_and_leaves_the_original_alone() {
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = server_and_slow_worker(dir.path(), 0).await;
+    let server = client_at(&cluster, 0);
+    let incarnation = async || server.members().await.expect("the members")[1].incarnation;
+    let before = incarnation().await;
+
+    let (original, copy) = (dir.path().join("node-2"), dir.path().join("copy"));
+    run("cp", &["-a", text(&original), text(&copy)]).expect("copied");
+    let file = copy.join("node.toml");
+    let elsewhere = [("QUORATE_NODE_LISTEN", "127.0.0.1:0"), ("QUORATE_API_LISTEN", "127.0.0.1:0")];
+    let mut copy =
+        Program::start(&["node", "run", "-f", text(&file)], copy.join("log"), &elsewhere);
+    let advice = until("the copy says why it stops", || {
+        assert_eq!(cluster.exit_status(1), None, "the original has exited");
+        std::fs::read_to_string(&copy.log).ok().filter(|log| log.contains("another process"))
+    });
+    assert_eq!(copy.end().code(), Some(1));
+    assert!(
+        advice.contains("cluster invite --role worker") && !advice.contains("vote"),
+        "{advice}"
+    );
+
+    let task = server.submit(spec("x")).await.expect("accepted").id;
+    let ended = tokio::time::timeout(TIMEOUT, server.wait(task)).await.expect("the original works");
+    assert_eq!(ended.expect("an answer").state, TaskState::Completed);
+    assert_eq!(incarnation().await, before, "the original never had to register again");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,10 +13,15 @@ use quorate_runtime::boot::{Connector, OnFormerMembers};
 use quorate_runtime::discovery::{KnownServers, ServerSource};
 use quorate_runtime::{Contact, Dial};
 pub use quorate_transport::resolve;
-use quorate_transport::{PeerAddress, Peers, StartError, Transport, TransportOptions};
+use quorate_transport::{
+    JoinConnection, PeerAddress, Peers, StartError, Transport, TransportOptions, peer_id_of,
+};
+use quorate_types::address::Address;
 use quorate_types::member::NodeRole;
 use quorate_types::{Inbox, NodeId};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::config::NodeConfig;
 pub use check_in::{CheckInError, check_in, check_in_by_token, watch_membership};
@@ -25,6 +30,8 @@ pub(crate) use join::{JoinOffer, serve_joins};
 
 /// A worker is connected to up to 255 others, so it pings rarely. Servers still ping it every second.
 const WORKER_PING_INTERVAL: Duration = Duration::from_secs(30);
+/// A starting worker waits this long for a host at its own address, which may be out of date.
+const OWN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The progress of a starting node, for health probes. Clones share state.
 #[derive(Clone, Default)]
@@ -122,6 +129,16 @@ impl Connector for TransportConnector<'_> {
 
     fn report_servers(&self, servers: ServerSource) {
         self.startup.0.lock().servers = Some(servers);
+    }
+
+    async fn finds_own_key(&self, address: &str) -> bool {
+        let listening = async {
+            let records = resolve(&address.parse::<Address>().ok()?).await.ok()?;
+            TcpStream::connect(&records[..]).await.ok()?.peer_addr().ok()
+        };
+        let Ok(Some(record)) = timeout(OWN_ADDRESS_TIMEOUT, listening).await else { return false };
+        let answer = JoinConnection::open(self.key, record).await;
+        answer.is_ok_and(|answer| answer.peer_id() == peer_id_of(self.key))
     }
 
     async fn disconnect(&self, transport: Transport) {

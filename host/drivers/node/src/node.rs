@@ -11,7 +11,7 @@ use quorate_kernel::{
 };
 use quorate_otlp::OtlpTracer;
 use quorate_raft::{Profile, RaftOptions};
-use quorate_runtime::admission::Admission;
+use quorate_runtime::admission::{Admission, AdmissionError};
 use quorate_runtime::boot::{AdmitError, Admitted, OpenedDir};
 use quorate_runtime::{EventLoop, Handle, Origin, Parts, Relay};
 use quorate_signing::council::Signer;
@@ -196,6 +196,9 @@ impl NodeParts {
             .await;
         let admitted = admitted.map_err(|error| match error {
             AdmitError::Network(source) => StartError::Transport(source),
+            AdmitError::Refused(copy @ AdmissionError::CopiedWorker { .. }) => {
+                StartError::Setup(copy.to_string())
+            }
             AdmitError::Refused(source) => {
                 StartError::Admission { dir: config.node.data_dir.clone(), source }
             }

@@ -23,6 +23,7 @@ use quorate_types::{Disk, Faults, Inbox, Network, NodeId};
 
 use crate::access_flush::AccessFlush;
 use crate::blobs::BlobExchange;
+use crate::discovery::saved::saved_address;
 use crate::discovery::{
     Contact, Dial, Discovery, DiscoveryFilter, DiscoveryObserver, ServerSource,
 };
@@ -70,6 +71,11 @@ pub trait Connector: Sync {
 
     /// Receives the source of the servers that the node knows, before the node waits for them.
     fn report_servers(&self, _servers: ServerSource) {}
+
+    /// Whether a process with this node's key answers at `address`. Called before `connect`.
+    fn finds_own_key(&self, _address: &str) -> impl Future<Output = bool> + Send {
+        async { false }
+    }
 
     /// Shuts a network down so that another can be opened.
     fn disconnect(&self, network: Self::Network) -> impl Future<Output = ()> + Send;
@@ -202,6 +208,9 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
     ) -> Result<Admitted<RT, D, Relay<N::Network>>, AdmitError<N::Error>> {
         let Self { log, disk, identity, boot_count, directories, snapshots, blobs } = self;
         let Identity { cluster, node, peer, directory, generation } = identity;
+        if connector.role().is_worker() {
+            check_not_running(connector, &disk, node).await.map_err(AdmitError::Refused)?;
+        }
         let generation = LocalGeneration::from(generation);
         let discovery = Discovery::new(node, generation.clone(), connector.configured_members());
         let file = discovery.listed();
@@ -252,6 +261,23 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
             router,
         })
     }
+}
+
+/// Looks for the original of a copied worker. The servers would find the copy too, but only after it
+/// had taken over the original's connections and registration.
+async fn check_not_running(
+    connector: &impl Connector,
+    disk: &impl Disk,
+    node: NodeId,
+) -> Result<(), AdmissionError> {
+    let configured = connector.configured_members().remove(&node).map(|own| own.address);
+    let saved = saved_address(disk, node).await;
+    for address in BTreeSet::from([saved, configured]).into_iter().flatten() {
+        if connector.finds_own_key(&address).await {
+            return Err(AdmissionError::CopiedWorker { node, evidence: format!("at {address}") });
+        }
+    }
+    Ok(())
 }
 
 /// Deletes a worker's log, which holds nothing. If that fails, opening the log reports the error.

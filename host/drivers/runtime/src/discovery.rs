@@ -20,6 +20,7 @@ mod compat_tests;
 mod filter;
 mod known_servers;
 mod observer;
+pub(crate) mod saved;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
