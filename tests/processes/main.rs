@@ -25,6 +25,7 @@ mod clocks;
 mod compat;
 mod complete_flow;
 mod council;
+mod cut_links;
 mod demo;
 mod deploy;
 mod deployments;
