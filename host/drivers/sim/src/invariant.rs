@@ -79,8 +79,8 @@ pub enum Invariant {
     Deadline,
     /// Every acknowledged blob is readable.
     Blob,
-    /// A connected quorum serves requests and finishes accepted tasks within a bound. After all
-    /// faults are healed, all work finishes.
+    /// A connected quorum serves requests and finishes accepted tasks within a bound, and so does
+    /// each end of a single cut link. After all faults are healed, all work finishes.
     Liveness,
     /// A log stops only when its disk fails.
     Stopped,

@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 pub const RARE_COUNTERS: [&str; 2] = ["nodes repaired", "nodes refused"];
 
 /// The names of the counters that only seeds with worker nodes raise.
-pub const WORKER_COUNTERS: [&str; 8] = [
+pub const WORKER_COUNTERS: [&str; 9] = [
     "workers joined",
     "deployment changes",
     "results of workers",
@@ -16,6 +16,7 @@ pub const WORKER_COUNTERS: [&str; 8] = [
     "broadcast replies",
     "external replies",
     "schedule firings",
+    "tasks run behind a cut link",
 ];
 
 /// Declares a struct of counters from `field: key` pairs.
@@ -115,6 +116,8 @@ counters! {
         external_replies: WORKER_COUNTERS[6],
         /// Tasks that a schedule submitted.
         firings: WORKER_COUNTERS[7],
+        /// Tasks that one end of a cut link accepted and ran in time.
+        relayed_tasks: WORKER_COUNTERS[8],
         /// Nodes whose corrupt log or snapshot was fetched from peers.
         repaired: RARE_COUNTERS[0],
         /// Nodes that were rejected because they had lost data.

@@ -10,6 +10,7 @@ use quorate_types::rng::Rng;
 
 use crate::config::{Knobs, Plan};
 use crate::disk::DiskFault;
+use crate::workload::pinned_tasks::RUNS_WITHIN;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
@@ -36,6 +37,12 @@ pub(crate) enum Shape {
     Bridge,
     /// All links except those of one node.
     Star,
+    /// The links between one node and this one.
+    Link(Target),
+    /// The link from one node to this one.
+    LinkTo(Target),
+    /// The link from this node to the other.
+    LinkFrom(Target),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -133,6 +140,10 @@ impl fmt::Display for Fault {
             }
             FaultKind::Cut(target, Shape::Star) => {
                 write!(f, "{target} alone reaches the others")
+            }
+            FaultKind::Cut(target, Shape::Link(peer)) => write!(f, "{target} is cut from {peer}"),
+            FaultKind::Cut(from, Shape::LinkTo(to)) | FaultKind::Cut(to, Shape::LinkFrom(from)) => {
+                write!(f, "{from} cannot send to {to}")
             }
             FaultKind::Freeze(target) => write!(f, "{target} is paused"),
             FaultKind::Slow(target, by) => write!(f, "{target} has {by:?} of extra latency"),
@@ -329,6 +340,9 @@ pub(crate) fn draw(plan: &Plan, knobs: &Knobs, rng: &mut Rng) -> Vec<Fault> {
     if categories.contains(&Category::ClockJump) {
         draw_wrong_clocks(&mut draw, plan, &mut planned);
     }
+    if knobs.workers > 0 {
+        draw_link_cut(&mut draw, (plan, knobs), &mut planned);
+    }
     planned.sort_by_key(|fault| fault.at);
     planned
 }
@@ -375,6 +389,33 @@ fn draw_wrong_clocks(draw: &mut Draw<'_>, plan: &Plan, planned: &mut Vec<Fault>)
         planned.push(Fault { at, kind, duration });
         at += duration + draw.ms(0, 40_000);
     }
+}
+
+/// Cuts one link, mostly of a worker node, for longer than its ends may take to route around it. In
+/// one seed of three, no other fault interferes.
+fn draw_link_cut(draw: &mut Draw<'_>, (plan, knobs): (&Plan, &Knobs), planned: &mut Vec<Fault>) {
+    let [worker, other] =
+        [(); 2].map(|()| Target::Worker(usize::try_from(draw.below(knobs.workers)).unwrap_or(0)));
+    let (target, peer) = match draw.below(6) {
+        0 => (Target::Index(draw.index()), Target::Leader(0)),
+        1 => (worker, Target::Index(draw.index())),
+        2 if other != worker => (worker, other),
+        _leader => (worker, Target::Leader(0)),
+    };
+    let shape = match draw.below(4) {
+        0 => Shape::LinkTo(peer),
+        1 => Shape::LinkFrom(peer),
+        _both => Shape::Link(peer),
+    };
+    let duration = RUNS_WITHIN + draw.ms(2_000, 2_000);
+    let at = draw.ms(8_000, 1_000 * plan.seconds.saturating_sub(28).max(1));
+    if at.as_secs() >= plan.seconds {
+        return;
+    }
+    if draw.below(3) == 0 {
+        planned.retain(|fault| fault.at + fault.duration < at || fault.at > at + duration);
+    }
+    planned.push(Fault { at, kind: FaultKind::Cut(target, shape), duration });
 }
 
 /// In some seeds, corrupts durable data on a minority of the nodes.

@@ -29,7 +29,8 @@ use quorate_types::{
 };
 
 use super::node::{
-    CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, ZONE, address_of, peer_of, signer_of,
+    CAPABILITY, ClusterEnv, Health, OpenedLog, SimHandle, ZONE, address_of, capability_of, peer_of,
+    signer_of,
 };
 use crate::cluster::fake_agents::FakeAgents;
 use crate::disk::SimDisk;
@@ -209,7 +210,7 @@ impl NodeIncarnation {
         let agent = LocalAgent {
             name: format!("worker-{}", self.id),
             namespace: NAMESPACE_DEFAULT.to_owned(),
-            capabilities: CapabilitySet::from(vec![CAPABILITY.to_owned()]),
+            capabilities: CapabilitySet::from(vec![CAPABILITY.to_owned(), capability_of(self.id)]),
             slots: SLOTS,
             weight: WEIGHT_DEFAULT,
             plugin: "worker".to_owned(),

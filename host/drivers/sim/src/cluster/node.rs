@@ -38,6 +38,11 @@ pub(crate) const ZONE: &str = "zone";
 /// The capability of the agent in every node's config.
 pub(crate) const CAPABILITY: &str = "work";
 
+/// A further capability of that agent, which no other node's agent has.
+pub(crate) fn capability_of(node: NodeId) -> String {
+    format!("on-{node}")
+}
+
 /// The environment that a cluster's nodes share.
 #[derive(Clone)]
 pub(crate) struct ClusterEnv {

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 42] = [
+pub(crate) const FLAGS: [(&str, Flag); 43] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -55,6 +55,7 @@ pub(crate) const FLAGS: [(&str, Flag); 42] = [
     ("unfenced-primary", |faults| &mut faults.inject().primary_unfenced),
     ("skipped-gossip-repair", |faults| &mut faults.inject().gossip_repair_skipped),
     ("unreplaced-replica", |faults| &mut faults.inject().replica_not_replaced),
+    ("unrelayed-link", |faults| &mut faults.inject().link_not_relayed),
 ];
 
 type Count = fn(&mut Faults) -> &mut Option<u64>;

@@ -113,7 +113,7 @@ const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 44] = [
+pub const BUGS: [Bug; 45] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -156,6 +156,7 @@ pub const BUGS: [Bug; 44] = [
     bug("unfenced-primary", &[OnePrimary]),
     Bug { seconds: 30, ..bug("skipped-gossip-repair", &[Invariant::Gossip]) },
     Bug { workers: 2, seconds: 30, ..bug("unreplaced-replica", &[Deployment]) },
+    Bug { workers: 1, seconds: 30, ..bug("unrelayed-link", &[Liveness]) },
     bug("drop-completion=20", &[Conservation, Fencing]),
     bug("double-completion=20", &[Conservation]),
 ];

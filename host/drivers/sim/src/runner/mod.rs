@@ -27,7 +27,7 @@ use crate::invariant::{Invariant, Violation};
 use crate::network::SimNetwork;
 use crate::stats::Stats;
 use crate::workload::rolling_upgrade::{self, RollingUpgrade};
-use crate::workload::{self, Api, membership, worker_nodes};
+use crate::workload::{self, Api, membership, pinned_tasks, worker_nodes};
 use crate::world::{RunResults, World};
 
 /// After all faults are healed, every acknowledged task must finish within this time.
@@ -209,6 +209,10 @@ async fn run(seed: u64, plan: Plan, world: World) {
         .then(|| SimRuntime::spawn(workload::schedules::run(api.clone(), rng.fork())));
     let gossip = (!plan.store_only)
         .then(|| SimRuntime::spawn(workload::gossip::run(api.clone(), rng.fork())));
+    if !plan.store_only {
+        let probe = pinned_tasks::run(api.clone(), env.clone(), cluster.clone(), rng.fork());
+        drop(SimRuntime::spawn(probe));
+    }
     let operator = membership::Operator::new(api.clone(), env, cluster.clone(), rng.fork());
     let operator = SimRuntime::spawn(operator.run());
     let upgrade = knobs.older.map(|_| {

@@ -11,6 +11,7 @@ pub(crate) mod keys;
 mod liveness_probe;
 pub(crate) mod locks;
 pub(crate) mod membership;
+pub(crate) mod pinned_tasks;
 mod policies;
 mod repeats;
 pub(crate) mod rolling_upgrade;
