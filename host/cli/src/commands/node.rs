@@ -28,6 +28,7 @@ use crate::launch::Launch;
 use crate::output::Output;
 use crate::signals::{Signals, hangups};
 
+const RESOURCES_INTERVAL: Duration = Duration::from_secs(2);
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A worker has no log whose failure is urgent, and should wake rarely.
 const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -184,6 +185,14 @@ async fn notify_status(startup: &StartupState) -> Infallible {
     }
 }
 
+/// Keeps the node informed of its disk's space and its certificate's expiry.
+async fn report_resources(node: &Node, server: &ApiServer) -> Infallible {
+    loop {
+        node.report_resources(server.certificate_expiry()).await;
+        tokio::time::sleep(RESOURCES_INTERVAL).await;
+    }
+}
+
 /// A new node does not know the cluster's feature level until it is ready, and would refuse the
 /// first commands of a script, such as `cluster invite`.
 async fn wait_until_ready(node: &Node, startup: &StartupState) {
@@ -243,6 +252,7 @@ async fn serve(
     let (reason, removed) = tokio::select! {
         reason = until_stopped(&node, interval, &mut shutdown) => (reason, None),
         removed = &mut removal => ("removed from the cluster", Some(removed)),
+        never = report_resources(&node, &server) => match never {},
     };
     // The service keeps the data directory locked.
     drop(removal);

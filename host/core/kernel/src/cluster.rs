@@ -29,6 +29,7 @@ use self::drain::Drains;
 use self::feature_level::Bootstrap;
 use self::feed::Feed;
 use self::health::Health;
+pub use self::health::HealthGauges;
 use self::leader_balance::LeaderBalance;
 use self::liveness::Sweep;
 use self::membership::Members;

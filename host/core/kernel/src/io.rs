@@ -424,6 +424,8 @@ pub enum Input {
     UnusedBlobs(Vec<Digest>),
     /// The result of `Effect::ReadLogs`.
     Logs(Ticket, Vec<LogLine>),
+    /// A new sample of the machine, which the kernel only reports.
+    Resources(quorate_types::doctor::Resources),
 }
 
 /// An action for the event loop to execute, in order. No effect waits for a disk: state that must

@@ -51,6 +51,28 @@ struct Subsystems {
     swarms: Swarms,
 }
 
+impl Subsystems {
+    fn ready(&self, state: &NodeState) -> Result<(), String> {
+        Err(if state.is_removed() {
+            "this node was removed from the cluster".to_owned()
+        } else if state.disk.full {
+            "this node's disk is full; free some space for its data directory".to_owned()
+        } else if let Err(reason) = self.cluster.check_leaders() {
+            reason
+        } else if self.agents.node_incarnation().is_none() {
+            "this node's registration is not committed yet".to_owned()
+        } else if !self.plugins.is_caught_up() {
+            "this node is catching up: it has not loaded the active policy yet".to_owned()
+        } else if self.cluster.is_bootstrapping(state) {
+            "the cluster is bootstrapping and waits for its remaining members".to_owned()
+        } else if self.cluster.awaits_clock_repair() {
+            "the cluster's time is ahead of the clocks, and is being corrected".to_owned()
+        } else {
+            return Ok(());
+        })
+    }
+}
+
 impl std::fmt::Debug for Kernel {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Kernel")
@@ -156,6 +178,7 @@ impl Kernel {
                 self.state.disk = disk;
                 self.run(now, |s, cx| s.cluster.on_disk_changed(cx));
             }
+            Input::Resources(resources) => self.subsystems.cluster.on_resources(resources),
             Input::WorkUpdate(work, update) => {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
             }
@@ -278,27 +301,15 @@ impl Kernel {
         KernelMetrics::collect(&self.state, &s.routing, &s.leader, &self.failures, swarms, epoch)
     }
 
+    /// The gauges of this node's health.
+    pub fn health(&self) -> Arc<crate::HealthGauges> {
+        self.subsystems.cluster.gauges()
+    }
+
     /// Checks that this node can serve requests: every group has a known leader, the node is
     /// registered, and it routes with the same policy as its peers. The error gives the reason.
     pub fn ready(&self) -> Result<(), String> {
-        let (state, s) = (&self.state, &self.subsystems);
-        Err(if state.is_removed() {
-            "this node was removed from the cluster".to_owned()
-        } else if state.disk.full {
-            "this node's disk is full; free some space for its data directory".to_owned()
-        } else if let Err(reason) = s.cluster.check_leaders() {
-            reason
-        } else if s.agents.node_incarnation().is_none() {
-            "this node's registration is not committed yet".to_owned()
-        } else if !s.plugins.is_caught_up() {
-            "this node is catching up: it has not loaded the active policy yet".to_owned()
-        } else if s.cluster.is_bootstrapping(state) {
-            "the cluster is bootstrapping and waits for its remaining members".to_owned()
-        } else if s.cluster.awaits_clock_repair() {
-            "the cluster's time is ahead of the clocks, and is being corrected".to_owned()
-        } else {
-            return Ok(());
-        })
+        self.subsystems.ready(&self.state)
     }
 
     /// Calls into the subsystems, then delivers every message that results.

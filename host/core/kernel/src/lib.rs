@@ -40,7 +40,7 @@ mod request;
 mod routing;
 mod swarms;
 
-pub use cluster::{MemberConfig, Upstream};
+pub use cluster::{HealthGauges, MemberConfig, Upstream};
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{

@@ -125,6 +125,8 @@ pub(crate) enum Message {
     SwarmSteppedDown(OpResult),
     NodeStatus(PendingId),
     ClusterStatus(PendingId),
+    /// Reply with this node's facts for `quorate doctor`.
+    Examine(PendingId),
     /// Reply with at most this many recent decisions of the balancer.
     ListDecisions(PendingId, usize),
     /// Reply with at most this many recent decisions of the failure policy.

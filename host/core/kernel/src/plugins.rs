@@ -28,7 +28,7 @@ use crate::routing::Routing;
 /// The status of a slot whose component runs on this node.
 const READY: &str = "ready";
 /// The status of a slot whose component does not run here yet.
-const LOADING: &str = "its component is being fetched and compiled";
+const LOADING: &str = quorate_types::doctor::SLOT_LOADING;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {

@@ -5,6 +5,7 @@ mod agents;
 mod explain;
 mod queues;
 mod search;
+mod stuck;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

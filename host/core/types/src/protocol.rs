@@ -1,6 +1,7 @@
 //! Interfaces to the outside: the node service, HTTP bodies, problem details and stream frames.
 
 pub mod deployment;
+pub mod doctor;
 pub mod http;
 pub mod http_egress;
 pub mod problem;

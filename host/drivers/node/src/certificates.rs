@@ -9,7 +9,7 @@ mod ca_key;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_types::{Digest, parse};
+use quorate_types::{Digest, Time, parse};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
     KeyPair, KeyUsagePurpose, PublicKeyData, SubjectPublicKeyInfo, date_time_ymd,
@@ -61,6 +61,12 @@ impl PemPair {
             }
             Some(_) | None => Ok(()),
         }
+    }
+
+    /// Returns the time at which the server's certificate expires.
+    pub fn expiry(&self) -> Option<Time> {
+        let end = self.inspect(|certificate| Some(certificate.validity().not_after))?;
+        Some(Time::ZERO + Duration::from_secs(u64::try_from(end.timestamp()).unwrap_or(0)))
     }
 
     /// Returns the host names and IP addresses that the server's certificate is for.

@@ -13,8 +13,8 @@ use quorate_raft::GroupStatus;
 use quorate_runtime::Groups;
 use quorate_storage::{Log, LogCounts};
 use quorate_transport::{Counts, LaneCounts, PeerState, Peers, Transport};
+use quorate_types::Lane;
 use quorate_types::metrics::Page;
-use quorate_types::{Lane, NodeId};
 use quorate_wasm::{AgentHosts, CompileCounts, GuardCounts};
 
 use crate::disk::FileDisk;
@@ -180,9 +180,6 @@ fn groups(page: &mut Page, statuses: &[GroupStatus]) {
             status.snapshot.0
         }),
         ("quorate_raft_purged_index", "Last index purged from the log.", |status| status.purged.0),
-        ("quorate_raft_leader", "Node id of the leader, or 0 if unknown.", |status| {
-            number(status.leader)
-        }),
     ] {
         page.gauges(name, help, of(value));
     }
@@ -191,10 +188,6 @@ fn groups(page: &mut Page, statuses: &[GroupStatus]) {
     });
     let help = "On a leader, time since a quorum last responded.";
     page.gauges("quorate_raft_quorum_ack_age_seconds", help, ages);
-}
-
-fn number(node: Option<NodeId>) -> u64 {
-    node.map_or(0, |node| node.0)
 }
 
 fn council(page: &mut Page, counts: &CouncilCounts) {

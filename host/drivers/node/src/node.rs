@@ -17,10 +17,11 @@ use quorate_runtime::{EventLoop, Handle, Origin, Parts, Relay};
 use quorate_signing::council::Signer;
 use quorate_storage::{DirectoryId, Identity, Log, LogOptions};
 use quorate_transport::Transport;
+use quorate_types::doctor::{DiskSpace, Resources};
 use quorate_types::service::BorrowedFuture;
 use quorate_types::span::Tracer;
 use quorate_types::text::error_chain;
-use quorate_types::{Digest, Faults, Generation, GroupId, NodeId, NodeService, Time};
+use quorate_types::{Digest, Disk as _, Faults, Generation, GroupId, NodeId, NodeService, Time};
 use quorate_wasm::{AgentHosts, CompileCache, CompilerCommand, PolicyHosts, builtin};
 
 use crate::config::NodeConfig;
@@ -116,6 +117,15 @@ impl Node {
     /// Returns the service that the API calls.
     pub fn service(&self) -> Arc<dyn NodeService> {
         Arc::new(self.parts.handle.clone())
+    }
+
+    /// Samples the data directory's space, and reports it with the expiry of the API's certificate.
+    pub fn report_resources(&self, certificate_expiry: Option<Time>) -> BorrowedFuture<'_, ()> {
+        Box::pin(async move {
+            let space = self.parts.disk.space().await.ok().flatten();
+            let disk = space.map(|[free, size]| DiskSpace { free, size });
+            self.parts.handle.report_resources(Resources { disk, certificate_expiry });
+        })
     }
 
     /// Returns the fatal disk, log or admission error, if any. The process should then exit.

@@ -318,10 +318,10 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
 
     fn publish(&self) {
         let ready = self.kernel.ready();
-        let counts = self.kernel.metrics();
+        let (counts, health) = (self.kernel.metrics(), self.kernel.health());
         let callers = self.with_waiters(|waiters| {
             waiters.clock_correction = self.kernel.clock_correction();
-            waiters.publish(ready, counts)
+            waiters.publish(ready, counts, health)
         });
         callers.into_iter().for_each(Waker::wake);
     }

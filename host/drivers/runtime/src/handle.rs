@@ -3,6 +3,7 @@
 
 mod backup;
 mod call_stream;
+mod health;
 mod kv_watch;
 mod metrics;
 mod submitter;
@@ -16,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft_rt::{AsyncRuntime, Oneshot, OneshotSender};
 use parking_lot::{Mutex, MutexGuard};
-use quorate_kernel::{ApiRequestId, KernelMetrics};
+use quorate_kernel::{ApiRequestId, HealthGauges, KernelMetrics};
 use quorate_ledger::{ClockOffset, Views};
 use quorate_types::access::TokenInfo;
 use quorate_types::council::{CouncilReply, CouncilRequest, no_council};
@@ -107,6 +108,7 @@ pub(crate) struct Waiters<RT: AsyncRuntime> {
     counts: Option<KernelMetrics>,
     /// The offset from this machine's wall clock to the cluster's time.
     pub(crate) clock_correction: ClockOffset,
+    health: Arc<HealthGauges>,
 }
 
 impl<RT: AsyncRuntime> Default for Waiters<RT> {
@@ -121,6 +123,7 @@ impl<RT: AsyncRuntime> Default for Waiters<RT> {
             ready: Err("the node is starting".to_owned()),
             counts: None,
             clock_correction: ClockOffset::default(),
+            health: Arc::default(),
         }
     }
 }
@@ -151,9 +154,11 @@ impl<RT: AsyncRuntime> Waiters<RT> {
         &mut self,
         ready: Result<(), String>,
         counts: KernelMetrics,
+        health: Arc<HealthGauges>,
     ) -> Vec<Waker> {
         self.ready = ready;
         self.counts = Some(counts);
+        self.health = health;
         std::mem::take(&mut self.callers)
     }
 

@@ -81,7 +81,7 @@ impl Telemetry {
         write_tasks(page, &shards);
         let counts = self.state.lock().counts.clone();
         counts.write(page);
-        write_members(page, views.system());
+        write_agents(page, views.system());
     }
 }
 
@@ -98,15 +98,9 @@ fn write_tasks(page: &mut Page, shards: &[&Ledger]) {
     page.gauges("quorate_tasks", "Tasks whose records are retained, by state.", samples);
 }
 
-fn write_members(page: &mut Page, system: &Ledger) {
+fn write_agents(page: &mut Page, system: &Ledger) {
     let [up, standby, down] = system.agents_by_status();
     let samples = [("up", up), ("standby", standby), ("down", down)];
     let samples = samples.map(|(status, count)| ([("status", status)], count));
     page.gauges("quorate_agents", "Registered agents, by replicated status.", samples);
-    let nodes = |is_up: bool| {
-        let members = system.nodes().filter(|node| !system.member_list().is_former(node.id));
-        members.filter(|node| node.down.is_none() == is_up).count()
-    };
-    let samples = [([("status", "up")], nodes(true)), ([("status", "down")], nodes(false))];
-    page.gauges("quorate_nodes", "Registered nodes, by replicated status.", samples);
 }

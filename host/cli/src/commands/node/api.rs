@@ -6,9 +6,10 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::Context as _;
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quorate_api::{ApiOptions, Secret, ServeError, Startup, Tls, serve_starting};
 use quorate_node::{Certificates, Credentials, NodeConfig, PemPair, StartupState};
-use quorate_types::NodeService;
+use quorate_types::{NodeService, Time};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
@@ -52,6 +53,7 @@ pub(super) struct ApiServer {
     node: Option<oneshot::Sender<Arc<dyn NodeService>>>,
     close: oneshot::Sender<()>,
     served: JoinHandle<Result<(), ServeError>>,
+    certificate_expiry: Arc<Mutex<Option<Time>>>,
     _renewal: Option<JoinSet<()>>,
 }
 
@@ -76,11 +78,12 @@ impl ApiServer {
         options.builtins =
             builtins.map(|(name, bytes)| (name.to_owned(), Bytes::from_static(bytes))).collect();
         let (mut hosts, mut renewal) = (config.api_hosts(), None);
+        let certificate_expiry = Arc::default();
         if let Some(mut certificates) = credentials.certificates {
             let (tls, pair) = load_tls(&mut certificates)?;
             hosts.extend(pair.names());
             options.tls = Some(tls.clone());
-            renewal = Some(keep_current(certificates, tls, pair)?);
+            renewal = Some(keep_current(certificates, tls, pair, Arc::clone(&certificate_expiry))?);
         } else if !api.listen.ip().is_loopback() {
             tracing::warn!(listen = %api.listen, "the API serves plain HTTP off loopback");
         }
@@ -106,7 +109,12 @@ impl ApiServer {
         });
         let listener = TcpListener::from_std(listener)?;
         let served = tokio::spawn(serve_starting(listener, startup, options, stopped));
-        Ok(Self { node: Some(node), close, served, _renewal: renewal })
+        Ok(Self { node: Some(node), close, served, certificate_expiry, _renewal: renewal })
+    }
+
+    /// The expiry of the certificate in use, if the server uses TLS.
+    pub(super) fn certificate_expiry(&self) -> Option<Time> {
+        *self.certificate_expiry.lock()
     }
 
     pub(super) fn attach(&mut self, service: Arc<dyn NodeService>) {
@@ -126,7 +134,9 @@ fn keep_current(
     mut certificates: Certificates,
     tls: Tls,
     mut current: PemPair,
+    expiry: Arc<Mutex<Option<Time>>>,
 ) -> anyhow::Result<JoinSet<()>> {
+    *expiry.lock() = current.expiry();
     let mut refresh = move |is_forced: bool| {
         let now = SystemTime::now();
         let new =
@@ -135,6 +145,7 @@ fn keep_current(
             pair.check_expiry(now).map_err(anyhow::Error::msg)?;
             tls.replace(pair.chain.as_bytes(), pair.key.as_bytes())?;
             tracing::info!("the API's certificate was replaced");
+            *expiry.lock() = pair.expiry();
             current = pair;
         }
         current.check_expiry(now).map_err(anyhow::Error::msg)

@@ -3,13 +3,17 @@
 //! Raft remembers a leader until it hears of another, and a minority never does. Health is
 //! therefore derived from the links that the failure detector probes, which depend on no policy.
 
+mod report;
+
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_membership::Link;
 use quorate_types::health::{ClusterEventKind, QuorumLoss};
 use quorate_types::{GroupId, NodeId, Time};
 
+pub use self::report::HealthGauges;
 use super::Cluster;
 use crate::context::Ctx;
 use crate::io::Effect;
@@ -42,6 +46,7 @@ pub(super) struct Health {
     serving: BTreeMap<GroupId, Option<Time>>,
     readiness: Result<(), String>,
     check_at: Option<Time>,
+    gauges: Arc<HealthGauges>,
 }
 
 impl Health {
@@ -53,6 +58,7 @@ impl Health {
             serving: BTreeMap::new(),
             readiness: Err("the node is starting".to_owned()),
             check_at: Some(now),
+            gauges: Arc::default(),
         }
     }
 
@@ -103,6 +109,7 @@ impl Cluster {
             }
         }
         self.publish_leaders(cx);
+        self.update_gauges(cx);
         let Health { report_at, quiet_until, serving, .. } = &self.health;
         let timers = serving.values().chain([report_at, quiet_until]);
         self.health.check_at = timers.flatten().min().copied();

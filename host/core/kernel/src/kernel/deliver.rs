@@ -65,6 +65,10 @@ pub(super) fn deliver(s: &mut Subsystems, cx: &mut Ctx<'_>, message: Message) {
             let local = node_status(s, cx);
             s.cluster.gather_status(cx, &s.requests, id, local);
         }
+        Message::Examine(id) => {
+            let facts = s.cluster.facts(cx, s.ready(cx.state));
+            cx.reply(id, Reply::NodeFacts(Box::new(facts)));
+        }
         Message::ListDecisions(id, limit) => {
             let decisions = s.routing.decisions(cx, s.leader.recorder(), limit);
             cx.reply(id, Reply::Decisions(decisions));

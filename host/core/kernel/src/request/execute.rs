@@ -189,6 +189,7 @@ impl Requests {
             }
             (Request::Members, _) => cx.post(ToCluster::ListMembers(id)),
             (Request::NodeStatus, _) => cx.post(Message::NodeStatus(id)),
+            (Request::Examine(_), _) => cx.post(Message::Examine(id)),
             (Request::Cluster, _) => cx.post(Message::ClusterStatus(id)),
             (Request::PolicyStats, _) => cx.post(ToPlugins::LocalStats(id, PolicySlot::Balancer)),
             (Request::FailureStats, _) => cx.post(ToPlugins::LocalStats(id, PolicySlot::Failure)),

@@ -129,6 +129,7 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         Request::Deployment(_) => local,
         Request::Nodes(request) if request.is_write() => Target::SYSTEM,
         Request::Nodes(_) => local,
+        Request::Examine(node) => node.map_or(local, Target::Node),
         Request::KeepAlive(lease) => Target::Leader(group_of_lease(layout, *lease)),
         Request::Cancel(task)
         | Request::Renew(task, _)

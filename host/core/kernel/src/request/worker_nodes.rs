@@ -22,6 +22,7 @@ pub(super) fn check_caught_up(cx: &Ctx<'_>, request: &Request) -> Result<(), Req
         Request::Members
             | Request::Cluster
             | Request::NodeStatus
+            | Request::Examine(_)
             | Request::Nodes(NodeRequest::List)
     );
     if !cx.is_worker() || cx.view.member_list().is_seeded() || is_status {

@@ -3,13 +3,15 @@
 //! These events are not in the log, because a minority cannot append to it. Each node reports its
 //! own, so two nodes may disagree.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::id::{AgentId, GroupId, NodeId};
+use crate::id::{AgentId, GroupId, Index, NodeId};
 use crate::time::Time;
+use crate::view::NodeView;
 
 /// An item of `GET /v1/cluster/events`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -218,6 +220,76 @@ impl fmt::Display for QuorumLoss {
             voters / 2 + 1,
             list(unreachable)
         )
+    }
+}
+
+/// A fault that the nodes' statuses show when they are compared.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GroupFault {
+    /// Two replicas have different states at the same index.
+    #[error("state divergence: {} and {} differ in {group} at index {index}", .nodes.0, .nodes.1)]
+    Diverged {
+        /// The replicas' nodes.
+        nodes: (NodeId, NodeId),
+        /// The group.
+        group: GroupId,
+        /// The index.
+        index: Index,
+    },
+    /// No server is among the nodes.
+    #[error("only workers answered, and no server")]
+    NoServer,
+    /// A group lacks a majority of its voters.
+    #[error("{0}")]
+    NoQuorum(QuorumLoss),
+    /// A group has a majority of its voters, but no leader.
+    #[error("{0} has no leader")]
+    NoLeader(GroupId),
+}
+
+impl GroupFault {
+    /// Checks that replicas at the same index have the same state, and that every group has a leader.
+    pub fn find(nodes: &[NodeView]) -> Option<Self> {
+        let mut seen = BTreeMap::new();
+        for node in nodes {
+            for view in &node.groups {
+                let (group, index) = (view.group, view.applied_index);
+                let first = seen.entry((group, index)).or_insert((node.node, view.state_digest));
+                if first.1 != view.state_digest {
+                    return Some(Self::Diverged { nodes: (first.0, node.node), group, index });
+                }
+            }
+        }
+        if !nodes.is_empty() && seen.is_empty() {
+            return Some(Self::NoServer);
+        }
+        let answered = |id: NodeId| nodes.iter().any(|node| node.node == id);
+        let views = || nodes.iter().flat_map(|node| &node.groups);
+        views().map(|view| view.group).collect::<BTreeSet<_>>().into_iter().find_map(|group| {
+            let own = || views().filter(|view| view.group == group);
+            let voters = &own().max_by_key(|view| view.applied_index)?.voters;
+            let loss = QuorumLoss::of(group, voters, answered);
+            // A node may not have noticed yet that its leader is gone with the other silent voters.
+            let mut leaders = own().filter_map(|view| view.leader);
+            let has_leader = leaders.any(|leader| answered(leader) || loss.is_none());
+            (!has_leader).then(|| loss.map_or(Self::NoLeader(group), Self::NoQuorum))
+        })
+    }
+
+    /// The next steps for an operator.
+    pub fn repair(&self) -> String {
+        let steps = match self {
+            Self::NoQuorum(loss) => return loss.repair(),
+            Self::Diverged { .. } => {
+                "keep both data directories; `quorate cluster status -o json` has the full digests"
+            }
+            Self::NoServer => "check the servers with `quorate member ls`, and their network",
+            Self::NoLeader(_) => {
+                "an election takes a few seconds, so retry; then find stopped nodes with \
+                 `quorate member ls`, and partitions with `quorate cluster events`"
+            }
+        };
+        steps.to_owned()
     }
 }
 

@@ -18,6 +18,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
         let inputs = self.parts.mailbox.inputs.len();
         page.gauge("quorate_kernel_inputs_waiting", "Inputs queued for the kernel.", inputs);
         self.write_ledger(&mut page);
+        self.write_health(&mut page);
         self.parts.mailbox.gossip.write_metrics(&mut page);
         if let Some(more) = self.more_metrics.get() {
             more(&mut page);
@@ -36,6 +37,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
         if !self.parts.groups.is_worker() {
             let now = self.lock().clock_correction.apply((self.parts.wall)());
             self.telemetry.write(page, &self.views(), now);
+            self.write_nodes(page);
         }
     }
 }

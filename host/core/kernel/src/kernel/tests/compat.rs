@@ -9,6 +9,7 @@ use quorate_types::access::{AccessList, AuditRecord};
 use quorate_types::agent::{AgentDetail, AgentStatus, Promote as Promotion};
 use quorate_types::attestation::Attestation;
 use quorate_types::council::{FollowedCouncil, PolicyPin};
+use quorate_types::doctor;
 use quorate_types::member::{MemberRequest, NewLeader, NewLevel, NewMember, NewVoters};
 use quorate_types::plugin::{AuditEntry, PluginRegistry};
 use quorate_types::progress::Progress;
@@ -265,6 +266,7 @@ fn requests() -> Samples<Request> {
         "admit-member" => AdmitMember(NODE, joiner()),
         "set-address" => SetAddress(NODE, "node-3:7401".into()),
         "drain" => Drain(NODE, true),
+        "examine" => Examine(Some(NODE)),
         "grow-voters" => GrowVoters(GROUP),
         "list-nodes" => Nodes(quorate_types::member::NodeRequest::List),
         "join-worker" => Nodes(quorate_types::member::NodeRequest::Join(Some(DIGEST), joiner())),
@@ -375,6 +377,42 @@ fn node_view() -> NodeView {
     };
     let policies = [("balancer".into(), "fewest".into())].into();
     NodeView { node: NODE, groups: vec![group], feature_level: 8, knows_level: 9, policies }
+}
+
+fn node_facts() -> doctor::NodeFacts {
+    let (reason, disk) = (|| "why".to_owned(), doctor::DiskSpace { free: 5, size: 9 });
+    let queue =
+        doctor::StuckQueue { queue: scoped_name(), task: task(), reason: reason(), waited_ms: 7 };
+    let work = doctor::StuckWork {
+        unserved: vec![queue.clone()],
+        stalled: vec![queue],
+        paused: vec![scoped_name()],
+        deployments: vec![doctor::StuckDeployment {
+            deployment: scoped_name(),
+            is_waiting: true,
+            running: 1,
+            desired: 2,
+            reason: reason(),
+        }],
+        rollouts: vec![doctor::StuckRollout {
+            slot: "balancer".into(),
+            policy: "softmax".into(),
+            overdue_ms: 8,
+        }],
+    };
+    doctor::NodeFacts {
+        node: NODE,
+        time: Time(4),
+        clock_skew_ms: Some(-3),
+        disk_full: true,
+        disk_slow: false,
+        resources: doctor::Resources { disk: Some(disk), certificate_expiry: Some(Time(6)) },
+        not_ready: Some(reason()),
+        unreachable: vec![NODE],
+        voters_wanted: 3,
+        is_alone: false,
+        work: Some(work),
+    }
 }
 
 fn policy_view() -> PolicyView {
@@ -515,6 +553,7 @@ fn replies() -> Samples<Reply> {
         "token" => Token(token_info()),
         "invitation" => Invitation(invitation_info()),
         "access" => Access(AccessList { tokens: vec![token_info()], invitations: vec![invitation_info()] }),
+        "node-facts" => NodeFacts(Box::new(node_facts())),
         "joined" => Joined(NODE),
         "member-details" => MemberDetails(Vec::new()),
         "deployments" => Deployments(vec![deployment_view()]),

@@ -14,6 +14,7 @@ use crate::agent::{
 use crate::agent_log::LogLine;
 use crate::attestation::AttemptResult;
 use crate::deployment::{DeploymentRequest, DeploymentView};
+use crate::doctor::{FEATURE_LEVEL_DOCTOR, NodeFacts};
 use crate::error::RequestError;
 use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
 use crate::idempotency::Idempotency;
@@ -159,6 +160,8 @@ pub enum Request {
     Cluster,
     /// Reads this node's groups. `Cluster` sends this to each peer.
     NodeStatus,
+    /// Reads the health of a member, or with `None` of the receiving node.
+    Examine(Option<NodeId>),
     /// Lists the slots and their policies.
     Policies(Consistency),
     /// Runs operations on the keys, leases and locks of one group, deduplicated by request id.
@@ -314,6 +317,7 @@ impl Request {
                 crate::limits::FEATURE_LEVEL_QUEUES
             }
             Self::Schedule(_) => crate::limits::FEATURE_LEVEL_QUEUES,
+            Self::Examine(Some(_node)) => FEATURE_LEVEL_DOCTOR,
             Self::Queue(request) => request.level(),
             Self::Nodes(request) => request.level(),
             Self::ChangeAccess(AccessChange::InviteWorkers(_)) => {
@@ -410,6 +414,8 @@ pub enum Reply {
     Cluster(Vec<NodeView>),
     /// To `NodeStatus`.
     Node(NodeView),
+    /// To `Examine`.
+    NodeFacts(Box<NodeFacts>),
     /// To `Policies`.
     Policies(Vec<PolicyView>),
     /// To `ApplyPolicy`: the policy is committed and adopted, or its canary has started.

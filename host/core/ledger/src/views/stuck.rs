@@ -1,0 +1,106 @@
+//! Finds the queues, deployments and rollouts that cannot proceed.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use quorate_types::Time;
+use quorate_types::deployment::DeploymentState;
+use quorate_types::doctor::{StuckDeployment, StuckQueue, StuckRollout, StuckWork};
+use quorate_types::queue::ScopedName;
+
+use super::Views;
+
+/// The length of each list, so that a report fits a frame. Further items are left out.
+const LISTED_MAX: usize = 100;
+/// The pairs of requirements and queue that are examined in each shard. Clients choose both, and
+/// the scan runs on the event loop.
+const SCANNED_MAX: usize = 4096;
+/// A ready task that waits for longer is stalled, as for the alert `QuorateQueueStalled`.
+const STALLED_MS: u64 = 15 * 60 * 1000;
+/// The time that the leader gets to collect statistics and end a stage.
+const STAGE_GRACE: Duration = Duration::from_secs(5);
+
+impl Views {
+    /// The work that cannot proceed at civil time `now`.
+    pub fn stuck_work(&self, now: Time) -> StuckWork {
+        let [unserved, stalled] = self.stuck_queues(now);
+        StuckWork {
+            unserved,
+            stalled,
+            paused: self.paused_backlogs(now),
+            deployments: self.stuck_deployments(),
+            rollouts: self.stuck_rollouts(now),
+        }
+    }
+
+    /// The queues without a capable agent, and the other stalled queues.
+    fn stuck_queues(&self, now: Time) -> [Vec<StuckQueue>; 2] {
+        let (mut unserved, mut stalled) = (BTreeMap::new(), BTreeMap::new());
+        for shard in self.shards() {
+            let indexes = &shard.shard.indexes;
+            let now = shard.clock_offset().undo(now).max(shard.time());
+            let parts = indexes.named.iter().flat_map(|(wanted, named)| {
+                named.iter().map(move |(name, part)| (wanted, &**name, part))
+            });
+            for (wanted, name, part) in parts.take(SCANNED_MAX) {
+                let Some(task) = part.ready(now).next() else { continue };
+                let totals = indexes.by_queue.get(&wanted.namespace, name);
+                let waited_ms = totals.and_then(|totals| totals.oldest_age_ms(now)).unwrap_or(0);
+                let list = match self.agents_for(wanted).any(|agent| agent.serves(name)) {
+                    false => &mut unserved,
+                    true if waited_ms > STALLED_MS => &mut stalled,
+                    true => continue,
+                };
+                if list.len() < LISTED_MAX {
+                    list.entry((wanted.namespace.as_str(), name)).or_insert_with(|| StuckQueue {
+                        queue: ScopedName::new(&wanted.namespace, name),
+                        task,
+                        reason: self.explain(task).and_then(|why| why.waits).unwrap_or_default(),
+                        waited_ms,
+                    });
+                }
+            }
+        }
+        stalled.retain(|queue, _stuck| !unserved.contains_key(queue));
+        [unserved, stalled].map(|list| list.into_values().collect())
+    }
+
+    fn paused_backlogs(&self, now: Time) -> Vec<ScopedName> {
+        // Every shard records every pause.
+        let paused = self.shards().take(1).flat_map(|shard| &shard.shard.indexes.by_queue.paused);
+        let waiting = paused.filter(|id| self.queue(&id.namespace, &id.name, now).depth > 0);
+        waiting.take(LISTED_MAX).cloned().collect()
+    }
+
+    fn stuck_deployments(&self) -> Vec<StuckDeployment> {
+        let views = self.system().deployment_views(None).into_iter();
+        let stuck = views.filter_map(|view| {
+            Some(StuckDeployment {
+                reason: view.reason?,
+                deployment: ScopedName::new(view.namespace, view.name),
+                is_waiting: view.state == DeploymentState::Waiting,
+                running: view.running,
+                desired: view.desired,
+            })
+        });
+        let mut stuck: Vec<_> = stuck.collect();
+        stuck.sort_by_key(|deployment| !deployment.is_waiting);
+        stuck.truncate(LISTED_MAX);
+        stuck
+    }
+
+    /// A soak period that outlasts its plan holds nothing up, because its version is active.
+    fn stuck_rollouts(&self, now: Time) -> Vec<StuckRollout> {
+        let now = self.system().clock_offset().undo(now);
+        let overdue = self.system().system.rollouts.values().filter_map(|history| {
+            let rollout = history.rollout.as_ref()?;
+            let end = rollout.since + Duration::from_millis(rollout.current_stage()?.span_ms);
+            (now > end + STAGE_GRACE).then(|| StuckRollout {
+                slot: history.slot.clone(),
+                policy: rollout.policy.name.clone(),
+                overdue_ms: now.as_millis() - end.as_millis(),
+            })
+        });
+        overdue.collect()
+    }
+}

@@ -1,0 +1,192 @@
+//! `quorate doctor`: the facts that each node reports, and the findings derived from all of them.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::id::{NodeId, TaskId};
+use crate::queue::ScopedName;
+use crate::time::Time;
+
+/// The feature level from which a node can ask another for its [`NodeFacts`].
+pub const FEATURE_LEVEL_DOCTOR: u32 = 17;
+
+/// A clock that is off by more than this is reported, milliseconds.
+pub const CLOCK_SKEW_MS_MAX: u64 = 2000;
+
+/// The status of a slot whose component a node has not loaded yet, although no attempt has failed.
+pub const SLOT_LOADING: &str = "its component is being fetched and compiled";
+
+/// The response to `GET /v1/cluster/diagnosis`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Diagnosis {
+    /// The node that examined the cluster.
+    pub node: NodeId,
+    /// That node's wall clock.
+    pub time: Time,
+    /// The problems, and then the notices.
+    pub findings: Vec<Finding>,
+    /// The checks that could not run, each with the reason.
+    pub skipped: Vec<String>,
+}
+
+/// Whether a finding needs a repair.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// The cluster is impaired, or soon will be.
+    Problem,
+    /// The state may be intended, such as a paused queue.
+    Notice,
+}
+
+/// One result of a check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Finding {
+    /// The check's name, such as `clock-skew`. Later releases add checks.
+    pub check: String,
+    /// Whether a repair is needed.
+    pub severity: Severity,
+    /// The node, if the finding is about one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<NodeId>,
+    /// The symptom.
+    pub summary: String,
+    /// The cause, as far as it is known.
+    pub cause: String,
+    /// The repair. Commands are in backticks.
+    pub repair: String,
+}
+
+impl Finding {
+    /// Creates a problem.
+    pub fn new(
+        check: &str,
+        summary: impl Into<String>,
+        cause: impl Into<String>,
+        repair: impl Into<String>,
+    ) -> Self {
+        let (summary, cause, repair) = (summary.into(), cause.into(), repair.into());
+        let (check, severity) = (check.to_owned(), Severity::Problem);
+        Self { check, severity, node: None, summary, cause, repair }
+    }
+
+    /// Names the node that the finding is about.
+    #[must_use]
+    pub fn at(self, node: NodeId) -> Self {
+        Self { node: Some(node), ..self }
+    }
+
+    /// Makes the finding a notice if `is_notice` holds.
+    #[must_use]
+    pub fn notice_if(self, is_notice: bool) -> Self {
+        Self { severity: if is_notice { Severity::Notice } else { self.severity }, ..self }
+    }
+
+    /// Whether the finding needs a repair.
+    pub fn is_problem(&self) -> bool {
+        self.severity == Severity::Problem
+    }
+}
+
+/// The space on the file system of a data directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpace {
+    /// The bytes that the node could still write.
+    pub free: u64,
+    /// The file system's size in bytes.
+    pub size: u64,
+}
+
+/// The state of a node's machine, which the driver samples for the kernel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resources {
+    /// The data directory's space, if it is known.
+    pub disk: Option<DiskSpace>,
+    /// The expiry of the certificate that the API serves, if it uses TLS.
+    pub certificate_expiry: Option<Time>,
+}
+
+/// One node's account of itself. The node needs no quorum to give it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeFacts {
+    /// The node.
+    pub node: NodeId,
+    /// The node's wall clock.
+    pub time: Time,
+    /// That clock minus the time on which a majority of the voters agree, milliseconds.
+    pub clock_skew_ms: Option<i64>,
+    /// Whether the log refuses writes for lack of space.
+    pub disk_full: bool,
+    /// Whether the log's fsyncs are too slow for a leader.
+    pub disk_slow: bool,
+    /// The latest sample of the machine.
+    pub resources: Resources,
+    /// The reason why the node is not ready, if it is not.
+    pub not_ready: Option<String>,
+    /// The members with which the node has no working link.
+    pub unreachable: Vec<NodeId>,
+    /// The number of voters that each group should have.
+    pub voters_wanted: usize,
+    /// Whether the cluster has never had another member.
+    pub is_alone: bool,
+    /// The work that cannot proceed. A worker node lacks the state to tell.
+    pub work: Option<StuckWork>,
+}
+
+/// The work that cannot proceed, by one server's applied state. Each list is bounded.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckWork {
+    /// Queues with a ready task that no live agent can take.
+    pub unserved: Vec<StuckQueue>,
+    /// Other queues in which a ready task has waited for long.
+    pub stalled: Vec<StuckQueue>,
+    /// Paused queues that have waiting tasks.
+    pub paused: Vec<ScopedName>,
+    /// Deployments that are not in their wanted state.
+    pub deployments: Vec<StuckDeployment>,
+    /// Rollouts whose canary stage should have ended.
+    pub rollouts: Vec<StuckRollout>,
+}
+
+/// A queue whose tasks do not start.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckQueue {
+    /// The queue.
+    pub queue: ScopedName,
+    /// One of the tasks.
+    pub task: TaskId,
+    /// The reason why that task waits.
+    pub reason: String,
+    /// The longest wait in the queue, milliseconds.
+    pub waited_ms: u64,
+}
+
+/// A deployment that is not in its wanted state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckDeployment {
+    /// The deployment.
+    pub deployment: ScopedName,
+    /// Whether replicas cannot run. Otherwise they are starting or stopping.
+    pub is_waiting: bool,
+    /// The number of replicas that run.
+    pub running: u32,
+    /// The number of replicas that should run.
+    pub desired: u32,
+    /// The cause.
+    pub reason: String,
+}
+
+/// A rollout whose canary stage should have ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StuckRollout {
+    /// The slot.
+    pub slot: String,
+    /// The new version's name.
+    pub policy: String,
+    /// The time since the stage's planned end, milliseconds.
+    pub overdue_ms: u64,
+}

@@ -1,0 +1,82 @@
+//! The gauges of a node's health, and of the work that cannot proceed.
+
+use std::sync::Arc;
+
+use openraft_rt::AsyncRuntime;
+use quorate_kernel::{HealthGauges, Input};
+use quorate_types::doctor::{DiskSpace, Resources, StuckWork};
+use quorate_types::metrics::Page;
+use quorate_types::{Disk, GroupId, Network, NodeService as _};
+
+use super::Handle;
+
+impl<RT: AsyncRuntime, D: Disk, W: Network> Handle<RT, D, W> {
+    /// Gives the kernel a sample of the machine, unless the kernel is too busy to take it.
+    pub fn report_resources(&self, resources: Resources) {
+        self.parts.mailbox.inputs.push(Input::Resources(resources)).ok();
+    }
+
+    fn health(&self) -> Arc<HealthGauges> {
+        Arc::clone(&self.lock().health)
+    }
+
+    pub(super) fn write_health(&self, page: &mut Page) {
+        let health = self.health();
+        let is_ready = u8::from(self.ready().is_ok());
+        page.gauge("quorate_ready", "1 if /readyz succeeds, otherwise 0.", is_ready);
+        let leaders = health.leaders.iter().map(|(group, it)| (*group, it.map_or(0, |it| it.0)));
+        let help = "Node id of the leader, or 0 if this node has lost it or the group's quorum.";
+        write_groups(page, "quorate_raft_leader", help, leaders);
+        let help = "Members that answer this node only through other members.";
+        page.gauge("quorate_links_cut", help, health.links_cut);
+        write_resources(page, health.resources);
+        if !self.parts.groups.is_worker() {
+            let voters = health.voters.iter().map(|(group, count)| (*group, *count));
+            write_groups(page, "quorate_raft_voters", "Voters of the group.", voters);
+            let help = "Voters that each group should have.";
+            page.gauge("quorate_raft_voters_wanted", help, health.voters_wanted);
+            write_work(page, &self.views().stuck_work(self.cluster_time((self.parts.wall)())));
+        }
+    }
+
+    /// Without a quorum the log cannot record that nodes are down, so this node's links decide.
+    pub(super) fn write_nodes(&self, page: &mut Page) {
+        let (views, health) = (self.views(), self.health());
+        let members = views.nodes().filter(|node| !views.member_list().is_former(node.id));
+        let (up, down): (Vec<_>, Vec<_>) = members
+            .partition(|node| node.down.is_none() && !health.unrecorded_down.contains(&node.id));
+        let samples = [([("status", "up")], up.len()), ([("status", "down")], down.len())];
+        page.gauges("quorate_nodes", "Registered nodes, by status.", samples);
+    }
+}
+
+fn write_groups<V: std::fmt::Display>(
+    page: &mut Page,
+    name: &str,
+    help: &str,
+    values: impl Iterator<Item = (GroupId, V)>,
+) {
+    let values: Vec<_> = values.map(|(group, value)| (group.to_string(), value)).collect();
+    page.gauges(name, help, values.iter().map(|(group, it)| ([("group", group.as_str())], it)));
+}
+
+fn write_resources(page: &mut Page, resources: Resources) {
+    if let Some(DiskSpace { free, size }) = resources.disk {
+        page.gauge("quorate_disk_free_bytes", "Free space for the data directory.", free);
+        page.gauge("quorate_disk_size_bytes", "Size of the data directory's file system.", size);
+    }
+    if let Some(expiry) = resources.certificate_expiry {
+        let help = "Expiry of the API's certificate, in seconds since 1970.";
+        page.gauge("quorate_certificate_expiry_timestamp_seconds", help, expiry.as_millis() / 1000);
+    }
+}
+
+fn write_work(page: &mut Page, work: &StuckWork) {
+    let help = "Queues with a ready task that no live agent can take, up to 100.";
+    page.gauge("quorate_task_queues_unserved", help, work.unserved.len());
+    let waiting = work.deployments.iter().filter(|deployment| deployment.is_waiting).count();
+    let help = "Deployments with replicas that cannot run, up to 100.";
+    page.gauge("quorate_deployments_waiting", help, waiting);
+    let help = "Policy rollouts whose canary stage should have ended.";
+    page.gauge("quorate_rollouts_overdue", help, work.rollouts.len());
+}
