@@ -213,6 +213,14 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
     await see(".empty", "No agent matches.");
   });
 
+  await t.test("the overview shows the findings of `quorate doctor`", async () => {
+    await submit({ queue: MARKUP, capabilities: ["absent"] });
+    await open("overview");
+    await see("[data-key=Findings] strong code", MARKUP);
+    await see("[data-key=Findings] code", "quorate task cancel");
+    await see(".badge", "problem");
+  });
+
   await t.test("a rollout is compared, promoted and rolled back", async () => {
     await request("POST", "/v1/policies/balancer", {
       builtin: "round-robin",

@@ -9,6 +9,7 @@ mod council;
 mod dead_letters;
 mod deployments;
 mod direct;
+mod doctor;
 mod events;
 mod exchange;
 mod gossip;

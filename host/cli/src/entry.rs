@@ -135,6 +135,7 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         | Command::Bench(_)
         | Command::Gossip(_)
         | Command::Swarm(_)
+        | Command::Doctor
         | Command::Audit(_) => online(),
     }
 }

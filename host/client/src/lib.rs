@@ -20,6 +20,7 @@ mod cluster_events;
 mod council;
 mod deployments;
 mod deprecated;
+mod doctor;
 mod error;
 mod events;
 mod exchange;

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use super::parameters::*;
 use super::{
-    agent_search, agents, backup, blobs, calls, council, dead_letters, deployments, events,
+    agent_search, agents, backup, blobs, calls, council, dead_letters, deployments, doctor, events,
     exchange, gossip, kv, kv_watch, leases, locks, membership, node, openapi, plugins, policies,
     queues, schedules, stream, submit, swarms, task_watch, tasks, tokens, whoami,
 };
@@ -202,6 +202,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "list nodes, as seen by this node").shared(),
     route!(Get "/v1/cluster", VIEWER, Cluster, membership::cluster(),
         "groups of every reachable node: leader, applied_index, state_digest").shared(),
+    route!(Get "/v1/cluster/diagnosis", VIEWER, Cluster, doctor::diagnosis(),
+        "the cluster's problems, each with its cause and repair").params(&[doctor::QUICK]),
     route!(Get "/v1/cluster/events", VIEWER, Cluster, events::cluster(),
         "SSE: failures, partitions, breakers and promotions, as seen by this node")
         .params(&[AFTER_CLUSTER_EVENT]),

@@ -15,6 +15,7 @@ import {
   heading,
   href,
   link,
+  mono,
   notice,
   pager,
   table,
@@ -22,6 +23,41 @@ import {
 } from "../widgets.js";
 
 const LATENCY_AXIS_US_MIN = 5000;
+/** A diagnosis asks every node, so it is repeated less often than the page is refreshed. */
+const DIAGNOSIS_MS = 10_000;
+
+/** Returns the latest findings. The next ones can take seconds, so the page does not wait for them. */
+function findings(state) {
+  if (!isLimited() && !(Date.now() < state.diagnoseAt)) {
+    state.diagnoseAt = Date.now() + DIAGNOSIS_MS;
+    get("/v1/cluster/diagnosis").then(
+      (diagnosis) => (state.findings = diagnosis.findings),
+      () => (state.findings = []),
+    );
+  }
+  return state.findings ?? [];
+}
+
+/** Shows the parts of `text` that are in backticks as code. */
+const withCode = (text) => text.split("`").map((part, index) => (index % 2 ? mono(part) : part));
+
+const findingsCard = (found) =>
+  card(
+    "Findings",
+    mono("quorate doctor"),
+    found.map(({ severity, summary, cause, repair }) =>
+      notice(
+        severity === "problem" ? "warn" : "info",
+        h("strong", null, withCode(summary)),
+        h("br"),
+        "Cause: ",
+        withCode(cause),
+        h("br"),
+        "Repair: ",
+        withCode(repair),
+      ),
+    ),
+  );
 
 function charts() {
   return h(
@@ -121,10 +157,14 @@ export async function overview(route) {
   const to = (name, state) => href([name], { namespace: params.namespace, state });
   const tasks = (label, state, note) =>
     tile(label, count(page.counts && (page.counts[state] ?? 0)), note, to("tasks", state));
-  const health =
+  const found = findings(route.state);
+  const problems = found.filter((finding) => finding.severity === "problem").length;
+  const health = [
     alive === members.length
       ? badge("healthy", "All nodes alive")
-      : badge("down", `${members.length - alive} of ${members.length} nodes unreachable`);
+      : badge("down", `${members.length - alive} of ${members.length} nodes unreachable`),
+    problems > 0 && badge("down", problems === 1 ? "1 problem" : `${problems} problems`),
+  ];
   return [
     heading(
       "Overview",
@@ -136,6 +176,7 @@ export async function overview(route) {
       health,
     ),
     error && notice("bad", describe(error)),
+    found.length > 0 && findingsCard(found),
     h(
       "div.tiles",
       null,

@@ -194,6 +194,12 @@ pub(crate) enum Command {
     /// Check, reconfigure, back up and restore the cluster.
     #[command(subcommand)]
     Cluster(ClusterCommand),
+    /// Examine the cluster, and print each problem with its cause and repair. Exits 7 on a problem.
+    #[command(after_help = "\
+Examples:
+  quorate doctor
+  quorate doctor -o json")]
+    Doctor,
     /// List, add, remove and replace cluster members.
     #[command(subcommand)]
     Member(MemberCommand),
@@ -268,6 +274,7 @@ impl Command {
             Self::Context(_) => "`quorate context ls`",
             Self::Cluster(ClusterCommand::Invite(_)) => "`quorate cluster invite ls`",
             Self::Cluster(_)
+            | Self::Doctor
             | Self::Member(_)
             | Self::Events(_)
             | Self::Audit(_)

@@ -80,6 +80,7 @@ impl Command {
             | Self::Policy(_)
             | Self::Plugin(_)
             | Self::Cluster(_)
+            | Self::Doctor
             | Self::Member(_)
             | Self::Audit(_)
             | Self::Decide(_)
@@ -98,6 +99,7 @@ impl Command {
             | Self::Policy(_)
             | Self::Plugin(_)
             | Self::Cluster(_)
+            | Self::Doctor
             | Self::Member(_)
             | Self::Audit(_)
             | Self::Decide(_)

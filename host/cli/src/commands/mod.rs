@@ -10,6 +10,7 @@ pub(crate) mod cluster;
 pub(crate) mod context;
 pub(crate) mod demo;
 pub(crate) mod dev;
+mod doctor;
 mod events;
 mod gossip;
 mod kv;
@@ -116,6 +117,7 @@ impl Session<'_> {
             Command::Agent(cmd) => self.agent(cmd).await,
             Command::Policy(cmd) => self.policy(cmd).await,
             Command::Cluster(cmd) => self.cluster(cmd).await,
+            Command::Doctor => self.doctor().await,
             Command::Member(cmd) => self.member(cmd).await,
             Command::Events(args) => self.events(args).await,
             Command::Decide(args) => self.decide(args).await,

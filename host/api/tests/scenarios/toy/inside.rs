@@ -138,6 +138,7 @@ impl FakeState {
                 Ok(Reply::MemberDetails(vec![detail]))
             }
             Request::Cluster => Ok(Reply::Cluster(vec![self.node()])),
+            Request::Examine(_) => Ok(Reply::NodeFacts(Box::default())),
             Request::Policies(_) => Ok(Reply::Policies(self.policies.values().cloned().collect())),
             Request::ApplyPolicy { slot, name, digest, .. } => self.apply(slot, name, digest),
             Request::Kv(requests) => Ok(self.kv(ShardCommand::Kv(requests))),

@@ -6,26 +6,28 @@ mod invite;
 pub(crate) mod membership;
 pub(crate) mod restore;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use quorate_types::health::{ClusterEvent, QuorumLoss};
+use quorate_types::NodeId;
+use quorate_types::health::{ClusterEvent, GroupFault};
 use quorate_types::http::Cluster;
 use quorate_types::member::{MemberDetail, MemberDetails};
 use quorate_types::view::NodeView;
-use quorate_types::{Digest, GroupId, Index, NodeId};
 
 use super::{Session, or_dash, time_text};
 use crate::args::cluster::{ClusterCommand, MemberCommand};
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, comma_list};
+use crate::output::{Table, comma_list, warn};
 
 impl Session<'_> {
     pub(super) async fn cluster(&self, cmd: &ClusterCommand) -> anyhow::Result<()> {
         match cmd {
             ClusterCommand::Status => {
-                let response = Cluster { nodes: self.client.cluster().await? };
+                let (nodes, warnings) = tokio::join!(self.client.cluster(), self.warnings());
+                let response = Cluster { nodes: nodes? };
                 let members = self.client.member_details().await?;
                 self.output.list(&response, &response.nodes, |nodes| groups(nodes, &members))?;
+                warnings.iter().for_each(warn);
                 check_health(&response.nodes)
             }
             ClusterCommand::Events { after } => {
@@ -66,48 +68,10 @@ fn event_line(ClusterEvent { at, observer, kind, .. }: &ClusterEvent) -> String 
 
 /// Checks that replicas at the same index have the same state, and that every group has a leader.
 fn check_health(nodes: &[NodeView]) -> anyhow::Result<()> {
-    let mut seen: BTreeMap<(GroupId, Index), (NodeId, Digest)> = BTreeMap::new();
-    for node in nodes {
-        for group in &node.groups {
-            let position = (group.group, group.applied_index);
-            let (first, digest) = seen.entry(position).or_insert((node.node, group.state_digest));
-            if *digest != group.state_digest {
-                let message = format!(
-                    "state divergence: {first} and {} differ in {} at index {}",
-                    node.node, group.group, group.applied_index
-                );
-                return Err(fatal(
-                    Exit::CheckFailed,
-                    message,
-                    "keep both data directories; `quorate cluster status -o json` has the full \
-                 digests",
-                ));
-            }
-        }
-    }
-    if !nodes.is_empty() && nodes.iter().all(|node| node.groups.is_empty()) {
-        let next = "check the servers with `quorate member ls`, and their network";
-        return Err(fatal(Exit::NoQuorum, "only workers answered, and no server", next));
-    }
-    let answered = |id: NodeId| nodes.iter().any(|node| node.node == id);
-    let views = || nodes.iter().flat_map(|node| &node.groups);
-    for group in views().map(|view| view.group).collect::<BTreeSet<_>>() {
-        let own = || views().filter(|view| view.group == group);
-        let voters =
-            own().max_by_key(|view| view.applied_index).map_or(&[][..], |view| &view.voters);
-        let loss = QuorumLoss::of(group, voters, answered);
-        // A node may not have noticed yet that its leader is gone with the other silent voters.
-        if own().any(|view| view.leader.is_some_and(|leader| answered(leader) || loss.is_none())) {
-            continue;
-        }
-        if let Some(loss) = loss {
-            return Err(fatal(Exit::NoQuorum, loss.to_string(), loss.repair()));
-        }
-        let next = "an election takes a few seconds, so retry; then find stopped nodes with \
-                    `quorate member ls`, and partitions with `quorate cluster events`";
-        return Err(fatal(Exit::NoQuorum, format!("{group} has no leader"), next));
-    }
-    Ok(())
+    let Some(fault) = GroupFault::find(nodes) else { return Ok(()) };
+    let is_diverged = matches!(fault, GroupFault::Diverged { .. });
+    let exit = if is_diverged { Exit::CheckFailed } else { Exit::NoQuorum };
+    Err(fatal(exit, fault.to_string(), fault.repair()))
 }
 
 /// Counts the workers by status, or returns `None` if there are none.
@@ -177,8 +141,8 @@ fn members(members: &[MemberDetail]) -> Table {
 
 #[cfg(test)]
 mod tests {
-    use quorate_types::Term;
     use quorate_types::view::GroupView;
+    use quorate_types::{Digest, GroupId, Index, Term};
 
     use super::*;
     use crate::exit::classify;

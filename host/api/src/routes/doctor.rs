@@ -1,0 +1,66 @@
+//! `/v1/cluster/diagnosis`: gathers facts from every node, and derives findings from them.
+//!
+//! No request here needs a quorum. Below the feature level that adds [`Request::Examine`], the
+//! kernel refuses to send it to other nodes, and the checks use the facts of this node alone.
+
+mod checks;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::future::{join, join_all};
+use quorate_types::doctor::Diagnosis;
+use quorate_types::member::NodeRequest;
+use quorate_types::{Reply, Request};
+use tokio::time::{Instant, sleep};
+
+use self::checks::Facts;
+use crate::server::answer::Json;
+use crate::server::route::Param;
+use crate::server::{ApiResult, Input, reply};
+
+/// A node that does not report within this time is left out, as it is from `GET /v1/cluster`.
+const EXAMINE_MS: u64 = 1000;
+/// The time that an election, a reconnection or a follower gets before it becomes a finding.
+const SETTLE: Duration = Duration::from_secs(2);
+const PAUSE: Duration = Duration::from_millis(250);
+
+pub(crate) const QUICK: Param = Param::new::<bool>(
+    "quick",
+    "With `true`, the node does not wait for passing faults to end, and finds no lagging member.",
+);
+
+pub(crate) async fn diagnosis(input: &Input) -> ApiResult<Json<Diagnosis>> {
+    let is_quick = input.params.flag("quick")?.unwrap_or(false);
+    let settled = Instant::now() + SETTLE.min(Duration::from_millis(input.deadline() / 2));
+    let mut facts = gather(input).await?;
+    if is_quick {
+        return Ok(Json(facts.diagnose()));
+    }
+    // A busy follower is always a little behind. One that lags does not even reach these indexes.
+    let expected = facts.highest_indexes();
+    loop {
+        facts.expected.clone_from(&expected);
+        let diagnosis = facts.diagnose();
+        if Instant::now() >= settled || !diagnosis.findings.iter().any(checks::may_pass) {
+            return Ok(Json(diagnosis));
+        }
+        sleep(PAUSE).await;
+        facts = gather(input).await?;
+    }
+}
+
+async fn gather(input: &Input) -> ApiResult<Facts> {
+    let own = *reply!(NodeFacts, input.request(Request::Examine(None)));
+    let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
+    let peers = members.iter().map(|it| it.member.node).filter(|node| *node != own.node);
+    let examine = |node| input.api.request_raw(Request::Examine(Some(node)), EXAMINE_MS);
+    let views = async { ApiResult::Ok(reply!(Cluster, input.request(Request::Cluster))) };
+    let (views, replies) = join(views, join_all(peers.map(examine))).await;
+    let peers = replies.into_iter().filter_map(|reply| {
+        if let Ok(Reply::NodeFacts(facts)) = reply { Some(*facts) } else { None }
+    });
+    Ok(Facts { own, peers: peers.collect(), members, views: views?, expected: BTreeMap::new() })
+}

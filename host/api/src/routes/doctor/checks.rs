@@ -1,0 +1,144 @@
+//! The checks of `quorate doctor`, as a pure function of the gathered facts.
+
+mod machines;
+mod replication;
+mod work;
+
+use std::collections::BTreeMap;
+use std::iter::once;
+
+use quorate_types::doctor::{Diagnosis, FEATURE_LEVEL_DOCTOR, Finding, NodeFacts};
+use quorate_types::member::MemberDetail;
+use quorate_types::view::{GroupView, NodeView};
+use quorate_types::{GroupId, Index, NodeId};
+
+/// The findings that are listed for one check. One fault can affect hundreds of nodes.
+const LISTED_MAX: usize = 20;
+
+/// Everything that one node has learned about the cluster.
+#[derive(Clone, Debug)]
+pub(super) struct Facts {
+    pub(super) own: NodeFacts,
+    pub(super) peers: Vec<NodeFacts>,
+    /// The members as the examining node sees them.
+    pub(super) members: Vec<MemberDetail>,
+    /// The status of each node that answered. Every release can give it.
+    pub(super) views: Vec<NodeView>,
+    /// The index of each group that every server should have applied by now.
+    pub(super) expected: BTreeMap<GroupId, Index>,
+}
+
+/// Whether a healthy cluster shows this finding for a moment, such as after a restart.
+pub(super) fn may_pass(finding: &Finding) -> bool {
+    let passing = ["no-leader", "member-down", "link-cut", "member-lagging", "not-ready"];
+    passing.contains(&finding.check.as_str())
+}
+
+impl Facts {
+    pub(super) fn diagnose(&self) -> Diagnosis {
+        let mut diagnosis = Diagnosis::default();
+        (diagnosis.node, diagnosis.time) = (self.own.node, self.own.time);
+        let mut findings = Vec::from_iter(replication::groups(self));
+        let has_leader = findings.iter().all(|finding| finding.check != "no-leader");
+        findings.extend(replication::members(self));
+        findings.extend(replication::links(self));
+        findings.extend(self.nodes().flat_map(machines::check));
+        findings.extend(replication::lag(self));
+        findings.extend(replication::voters(self));
+        findings.extend(replication::feature_level(self));
+        findings.extend(self.views.iter().flat_map(work::policies));
+        if has_leader {
+            let unexplained = replication::readiness(self, &findings);
+            findings.extend(unexplained);
+        }
+        match self.reference().and_then(|facts| facts.work.as_ref()).filter(|_work| has_leader) {
+            Some(work) => findings.extend(work::check(work)),
+            None => diagnosis.skipped.push(format!(
+                "queues, deployments and rollouts: {}",
+                if has_leader { "no server was examined" } else { "the cluster has no leader" }
+            )),
+        }
+        diagnosis.skipped.extend(self.unexamined());
+
+        findings.sort_by_key(|finding| finding.severity);
+        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
+        findings.retain(|finding| {
+            let count = counts.entry(finding.check.clone()).or_default();
+            *count += 1;
+            *count <= LISTED_MAX
+        });
+        for (check, count) in counts.into_iter().filter(|(_check, count)| *count > LISTED_MAX) {
+            diagnosis.skipped.push(format!("{} further findings of {check}", count - LISTED_MAX));
+        }
+        diagnosis.findings = findings;
+        diagnosis
+    }
+
+    pub(super) fn highest_indexes(&self) -> BTreeMap<GroupId, Index> {
+        self.latest().into_iter().map(|(group, view)| (group, view.applied_index)).collect()
+    }
+
+    /// The most advanced replica of each group.
+    fn latest(&self) -> BTreeMap<GroupId, &GroupView> {
+        let mut replicas: Vec<_> = self.views.iter().flat_map(|view| &view.groups).collect();
+        replicas.sort_by_key(|replica| replica.applied_index);
+        replicas.into_iter().map(|replica| (replica.group, replica)).collect()
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = &NodeFacts> {
+        once(&self.own).chain(&self.peers)
+    }
+
+    fn node(&self, id: NodeId) -> Option<&NodeFacts> {
+        self.nodes().find(|facts| facts.node == id)
+    }
+
+    fn view(&self, id: NodeId) -> Option<&NodeView> {
+        self.views.iter().find(|view| view.node == id)
+    }
+
+    /// The examined server that has applied the most entries.
+    fn reference(&self) -> Option<&NodeFacts> {
+        let applied = |facts: &&NodeFacts| {
+            let groups = self.view(facts.node).into_iter().flat_map(|view| &view.groups);
+            groups.map(|group| group.applied_index.0).sum::<u64>()
+        };
+        self.nodes().filter(|facts| facts.work.is_some()).max_by_key(applied)
+    }
+
+    /// Whether a member has answered, directly or through the failure detector's relays.
+    fn is_alive(&self, id: NodeId) -> bool {
+        let member = self.members.iter().find(|it| it.member.node == id);
+        self.view(id).is_some()
+            || member.is_some_and(|it| matches!(it.member.status.as_str(), "alive" | "drained"))
+    }
+
+    fn level(&self) -> u32 {
+        self.views.iter().map(|view| view.feature_level).max().unwrap_or(0)
+    }
+
+    fn unexamined(&self) -> Option<String> {
+        let members = self.members.iter().map(|it| it.member.node);
+        let missing: Vec<_> = members.filter(|node| self.node(*node).is_none()).collect();
+        let reason = if self.level() < FEATURE_LEVEL_DOCTOR {
+            format!("the feature level is below {FEATURE_LEVEL_DOCTOR}")
+        } else {
+            format!("{} got no answer", self.own.node)
+        };
+        (!missing.is_empty())
+            .then(|| format!("clocks, disks and certificates of {}: {reason}", list(&missing)))
+    }
+}
+
+fn list(items: &[impl ToString]) -> String {
+    items.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}
+
+/// Formats a duration in the largest unit of which it has at least two.
+fn duration_text(ms: u64) -> String {
+    let units = [(86_400_000, "days"), (3_600_000, "hours"), (60_000, "minutes")];
+    match units.into_iter().find(|(unit_ms, _name)| ms / unit_ms >= 2) {
+        Some((unit_ms, name)) => format!("{} {name}", ms.saturating_add(unit_ms / 2) / unit_ms),
+        None => format!("{}.{} seconds", ms / 1000, ms % 1000 / 100),
+    }
+}

@@ -1,0 +1,83 @@
+//! Checks of one node's clock, disk and certificate. The alert rules use the same thresholds.
+
+use std::time::Duration;
+
+use quorate_types::doctor::{CLOCK_SKEW_MS_MAX, DiskSpace, Finding, NodeFacts};
+
+use super::duration_text;
+
+const MIB: u64 = 1 << 20;
+/// A disk is nearly full with less than a tenth free, within these bounds. The lower one is four
+/// segments of the log.
+const FREE_BYTES_MIN: (u64, u64) = (64 * MIB, 5 * 1024 * MIB);
+/// A certificate from the cluster's CA is renewed when it has 60 days left.
+const CERTIFICATE_MARGIN: Duration = Duration::from_secs(14 * 86_400);
+
+pub(super) fn check(facts: &NodeFacts) -> impl Iterator<Item = Finding> {
+    let findings = [clock(facts), disk_space(facts), disk_speed(facts), certificate(facts)];
+    findings.into_iter().flatten().map(|finding| finding.at(facts.node))
+}
+
+fn clock(&NodeFacts { node, clock_skew_ms, .. }: &NodeFacts) -> Option<Finding> {
+    let skew = clock_skew_ms.filter(|skew| skew.unsigned_abs() > CLOCK_SKEW_MS_MAX)?;
+    let direction = if skew > 0 { "ahead" } else { "behind" };
+    Some(Finding::new(
+        "clock-skew",
+        format!("the clock of {node} is {} {direction}", duration_text(skew.unsigned_abs())),
+        "the machine's clock differs from the time on which a majority of the voters agree",
+        format!("synchronize the clock of {node}, such as with `timedatectl set-ntp true`"),
+    ))
+}
+
+fn disk_space(&NodeFacts { node, disk_full, resources, .. }: &NodeFacts) -> Option<Finding> {
+    let (least, most) = FREE_BYTES_MIN;
+    let is_low = resources.disk.is_some_and(|it| it.free < (it.size / 10).clamp(least, most));
+    let (check, summary) = match (disk_full, is_low) {
+        (true, _) => ("disk-full", format!("the disk of {node} is full, so it refuses writes")),
+        (false, true) => ("disk-low", format!("the disk of {node} is nearly full")),
+        (false, false) => return None,
+    };
+    let cause = match resources.disk {
+        Some(DiskSpace { free, size }) => {
+            format!(
+                "the data directory's file system has {} of {} MiB free",
+                free / MIB,
+                size / MIB
+            )
+        }
+        None => "the log cannot allocate its next segment".to_owned(),
+    };
+    let repair = format!(
+        "on {node}, enlarge the volume, or find other files to delete with `du -xh MOUNT | sort -h`; \
+         delete nothing in the data directory"
+    );
+    Some(Finding::new(check, summary, cause, repair))
+}
+
+fn disk_speed(&NodeFacts { node, disk_slow, .. }: &NodeFacts) -> Option<Finding> {
+    disk_slow.then(|| {
+        Finding::new(
+            "disk-slow",
+            format!("the disk of {node} is slow"),
+            "the log's fsyncs take too long, because the device is overloaded or failing",
+            format!("check the device with `iostat -x 1`, or give {node} a dedicated disk"),
+        )
+    })
+}
+
+fn certificate(&NodeFacts { node, time, resources, .. }: &NodeFacts) -> Option<Finding> {
+    let expiry = resources.certificate_expiry.filter(|at| *at < time + CERTIFICATE_MARGIN)?;
+    let span = duration_text(expiry.as_millis().abs_diff(time.as_millis()));
+    let when =
+        if expiry > time { format!("expires in {span}") } else { format!("expired {span} ago") };
+    Some(Finding::new(
+        "certificate-expiry",
+        format!("the API certificate of {node} {when}"),
+        "the file `api.tls_cert` was not renewed, or a worker node has reached no server to renew \
+         its certificate",
+        format!(
+            "replace the files `api.tls_cert` and `api.tls_key` on {node}, which reloads them, and \
+             verify them with `quorate node check -f FILE`"
+        ),
+    ))
+}

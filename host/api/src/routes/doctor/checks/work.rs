@@ -1,0 +1,111 @@
+//! Checks of queues, deployments, rollouts and policies.
+
+use quorate_types::doctor::{
+    Finding, SLOT_LOADING, StuckDeployment, StuckQueue, StuckRollout, StuckWork,
+};
+use quorate_types::queue::ScopedName;
+use quorate_types::task::NAMESPACE_DEFAULT;
+use quorate_types::view::NodeView;
+
+use super::duration_text;
+
+pub(super) fn check(work: &StuckWork) -> impl Iterator<Item = Finding> {
+    let queues = work.unserved.iter().map(unserved).chain(work.stalled.iter().map(stalled));
+    queues
+        .chain(work.paused.iter().map(paused))
+        .chain(work.deployments.iter().map(deployment))
+        .chain(work.rollouts.iter().map(rollout))
+}
+
+/// Quotes a name for a shell. Clients choose the names, and operators paste the repairs.
+fn word(name: &str) -> String {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"._/:-".contains(&byte);
+    if name.bytes().all(is_plain) {
+        return name.to_owned();
+    }
+    format!("'{}'", name.replace('\'', "'\\''"))
+}
+
+fn namespace_flag(id: &ScopedName) -> String {
+    if id.namespace == NAMESPACE_DEFAULT {
+        return String::new();
+    }
+    format!(" -n {}", word(&id.namespace))
+}
+
+fn title(id: &ScopedName) -> String {
+    format!("`{}` in namespace `{}`", id.name, id.namespace)
+}
+
+fn unserved(StuckQueue { queue, task, reason, .. }: &StuckQueue) -> Finding {
+    let repair = format!(
+        "start a worker, or deploy an agent with `quorate agent deploy PLUGIN{}`; if the task was a \
+         mistake, run `quorate task cancel {task}`",
+        namespace_flag(queue)
+    );
+    let summary = format!("queue {} has tasks that no agent can take", title(queue));
+    Finding::new("queue-unserved", summary, reason, repair)
+}
+
+fn stalled(StuckQueue { queue, task, reason, waited_ms }: &StuckQueue) -> Finding {
+    let (name, waited) = (title(queue), duration_text(*waited_ms));
+    let repair = format!(
+        "add workers or replicas, or find the agents that take no work with `quorate agent ls{}` \
+         and `quorate task why {task}`",
+        namespace_flag(queue)
+    );
+    Finding::new(
+        "queue-stalled",
+        format!("a task in queue {name} has waited for {waited}"),
+        reason,
+        repair,
+    )
+}
+
+fn paused(queue: &ScopedName) -> Finding {
+    let summary = format!("queue {} is paused, and has waiting tasks", title(queue));
+    let repair =
+        format!("run `quorate queue resume {}{}`", word(&queue.name), namespace_flag(queue));
+    Finding::new("queue-paused", summary, "an operator paused it", repair).notice_if(true)
+}
+
+fn deployment(stuck: &StuckDeployment) -> Finding {
+    let StuckDeployment { deployment, is_waiting, running, desired, reason } = stuck;
+    let target = word(&deployment.name) + &namespace_flag(deployment);
+    let summary = format!("deployment {} runs {running} of {desired} replicas", title(deployment));
+    if !is_waiting {
+        let repair = format!("wait, and follow it with `quorate agent deployments {target}`");
+        return Finding::new("deployment-changing", summary, reason, repair).notice_if(true);
+    }
+    let repair = format!(
+        "remove the cause, or deploy again with other settings; to give up, run `quorate agent \
+         undeploy {target}`"
+    );
+    Finding::new("deployment-stuck", summary, reason, repair)
+}
+
+fn rollout(StuckRollout { slot, policy, overdue_ms }: &StuckRollout) -> Finding {
+    let (overdue, flag) = (duration_text(*overdue_ms), format!("--slot {}", word(slot)));
+    Finding::new(
+        "rollout-stuck",
+        format!(
+            "the rollout of `{policy}` in slot `{slot}` is {overdue} past the end of its stage"
+        ),
+        "the canary has handled too few calls to be evaluated, or a member has not reported on it",
+        format!(
+            "send it traffic, or run `quorate policy promote {flag}` or `quorate policy rollback \
+             {flag}`"
+        ),
+    )
+}
+
+pub(super) fn policies(view: &NodeView) -> impl Iterator<Item = Finding> {
+    let failed = view.policies.iter().filter(|(_slot, status)| *status != "ready");
+    failed.map(|(slot, reason)| {
+        let summary = format!("{} does not run the active version of slot `{slot}`", view.node);
+        let repair = "read the node's log, and apply a version that it can run; `quorate policy ls` \
+                      shows every node";
+        let finding = Finding::new("plugin-not-loaded", summary, reason, repair);
+        finding.at(view.node).notice_if(reason == SLOT_LOADING)
+    })
+}

@@ -1,0 +1,39 @@
+//! Client methods for the diagnosis that `quorate doctor` prints.
+
+use quorate_types::doctor::Diagnosis;
+use quorate_types::problem::ProblemKind;
+
+use crate::client::Client;
+use crate::error::ClientError;
+use crate::retry::HttpRequest;
+
+impl Client {
+    /// Examines the cluster. This needs no quorum, and changes nothing.
+    ///
+    /// Fails with [`ProblemKind::NotFound`] if the release of every node lacks the route.
+    pub async fn diagnosis(&self) -> Result<Diagnosis, ClientError> {
+        self.diagnose(false).await
+    }
+
+    /// Like [`Self::diagnosis`], but does not wait for passing faults to end, and finds no lagging
+    /// member.
+    pub async fn quick_diagnosis(&self) -> Result<Diagnosis, ClientError> {
+        self.diagnose(true).await
+    }
+
+    async fn diagnose(&self, quick: bool) -> Result<Diagnosis, ClientError> {
+        let mut others = 1..self.nodes().len();
+        loop {
+            let request = HttpRequest::get(&["v1", "cluster", "diagnosis"]).query("quick", quick);
+            match self.send::<Diagnosis>(request).await {
+                // During a rolling upgrade, another node may have the route.
+                Err(error)
+                    if error.kind() == Some(ProblemKind::NotFound) && others.next().is_some() =>
+                {
+                    self.prefer(self.preferred() + 1);
+                }
+                answer => return answer,
+            }
+        }
+    }
+}
