@@ -45,6 +45,16 @@ tests:
             exp_annotations:
               summary: "A task in queue mail has waited for more than 15 minutes."
               description: "Run `quorate queue ls`, and `quorate task why` for a waiting task."
+  - name: agents that are replaced before they count as down raise no alert
+    interval: 1m
+    input_series:
+      - series: 'quorate_agents{job="quorate", instance="a", status="up"}'
+        values: 4x20 8 4x30
+      - series: 'quorate_agents{job="quorate", instance="a", status="down"}'
+        values: 0x21 4x30
+    alert_rule_test:
+      - eval_time: 45m
+        alertname: QuorateAgentsDown
   - name: the first dead letter alerts
     interval: 1m
     input_series:
@@ -77,5 +87,5 @@ tests:
         exp_alerts:
           - exp_labels: {job: quorate, instance: a, severity: warning}
             exp_annotations:
-              summary: "The p99 fsync latency of a is above 100 ms."
+              summary: "The fsyncs of a stall, or their p99 latency is above 100 ms."
               description: "Every write waits for an fsync. Give the data directory a faster or a dedicated disk."

@@ -21,6 +21,74 @@ groups:
         annotations:
           summary: "Group {{ $labels.group }} has no leader."
           description: "Its writes fail until a majority of the voters is back. Run `quorate cluster status`."
+      - alert: QuorateTooFewVoters
+        expr: >-
+          quantile by (job) (0.5, quorate_raft_voters_wanted - min without (group) (quorate_raft_voters)) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has fewer voters than it should, and tolerates fewer failures."
+          description: "Run `quorate doctor`. Add servers, or lower `cluster.voters`."
+      - alert: QuorateNodeNotReady
+        expr: quorate_ready == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} runs, but cannot serve requests."
+          description: "Run `quorate doctor`, or read the reason from the node's /readyz."
+      - alert: QuorateLinkCut
+        expr: quorate_links_cut > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reaches a member only through other members."
+          description: "Run `quorate doctor`, which names the link. Check firewalls and routes."
+      - alert: QuorateMemberLagging
+        expr: >-
+          quorate_raft_committed_index
+          < on (job, group) group_left max by (job, group) (quorate_raft_committed_index offset 2m)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} is more than 2 minutes behind in group {{ $labels.group }}."
+          description: "Run `quorate doctor`."
+      - alert: QuorateClockSkew
+        expr: abs(quorate_clock_skew_seconds) > 2
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.instance }} is more than 2 seconds off the voters' majority."
+          description: "Synchronize the machine's clock, such as with `timedatectl set-ntp true`."
+      - alert: QuorateDiskFull
+        expr: quorate_disk_full == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is full, and the node refuses writes."
+          description: "Enlarge the volume, or delete files outside the data directory."
+      - alert: QuorateDiskNearlyFull
+        # A tenth of the file system, but at least 64 MiB and at most 5 GiB.
+        expr: quorate_disk_free_bytes < clamp(quorate_disk_size_bytes / 10, 64 * 2^20, 5 * 2^30)
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} is nearly full."
+          description: "Enlarge the volume, or delete files outside the data directory."
+      - alert: QuorateCertificateExpiring
+        expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The API certificate of {{ $labels.instance }} expires within 14 days."
+          description: "Replace the files `api.tls_cert` and `api.tls_key`. A worker node must reach a server."
       - alert: QuorateFrequentElections
         expr: max by (job) (changes(quorate_raft_term[15m])) > 3
         for: 5m
@@ -30,12 +98,12 @@ groups:
           summary: "The system group keeps electing leaders."
           description: "Check the fsync latency and the network, or choose a slower `raft.profile`."
       - alert: QuorateSlowFsync
-        expr: histogram_quantile(0.99, rate(quorate_fsync_seconds_bucket[5m])) > 0.1
+        expr: histogram_quantile(0.99, rate(quorate_fsync_seconds_bucket[5m])) > 0.1 or quorate_disk_slow == 1
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "The p99 fsync latency of {{ $labels.instance }} is above 100 ms."
+          summary: "The fsyncs of {{ $labels.instance }} stall, or their p99 latency is above 100 ms."
           description: "Every write waits for an fsync. Give the data directory a faster or a dedicated disk."
       - alert: QuorateEventLoopBehind
         expr: quorate_kernel_inputs_waiting > 10000
@@ -53,6 +121,30 @@ groups:
         annotations:
           summary: "A task in queue {{ $labels.queue }} has waited for more than 15 minutes."
           description: "Run `quorate queue ls`, and `quorate task why` for a waiting task."
+      - alert: QuorateQueueUnserved
+        expr: quantile by (job) (0.5, quorate_task_queues_unserved) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Tasks are ready, and no live agent can take them."
+          description: "Run `quorate doctor`, which names the queues and the capabilities."
+      - alert: QuorateDeploymentStuck
+        expr: quantile by (job) (0.5, quorate_deployments_waiting) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A deployment has replicas that cannot run."
+          description: "Run `quorate doctor`, or `quorate agent deployments`."
+      - alert: QuorateRolloutStuck
+        expr: quantile by (job) (0.5, quorate_rollouts_overdue) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A policy's canary stage should have ended 15 minutes ago."
+          description: "Run `quorate doctor`. Send the canary traffic, promote it or roll it back."
       - alert: QuorateTasksDeadLettered
         expr: max by (job) (increase(quorate_tasks_finished_total{state="dead-letter"}[15m])) > 0
         labels:
@@ -61,14 +153,19 @@ groups:
           summary: "Tasks were dead-lettered in the last 15 minutes."
           description: "Run `quorate task ls --state dead-letter`."
       - alert: QuorateAgentsDown
+        # An agent that was replaced under another name stays listed as down for a day. So the alert
+        # ends when the agents that are up are back at three quarters of that day's peak. The peak
+        # must have lasted 5 minutes, because a crashed agent and its replacement overlap briefly.
         expr: >-
           quantile by (job) (0.5, sum without (status) (quorate_agents{status="down"})
           / sum without (status) (quorate_agents)) > 0.25
+          unless quantile by (job) (0.5, quorate_agents{status="up"}) > 0.75 * max_over_time(
+          (quantile by (job) (0.5, min_over_time(quorate_agents{status="up"}[5m])))[1d:1m])
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "More than a quarter of the agents are down."
+          summary: "More than a quarter of the agents are down, and were not replaced."
           description: "Run `quorate agent ls`."
       - alert: QuorateBreakersOpen
         expr: max by (job) (quorate_breakers_open) > 0
