@@ -31,6 +31,7 @@ mod deploy;
 mod deployments;
 mod discovery;
 mod disks;
+mod doctor;
 mod external_workers;
 mod failure_policies;
 mod feature_levels;
