@@ -1,6 +1,6 @@
 //! The released public surface of the Rust client. See `tests/fixtures/surface/README.md`.
 //!
-//! `client` and `types` must keep compiling. The tests cover the problem codes, and the JSON that a
+//! The modules must keep compiling. The tests cover the problem codes, and the JSON that a
 //! healthy cluster does not produce on demand.
 
 #![allow(deprecated, reason = "a renamed item stays available under its released name")]
@@ -10,6 +10,8 @@
 mod macros;
 
 mod client;
+mod methods;
+mod shapes;
 mod types;
 
 use quorate_types::problem::{Problem, ProblemKind};
