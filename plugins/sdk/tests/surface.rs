@@ -12,12 +12,14 @@ mod macros;
 use std::error::Error;
 use std::fmt::Debug;
 
-use quorate_sdk::agent::{self, Agent, calls, clock, http, keys, log, output, random};
+use quorate_sdk::agent::{
+    self, Agent, calls, clock, gossip, http, keys, log, output, random, registry, swarms,
+};
 use quorate_sdk::balancer::{self, Balancer, Columns};
 use quorate_sdk::failure::{self, Action, Failure, FailurePolicy, Heard};
 use quorate_sdk::{
     Choices, Config, Fault, Outcome, Slot, Snapshot, SplitMix64, Tournament, choices, config,
-    reward, splitmix, tournament,
+    failure_handling, reward, splitmix, tournament,
 };
 
 fields! {
@@ -63,6 +65,82 @@ variants! {
     failure::Cause { Error {}, Timeout {}, Refused {}, Crashed {}, Lost {} }
     keys::Expected { Anything {}, Absent {}, Unchanged { 0: String } }
     log::Level { Debug {}, Info {}, Warn {}, Error {} }
+}
+
+structs! {
+    failure_handling::Ejection { duration_ms: u32, probes: u32, successes: u32 }
+    failure_handling::Failure {
+        now_ms: u64, agent: u64, node: u64, work: failure_handling::Work,
+        cause: failure_handling::Cause, attempt: u32, attempts_max: u32, left_ms: u32,
+        repeatable: bool, probe: bool
+    }
+    failure_handling::HeartbeatStats {
+        peer: failure_handling::Peer, silent_ms: u32, mean_ms: u32, deviation_ms: u32
+    }
+    failure_handling::Retry { after_ms: u32, elsewhere: bool }
+    failure_handling::Successes { agent: u64, count: u32, probes: u32 }
+    failure_handling::contract::Descriptor {
+        name: String, state_schema: u32, reads_schemas: Vec<u32>
+    }
+    gossip::Entry { key: String, values: Vec<Vec<u8>>, clock: String }
+    gossip::Page { entries: Vec<gossip::Entry>, cursor: Option<String> }
+    registry::Entry {
+        id: String, name: String, node: String, capabilities: Vec<String>, swarms: Vec<String>,
+        hosted: bool, status: registry::Status
+    }
+    swarms::Failure { member: swarms::Member, reason: String }
+    swarms::Leader { member: swarms::Member, token: u64, is_caller: bool }
+    swarms::Member { id: String, name: String }
+    swarms::Message {
+        capability: Option<String>, content_type: String, body: Vec<u8>, timeout_ms: u32
+    }
+    swarms::Reply { member: swarms::Member, body: Vec<u8> }
+    swarms::Report {
+        delivered: u32, missing: Vec<swarms::Failure>, replies: Vec<swarms::Reply>,
+        unanswered: Vec<swarms::Failure>
+    }
+}
+
+enums! {
+    failure_handling::Action {
+        Retry { 0: failure_handling::Retry }, Requeue {}, Eject { 0: failure_handling::Ejection },
+        Promote {}, Isolate { 0: u32 }, Wait { 0: u32 }, GiveUp {}
+    }
+    failure_handling::Cause { Error {}, Timeout {}, Refused {}, Crashed {}, Lost {} }
+    failure_handling::Peer { Node {}, Agent {} }
+    failure_handling::Work { Call {}, Task {} }
+    gossip::Replace { Nothing {}, Seen { 0: String }, Everything {} }
+    registry::Status { Up {}, Suspect {}, Down {}, Ejected {}, Standby {} }
+}
+
+traits! {
+    [Clone + Debug]
+        gossip::Entry, gossip::Page, gossip::Replace, registry::Entry, swarms::Failure,
+        swarms::Leader, swarms::Member, swarms::Message, swarms::Reply, swarms::Report;
+    [Copy + Debug + Eq]
+        failure_handling::Action, failure_handling::Ejection, failure_handling::Failure,
+        failure_handling::HeartbeatStats, failure_handling::Retry, failure_handling::Successes;
+    [Copy + Debug + Ord]
+        failure_handling::Cause, failure_handling::Peer, failure_handling::Work, registry::Status;
+}
+
+functions! {
+    fn balancer::index_of(&[Slot], Slot) -> Option<usize>;
+    fn failure_handling::backoff(u32, u32, u32) -> u32;
+    fn failure_handling::is_over(&failure_handling::Failure) -> bool;
+    fn failure_handling::phi(&failure_handling::HeartbeatStats, u32) -> u32;
+    fn gossip::delete(&str, Option<&str>) -> Result<(), Fault>;
+    fn gossip::find(&str, Option<&str>, u32) -> Result<gossip::Page, Fault>;
+    fn gossip::get(&str) -> Result<Option<gossip::Entry>, Fault>;
+    fn gossip::put(&str, &[u8], &gossip::Replace, Option<u64>) -> Result<Option<String>, Fault>;
+    fn registry::find(&[String], Option<&str>, u32) -> Result<Vec<registry::Entry>, Fault>;
+    fn registry::own_name() -> String;
+    fn swarms::broadcast(&str, &swarms::Message) -> Result<swarms::Report, Fault>;
+    fn swarms::call_agent(&str, &swarms::Message) -> Result<Vec<u8>, Fault>;
+    fn swarms::call_leader(&str, &swarms::Message) -> Result<Vec<u8>, Fault>;
+    fn swarms::gather(&str, &swarms::Message, Option<u32>) -> Result<swarms::Report, Fault>;
+    fn swarms::get_leader(&str) -> Result<Option<swarms::Leader>, Fault>;
+    fn swarms::members(&str) -> Result<Vec<swarms::Member>, Fault>;
 }
 
 traits! {
@@ -133,6 +211,8 @@ const _: usize = agent::INLINE_BYTES_MAX;
 const _: u32 = balancer::BATCH_MAX;
 const _: usize = balancer::SNAPSHOT_BYTES_MAX;
 const _: usize = choices::CHOICES_MAX;
+const _: u32 = failure_handling::CERTAIN_PPM;
+const _: u32 = failure_handling::DURATION_MS_MAX;
 
 /// Implements only the required items of each trait, so a new required item fails to compile.
 struct Plugin;
@@ -202,6 +282,24 @@ impl FailurePolicy for Plugin {
     }
 }
 
+impl failure_handling::FailurePolicy for Plugin {
+    const NAME: &'static str = "failure-handling";
+    const STATE_SCHEMA: u32 = 5;
+    const CONFIG_KEYS: &'static [&'static str] = &[];
+
+    fn open(_config: &Config, _seed: u64, _prior: Option<&Snapshot>) -> Result<Self, Fault> {
+        Ok(Self)
+    }
+
+    fn assess(&mut self, stats: &failure_handling::HeartbeatStats) -> u32 {
+        stats.silent_ms
+    }
+
+    fn plan(&mut self, _failure: &failure_handling::Failure) -> Vec<failure_handling::Action> {
+        vec![failure_handling::Action::GiveUp]
+    }
+}
+
 // A scope for each export, because the macros define items with the same names.
 const _: () = {
     quorate_sdk::export_agent!(Plugin);
@@ -212,6 +310,18 @@ const _: () = {
 const _: () = {
     quorate_sdk::export_failure_policy!(Plugin);
 };
+const _: () = {
+    quorate_sdk::export_failure_handler!(Plugin);
+};
+
+#[test]
+fn provided_failure_policy_items_keep_their_defaults() {
+    use failure_handling::{FailurePolicy, HeartbeatStats, Peer};
+    let stats = HeartbeatStats { peer: Peer::Node, silent_ms: 7, mean_ms: 1, deviation_ms: 2 };
+    assert_eq!(FailurePolicy::assess_all(&mut Plugin, &[stats]), [7]);
+    FailurePolicy::succeeded(&mut Plugin, 0, &[]);
+    assert_eq!(FailurePolicy::save(&Plugin), [0; 0]);
+}
 
 #[test]
 fn provided_balancer_items_keep_their_defaults() {
