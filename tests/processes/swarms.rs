@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::harness::{
-    TIMEOUT, agent, client, create_cluster, http, quorate, until, until_async, worker,
+    Program, TIMEOUT, agent, client, create_cluster, http, quorate, until, until_async, worker,
 };
 
 const SWARM: &str = "team";
@@ -169,4 +169,40 @@ async fn swarm_spans_servers_workers_and_external_members() {
     .await;
     let leader = nodes[3].swarm_leader("default", "led", Consistency::Linearizable).await;
     assert_eq!(leader.expect("a leader"), Some(third), "leadership does not move back");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_wait_for_what_does_not_exist_yet() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let mut cluster = create_cluster(dir.path(), 1, Vec::new());
+    cluster.start().expect("started");
+    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let (urls, token) = (cluster.urls(), cluster.token().to_owned());
+    let node = client(urls.clone(), &token);
+    for (path, status) in [
+        ("kv:watch?key=app/absent", 200),
+        ("gossip:watch?prefix=absent/", 200),
+        ("locks/app/absent?watch=true", 200),
+        ("elections/app/absent?watch=true", 200),
+        ("events?namespace=absent", 200),
+        ("swarms/team/leader", 404),
+        ("swarms/team/leader?watch=true", 200),
+        ("swarms/a,b/leader?watch=true", 400),
+    ] {
+        let request = http().get(format!("{}/v1/{path}", urls[0])).bearer_auth(&token);
+        assert_eq!(request.send().await.expect("a response").status(), status, "{path}");
+    }
+
+    let mut leaders = node.watch_swarm_leader("default", SWARM).await.expect("a watch");
+    let line = ["swarm", "leader", SWARM, "--watch", "-o", "jsonl"];
+    let settings = [("QUORATE_URL", urls[0].as_str()), ("QUORATE_TOKEN", &token)];
+    let mut command = Program::start(&line, dir.path().join("watch.log"), &settings);
+    let mut printed = command.json_lines();
+    assert_eq!(leaders.next().await.expect("an open stream").expect("no error").leader, None);
+    assert_eq!(printed(), json!({ "swarm": SWARM, "leader": null }));
+
+    let (running, _inputs) = external((&node, node.clone()), "first", SWARM).await;
+    assert_eq!(next_leader(&mut leaders).await.name, "first");
+    assert_eq!(printed()["leader"]["name"], "first");
+    running.abort();
 }

@@ -153,7 +153,7 @@ impl Client {
         Ok(now.leader)
     }
 
-    /// Watches a swarm's leader.
+    /// Watches a swarm's leader. A swarm that has no member yet has no leader, and the watch waits.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {

@@ -6,11 +6,12 @@ use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use axum::response::IntoResponse as _;
 use quorate_types::http::HEADER_AGENT;
 use quorate_types::limits::CALL_BYTES_MAX;
-use quorate_types::problem::INPUT_REFUSED;
+use quorate_types::problem::{INPUT_REFUSED, ProblemKind};
 use quorate_types::service::Consistency;
 use quorate_types::swarm::{
     AgentAnswer, BroadcastReport, Envelope, Gather, HEADER_FENCING_TOKEN, Recipients, SwarmAgents,
     SwarmChange, SwarmDetail, SwarmLeader, SwarmLeadership, SwarmList, SwarmReply, SwarmRequest,
+    check_swarm_name,
 };
 use quorate_types::{Request, RequestError, Token};
 use tokio::sync::OwnedSemaphorePermit;
@@ -78,8 +79,15 @@ pub(crate) async fn leader(
     }
     let (namespace, swarm) = (input.namespace(), input.segment.clone());
     let request = SwarmRequest::Leader(namespace.clone(), swarm.clone());
-    let SwarmReply::Leader(leader) = ask(input, request, input.deadline()).await? else {
-        return Err(ApiError::unexpected("Leader"));
+    let leader = match ask(input, request, input.deadline()).await {
+        Ok(SwarmReply::Leader(leader)) => leader,
+        Ok(_other) => return Err(ApiError::unexpected("Leader")),
+        // A swarm exists only while it has members, and a watch may start before the first joins.
+        Err(error) if is_watch && error.problem().kind == ProblemKind::NotFound => {
+            check_swarm_name(&swarm)?;
+            None
+        }
+        Err(error) => return Err(error),
     };
     if !is_watch {
         return Ok(Either::Left(Json(SwarmLeadership { swarm, leader })));
