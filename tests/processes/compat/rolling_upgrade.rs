@@ -248,6 +248,7 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
         ("policy ls", "load-aware"),
         ("agent ls", "echo-3"),
         ("member ls", "node-3"),
+        ("cluster status", "n3"),
     ] {
         let output = run(&released, command);
         assert!(output.contains(expected), "{command}: {output}");
