@@ -58,4 +58,5 @@ mod swarms;
 mod tasks;
 mod tracing;
 mod worker_loop;
+mod worker_moves;
 mod worker_nodes;

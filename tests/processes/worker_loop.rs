@@ -157,15 +157,13 @@ async fn worker_serves_cancels_drains_and_survives_its_node() {
     check_results_and_failures(&user).await;
     check_trace(&user).await;
 
-    // The worker's registration dies with its node.
+    // The job outlives the worker's node, and the worker drains through another.
     let survivor = submit(&user, spec("hold", "survivor")).await;
-    let dropped = worker.next_hold().await;
+    let _running = worker.next_hold().await;
     let lease = user.task(survivor, Linearizable).await.expect("the task").task.lease;
     let agent = user.agent(lease.expect("a lease").agent, Linearizable).await.expect("the agent");
     let index = usize::try_from(agent.agent.agent.spec.node.0 - 1).expect("a small id");
     cluster.kill_node(index).expect("killed");
-    timeout(TIMEOUT, dropped).await.expect("a lost lease").expect_err("the job is dropped");
-    let _second_attempt = worker.next_hold().await;
 
     worker.stop.send(()).expect("running");
     worker.gate.add_permits(1);

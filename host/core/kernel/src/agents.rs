@@ -236,8 +236,8 @@ impl Agents {
         }
     }
 
-    pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, workers: &[Sighting]) {
-        self.liveness.on_seen(cx, workers);
+    pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, from: NodeId, workers: &[Sighting]) {
+        self.liveness.on_seen(cx, from, workers);
     }
 
     pub(crate) fn on_logs(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, lines: Vec<LogLine>) {

@@ -107,7 +107,8 @@ impl From<ShardCommand> for Command {
 pub enum SystemCommand {
     /// Registers a node's start and retires its earlier agents. Returns `Outcome::NodeUp`.
     NodeUp(NodeUp),
-    /// Declares a node down and retires its agents.
+    /// Declares a node down and retires its agents. From feature level 17, this command and `NodeUp`
+    /// only detach the external workers that are not marked as down.
     NodeDown(NodeDown),
     /// Registers an agent, or its next incarnation. Returns `Outcome::Registered`.
     RegisterAgent(AgentSpec),
@@ -150,6 +151,9 @@ pub enum SystemCommand {
     },
     /// Promotes a standby, with a reason. Returns `Outcome::Promoted`.
     Promote(Promote, String),
+    /// Attaches detached external workers to nodes, skipping moves that no longer apply. Requires
+    /// feature level 17.
+    MoveAgents(Vec<AgentMove>),
     /// Changes a swarm's members or leader. Requires feature level 14.
     Swarm(quorate_types::swarm::SwarmChange),
     /// Changes access to the cluster, or a member's place in it. Requires feature level 12.
@@ -355,6 +359,18 @@ pub struct RetireAgent {
     pub incarnation: Incarnation,
     /// The reason to record.
     pub reason: String,
+}
+
+/// The new node of an external worker, which keeps its incarnation and its leases.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AgentMove {
+    /// The worker.
+    pub agent: AgentId,
+    /// The worker's incarnation.
+    pub incarnation: Incarnation,
+    /// The node that has heard from the worker.
+    pub node: NodeId,
 }
 
 /// New capabilities for an agent, which keeps its incarnation.

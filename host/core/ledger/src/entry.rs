@@ -42,6 +42,7 @@ mod kind {
     pub(super) const CLUSTER: u16 = 21;
     pub(super) const DEPLOYMENT: u16 = 23;
     pub(super) const SWARM: u16 = 26;
+    pub(super) const MOVE_AGENTS: u16 = 30;
     pub(super) const SUBMIT: u16 = 101;
     pub(super) const ASSIGN: u16 = 102;
     pub(super) const COMPLETE: u16 = 103;
@@ -165,6 +166,7 @@ impl Command {
             kind::SET_CAPABILITIES => SystemCommand::SetCapabilities(read(kind, body)?).into(),
             kind::REGISTER => SystemCommand::Register(read(kind, body)?).into(),
             kind::SET_LIVENESS => SystemCommand::SetLiveness(read(kind, body)?).into(),
+            kind::MOVE_AGENTS => SystemCommand::MoveAgents(read(kind, body)?).into(),
             kind::REMOVE_AGENTS => {
                 SystemCommand::RemoveAgents { absent_ms: read(kind, body)? }.into()
             }
@@ -312,6 +314,7 @@ fn encode_system(command: &SystemCommand, at: Time) -> Bytes {
         SystemCommand::Deployment(command) => write(kind::DEPLOYMENT, at, command),
         SystemCommand::Register(registration) => write(kind::REGISTER, at, registration),
         SystemCommand::SetLiveness(changes) => write(kind::SET_LIVENESS, at, changes),
+        SystemCommand::MoveAgents(moves) => write(kind::MOVE_AGENTS, at, moves),
         SystemCommand::Swarm(change) => write(kind::SWARM, at, change),
         SystemCommand::RemoveAgents { absent_ms } => write(kind::REMOVE_AGENTS, at, absent_ms),
         SystemCommand::Promote(promote, reason) => write(kind::PROMOTE, at, &(promote, reason)),

@@ -61,6 +61,9 @@ pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
 /// The level that adds comparison of attested results.
 pub const FEATURE_LEVEL_ATTESTATION: u32 = 9;
 
+/// The level from which an external worker outlives its node and moves to another.
+pub(crate) const FEATURE_LEVEL_MOVES: u32 = 17;
+
 /// The level that adds entries of several commands.
 pub const FEATURE_LEVEL_BATCHES: u32 = 16;
 
@@ -123,6 +126,7 @@ impl Command {
             Self::System(SystemCommand::Cluster(_)) => FEATURE_LEVEL_ACCESS,
             Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
             Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::System(SystemCommand::MoveAgents(_)) => FEATURE_LEVEL_MOVES,
             Self::System(SystemCommand::Swarm(_)) => FEATURE_LEVEL_SWARMS,
             Self::System(SystemCommand::Register(registration)) => registration.level(),
             Self::System(

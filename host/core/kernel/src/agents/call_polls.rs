@@ -1,8 +1,8 @@
 //! The polls at this node that take calls.
 //!
-//! A worker's calls wait at its home, the node that accepted its registration. An open poll pulls
-//! them from there, also if the home is this node. Calls that arrive after their poll has closed go
-//! back, so no call is lost or runs twice because a poll ended.
+//! A worker's calls wait at its home, the node that accepted its registration or to which it has
+//! moved. An open poll pulls them from there, also if the home is this node. Calls that arrive after
+//! their poll has closed go back, so no call is lost or runs twice because a poll ended.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -128,7 +128,8 @@ impl CallPolls {
         }
         let now = cx.now.mono;
         for id in self.pull_at.rearm_expired(now, now + PULL_INTERVAL, usize::MAX) {
-            if let Some((home, pull)) = self.table.get(&id) {
+            if let Some((home, pull)) = self.table.get_mut(&id) {
+                *home = cx.view.agent(pull.worker.0).map_or(*home, |record| record.spec.node);
                 RelayFrame::Pull(pull.clone()).send(cx, *home);
             }
         }

@@ -5,13 +5,17 @@
 //! workers and reports them as suspect. Only the system group's leader marks a worker as down or
 //! revives it, through the log. A worker that holds a lease is never marked down.
 //!
+//! When a worker's node restarts or goes down, the worker is detached. The leader moves it to the
+//! node that last heard from it. A detached worker that is silent has probably died with its node,
+//! so suspicion is enough to mark it down.
+//!
 //! A worker node hears of and assesses only the workers whose calls wait there, so that it can
 //! move those calls.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_ledger::{Agent, FEATURE_LEVEL_FAILURE_HANDLING, Tag};
+use quorate_ledger::{Agent, AgentMove, FEATURE_LEVEL_FAILURE_HANDLING, SystemCommand, Tag};
 use quorate_policy::failure::guard::Verdict;
 use quorate_policy::failure::{HeartbeatStats, Peer};
 use quorate_types::agent::{AgentDetail, AgentStatus, LivenessChange};
@@ -52,8 +56,8 @@ struct Contact {
     age: Duration,
     /// The wall clock at the contact, or `None` if this node has only seen the worker's record.
     at: Option<Time>,
-    /// Whether the contact was with this node, which must then report it.
-    is_local: bool,
+    /// The node that had the contact, and must report it.
+    node: Option<NodeId>,
     /// Moving averages of the interval between contacts, and of its deviation.
     mean: Duration,
     deviation: Duration,
@@ -67,7 +71,7 @@ impl Contact {
             noted_at: now,
             age: Duration::ZERO,
             at: None,
-            is_local: false,
+            node: None,
             mean: INTERVAL_MIN,
             deviation: Duration::ZERO,
             is_suspect: false,
@@ -109,28 +113,27 @@ impl Liveness {
 
     /// Notes that a worker has just contacted this node.
     pub(super) fn on_contact(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
-        self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, true);
+        self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, cx.config.node);
     }
 
     /// Counts a registration as a worker's first contact. Every node sees it in the log.
     pub(super) fn on_registered(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
         let known = self.contacts.get(&agent).filter(|one| one.incarnation == incarnation);
-        if known.is_none_or(|contact| contact.at.is_none()) {
-            let is_local = cx.view.agent(agent).is_some_and(|one| one.spec.node == cx.config.node);
-            self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, is_local);
-        }
-    }
-
-    pub(super) fn on_seen(&mut self, cx: &Ctx<'_>, workers: &[Sighting]) {
-        workers.iter().for_each(|sighting| self.note(cx, *sighting, false));
-    }
-
-    fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, is_local: bool) {
-        let Sighting { agent, incarnation, ago_ms, at } = sighting;
-        if !cx.view.agent(agent).is_some_and(|one| is_worker(one) && one.incarnation == incarnation)
+        if known.is_none_or(|contact| contact.at.is_none())
+            && let Some(node) = cx.view.agent(agent).map(|one| one.spec.node)
         {
-            return;
+            self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, node);
         }
+    }
+
+    pub(super) fn on_seen(&mut self, cx: &Ctx<'_>, from: NodeId, workers: &[Sighting]) {
+        workers.iter().for_each(|sighting| self.note(cx, *sighting, from));
+    }
+
+    fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, node: NodeId) {
+        let Sighting { agent, incarnation, ago_ms, at } = sighting;
+        let is_current = |one: &&Agent| is_worker(one) && one.incarnation == incarnation;
+        let Some(worker) = cx.view.agent(agent).filter(is_current) else { return };
         let (now, age) = (cx.now.mono, Duration::from_millis(ago_ms));
         let contact = self.contact(now, agent, incarnation);
         if let Some(known) = contact.at {
@@ -144,9 +147,10 @@ impl Liveness {
             }
         }
         let is_news = contact.at.is_none() || contact.silence(now) >= INTERVAL_MIN;
+        let may_move = contact.node != Some(node) && cx.view.system().is_detached(worker);
         (contact.noted_at, contact.age, contact.at) = (now, age, Some(at));
-        (contact.is_local, contact.is_suspect) = (is_local, false);
-        if is_local && is_news {
+        (contact.node, contact.is_suspect) = (Some(node), false);
+        if may_move || is_news && node == cx.config.node {
             // Report soon, but not once per request of a thousand returning workers.
             self.check_at = self.check_at.min(now + CHECK_INTERVAL / 25);
         }
@@ -185,12 +189,31 @@ impl Liveness {
                 cx.report(Request::SetLiveness(changes));
             }
         }
+        if leads {
+            self.move_detached(cx);
+        }
+    }
+
+    /// Proposes to move each detached worker to the node that has just heard from it. If the
+    /// proposal fails, the next check repeats it.
+    fn move_detached(&self, cx: &mut Ctx<'_>) {
+        let moves = self.contacts.iter().filter_map(|(&agent, contact)| {
+            let node = contact.node.filter(|_node| contact.silence(cx.now.mono) < INTERVAL_MIN)?;
+            let may_move = cx.view.system().is_detached(cx.view.agent(agent)?)
+                && cx.view.node(node)?.down.is_none();
+            may_move.then_some(AgentMove { agent, incarnation: contact.incarnation, node })
+        });
+        let moves: Vec<_> = moves.take(BATCH).collect();
+        if !moves.is_empty() {
+            cx.propose(GroupId::SYSTEM, SystemCommand::MoveAgents(moves));
+        }
     }
 
     fn report(&self, cx: &mut Ctx<'_>) {
         let recent = self.contacts.iter().filter_map(|(&agent, contact)| {
             let silence = contact.silence(cx.now.mono);
-            let at = contact.at.filter(|_at| contact.is_local && silence < REPORT_PERIOD)?;
+            let is_local = contact.node == Some(cx.config.node);
+            let at = contact.at.filter(|_at| is_local && silence < REPORT_PERIOD)?;
             let ago_ms = u64::try_from(silence.as_millis()).ok()?;
             Some(Sighting { agent, incarnation: contact.incarnation, ago_ms, at })
         });
@@ -237,7 +260,9 @@ impl Liveness {
         for (((agent, incarnation), stats), verdict) in silent.into_iter().zip(stats).zip(verdicts)
         {
             self.contact(now, agent, incarnation).is_suspect = verdict != Verdict::Up;
-            if verdict == Verdict::Down && is_informed && view.leases_count(agent) == 0 {
+            let is_detached = view.agent(agent).is_some_and(|one| view.system().is_detached(one));
+            let is_down = verdict == Verdict::Down || verdict == Verdict::Suspect && is_detached;
+            if is_down && is_informed && view.leases_count(agent) == 0 {
                 let silent_ms = Some(stats.silent_ms.into());
                 changes.push(LivenessChange { agent, incarnation, silent_ms });
             }

@@ -467,8 +467,11 @@ impl Agents {
     }
 }
 
+/// Whether the worker's registration has ended, or has moved to another node.
 fn has_ended(cx: &Ctx<'_>, (agent, incarnation): Worker) -> bool {
-    cx.view.agent(agent).is_none_or(|one| one.incarnation != incarnation || one.retired.is_some())
+    cx.view.agent(agent).is_none_or(|one| {
+        (one.incarnation, one.spec.node) != (incarnation, cx.config.node) || one.retired.is_some()
+    })
 }
 
 fn slots_of(cx: &Ctx<'_>, (agent, _incarnation): Worker) -> usize {

@@ -151,7 +151,7 @@ fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: C
         ControlFrame::Vitals(frame) => s.cluster.on_vitals(cx, from, frame),
         ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
         ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
-        ControlFrame::Seen(workers) => s.agents.on_seen(cx, &workers),
+        ControlFrame::Seen(workers) => s.agents.on_seen(cx, from, &workers),
     }
 }
 

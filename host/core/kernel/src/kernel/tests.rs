@@ -36,6 +36,7 @@ mod swarms;
 mod task_limits;
 mod weights;
 mod worker_calls;
+mod worker_moves;
 mod worker_nodes;
 
 use std::collections::BTreeMap;

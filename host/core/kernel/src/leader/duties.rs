@@ -292,9 +292,9 @@ impl LedGroup {
     }
 }
 
-/// Proposes a registration. A worker that registers again counts as crashed, unless it has left an
-/// unreachable node that is not down yet. Its old incarnation is then retired first, so that its
-/// tasks are not charged for the node's failure.
+/// Proposes a registration. A worker that registers again counts as crashed, unless it has lost its
+/// node. Its old incarnation is then retired first, so that its tasks are not charged for the
+/// node's failure.
 pub(super) fn register(
     cx: &mut Ctx<'_>,
     cluster: &Cluster,
@@ -305,8 +305,8 @@ pub(super) fn register(
         && let Some(before) = cx.view.system().agent_named(&spec.namespace, &spec.name)
         && !before.spec.hosted
         && before.retired.is_none()
-        && before.spec.node != spec.node
-        && !cluster.is_reachable(cx, before.spec.node)
+        && (cx.view.system().is_detached(before)
+            || before.spec.node != spec.node && !cluster.is_reachable(cx, before.spec.node))
     {
         let reason = format!("node {} is unreachable", before.spec.node);
         let retire = RetireAgent { agent: before.id, incarnation: before.incarnation, reason };
@@ -318,8 +318,11 @@ pub(super) fn register(
 /// Attributes a silent lease to its worker, unless the heartbeats stopped because of a node.
 fn silence(cx: &Ctx<'_>, cluster: &Cluster, task: TaskId) -> Loss {
     let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
-    let is_worker =
-        agent.is_some_and(|agent| !agent.spec.hosted && cluster.is_reachable(cx, agent.spec.node));
+    let is_worker = agent.is_some_and(|agent| {
+        !agent.spec.hosted
+            && !cx.view.system().is_detached(agent)
+            && cluster.is_reachable(cx, agent.spec.node)
+    });
     if is_worker { Loss::Worker } else { Loss::Node }
 }
 

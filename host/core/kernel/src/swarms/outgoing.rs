@@ -352,8 +352,10 @@ fn deliver(
         Recipients::Leader(swarm) => (Some(swarm.clone()), true),
         Recipients::Agent(_) => (None, true),
     };
+    // A detached worker's record names an earlier incarnation of the node.
+    let node = cx.view.node(first.spec.node);
     let content = Box::new(Content {
-        node_incarnation: first.spec.node_incarnation,
+        node_incarnation: node.map_or(first.spec.node_incarnation, |node| node.incarnation),
         namespace: envelope.namespace.clone(),
         swarm,
         leader,

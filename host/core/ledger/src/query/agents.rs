@@ -53,6 +53,11 @@ impl Ledger {
         })
     }
 
+    /// Whether an external worker has outlived its node's incarnation, and has not moved yet.
+    pub fn is_detached(&self, agent: &Agent) -> bool {
+        self.system.is_detached(agent)
+    }
+
     /// The names of the swarms that have a member in any namespace, sorted.
     pub fn swarm_names(&self) -> impl Iterator<Item = &str> {
         self.system.index.names(Kind::Swarm).keys().map(Arc::as_ref)

@@ -52,6 +52,7 @@ pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<Aud
         SystemCommand::Promote(Promote::Replace(..), _)
         | SystemCommand::Register(_)
         | SystemCommand::SetLiveness(_)
+        | SystemCommand::MoveAgents(_)
         | SystemCommand::Swarm(_)
         | SystemCommand::RemoveAgents { .. }
         | SystemCommand::NodeUp(_)

@@ -216,6 +216,7 @@ impl System {
             SystemCommand::RegisterAgent(spec) => self.register(spec.into(), events),
             SystemCommand::Register(registration) => self.register(registration, events),
             SystemCommand::SetLiveness(changes) => Ok(self.set_liveness(at, &changes)),
+            SystemCommand::MoveAgents(moves) => Ok(self.move_agents(&moves, events)),
             SystemCommand::Swarm(change) => self.change_swarm(at, change),
             SystemCommand::RemoveAgents { absent_ms } => {
                 Ok(self.remove_agents(at, absent_ms, events))

@@ -1,4 +1,7 @@
-//! Registration and retirement of nodes and agents. An agent never outlives its node's incarnation.
+//! Registration and retirement of nodes and agents.
+//!
+//! A hosted agent ends with its node's incarnation. An external worker runs elsewhere, so it is only
+//! *detached*: it keeps its incarnation and its leases, and moves to a node that hears from it.
 
 use std::sync::Arc;
 
@@ -8,9 +11,9 @@ use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestE
 
 use super::agent_index::Tag;
 use super::{Agent, Node, Retired, System};
-use crate::command::{NodeDown, NodeUp, RetireAgent, SetCapabilities};
+use crate::command::{AgentMove, NodeDown, NodeUp, RetireAgent, SetCapabilities};
 use crate::entry::ApplyAt;
-use crate::feature_level::FEATURE_LEVEL_FAILURE_HANDLING;
+use crate::feature_level::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES};
 use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, check_options, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 
@@ -76,10 +79,40 @@ impl System {
         reason: &str,
         events: &mut Events,
     ) {
-        let hosted: Vec<_> = self.find_agents(&[Tag::Node(node)]).cloned().collect();
-        for agent in hosted {
+        let may_move = self.counters.feature_level >= FEATURE_LEVEL_MOVES;
+        let mut ended: Vec<_> = self.find_agents(&[Tag::Node(node)]).cloned().collect();
+        ended.retain(|agent| !may_move || agent.spec.hosted || agent.down.is_some());
+        for agent in ended {
             self.retire(at, &agent, Loss::Node, reason.to_owned(), events);
         }
+    }
+
+    /// Whether the agent has outlived its node's incarnation, and has not moved yet.
+    pub(crate) fn is_detached(&self, agent: &Agent) -> bool {
+        let has_ended = |node: &Arc<Node>| {
+            node.down.is_some() || node.incarnation != agent.spec.node_incarnation
+        };
+        self.counters.feature_level >= FEATURE_LEVEL_MOVES
+            && !agent.spec.hosted
+            && agent.retired.is_none()
+            && self.nodes.get(&agent.spec.node).is_none_or(has_ended)
+    }
+
+    pub(super) fn move_agents(&mut self, moves: &[AgentMove], events: &mut Events) -> Outcome {
+        for &AgentMove { agent: id, incarnation, node } in moves {
+            if let Some(agent) = self.agents.get(&id).cloned()
+                && agent.incarnation == incarnation
+                && self.is_detached(&agent)
+                && let Some(target) = self.nodes.get(&node).filter(|target| target.down.is_none())
+            {
+                let node_incarnation = target.incarnation;
+                let spec = AgentSpec { node, node_incarnation, ..agent.spec.clone() };
+                let name = spec.name.clone();
+                self.store_agent(Agent { spec, ..Agent::clone(&agent) });
+                events.push(EventKind::AgentUp { agent: id, incarnation, node, name });
+            }
+        }
+        Outcome::Done
     }
 
     pub(super) fn retire(

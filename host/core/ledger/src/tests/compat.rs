@@ -84,6 +84,9 @@ fn system_commands() -> Samples<SystemCommand> {
             ..registration()
         }),
         "set-liveness" => SetLiveness(liveness_changes()),
+        "move-agents" => MoveAgents(vec![crate::AgentMove {
+            agent: AGENT, incarnation: INCARNATION, node: NODE,
+        }]),
         "swarm-join" => Swarm(quorate_types::swarm::SwarmChange::Join {
             namespace: "team".into(), swarm: "reviewers".into(), agents: vec!["a7".into()],
         }),

@@ -8,7 +8,7 @@ use quorate_types::{
 };
 
 use crate::limits::LOST_MAX;
-use crate::tests::fixture::{N1, World, complete, task, worker};
+use crate::tests::fixture::{N1, World, agent, complete, task, worker};
 use crate::{LostAttempt, Outcome, ReadyTask, ShardCommand};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -122,12 +122,13 @@ fn each_cause_of_a_loss_has_its_own_limit() {
 
 #[test]
 fn attempt_lost_with_its_node_is_requeued_at_once() {
-    let (mut world, first) = with_worker();
+    let mut world = World::newest();
+    let first = world.with_agent(&["work"]);
     let id = submit_counting(&mut world, retrying(1, 1000));
     world.assign(id, first);
-    // The worker is back before the shard has adopted the end of its node.
+    // The agent is back before the shard has adopted the end of its node.
     let node_incarnation = world.start(N1, 2);
-    world.register(quorate_types::AgentSpec { node_incarnation, ..worker("w") });
+    world.register(agent("worker", N1, node_incarnation, &["work"]));
     let [ShardCommand::AdoptAgents { agents, .. }] = &world.pending_adoptions()[..] else {
         panic!("no adoption")
     };

@@ -9,16 +9,22 @@ use quorate_types::{
 
 use crate::feature_level::{FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_SLOTS};
 use crate::limits::Limits;
-use crate::tests::fixture::{N1, World, agent, complete, states, task};
+use crate::tests::fixture::{N1, World, agent, complete, member, states, task, worker};
 use crate::{
-    Activate, AdoptedStatus, AgentAdoption, ApplyError, Command, FEATURE_LEVEL_CAPABILITIES,
-    Ledger, NodeDown, NodeUp, Outcome, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
+    Activate, AdoptedStatus, AgentAdoption, AgentMove, ApplyError, Command,
+    FEATURE_LEVEL_CAPABILITIES, Ledger, NodeDown, NodeUp, Outcome, RetireAgent, SetCapabilities,
+    ShardCommand, SystemCommand,
 };
 
 const N2: NodeId = NodeId(2);
 
 fn down(node: NodeId, incarnation: Incarnation) -> SystemCommand {
     SystemCommand::NodeDown(NodeDown { node, incarnation, reason: "refused".to_owned() })
+}
+
+fn restart(node: NodeId) -> SystemCommand {
+    let name = format!("node-{}", node.0);
+    SystemCommand::NodeUp(NodeUp { node, name, api: None, shards: 1, boot: 2 })
 }
 
 #[test]
@@ -30,6 +36,52 @@ fn restart_increments_incarnation_but_duplicate_does_not() {
     world.apply(down(N1, Incarnation(2)));
     assert_eq!(world.start(N1, 71), Incarnation(3), "declared down");
     assert_eq!(world.start(N2, 1), Incarnation(1));
+}
+
+#[test]
+fn external_worker_outlives_its_node_from_level_17() {
+    for (level, outlives) in [(16, false), (17, true)] {
+        for end in [down(N1, Incarnation(1)), restart(N1), SystemCommand::RemoveMember(N1)] {
+            let mut world = World::new();
+            world.apply(SystemCommand::RaiseFeatureLevel(level));
+            world.apply(SystemCommand::SeedMembers(vec![member(1), member(2)]));
+            world.start(N1, 1);
+            let external = world.register(worker("w"));
+            world.adopt();
+            let id = world.submit(task(&["work"]));
+            world.assign(id, external);
+            world.apply(end.clone());
+            world.adopt();
+            world.restart();
+            let record = world.ledger.agent(external.0).expect("a record");
+            assert_eq!(world.ledger.is_detached(record), outlives, "{end:?}");
+            assert_eq!(world.state(id) == TaskState::Leased, outlives, "{end:?}");
+        }
+    }
+}
+
+#[test]
+fn only_a_detached_worker_moves_and_only_to_a_node_that_is_up() {
+    let mut world = World::newest();
+    world.start(N2, 1);
+    let (agent, incarnation) = world.register(worker("w"));
+    let moves = |world: &mut World, incarnation, node| {
+        let command = SystemCommand::MoveAgents(vec![AgentMove { agent, incarnation, node }]);
+        assert_eq!(Command::from(command.clone()).level(), 17);
+        !world.apply(command).events.is_empty()
+    };
+    assert!(!moves(&mut world, incarnation, N2), "its node is up");
+    world.apply(down(N1, Incarnation(1)));
+    assert!(!moves(&mut world, incarnation, N1), "the node is down");
+    assert!(!moves(&mut world, incarnation, NodeId(9)), "the node is unknown");
+    assert!(!moves(&mut world, Incarnation(9), N2), "another incarnation");
+    assert!(moves(&mut world, incarnation, N2));
+    world.apply(restart(N2));
+    assert!(moves(&mut world, incarnation, N2), "the node's next incarnation");
+    world.restart();
+    let record = world.ledger.agent(agent).expect("a record");
+    assert_eq!((record.incarnation, record.spec.node), (incarnation, N2));
+    assert!(!world.ledger.is_detached(record));
 }
 
 #[test]

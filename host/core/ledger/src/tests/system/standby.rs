@@ -135,7 +135,7 @@ fn promotion_moves_role_work_and_keys_and_fences_the_primary() {
 fn entry_that_loses_the_primary_promotes_a_standby() {
     let mut world = World::newest();
     let node_incarnation = world.start(NodeId(2), 1);
-    let first = world.register(AgentSpec { node: NodeId(2), node_incarnation, ..worker("a") });
+    let first = world.register(agent("a", NodeId(2), node_incarnation, &["work"]));
     let second = registered(&mut world, standby(worker("b"), "a"));
     let third = registered(&mut world, standby(worker("c"), "b"));
     let all = [first, second, third];
