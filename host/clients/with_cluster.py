@@ -50,45 +50,63 @@ def until(what: str, probe: Callable[[], Any]) -> Any:
     sys.exit(f"timed out waiting for {what}")
 
 
-def main(quorate: str, command: list[str], home: Path, stack: ExitStack) -> int:
-    env = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
-    env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(home))
+class Cluster:
+    """Three voters whose ids are their indexes plus one. They are killed when `stack` closes."""
 
-    def cli(*arguments: str) -> Any:
-        line = [quorate, *arguments, "-o", "json", "--timeout", "120"]
-        return json.loads(subprocess.check_output(line, env=env))
+    def __init__(self, quorate: str, home: Path, stack: ExitStack) -> None:
+        self.quorate, self.home, self.stack = quorate, home, stack
+        self.env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
+        self.env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], str(home))
+        self.addresses = reserve_addresses(2 * NODES, stack)
+        self.urls = [f"https://{address}" for address in self.addresses[:NODES]]
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self.settings: dict[str, str] = {}
+        self.start(0)
+        invite = partial(self.run, "cluster", "invite", "--uses", str(NODES - 1))
+        invitation = json.loads(until("an invitation", invite))["token"]
+        for index in range(1, NODES):
+            self.start(index, "--join", invitation)
+        until("three voters", self.are_voters)
+        self.settings = {
+            "QUORATE_URL": ",".join(self.urls),
+            "QUORATE_TOKEN": (home / "n0/admin-token").read_text().strip(),
+            "QUORATE_CA_CERT": str(home / "n0/ca.pem"),
+        }
 
-    addresses, pids = reserve_addresses(2 * NODES, stack), []
-    join: list[str] = []
-    for index in range(NODES):
-        line = [quorate, "node", "start", "-o", "json", "--dir", str(home / f"n{index}")]
-        line += ["--name", f"n{index}", "--api-listen", addresses[index]]
-        line += ["--listen", addresses[NODES + index], *join]
-        log = stack.enter_context((home / f"n{index}.log").open("w"))
-        node = stack.enter_context(
-            subprocess.Popen(line, env=env, stdout=subprocess.PIPE, stderr=log)
+    def run(self, *arguments: str) -> bytes:
+        line = [self.quorate, *arguments, "-o", "json", "--timeout", "120"]
+        return subprocess.check_output(line, env=self.env | self.settings)
+
+    def start(self, index: int, *flags: str) -> None:
+        line = [self.quorate, "node", "start", "-o", "json", "--dir", str(self.home / f"n{index}")]
+        line += ["--name", f"n{index}", "--api-listen", self.addresses[index]]
+        line += ["--listen", self.addresses[NODES + index], *flags]
+        log = self.stack.enter_context((self.home / f"n{index}.log").open("a"))
+        node = self.nodes[index] = self.stack.enter_context(
+            subprocess.Popen(line, env=self.env, stdout=subprocess.PIPE, stderr=log)
         )
-        stack.callback(node.kill)
-        pids.append(str(node.pid))
+        self.stack.callback(node.kill)
         if not (node.stdout and node.stdout.readline()):
             sys.exit(f"node {index} did not start:\n{Path(log.name).read_text()}")
-        if not join:
-            invite = partial(cli, "cluster", "invite", "--uses", str(NODES - 1))
-            join = ["--join", until("an invitation", invite)["token"]]
 
-    def are_voters() -> bool:
-        groups = [group for node in cli("cluster", "status")["nodes"] for group in node["groups"]]
+    def are_voters(self) -> bool:
+        nodes = json.loads(self.run("cluster", "status"))["nodes"]
+        groups = [group for node in nodes for group in node["groups"]]
         return bool(groups) and all(len(group["voters"]) == NODES for group in groups)
 
-    until("three voters", are_voters)
-    env["QUORATE_URL"] = ",".join(f"https://{address}" for address in addresses[:NODES])
-    env["QUORATE_TOKEN"] = (home / "n0/admin-token").read_text().strip()
-    env["QUORATE_CA_CERT"] = str(home / "n0/ca.pem")
+    def print_logs(self) -> None:
+        for path in sorted(self.home.glob("n*.log")):
+            print(f"== the end of {path.name}", *path.read_text().splitlines()[-30:], sep="\n")
+
+
+def main(quorate: str, command: list[str], home: Path, stack: ExitStack) -> int:
+    cluster = Cluster(quorate, home, stack)
+    env = cluster.env | cluster.settings
     env["PATH"] = f"{Path(quorate).parent}{os.pathsep}{env['PATH']}"
-    env["QUORATE_TEST_PIDS"] = ",".join(pids)
+    env["QUORATE_TEST_PIDS"] = ",".join(str(node.pid) for node in cluster.nodes.values())
     status = subprocess.run(command, env=env, check=False, timeout=1800).returncode
-    for path in sorted(home.glob("n*.log")) if status else []:
-        print(f"== the end of {path.name}", *path.read_text().splitlines()[-30:], sep="\n")
+    if status:
+        cluster.print_logs()
     return status
 
 

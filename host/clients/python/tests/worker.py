@@ -48,6 +48,15 @@ def hold(job: Job) -> str:
     return job.text
 
 
+@worker.task(f"{NAME}.report")
+def report(job: Job) -> None:
+    """Prints its id, and runs for the seconds in its input or until the test writes `go`."""
+    os.write(sys.stdout.fileno(), f"{job.id}\n".encode())
+    end = time.monotonic() + float(job.text)
+    while not job.wait_cancelled(0.2) and time.monotonic() < end and not client.get(f"{NAME}/go"):
+        pass
+
+
 @worker.task(f"{NAME}.sleep")
 async def sleep(job: Job) -> None:
     async with AsyncClient(timeout=120) as own:
