@@ -1,4 +1,5 @@
-//! Checks that the released public surface still works: commands, routes, JSON, config and metrics.
+//! Checks that the released public surface still works: commands, routes, JSON, config, metrics
+//! and MCP tools.
 //!
 //! `tests/fixtures/surface/README.md` describes the records and how to extend them. These tests
 //! use only the binary and HTTP, and no other test module, so internal changes cannot affect them.
@@ -11,6 +12,7 @@ mod session;
 use std::collections::BTreeSet;
 use std::process::Stdio;
 
+use serde_json::Value;
 use session::Session;
 
 #[tokio::test]
@@ -46,6 +48,7 @@ async fn cluster_keeps_its_routes_fields_and_metrics() {
     let mut session = Session::new();
     session.run_scripts("cluster").await;
     record::check("cluster-fields.txt", session.fields());
+    record::check("mcp-tools.txt", &tool_lines(&session.read("mcp-tools.json")));
     record::check("metrics.txt", &metric_lines(session.metrics()));
 }
 
@@ -60,6 +63,30 @@ async fn slow_commands_keep_their_fields() {
     }
     session.run_scripts("soak").await;
     record::check("soak-fields.txt", session.fields());
+}
+
+/// Reduces the answer to `tools/list` to a line for each type that each tool's arguments accept, and
+/// a line for each tool that only reads.
+fn tool_lines(answer: &[u8]) -> BTreeSet<String> {
+    let answer: Value = serde_json::from_slice(answer).expect("JSON");
+    let mut lines = BTreeSet::new();
+    for tool in answer["result"]["tools"].as_array().expect("a list of tools") {
+        let name = tool["name"].as_str().expect("a name");
+        // The other tools of this form depend on the agents of the development cluster.
+        if name.starts_with("call_") && name != "call_echo" {
+            continue;
+        }
+        if tool["annotations"]["readOnlyHint"] == true {
+            lines.insert(format!("{name} is read-only"));
+        }
+        for (argument, schema) in tool["inputSchema"]["properties"].as_object().expect("a map") {
+            let kind = &schema["type"];
+            let kinds = kind.as_array().map_or(std::slice::from_ref(kind), Vec::as_slice);
+            let kinds = kinds.iter().map(|kind| kind.as_str().unwrap_or("any"));
+            lines.extend(kinds.map(|kind| format!("{name} takes {argument} {kind}")));
+        }
+    }
+    lines
 }
 
 /// Reduces Prometheus text to a line for each metric's type and a line for each of its label names.

@@ -79,6 +79,11 @@ impl Session {
         fs::write(file, content).expect("a writable file");
     }
 
+    /// Reads a file that a script has written.
+    pub(super) fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.dir.path().join(name)).expect("a readable file")
+    }
+
     /// Runs the scripts of a folder in the order of their names.
     pub(super) async fn run_scripts(&mut self, folder: &str) {
         let entries = fs::read_dir(record::path(folder)).expect("a folder of scripts");
@@ -187,7 +192,7 @@ impl Session {
             headers.insert(name, value.parse().expect("a header value"));
         }
         let body = match body.strip_prefix('@') {
-            Some(file) => fs::read(self.dir.path().join(file)).expect("a readable file"),
+            Some(file) => self.read(file),
             None => body.as_bytes().to_vec(),
         };
         let url = self.expand(step.options("url").first().copied().unwrap_or("$url")) + path;
