@@ -4,11 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use quorate_client::{Client, ClusterEventStream};
+use quorate_types::deployment::{DeploymentName, DeploymentSpec, Replicas};
 use quorate_types::health::ClusterEventKind::{
     self, AgentPromoted, NodeDown, NodeSuspect, NodeUp, PartitionDetected, PartitionHealed,
 };
-use quorate_types::http::Register;
-use quorate_types::{EventKind, NodeId, TaskSpec, Time};
+use quorate_types::service::Consistency::Linearizable;
+use quorate_types::{AgentId, EventKind, NodeId, TaskSpec, Time};
 use tokio::time::{sleep, timeout};
 
 use crate::Results;
@@ -50,30 +51,44 @@ async fn next(
     }
 }
 
-/// Kills a follower whose worker holds a task and has a standby on the other follower.
+/// Runs one replica on the node with this index, and returns its agent.
+async fn deploy(
+    client: &Client,
+    name: &DeploymentName,
+    node: usize,
+    mut spec: DeploymentSpec,
+) -> AgentId {
+    let component = quorate_node::builtin::find("dev-echo").unwrap().bytes;
+    let digest = client.put_blob(component.into()).await.unwrap().sha256;
+    spec.on.insert("name".to_owned(), format!("node-{}", node + 1));
+    client.deploy(name, digest, &spec).await.unwrap();
+    let agent = async || client.deployment(name, Linearizable).await.ok()?.replicas.first()?.agent;
+    until_async("the replica registers", agent).await
+}
+
+/// Kills a follower whose hosted agent holds a task and has a standby on the other follower.
 pub(crate) async fn kills(rounds: u64, results: &Results) {
     let mut cluster = BenchCluster::start(3, 1, "default").await;
     let (mut detected, mut requeued, mut promoted) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..rounds {
         let leader = cluster.leader().await;
         let victim = (leader + 1) % 3;
-        let [at_leader, at_victim, at_other] = [leader, victim, (leader + 2) % 3]
-            .map(|node| cluster.client([cluster.local.urls()[node].clone()]));
+        let at_leader = cluster.client([cluster.local.urls()[leader].clone()]);
         let capabilities = vec![format!("work-{round}")];
-        let worker = |role: &str| Register {
-            namespace: "default".to_owned(),
-            name: format!("{role}-{round}"),
-            capabilities: capabilities.clone(),
-            slots: 1,
-        };
-        let primary = at_victim.register(&worker("primary")).await.unwrap();
-        let standby = at_other.register_standby(&worker("standby"), &worker("primary").name).await;
-        let standby = standby.unwrap().id;
+        let names = ["primary", "standby"]
+            .map(|role| DeploymentName::new("default", &format!("{role}-{round}")));
+        let mut spec = DeploymentSpec::new(Replicas::Count(1));
+        spec.capabilities = Some(capabilities.clone().into());
+        deploy(&at_leader, &names[0], victim, spec.clone()).await;
+        spec.standby_for = Some(names[0].replica(1));
+        let standby = deploy(&at_leader, &names[1], (leader + 2) % 3, spec).await;
+
+        // The agent would finish its task at once, so its node is frozen until the kill.
+        signal(cluster.local.pid(victim).unwrap(), "STOP");
         let spec = TaskSpec { capabilities, ..TaskSpec::default() };
         let task = at_leader.submit(spec).await.unwrap().id;
-        let wait = Duration::from_secs(10);
-        let leases = at_victim.take(primary.id, primary.incarnation, &[], 1, wait).await.unwrap();
-        assert_eq!(leases.len(), 1, "the primary holds the task");
+        let lease = async || at_leader.task(task, Linearizable).await.ok()?.task.lease;
+        assert_ne!(until_async("the primary holds the task", lease).await.agent, standby);
         let mut log = at_leader.events(None).await.unwrap();
         let mut events = new_events(&at_leader).await;
         let is_requeued = tokio::spawn(async move {
@@ -98,6 +113,9 @@ pub(crate) async fn kills(rounds: u64, results: &Results) {
 
         cluster.local.start_node(victim).unwrap();
         cluster.local.wait_all_ready(TIMEOUT).await.unwrap();
+        for name in &names {
+            at_leader.undeploy(name).await.unwrap();
+        }
     }
     results.latencies("killed node detected", detected, "-");
     results.latencies("task requeued after detection", requeued, "p99 < 100");
