@@ -47,7 +47,7 @@ pub(super) async fn work(api: Api, mut rng: Rng, (name, standby_for): (&str, Opt
                 if api.remaining() > SILENCE && rng.bernoulli(30_000) {
                     SimRuntime::sleep(SILENCE).await;
                 }
-                poll_leases(&api, &endpoint, (agent, incarnation), &mut rng).await;
+                poll_leases(&api, endpoint, (agent, incarnation), &mut rng).await;
             }
         }
         SimRuntime::sleep(Duration::from_millis(100 + rng.below(300))).await;
@@ -86,29 +86,34 @@ pub(super) async fn promote(api: Api, mut rng: Rng) {
     }
 }
 
-/// Takes leases until a request fails or a random number of polls is reached.
+/// Takes leases until the registration ends or a random number of polls is reached. A worker whose
+/// node fails either goes on at another node, or gives up.
 async fn poll_leases(
     api: &Api,
-    endpoint: &Endpoint,
+    mut endpoint: Endpoint,
     (agent, incarnation): (AgentId, Incarnation),
     rng: &mut Rng,
 ) {
     for _ in 0..10 + rng.below(40) {
         let holding = None;
         let take = Request::Take { agent, incarnation, max: 2, wait_ms: WAIT_MS, holding };
-        match api.request(endpoint, "take", take, WAIT_MS + TIMEOUT_MS).await {
+        match api.request(&endpoint, "take", take, WAIT_MS + TIMEOUT_MS).await {
             Some(Ok(Reply::Leases(grants))) => {
                 for grant in grants {
                     drop(SimRuntime::spawn(perform(api.clone(), rng.fork(), grant)));
                 }
             }
-            Some(Ok(_) | Err(_)) | None => return,
+            Some(Ok(_) | Err(RequestError::Conflict(_) | RequestError::NotFound(_))) => return,
+            Some(Err(_)) | None => match api.any(rng) {
+                Some(next) if rng.bernoulli(750_000) => endpoint = next,
+                Some(_) | None => return,
+            },
         }
     }
     if rng.bernoulli(500_000) {
         let leave = Request::Deregister(agent, incarnation);
         // The reply does not matter, because the worker registers again next.
-        drop(api.request(endpoint, "deregister", leave, TIMEOUT_MS).await);
+        drop(api.request(&endpoint, "deregister", leave, TIMEOUT_MS).await);
     }
 }
 
