@@ -220,7 +220,15 @@ impl<RT: AsyncRuntime, D: Disk> RaftLogStorage<Tc<RT>> for LogStore<RT, D> {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let bytes = record::encode_vote(vote);
-        durable::<RT>(|done| self.log.save_vote(self.group, bytes, done)).await
+        let unsynced = Arc::clone(&self.unsynced);
+        let number = unsynced.lock().start(RT::Instant::now());
+        durable::<RT>(|done| {
+            self.log.save_vote(self.group, bytes, move |result| {
+                unsynced.lock().end(number);
+                done(result);
+            })
+        })
+        .await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {

@@ -60,7 +60,7 @@ impl NodeState {
 
     /// Whether this node's copy of a group falls behind, because its log accepts no entries.
     pub(crate) fn cannot_follow(&self, group: GroupId) -> bool {
-        self.disk.full && !self.leads(group)
+        self.disk.hung || self.disk.full && !self.leads(group)
     }
 
     pub(crate) fn groups_led(&self) -> usize {
@@ -283,9 +283,10 @@ impl<'a> Ctx<'a> {
 }
 
 /// The error of a node that [cannot follow](NodeState::cannot_follow). The client tries another.
-pub(crate) fn disk_full() -> RequestError {
+pub(crate) fn disk_blocked() -> RequestError {
     RequestError::Unavailable(
-        "this node's disk is full, so its state is out of date; use another node".to_owned(),
+        "this node's disk is full or hung, so its state is out of date; use another node"
+            .to_owned(),
     )
 }
 

@@ -38,6 +38,15 @@ pub struct DiskHealth {
     pub full: bool,
     /// Syncs have recently taken longer than an election, time and again.
     pub slow: bool,
+    /// A sync has been in progress for seconds.
+    pub hung: bool,
+}
+
+impl DiskHealth {
+    /// Whether the log makes no progress.
+    pub(crate) const fn is_blocked(self) -> bool {
+        self.full || self.hung
+    }
 }
 
 /// Identifies a request received by this node's API.

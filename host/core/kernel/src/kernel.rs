@@ -57,6 +57,8 @@ impl Subsystems {
             "this node was removed from the cluster".to_owned()
         } else if state.disk.full {
             "this node's disk is full; free some space for its data directory".to_owned()
+        } else if state.disk.hung {
+            "this node's disk does not complete its writes; check the device".to_owned()
         } else if let Err(reason) = self.cluster.check_leaders() {
             reason
         } else if self.agents.node_incarnation().is_none() {

@@ -43,7 +43,7 @@ pub use runner::shrink::{Shrunk, shrink};
 pub use runner::{COMMIT, Outcome, replay, run_seed};
 pub use scenarios::failover::{Failover, LeaderExit, run_failover};
 pub use scenarios::growth::run_growth;
-pub use scenarios::machines::{run_full_disk, run_wrong_clocks};
+pub use scenarios::machines::{run_full_disk, run_hung_disk, run_wrong_clocks};
 pub use scenarios::ordering::{run_backlog, run_transfers};
 pub use scenarios::partition::{
     LEADERLESS_MAX, Partition, PartitionReport, PartitionScenario, idle_elections, run_partition,

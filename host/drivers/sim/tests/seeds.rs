@@ -16,7 +16,7 @@ use quorate_ledger::FEATURE_LEVEL_SUPPORTED;
 use quorate_sim::{
     BUGS, Budget, Bug, Failover, LEADERLESS_MAX, LeaderExit, Partition, PartitionReport,
     PartitionScenario, Plan, Profile, RARE_COUNTERS, Summary, WORKER_COUNTERS, idle_elections,
-    run_backlog, run_batch, run_failover, run_full_disk, run_growth, run_partition,
+    run_backlog, run_batch, run_failover, run_full_disk, run_growth, run_hung_disk, run_partition,
     run_rolling_upgrade, run_seed, run_transfers, run_wrong_clocks, shrink,
 };
 
@@ -76,7 +76,7 @@ sweeps! {
     backlog_is_leased_in_priority_order_across_shards,
     leader_transfers_do_not_extend_leases,
     time_follows_the_majority_of_the_clocks,
-    full_disk_of_the_leader_stops_no_work,
+    full_or_hung_disk_of_the_leader_stops_no_work,
     invited_nodes_become_voters_and_a_drained_node_stays_idle,
 }
 
@@ -355,10 +355,11 @@ fn time_follows_the_majority_of_the_clocks(tier: Tier) {
     }
 }
 
-fn full_disk_of_the_leader_stops_no_work(tier: Tier) {
+fn full_or_hung_disk_of_the_leader_stops_no_work(tier: Tier) {
     let _serial = serialize();
     for (seed, shards) in (1..=tier.pick(2, 30)).zip([1, 3].into_iter().cycle()) {
-        assert_eq!(run_full_disk(seed, shards).violations, [], "seed {seed}");
+        assert_eq!(run_full_disk(seed, shards).violations, [], "full, seed {seed}");
+        assert_eq!(run_hung_disk(seed, shards).violations, [], "hung, seed {seed}");
     }
 }
 

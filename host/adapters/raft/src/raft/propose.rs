@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -123,7 +124,12 @@ impl<RT: AsyncRuntime, D: Disk> Raft<RT, D> {
 
     /// Whether a write of this group has waited for its sync for so long that a leader hands over.
     pub fn is_disk_stalled(&self) -> bool {
-        self.inner.log.unsynced_for().is_some_and(|age| age > self.inner.profile.timing().stall())
+        self.unsynced_for() > self.inner.profile.timing().stall()
+    }
+
+    /// The time for which this group's oldest write has waited for its sync.
+    pub fn unsynced_for(&self) -> Duration {
+        self.inner.log.unsynced_for().unwrap_or_default()
     }
 
     fn leading_instance(&self) -> Result<Instance<RT, D>, ProposeError> {

@@ -2,7 +2,7 @@
 //!
 //! The mark is in the log. Every node that applies it stops giving work to the drained node's hosted
 //! agents, and the drained node hands over each group that it leads, or comes to lead later. The
-//! node keeps voting and serving its API. A node whose disk is full hands over in the same way.
+//! node keeps voting and serving its API. A node whose disk is full or hung hands over too.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -65,7 +65,7 @@ impl Cluster {
         voters.retain(|voter| {
             *voter != node && self.is_reachable(cx, *voter) && !cx.view.system().is_drained(*voter)
         });
-        voters.retain(|voter| !self.disk_of(cx, *voter).full);
+        voters.retain(|voter| !self.disk_of(cx, *voter).is_blocked());
         if voters.iter().any(|voter| !self.disk_of(cx, *voter).slow) {
             voters.retain(|voter| !self.disk_of(cx, *voter).slow);
         }
@@ -80,7 +80,7 @@ impl Cluster {
             cx.post(Message::ReachabilityChanged);
         }
         self.drains.check_at.take_if(|at| *at <= cx.now.mono);
-        let cannot_lead = self.drains.known.contains(&own) || cx.state.disk.full;
+        let cannot_lead = self.drains.known.contains(&own) || cx.state.disk.is_blocked();
         let must_hand_over = cannot_lead && cx.state.groups_led() > 0;
         if self.drains.check_at.is_some() || (!must_hand_over && self.drains.waiting.is_empty()) {
             return;

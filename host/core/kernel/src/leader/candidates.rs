@@ -217,11 +217,12 @@ impl<'a> Candidates<'a> {
 
     /// Checks the conditions that the index does not know.
     fn is_eligible(&self, cx: &Ctx<'_>, kind: TaskKind<'_>, agent: &Agent) -> bool {
+        let learns_of_lease =
+            !agent.spec.hosted || !self.cluster.disk_of(cx, agent.spec.node).is_blocked();
         !kind.wanted.excluded_nodes.contains(&agent.spec.node)
             && self.cluster.is_reachable(cx, agent.spec.node)
             && !cx.view.system().is_draining(agent)
-            // A node that accepts no entries would not learn of the lease.
-            && !(agent.spec.hosted && self.cluster.disk_of(cx, agent.spec.node).full)
+            && learns_of_lease
     }
 
     /// Computes an agent's capacity, once in a round, and returns its free slots.

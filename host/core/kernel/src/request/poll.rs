@@ -16,7 +16,7 @@ use quorate_types::{AgentId, Reply, Request, RequestError, ShardLayout};
 use super::Requests;
 use super::pending::Origin;
 use crate::agents::{CatchUp, Poll};
-use crate::context::{Ctx, disk_full, registration_ended};
+use crate::context::{Ctx, disk_blocked, registration_ended};
 use crate::frame::{OpResult, Operation, reject};
 use crate::message::{PendingId, Target, ToAgents};
 
@@ -45,7 +45,7 @@ impl Requests {
         finished: Option<(Step, OpResult)>,
     ) {
         if cx.config.layout.shards().any(|group| cx.state.cannot_follow(group)) {
-            return self.finish(cx, id, reject(disk_full()));
+            return self.finish(cx, id, reject(disk_blocked()));
         }
         let Some(pending) = self.pending.get(id) else { return };
         let (agent, incarnation, max, wait_ms, holding, running, reported) =

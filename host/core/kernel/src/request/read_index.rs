@@ -11,7 +11,7 @@ use quorate_types::{GroupId, Index, RequestError, Time};
 
 use super::Requests;
 use super::pending::Origin;
-use crate::context::{Ctx, disk_full};
+use crate::context::{Ctx, disk_blocked};
 use crate::frame::{OpResult, Operation, OperationError, Response, reject};
 use crate::message::{PendingId, Target};
 
@@ -90,7 +90,7 @@ impl Requests {
             Ok(Response::Barrier(index))
                 if cx.state.cannot_follow(group) && cx.state.applied.get(&group) < Some(&index) =>
             {
-                ids.for_each(|id| self.finish(cx, id, reject(disk_full())));
+                ids.for_each(|id| self.finish(cx, id, reject(disk_blocked())));
             }
             Ok(Response::Barrier(index)) => {
                 queue.awaiting_apply.extend(ids.map(|id| (index, id)));

@@ -15,6 +15,8 @@ const INTERVAL: Duration = Duration::from_millis(50);
 const WEIGHT_MAX: Duration = Duration::from_millis(500);
 /// A disk is slow from this much stalled time, until all of it is forgotten. One hiccup is less.
 const SLOW_AFTER: Duration = Duration::from_secs(3);
+/// A disk is hung once a write has waited this long, which is half of a task's default lease.
+const HUNG_AFTER: Duration = Duration::from_secs(5);
 /// Stalled time is forgotten this many times more slowly than it accrues.
 const DECAY: u32 = 5;
 
@@ -23,6 +25,8 @@ pub(super) struct DiskWatch {
     health: DiskHealth,
     sampled_at: Time,
     stalled: Duration,
+    /// A paused process finds its writes late too, but only in its first sample.
+    was_late: bool,
 }
 
 impl DiskWatch {
@@ -35,7 +39,11 @@ impl DiskWatch {
         let before = self.health;
         self.health.full = groups.iter().next()?.is_disk_full();
         if now.since(self.sampled_at) >= INTERVAL {
-            self.sample(now, groups.iter().any(Raft::is_disk_stalled));
+            // A write also waits while the disk is full.
+            let is_stalled = !self.health.full && groups.iter().any(Raft::is_disk_stalled);
+            let is_late = is_stalled && groups.iter().any(|it| it.unsynced_for() > HUNG_AFTER);
+            self.health.hung = std::mem::replace(&mut self.was_late, is_late) && is_late;
+            self.sample(now, is_stalled);
         }
         (self.health != before).then_some(self.health)
     }

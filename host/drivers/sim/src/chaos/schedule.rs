@@ -158,6 +158,7 @@ impl fmt::Display for Fault {
                 write!(f, "{target} requests a leader transfer to n{}", to + 1)
             }
             FaultKind::Disk(target, DiskFault::Stall) => write!(f, "the disk of {target} stalls"),
+            FaultKind::Disk(target, DiskFault::Hang) => write!(f, "the disk of {target} hangs"),
             FaultKind::Disk(target, DiskFault::Full) => write!(f, "the disk of {target} is full"),
             FaultKind::Disk(target, DiskFault::Write) => write!(f, "a write of {target} fails"),
             FaultKind::Disk(target, DiskFault::Sync) => write!(f, "a sync of {target} fails"),

@@ -27,6 +27,8 @@ use crate::runtime::SimRuntime;
 
 /// The extra latency of each access to a stalled disk.
 const STALL: Duration = Duration::from_millis(700);
+/// The same for a hung disk. A repair does not shorten the accesses in progress.
+pub(crate) const HANG: Duration = Duration::from_secs(40);
 
 /// A node's log on a simulated disk.
 pub(crate) type SimLog = quorate_storage::Log<SimRuntime, SimDisk>;
@@ -40,6 +42,8 @@ pub(crate) enum DiskFault {
     Stall,
     /// Writes that need more space fail.
     Full,
+    /// Every access takes [`HANG`].
+    Hang,
     Write,
     /// The next sync fails, and the writes before it never become durable.
     Sync,
@@ -90,6 +94,7 @@ impl SimDisk {
         let active = &mut self.state.lock().active;
         match how {
             DiskFault::Stall => active.stall = STALL,
+            DiskFault::Hang => active.stall = HANG,
             DiskFault::Full => active.full = true,
             DiskFault::Write => active.fail_write = true,
             DiskFault::Sync => active.fail_sync = true,

@@ -1,4 +1,4 @@
-//! Faults of single machines that last: wrong wall clocks, and a full disk.
+//! Faults of single machines that last: wrong wall clocks, and a full or hung disk.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use quorate_types::{
 
 use crate::cluster::node::CAPABILITY;
 use crate::config::{Knobs, Plan};
-use crate::disk::DiskFault;
+use crate::disk::{DiskFault, HANG};
 use crate::invariant::{CheckError, Invariant, Verdict};
 use crate::runner::{Outcome, simulate};
 use crate::runtime::{self, SimRuntime, elapsed, spawn_at};
@@ -90,36 +90,47 @@ async fn expect_time(fixture: &Fixture, error: ClockOffset) -> Verdict {
 
 /// Fills the disk of the node that leads the first shard, and later frees it.
 pub fn run_full_disk(seed: u64, shards: u16) -> Outcome {
+    run_disk_fault(seed, shards, DiskFault::Full)
+}
+
+/// Like [`run_full_disk`], with a disk that completes no write.
+pub fn run_hung_disk(seed: u64, shards: u16) -> Outcome {
+    run_disk_fault(seed, shards, DiskFault::Hang)
+}
+
+fn run_disk_fault(seed: u64, shards: u16, fault: DiskFault) -> Outcome {
     run(seed, shards, async |fixture| {
         let group = fixture.env.knobs.layout.shards().next().unwrap_or(GroupId::SYSTEM);
         let leaders = fixture.cluster.ids_where(|node| node.leads(group));
-        let Some(full) = leaders.first().copied() else {
+        let Some(faulty) = leaders.first().copied() else {
             return Invariant::Liveness.violated(format!("group {group} has no leader"));
         };
-        let other = NodeId(full.0 % 3 + 1);
+        let other = NodeId(faulty.0 % 3 + 1);
         let is_ready = || {
-            let handle = fixture.cluster.on(full, |node| node.handle()).flatten();
+            let handle = fixture.cluster.on(faulty, |node| node.handle()).flatten();
             handle.is_some_and(|handle| handle.ready().is_ok())
         };
-        fixture.cluster.on(full, |node| node.disk().fail(DiskFault::Full));
-        // The log notices only when it needs its next segment.
+        fixture.cluster.on(faulty, |node| node.disk().fail(fault));
+        // The log notices a full disk only when it needs its next segment.
         for _write in 0..1_000 {
             if !is_ready() {
                 break;
             }
             drop(submit(fixture, other, spec("none", 60_000)).await);
+            SimRuntime::sleep(RETRY_DELAY).await;
         }
         // The balancing of leaders must not give a group back either.
         for _round in 0..40 {
             if is_ready() {
-                return Invariant::Liveness.violated(format!("{full} is ready with a full disk"));
+                return Invariant::Liveness
+                    .violated(format!("{faulty} is ready despite {fault:?}"));
             }
             expect_completion(fixture, other).await?;
             SimRuntime::sleep(Duration::from_millis(500)).await;
         }
-        fixture.cluster.on(full, |node| node.disk().repair());
-        SimRuntime::sleep(FOLLOW_MAX).await;
-        expect_completion(fixture, full).await
+        fixture.cluster.on(faulty, |node| node.disk().repair());
+        SimRuntime::sleep(HANG).await;
+        expect_completion(fixture, faulty).await
     })
 }
 

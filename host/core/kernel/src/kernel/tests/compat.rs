@@ -610,7 +610,7 @@ fn control_frames_match_frozen_samples() {
         "key" => Key(lease()),
     );
     let left_ms = all(timers).into_iter().map(|timer| (timer, 1_500)).collect();
-    let disk = crate::DiskHealth { full: true, slow: false };
+    let disk = crate::DiskHealth { full: true, slow: false, hung: false };
     let mut frames = variants!(ControlFrame;
         "request" => Request { id: 1, group: None, operation: Operation::Barrier, timeout_ms: 500 },
         "response" => Response { id: 1, result: Err(OperationError::NotLeader(None)) },
