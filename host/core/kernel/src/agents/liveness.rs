@@ -113,7 +113,11 @@ impl Liveness {
 
     /// Notes that a worker has just contacted this node.
     pub(super) fn on_contact(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
-        self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, cx.config.node);
+        self.note(
+            cx,
+            Sighting { agent, incarnation, ago_ms: 0, at: cx.cluster_time() },
+            cx.config.node,
+        );
     }
 
     /// Counts a registration as a worker's first contact. Every node sees it in the log.
@@ -122,7 +126,7 @@ impl Liveness {
         if known.is_none_or(|contact| contact.at.is_none())
             && let Some(node) = cx.view.agent(agent).map(|one| one.spec.node)
         {
-            self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.now.wall }, node);
+            self.note(cx, Sighting { agent, incarnation, ago_ms: 0, at: cx.cluster_time() }, node);
         }
     }
 
@@ -280,7 +284,7 @@ impl Liveness {
         detail.agent.reading = cluster.load(id);
         let is_suspect = if detail.agent.spec.hosted {
             let is_reachable = cluster.is_reachable(cx, node);
-            detail.last_seen = is_reachable.then_some(cx.now.wall);
+            detail.last_seen = is_reachable.then_some(cx.cluster_time());
             !is_reachable
         } else {
             let contact = self.contacts.get(&id);
