@@ -176,7 +176,10 @@ groups:
           summary: "Circuit breakers have been open for 15 minutes."
           description: "Run `quorate policy explain --slot failure`."
       - alert: QuoratePolicyFailing
-        expr: sum by (job, policy) (rate(quorate_policy_failures_total[5m])) > 0
+        # A component that keeps failing is restarted ever more rarely, so it stops counting failures.
+        expr: >-
+          sum by (job, policy) (rate(quorate_policy_failures_total[5m])) > 0
+          or sum by (job, policy) (rate(quorate_policy_fallbacks_total[5m])) > 0
         for: 10m
         labels:
           severity: warning
