@@ -34,7 +34,7 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 14 | swarms and gossip keys |
 /// | 15 | paused queues, schedules, delays, and retry and removal by label or capability |
 /// | 16 | several task commands in one entry; limits on unfinished tasks come from the log; compact call frames |
-/// | 17 | corrections of civil time |
+/// | 17 | corrections of civil time; external workers that outlive their node; crashes that a suspected task shares do not end it; removal of a lost voter; relays; health reports |
 pub const FEATURE_LEVEL_SUPPORTED: u32 = 17;
 
 /// The level that adds voter reservations.
