@@ -6,7 +6,6 @@ use std::sync::Arc;
 use openraft_rt_tokio::TokioRuntime;
 use quorate_bft::{Genesis, Members};
 use quorate_bft_runtime::{CouncilHandle, CouncilParts, CouncilQueue};
-use quorate_runtime::Relay;
 use quorate_storage::Log;
 use quorate_transport::Transport;
 use quorate_types::{Faults, NodeId};
@@ -43,7 +42,7 @@ pub(crate) async fn open(
     node: NodeId,
     faults: &Faults,
     (log, disk): (Log<TokioRuntime, FileDisk>, FileDisk),
-    (network, queue): (Relay<Transport>, CouncilQueue),
+    (network, queue): (Transport, CouncilQueue),
 ) -> Result<CouncilReplica, StartError> {
     let file = section.dir.join(GENESIS);
     let (_genesis, members) =

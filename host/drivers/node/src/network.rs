@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use quorate_bft_runtime::{CouncilInbox, CouncilQueue};
 use quorate_runtime::boot::{Connector, OnFormerMembers};
 use quorate_runtime::discovery::{KnownServers, ServerSource};
 use quorate_runtime::{Contact, Dial};
@@ -80,6 +81,7 @@ pub(crate) struct TransportConnector<'a> {
     pub(crate) config: &'a NodeConfig,
     pub(crate) key: &'a [u8; 32],
     pub(crate) startup: &'a StartupState,
+    pub(crate) council: Option<CouncilQueue>,
 }
 
 impl TransportConnector<'_> {
@@ -117,6 +119,8 @@ impl Connector for TransportConnector<'_> {
         if self.config.is_worker() {
             options.ping.interval = WORKER_PING_INTERVAL;
         }
+        // The council bypasses relays, because a Byzantine server could claim a path and cut it.
+        let inbox = CouncilInbox { queue: self.council.clone(), inner: inbox };
         let transport = Transport::start_on_current_runtime(options, inbox).await?;
         self.startup.0.lock().peers = Some(transport.watch_peers());
         let former_members = crate::disaster_recovery::former_members(&own.data_dir);

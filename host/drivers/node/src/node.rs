@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use openraft_rt_tokio::TokioRuntime;
-use quorate_bft_runtime::{CouncilInbox, CouncilQueue};
+use quorate_bft_runtime::CouncilQueue;
 use quorate_kernel::{
     Autopilot, Kernel, KernelConfig, LEASE_TTL_DEFAULT, MemberConfig, MemberInfo,
 };
@@ -185,7 +185,8 @@ impl NodeParts {
         startup: &StartupState,
     ) -> Result<Self, StartError> {
         let key = read_key(&config.node.key_file)?;
-        let connector = TransportConnector { config, key: &key, startup };
+        let inbox = config.council.as_ref().map(|_section| CouncilQueue::default());
+        let connector = TransportConnector { config, key: &key, startup, council: inbox.clone() };
         let (disk, storage) = open(&connector, faults).await?;
         let shared_env = Arc::new(SharedEnv::default());
         let threads = AgentThreads::start(config.plugins.threads)?;
@@ -198,12 +199,9 @@ impl NodeParts {
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 
-        let inbox = config.council.as_ref().map(|_section| CouncilQueue::default());
         let options = raft_options(config, faults);
         let boot = u64::from_le_bytes(entropy());
-        let admitted = storage
-            .admit(&connector, boot, |inner| CouncilInbox { queue: inbox.clone(), inner })
-            .await;
+        let admitted = storage.admit(&connector, boot).await;
         let admitted = admitted.map_err(|error| match error {
             AdmitError::Network(source) => StartError::Transport(source),
             AdmitError::Refused(copy @ AdmissionError::CopiedWorker { .. }) => {
@@ -222,7 +220,7 @@ impl NodeParts {
             mailbox,
             groups,
             blobs,
-            network: network.clone(),
+            network,
             plugins: Arc::new(components),
             wall: Arc::new(wall_clock),
         };
@@ -245,7 +243,7 @@ impl NodeParts {
         }));
         let mut council = None;
         if let (Some(section), Some(inbox)) = (&config.council, inbox) {
-            let (storage, links) = ((log.clone(), disk.clone()), (network, inbox));
+            let (storage, links) = ((log.clone(), disk.clone()), (transport.clone(), inbox));
             let member = crate::council::open(section, config.id(), faults, storage, links).await?;
             let replica = member.replica.clone();
             handle.join_council(Box::new(move |request, deadline_ms| {

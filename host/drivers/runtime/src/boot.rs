@@ -198,13 +198,11 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         Ok(Self { log, disk, identity, boot_count, directories, snapshots, blobs })
     }
 
-    /// Connects and waits until this node may vote. `boot` is a random id for this process. `wrap`
-    /// wraps the frame router, so that callers can intercept frames of their own protocols.
-    pub async fn admit<N: Connector, I: Inbox>(
+    /// Connects and waits until this node may vote. `boot` is a random id for this process.
+    pub async fn admit<N: Connector>(
         self,
         connector: &N,
         boot: u64,
-        wrap: impl FnOnce(Router<RT, D, Relay<N::Network>>) -> I,
     ) -> Result<Admitted<RT, D, Relay<N::Network>>, AdmitError<N::Error>> {
         let Self { log, disk, identity, boot_count, directories, snapshots, blobs } = self;
         let Identity { cluster, node, peer, directory, generation } = identity;
@@ -226,7 +224,7 @@ impl<RT: AsyncRuntime, D: Disk> OpenedDir<RT, D> {
         admission.set_roles(role, Box::new(move || listed.workers()));
         let mailbox = Mailbox::default();
         let router = Router::new(mailbox.clone());
-        let inner = RepairFilter { server: server.clone(), inner: wrap(router.clone()) };
+        let inner = RepairFilter { server: server.clone(), inner: router.clone() };
         let inner = AdmissionFilter { admission: admission.clone(), inner };
         let inner = DiscoveryFilter { discovery: discovery.clone(), inner };
         let listed = discovery.clone();

@@ -1,7 +1,7 @@
 //! Routes around a cut link, through a server that both of its ends reach.
 //!
-//! This layer lies directly on the transport, so Raft, the kernel and every other protocol see a
-//! relayed peer as connected. Only the `Gossip` lane is never relayed: the failure detector must
+//! This layer lies directly on the transport, so Raft, the kernel and the runtime's protocols see
+//! a relayed peer as connected. Only the `Gossip` lane is never relayed: the failure detector must
 //! keep probing the link itself. That detector also names the server, and [`routes`] makes both
 //! ends agree on one.
 //!

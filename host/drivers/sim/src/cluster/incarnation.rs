@@ -88,10 +88,7 @@ impl NodeIncarnation {
         let storage = self.open().await?;
         self.log.get_or_init(|| storage.log.clone());
         let boot = self.rng.next_u64();
-        let admitted = storage
-            .admit(self, boot, |mailbox| mailbox)
-            .await
-            .map_err(|error| error_chain(&error))?;
+        let admitted = storage.admit(self, boot).await.map_err(|error| error_chain(&error))?;
         self.may_be_rejected.store(false, Ordering::Relaxed);
         let before = std::mem::replace(&mut *self.health.lock(), Health::Healthy);
         let handle = self.start(&admitted).await?;
