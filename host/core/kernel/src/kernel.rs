@@ -55,7 +55,7 @@ impl Subsystems {
     fn ready(&self, state: &NodeState) -> Result<(), String> {
         Err(if state.is_removed() {
             "this node was removed from the cluster".to_owned()
-        } else if state.disk.full {
+        } else if state.disk.full && !self.cluster.is_last_reader(state) {
             "this node's disk is full; free some space for its data directory".to_owned()
         } else if state.disk.hung {
             "this node's disk does not complete its writes; check the device".to_owned()

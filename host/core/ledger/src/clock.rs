@@ -16,7 +16,7 @@ use crate::set_hash::canonical;
 /// A smaller difference between civil time and the voters' clocks is not corrected.
 pub const CLOCK_STEP_MIN: Duration = Duration::from_secs(2);
 /// Steps that are remembered. Beyond this, times before the oldest are displayed without an offset.
-const STEPS_MAX: usize = 16;
+const STEPS_MAX: usize = 256;
 
 /// The signed difference of two clocks, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -98,6 +98,10 @@ impl CivilClock {
         if offset != last.offset {
             self.steps.push(Step { from, offset });
         }
+    }
+
+    /// Forgets the oldest step if there are too many. The current offset stays.
+    pub(crate) fn trim(&mut self) {
         if self.steps.len() > STEPS_MAX {
             self.steps.remove(0);
         }
@@ -141,8 +145,9 @@ mod tests {
     #[test]
     fn steps_are_bounded() {
         let mut clock = CivilClock::default();
-        for step in 1..100 {
+        for step in 1..300 {
             clock.set(at(START + step), at(START + step * 100));
+            clock.trim();
             assert_eq!(clock.offset().apply(at(START + step)), at(START + step * 100));
         }
         assert_eq!(clock.steps.len(), STEPS_MAX);

@@ -72,7 +72,7 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
         let origin = <RT::Instant as Instant>::now();
         let kernel = make(Now { mono: Time::ZERO, wall: (parts.wall)() });
         let waiters = Arc::new(Mutex::new(Waiters::default()));
-        let telemetry = Arc::new(Telemetry::new((parts.wall)()));
+        let telemetry = Arc::new(Telemetry::default());
         let handle = Handle::new(parts.clone(), Arc::clone(&waiters), Arc::clone(&telemetry));
         let (_running, ended) = <RT::Oneshot as Oneshot>::channel();
         drop(RT::spawn(scan_blobs(parts.clone(), ended)));
@@ -186,7 +186,9 @@ impl<RT: AsyncRuntime, D: Disk, W: Network> EventLoop<RT, D, W> {
             self.telemetry.on_leadership(*group, *leader == Some(self.kernel.node()));
         }
         if let Input::Applied { group, events, view, .. } = &input {
-            self.telemetry.on_applied(*group, events, view);
+            // The clock may have been corrected since the start.
+            let civil = self.kernel.clock_correction().apply(now.wall);
+            self.telemetry.on_applied(*group, events, view, civil - now.mono.since(Time::ZERO));
         }
         self.kernel.handle(now, input);
     }

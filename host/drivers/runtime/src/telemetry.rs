@@ -28,9 +28,8 @@ struct State {
 }
 
 /// The state that the event loop updates and scrapes read.
+#[derive(Default)]
 pub(crate) struct Telemetry {
-    /// The wall time at which the node started. Older entries are replayed, and not counted again.
-    started: Time,
     state: Mutex<State>,
     /// Locked only by scrapes, so that scanning the queues never delays the event loop.
     queues: Mutex<QueueLabels>,
@@ -38,10 +37,6 @@ pub(crate) struct Telemetry {
 }
 
 impl Telemetry {
-    pub(crate) fn new(started: Time) -> Self {
-        Self { started, state: Mutex::default(), queues: Mutex::default(), tracer: OnceLock::new() }
-    }
-
     pub(crate) fn set_tracer(&self, tracer: Arc<dyn Tracer>) {
         assert!(self.tracer.set(tracer).is_ok(), "the tracer is set only once");
     }
@@ -59,8 +54,16 @@ impl Telemetry {
         }
     }
 
-    pub(crate) fn on_applied(&self, group: GroupId, events: &[EventKind], ledger: &Ledger) {
-        if events.is_empty() || ledger.civil_time() < self.started {
+    /// Entries from before `started`, the civil time of this node's start, are replayed and not
+    /// counted again.
+    pub(crate) fn on_applied(
+        &self,
+        group: GroupId,
+        events: &[EventKind],
+        ledger: &Ledger,
+        started: Time,
+    ) {
+        if events.is_empty() || ledger.civil_time() < started {
             return;
         }
         let mut state = self.state.lock();

@@ -156,6 +156,15 @@ impl Cluster {
         self.vitals.peers.get(&node).map(|peer| peer.disk).unwrap_or_default()
     }
 
+    /// Whether this node leads and every other voter's disk is full. It then stays ready despite its
+    /// own disk, or a load balancer would leave no node to serve reads.
+    pub(crate) fn is_last_reader(&self, state: &NodeState) -> bool {
+        let mut others = self.members.voters(GroupId::SYSTEM);
+        others.retain(|voter| *voter != state.config.node);
+        let is_full = |voter| self.vitals.peers.get(voter).is_some_and(|peer| peer.disk.full);
+        state.leads(GroupId::SYSTEM) && !others.is_empty() && others.iter().all(is_full)
+    }
+
     /// Computes the cluster's time again if a sample or this node's wall clock has changed.
     pub(crate) fn update_clock(&mut self, now: Now, state: &mut NodeState) {
         if !std::mem::take(&mut self.vitals.has_changed) && !state.clock.is_outdated(now) {

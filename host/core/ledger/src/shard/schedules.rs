@@ -5,6 +5,7 @@
 //! and the log carries them. All times here are civil times.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -22,8 +23,9 @@ use crate::limits::{SCHEDULES_MAX, check_name, check_task};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, digest_of};
 
-/// Periods that a schedule remembers as fired. Beyond this, the two earliest are merged.
-const PERIODS_MAX: usize = 8;
+/// Periods that a schedule remembers as fired. Beyond this, two are merged, and any firing between
+/// them counts as submitted.
+const PERIODS_MAX: usize = 16;
 
 /// A change to a shard's schedules.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -108,7 +110,7 @@ impl Schedule {
     }
 
     /// Remembers the firings since the last skipped one, before the schedule leaves that sequence.
-    fn close_period(&mut self) {
+    fn close_period(&mut self, now: Time) {
         let start = self.last_missed.unwrap_or(self.created);
         let end = self.last.map_or(Time::ZERO, |(time, _task)| time.min(self.after));
         if start >= end {
@@ -116,16 +118,23 @@ impl Schedule {
         }
         self.periods.push((start, end));
         self.periods.sort_unstable();
-        if self.periods.len() > PERIODS_MAX {
-            let (first, second) = (self.periods.remove(0), self.periods[0]);
-            self.periods[0] = (first.0, first.1.max(second.1));
+        // A gap in the past costs no firing, and the gap that holds the present must stay.
+        let cost = |at: &usize| match (self.periods[at - 1].1, self.periods[*at].0) {
+            (_from, until) if until <= now => Duration::ZERO,
+            (from, _until) if from <= now => Duration::MAX,
+            (from, until) => until.since(from),
+        };
+        let cheapest = (1..self.periods.len()).min_by_key(cost);
+        if let Some(at) = cheapest.filter(|_at| self.periods.len() > PERIODS_MAX) {
+            let (_start, end) = self.periods.remove(at);
+            self.periods[at - 1].1 = end.max(self.periods[at - 1].1);
         }
     }
 
     /// Continues at `now`, to which the clock was set back. Firings that a jump forward has skipped
     /// are then still to come, and those that were submitted are not repeated.
     fn rewind(&mut self, now: Time) {
-        self.close_period();
+        self.close_period(now);
         self.last_missed.take_if(|missed| *missed > now);
         (self.after, self.created) = (now, self.created.min(now));
         self.due = (!self.spec.paused).then_some(now);
@@ -278,7 +287,7 @@ impl Shard {
         let record = self.schedules.records.get(&schedule);
         let mut record = record.filter(|record| record.revision == revision)?.clone();
         if closes_period {
-            record.close_period();
+            record.close_period(record.after);
         }
         let mut submitted = None;
         if let Some((time, text)) = firing {

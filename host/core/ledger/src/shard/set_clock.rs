@@ -22,6 +22,8 @@ impl Shard {
         let mut clock = self.clock.clone();
         clock.set(at.now, civil);
         self.store_clock(clock);
+        // Only now, because a forgotten step corrects no task's time.
+        self.clock.trim();
         self.rewind_schedules(at.index, civil);
     }
 

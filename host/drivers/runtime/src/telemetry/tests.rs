@@ -10,11 +10,11 @@ const NOW: Time = Time(1_000_000);
 
 /// Lets a node that started at `started` apply a submission at `NOW`, and renders its metrics.
 fn page_after_submission(started: Time) -> String {
-    let (telemetry, mut ledger) = (Telemetry::new(started), Ledger::new(&Faults::none()));
+    let (telemetry, mut ledger) = (Telemetry::default(), Ledger::new(&Faults::none()));
     let spec = TaskSpec { capabilities: vec!["a".to_owned()], ..TaskSpec::default() };
     let command = Command::from(ShardCommand::Submit(vec![Submission::new(spec, (1, 1, 1))]));
     let applied = ledger.apply(Index(1), &command.encode(NOW)).expect("a valid entry");
-    telemetry.on_applied(GroupId::SYSTEM, &applied.events, &ledger);
+    telemetry.on_applied(GroupId::SYSTEM, &applied.events, &ledger, started);
     let (mut views, mut page) = (Views::new(ShardLayout::ONE), Page::default());
     views.set(GroupId::SYSTEM, Arc::new(ledger));
     telemetry.write(&mut page, &views, NOW);

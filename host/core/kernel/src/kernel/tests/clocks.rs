@@ -69,3 +69,15 @@ fn short_jump_forward_fires_nothing() {
     env.advance(MINUTE);
     assert_eq!(firings(&mut env), [101]);
 }
+
+#[test]
+fn schedule_goes_on_however_often_the_clock_flaps() {
+    let mut env = cluster();
+    for flap in 1..=40 {
+        run_at(&mut env, 1_000 + 10 * flap, 0);
+        run_at(&mut env, 100 + flap, 0);
+    }
+    run_at(&mut env, 140, 2);
+    let fired = firings(&mut env);
+    assert_eq!(fired[fired.len() - 2..], [141, 142]);
+}
