@@ -59,3 +59,16 @@ async fn directory_that_was_left_a_day_ahead_heals_when_it_is_opened() {
     assert_appointments(&client, seconds).await;
     assert_tasks_and_schedule(&fixture, &client, seconds).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn steps_of_the_clock_in_snapshots_and_log_open_whole() {
+    let Some((_dir, mut fixture, seconds)) = unpack("v5/clock.tar.gz") else { return };
+    (1..=3).for_each(|node| _ = fixture.run(&format!("storage verify DIR/node-{node}/data")));
+    let client = fixture.start().await;
+    let responses = fixture.responses();
+    let routes: Vec<_> =
+        responses.keys().map(String::as_str).filter(|it| it.starts_with('/')).collect();
+    fixture.assert_routes(&routes).await;
+    assert_tasks_and_schedule(&fixture, &client, seconds).await;
+    assert_appointments(&client, seconds).await;
+}
