@@ -351,7 +351,14 @@ impl Agents {
         let (stopping, now) = (self.replicas.stopping.iter(), cx.now.mono);
         let idle = stopping.filter(|(index, from)| **from <= now && self.hosted.is_idle(**index));
         for index in idle.map(|(index, _from)| *index).collect::<Vec<_>>() {
-            if let Some((agent, incarnation)) = self.hosted.registration(index) {
+            // If the stop has overtaken a new registration, the log still has the previous one.
+            let previous = || {
+                let local = self.replicas.agents.get(&index)?;
+                let record = cx.view.system().agent_named(&local.namespace, &local.name)?;
+                let is_live = record.spec.node == cx.config.node && record.retired.is_none();
+                is_live.then_some((record.id, record.incarnation))
+            };
+            if let Some((agent, incarnation)) = self.hosted.registration(index).or_else(previous) {
                 let reason = REPLICA_STOPPED.to_owned();
                 cx.report(Request::Retire { agent, incarnation, reason });
             }
