@@ -143,8 +143,9 @@ async fn every_server_reports_the_cluster_in_a_bounded_number_of_series() {
     let queries = panel_queries().join(" ") + ALERTS;
     let names = queries.split(|next: char| !next.is_ascii_alphanumeric() && next != '_');
     let names = names.filter(|name| name.starts_with("quorate_") || name.starts_with("process_"));
-    // Three nodes have no council.
-    let names: BTreeSet<&str> = names.filter(|name| !name.contains("_council_")).collect();
+    // These nodes have no council and no TLS. The doctor's tests fire the alert on certificates.
+    let is_absent = |name: &&str| name.contains("_council_") || name.contains("_certificate_");
+    let names: BTreeSet<&str> = names.filter(|name| !is_absent(name)).collect();
     for name in names {
         let is_exported = all.split(['\n', ' ', '{']).any(|word| word == name);
         assert!(is_exported, "a panel or an alert uses {name}, which no node exports");
