@@ -2,7 +2,7 @@
 //!
 //! This layer lies directly on the transport, so Raft, the kernel and the runtime's protocols see
 //! a relayed peer as connected. Only the `Gossip` lane is never relayed: the failure detector must
-//! keep probing the link itself. That detector also names the server, and [`routes`] makes both
+//! keep probing the link itself. That detector also names the server, and `routes` makes both
 //! ends agree on one.
 //!
 //! A change of path is reported as a disconnection and a new connection, and frames from any other
