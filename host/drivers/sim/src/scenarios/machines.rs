@@ -106,14 +106,15 @@ fn run_disk_fault(seed: u64, shards: u16, fault: DiskFault) -> Outcome {
             return Invariant::Liveness.violated(format!("group {group} has no leader"));
         };
         let other = NodeId(faulty.0 % 3 + 1);
-        let is_ready = || {
+        // A hung node may lose its readiness earlier, for lack of a leader.
+        let has_noticed = || {
             let handle = fixture.cluster.on(faulty, |node| node.handle()).flatten();
-            handle.is_some_and(|handle| handle.ready().is_ok())
+            handle.is_some_and(|handle| handle.ready().is_err_and(|why| why.contains("disk")))
         };
         fixture.cluster.on(faulty, |node| node.disk().fail(fault));
         // The log notices a full disk only when it needs its next segment.
         for _write in 0..1_000 {
-            if !is_ready() {
+            if has_noticed() {
                 break;
             }
             drop(submit(fixture, other, spec("none", 60_000)).await);
@@ -121,9 +122,8 @@ fn run_disk_fault(seed: u64, shards: u16, fault: DiskFault) -> Outcome {
         }
         // The balancing of leaders must not give a group back either.
         for _round in 0..40 {
-            if is_ready() {
-                return Invariant::Liveness
-                    .violated(format!("{faulty} is ready despite {fault:?}"));
+            if !has_noticed() {
+                return Invariant::Liveness.violated(format!("{faulty} does not report {fault:?}"));
             }
             expect_completion(fixture, other).await?;
             SimRuntime::sleep(Duration::from_millis(500)).await;
