@@ -538,9 +538,15 @@ fn idle_workers_exchange_few_frames_whatever_the_servers_commit() {
     }
     let of_plain =
         nodes.frames.iter().filter(|((from, to), _count)| *from == PLAIN || *to == PLAIN);
-    let frames: u32 = of_plain.map(|(_pair, count)| count).sum();
-    // Of these, about 40 are the probes between workers: one per second, sent and received.
-    assert!(frames <= 130, "{frames} frames in ten seconds");
+    let is_worker = |node: &NodeId| !SERVERS.contains(node);
+    let (mut with_servers, mut with_workers) = (0, 0);
+    for ((from, to), count) in of_plain {
+        *if is_worker(from) && is_worker(to) { &mut with_workers } else { &mut with_servers } +=
+            count;
+    }
+    assert!(with_servers <= 90, "{with_servers} frames in ten seconds, and {with_workers}");
+    // A worker probes one other per second, and is probed about as often. Each probe is answered.
+    assert!(with_workers <= 50, "{with_workers} frames in ten seconds, and {with_servers}");
 
     // The servers' accusations make a worker probe a silent one.
     nodes.cut.insert(HOST);
