@@ -2,6 +2,7 @@
 
 use quorate_types::http::{
     Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, TaskResponse,
+    label_warning,
 };
 use quorate_types::queue::{LabelFilter, QueueRequest, TaskQuery};
 use quorate_types::service::{Consistency, TaskFilter};
@@ -50,6 +51,7 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<TaskPage>> {
 /// The query parameters `label`.
 pub(crate) fn labels(input: &Input) -> Result<Vec<LabelFilter>, ApiError> {
     let labels = input.params.all("label");
+    labels.iter().filter_map(|label| label_warning(label)).for_each(|warning| input.warn(warning));
     labels.iter().map(|label| parsed("the query parameter `label`", label)).collect()
 }
 

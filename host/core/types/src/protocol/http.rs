@@ -17,7 +17,9 @@ pub use self::access::{
 };
 pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
 pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};
-pub use self::names::{capability_warning, key_warning, name_of_segment, path_segment};
+pub use self::names::{
+    capability_warning, key_warning, label_warning, name_of_segment, path_segment,
+};
 pub use self::recovery::{
     AgentDetails, AgentResponse, ExplanationResponse, Registration, TaskCounts,
 };

@@ -25,6 +25,21 @@ pub fn capability_warning(capability: &str) -> Option<String> {
     Some(format!("capability {capability:?} {cause}"))
 }
 
+/// Explains why `NAME=VALUE` or `NAME` is probably not the label or selector that was meant.
+pub fn label_warning(label: &str) -> Option<String> {
+    let (name, value) = label.split_once('=').unwrap_or((label, ""));
+    let cause = if label.contains(',') {
+        "contains a comma, so it is one label and not a list; give each separately"
+    } else if name.ends_with('!') || value.starts_with('=') {
+        "has an operator, which is part of its name or value; write NAME=VALUE"
+    } else if name.trim() != name || value.trim() != value {
+        "has whitespace around its name or value, which is part of it; remove the spaces"
+    } else {
+        return None;
+    };
+    Some(format!("label {label:?} {cause}"))
+}
+
 /// Warns of a key or lock name with a `.` or `..` segment, which URL libraries remove from a path.
 pub fn key_warning(key: &str) -> Option<String> {
     let segment = key.split('/').find(|segment| is_dots(segment))?;
@@ -53,6 +68,22 @@ fn is_dots(segment: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn label_in_the_syntax_of_another_tool_gets_a_warning() {
+        for (label, cause) in [
+            ("a=1,b=2", "\"a=1,b=2\" contains a comma"),
+            ("a,b", "comma"),
+            ("a!=1", "operator"),
+            ("a==1", "operator"),
+            ("a = 1", "whitespace"),
+        ] {
+            assert!(label_warning(label).is_some_and(|text| text.contains(cause)), "{label}");
+        }
+        for usual in ["a", "a=", "a=1", "title=two words", "sum=YQ=="] {
+            assert_eq!(label_warning(usual), None);
+        }
+    }
 
     #[test]
     fn warning_names_the_cause_and_shows_the_exact_capability() {
