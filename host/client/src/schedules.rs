@@ -14,6 +14,7 @@ use crate::tasks::{consistency_name, task_body};
 
 impl Client {
     /// Adds a schedule. Fails with a conflict if its name belongs to another definition.
+    /// [`ScheduleSpec::warnings`] lists likely mistakes in a definition that is valid.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {

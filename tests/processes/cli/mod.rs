@@ -6,6 +6,7 @@ mod commands;
 mod input;
 mod locks;
 mod mcp;
+mod misread;
 mod plugins;
 mod recovery;
 mod shared;

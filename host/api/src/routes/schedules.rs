@@ -25,8 +25,9 @@ pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<S
     input.access.check_namespace(&spec.task.namespace)?;
     input.warn_of_capabilities(&spec.task.capabilities);
     check_payload(input, "the input", &spec.task.input).await?;
-    let id = spec.id();
+    let (id, warnings) = (spec.id(), spec.warnings());
     let NoContent = change(input, ScheduleRequest::Add(Box::new(spec))).await?;
+    warnings.into_iter().for_each(|warning| input.warn(warning));
     let namespace: String = form_urlencoded::byte_serialize(id.namespace.as_bytes()).collect();
     let location = format!("/v1/schedules/{}?namespace={namespace}", id.name);
     Ok(Created { location, body: read(input, id, Consistency::Linearizable).await? })

@@ -17,6 +17,7 @@ pub(crate) enum ScheduleCommand {
 Examples:
   quorate schedule add ping --cron '*/5 * * * *' --capability echo --input hello
   quorate schedule add report --cron '30 2 * * MON-FRI' --time-zone Europe/Berlin -c report
+  quorate schedule add sync --cron '@every 90m' --capability sync
   quorate schedule add cleanup --cron @daily --spec task.json")]
     Add(Box<ScheduleAddArgs>),
     /// List schedules with their next and last firings.
@@ -56,6 +57,7 @@ pub(crate) struct ScheduleAddArgs {
     /// Schedule name: letters, digits, `.`, `_` and `-`.
     pub(crate) name: String,
     /// Cron expression: minute, hour, day, month and weekday, optionally after a field for seconds.
+    /// Or an interval, such as `@every 90m`.
     #[arg(long, value_name = "EXPRESSION")]
     pub(crate) cron: String,
     /// IANA time zone in which the expression is read, such as Europe/Berlin.

@@ -9,7 +9,7 @@ use super::task::payload_text;
 use super::{Session, consistency, or_dash, time_text};
 use crate::args::schedule::{ScheduleAddArgs, ScheduleCommand};
 use crate::exit::{Exit, fatal};
-use crate::output::Table;
+use crate::output::{Table, warn};
 
 #[derive(Serialize)]
 struct Removed<'a> {
@@ -58,7 +58,9 @@ impl Session<'_> {
         let mut spec = ScheduleSpec::new(&args.name, &args.cron, task.spec);
         spec.time_zone.clone_from(&args.time_zone);
         (spec.paused, spec.counts_lost) = (args.paused, task.counts_lost);
-        self.output.emit(&self.client.add_schedule(&spec).await?, line)
+        let schedule = self.client.add_schedule(&spec).await?;
+        spec.warnings().into_iter().for_each(warn);
+        self.output.emit(&schedule, line)
     }
 }
 

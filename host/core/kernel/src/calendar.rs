@@ -3,6 +3,11 @@
 //! The zones' rules are compiled in, so the machine's own database plays no part. At a
 //! daylight-saving change, an expression that names its hours and minutes fires once: at the end of
 //! a skipped hour, or in the first pass of a repeated one. Other expressions follow the clock.
+//!
+//! `@every` fires at the multiples of its interval since the Unix epoch, so its firings depend on
+//! neither the zone nor the time at which the schedule was added.
+
+use std::time::Duration;
 
 use croner::Cron;
 use croner::parser::{CronParser, FixedTimeRule};
@@ -12,13 +17,55 @@ use jiff::{Timestamp, ZonedDateTime};
 use quorate_ledger::Schedule;
 use quorate_types::error::check_size;
 use quorate_types::schedule::ScheduleSpec;
-use quorate_types::{RequestError, Time};
+use quorate_types::{RequestError, Time, cron};
+
+use crate::context::needs_upgrade;
 
 const TEXT_BYTES_MAX: usize = 256;
+/// The level from which every node can evaluate full names, wrapping ranges and `@every`.
+pub(crate) const FEATURE_LEVEL_CRON_EXTENSIONS: u32 = 18;
+/// Ten years. A much longer interval would put the first firing beyond the range of a time.
+const INTERVAL_MAX: Duration = Duration::from_secs(3_650 * 86_400);
 
 pub(crate) struct Calendar {
-    cron: Cron,
+    rule: Rule,
     zone: TimeZone,
+    /// Whether the expression needs [`FEATURE_LEVEL_CRON_EXTENSIONS`].
+    is_extended: bool,
+}
+
+enum Rule {
+    Cron(Box<Cron>),
+    /// An interval in microseconds, which is never zero.
+    Every(u64),
+}
+
+impl Rule {
+    fn standard(text: &str) -> Result<Self, RequestError> {
+        Self::parse_fields(text, text)
+    }
+
+    fn extended(text: &str) -> Result<Self, RequestError> {
+        let invalid = |cause: &str| {
+            RequestError::Invalid(format!(
+                "the field `cron` is invalid: `{text}`: {cause}; an example is `@every 90m`"
+            ))
+        };
+        match cron::interval(text) {
+            None => Self::parse_fields(text, &cron::standard_form(text)),
+            Some(Err(cause)) => Err(invalid(&cause)),
+            Some(Ok(interval)) if interval > INTERVAL_MAX => Err(invalid("the maximum is 3650d")),
+            Some(Ok(interval)) => Ok(Self::Every(interval.as_secs() * 1_000_000)),
+        }
+    }
+
+    fn parse_fields(written: &str, standard: &str) -> Result<Self, RequestError> {
+        // Kubernetes and Quartz accept steps such as `5/15`, which croner calls sloppy.
+        let parser = CronParser::builder().sloppy_ranges(true);
+        let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).build();
+        let parsed = parser.parse(standard).map(|fields| Self::Cron(Box::new(fields)));
+        parsed.map_err(|error| invalid_cron(written, &error.to_string()))
+    }
 }
 
 /// A time in whole seconds, which is the resolution of a cron expression.
@@ -51,10 +98,10 @@ impl Calendar {
         if !cron.is_ascii() {
             return Err(invalid_cron(cron, "the expression is not ASCII"));
         }
-        // Kubernetes and Quartz accept steps such as `5/15`, which croner calls sloppy.
-        let parser = CronParser::builder().sloppy_ranges(true);
-        let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).build();
-        let cron = parser.parse(cron).map_err(|error| invalid_cron(cron, &error.to_string()))?;
+        // A standard expression is never rewritten, so nodes of every level evaluate it alike.
+        let standard = Rule::standard(cron);
+        let is_extended = standard.is_err();
+        let rule = standard.or_else(|_error| Rule::extended(cron))?;
         let found = TimeZoneDatabase::bundled().get(zone).ok().filter(|zone| !zone.is_unknown());
         let zone = found.ok_or_else(|| {
             RequestError::Invalid(format!(
@@ -62,12 +109,17 @@ impl Calendar {
                  such as `Europe/Berlin` or `UTC`"
             ))
         })?;
-        Ok(Self { cron, zone })
+        Ok(Self { rule, zone, is_extended })
     }
 
-    /// Checks a new schedule, which must have a firing after `now`.
-    pub(crate) fn check(spec: &ScheduleSpec, now: Time) -> Result<(), RequestError> {
-        match Self::of(spec)?.next_after(now) {
+    /// Checks a new schedule, which must have a firing after `now`, and which every node of a
+    /// cluster at feature level `level` must be able to evaluate.
+    pub(crate) fn check(spec: &ScheduleSpec, now: Time, level: u32) -> Result<(), RequestError> {
+        let calendar = Self::of(spec)?;
+        match calendar.next_after(now) {
+            Some(_first) if calendar.is_extended && level < FEATURE_LEVEL_CRON_EXTENSIONS => Err(
+                needs_upgrade("a cron expression with a full name, a wrapping range or `@every`"),
+            ),
             Some(_first) => Ok(()),
             None => Err(invalid_cron(&spec.cron, "no future time matches the expression")),
         }
@@ -78,7 +130,10 @@ impl Calendar {
     }
 
     pub(crate) fn next_after(&self, time: Time) -> Option<Time> {
-        let next = self.cron.find_next_occurrence(&self.local(time)?, false).ok()?;
+        let next = match &self.rule {
+            Rule::Cron(fields) => fields.find_next_occurrence(&self.local(time)?, false).ok()?,
+            Rule::Every(micros) => return self.latest(time)?.0.checked_add(*micros).map(Time),
+        };
         time_of(&next).filter(|next| *next > time)
     }
 
@@ -102,7 +157,10 @@ impl Calendar {
 
     /// The latest firing at or before `time`.
     pub(crate) fn latest(&self, time: Time) -> Option<Time> {
-        let latest = self.cron.find_previous_occurrence(&self.local(time)?, true).ok()?;
+        let latest = match &self.rule {
+            Rule::Cron(fields) => fields.find_previous_occurrence(&self.local(time)?, true).ok()?,
+            Rule::Every(micros) => return Some(Time(time.0 - time.0 % micros)),
+        };
         time_of(&latest).filter(|latest| *latest <= time)
     }
 }
@@ -124,7 +182,7 @@ mod tests {
         let mut time = parse::time(after).expect("a time");
         std::array::from_fn(|_nth| {
             time = calendar.next_after(time).expect("a firing");
-            assert_eq!(calendar.latest(time + std::time::Duration::from_secs(90)), Some(time));
+            assert_eq!(calendar.latest(time + Duration::from_secs(90)), Some(time));
             rfc_3339(time)
         })
     }
@@ -188,12 +246,54 @@ mod tests {
     }
 
     #[test]
+    fn full_names_and_wrapping_ranges_fire_like_their_lists() {
+        for (cron, list) in [
+            ("0 9 * * Monday", "0 9 * * 1"),
+            ("0 9 * march,September tues-Thursday", "0 9 * 3,9 2,3,4"),
+            ("0 9 * * Saturday-Sunday,Friday#2,MondayL", "0 9 * * 6,0,5#2,1L"),
+            ("0 9 * * FRI-MON", "0 9 * * 5,6,0,1"),
+            ("0 9 * * 6-2/2", "0 9 * * 6,1"),
+            ("30 22-2 * * *", "30 22,23,0,1,2 * * *"),
+            ("50-10/7 9 30-2 NOV-FEB *", "50,57,4 9 30,31,1,2 11,12,1,2 *"),
+        ] {
+            // The clocks go back on the second night.
+            let times = |cron| firings::<24>(cron, "Europe/Berlin", "2026-10-23T12:00:00Z");
+            assert_eq!(times(cron), times(list), "{cron}");
+        }
+    }
+
+    #[test]
+    fn interval_is_constant_across_midnight_and_a_daylight_saving_change() {
+        assert_eq!(
+            firings::<4>("@every 90m", "Europe/Berlin", "2026-03-28T21:00:00Z"),
+            [
+                "2026-03-28T22:30:00Z",
+                "2026-03-29T00:00:00Z",
+                "2026-03-29T01:30:00Z",
+                "2026-03-29T03:00:00Z"
+            ]
+        );
+    }
+
+    #[test]
+    fn expression_with_a_warning_keeps_its_standard_meaning() {
+        assert_eq!(
+            firings::<2>("*/90 * * * *", "UTC", "2026-01-01T00:00:00Z"),
+            ["2026-01-01T01:00:00Z", "2026-01-01T02:00:00Z"]
+        );
+        let tuesday = ["2026-01-06T12:00:00Z"];
+        assert_eq!(firings::<1>("0 0 12 ? * 2", "UTC", "2026-01-01T00:00:00Z"), tuesday);
+    }
+
+    #[test]
     fn invalid_schedule_is_refused_with_the_name_of_its_field() {
         let now = parse::time("2026-01-01T00:00:00Z").expect("a time");
-        let error = |cron, zone| Calendar::check(&spec(cron, zone), now).expect_err(cron);
+        let level = FEATURE_LEVEL_CRON_EXTENSIONS;
+        let error = |cron, zone| Calendar::check(&spec(cron, zone), now, level).expect_err(cron);
         let never = ["0 0 30 2 *", "0 0 0 1 1 * 2020"];
         let malformed = ["", "* * *", "60 * * * *", "*/0 * * * *", "@reboot", "é * * * *"];
-        for cron in never.into_iter().chain(malformed) {
+        let extended = ["@every", "@every 0s", "@every 9999d", "0 25-2 * * *", "0 0 * * Mondays"];
+        for cron in never.into_iter().chain(malformed).chain(extended) {
             assert!(error(cron, "UTC").to_string().contains("`cron`"), "{cron}");
         }
         for zone in ["", "Mars/Olympus", "+02:00", "../etc/localtime", "Etc/Unknown"] {

@@ -1,5 +1,6 @@
 //! Interfaces to the outside: the node service, HTTP bodies, problem details and stream frames.
 
+pub mod cron;
 pub mod deployment;
 pub mod doctor;
 pub mod http;

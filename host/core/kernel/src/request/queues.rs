@@ -96,7 +96,8 @@ impl Requests {
             }
             (_, None) => return self.finish(cx, id, Err(OperationError::NotLeader(None))),
             (ScheduleRequest::Add(spec), Some(group)) => {
-                if let Err(error) = Calendar::check(&spec, cx.civil_time(group)) {
+                let level = cx.view.system().feature_level();
+                if let Err(error) = Calendar::check(&spec, cx.civil_time(group), level) {
                     return self.finish(cx, id, reject(error));
                 }
                 (ScheduleCommand::Add(spec), group)

@@ -3,6 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::cron;
 use crate::error::RequestError;
 use crate::http::TaskInput;
 use crate::id::{GroupId, TaskId};
@@ -28,7 +29,7 @@ pub const TIME_ZONE_DEFAULT: &str = "UTC";
 pub struct ScheduleSpec {
     /// The schedule's name: letters, digits, `.`, `_` and `-`.
     pub name: String,
-    /// A cron expression of five fields, or of six with the seconds first.
+    /// A cron expression of five fields, or of six with the seconds first, or `@every 90m`.
     pub cron: String,
     /// The IANA name of the time zone in which `cron` is read.
     pub time_zone: String,
@@ -51,6 +52,20 @@ impl ScheduleSpec {
     pub fn id(&self) -> ScopedName {
         ScopedName::new(&self.task.namespace, &self.name)
     }
+
+    /// The ways in which a valid schedule may not fire when its author intended.
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = cron::warnings(&self.cron);
+        let has_zone = !self.time_zone.eq_ignore_ascii_case(TIME_ZONE_DEFAULT);
+        if has_zone && cron::interval(&self.cron).is_some() {
+            warnings.push(format!(
+                "the time zone `{}` has no effect on `@every`, which counts from the Unix epoch; \
+                 for a local time of day, use an expression such as `0 9 * * *`",
+                self.time_zone
+            ));
+        }
+        warnings
+    }
 }
 
 /// A new schedule: the body of `POST /v1/schedules`.
@@ -59,7 +74,7 @@ impl ScheduleSpec {
 pub struct NewSchedule {
     /// The schedule's name: letters, digits, `.`, `_` and `-`.
     pub name: String,
-    /// A cron expression of five fields, or of six with the seconds first.
+    /// A cron expression of five fields, or of six with the seconds first, or `@every 90m`.
     pub cron: String,
     /// The IANA name of the time zone in which `cron` is read. The default is UTC.
     #[serde(default, alias = "timezone")]

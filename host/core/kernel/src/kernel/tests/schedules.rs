@@ -8,6 +8,7 @@ use quorate_types::service::TaskFilter;
 use quorate_types::view::TaskView;
 
 use super::*;
+use crate::calendar::FEATURE_LEVEL_CRON_EXTENSIONS;
 
 const READ: Consistency = Consistency::Linearizable;
 
@@ -149,6 +150,36 @@ fn invalid_or_premature_request_reaches_no_log() {
     let before = env.index(GroupId::SYSTEM);
     assert!(env.error(add("a", "61 * * * *")).to_string().contains("`cron`"));
     assert_eq!(env.index(GroupId::SYSTEM), before);
+}
+
+#[test]
+fn extended_expression_reaches_no_log_below_its_feature_level() {
+    let mut env = Harness::with_agents(&[]);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CRON_EXTENSIONS - 1));
+    let (before, crons) =
+        (env.index(GroupId::SYSTEM), ["@every 90m", "0 22-2 * * *", "0 9 * * Monday"]);
+    for cron in crons {
+        assert!(env.error(add("a", cron)).to_string().contains("feature level"), "{cron}");
+    }
+    assert_eq!(env.index(GroupId::SYSTEM), before);
+    assert_eq!(env.reply(add("standard", "*/90 * * * FRI-SUN")), Reply::Done);
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CRON_EXTENSIONS));
+    for (name, cron) in ["a", "b", "c"].into_iter().zip(crons) {
+        assert_eq!(env.reply(add(name, cron)), Reply::Done);
+        assert_eq!(schedule(&mut env, name).cron, cron);
+    }
+}
+
+#[test]
+fn interval_keeps_its_phase_across_outages() {
+    let mut env = cluster();
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CRON_EXTENSIONS));
+    assert_eq!(env.reply(add("a", "@every 25s")), Reply::Done);
+    outage(&mut env, 55 * SECOND);
+    outage(&mut env, 110 * SECOND);
+    assert_eq!(firings(&mut env, "a"), [25, 50, 150]);
+    let ScheduleView { next, last_missed, .. } = schedule(&mut env, "a");
+    assert_eq!([last_missed, next], [125_000, 175_000].map(|ms| Some(Time::from_millis(ms))));
 }
 
 /// Submits twelve tasks, a millisecond apart, which their keys spread over the shards.
