@@ -56,6 +56,7 @@ mod surface;
 mod swaps;
 mod swarms;
 mod tasks;
+mod tls;
 mod tracing;
 mod worker_loop;
 mod worker_moves;

@@ -13,8 +13,12 @@ use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
 use crate::harness::{
-    Program, QUORATE, TIMEOUT, advances, agent, client, create_sharded_cluster, scale, until_async,
+    Program, QUORATE, TIMEOUT, advances, agent, client, create_sharded_cluster, scale, until,
+    until_async,
 };
+use crate::lan::Lan;
+use crate::manual::{Host, Running};
+use crate::tls::{self, ENVOY, START, assert_p256, handshake};
 
 const NAMESPACE: &str = "default";
 /// The pause after a failed request.
@@ -140,11 +144,15 @@ async fn assert_progress(state: &str, loads: &[Arc<Load>]) {
     eprintln!("{state}: every load advanced by {operations} in {:.1?}", started.elapsed());
 }
 
+fn released_binary() -> String {
+    std::env::var("QUORATE_RELEASED_BINARY")
+        .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`")
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: upgrade"]
 async fn rolling_upgrade_from_released_binary_loses_nothing() {
-    let released = std::env::var("QUORATE_RELEASED_BINARY")
-        .expect("set QUORATE_RELEASED_BINARY to the path of the released `quorate`");
+    let released = released_binary();
     let dir = tempfile::tempdir().expect("a directory");
     let agents = (1..=3).map(|node| vec![agent(&format!("echo-{node}"), "dev-echo", 4)]).collect();
     let mut cluster = create_sharded_cluster(dir.path(), 3, 2, agents);
@@ -255,4 +263,39 @@ async fn rolling_upgrade_from_released_binary_loses_nothing() {
     }
     let calls: u64 = loads.iter().map(|load| load.calls.load(Relaxed)).sum();
     eprintln!("verified {} writes, {} tasks and {calls} calls", keys.len(), tasks.len());
+}
+
+fn upgrade(host: &Host<'_>, node: &mut Running) {
+    node.stop();
+    *node = host.serve(START);
+    // A worker node that no server answered at its start asks again in the background.
+    until("the certificate is renewed", || handshake(host, ENVOY).ok());
+}
+
+#[test]
+#[ignore = "soak suite: upgrade"]
+fn upgrade_moves_certificates_to_p256_under_the_same_ca() {
+    let released = released_binary();
+    // Host 0 is the server, and host 1 the worker node.
+    for order in [[0, 1], [1, 0]] {
+        let Some(lan) = Lan::new(2) else { return };
+        let hosts = [0, 1].map(|index| Host::new(&lan, index));
+        let mut nodes = tls::start(&released, &hosts[0], &hosts[1]);
+        let [first, second] = order;
+        upgrade(&hosts[first], &mut nodes[first]);
+
+        // The released node restarts in the mixed cluster. As a worker, it needs a new certificate.
+        nodes[second].stop();
+        hosts[second].run("rm -f /srv/quorate/credentials");
+        nodes[second] = hosts[second].serve(&START.replacen("quorate", &released, 1));
+        let report = handshake(&hosts[second], "-tls1_3").expect("a handshake");
+        assert!(report.contains("Server public key is 384 bit"), "{report}");
+        assert!(handshake(&hosts[second], ENVOY).is_err());
+
+        upgrade(&hosts[second], &mut nodes[second]);
+        for host in &hosts {
+            assert_p256(host);
+            host.run("cmp saved.pem /srv/quorate/ca.pem");
+        }
+    }
 }

@@ -8,8 +8,7 @@ mod operations;
 mod page;
 mod workers;
 
-use self::host::Running;
-pub(crate) use self::host::{Host, relocate};
+pub(crate) use self::host::{Host, Running, relocate};
 pub(crate) use self::page::DEPLOYMENT;
 use self::page::{OPERATIONS, WORKERS};
 

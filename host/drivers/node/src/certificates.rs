@@ -12,7 +12,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_types::{Digest, Time, parse};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa,
-    KeyPair, KeyUsagePurpose, PublicKeyData, SubjectPublicKeyInfo, date_time_ymd,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData, SubjectPublicKeyInfo,
+    date_time_ymd,
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -182,6 +183,14 @@ pub(crate) fn is_due(issued: Duration, now: SystemTime) -> bool {
     !usable.contains(&since_epoch(now))
 }
 
+/// Generates the key of a node's certificate.
+///
+/// rcgen's default is P-384. TLS 1.2 needs the certificate's curve among those that the client
+/// offers, and Envoy offers only X25519 and P-256 by default.
+pub(crate) fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+}
+
 /// Signs a worker's public key, given in PEM. Returns the CA's certificate and the worker's.
 pub(crate) fn sign_worker(
     seed: &Digest,
@@ -220,7 +229,7 @@ fn issue(
     names: &[String],
     now: Duration,
 ) -> Result<PemPair, rcgen::Error> {
-    let key = KeyPair::generate()?;
+    let key = generate_key()?;
     Ok(PemPair { chain: sign(ca, &key, names, now)?, key: Zeroizing::new(key.serialize_pem()) })
 }
 

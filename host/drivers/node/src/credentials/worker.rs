@@ -109,7 +109,7 @@ impl WorkerCredentials {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::certificates::{Certificates, is_due};
+    use crate::certificates::{Certificates, generate_key, is_due};
 
     #[test]
     fn worker_serves_each_certificate_that_a_server_signs() {
@@ -117,15 +117,16 @@ mod tests {
         let (file, seed) = (dir.path().join("credentials"), Digest::of(b"secret"));
         let issuer = Issuer { admin_token_sha256: hash_token("admin"), ca_seed: Some(seed) };
         let day = |number: u64| SystemTime::UNIX_EPOCH + Duration::from_secs(86_400 * number);
-        let renew = |now| {
-            let key = KeyPair::generate().expect("a key");
+        let renew = |key: KeyPair, now| {
             let names = vec!["worker-1".to_owned()];
             let request = CertificateRequest { public_key: key.public_key_pem(), names };
             let grant = issuer.grant(&request, now).expect("signed");
             WorkerCredentials::new(grant, &key, now).write(&file).expect("writable");
             WorkerCredentials::read(&file).expect("readable")
         };
-        let stored = renew(day(21_000));
+        // A worker of an earlier release asks with a P-384 key, and keeps it over an upgrade.
+        let released = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P384_SHA384).expect("a key");
+        let stored = renew(released, day(21_000));
         assert!(!is_due(stored.issued(), day(21_029)) && is_due(stored.issued(), day(21_030)));
         let ca = stored.certificate.expect("the cluster has a CA").ca;
         assert_eq!(
@@ -138,7 +139,7 @@ mod tests {
         assert_eq!(first.names(), ["worker-1"]);
         assert!(first.check_expiry(day(21_100)).is_err());
         assert!(certificates.refresh(day(21_001)).expect("readable").is_none());
-        renew(day(21_030));
+        renew(generate_key().expect("a key"), day(21_030));
         let second = certificates.refresh(day(21_030)).expect("readable").expect("renewed");
         assert_eq!(second.check_expiry(day(21_100)), Ok(()));
     }

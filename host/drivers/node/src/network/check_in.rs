@@ -14,12 +14,11 @@ use quorate_types::join::JoinToken;
 use quorate_types::member::{MemberDetail, NodeRequest, NodeRole, peer_of_key};
 use quorate_types::service::BorrowedFuture;
 use quorate_types::{GroupId, NodeId, NodeService, Reply, Request, RequestError, cbor};
-use rcgen::KeyPair;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{StartupState, removal};
-use crate::certificates::{is_due, since_epoch};
+use crate::certificates::{generate_key, is_due, since_epoch};
 use crate::config::NodeConfig;
 use crate::credentials::certificate_names;
 use crate::credentials::worker::{CertificateRequest, Grant, Issuer, WorkerCredentials};
@@ -246,7 +245,7 @@ pub fn watch_membership<'a>(
 /// Asks each server and seed once, one at a time.
 async fn ask_all(config: &NodeConfig, servers: &Servers) -> Result<(), CheckInError> {
     let (node_key, file) = (read_key(&config.node.key_file)?, &config.api.credentials_file);
-    let tls_key = KeyPair::generate().map_err(StartError::Certificate)?;
+    let tls_key = generate_key().map_err(StartError::Certificate)?;
     let certificate = file.as_ref().map(|_file| CertificateRequest {
         public_key: tls_key.public_key_pem(),
         names: certificate_names(config),
