@@ -66,6 +66,32 @@ fn probes_and_the_service_manager_learn_what_a_starting_node_waits_for() {
     until("the node is ready", || (probe("/readyz")?.0 == 200).then_some(()));
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn service_manager_on_an_abstract_socket_learns_of_start_and_stop() {
+    use std::os::linux::net::SocketAddrExt as _;
+    use std::os::unix::net::SocketAddr;
+
+    let dir = tempfile::tempdir().expect("a folder");
+    let cluster = create_cluster(dir.path(), 1, Vec::new());
+    // The folder's path makes the name unique.
+    let name = format!("quorate-test{}", text(dir.path()));
+    let address = SocketAddr::from_abstract_name(&name).expect("a short name");
+    let manager = UnixDatagram::bind_addr(&address).expect("a socket");
+    manager.set_read_timeout(Some(TIMEOUT)).expect("a timeout");
+    let next_change = || loop {
+        let mut buffer = [0; 4096];
+        let read = manager.recv(&mut buffer).expect("a notification");
+        if !buffer.starts_with(b"STATUS=") {
+            break String::from_utf8_lossy(&buffer[..read]).into_owned();
+        }
+    };
+    let node = run_node(dir.path(), 1, &[("NOTIFY_SOCKET", format!("@{name}").as_str())]);
+    assert_eq!(next_change(), format!("READY=1\nSTATUS=n1 is serving on {}\n", cluster.urls()[0]));
+    node.signal("TERM");
+    assert_eq!(next_change(), "STOPPING=1\n");
+}
+
 fn check(file: &Path, variables: &[(&str, &str)]) -> (Option<i32>, String) {
     let mut command = Command::new(QUORATE);
     command.args(["node", "check", "-f", text(file)]).envs(variables.iter().copied());

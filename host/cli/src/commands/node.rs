@@ -2,6 +2,7 @@
 //! shutdown request or a fatal error.
 
 mod api;
+mod sd_notify;
 mod start;
 
 use std::convert::Infallible;
@@ -16,11 +17,11 @@ use quorate_node::{
 };
 use quorate_types::join::JoinToken;
 use quorate_types::{ByzantineBehaviour, Faults, NodeId};
-use sd_notify::NotifyState;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
 use self::api::ApiServer;
+use self::sd_notify::notify;
 use crate::args::node::{NodeCheckArgs, NodeStartArgs};
 use crate::args::run::NodeRunArgs;
 use crate::exit::{Exit, fatal, with_details};
@@ -165,20 +166,13 @@ fn block_on(launch: &Launch, node: impl Future<Output = anyhow::Result<()>>) -> 
     result
 }
 
-/// Tells the service manager, if there is one.
-fn notify(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        tracing::warn!(%error, "cannot notify the service manager");
-    }
-}
-
 /// Keeps the service manager informed of what the node waits for.
 async fn notify_status(startup: &StartupState) -> Infallible {
     let mut reported = String::new();
     loop {
         let reason = startup.reason();
         if reason != reported {
-            notify(&[NotifyState::Status(&quorate_types::text::escaped(&reason))]);
+            notify(&format!("STATUS={}\n", quorate_types::text::escaped(&reason)));
             reported = reason;
         }
         tokio::time::sleep(STATUS_INTERVAL).await;
@@ -245,7 +239,7 @@ async fn serve(
     tracing::info!(node = %config.id(), api = %config.api.listen, "node started");
     let serving = Serving { node: config.id(), api: config.api_url() };
     let line = format!("{} is serving on {}", serving.node, serving.api);
-    notify(&[NotifyState::Ready, NotifyState::Status(&line)]);
+    notify(&format!("READY=1\nSTATUS={line}\n"));
     output.emit(&serving, |_serving| line.clone())?;
 
     let interval = if config.is_worker() { WORKER_CHECK_INTERVAL } else { CHECK_INTERVAL };
@@ -258,7 +252,7 @@ async fn serve(
     drop(removal);
     drop(service);
     tracing::info!(reason, "node is shutting down");
-    notify(&[NotifyState::Stopping]);
+    notify("STOPPING=1\n");
     let failure = node.failure();
     let stop = async {
         let closed = server.close().await;
