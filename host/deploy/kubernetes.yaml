@@ -1,6 +1,6 @@
 # A cluster of three nodes. Create its secret first; docs/deployment.md has the commands.
 
-# The headless service, whose DNS name lists the nodes as seeds.
+# The headless service, whose DNS name lists the nodes as seeds, and leads to unready nodes too.
 apiVersion: v1
 kind: Service
 metadata:
@@ -58,6 +58,8 @@ spec:
     spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
+      # The preStop delay, and then 30 s for the node to hand over its leadership and exit.
+      terminationGracePeriodSeconds: 35
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -96,8 +98,19 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.namespace
+            # The DNS names of both services and of this pod, for the certificate and the host check.
+            # In a namespace that is a number, delete the three names that end with the namespace,
+            # because they are not valid host names.
+            - name: DOMAIN
+              value: $(POD_NAMESPACE).svc.cluster.local
+            - name: API_HOSTS
+              value: quorate-api,quorate-api.$(POD_NAMESPACE),quorate-api.$(POD_NAMESPACE).svc,quorate-api.$(DOMAIN)
+            - name: HEADLESS_HOSTS
+              value: quorate,quorate.$(POD_NAMESPACE),quorate.$(POD_NAMESPACE).svc,quorate.$(DOMAIN)
+            - name: POD_HOSTS
+              value: $(POD_NAME).quorate,$(POD_NAME).quorate.$(POD_NAMESPACE),$(POD_NAME).quorate.$(DOMAIN)
             - name: QUORATE_API_ALLOWED_HOSTS
-              value: quorate-api,quorate-api.$(POD_NAMESPACE).svc
+              value: $(API_HOSTS),$(HEADLESS_HOSTS),$(POD_HOSTS)
             - name: QUORATE_PLUGINS_MEMORY_MIB
               value: "1024"
           ports:
@@ -118,6 +131,12 @@ spec:
               path: /readyz
               port: api
             periodSeconds: 2
+          lifecycle:
+            # A terminating pod gets new connections until every proxy has dropped its endpoint.
+            # The built-in `sleep` action would need Kubernetes 1.30.
+            preStop:
+              exec:
+                command: ["/bin/sleep", "5"]
           resources:
             requests:
               cpu: 500m

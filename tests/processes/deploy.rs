@@ -102,6 +102,37 @@ fn client(lan: &Lan, command: &str) -> Option<String> {
     (code == Some(0)).then_some(out)
 }
 
+/// The DNS names of a service or a pod, from the shortest to the fully qualified one.
+fn dns_names(name: &str) -> Vec<String> {
+    let domains = ["", ".svc", ".svc.cluster.local"];
+    let qualified = domains.map(|domain| format!("{name}.{NAMESPACE}{domain}"));
+    [name.to_owned()].into_iter().chain(qualified).collect()
+}
+
+/// Checks each pod's certificate and host check with every name that leads to the pod. `client` has
+/// the cluster's `ca.pem`.
+fn assert_names_accepted(lan: &Lan, client: &Host<'_>, token: &str) {
+    for pod in PODS {
+        let curl = format!(
+            "curl --silent --show-error --cacert ca.pem --connect-to ::{}: \
+             --header 'Authorization: Bearer {token}' --write-out '%{{http_code}} '",
+            lan.address(pod)
+        );
+        let get = |name: &str| format!(" --output /dev/null https://{name}:7400/v1/whoami");
+        let own = format!("quorate-{pod}.quorate");
+        let mut names = ["quorate-api", "quorate", &own].map(dns_names).concat();
+        names.push(format!("{own}.{NAMESPACE}.svc.cluster.local."));
+        let requests: String = names.iter().map(|name| get(name)).collect();
+        let expected = vec!["200"; names.len()].join(" ");
+        assert_eq!(client.run(&format!("{curl}{requests}")), expected, "{names:?}");
+
+        let foreign = get("quorate-api.other.svc.cluster.local");
+        // curl exits with 60 if it rejects the certificate.
+        assert_eq!(client.try_run(&format!("{curl}{foreign}")).expect_err("rejected").0, Some(60));
+        assert_eq!(client.run(&format!("{curl} --insecure{foreign}")), "403");
+    }
+}
+
 fn wait_until_formed(lan: &Lan) {
     for pod in PODS {
         until("the pod is ready", || probe(lan, pod, "readinessProbe:").then_some(()));
@@ -117,11 +148,13 @@ fn wait_until_formed(lan: &Lan) {
 #[test]
 fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     let Some(lan) = Lan::new(4) else { return };
-    for service in ["quorate", "quorate-api"] {
-        lan.set_records(&format!("{service}.{NAMESPACE}.svc"), &PODS);
+    for name in ["quorate", "quorate-api"].map(dns_names).concat() {
+        lan.set_records(&name, &PODS);
     }
     for pod in PODS {
-        lan.set_records(&format!("quorate-{pod}.quorate.{NAMESPACE}.svc"), &[pod]);
+        for name in dns_names(&format!("quorate-{pod}.quorate")) {
+            lan.set_records(&name, &[pod]);
+        }
     }
 
     let (mut steps, admin) = (DEPLOYMENT.steps("Kubernetes"), Host::new(&lan, CLIENT));
@@ -144,9 +177,25 @@ fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     first.copy("ca.pem", &admin, "ca.pem");
     let url = format!("https://quorate-api.{NAMESPACE}.svc:7400");
     admin.run(&format!("quorate task submit -c echo --url {url} --token {token} --ca-cert ca.pem"));
+    assert_names_accepted(&lan, &admin, &token);
+
+    // The last pod is not ready, and still serves gossip keys and calls to its own agent.
+    first.run("quorate agent deploy dev-echo --every-node");
+    container(&lan, 2).await_json("quorate agent ls", |listed| {
+        listed["agents"].as_array().is_some_and(|agents| agents.len() == PODS.len())
+    });
+    drop(others);
+    until("the pod is not ready", || (!probe(&lan, 2, "readinessProbe:")).then_some(()));
+    let mut unready = DEPLOYMENT.steps("Reach pods that are not ready");
+    admin.define(&format!("export QUORATE_TOKEN={token} QUORATE_CA_CERT=ca.pem"));
+    admin.define(&unready.take("export QUORATE_URL"));
+    admin.run(&unready.take("gossip put"));
+    assert_eq!(admin.run(&unready.take("call echo")), "hello");
+    let headless = format!("https://quorate.{NAMESPACE}.svc:7400");
+    assert_eq!(admin.run(&format!("quorate gossip get status/web --url {headless}")), "degraded");
 
     // Rescheduled pods keep their volumes and names, and get new addresses.
-    drop((early, others));
+    drop(early);
     lan.renumber();
     let [lost, _second, _third] = PODS.map(start_pod);
     wait_until_formed(&lan);
@@ -164,6 +213,23 @@ fn stateful_set_forms_a_cluster_and_survives_rescheduling_and_a_lost_volume() {
     second.await_voters(&[2, 3, 4]);
     wait_until_formed(&lan);
     assert_eq!(client(&lan, "kv get app/config").as_deref().map(str::trim), Some("hello"));
+}
+
+#[test]
+fn pre_stop_hook_exists_in_the_image_and_leaves_time_to_shut_down() {
+    let command = block("preStop:").into_iter().find_map(|line| line.strip_prefix("command: "));
+    let [program, delay]: [String; 2] =
+        serde_json::from_str(command.expect("a command")).expect("a program and its argument");
+    // Every Debian image has coreutils, which is an essential package.
+    let base = DOCKERFILE.lines().rfind(|line| line.starts_with("FROM ")).expect("a base image");
+    assert!(base.starts_with("FROM debian:"), "{base}");
+    assert_eq!(program, "/bin/sleep");
+
+    let key = "terminationGracePeriodSeconds: ";
+    let grace = MANIFEST.lines().find_map(|line| line.trim().strip_prefix(key)).expect("a period");
+    let [delay, grace] = [&*delay, grace].map(|text| text.parse::<u32>().expect("seconds"));
+    // The hook counts against the grace period, which is 30 s by default.
+    assert!(delay > 0 && grace >= delay + 30, "{delay} s of {grace} s");
 }
 
 #[test]
