@@ -152,6 +152,36 @@ fn node_that_outlasts_the_tombstones_resurrects_nothing_and_loses_nothing() {
     mesh.assert_everywhere("away", &["v"]);
 }
 
+/// The exception that `docs/gossip.md` states: a delete exists only in memory, like any write.
+#[test]
+fn deleted_value_returns_only_if_all_nodes_that_saw_the_delete_restart_together() {
+    for (pause, expected) in [(Duration::ZERO, vec!["old"]), (SECOND, Vec::new())] {
+        let mut mesh = Mesh::of(3);
+        for key in ["deleted", "replaced"] {
+            mesh.set(0, put(key, "old"));
+        }
+        mesh.set(0, put("expiring", "old").ttl_ms(5_000));
+        mesh.run(MOMENT);
+        mesh.frozen.insert(2);
+        mesh.set(0, GossipWrite::delete("deleted"));
+        mesh.set(0, GossipWrite::delete("expiring"));
+        mesh.set(0, put("replaced", "new").last_writer_wins());
+        mesh.run(SECOND);
+        assert_eq!((holders(&mesh, "deleted"), holders(&mesh, "expiring")), (1, 1));
+
+        mesh.restart(0);
+        mesh.run(pause);
+        mesh.restart(1);
+        mesh.run(pause);
+        mesh.frozen.clear();
+        mesh.run(2 * SECOND);
+        mesh.assert_everywhere("deleted", &expected);
+        mesh.assert_everywhere("replaced", if pause.is_zero() { &["old"] } else { &["new"] });
+        mesh.run(3 * SECOND);
+        mesh.assert_everywhere("expiring", &[]);
+    }
+}
+
 #[test]
 fn restarted_node_reuses_no_counter() {
     let mut mesh = Mesh::of(2);
