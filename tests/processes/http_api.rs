@@ -155,6 +155,11 @@ async fn tasks_and_agents(walk: &mut Walk) {
     let (done, token) = walk.lease_task(&worker).await;
     let complete = format!(r#"POST /v1/tasks/{done}/complete {{"token": {token}, "result": "x"}}"#);
     walk.write("POST /v1/tasks/{id}/complete", &complete, ["x", "y"]).await;
+    let (deferred, token) = walk.lease_task(&worker).await;
+    let defer = format!(
+        r#"POST /v1/tasks/{deferred}/defer {{"token": {token}, "delay_ms": 3600000, "reason": "x"}}"#
+    );
+    walk.write("POST /v1/tasks/{id}/defer", &defer, ["x", "y"]).await;
     let (dead, token) = walk.lease_task(&worker).await;
     let fail = format!(
         r#"POST /v1/tasks/{dead}/fail {{"token": {token}, "reason": "x", "retry": false}}"#

@@ -56,6 +56,7 @@ pub(super) async fn run(
     deadline_ms: u64,
 ) -> Result<Exchanged, RequestError> {
     check_limits(&exchange)?;
+    let Exchange { max_leases, max_calls, .. } = exchange;
     let Exchange { incarnation, results, replies, max, wait_ms, holding, running, .. } = exchange;
     let namespace = namespace_limit(api, access, agent, deadline_ms).await?;
     let reported: Vec<_> = results.iter().map(|report| (report.task, report.token)).collect();
@@ -76,8 +77,13 @@ pub(super) async fn run(
         report_replies(api, agent, replies, deadline_ms),
         heartbeat,
     );
-    let mut poll =
-        WorkPoll { agent, incarnation, max, wait_ms, holding, running, reported: Vec::new() };
+    let mut poll = WorkPoll {
+        holding,
+        running,
+        max_leases,
+        max_calls,
+        ..WorkPoll::new(agent, incarnation, max, wait_ms)
+    };
     // A worker learns of a refusal at once, since it may have to repeat the report.
     let is_refused = |receipts: &[Receipt]| receipts.iter().any(|receipt| !receipt.accepted);
     let (results, replies, work) = if overlaps && max > 0 {

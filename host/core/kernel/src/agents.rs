@@ -51,6 +51,7 @@ pub(crate) use self::liveness::Sighting;
 use self::replicas::Replicas;
 use self::running_tasks::{LeaseKey, RunningTasks};
 use self::versions::AgentVersions;
+pub(crate) use self::worker_calls::CallReport;
 use self::worker_calls::WorkerCalls;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
@@ -80,6 +81,7 @@ pub(crate) enum ToAgents {
     PollCaughtUp(PendingId),
     /// An external worker's replies to calls that this node holds.
     Replies(PendingId, Vec<(WorkerCallId, AttemptResult)>),
+    CallReport(PendingId, WorkerCallId, CallReport),
     PublishWorkerLoads,
     Progress(PendingId, TaskId),
     List(PendingId, AgentFilter),
@@ -184,6 +186,7 @@ impl Agents {
             ToAgents::PollCaughtUp(id) => self.workers.on_caught_up(id),
             ToAgents::EndWait(id) => self.workers.end_wait(cx.now.mono, id),
             ToAgents::Replies(id, replies) => self.on_replies(cx, id, replies),
+            ToAgents::CallReport(id, call, report) => self.on_call_report(cx, id, call, report),
             ToAgents::PublishWorkerLoads => self.worker_calls.publish_loads(cx, cluster),
             ToAgents::Progress(id, task) => {
                 cx.reply(id, Reply::Progress(self.tasks.progress(task)))

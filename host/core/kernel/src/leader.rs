@@ -17,6 +17,7 @@ mod credits;
 mod duties;
 mod handover;
 mod kv_leases;
+mod output;
 mod placement;
 mod results;
 mod round;
@@ -44,6 +45,8 @@ use self::duties::Proposal;
 use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
 pub(crate) use self::handover::{LeaseTimes, Timer};
 use self::kv_leases::KvLeases;
+use self::output::LiveOutput;
+pub(crate) use self::output::OutputRequest;
 use self::placement::Placement;
 pub(crate) use self::placement::PlacementLoad;
 use self::schedules::Scheduler;
@@ -66,6 +69,7 @@ pub(crate) enum ToLeader {
     /// Renew a KV lease, and answer the request if one is given.
     RenewKvLease(Option<PendingId>, LeaseId),
     EndAttempt(AttemptReport),
+    Output(PendingId, TaskId, OutputRequest),
     /// End these attempts of a shard's tasks, if they are in the namespace.
     FinishAttempts((PendingId, GroupId), Option<String>, Vec<AttemptEnd>),
     /// Propose the command that registers this agent. The entry's outcome answers the request.
@@ -215,6 +219,7 @@ pub(crate) struct Leader {
     turns: Turns,
     offers: Offers,
     handovers: Inbox,
+    output: LiveOutput,
     /// Leases granted under this node's leadership since the node started.
     leases_granted: u64,
 }
@@ -227,13 +232,15 @@ impl Leader {
             turns: Turns::default(),
             offers: Offers::default(),
             handovers: Inbox::default(),
+            output: LiveOutput::default(),
             leases_granted: 0,
         }
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let groups = self.groups.values().filter_map(LedGroup::poll_timeout);
-        groups.chain(self.turns.poll_timeout()).chain(self.placement.pools.poll_timeout()).min()
+        let others = [self.turns.poll_timeout(), self.placement.pools.poll_timeout()];
+        groups.chain(others.into_iter().flatten()).chain(self.output.poll_timeout()).min()
     }
 
     pub(crate) const fn leases_granted(&self) -> u64 {
@@ -259,6 +266,7 @@ impl Leader {
                 (None, _) => {}
             },
             ToLeader::EndAttempt(report) => self.end_attempt(cx, report),
+            ToLeader::Output(id, task, request) => self.output.serve(cx, id, task, request),
             ToLeader::FinishAttempts(request, namespace, attempts) => {
                 self.finish_attempts(cx, request, namespace, attempts);
             }
@@ -297,6 +305,7 @@ impl Leader {
                 }
             }
             self.placement.abandon(cx, group);
+            self.output.abandon(cx, group);
         }
         self.invalidate_placement();
         if self.groups.is_empty() {
@@ -379,6 +388,7 @@ impl Leader {
             timers.cancel_range((task, Token(0))..=(task, Token(u64::MAX)));
         }
         led.plans.on_task_event(task);
+        self.output.forget(task);
         if state == TaskState::Leased {
             if let Some(lease) = cx.view.lease(task) {
                 led.start_timers(cx, &lease);
@@ -435,8 +445,7 @@ impl Leader {
         token: Token,
     ) {
         let Some(lease) = cx.view.lease(task).filter(|lease| lease.token == token) else {
-            let reason = format!("lease {token} of task {task} has ended; poll for a new lease");
-            return cx.reject(id, RequestError::Conflict(reason));
+            return cx.reject(id, lease_ended(task, token));
         };
         if let Some(led) = self.groups.get_mut(&group) {
             led.renew(cx, &lease);
@@ -469,4 +478,8 @@ impl Leader {
     pub(crate) fn pools(&mut self) -> &mut quorate_dispatch::Pools {
         &mut self.placement.pools
     }
+}
+
+fn lease_ended(task: TaskId, token: Token) -> RequestError {
+    RequestError::Conflict(format!("lease {token} of task {task} has ended; poll for a new lease"))
 }

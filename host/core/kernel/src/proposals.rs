@@ -50,6 +50,7 @@ impl Batching {
             | ShardCommand::Fail { .. }
             | ShardCommand::FailPlanned { .. }
             | ShardCommand::Expire { .. }
+            | ShardCommand::Defer(_)
             | ShardCommand::Lose(_)
             | ShardCommand::Cancel(_)
             | ShardCommand::Sweep => Self::Shared,

@@ -293,6 +293,8 @@ pub enum ShardCommand {
     Schedule(ScheduleCommand),
     /// Replaces the limits on unfinished tasks. Requires feature level 16.
     SetLimits(crate::limits::TaskLimits),
+    /// Ends an attempt that counts neither as failed nor as lost. Requires feature level 18.
+    Defer(quorate_types::worker::Deferral),
 }
 
 /// A member of the cluster.

@@ -65,6 +65,7 @@ mod kind {
     pub(super) const SCHEDULE: u16 = 120;
     pub(super) const ASSIGN_IF: u16 = 121;
     pub(super) const SET_LIMITS: u16 = 122;
+    pub(super) const DEFER: u16 = 123;
     pub(super) const KEYED: u16 = 201;
     pub(super) const CLAIM_KEY: u16 = 202;
     pub(super) const RECORD_KEY: u16 = 203;
@@ -230,6 +231,7 @@ impl Command {
             }
             kind::SCHEDULE => ShardCommand::Schedule(read(kind, body)?).into(),
             kind::SET_LIMITS => ShardCommand::SetLimits(read(kind, body)?).into(),
+            kind::DEFER => ShardCommand::Defer(read(kind, body)?).into(),
             kind::AGENT_KV => {
                 let (agent, incarnation, request) = read(kind, body)?;
                 ShardCommand::AgentKv { agent, incarnation, request }.into()
@@ -349,6 +351,7 @@ fn encode_shard(command: &ShardCommand, at: Time) -> Bytes {
         ShardCommand::PauseQueue(queue, paused) => write(kind::PAUSE_QUEUE, at, &(queue, paused)),
         ShardCommand::Schedule(command) => write(kind::SCHEDULE, at, command),
         ShardCommand::SetLimits(limits) => write(kind::SET_LIMITS, at, limits),
+        ShardCommand::Defer(deferral) => write(kind::DEFER, at, deferral),
         ShardCommand::Sweep => write(kind::SWEEP, at, &()),
         ShardCommand::Kv(requests) => write(kind::KV, at, requests),
         ShardCommand::KvExpire(leases) => write(kind::KV_EXPIRE, at, leases),

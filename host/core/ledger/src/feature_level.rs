@@ -7,6 +7,7 @@ pub use quorate_types::limits::{
 
 use quorate_types::access::AccessChange;
 use quorate_types::plugin::RegistryChange;
+use quorate_types::worker::FEATURE_LEVEL_HANDLERS;
 
 use crate::command::{AdoptedStatus, ClusterCommand, Command, ShardCommand, SystemCommand};
 use crate::shard::schedules::ScheduleCommand;
@@ -35,7 +36,8 @@ pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 15 | paused queues, schedules, delays, and retry and removal by label or capability |
 /// | 16 | several task commands in one entry; limits on unfinished tasks come from the log; compact call frames |
 /// | 17 | corrections of civil time; external workers that outlive their node; crashes that a suspected task shares do not end it; removal of a lost voter; relays; health reports |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 17;
+/// | 18 | progress, streamed output and deferral for external workers |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 18;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -92,6 +94,7 @@ impl Command {
             Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
             Self::System(SystemCommand::Deployment(command)) => command.level(),
             Self::Shard(ShardCommand::SetLimits(_)) => FEATURE_LEVEL_TASK_LIMITS,
+            Self::Shard(ShardCommand::Defer(_)) => FEATURE_LEVEL_HANDLERS,
             Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
             Self::Shard(ShardCommand::Schedule(ScheduleCommand::Advance(steps)))
                 if steps.iter().any(|step| step.closes_period) =>

@@ -148,6 +148,11 @@ impl Ledger {
         self.shard.task(task)?.progress().attestations.last().map(|signed| signed.token)
     }
 
+    /// Returns whether the worker deferred the attempt under this lease.
+    pub fn was_deferred(&self, task: TaskId, token: Token) -> bool {
+        self.shard.task(task).is_some_and(|task| task.was_deferred(token))
+    }
+
     /// Returns whether the task needs matching results from several nodes.
     pub fn is_compared(&self, task: TaskId) -> bool {
         self.shard.task(task).is_some_and(|task| task.spec.liars_max > 0)

@@ -146,6 +146,11 @@ impl Views {
         self.shard_of(task)?.last_attested_token(task)
     }
 
+    /// Returns whether the worker deferred the attempt under this lease.
+    pub fn was_deferred(&self, task: TaskId, token: Token) -> bool {
+        self.shard_of(task).is_some_and(|shard| shard.was_deferred(task, token))
+    }
+
     /// One agent's leases.
     pub fn leases_of(&self, agent: AgentId) -> impl Iterator<Item = LeaseView> {
         self.shards().flat_map(move |shard| shard.leases_of(agent))

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_types::RequestError;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest};
 use quorate_types::kv::{Expect, Revision};
-use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, KV_VALUE_BYTES_MAX};
+use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, KV_VALUE_BYTES_MAX, NOTE_BYTES_MAX};
 use quorate_types::progress::{AgentUpdate, Progress};
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::clipped;
@@ -20,7 +20,6 @@ use crate::agent::bindings::quorate::host::{calls, http, keys, output};
 /// The store's key size limit, minus space for the agent's prefix.
 const KEY_BYTES_MAX: usize = 512;
 pub(super) const KEYS_MAX: u32 = 1_000;
-const NOTE_BYTES_MAX: usize = 256;
 pub(super) const CALL_MS_MAX: u32 = 300_000;
 const EGRESS_MS_MAX: u32 = 60_000;
 

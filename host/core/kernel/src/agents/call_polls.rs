@@ -85,7 +85,7 @@ impl CallPolls {
         let pull = Pull {
             poll: poll.id,
             worker: (poll.agent, poll.incarnation),
-            max: poll.max.max(1),
+            max: poll.max_calls,
             running: poll.running.clone(),
             confirm: poll.until < poll.extended_until,
         };

@@ -40,7 +40,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Leases wait at most this long for a task of another shard that ranks ahead of them.
 const LINGER_MAX: Duration = Duration::from_millis(250);
 
-/// An external worker's long poll for at most `max` leases or calls.
+/// An external worker's long poll for leases or calls.
 #[derive(Debug)]
 pub(crate) struct Poll {
     pub(crate) id: PendingId,
@@ -50,7 +50,8 @@ pub(crate) struct Poll {
     pub(crate) until: Time,
     /// The poll stays open beyond its wait until this time, while a task is ready for the worker.
     pub(crate) extended_until: Time,
-    pub(crate) max: u32,
+    pub(crate) max_leases: u32,
+    pub(crate) max_calls: u32,
     /// The leases that the worker knows it holds, if it lists them.
     pub(crate) holding: Option<Vec<Token>>,
     /// The calls whose cancellation ends the poll.
@@ -80,7 +81,8 @@ impl Poll {
         let is_held = |(task, token): &LeaseKey| {
             cx.view.lease(*task).is_some_and(|lease| lease.token == *token)
         };
-        next_tasks(cx, self.agent).next().is_some() || self.reported.iter().any(is_held)
+        self.max_leases > 0
+            && (next_tasks(cx, self.agent).next().is_some() || self.reported.iter().any(is_held))
     }
 }
 
@@ -277,7 +279,9 @@ impl Workers {
             is_current
         });
         leases.sort_unstable_by_key(|(order, _grant)| *order);
-        let (max, last) = (usize::try_from(poll.max).unwrap_or(usize::MAX), leases.last()?.0);
+        // A lease from an earlier offer is delivered even if none is wanted, to be handed back.
+        let max = usize::try_from(poll.max_leases.max(1)).unwrap_or(usize::MAX);
+        let last = leases.last()?.0;
         let until =
             lingering_until.unwrap_or(now + LINGER_MAX).min(poll.until.max(poll.extended_until));
         if cx.config.layout != ShardLayout::ONE
@@ -329,7 +333,8 @@ impl Agents {
         let until = poll.until.min(cx.now.mono + POLL_WAIT_MAX);
         self.workers.poll_deadlines.set(poll.id, poll.due().min(until));
         self.workers.changed.insert(agent);
-        worker.polls.push_back(Poll { max: poll.max.clamp(1, slots_of(cx, agent)), until, ..poll });
+        let max_leases = poll.max_leases.min(slots_of(cx, agent));
+        worker.polls.push_back(Poll { max_leases, until, ..poll });
         self.answer_polls(cx, agent);
     }
 
@@ -435,7 +440,8 @@ impl Agents {
         }
         for agent in std::mem::take(&mut self.workers.changed) {
             let Some(worker) = self.workers.table.get_mut(&agent) else { continue };
-            let wanted = worker.polls.iter().fold(0, |sum: u32, poll| sum.saturating_add(poll.max));
+            let wanted =
+                worker.polls.iter().map(|poll| poll.max_leases).fold(0, u32::saturating_add);
             // Several polls together must not exceed the worker's slots either.
             let held = u32::try_from(worker.slots_taken(cx, agent)).unwrap_or(u32::MAX);
             let waiting = u32::try_from(worker.undelivered.len()).unwrap_or(u32::MAX);

@@ -9,7 +9,7 @@ use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::limits::REASON_BYTES_MAX;
 use quorate_types::text::clipped;
 use quorate_types::view::{LeaseGrant, LeaseView};
-use quorate_types::worker::{WorkPoll, WorkerRequest};
+use quorate_types::worker::{Deferral, WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, AgentSpec, GroupId, Incarnation, Reply, Request, RequestError, TaskId, Token,
 };
@@ -284,6 +284,11 @@ fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> 
             Some((agent, incarnation))
         }
         Request::Renew(task, token)
+        | Request::Worker(
+            WorkerRequest::Progress(task, token, _)
+            | WorkerRequest::TaskOutput(task, token, _)
+            | WorkerRequest::DeferTask(Deferral { task, token, .. }),
+        )
         | Request::Complete(task, token, _)
         | Request::Fail(task, token, ..) => {
             let lease = cx.view.lease(task).filter(|lease| lease.token == token)?;

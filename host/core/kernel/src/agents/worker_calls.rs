@@ -7,20 +7,21 @@
 //! as busy, and its router picks another agent. A call that was taken may have run: it fails when
 //! the worker's registration ends, or when the worker falls silent and a repetition is harmless.
 
+mod reports;
 mod timeouts;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use bytes::Bytes;
-use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::http::traceparent;
+use quorate_types::rng::Rng;
 use quorate_types::time::micros;
 use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
-use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Reply, RequestError, Time};
+use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Time};
 
+pub(crate) use self::reports::CallReport;
 use super::Agents;
 use super::call_polls::{PULL_INTERVAL, Pull, RelayFrame};
 use super::calls::timing::{Budget, RunTime};
@@ -28,7 +29,7 @@ use super::calls::{CallKey, QUEUED_PER_SLOT};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
-use crate::message::{Message, PendingId, ToCluster};
+use crate::message::{Message, ToCluster};
 
 /// A worker that has neither polled nor replied for this long is passed over, if another agent fits.
 const PICKUP_MAX: Duration = Duration::from_secs(1);
@@ -56,6 +57,8 @@ struct Call {
     taken_at: Time,
     /// The node whose poll took the call, or `None` while the call is queued.
     taken_by: Option<NodeId>,
+    /// The length of the part of the reply that the worker has streamed.
+    sent_bytes: u64,
 }
 
 fn wants_reply(spec: &CallSpec) -> bool {
@@ -94,7 +97,11 @@ impl Inbox {
     }
 
     fn is_absent(&self, now: Time) -> bool {
-        self.pulls.is_empty() && self.running.is_empty() && self.active_at + PICKUP_MAX <= now
+        // A worker whose slots are all stuck still polls, for leases.
+        let is_stuck =
+            !self.pulls.is_empty() && self.pulls.iter().all(|(_, pull, _)| pull.max == 0);
+        let is_silent = self.pulls.is_empty() && self.active_at + PICKUP_MAX <= now;
+        self.running.is_empty() && (is_stuck || is_silent)
     }
 
     fn record(&mut self, took: Duration, ok: bool) {
@@ -112,6 +119,8 @@ pub(super) struct WorkerCalls {
     deadlines: Deadlines<u64>,
     /// The time at which each call that waits for a slot is refused.
     start_by: Deadlines<u64>,
+    /// The time at which each deferred call is queued again.
+    deferred: Deadlines<u64>,
     held_bytes: usize,
     /// An inbox stays until its worker's registration ends.
     inboxes: BTreeMap<Worker, Inbox>,
@@ -122,12 +131,28 @@ pub(super) struct WorkerCalls {
 
 impl WorkerCalls {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        let due = self.deadlines.earliest().into_iter().chain(self.start_by.earliest()).min();
-        due.map(|due| due.min(self.check_at))
+        let timers = [&self.deadlines, &self.start_by, &self.deferred];
+        timers.into_iter().filter_map(Deadlines::earliest).min().map(|due| due.min(self.check_at))
     }
 
     fn inbox(&mut self, now: Time, worker: Worker) -> &mut Inbox {
         self.inboxes.entry(worker).or_insert_with(|| Inbox { active_at: now, ..Inbox::default() })
+    }
+
+    /// Adds a call under a new nonce. The caller queues it.
+    fn insert(&mut self, rng: &mut Rng, call: Call) -> u64 {
+        let nonce = loop {
+            let nonce = (rng.next_u64() & !1) | u64::from(!wants_reply(&call.spec));
+            if !self.table.contains_key(&nonce) {
+                break nonce;
+            }
+        };
+        self.held_bytes += held_size(&call.spec);
+        self.by_key.insert(call.key, nonce);
+        self.deadlines.set(nonce, call.deadline);
+        self.changed.insert(call.worker);
+        self.table.insert(nonce, call);
+        nonce
     }
 
     fn remove(&mut self, nonce: u64) -> Option<Call> {
@@ -135,6 +160,7 @@ impl WorkerCalls {
         self.by_key.remove(&call.key);
         self.deadlines.cancel(nonce);
         self.start_by.cancel(nonce);
+        self.deferred.cancel(nonce);
         self.held_bytes -= held_size(&call.spec);
         self.changed.insert(call.worker);
         if let Some(inbox) = self.inboxes.get_mut(&call.worker) {
@@ -271,49 +297,6 @@ impl WorkerCalls {
         }
     }
 
-    /// Sends a reply to its caller. Returns the worker, unless the call needed no reply.
-    fn on_reply(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: WorkerCallId,
-        result: Result<Bytes, AttemptFailure>,
-    ) -> Result<Option<Worker>, RequestError> {
-        if is_one_way(id.nonce) && id.node == cx.config.node {
-            return Ok(None);
-        }
-        let is_awaited = self.table.get(&id.nonce).is_some_and(|call| {
-            (id.node, id.agent) == (cx.config.node, call.worker.0)
-                && call.taken_by.is_some()
-                && cx.now.mono < call.deadline
-                && !has_ended(cx, call.worker)
-        });
-        let Some(call) = is_awaited.then(|| self.remove(id.nonce)).flatten() else {
-            return Err(RequestError::Conflict(format!(
-                "call {id} awaits no reply: it was answered or cancelled, its deadline has passed, \
-                 or its worker was replaced; discard the reply"
-            )));
-        };
-        let inbox = self.inbox(cx.now.mono, call.worker);
-        inbox.record(cx.now.mono.since(call.received_at), result.is_ok());
-        inbox.call_time.record(cx.now.mono.since(call.taken_at));
-        inbox.active_at = cx.now.mono;
-        let last = match result {
-            Ok(body) => {
-                let total = u64::try_from(body.len()).unwrap_or(u64::MAX);
-                if total > 0 {
-                    call.key.send(cx, CallUpdate::Chunk(body));
-                }
-                CallUpdate::Done(total)
-            }
-            Err(AttemptFailure { error, retry: true }) => {
-                CallUpdate::Faulted { message: error, crashed: false }
-            }
-            Err(AttemptFailure { error, retry: false }) => CallUpdate::Failed(error),
-        };
-        call.key.send(cx, last);
-        Ok(Some(call.worker))
-    }
-
     /// Publishes each changed load, as for a hosted agent, unless the worker reports its own.
     pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster) {
         for worker in std::mem::take(&mut self.changed) {
@@ -380,14 +363,7 @@ impl Agents {
             return key.send(cx, CallUpdate::Busy);
         }
         let had_to_wait = held + cx.view.leases_count(worker.0) >= slots_of(cx, worker);
-        let nonce = loop {
-            let nonce = (self.rng.next_u64() & !1) | u64::from(one_way);
-            if !calls.table.contains_key(&nonce) {
-                break nonce;
-            }
-        };
         let deadline = now + timeout;
-        calls.held_bytes += held_size(&spec);
         let (received_at, taken_at, taken_by) = (now, now, None);
         let call = Call {
             key,
@@ -399,14 +375,12 @@ impl Agents {
             had_to_wait,
             taken_at,
             taken_by,
+            sent_bytes: 0,
         };
-        calls.table.insert(nonce, call);
+        let nonce = calls.insert(&mut self.rng, call);
         if let Some(budget) = budget.filter(|_budget| had_to_wait) {
             calls.start_by.set(nonce, now + call_time.wait_max(now, budget));
         }
-        calls.by_key.insert(key, nonce);
-        calls.deadlines.set(nonce, deadline);
-        calls.changed.insert(worker);
         calls.inbox(now, worker).queued.push_back(nonce);
         calls.hand_out(cx, worker);
     }
@@ -437,32 +411,6 @@ impl Agents {
                 ids.iter().for_each(|id| calls.end(cx, id.nonce, Some(CallUpdate::Done(0))));
             }
             RelayFrame::Return(ids) => calls.on_returned(cx, from, &ids),
-        }
-    }
-
-    pub(super) fn on_replies(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        replies: Vec<(WorkerCallId, AttemptResult)>,
-    ) {
-        let mut workers = BTreeSet::new();
-        let accept = |(call, result): (WorkerCallId, AttemptResult)| {
-            let result = match result {
-                Ok(Payload::Inline(body)) => Ok(body),
-                Ok(Payload::Blob { .. }) => {
-                    let reason = "a call's reply must be inline; send `text` or `base64`";
-                    return Err(RequestError::Invalid(reason.to_owned()));
-                }
-                Err(failure) => Err(failure),
-            };
-            self.worker_calls.on_reply(cx, call, result).map(|worker| workers.extend(worker))
-        };
-        let receipts = replies.into_iter().map(accept).collect();
-        cx.reply(id, Reply::Reported(receipts));
-        for worker in workers {
-            self.liveness.on_contact(cx, worker.0, worker.1);
-            self.worker_calls.hand_out(cx, worker);
         }
     }
 }

@@ -47,6 +47,7 @@ impl Leader {
         let now = cx.now.mono;
         self.offers.tick(now, &cx.state.applied);
         self.handovers.expire(now);
+        self.output.tick(cx);
         let mut assigning = Vec::new();
         for (&group, led) in &mut self.groups {
             // The node may have been elected again without stepping down in between.

@@ -260,7 +260,15 @@ impl Placement {
             TaskState::Cancelled => Outcome::Unused,
         };
         if let Some((token, pick, started)) = self.running.remove(&task) {
-            let outcome = if attested == Some(token) { Outcome::Ok } else { outcome };
+            let outcome = match outcome {
+                _ if attested == Some(token) => Outcome::Ok,
+                Outcome::Error if cx.view.was_deferred(task, token) => Outcome::Unused,
+                Outcome::Ok
+                | Outcome::Error
+                | Outcome::Timeout
+                | Outcome::Refused
+                | Outcome::Unused => outcome,
+            };
             self.close(cx, pick, micros(cx.now.mono.since(started)), outcome);
         }
     }

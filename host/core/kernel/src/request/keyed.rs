@@ -7,6 +7,7 @@
 
 use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::idempotency::{ANSWER_BYTES_MAX, Idempotency};
+use quorate_types::worker::WorkerRequest;
 use quorate_types::{GroupId, Reply, Request, cbor};
 
 use super::{Requests, into_reply, route};
@@ -33,6 +34,7 @@ pub(super) const fn is_one_command(request: &Request) -> bool {
             | Request::Complete(..)
             | Request::Attest(..)
             | Request::Fail(..)
+            | Request::Worker(WorkerRequest::DeferTask(_))
             | Request::Register(_)
             | Request::RegisterAgent(_)
             | Request::Deregister(..)

@@ -10,7 +10,7 @@
 use std::time::Duration;
 
 use quorate_types::agent::LivenessChange;
-use quorate_types::worker::WorkerRequest;
+use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{AgentId, Reply, Request, RequestError, ShardLayout};
 
 use super::Requests;
@@ -48,22 +48,17 @@ impl Requests {
             return self.finish(cx, id, reject(disk_blocked()));
         }
         let Some(pending) = self.pending.get(id) else { return };
-        let (agent, incarnation, max, wait_ms, holding, running, reported) =
-            match pending.operation.as_request() {
-                Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) => {
-                    (agent, incarnation, max, wait_ms, holding, &[][..], &[][..])
-                }
-                Some(Request::Worker(WorkerRequest::Poll(poll))) => (
-                    poll.agent,
-                    poll.incarnation,
-                    poll.max,
-                    poll.wait_ms,
-                    &poll.holding,
-                    &poll.running[..],
-                    &poll.reported[..],
-                ),
-                Some(_) | None => unreachable!("request {id} is not a poll"),
-            };
+        let take;
+        let poll = match pending.operation.as_request() {
+            Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) => {
+                let holding = holding.clone();
+                take = WorkPoll { holding, ..WorkPoll::new(agent, incarnation, max, wait_ms) };
+                &take
+            }
+            Some(Request::Worker(WorkerRequest::Poll(poll))) => poll,
+            Some(_) | None => unreachable!("request {id} is not a poll"),
+        };
+        let &WorkPoll { agent, incarnation, max, wait_ms, .. } = poll;
         let (wait, left) = (Duration::from_millis(wait_ms), pending.deadline.since(cx.now.mono));
         let (started_at, step) = (pending.started_at, finished.as_ref().map(|(step, _)| *step));
         let record = cx.view.agent(agent).filter(|record| record.incarnation >= incarnation);
@@ -106,10 +101,11 @@ impl Requests {
                     incarnation,
                     until: started_at + wait,
                     extended_until,
-                    max,
-                    holding: holding.clone(),
-                    running: running.to_vec(),
-                    reported: reported.to_vec(),
+                    max_leases: max.max(1).min(poll.max_leases.unwrap_or(u32::MAX)),
+                    max_calls: max.max(1).min(poll.max_calls.unwrap_or(u32::MAX)),
+                    holding: poll.holding.clone(),
+                    running: poll.running.clone(),
+                    reported: poll.reported.clone(),
                     catch_up: if may_put_off && step < Some(Step::CatchUp) {
                         CatchUp::At(started_at + CATCH_UP_DELAY)
                     } else {

@@ -10,6 +10,7 @@ use quorate_types::kv::{KvRequest, group_of_lease};
 use quorate_types::limits::KV_READS_MAX;
 use quorate_types::member::NodeRequest;
 use quorate_types::recovery::TaskSelector;
+use quorate_types::worker::FEATURE_LEVEL_HANDLERS;
 use quorate_types::{GroupId, Request, RequestError};
 
 use super::{keyed, queues};
@@ -67,6 +68,9 @@ const fn feature_of(request: &Request) -> &'static str {
         Request::Submit(_) => "a task with a delay",
         Request::Queue(_) => "pausing a queue",
         Request::Schedule(_) => "a schedule",
+        Request::Worker(request) if request.level() == FEATURE_LEVEL_HANDLERS => {
+            "a worker's progress, output or deferral"
+        }
         Request::Worker(_) => "a worker's exchange or reply",
         Request::RegisterAgent(_) | Request::Promote(..) => "a standby agent",
         Request::FailureStats | Request::FailureTrial => "a failure policy",
@@ -184,10 +188,15 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
         | Request::ControlRollout { .. }
         | Request::ChangeRegistry(_)
         | Request::CanaryStats => Target::SYSTEM,
-        // Only the node of the task's agent knows its progress.
+        // A hosted agent's node knows the task's progress, and the leader knows a worker's.
         Request::Progress(task) => {
             let agent = cx.view.lease(*task).and_then(|lease| cx.view.agent(lease.agent));
-            agent.map_or(local, |agent| Target::Node(agent.spec.node))
+            let hosted = agent.filter(|agent| agent.spec.hosted);
+            match (hosted, layout.group_of_task(*task)) {
+                (Some(agent), _) => Target::Node(agent.spec.node),
+                (None, Some(group)) if agent.is_some() => Target::Leader(group),
+                (None, _) => local,
+            }
         }
         Request::Task(..)
         | Request::Tasks(..)

@@ -13,7 +13,8 @@ use quorate_types::{GroupId, NodeId, Request, RequestError, TaskId};
 use super::pending::Origin;
 use super::{Requests, keyed};
 use crate::context::Ctx;
-use crate::message::{PendingId, Target, ToAgents, ToWorkers};
+use crate::leader::OutputRequest;
+use crate::message::{PendingId, Target, ToAgents, ToLeader, ToWorkers};
 
 /// Rejects what a starting worker would answer from an empty state.
 pub(super) fn check_caught_up(cx: &Ctx<'_>, request: &Request) -> Result<(), RequestError> {
@@ -110,11 +111,14 @@ impl Requests {
         }
     }
 
-    /// Reads a task's progress at the node of its agent. A worker knows only its own leases, so it
-    /// asks the shard's leader, which passes the request on.
+    /// Reads a task's progress at the node of its hosted agent, or else at the shard's leader. A
+    /// worker node knows only its own leases, so it asks the leader, which passes the request on.
     pub(super) fn read_progress(&mut self, cx: &mut Ctx<'_>, id: PendingId, task: TaskId) {
         let Some(pending) = self.pending.get_mut(id) else { return };
         let holder = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+        if holder.is_some_and(|agent| !agent.spec.hosted) && pending.target.group().is_some() {
+            return cx.post(ToLeader::Output(id, task, OutputRequest::ReadProgress));
+        }
         let holder = holder.map(|agent| agent.spec.node);
         let peer = if let Origin::Peer(peer, _id) = pending.origin { Some(peer) } else { None };
         match (holder, peer, cx.config.layout.group_of_task(task)) {

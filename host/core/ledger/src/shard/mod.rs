@@ -11,6 +11,7 @@
 
 mod adopt;
 mod attestation;
+mod deferral;
 mod expiry;
 mod finish;
 mod identities;
@@ -207,6 +208,7 @@ impl Shard {
             ShardCommand::FailPlanned { task, token, error, retry, plan } => {
                 self.fail(at, task, (token, AttemptFailure { error, retry }), Some(plan), events)
             }
+            ShardCommand::Defer(deferral) => self.defer(at, deferral, events),
             ShardCommand::Lose(attempts) => Ok(self.lose_attempts(at, attempts, events)),
             ShardCommand::RetryTasks(selector) => self.retry_tasks(at, &selector, events),
             ShardCommand::RemoveTasks(selector) => self.remove_tasks(&selector),

@@ -223,6 +223,10 @@ fn shard_commands() -> Samples<ShardCommand> {
             capabilities: vec!["echo".into()],
         }),
         "set-limits" => SetLimits(crate::TaskLimits { open_max: 7, open_bytes_max: 900 }),
+        "defer" => Defer(quorate_types::worker::Deferral {
+            task: quorate_types::TaskId(7), token: quorate_types::Token(9),
+            delay_ms: 1500, reason: "rate-limited".into(),
+        }),
         "pause-queue" => PauseQueue(scoped_name(), true),
         "add-schedule" => Schedule(ScheduleCommand::Add(Box::new(schedule_spec()))),
         "pause-schedule" => Schedule(ScheduleCommand::SetPaused(scoped_name(), true)),

@@ -79,6 +79,8 @@ pub struct Bugs {
     pub epoch_ignored: bool,
     /// ledger: a cancelled task keeps running.
     pub cancel_forgotten: bool,
+    /// ledger: a deferred attempt counts as a failure.
+    pub deferral_counted: bool,
     /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
     /// ledger: restoring a snapshot loses the tasks' idempotency keys.

@@ -41,6 +41,15 @@ const _: () = assert!(INLINE_BYTES_MAX < CALL_BYTES_MAX);
 /// Maximum failure reason in a task's record, bytes. Longer text is truncated.
 pub const REASON_BYTES_MAX: usize = 4096;
 
+/// Maximum note of a progress report, bytes. Longer text is truncated.
+pub const NOTE_BYTES_MAX: usize = 256;
+
+/// Maximum streamed output of one attempt, bytes.
+pub const OUTPUT_BYTES_MAX: u64 = BLOB_BYTES_MAX;
+
+/// The longest delay that a worker may ask for before a retry, milliseconds.
+pub const DEFER_MS_MAX: u64 = RETENTION_MS_MAX;
+
 /// Maximum namespace name, bytes.
 pub const NAMESPACE_BYTES_MAX: usize = 128;
 

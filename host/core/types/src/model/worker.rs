@@ -3,6 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
+use bytes::Bytes;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -12,11 +13,16 @@ use crate::id::{
     AgentId, Digest, Incarnation, NodeId, ParseIdError, TaskId, Token, TraceId,
     text_or_compact_serde,
 };
+use crate::limits::FEATURE_LEVEL_WORKERS;
+use crate::progress::Progress;
 use crate::task::Payload;
 use crate::view::LeaseGrant;
 
 /// Maximum items in each list of one exchange: results, replies, running calls and new calls.
 pub const EXCHANGE_ITEMS_MAX: usize = 1024;
+
+/// The feature level that adds progress, streamed output and deferral for external workers.
+pub const FEATURE_LEVEL_HANDLERS: u32 = 18;
 
 /// One attempt of a call at an external worker. The text form is opaque to workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -114,6 +120,81 @@ pub struct WorkPoll {
     /// Leases whose results are on their way to the log. Their slots count as free.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reported: Vec<(TaskId, Token)>,
+    /// A lower limit than `max` for leases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_leases: Option<u32>,
+    /// A lower limit than `max` for calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_calls: Option<u32>,
+}
+
+impl WorkPoll {
+    /// A poll that lists no leases and no calls.
+    pub const fn new(agent: AgentId, incarnation: Incarnation, max: u32, wait_ms: u64) -> Self {
+        Self {
+            agent,
+            incarnation,
+            max,
+            wait_ms,
+            holding: None,
+            running: Vec::new(),
+            reported: Vec::new(),
+            max_leases: None,
+            max_calls: None,
+        }
+    }
+}
+
+/// A part of an attempt's output.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputPart {
+    /// The number of bytes before this part.
+    pub offset: u64,
+    /// The content.
+    pub bytes: Bytes,
+}
+
+impl OutputPart {
+    /// The offset of the next part.
+    pub fn end(&self) -> u64 {
+        self.offset.saturating_add(u64::try_from(self.bytes.len()).unwrap_or(u64::MAX))
+    }
+
+    /// The content from `offset` on, or `None` if the part starts later than that.
+    pub fn since(&self, offset: u64) -> Option<Bytes> {
+        let skipped = usize::try_from(offset.checked_sub(self.offset)?).unwrap_or(usize::MAX);
+        Some(self.bytes.slice(skipped.min(self.bytes.len())..))
+    }
+}
+
+/// A place in a task's output.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OutputPosition {
+    /// The attempt, from 1.
+    pub attempt: u32,
+    /// The number of bytes of that attempt before this place.
+    pub offset: u64,
+}
+
+impl OutputPosition {
+    /// The offset at which a reader continues in `attempt`. Another attempt starts over.
+    pub const fn offset_in(self, attempt: u32) -> u64 {
+        if self.attempt == attempt { self.offset } else { 0 }
+    }
+}
+
+/// A worker's request to try a task again later, which is not a failure.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Deferral {
+    /// The task.
+    pub task: TaskId,
+    /// The lease's fencing token.
+    pub token: Token,
+    /// The time until the next attempt, milliseconds.
+    pub delay_ms: u64,
+    /// The cause, which may be empty.
+    pub reason: String,
 }
 
 /// The end of a task's attempt, as its worker reports it.
@@ -131,7 +212,7 @@ pub struct AttemptEnd {
     pub signature: Option<[Digest; 2]>,
 }
 
-/// A request of an external worker. Requires feature level 13.
+/// A request of an external worker, or about its work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerRequest {
     /// Answered like `Request::Take`.
@@ -148,6 +229,49 @@ pub enum WorkerRequest {
     /// Ends the wait of a worker's polls with `reported` leases, because a result was refused.
     /// Like a poll, it never leaves its node. Answered by `Reply::Done`.
     EndWait(AgentId),
+    /// Reports a leased task's progress to the shard's leader. Answered by `Reply::Done`.
+    Progress(TaskId, Token, Progress),
+    /// Adds to a leased task's output at the shard's leader. Answered by `Reply::Done`.
+    TaskOutput(TaskId, Token, OutputPart),
+    /// Waits briefly for a task's output after this position. Answered by `Reply::Output`.
+    ReadOutput(TaskId, OutputPosition),
+    /// Ends an attempt without a result or a failure. Answered by `Reply::Done`.
+    DeferTask(Deferral),
+    /// Sends a part of a call's reply to its caller. Answered by `Reply::Done`.
+    CallOutput {
+        /// The call.
+        call: WorkerCallId,
+        /// The part.
+        part: OutputPart,
+        /// Whether the part ends the reply.
+        is_last: bool,
+    },
+    /// Takes a call back, to hand it out again later. Answered by `Reply::Done`.
+    DeferCall {
+        /// The call.
+        call: WorkerCallId,
+        /// The time until it is handed out again, milliseconds.
+        delay_ms: u64,
+        /// The cause, which the caller sees if the call cannot be repeated.
+        reason: String,
+    },
+}
+
+impl WorkerRequest {
+    /// The feature level from which every member can decode the request.
+    pub const fn level(&self) -> u32 {
+        match self {
+            Self::Poll(_) | Self::Finish { .. } | Self::Reply(_) | Self::EndWait(_) => {
+                FEATURE_LEVEL_WORKERS
+            }
+            Self::Progress(..)
+            | Self::TaskOutput(..)
+            | Self::ReadOutput(..)
+            | Self::DeferTask(_)
+            | Self::CallOutput { .. }
+            | Self::DeferCall { .. } => FEATURE_LEVEL_HANDLERS,
+        }
+    }
 }
 
 #[cfg(test)]

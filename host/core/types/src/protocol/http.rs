@@ -2,6 +2,7 @@
 //! `view` and `task` are sent unchanged, and this module defines the wrappers around them.
 
 mod access;
+mod attempt;
 mod exchange;
 mod gossip;
 mod names;
@@ -14,6 +15,10 @@ use serde::{Deserialize, Serialize};
 
 pub use self::access::{
     Invitations, Issued, IssuedInvitation, IssuedToken, NewInvitation, NewToken, Tokens,
+};
+pub use self::attempt::{
+    CallOutput, DeferCall, DeferTask, HEADER_REPLY, OutputChunk, REPLY_EVENTS, ReplyChunk,
+    ReplyEnd, ReportProgress, TaskOutput,
 };
 pub use self::exchange::{CallAnswer, CallReport, Exchange, Exchanged, Receipt, TaskReport};
 pub use self::gossip::{GossipBatch, GossipOutcome, GossipOutcomes};

@@ -90,6 +90,7 @@ impl Epochs {
                 | ShardCommand::Cancel(_)
                 | ShardCommand::Sweep
                 | ShardCommand::FailPlanned { .. }
+                | ShardCommand::Defer(_)
                 | ShardCommand::Lose(_)
                 | ShardCommand::RetryTasks(_)
                 | ShardCommand::RemoveTasks(_)

@@ -35,6 +35,8 @@ pub(crate) struct Tasks {
     newest: BTreeMap<u16, Token>,
     acknowledged: BTreeMap<String, TaskId>,
     expected: BTreeMap<TaskId, Payload>,
+    /// The attempts that ended with neither a result nor a deferral, so may count as failures.
+    unsuccessful: BTreeMap<TaskId, u32>,
     /// Unfinished tasks that should finish promptly, with the time of their acknowledgement.
     awaited: BTreeMap<TaskId, Duration>,
 }
@@ -56,7 +58,7 @@ const fn is_valid_transition(from: TaskState, to: TaskState) -> bool {
 impl Tasks {
     /// Checks one event. Called once per event, in log order.
     pub(crate) fn observe(&mut self, at: Index, event: &EventKind, stats: &mut Stats) -> Verdict {
-        let EventKind::Task { task, state, token, .. } = event else { return Ok(()) };
+        let EventKind::Task { task, state, token, reason, .. } = event else { return Ok(()) };
         let (task, state) = (*task, *state);
         let Some(before) = self.entries.get(&task).copied() else {
             self.entries.insert(task, TaskEntry { state, token: Token(0) });
@@ -89,6 +91,10 @@ impl Tasks {
             let message =
                 format!("{task} is {state} at {at} by token {named}; it was leased as {held}");
             return Invariant::Fencing.violated(message);
+        }
+        let is_deferred = reason.as_ref().is_some_and(|reason| reason.starts_with("deferred"));
+        if before.state == TaskState::Leased && state != TaskState::Completed && !is_deferred {
+            *self.unsuccessful.entry(task).or_default() += 1;
         }
         if state.is_final() {
             self.awaited.remove(&task);
@@ -199,6 +205,14 @@ impl Tasks {
             // With result attestation, each node has its own attempt limit.
             if task.spec.liars_max == 0 && task.failures > task.spec.retry.attempts_max {
                 let message = format!("{id} failed {} times", task.failures);
+                return Invariant::Conservation.violated(message);
+            }
+            let unsuccessful = self.unsuccessful.get(id).copied().unwrap_or(0);
+            if task.spec.liars_max == 0 && task.failures > unsuccessful {
+                let message = format!(
+                    "{id} counts {} failures, but {unsuccessful} attempts failed or were lost",
+                    task.failures
+                );
                 return Invariant::Conservation.violated(message);
             }
             if task.state != TaskState::Completed {

@@ -12,7 +12,7 @@ pub struct UnknownBug {
 type Flag = fn(&mut Faults) -> &mut bool;
 
 /// Bugs that are either on or off.
-pub(crate) const FLAGS: [(&str, Flag); 43] = [
+pub(crate) const FLAGS: [(&str, Flag); 44] = [
     ("early-vote", |faults| &mut faults.inject().vote_acked_early),
     ("early-append", |faults| &mut faults.inject().append_acked_early),
     ("lossy-recovery", |faults| &mut faults.inject().recovery_drops_last),
@@ -41,6 +41,7 @@ pub(crate) const FLAGS: [(&str, Flag); 43] = [
     ("ignored-fence", |faults| &mut faults.inject().fence_ignored),
     ("reused-token", |faults| &mut faults.inject().token_reused),
     ("old-epoch", |faults| &mut faults.inject().epoch_ignored),
+    ("counted-deferral", |faults| &mut faults.inject().deferral_counted),
     ("forgotten-cancel", |faults| &mut faults.inject().cancel_forgotten),
     ("stale-digest", |faults| &mut faults.inject().digest_stale),
     ("keys-not-restored", |faults| &mut faults.inject().keys_not_restored),

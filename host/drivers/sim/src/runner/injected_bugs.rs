@@ -113,7 +113,7 @@ const fn busy(name: &'static str, invariants: &'static [Invariant]) -> Bug {
 }
 
 /// All injected bugs. The tests check each at its recorded seed.
-pub const BUGS: [Bug; 45] = [
+pub const BUGS: [Bug; 46] = [
     bug("early-vote", &[DurableVote, ElectionSafety]),
     bug("early-append", &[Durability, LeaderCompleteness]),
     bug("lossy-recovery", &[Durability, LeaderCompleteness]),
@@ -142,6 +142,7 @@ pub const BUGS: [Bug; 45] = [
     bug("ignored-fence", &[Fencing]),
     bug("reused-token", &[Fencing]),
     busy("old-epoch", &[PolicyEpoch]),
+    bug("counted-deferral", &[Conservation]),
     bug("forgotten-cancel", &[ReadYourWrites]),
     bug("stale-digest", &[StateDigest, Recovery, Stopped]),
     Bug { rate: Some(40), ..bug("keys-not-restored", &[StateDigest, Idempotency]) },

@@ -86,7 +86,12 @@ async fn work(api: &Api, rng: &mut Rng) -> Option<()> {
             Request::Take { agent, incarnation, max, wait_ms, holding }
         } else {
             let reported = std::mem::take(&mut reported);
-            let poll = WorkPoll { agent, incarnation, max, wait_ms, holding, running, reported };
+            let poll = WorkPoll {
+                holding,
+                running,
+                reported,
+                ..WorkPoll::new(agent, incarnation, max, wait_ms)
+            };
             Request::Worker(WorkerRequest::Poll(poll))
         };
         let Ok(Reply::Leases(grants)) =

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft_rt::AsyncRuntime as _;
 use quorate_types::agent::Registration;
 use quorate_types::attestation::AttemptResult;
 use quorate_types::rng::Rng;
-use quorate_types::worker::{WorkPoll, WorkerCall, WorkerRequest};
-use quorate_types::{Payload, Reply, Request};
+use quorate_types::worker::{OutputPart, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
+use quorate_types::{Payload, Reply, Request, RequestError};
 
 use super::workers::external_spec;
 use super::{Api, TIMEOUT_MS, calls};
@@ -50,9 +51,7 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
     };
     while !api.is_over() {
         let other = rng.bernoulli(300_000).then(|| api.any(rng)).flatten();
-        let (holding, running, reported) = (None, Vec::new(), Vec::new());
-        let poll =
-            WorkPoll { agent, incarnation, max: 2, wait_ms: WAIT_MS, holding, running, reported };
+        let poll = WorkPoll::new(agent, incarnation, 2, WAIT_MS);
         let request = Request::Worker(WorkerRequest::Poll(poll));
         let endpoint = other.as_ref().unwrap_or(&home);
         let reply = api.request(endpoint, "poll", request, WAIT_MS + TIMEOUT_MS).await?.ok()?;
@@ -68,8 +67,21 @@ async fn poll(api: &Api, rng: &mut Rng) -> Option<()> {
 /// Replies to a call, and sometimes again, which must be refused.
 async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
     let Payload::Inline(body) = call.input else { return };
+    if !api.is_over() && rng.bernoulli(100_000) {
+        let (delay_ms, reason) = (rng.below(3) * 100, String::new());
+        let defer = WorkerRequest::DeferCall { call: call.id, delay_ms, reason };
+        // Below the feature level, the worker runs the call instead.
+        let reply = api.request_any(&mut rng, "defer", Request::Worker(defer)).await;
+        if !matches!(reply, Some(Err(RequestError::Conflict(_)))) {
+            return;
+        }
+    }
     api.world().check(|checkers| checkers.calls.ran(&body, call.attempt));
-    let result: AttemptResult = Ok(Payload::Inline(output_of(&body)));
+    let output = output_of(&body);
+    if rng.bernoulli(300_000) && stream(&api, &mut rng, call.id, &output).await {
+        return;
+    }
+    let result: AttemptResult = Ok(Payload::Inline(output));
     let mut accepted = 0;
     for _ in 0..1 + rng.below(2) {
         SimRuntime::sleep(Duration::from_millis(rng.below(300))).await;
@@ -81,4 +93,19 @@ async fn answer(api: Api, mut rng: Rng, call: WorkerCall) {
         api.world().report(Invariant::Call, format!("two replies to {} were accepted", call.id));
     }
     api.world().count(|stats| stats.external_replies += accepted);
+}
+
+/// Sends a reply in parts that overlap, as after lost responses. Returns false if the first part
+/// was refused, which happens below the feature level.
+async fn stream(api: &Api, rng: &mut Rng, call: WorkerCallId, output: &Bytes) -> bool {
+    let length = output.len();
+    for (index, end) in [length / 3, length / 2, length].into_iter().enumerate() {
+        let part = OutputPart { offset: 0, bytes: output.slice(..end) };
+        let request = WorkerRequest::CallOutput { call, part, is_last: index == 2 };
+        match api.request_any(rng, "output", Request::Worker(request)).await {
+            Some(Err(RequestError::Conflict(_))) => return index > 0,
+            Some(_) | None => SimRuntime::sleep(Duration::from_millis(rng.below(50))).await,
+        }
+    }
+    true
 }

@@ -10,6 +10,7 @@ use quorate_types::agent::{Promote, Registration};
 use quorate_types::rng::Rng;
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::view::{LeaseGrant, LeaseView};
+use quorate_types::worker::{Deferral, WorkerRequest};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Incarnation, NodeId, Payload, Reply, Request, RequestError,
     Token,
@@ -140,6 +141,14 @@ async fn perform(api: Api, mut rng: Rng, LeaseGrant { lease, spec }: LeaseGrant)
         4 | 5 => {
             drop(api.request_any(&mut rng, "renew", Request::Renew(task, token)).await);
             SimRuntime::sleep(Duration::from_millis(rng.below(2_000))).await;
+        }
+        6 | 7 => {
+            let (delay_ms, reason) = (rng.below(3) * 200, "drawn to wait".to_owned());
+            let defer = WorkerRequest::DeferTask(Deferral { task, token, delay_ms, reason });
+            // After a refusal or a timeout, the lease may still be held.
+            if let Some(Ok(_)) = api.request_any(&mut rng, "defer", Request::Worker(defer)).await {
+                return;
+            }
         }
         _right => {}
     }

@@ -73,6 +73,9 @@ impl Agents {
         while let Some(nonce) = self.worker_calls.deadlines.pop_expired(now) {
             self.worker_calls.end(cx, nonce, None);
         }
+        while let Some(nonce) = self.worker_calls.deferred.pop_expired(now) {
+            self.worker_calls.requeue(cx, nonce);
+        }
         if self.worker_calls.check_at <= now {
             self.worker_calls.check_at = now + CHECK_INTERVAL;
             for inbox in self.worker_calls.inboxes.values_mut() {
@@ -119,8 +122,10 @@ impl Agents {
                 let has_waited = call.received_at + PICKUP_MAX <= now;
                 ((is_absent || is_silent) && has_waited && can_move()).then_some(CallUpdate::Busy)
             }
-            (Some(_), false) => (is_silent && call.spec.idempotent && can_move())
-                .then(|| lost("stopped responding")),
+            (Some(_), false) => {
+                (is_silent && call.spec.idempotent && call.sent_bytes == 0 && can_move())
+                    .then(|| lost("stopped responding"))
+            }
         }
     }
 }

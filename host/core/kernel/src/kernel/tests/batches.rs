@@ -74,7 +74,8 @@ fn exchange((agent, incarnation): Worker, leases: &[LeaseView], wait_ms: u64) ->
     };
     let attempts = reported.iter().map(end).collect();
     let (holding, running) = (None, Vec::new());
-    let poll = WorkPoll { agent, incarnation, max: 4, wait_ms, holding, running, reported };
+    let poll =
+        WorkPoll { holding, running, reported, ..WorkPoll::new(agent, incarnation, 4, wait_ms) };
     [WorkerRequest::Finish { namespace: None, attempts }, WorkerRequest::Poll(poll)]
         .map(Request::Worker)
 }

@@ -39,7 +39,10 @@ use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
 use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
-use quorate_types::worker::{AttemptEnd, Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
+use quorate_types::worker::{
+    AttemptEnd, Deferral, OutputPart, OutputPosition, Work, WorkPoll, WorkerCall, WorkerCallId,
+    WorkerRequest,
+};
 
 const WORKER_CALL: WorkerCallId = WorkerCallId { node: NODE, agent: AGENT, nonce: 78 };
 
@@ -58,16 +61,31 @@ fn worker_call() -> WorkerCall {
     }
 }
 
+fn output_part() -> OutputPart {
+    OutputPart { offset: 5, bytes: "hello".into() }
+}
+
 fn worker_requests() -> Samples<WorkerRequest> {
     let end = AttemptEnd { task: task(), token: TOKEN, result: Ok(inline()), signature: None };
     variants!(WorkerRequest;
         "poll" => Poll(WorkPoll {
             agent: AGENT, incarnation: INCARNATION, max: 2, wait_ms: 30,
             holding: Some(vec![TOKEN]), running: vec![WORKER_CALL], reported: Vec::new(),
+            max_leases: None, max_calls: None,
         }),
         "end-wait" => EndWait(AGENT),
         "finish" => Finish { namespace: Some("team".into()), attempts: vec![end] },
         "reply" => Reply(vec![(WORKER_CALL, failure())]),
+        "progress" => Progress(task(), TOKEN, quorate_types::progress::Progress {
+            done_ppm: 250_000, note: "a quarter".into(),
+        }),
+        "task-output" => TaskOutput(task(), TOKEN, output_part()),
+        "read-output" => ReadOutput(task(), OutputPosition { attempt: 2, offset: 5 }),
+        "defer-task" => DeferTask(Deferral {
+            task: task(), token: TOKEN, delay_ms: 1500, reason: "why".into(),
+        }),
+        "call-output" => CallOutput { call: WORKER_CALL, part: output_part(), is_last: true },
+        "defer-call" => DeferCall { call: WORKER_CALL, delay_ms: 1500, reason: "why".into() },
     )
 }
 
@@ -560,6 +578,7 @@ fn replies() -> Samples<Reply> {
         "queues" => Queues(queue_page()),
         "schedules" => Schedules(schedule_page()),
         "agent-logs" => AgentLogs(vec![log_line()]),
+        "output" => Output(Some((2, output_part()))),
         "done" => Done,
         "recorded" => Recorded(Some("answer".into())),
         "explanation" => Explanation(Box::new(explanation)),

@@ -4,7 +4,9 @@ use quorate_ledger::FEATURE_LEVEL_WORKERS;
 use quorate_types::LoadSample;
 use quorate_types::agent::AgentOptions;
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
-use quorate_types::worker::{Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest};
+use quorate_types::worker::{
+    FEATURE_LEVEL_HANDLERS, OutputPart, Work, WorkPoll, WorkerCall, WorkerCallId, WorkerRequest,
+};
 
 use super::*;
 use crate::agents::{Pull, RelayFrame};
@@ -35,15 +37,7 @@ fn start(env: &mut Harness, id: u64, idempotent: bool) {
 
 fn poll(env: &mut Harness, (agent, incarnation): Worker, running: &[WorkerCallId]) -> ApiRequestId {
     let running = running.to_vec();
-    let poll = WorkPoll {
-        agent,
-        incarnation,
-        max: 16,
-        wait_ms: 3_000,
-        holding: None,
-        running,
-        reported: Vec::new(),
-    };
+    let poll = WorkPoll { running, ..WorkPoll::new(agent, incarnation, 16, 3_000) };
     env.request(Request::Worker(WorkerRequest::Poll(poll)))
 }
 
@@ -266,4 +260,79 @@ fn load_is_measured_unless_the_worker_reports_it() {
     let own = LoadSample { load: 9, ..LoadSample::default() };
     env.reply(Request::Heartbeat(worker.0, worker.1, Some(own)));
     assert_eq!(load_after_call(&mut env, 2), 9);
+}
+
+fn newest_with_call() -> (Harness, Worker, WorkerCallId) {
+    let mut env = cluster();
+    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_HANDLERS));
+    let worker = register(&mut env, "w", 1);
+    start(&mut env, 1, false);
+    let call = take_one(&mut env, worker).id;
+    (env, worker, call)
+}
+
+fn part(call: WorkerCallId, offset: u64, text: &'static str, is_last: bool) -> Request {
+    let part = OutputPart { offset, bytes: text.into() };
+    Request::Worker(WorkerRequest::CallOutput { call, part, is_last })
+}
+
+fn defer(call: WorkerCallId, delay_ms: u64) -> Request {
+    Request::Worker(WorkerRequest::DeferCall { call, delay_ms, reason: "busy".to_owned() })
+}
+
+#[test]
+fn streamed_reply_arrives_early_and_has_no_byte_twice() {
+    let (mut env, _worker, call) = newest_with_call();
+    env.reply(part(call, 0, "one ", false));
+    assert_eq!(env.events, [Ok(CallEvent::Chunk("one ".into()))]);
+    env.reply(part(call, 0, "one ", false));
+    for wrong in [part(call, 5, "gap", false), part(call, 0, "on", true)] {
+        assert!(matches!(env.error(wrong), RequestError::Invalid(_)));
+    }
+    env.reply(part(call, 0, "one two", true));
+    assert_eq!(env.events[1], Ok(CallEvent::Chunk("two".into())));
+    assert!(matches!(env.events[2..], [Ok(CallEvent::Done { attempts: 1, .. })]));
+    assert!(matches!(env.error(part(call, 7, "late", false)), RequestError::Conflict(_)));
+}
+
+#[test]
+fn deferred_call_frees_its_slot_and_returns_after_its_delay() {
+    let (mut env, worker, first) = newest_with_call();
+    start(&mut env, 2, false);
+    env.reply(defer(first, 2_000));
+    let second = take_one(&mut env, worker).id;
+    assert_eq!(answer(&mut env, second, Ok(Payload::default())), Ok(()));
+    let waiting = poll(&mut env, worker, &[]);
+    env.advance(SECOND * 19 / 10);
+    assert!(env.response(waiting).is_none());
+    env.advance(SECOND / 5);
+    let again = work(&mut env, waiting).calls[0].id;
+    assert!(is_refused(&mut env, first));
+    assert_eq!(answer(&mut env, again, Ok(Payload::default())), Ok(()));
+    assert!(matches!(env.events[..], [Ok(CallEvent::Done { .. }), Ok(CallEvent::Done { .. })]));
+}
+
+#[test]
+fn call_that_cannot_be_deferred_ends_at_once() {
+    let (mut env, _worker, call) = newest_with_call();
+    env.reply(defer(call, 3_600_000));
+    assert!(matches!(env.events[..], [Err(RequestError::Busy { .. })]), "{:?}", env.events);
+
+    let (mut env, _worker, call) = newest_with_call();
+    env.reply(part(call, 0, "one", false));
+    env.reply(defer(call, 10));
+    let error = env.events[1].clone().expect_err("the call fails").to_string();
+    assert!(error.contains("(busy), but part of its reply was already sent"), "{error}");
+}
+
+#[test]
+fn calls_pass_over_a_worker_that_polls_only_for_leases() {
+    let mut env = cluster();
+    let (stuck, free) = (register(&mut env, "stuck", 1), register(&mut env, "free", 4));
+    let only_leases = WorkPoll { max_calls: Some(0), ..WorkPoll::new(stuck.0, stuck.1, 1, 3_000) };
+    let only_leases = env.request(Request::Worker(WorkerRequest::Poll(only_leases)));
+    (1..=4).for_each(|id| start(&mut env, id, false));
+    let taking = poll(&mut env, free, &[]);
+    assert_eq!(work(&mut env, taking).calls.len(), 4);
+    assert!(env.response(only_leases).is_none());
 }

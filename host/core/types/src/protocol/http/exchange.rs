@@ -120,13 +120,28 @@ pub struct Exchange {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = EXCHANGE_ITEMS_MAX))]
     pub running: Vec<WorkerCallId>,
+    /// A lower limit than `max` for leases, such as when cancelled handlers still use slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_leases: Option<u32>,
+    /// A lower limit than `max` for calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_calls: Option<u32>,
 }
 
 impl Exchange {
     /// A poll that reports nothing, of a worker that holds no lease.
     pub fn new(incarnation: Incarnation, max: u32, wait_ms: u64) -> Self {
-        let (results, replies, running) = (Vec::new(), Vec::new(), Vec::new());
-        Self { incarnation, results, replies, max, wait_ms, holding: Some(Vec::new()), running }
+        Self {
+            incarnation,
+            results: Vec::new(),
+            replies: Vec::new(),
+            max,
+            wait_ms,
+            holding: Some(Vec::new()),
+            running: Vec::new(),
+            max_leases: None,
+            max_calls: None,
+        }
     }
 }
 

@@ -34,7 +34,7 @@ use crate::view::{
     AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskPage,
     TaskView,
 };
-use crate::worker::{Work, WorkerRequest};
+use crate::worker::{OutputPart, Work, WorkerRequest};
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -324,7 +324,7 @@ impl Request {
                 crate::limits::FEATURE_LEVEL_WORKERS
             }
             Self::Deployment(request) => request.level(),
-            Self::Worker(_) => crate::limits::FEATURE_LEVEL_WORKERS,
+            Self::Worker(request) => request.level(),
             Self::RegisterAgent(registration) => registration.level(),
             Self::RetryTasks(selector) | Self::RemoveTasks(selector) => selector.level(),
             Self::SetLiveness(_)
@@ -468,6 +468,8 @@ pub enum Reply {
     Queues(crate::queue::QueuePage),
     /// To a read of schedules.
     Schedules(crate::schedule::SchedulePage),
+    /// To a read of a task's output: the attempt and its next part, unless the wait timed out.
+    Output(Option<(u32, OutputPart)>),
     /// To every other request: success.
     Done,
 }

@@ -1,0 +1,218 @@
+//! What an external worker reports about a call that it has taken: a part of the reply, the end of
+//! the reply, a failure, or that it wants the call again later.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
+use quorate_types::rng::Rng;
+use quorate_types::worker::{OutputPart, WorkerCallId};
+use quorate_types::{Payload, Reply, RequestError};
+
+use super::{Call, Worker, WorkerCalls, has_ended, is_one_way};
+use crate::agents::{Agents, REDELIVERY_DELAY_MIN};
+use crate::context::Ctx;
+use crate::frame::CallUpdate;
+use crate::message::PendingId;
+
+#[derive(Debug)]
+pub(crate) enum CallReport {
+    Output { part: OutputPart, is_last: bool },
+    Defer { delay: Duration, reason: String },
+}
+
+fn not_awaited(id: WorkerCallId) -> RequestError {
+    RequestError::Conflict(format!(
+        "call {id} awaits no reply: it was answered or cancelled, its deadline has passed, or its \
+         worker was replaced; discard the reply"
+    ))
+}
+
+impl Call {
+    fn send_chunk(&mut self, cx: &mut Ctx<'_>, chunk: Bytes) {
+        if !chunk.is_empty() {
+            self.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+            self.key.send(cx, CallUpdate::Chunk(chunk));
+        }
+    }
+}
+
+impl WorkerCalls {
+    fn awaited(&mut self, cx: &Ctx<'_>, id: WorkerCallId) -> Result<&mut Call, RequestError> {
+        let call = self.table.get_mut(&id.nonce).filter(|call| {
+            (id.node, id.agent) == (cx.config.node, call.worker.0)
+                && call.taken_by.is_some()
+                && cx.now.mono < call.deadline
+                && !has_ended(cx, call.worker)
+        });
+        call.ok_or_else(|| not_awaited(id))
+    }
+
+    fn take_awaited(&mut self, cx: &Ctx<'_>, id: WorkerCallId) -> Result<Call, RequestError> {
+        self.awaited(cx, id)?;
+        self.remove(id.nonce).ok_or_else(|| not_awaited(id))
+    }
+
+    /// Sends the rest of a reply, or a failure, to the caller.
+    fn finish(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: WorkerCallId,
+        result: Result<Bytes, AttemptFailure>,
+    ) -> Result<Worker, RequestError> {
+        let mut call = self.take_awaited(cx, id)?;
+        let inbox = self.inbox(cx.now.mono, call.worker);
+        inbox.record(cx.now.mono.since(call.received_at), result.is_ok());
+        inbox.call_time.record(cx.now.mono.since(call.taken_at));
+        inbox.active_at = cx.now.mono;
+        let last = match result {
+            Ok(rest) => {
+                call.send_chunk(cx, rest);
+                CallUpdate::Done(call.sent_bytes)
+            }
+            Err(AttemptFailure { error, retry: true }) => {
+                CallUpdate::Faulted { message: error, crashed: false }
+            }
+            Err(AttemptFailure { error, retry: false }) => CallUpdate::Failed(error),
+        };
+        call.key.send(cx, last);
+        Ok(call.worker)
+    }
+
+    /// Sends the bytes of a part that the caller does not have yet.
+    fn stream(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: WorkerCallId,
+        part: &OutputPart,
+        is_last: bool,
+    ) -> Result<Worker, RequestError> {
+        let call = self.awaited(cx, id)?;
+        let sent = call.sent_bytes;
+        let new = part.since(sent).filter(|_new| !is_last || sent <= part.end());
+        let Some(new) = new else {
+            return Err(RequestError::Invalid(format!(
+                "call {id} has {sent} bytes of its reply, which bytes {} to {} do not continue",
+                part.offset,
+                part.end()
+            )));
+        };
+        if is_last {
+            return self.finish(cx, id, Ok(new));
+        }
+        call.send_chunk(cx, new);
+        Ok(call.worker)
+    }
+
+    /// Frees a call's slot, and keeps the call under a new id or returns it to its router.
+    fn defer(
+        &mut self,
+        (cx, rng): (&mut Ctx<'_>, &mut Rng),
+        id: WorkerCallId,
+        delay: Duration,
+        reason: &str,
+    ) -> Result<Worker, RequestError> {
+        let call = self.take_awaited(cx, id)?;
+        let (key, worker, now) = (call.key, call.worker, cx.now.mono);
+        self.inbox(now, worker).active_at = now;
+        let until = now + delay.max(REDELIVERY_DELAY_MIN);
+        let fail = |cx: &mut Ctx<'_>, but: &str| {
+            let cause = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+            let ms = delay.as_millis();
+            let message = format!("the worker asked for a retry in {ms} ms{cause}, but {but}");
+            key.send(cx, CallUpdate::Failed(message));
+        };
+        match (key.is_routed(), until < call.deadline) {
+            _ if call.sent_bytes > 0 => fail(cx, "part of its reply was already sent"),
+            (true, _) if delay.is_zero() => key.send(cx, CallUpdate::Busy),
+            (true, false) => key.refuse_as_late(cx),
+            (false, false) => fail(cx, "the deadline is earlier"),
+            (_, true) => {
+                let nonce = self.insert(rng, Call { taken_by: None, had_to_wait: true, ..call });
+                self.deferred.set(nonce, until);
+            }
+        }
+        Ok(worker)
+    }
+
+    /// Puts a deferred call at the front of its worker's queue.
+    pub(super) fn requeue(&mut self, cx: &mut Ctx<'_>, nonce: u64) {
+        let Some(&Call { worker, budget, .. }) = self.table.get(&nonce) else { return };
+        let now = cx.now.mono;
+        let inbox = self.inbox(now, worker);
+        inbox.queued.push_front(nonce);
+        if let Some(wait) = budget.map(|budget| inbox.call_time.wait_max(now, budget)) {
+            self.start_by.set(nonce, now + wait);
+        }
+        self.changed.insert(worker);
+        self.hand_out(cx, worker);
+    }
+}
+
+/// Whether the call is a message whose sender waits for nothing, so any report is accepted.
+fn needs_no_report(cx: &Ctx<'_>, id: WorkerCallId) -> bool {
+    is_one_way(id.nonce) && id.node == cx.config.node
+}
+
+impl Agents {
+    pub(in crate::agents) fn on_replies(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        replies: Vec<(WorkerCallId, AttemptResult)>,
+    ) {
+        let mut workers = BTreeSet::new();
+        let accept = |(call, result): (WorkerCallId, AttemptResult)| {
+            let result = match result {
+                Ok(Payload::Inline(body)) => Ok(body),
+                Ok(Payload::Blob { .. }) => {
+                    let reason = "a call's reply must be inline; send `text` or `base64`";
+                    return Err(RequestError::Invalid(reason.to_owned()));
+                }
+                Err(failure) => Err(failure),
+            };
+            if !needs_no_report(cx, call) {
+                workers.insert(self.worker_calls.finish(cx, call, result)?);
+            }
+            Ok(())
+        };
+        let receipts = replies.into_iter().map(accept).collect();
+        cx.reply(id, Reply::Reported(receipts));
+        workers.into_iter().for_each(|worker| self.on_worker_reported(cx, worker));
+    }
+
+    pub(in crate::agents) fn on_call_report(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        call: WorkerCallId,
+        report: CallReport,
+    ) {
+        let calls = &mut self.worker_calls;
+        let accepted = match report {
+            CallReport::Output { .. } if needs_no_report(cx, call) => {
+                return cx.reply(id, Reply::Done);
+            }
+            CallReport::Defer { .. } if needs_no_report(cx, call) => Err(RequestError::Conflict(
+                format!("call {call} is a broadcast without replies, which is delivered only once"),
+            )),
+            CallReport::Output { part, is_last } => calls.stream(cx, call, &part, is_last),
+            CallReport::Defer { delay, reason } => {
+                calls.defer((cx, &mut self.rng), call, delay, &reason)
+            }
+        };
+        match accepted {
+            Ok(worker) => {
+                cx.reply(id, Reply::Done);
+                self.on_worker_reported(cx, worker);
+            }
+            Err(error) => cx.reject(id, error),
+        }
+    }
+
+    fn on_worker_reported(&mut self, cx: &mut Ctx<'_>, worker: Worker) {
+        self.liveness.on_contact(cx, worker.0, worker.1);
+        self.worker_calls.hand_out(cx, worker);
+    }
+}
