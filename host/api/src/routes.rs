@@ -2,6 +2,7 @@
 
 mod agent_search;
 mod agents;
+mod attempts;
 mod backup;
 mod blobs;
 mod calls;
@@ -33,6 +34,7 @@ mod stream_work;
 mod submit;
 mod swarms;
 mod table;
+mod task_output;
 mod task_watch;
 mod tasks;
 mod tokens;

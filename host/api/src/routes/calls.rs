@@ -2,7 +2,8 @@
 //!
 //! A buffered reply reports its agent, policy epoch and attempts in headers. A streamed reply
 //! learns them last, so it uses trailers. A stream that fails midway omits the final chunk, which
-//! every HTTP client reports as an error.
+//! an HTTP/1.1 client reports as an error. Only a reply in server-sent events can give the cause,
+//! and marks its end in a way that survives any proxy.
 
 use std::time::Duration;
 use std::{io, iter};
@@ -15,18 +16,25 @@ use bytes::{Bytes, BytesMut};
 use futures::stream;
 use http_body::Frame;
 use http_body_util::StreamBody;
-use quorate_types::http::{HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH, capability_warning};
+use quorate_types::http::{
+    HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH, HEADER_REPLY, REPLY_EVENTS, ReplyChunk,
+    ReplyEnd, capability_warning,
+};
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::problem::Problem;
 use quorate_types::service::Source;
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{AgentId, PolicyEpoch, RequestError};
+use quorate_types::{AgentId, Payload, PolicyEpoch, RequestError};
+use schemars::JsonSchema;
+use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
+use super::task_output::split_event;
 use crate::server::answer::raw_answer;
 use crate::server::input::deadline;
 use crate::server::operation::OCTET_STREAM;
+use crate::server::sse::{EventData, sse};
 use crate::server::state::{GRACE, timed_out};
 use crate::server::{ApiError, ApiResult, Input};
 
@@ -49,6 +57,7 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
     let params = &input.params;
     let deadline_ms = params.text("deadline_ms").map_or(Ok(input.deadline()), deadline)?;
     let streamed = params.flag("stream")?.unwrap_or(false);
+    let wants_events = wants_events(&input.parts.headers)?;
     let limit = u64::try_from(CALL_BYTES_MAX).unwrap_or(u64::MAX);
     let content_type = input.parts.headers.get(CONTENT_TYPE).and_then(|value| value.to_str().ok());
     let mut spec = CallSpec {
@@ -84,7 +93,63 @@ pub(crate) async fn call(input: &Input) -> ApiResult<CallReply> {
         }
         (None, _problem) => error,
     })?;
-    Ok(CallReply(if streamed { stream_of(source, first) } else { buffered(source, first).await? }))
+    Ok(CallReply(match (wants_events, streamed) {
+        (true, _) => events_of(source, first),
+        (false, true) => stream_of(source, first),
+        (false, false) => buffered(source, first).await?,
+    }))
+}
+
+fn wants_events(headers: &HeaderMap) -> Result<bool, ApiError> {
+    match headers.get(HEADER_REPLY) {
+        None => Ok(false),
+        Some(value) if value == REPLY_EVENTS => Ok(true),
+        Some(value) => Err(ApiError::invalid(
+            format!("the header {HEADER_REPLY} has the unknown value {value:?}"),
+            format!("set it to `{REPLY_EVENTS}`, or omit it"),
+        )),
+    }
+}
+
+/// The data of an event of a call's reply.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+enum ReplyEvent {
+    Chunk(ReplyChunk),
+    Done(ReplyEnd),
+}
+
+impl EventData for ReplyEvent {
+    const NAMES: &'static [&'static str] = &["chunk", "done"];
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Chunk(_) => "chunk",
+            Self::Done(_) => "done",
+        }
+    }
+}
+
+fn events_of(source: Events, first: CallEvent) -> Response {
+    let events = stream::unfold(Some((source, Some(first))), |step| async move {
+        let (mut source, peeked) = step?;
+        let event = match peeked {
+            Some(event) => Ok(event),
+            None => source.next().await,
+        };
+        Some(match event {
+            Ok(CallEvent::Chunk(mut rest)) => {
+                let chunk = Payload::Inline(split_event(&mut rest));
+                let rest = (!rest.is_empty()).then_some(CallEvent::Chunk(rest));
+                (Ok((None, ReplyEvent::Chunk(ReplyChunk { chunk }))), Some((source, rest)))
+            }
+            Ok(CallEvent::Done { agent, policy_epoch, attempts }) => {
+                (Ok((None, ReplyEvent::Done(ReplyEnd { agent, policy_epoch, attempts }))), None)
+            }
+            Err(error) => (Err(error), None),
+        })
+    });
+    sse(events).into_response()
 }
 
 struct Events {

@@ -35,6 +35,9 @@ const BATCH_BYTES: usize = 1 << 20;
 pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoContent> {
     let id = input.id()?;
     let CallAnswer { result, error, retry } = body;
+    if let (Some(offset), Some(rest), None) = (input.params.one("offset")?, &result, &error) {
+        return super::attempts::finish_reply(input, offset, rest.clone()).await;
+    }
     let replies = vec![checked_reply(CallReport { id, result, error, retry })?];
     let request = Request::Worker(WorkerRequest::Reply(replies));
     only(reply!(Reported, input.request(request)))??;

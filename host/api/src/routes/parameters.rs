@@ -49,6 +49,8 @@ parameters! {
         within(1, DEADLINE_MS_MAX);
     IDEMPOTENT: bool = "idempotent", "Allows a retry after an attempt that may have run.";
     STREAM: bool = "stream", "Streams the reply, with the routing headers as trailers.";
+    ATTEMPT: u32 = "attempt", "Resumes in this attempt, if it is still the latest.";
+    OFFSET: u64 = "offset", "The number of bytes of the output that came before.";
     ROUTING_KEY: String = "key", "The key by which a hashing policy picks the agent.";
     WAIT: bool = "wait", "With `false`, a call that no agent can serve fails at once with 404.";
     REPLIES: bool = "replies", "Gathers the replies of all members.";

@@ -15,9 +15,10 @@ use serde::Serialize;
 
 use super::parameters::*;
 use super::{
-    agent_search, agents, backup, blobs, calls, council, dead_letters, deployments, doctor, events,
-    exchange, gossip, kv, kv_watch, leases, locks, membership, node, openapi, plugins, policies,
-    queues, schedules, stream, submit, swarms, task_watch, tasks, tokens, whoami,
+    agent_search, agents, attempts, backup, blobs, calls, council, dead_letters, deployments,
+    doctor, events, exchange, gossip, kv, kv_watch, leases, locks, membership, node, openapi,
+    plugins, policies, queues, schedules, stream, submit, swarms, task_output, task_watch, tasks,
+    tokens, whoami,
 };
 use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
@@ -84,6 +85,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "get the progress that the agent reported"),
     route!(Get "/v1/tasks/{id}/watch", VIEWER, Task, task_watch::watch(),
         "SSE: the current state and each change until the end"),
+    route!(Get "/v1/tasks/{id}/output", VIEWER, Task, task_output::follow(),
+        "SSE: the task's output as it is produced, and then its end").params(&[ATTEMPT, OFFSET]),
     route!(Post "/v1/tasks/{id}/cancel", OPERATOR, Task, tasks::cancel(), "cancel a task"),
     route!(Post "/v1/tasks/{id}/renew", WORKER, Task, tasks::renew(body),
         "renew a task's lease: {token}").effect(Effect::Liveness),
@@ -91,6 +94,12 @@ pub(crate) static ROUTES: &[Route] = &[
         "complete a task: {token, result}"),
     route!(Post "/v1/tasks/{id}/fail", WORKER, Task, tasks::fail(body),
         "report a failed attempt: {token, reason, retry}"),
+    route!(Post "/v1/tasks/{id}/defer", WORKER, Task, attempts::defer_task(body),
+        "try a task again later, without using up an attempt: {token, delay_ms, reason}"),
+    route!(Post "/v1/tasks/{id}/progress", WORKER, Task, attempts::progress(body),
+        "report a task's progress: {token, done_ppm, note}").effect(Effect::Liveness),
+    route!(Post "/v1/tasks/{id}/output", WORKER, Task, attempts::task_output(body),
+        "stream the start of a task's result: {token, offset, chunk}").effect(Effect::Liveness),
     route!(Post "/v1/tasks/{id}/retry", OPERATOR, Task, dead_letters::retry(),
         "queue a dead-lettered, cancelled or retrying task again"),
     route!(Delete "/v1/tasks/{id}", OPERATOR, Task, dead_letters::remove(),
@@ -166,7 +175,11 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/agents/{id}/logs", VIEWER, Agent, deployments::agent_logs(),
         "the recent log lines of a hosted agent, from all nodes").params(&[LIMIT, AFTER_TIME]),
     route!(Post "/v1/calls/{id}/reply", WORKER, Call, exchange::reply(body),
-        "reply to a call from a poll: {result} or {error, retry}").effect(Effect::Reply),
+        "reply to a call from a poll: {result} or {error, retry}").params(&[OFFSET]).effect(Effect::Reply),
+    route!(Post "/v1/calls/{id}/output", WORKER, Call, attempts::call_output(body),
+        "stream a part of the reply to a call: {offset, chunk}").effect(Effect::Reply),
+    route!(Post "/v1/calls/{id}/defer", WORKER, Call, attempts::defer_call(body),
+        "try a call again later: {delay_ms, reason}").effect(Effect::Reply),
 
     route!(Post "/v1/agents/{id}/call", WORKER, Namespace, swarms::call(Recipients::Agent),
         "call one agent, by id or name, with the body").params(MESSAGE).bytes().effect(Effect::Call),

@@ -7,6 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
 use quorate_types::http::TaskResponse;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, Source};
@@ -45,6 +47,11 @@ struct Watcher {
 }
 
 pub(crate) async fn watch(input: &Input) -> ApiResult<Events<TaskResponse>> {
+    Ok(sse(states(input).await?))
+}
+
+/// The task's current state and each change. Dropping a pending `next` loses nothing.
+pub(super) async fn states(input: &Input) -> ApiResult<BoxStream<'static, Item<TaskResponse>>> {
     let (api, id) = (&input.api, input.id()?);
     if let Some(last) = input.after::<String>()? {
         let detail = format!("the Last-Event-ID `{last}` is invalid: this stream has no event ids");
@@ -62,7 +69,7 @@ pub(crate) async fn watch(input: &Input) -> ApiResult<Events<TaskResponse>> {
     // The first read determines the status code, so it precedes the headers.
     watcher.source = Some(watcher.subscribe().await);
     let first = read(api, id, Consistency::Linearizable, watcher.deadline_ms).await?;
-    Ok(sse(futures::stream::unfold((Some(watcher), Some(first)), step)))
+    Ok(futures::stream::unfold((Some(watcher), Some(first)), step).boxed())
 }
 
 impl EventData for TaskResponse {

@@ -1,0 +1,88 @@
+//! A worker's reports on a running task or call: progress, streamed output, and deferral.
+
+use quorate_types::error::check_size;
+use quorate_types::http::{CallOutput, DeferCall, DeferTask, ReportProgress, TaskOutput};
+use quorate_types::limits::{
+    CALL_BYTES_MAX, DEFER_MS_MAX, NOTE_BYTES_MAX, OUTPUT_BYTES_MAX, REASON_BYTES_MAX,
+};
+use quorate_types::progress::Progress;
+use quorate_types::text::clipped;
+use quorate_types::worker::{Deferral, OutputPart, WorkerRequest};
+use quorate_types::{Payload, Request, RequestError};
+
+use super::tasks::done;
+use crate::server::answer::NoContent;
+use crate::server::{ApiError, ApiResult, Input};
+
+const ALL_PPM: u32 = 1_000_000;
+
+async fn send(input: &Input, request: WorkerRequest) -> ApiResult<NoContent> {
+    done(input.request(Request::Worker(request)).await?)
+}
+
+pub(crate) async fn progress(input: &Input, body: ReportProgress) -> ApiResult<NoContent> {
+    let ReportProgress { token, done_ppm, note } = body;
+    if done_ppm > ALL_PPM {
+        let next = format!("give the completed share in parts per million, 0 to {ALL_PPM}");
+        return Err(ApiError::invalid(format!("`done_ppm` is {done_ppm}"), next));
+    }
+    let progress = Progress { done_ppm, note: clipped(note, NOTE_BYTES_MAX) };
+    send(input, WorkerRequest::Progress(input.id()?, token, progress)).await
+}
+
+pub(crate) async fn task_output(input: &Input, body: TaskOutput) -> ApiResult<NoContent> {
+    let TaskOutput { token, offset, chunk } = body;
+    send(input, WorkerRequest::TaskOutput(input.id()?, token, part(offset, chunk)?)).await
+}
+
+pub(crate) async fn call_output(input: &Input, body: CallOutput) -> ApiResult<NoContent> {
+    let (call, part) = (input.id()?, part(body.offset, body.chunk)?);
+    send(input, WorkerRequest::CallOutput { call, part, is_last: false }).await
+}
+
+pub(super) async fn finish_reply(
+    input: &Input,
+    offset: u64,
+    rest: Payload,
+) -> ApiResult<NoContent> {
+    let (call, part) = (input.id()?, part(offset, rest)?);
+    send(input, WorkerRequest::CallOutput { call, part, is_last: true }).await
+}
+
+pub(crate) async fn defer_task(input: &Input, body: DeferTask) -> ApiResult<NoContent> {
+    let DeferTask { token, delay_ms, reason } = body;
+    check_delay(delay_ms)?;
+    let reason = clipped(reason, REASON_BYTES_MAX);
+    let defer = WorkerRequest::DeferTask(Deferral { task: input.id()?, token, delay_ms, reason });
+    done(input.write(Request::Worker(defer), input.deadline()).await?)
+}
+
+pub(crate) async fn defer_call(input: &Input, body: DeferCall) -> ApiResult<NoContent> {
+    let DeferCall { delay_ms, reason } = body;
+    check_delay(delay_ms)?;
+    let (call, reason) = (input.id()?, clipped(reason, REASON_BYTES_MAX));
+    send(input, WorkerRequest::DeferCall { call, delay_ms, reason }).await
+}
+
+fn check_delay(delay_ms: u64) -> Result<(), ApiError> {
+    if delay_ms <= DEFER_MS_MAX {
+        return Ok(());
+    }
+    let next = format!("ask for at most {DEFER_MS_MAX} ms, which is 30 days");
+    Err(ApiError::invalid(format!("`delay_ms` is {delay_ms}"), next))
+}
+
+fn part(offset: u64, chunk: Payload) -> Result<OutputPart, ApiError> {
+    let Payload::Inline(bytes) = chunk else {
+        return Err(ApiError::invalid("a chunk cannot be a blob", "send `text` or `base64`"));
+    };
+    check_size("the chunk", bytes.len(), CALL_BYTES_MAX)?;
+    let part = OutputPart { offset, bytes };
+    if part.end() > OUTPUT_BYTES_MAX {
+        let what = "the output".to_owned();
+        return Err(
+            RequestError::TooLarge { what, got: part.end(), limit: OUTPUT_BYTES_MAX }.into()
+        );
+    }
+    Ok(part)
+}

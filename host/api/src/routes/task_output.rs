@@ -1,0 +1,162 @@
+//! `GET /v1/tasks/{id}/output`: streams a task's output while it runs, and then its end.
+//!
+//! The shard's leader has only the recent output of the current attempt. That output is the start
+//! of the result, so a reader that has missed some gets the rest from the result. The stream
+//! therefore never has a gap.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::{self, BoxStream};
+use quorate_types::http::{OutputChunk, TaskResponse};
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::worker::{OutputPart, OutputPosition, WorkerRequest};
+use quorate_types::{Payload, Reply, Request, TaskId, TaskState};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use super::task_watch;
+use crate::server::sse::{EventData, Events, Item, sse};
+use crate::server::state::timed_out;
+use crate::server::{Api, ApiError, ApiResult, Input, Shared};
+
+/// The leader holds a read for a second.
+const READ_DEADLINE_MS: u64 = 3_000;
+/// The pause after a failed read, such as in an election or below the feature level.
+const READ_PAUSE: Duration = Duration::from_millis(500);
+/// A large result may have to come from another node.
+const RESULT_DEADLINE_MS: u64 = 60_000;
+
+/// The data of an event of a task's output.
+#[derive(Serialize, JsonSchema)]
+#[serde(untagged)]
+pub(crate) enum OutputEvent {
+    /// `output`: the next bytes.
+    Output(OutputChunk),
+    /// `task`: the task, which has ended.
+    Task(Box<TaskResponse>),
+}
+
+impl EventData for OutputEvent {
+    const NAMES: &'static [&'static str] = &["output", "task"];
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Output(_) => "output",
+            Self::Task(_) => "task",
+        }
+    }
+}
+
+struct Follower {
+    api: Shared,
+    id: TaskId,
+    states: BoxStream<'static, Item<TaskResponse>>,
+    is_leased: bool,
+    /// The end of the output that was sent, and the bytes that follow it.
+    position: OutputPosition,
+    unsent: Option<Bytes>,
+    ended: Option<Box<TaskResponse>>,
+}
+
+pub(crate) async fn follow(input: &Input) -> ApiResult<Events<OutputEvent>> {
+    let (attempt, offset) = (input.params.one("attempt")?, input.params.one("offset")?);
+    if attempt.is_none() && offset.is_some() {
+        let next = "also give the `attempt` of the last event, or omit both to start over";
+        return Err(ApiError::invalid("`offset` needs `attempt`", next));
+    }
+    let follower = Follower {
+        api: Arc::clone(&input.api),
+        id: input.id()?,
+        states: task_watch::states(input).await?,
+        is_leased: false,
+        position: OutputPosition { attempt: attempt.unwrap_or(0), offset: offset.unwrap_or(0) },
+        unsent: None,
+        ended: None,
+    };
+    Ok(sse(stream::unfold(Some(follower), |follower| async move {
+        let mut follower = follower?;
+        let event = follower.next().await.transpose()?;
+        let goes_on = matches!(event, Ok(OutputEvent::Output(_)));
+        Some((event.map(|event| (None, event)), goes_on.then_some(follower)))
+    })))
+}
+
+impl Follower {
+    /// Returns the next event, or `None` at shutdown.
+    async fn next(&mut self) -> Result<Option<OutputEvent>, ApiError> {
+        loop {
+            if let Some(mut unsent) = self.unsent.take() {
+                let OutputPosition { attempt, offset } = self.position;
+                let part = OutputPart { offset, bytes: split_event(&mut unsent) };
+                self.position.offset = part.end();
+                self.unsent = (!unsent.is_empty()).then_some(unsent);
+                let chunk = Payload::Inline(part.bytes);
+                return Ok(Some(OutputEvent::Output(OutputChunk { attempt, offset, chunk })));
+            }
+            if let Some(task) = self.ended.take() {
+                return Ok(Some(OutputEvent::Task(task)));
+            }
+            tokio::select! {
+                state = self.states.next() => {
+                    let Some((_id, response)) = state.transpose()? else { return Ok(None) };
+                    self.on_state(response).await?;
+                }
+                (attempt, part) = read(&self.api, self.id, self.position), if self.is_leased => {
+                    self.position = OutputPosition { attempt, offset: part.offset };
+                    self.unsent = Some(part.bytes);
+                }
+            }
+        }
+    }
+
+    async fn on_state(&mut self, response: TaskResponse) -> Result<(), ApiError> {
+        let task = &response.task;
+        self.is_leased = task.state == TaskState::Leased;
+        if let Some(result) = &task.result {
+            let whole = OutputPart { offset: 0, bytes: content(&self.api, result).await? };
+            let offset = Some(self.position.offset_in(task.attempts));
+            let offset = offset.filter(|offset| *offset <= whole.end()).unwrap_or(0);
+            // An empty result still has to replace the output of an earlier attempt.
+            let starts_over = offset < self.position.offset;
+            self.unsent = whole.since(offset).filter(|rest| starts_over || !rest.is_empty());
+            self.position = OutputPosition { attempt: task.attempts, offset };
+        }
+        if task.state.is_final() {
+            self.ended = Some(Box::new(response));
+        }
+        Ok(())
+    }
+}
+
+/// Takes the content of one event, which stays small even if JSON escapes every byte.
+pub(super) fn split_event(bytes: &mut Bytes) -> Bytes {
+    bytes.split_to(bytes.len().min(INLINE_BYTES_MAX))
+}
+
+/// Waits for the output after `position`. The result makes up for failed reads.
+async fn read(api: &Api, id: TaskId, position: OutputPosition) -> (u32, OutputPart) {
+    loop {
+        let request = Request::Worker(WorkerRequest::ReadOutput(id, position));
+        match api.request_raw(request, READ_DEADLINE_MS).await {
+            // A deposed leader may still have an earlier attempt.
+            Ok(Reply::Output(Some(found))) if found.0 >= position.attempt => return found,
+            Ok(Reply::Output(None)) => {}
+            Ok(_) | Err(_) => tokio::time::sleep(READ_PAUSE).await,
+        }
+    }
+}
+
+async fn content(api: &Api, result: &Payload) -> Result<Bytes, ApiError> {
+    match result {
+        Payload::Inline(bytes) => Ok(bytes.clone()),
+        Payload::Blob { digest, size } => {
+            let _permit = api.blob_permit(*size, RESULT_DEADLINE_MS).await?;
+            let timeout = Duration::from_millis(RESULT_DEADLINE_MS);
+            let blob = tokio::time::timeout(timeout, api.node.get_blob(*digest)).await;
+            Ok(blob.map_err(|_elapsed| timed_out())??)
+        }
+    }
+}
