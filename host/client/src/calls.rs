@@ -1,17 +1,24 @@
 //! Calls to agents, with a buffered or a streamed reply.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::http::{HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH, HEADER_TRACE};
+use quorate_types::http::{
+    HEADER_AGENT, HEADER_ATTEMPTS, HEADER_POLICY_EPOCH, HEADER_REPLY, HEADER_TRACE, REPLY_EVENTS,
+    ReplyChunk, ReplyEnd,
+};
+use quorate_types::problem::Problem;
 use quorate_types::task::NAMESPACE_DEFAULT;
-use quorate_types::{AgentId, PolicyEpoch, TraceId};
+use quorate_types::{AgentId, Payload, PolicyEpoch, TraceId};
 use reqwest::Response;
 use reqwest::header::HeaderMap;
+use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::{HttpRequest, OpenResponse, RetryMode};
+use crate::sse::{Frame, Parser, SseError};
 
 /// A call to an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -67,6 +74,11 @@ pub struct CallReply {
 pub struct CallStream {
     response: Response,
     url: String,
+    /// `None` if the node is older than feature level 18, and sends the bare bytes.
+    parser: Option<Parser>,
+    frames: VecDeque<Frame>,
+    end: Option<ReplyEnd>,
+    has_failed: bool,
     /// The trace.
     pub trace: TraceId,
 }
@@ -74,8 +86,53 @@ pub struct CallStream {
 impl CallStream {
     /// The next chunk, or `None` at the end.
     pub async fn next(&mut self) -> Option<Result<Bytes, ClientError>> {
-        let chunk = self.response.chunk().await.transpose()?;
-        Some(chunk.map_err(|source| ClientError::Unreachable { url: self.url.clone(), source }))
+        if self.has_failed {
+            return None;
+        }
+        self.advance().await.inspect_err(|_error| self.has_failed = true).transpose()
+    }
+
+    /// The agent that replied, once the reply has ended. An older node does not name the agent.
+    pub const fn end(&self) -> Option<ReplyEnd> {
+        self.end
+    }
+
+    async fn advance(&mut self) -> Result<Option<Bytes>, ClientError> {
+        while self.end.is_none() {
+            if let Some(frame) = self.frames.pop_front() {
+                match frame.event.as_str() {
+                    "chunk" => match self.parse::<ReplyChunk>(&frame)?.chunk {
+                        Payload::Inline(bytes) => return Ok(Some(bytes)),
+                        Payload::Blob { .. } => return Err(self.garbled("a chunk is a blob")),
+                    },
+                    "done" => self.end = Some(self.parse(&frame)?),
+                    "problem" => return Err(self.parse::<Problem>(&frame)?.into()),
+                    _later_event => {}
+                }
+                continue;
+            }
+            let url = &self.url;
+            let cut = |source| ClientError::Unreachable { url: url.clone(), source };
+            let bytes = self.response.chunk().await.map_err(cut)?;
+            let Some(parser) = &mut self.parser else { return Ok(bytes) };
+            let mut frames = Vec::new();
+            match bytes.map(|bytes| parser.push(&bytes, &mut frames)) {
+                Some(Ok(())) => self.frames.extend(frames),
+                Some(Err(SseError::Garbled(what))) => return Err(self.garbled(what)),
+                Some(Err(SseError::Lost)) | None => {
+                    return Err(self.garbled("the reply was cut off"));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn parse<T: DeserializeOwned>(&self, frame: &Frame) -> Result<T, ClientError> {
+        serde_json::from_str(&frame.data).map_err(|error| self.garbled(&error.to_string()))
+    }
+
+    fn garbled(&self, what: &str) -> ClientError {
+        ClientError::Garbled { url: self.url.clone(), what: what.to_owned() }
     }
 }
 
@@ -133,9 +190,13 @@ impl Client {
     }
 
     async fn open_call(&self, request: HttpRequest) -> Result<CallStream, ClientError> {
+        let request = request.header(HEADER_REPLY, REPLY_EVENTS);
         let OpenResponse { response, url } = self.send_for_headers(request).await?;
         let trace = header(response.headers(), HEADER_TRACE).ok_or_else(|| missing_header(&url))?;
-        Ok(CallStream { response, url: url.to_string(), trace })
+        let media_type = header::<String>(response.headers(), "content-type").unwrap_or_default();
+        let parser = media_type.starts_with("text/event-stream").then(Parser::default);
+        let (url, frames) = (url.to_string(), VecDeque::new());
+        Ok(CallStream { response, url, parser, frames, end: None, has_failed: false, trace })
     }
 }
 

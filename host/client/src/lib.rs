@@ -12,6 +12,7 @@
 mod access;
 mod agent_search;
 mod agents;
+mod attempts;
 mod backup;
 mod calls;
 mod client;

@@ -247,7 +247,10 @@ async fn streamed_reply_reports_abort() {
     while let Some(Ok(_)) = last {
         last = parts.next().await;
     }
-    assert!(matches!(last, Some(Err(ClientError::Unreachable { .. }))), "{last:?}");
+    let error = last.expect("no clean end").expect_err("the loop ends with an error");
+    assert_eq!(error.kind(), Some(ProblemKind::Agent));
+    assert_eq!(error.to_string(), "the agent failed: it trapped");
+    assert!(parts.next().await.is_none() && parts.end().is_none());
 }
 
 #[tokio::test]

@@ -1,7 +1,8 @@
-//! `quorate call`: sends a call and prints the reply, whole or as a stream.
+//! `quorate call`: sends a call and prints the reply as it arrives.
 
 use bytes::Bytes;
 use quorate_client::{CallReply, CallRequest, CallStream};
+use quorate_types::http::{ReplyChunk, ReplyEnd};
 use quorate_types::task::Payload;
 use quorate_types::{AgentId, PolicyEpoch, TraceId};
 use serde::Serialize;
@@ -23,11 +24,6 @@ struct Reply {
     trace: TraceId,
 }
 
-#[derive(Serialize)]
-struct ReplyChunk {
-    chunk: Payload,
-}
-
 impl Session<'_> {
     pub(super) async fn call(&self, args: &CallArgs) -> anyhow::Result<()> {
         warn_of_capabilities(&args.capabilities);
@@ -42,11 +38,16 @@ impl Session<'_> {
             key: args.key.clone(),
         };
         let calling = async {
-            match (args.stream, args.no_wait) {
-                (false, false) => self.print_reply(self.client.call(&request).await?),
-                (false, true) => self.print_reply(self.client.try_call(&request).await?),
-                (true, false) => self.stream(self.client.call_stream(&request).await?).await,
-                (true, true) => self.stream(self.client.try_call_stream(&request).await?).await,
+            // Only one JSON document needs the whole reply.
+            match (args.stream || !self.output.is_json(), args.no_wait) {
+                (false, false) => self.print_json(self.client.call(&request).await?),
+                (false, true) => self.print_json(self.client.try_call(&request).await?),
+                (true, false) => {
+                    self.stream(self.client.call_stream(&request).await?, args.stream).await
+                }
+                (true, true) => {
+                    self.stream(self.client.try_call_stream(&request).await?, args.stream).await
+                }
             }
         };
         match with_hint(calling, self.hint_no_agent(&request.capabilities)).await {
@@ -55,16 +56,7 @@ impl Session<'_> {
         }
     }
 
-    fn print_reply(&self, reply: CallReply) -> anyhow::Result<()> {
-        if !self.output.is_json() {
-            raw(&reply.body)?;
-            if output::is_terminal() && !reply.body.ends_with(b"\n") {
-                raw(b"\n")?;
-            }
-            let attempts = if reply.attempts == 1 { "attempt" } else { "attempts" };
-            notice(&format!("answered by {} in {} {attempts}", reply.agent, reply.attempts));
-            return Ok(());
-        }
+    fn print_json(&self, reply: CallReply) -> anyhow::Result<()> {
         let json = Reply {
             reply: Payload::Inline(reply.body),
             agent: reply.agent,
@@ -75,9 +67,16 @@ impl Session<'_> {
         self.output.item(&json, |_| Table::fields())
     }
 
-    async fn stream(&self, mut parts: CallStream) -> anyhow::Result<()> {
-        while let Some(part) = parts.next().await {
-            let part: Bytes = part?;
+    /// With `is_bare`, prints nothing but the chunks.
+    async fn stream(&self, mut parts: CallStream, is_bare: bool) -> anyhow::Result<()> {
+        let mut ends_line = false;
+        let outcome = loop {
+            let part: Bytes = match parts.next().await {
+                Some(Ok(part)) => part,
+                Some(Err(error)) => break Err(error),
+                None => break Ok(()),
+            };
+            ends_line = part.ends_with(b"\n");
             if self.output.is_json() {
                 self.output
                     .emit(&ReplyChunk { chunk: Payload::Inline(part) }, |_| String::new())?;
@@ -85,10 +84,17 @@ impl Session<'_> {
                 raw(&part)?;
             }
             // The reply may never end, and nobody knows yet whether it succeeds.
-            if output::is_closed() {
+            if is_bare && output::is_closed() {
                 std::process::exit(EXIT_CLOSED_PIPE);
             }
+        };
+        if !is_bare && !ends_line && output::is_terminal() {
+            raw(b"\n")?;
         }
-        Ok(())
+        if let Some(ReplyEnd { agent, attempts, .. }) = parts.end().filter(|_end| !is_bare) {
+            let unit = if attempts == 1 { "attempt" } else { "attempts" };
+            notice(&format!("answered by {agent} in {attempts} {unit}"));
+        }
+        Ok(outcome?)
     }
 }
