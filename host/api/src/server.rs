@@ -20,6 +20,7 @@ pub(crate) mod params;
 pub(crate) mod preconditions;
 pub(crate) mod request_id;
 pub(crate) mod route;
+pub(crate) mod schema_shapes;
 pub(crate) mod spans;
 pub(crate) mod sse;
 pub(crate) mod state;

@@ -43,10 +43,13 @@ pub(crate) enum KeyEvent {
     /// `put`: a key was written.
     Put(KvRecord),
     /// `deleted`: a key was deleted, or expired with its lease.
+    #[schemars(title = "deleted")]
     Deleted { key: Arc<str>, expired: bool },
     /// `holder`: a lock or an election has another holder or value.
+    #[schemars(title = "holder")]
     Holder { kind: LockKind, name: Arc<str>, holder: Option<Holder> },
     /// `progress`: nothing has changed up to the event's id.
+    #[schemars(title = "progress")]
     Progress {},
 }
 

@@ -6,13 +6,15 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Map, Value, json};
 
+use crate::server::schema_shapes::{self, REQUEST_SUFFIX};
+
 /// Produces a type's schema, or a reference to it.
 pub(crate) type SchemaFn = fn(&mut SchemaGenerator) -> Schema;
 
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const OCTET_STREAM: &str = "application/octet-stream";
 
-const RESPONSE_PREFIX: &str = "#/components/schemas/";
+pub(super) const RESPONSE_PREFIX: &str = "#/components/schemas/";
 /// The prefix of references to request schemas, until [`Schemas::finish`] has named them.
 const REQUEST_PREFIX: &str = "#/requests/";
 
@@ -61,6 +63,7 @@ impl Schemas {
         for (name, schema) in requests {
             schemas.insert(request_name(&name, &renamed), schema);
         }
+        schema_shapes::simplify(&mut schemas);
         document["components"]["schemas"] = Value::Object(schemas);
         resolve(document, &renamed);
         for_each_object(document, &mut |object| {
@@ -80,7 +83,7 @@ impl Schemas {
 }
 
 fn request_name(name: &str, renamed: &BTreeSet<String>) -> String {
-    if renamed.contains(name) { format!("{name}InRequest") } else { name.to_owned() }
+    if renamed.contains(name) { format!("{name}{REQUEST_SUFFIX}") } else { name.to_owned() }
 }
 
 /// Points the references to request schemas at their final names.
@@ -94,7 +97,7 @@ fn resolve(value: &mut Value, renamed: &BTreeSet<String>) {
     });
 }
 
-fn for_each_object(value: &mut Value, visit: &mut dyn FnMut(&mut Map<String, Value>)) {
+pub(super) fn for_each_object(value: &mut Value, visit: &mut dyn FnMut(&mut Map<String, Value>)) {
     match value {
         Value::Object(object) => {
             visit(object);
@@ -142,9 +145,12 @@ impl Operation<'_> {
     }
 
     pub(crate) fn bytes(&mut self, status: u16, media_type: &str, description: &str) -> &mut Self {
-        let is_text = media_type.starts_with("text/");
-        let schema = if is_text { json!({ "type": "string" }) } else { binary() };
-        self.empty(status, description).content(status, media_type, schema)
+        self.empty(status, description);
+        if media_type.starts_with("text/") {
+            return self.content(status, media_type, json!({ "type": "string" }));
+        }
+        // Generators drop a response whose media types they do not know, and all know this one.
+        self.content(status, media_type, binary()).content(status, OCTET_STREAM, binary())
     }
 
     /// Adds a body to a declared response, as an alternative to any that it has.

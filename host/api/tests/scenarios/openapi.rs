@@ -79,7 +79,8 @@ async fn document_describes_every_route_of_the_table() {
     assert_eq!(document["openapi"], "3.1.0");
     follow_references(&document, &document);
     for (name, _schema) in entries(&document["components"]["schemas"]) {
-        let is_numbered = name.trim_end_matches("InRequest").ends_with(char::is_numeric);
+        let base = name.trim_end_matches("InRequest");
+        let is_numbered = base.ends_with(char::is_numeric) && !base.ends_with("Base64");
         assert!(!is_numbered, "two types share a name: rename the schema {name}");
     }
     let all = entries(&document["paths"]).flat_map(|(_path, item)| entries(item));
@@ -203,4 +204,42 @@ fn handwritten_schemas_agree_with_serde() {
         &json!([{ "deadline": "2027-01-15T08:00:00Z" }, { "deadline": 1_800_000_000 }]),
         &json!([{ "deadline": true }, { "dead_line": 1 }]),
     );
+}
+
+/// Asserts that no schema inside `value` has a shape that client generators get wrong.
+fn assert_portable(name: &str, value: &Value) {
+    for variant in ["oneOf", "anyOf"].iter().filter_map(|union| value[*union].as_array()).flatten()
+    {
+        let is_unnamed = variant["type"] == "object" || variant.get("const").is_some();
+        assert!(!is_unnamed, "{name} has the unnamed variant {variant}");
+    }
+    for (field, schema) in entries(&value["properties"]) {
+        assert!(schema.get("default").is_none(), "{name}.{field} has a default");
+    }
+    let items = value.as_array().into_iter().flatten();
+    for inner in entries(value).map(|(_key, inner)| inner).chain(items) {
+        assert_portable(name, inner);
+    }
+}
+
+/// The soak suite `generators` runs the generators themselves.
+#[tokio::test]
+async fn schemas_have_the_shapes_that_generators_handle() {
+    let document = Server::open().await.get("/v1/openapi.json").await;
+    let schemas = &document["components"]["schemas"];
+    entries(schemas).for_each(|(name, schema)| assert_portable(name, schema));
+    let states = ["queued", "leased", "retrying", "completed", "dead-letter", "cancelled"];
+    assert_eq!(schemas["TaskState"]["enum"], json!(states));
+    let variants = ["Holds", "Waits", "Keyword"]
+        .map(|name| json!({ "$ref": format!("#/components/schemas/LockStatus{name}") }));
+    assert_eq!(schemas["LockStatus"]["oneOf"], json!(variants));
+    assert_eq!(schemas["LockStatusKeyword"]["enum"], json!(["gone"]));
+    for name in ["PayloadTextInRequest", "EventKindAgentUp", "KeyEventProgress"] {
+        assert_eq!(schemas[name]["type"], "object", "{name}");
+    }
+    let required = json!(["event", "node", "reason", "id", "at", "observer"]);
+    assert_eq!(schemas["ClusterEventNodeUp"]["required"], required);
+    assert_eq!(schemas["Acquire"]["required"], json!(["lease"]));
+    let wait = schemas["Acquire"]["properties"]["wait_ms"]["description"].as_str().expect("text");
+    assert!(wait.ends_with("Default: `0`."), "{wait}");
 }
