@@ -17,7 +17,8 @@ use serde_json::{Map, Value, json};
 use super::parameters::KEY_PATTERN;
 use super::table::ROUTES;
 use crate::server::answer::raw_answer;
-use crate::server::operation::{JSON, Operation, Schemas};
+use crate::server::middleware::HEADER_BUFFERING;
+use crate::server::operation::{JSON, OCTET_STREAM, Operation, Schemas};
 use crate::server::route::{BodyKind, Effect, Method, Route, Scope};
 use crate::server::sse::EVENT_STREAM;
 use crate::server::{ApiResult, Input};
@@ -183,7 +184,12 @@ fn operation(route: &Route, schemas: &mut Schemas) -> Value {
     for status in operation.statuses() {
         add_common_headers(operation.response(status));
     }
-    let has_events = operation.object["responses"]["200"]["content"].get(EVENT_STREAM).is_some();
+    let content = &operation.object["responses"]["200"]["content"];
+    let has_events = content.get(EVENT_STREAM).is_some();
+    if has_events || content.get(OCTET_STREAM).is_some() {
+        let description = "`no` on a streamed response, so that a proxy does not buffer it.";
+        operation.header::<String>(200, HEADER_BUFFERING, description);
+    }
     for (status, name, _description) in PROBLEMS {
         if can_fail_with(route, status, has_events) {
             *operation.response(status) =

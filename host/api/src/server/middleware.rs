@@ -1,5 +1,5 @@
 //! Middleware for all routes. Assigns a trace id and checks the host name and token; then renders
-//! errors, adds trace headers and records the latency.
+//! errors, adds the trace and buffering headers, and records the latency.
 
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -11,6 +11,7 @@ use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Uri};
 use axum::middleware::Next;
 use axum::response::Response;
+use http_body::Body as _;
 use quorate_types::TraceId;
 use quorate_types::http::{HEADER_TRACE, TraceParent};
 use quorate_types::problem::{Problem, ProblemKind};
@@ -24,6 +25,8 @@ use crate::server::state::{Api, Shared};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
 const TRACE: HeaderName = HeaderName::from_static(HEADER_TRACE);
+/// With the value `no`, tells nginx to pass a response on as it arrives.
+pub(crate) const HEADER_BUFFERING: &str = "x-accel-buffering";
 
 /// Liveness and readiness paths. They need no token, because health checkers have none.
 pub(crate) const HEALTH_PATH: &str = "/healthz";
@@ -179,6 +182,9 @@ fn finish_response(mut response: Response, parent: TraceParent) -> Response {
         headers.remove(CONTENT_LENGTH);
         response = render(error, parent.trace);
         response.headers_mut().extend(headers);
+    }
+    if response.body().size_hint().exact().is_none() {
+        response.headers_mut().insert(HEADER_BUFFERING, HeaderValue::from_static("no"));
     }
     // The text is `00-TRACE-SPAN-FLAGS`, with 32, 16 and 2 digits.
     let mut text = [0_u8; 55];
