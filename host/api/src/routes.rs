@@ -30,6 +30,7 @@ mod queues;
 mod schedules;
 mod stream;
 mod stream_access;
+mod stream_fallback;
 mod stream_work;
 mod submit;
 mod swarms;

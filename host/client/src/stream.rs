@@ -7,11 +7,14 @@
 //! Watches resume after their last revision. Leases bound to the stream end with the connection,
 //! and their holders are notified at once. The session leaves a node without a quorum for one that
 //! has it; a session that only watches sends no request, so it waits on its node.
+//! Behind a proxy that passes no upgrade on, the same frames travel in plain HTTP requests.
 
 mod backoff;
 mod dial;
+mod fallback;
 mod lease;
 mod operations;
+mod quorum;
 mod session;
 mod work;
 
@@ -69,8 +72,8 @@ struct SessionShared {
 }
 
 impl Client {
-    /// Opens a native stream to one of the nodes. Fails if no node is reachable in time or the
-    /// upgrade is rejected.
+    /// Opens a native stream to one of the nodes. If a proxy does not pass the upgrade on, the session
+    /// uses plain HTTP requests. Fails if no node is reachable in time or the nodes reject the client.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -84,7 +87,7 @@ impl Client {
         let (commands, waiting) = mpsc::channel(COMMANDS_MAX);
         let (disconnects, disconnected) = watch::channel(());
         let session = SessionTask::new(self.clone(), waiting, disconnects);
-        tokio::spawn(session.run(socket));
+        tokio::spawn(session.run(socket, commands.downgrade()));
         let timeout = self.0.timeout.min(Duration::from_millis(DEADLINE_MS_MAX));
         let (kv_permits, next) = (Semaphore::new(KV_IN_FLIGHT_MAX), AtomicU64::new(1));
         let (client, call_permits) = (self.clone(), Semaphore::new(WORK_PERMITS_MAX / 2));
@@ -132,7 +135,7 @@ impl StreamSession {
         };
         // The node has the same deadline, and its error is more informative than a local timeout.
         match tokio::time::timeout(timeout + GRACE, responded).await {
-            Ok(Some(response)) => response.map_err(|error| Problem::from(error).into()),
+            Ok(Some(response)) => response,
             Ok(None) => Err(self.timeout_error()),
             Err(_elapsed) => {
                 // If the queue is full, the task notices the closed receiver by itself.

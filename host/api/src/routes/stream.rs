@@ -13,7 +13,7 @@ use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::IntoResponse;
 use bytes::BytesMut;
-use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::{Mutex, MutexGuard};
 use quorate_types::http::DEADLINE_MS_MAX;
@@ -25,7 +25,7 @@ use quorate_types::stream_protocol::{
     read_frame, take_frame,
 };
 use quorate_types::{GroupId, Reply, Request, RequestError, Retry, Submission, TaskSpec, TraceId};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
@@ -72,7 +72,7 @@ pub(crate) async fn stream(input: &Input) -> ApiResult<Switching> {
     let slot = input.parts.extensions.get::<Arc<Slot>>().cloned();
     tokio::spawn(async move {
         match upgrade.await {
-            Ok(upgraded) => run(api, access, trace, upgraded).await,
+            Ok(upgraded) => run(api, access, trace, TokioIo::new(upgraded)).await,
             Err(error) => tracing::debug!(%error, "stream upgrade failed"),
         }
         drop((permit, slot));
@@ -101,9 +101,14 @@ enum StreamError {
     TokenEnded,
 }
 
-async fn run(api: Shared, access: Access, trace: TraceId, upgraded: Upgraded) {
+pub(super) async fn run(
+    api: Shared,
+    access: Access,
+    trace: TraceId,
+    socket: impl AsyncRead + AsyncWrite,
+) {
     let mut buffer = BytesMut::with_capacity(READ_BYTES);
-    let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded));
+    let (mut reader, mut writer) = tokio::io::split(socket);
     let mut closing = api.closing();
     let outbox = Arc::new(Outbox::default());
     let session = Arc::new(Session {

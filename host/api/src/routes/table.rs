@@ -17,8 +17,8 @@ use super::parameters::*;
 use super::{
     agent_search, agents, attempts, backup, blobs, calls, council, dead_letters, deployments,
     doctor, events, exchange, gossip, kv, kv_watch, leases, locks, membership, node, openapi,
-    plugins, policies, queues, schedules, stream, submit, swarms, task_output, task_watch, tasks,
-    tokens, whoami,
+    plugins, policies, queues, schedules, stream, stream_fallback, submit, swarms, task_output,
+    task_watch, tasks, tokens, whoami,
 };
 use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
@@ -367,6 +367,10 @@ pub(crate) static ROUTES: &[Route] = &[
     route!(Get "/v1/stream", VIEWER, Cluster, stream::stream(),
         "Upgrade: quorate/1, the native stream of CBOR frames; each frame names its namespace")
         .shared(),
+    // As after an upgrade, the frame has its own role, namespace and request id.
+    route!(Post "/v1/stream", VIEWER, Cluster, stream_fallback::frame(),
+        "one frame of the native stream, for a proxy that passes no upgrade on")
+        .shared().bytes().effect(Effect::Read),
     route!(Get HEALTH_PATH, ANYONE, Cluster, node::healthz(),
         "liveness check (needs no token)").lenient(),
     route!(Get READY_PATH, ANYONE, Cluster, node::readyz(),

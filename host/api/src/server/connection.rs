@@ -96,7 +96,8 @@ impl Slot {
         self.is_surplus.load(Ordering::Relaxed)
     }
 
-    fn start_stream(&self) -> bool {
+    /// Takes one of the slots that streams may use. Returns false if none is free.
+    pub(crate) fn start_stream(&self) -> bool {
         let permit = Arc::clone(&self.streams).try_acquire_owned().ok();
         let has_permit = permit.is_some();
         *self.stream.lock() = permit;

@@ -19,6 +19,7 @@ mod openapi;
 mod outages;
 mod overload;
 mod policies;
+mod proxies;
 mod recovery;
 mod roles;
 mod server;

@@ -68,11 +68,13 @@ async fn every_route_admits_exactly_the_roles_of_its_row() {
 async fn table_gives_no_role_too_much() {
     for route in routes(&Server::open().await).await {
         let has = |parts: &[&str]| parts.iter().any(|part| route.path.contains(part));
+        // Each frame has its own role and namespace, however it arrives.
+        let checks_frames = route.path == "/v1/stream";
         let least = if has(&["tokens", "invitations", "backup", "voters", "feature-level"]) {
             Some(Role::Admin)
         } else if has(&["/healthz", "/readyz"]) {
             None
-        } else if route.method == "GET" {
+        } else if route.method == "GET" || checks_frames {
             Some(Role::Viewer)
         } else if has(&["/members"]) && !has(&["drain"]) {
             Some(Role::Admin)
@@ -82,7 +84,8 @@ async fn table_gives_no_role_too_much() {
             Some(Role::Worker)
         };
         assert!(route.role >= least, "{route:?}");
-        assert!(!route.shared || route.method == "GET" || has(&["blobs"]), "{route:?}");
+        let may_be_shared = route.method == "GET" || checks_frames || has(&["blobs"]);
+        assert!(!route.shared || may_be_shared, "{route:?}");
     }
 }
 

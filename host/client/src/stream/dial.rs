@@ -1,12 +1,15 @@
-//! Connecting to a node and upgrading the connection to the native stream protocol.
+//! Connecting to a node and upgrading the connection to the native stream protocol, or finding
+//! that a proxy allows only plain HTTP.
 
 use std::error::Error;
 use std::io;
 use std::time::Duration;
 
-use quorate_types::stream_protocol::{PATH, PROTOCOL};
-use reqwest::header::{CONNECTION, UPGRADE};
-use reqwest::{StatusCode, Upgraded};
+use bytes::Bytes;
+use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::stream_protocol::{HEARTBEAT, PATH, PROTOCOL};
+use reqwest::header::{CONNECTION, CONTENT_LENGTH, CONTENT_TYPE, UPGRADE};
+use reqwest::{RequestBuilder, Response, StatusCode, Upgraded};
 
 use crate::client::Client;
 use crate::error::ClientError;
@@ -16,15 +19,16 @@ use crate::retry::{HttpRequest, read_problem};
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const ROUND_PAUSE: Duration = Duration::from_millis(50);
 
-/// An upgraded connection.
+/// A way to reach a node.
 pub(super) struct Socket {
-    pub(super) stream: Upgraded,
+    /// The connection, or `None` if frames must travel over plain HTTP.
+    pub(super) upgraded: Option<Upgraded>,
     /// The node's index in the client's list.
     pub(super) node: usize,
 }
 
-enum DialOutcome {
-    Connected(Upgraded),
+pub(super) enum DialOutcome {
+    Connected(Option<Upgraded>),
     Retryable(ClientError),
     Rejected(ClientError),
 }
@@ -42,8 +46,8 @@ impl Client {
             let node = self.preferred() % nodes;
             let url = &self.0.nodes[node];
             let error = match self.dial(node).await {
-                DialOutcome::Connected(stream) => {
-                    return Ok((Socket { stream, node }, url.to_string()));
+                DialOutcome::Connected(upgraded) => {
+                    return Ok((Socket { upgraded, node }, url.to_string()));
                 }
                 // Another node may still accept, e.g. during a token rotation.
                 DialOutcome::Rejected(error) => {
@@ -69,8 +73,24 @@ impl Client {
     }
 
     async fn dial(&self, node: usize) -> DialOutcome {
+        let upgrade = self.try_dial(node, self.upgrade(node)).await;
+        // A node calls the request invalid if a proxy dropped the upgrade. Other proxies refuse it.
+        let is_proxied = matches!(
+            &upgrade,
+            DialOutcome::Rejected(error) | DialOutcome::Retryable(error)
+                if error.kind() == Some(ProblemKind::Invalid)
+                    || matches!(error, ClientError::Garbled { .. })
+        );
+        if is_proxied { self.probe_fallback(node).await } else { upgrade }
+    }
+
+    async fn try_dial(
+        &self,
+        node: usize,
+        dialling: impl Future<Output = reqwest::Result<DialOutcome>>,
+    ) -> DialOutcome {
         let url = || self.0.nodes[node].to_string();
-        match tokio::time::timeout(DIAL_TIMEOUT, self.upgrade(node)).await {
+        match tokio::time::timeout(DIAL_TIMEOUT, dialling).await {
             Ok(Ok(outcome)) => outcome,
             Ok(Err(error)) => match crate::tls::failure(&error) {
                 Some(failure) => DialOutcome::Rejected(failure),
@@ -86,25 +106,67 @@ impl Client {
     }
 
     async fn upgrade(&self, node: usize) -> reqwest::Result<DialOutcome> {
-        let path: Vec<&str> = PATH.split('/').skip(1).collect();
-        let request = HttpRequest::get(&path).streaming();
-        let url = self.url(node, &request);
-        let request = self.build_request(&request, &url, DIAL_TIMEOUT, self.new_trace_id());
+        let request = self.stream_request(node, HttpRequest::get);
         let response =
             request.header(CONNECTION, "upgrade").header(UPGRADE, PROTOCOL).send().await?;
-        let status = response.status();
-        if status == StatusCode::SWITCHING_PROTOCOLS {
-            return Ok(DialOutcome::Connected(response.upgrade().await?));
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            return Ok(DialOutcome::Connected(Some(response.upgrade().await?)));
         }
-        let unsupported = || ClientError::Garbled {
-            url: self.0.nodes[node].to_string(),
-            what: format!("HTTP status {status} instead of an upgrade to the native stream"),
+        Ok(self.refusal(node, response).await)
+    }
+
+    /// Checks that a node takes frames over plain HTTP. It answers an empty body with a heartbeat.
+    pub(super) async fn probe_fallback(&self, node: usize) -> DialOutcome {
+        let probe = async {
+            let response = self.fallback_request(node, Bytes::new()).send().await?;
+            if response.status() != StatusCode::OK {
+                return Ok(self.refusal(node, response).await);
+            }
+            if response.bytes().await? != HEARTBEAT {
+                return Ok(self.foreign_answer(node, StatusCode::OK));
+            }
+            Ok(DialOutcome::Connected(None))
         };
-        let error = read_problem(response).await.map_or_else(unsupported, ClientError::from);
-        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
-            return Ok(DialOutcome::Retryable(error));
+        self.try_dial(node, probe).await
+    }
+
+    pub(super) fn fallback_request(&self, node: usize, frame: Bytes) -> RequestBuilder {
+        // Some proxies refuse a POST without a length, which an empty body would not get.
+        let request = self.stream_request(node, HttpRequest::post);
+        let request = request.header(CONTENT_TYPE, "application/octet-stream");
+        request.header(CONTENT_LENGTH, frame.len()).body(frame)
+    }
+
+    fn stream_request(&self, node: usize, new: fn(&[&str]) -> HttpRequest) -> RequestBuilder {
+        let path: Vec<&str> = PATH.split('/').skip(1).collect();
+        let request = new(&path).streaming();
+        let url = self.url(node, &request);
+        self.build_request(&request, &url, DIAL_TIMEOUT, self.new_trace_id())
+    }
+
+    async fn refusal(&self, node: usize, response: Response) -> DialOutcome {
+        let status = response.status();
+        let Some(problem) = read_problem(response).await else {
+            return self.foreign_answer(node, status);
+        };
+        if problem.kind == ProblemKind::MethodNotAllowed {
+            let detail = "a proxy did not pass the upgrade to the native stream on, and the node is \
+                          too old to serve the stream over plain HTTP";
+            let next = "let the proxy pass the Upgrade and Connection headers, or upgrade the node";
+            return DialOutcome::Rejected(Problem::new(ProblemKind::Invalid, detail, next).into());
         }
-        Ok(DialOutcome::Rejected(error))
+        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+            return DialOutcome::Retryable(problem.into());
+        }
+        DialOutcome::Rejected(problem.into())
+    }
+
+    /// An answer that is not a node's. A proxy's error page may be gone at the next attempt.
+    fn foreign_answer(&self, node: usize, status: StatusCode) -> DialOutcome {
+        DialOutcome::Retryable(ClientError::Garbled {
+            url: self.0.nodes[node].to_string(),
+            what: format!("HTTP status {status} instead of the native stream"),
+        })
     }
 }
 

@@ -14,19 +14,22 @@ use quorate_types::RequestError;
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{Changes, ClientId, KvWatch, RequestId, RequestIdAllocator};
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::problem::ProblemKind;
+use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT_INTERVAL, ServerFrame, put_frame, read_frame, take_frame,
 };
-use reqwest::Upgraded;
-use tokio::io::{AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::backoff::{Backoff, timeout_ms};
 use super::dial::{ROUND_PAUSE, Socket};
+use super::fallback;
+use super::quorum::{found, has_no_quorum};
+use super::work::{call_in_doubt, is_repeatable};
 use crate::client::Client;
+use crate::error::ClientError;
 
 const COMMAND_BATCH_MAX: usize = 512;
 /// Unsent bytes at which the task stops accepting commands.
@@ -36,17 +39,19 @@ const READ_BYTES: usize = 256 << 10;
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Consecutive heartbeats that a node may miss. Counting ticks rather than elapsed time keeps a
 /// pause of this process from being blamed on the node.
-const MISSED_HEARTBEATS_MAX: u32 = 4;
+pub(super) const MISSED_HEARTBEATS_MAX: u32 = 4;
 
 #[derive(Debug)]
 pub(super) enum Command {
     Request {
         id: u64,
         frame: ClientFrame,
-        reply: oneshot::Sender<Result<ServerFrame, RequestError>>,
+        reply: oneshot::Sender<Result<ServerFrame, ClientError>>,
     },
     /// The caller has stopped waiting for this request.
     Forget(u64),
+    /// The plain HTTP request that carried this request has failed.
+    Fail(u64, ClientError),
     Notify(ClientFrame),
     Watch {
         id: u64,
@@ -58,7 +63,7 @@ pub(super) enum Command {
 
 struct PendingRequest {
     frame: ClientFrame,
-    reply: oneshot::Sender<Result<ServerFrame, RequestError>>,
+    reply: oneshot::Sender<Result<ServerFrame, ClientError>>,
     /// The deduplication id of a key-value request.
     request_id: Option<RequestId>,
     /// The time at which the request was sent on the current connection.
@@ -122,12 +127,19 @@ impl SessionTask {
     }
 
     /// Runs the session, reconnecting as needed, until every handle is dropped.
-    pub(super) async fn run(mut self, first: Socket) {
+    pub(super) async fn run(mut self, first: Socket, commands: mpsc::WeakSender<Command>) {
         let mut socket = first;
         loop {
             self.read.clear();
             (self.node, self.last_served, self.search) = (socket.node, Instant::now(), None);
-            match self.serve(socket.stream).await {
+            let exit = match socket.upgraded {
+                Some(stream) => self.serve(stream).await,
+                None => {
+                    let pipe = fallback::open(self.client.clone(), socket.node, commands.clone());
+                    self.serve(pipe).await
+                }
+            };
+            match exit {
                 Exit::Done => return,
                 Exit::Broken(_error) => self.client.prefer(self.client.preferred() + 1),
                 Exit::Switch(node) => self.client.prefer(node),
@@ -142,10 +154,9 @@ impl SessionTask {
 
     /// Fails the calls that may have run and must not be sent again.
     fn fail_calls_in_doubt(&mut self) {
-        let is_in_doubt = |_id: &u64, pending: &mut PendingRequest| matches!(&pending.frame, ClientFrame::Call { spec, .. } if !spec.idempotent);
+        let is_in_doubt = |_id: &u64, pending: &mut PendingRequest| !is_repeatable(&pending.frame);
         for (_id, pending) in self.pending.extract_if(.., is_in_doubt) {
-            let reason = RequestError::with_doubt("the stream's connection ended during the call");
-            drop(pending.reply.send(Err(RequestError::Unavailable(reason))));
+            drop(pending.reply.send(Err(call_in_doubt())));
         }
     }
 
@@ -166,6 +177,7 @@ impl SessionTask {
                     Command::Notify(frame) => queue_frame(&mut untracked, &frame),
                     tracked @ (Command::Request { .. }
                     | Command::Forget(_)
+                    | Command::Fail(..)
                     | Command::Watch { .. }
                     | Command::Unwatch(_)) => self.handle(tracked),
                 }
@@ -189,7 +201,7 @@ impl SessionTask {
     /// Fails every request and watch, because the token was revoked or has expired.
     fn deny_all(&mut self, error: &RequestError) {
         for id in self.pending.keys().copied().collect::<Vec<_>>() {
-            self.respond(id, Err(error.clone()));
+            self.respond(id, Err(Problem::from(error.clone()).into()));
         }
         for ActiveWatch { changes, .. } in std::mem::take(&mut self.watches).into_values() {
             let error = error.clone();
@@ -223,7 +235,7 @@ impl SessionTask {
         }
     }
 
-    async fn serve(&mut self, stream: Upgraded) -> Exit {
+    async fn serve(&mut self, stream: impl AsyncRead + AsyncWrite) -> Exit {
         let (mut reader, mut writer) = tokio::io::split(stream);
         let mut batch = Vec::with_capacity(COMMAND_BATCH_MAX);
         let mut heartbeats = tokio::time::interval(HEARTBEAT_INTERVAL);
@@ -296,7 +308,7 @@ impl SessionTask {
                 let pending = PendingRequest { frame, reply, request_id, since, deadline };
                 self.pending.insert(id, pending);
                 if let Err(error) = queued {
-                    self.respond(id, Err(error));
+                    self.respond(id, Err(Problem::from(error).into()));
                 }
             }
             Command::Forget(id) => {
@@ -305,6 +317,7 @@ impl SessionTask {
                     queue_frame(&mut self.out, &ClientFrame::Cancel { id });
                 }
             }
+            Command::Fail(id, error) => self.respond(id, Err(error)),
             Command::Notify(frame) => queue_frame(&mut self.out, &frame),
             Command::Watch { id, watch, changes } => {
                 match try_queue_frame(
@@ -331,7 +344,7 @@ impl SessionTask {
         Some(pending)
     }
 
-    fn respond(&mut self, id: u64, response: Result<ServerFrame, RequestError>) {
+    fn respond(&mut self, id: u64, response: Result<ServerFrame, ClientError>) {
         if let (Ok(frame), Some(pending)) = (&response, self.pending.get(&id))
             && self.backoff.defer(id, frame, pending.deadline)
         {
@@ -430,43 +443,6 @@ impl SessionTask {
 async fn send(writer: &mut (impl AsyncWrite + Unpin), out: &mut BytesMut) -> io::Result<()> {
     writer.write_all_buf(out).await?;
     writer.flush().await
-}
-
-/// Waits for the search's result. Never resolves if no search is running.
-async fn found(search: &mut Option<JoinHandle<Option<usize>>>) -> Option<usize> {
-    match search {
-        Some(searching) => searching.await.ok().flatten(),
-        None => std::future::pending().await,
-    }
-}
-
-/// Whether the response suggests a partitioned node, which has no leader or waits for the old one.
-fn has_no_quorum(response: &ServerFrame) -> bool {
-    let is_unavailable = |error: &RequestError| {
-        matches!(error, RequestError::Unavailable(_) | RequestError::Timeout(_))
-    };
-    match response {
-        ServerFrame::Kv(_, Err(error))
-        | ServerFrame::Read(_, Err(error))
-        | ServerFrame::Renewed(_, Err(error))
-        | ServerFrame::Exchanged(_, Err(error))
-        | ServerFrame::Submitted(_, Err(error)) => is_unavailable(error),
-        // A batch spans several groups, so each task has its own result.
-        ServerFrame::Submitted(_, Ok(each)) => {
-            !each.is_empty() && each.iter().all(|one| one.as_ref().is_err_and(is_unavailable))
-        }
-        ServerFrame::Exchanged(_, Ok(exchanged)) => {
-            let mut problems = exchanged.results.iter().map(|one| one.problem.as_ref());
-            let kinds = [ProblemKind::Unavailable, ProblemKind::Timeout];
-            !exchanged.results.is_empty()
-                && problems.all(|one| one.is_some_and(|problem| kinds.contains(&problem.kind)))
-        }
-        ServerFrame::Kv(_, Ok(_))
-        | ServerFrame::Called(..)
-        | ServerFrame::Read(_, Ok(_))
-        | ServerFrame::Renewed(_, Ok(_))
-        | ServerFrame::Changed(..) => false,
-    }
 }
 
 /// Generates a client id that the ledger has not seen.

@@ -119,3 +119,13 @@ impl StreamSession {
 fn rejected(error: RequestError) -> ClientError {
     Problem::from(error).into()
 }
+
+/// Whether a frame that the node may have run can be sent again.
+pub(super) fn is_repeatable(frame: &ClientFrame) -> bool {
+    !matches!(frame, ClientFrame::Call { spec, .. } if !spec.idempotent)
+}
+
+pub(super) fn call_in_doubt() -> ClientError {
+    let reason = RequestError::with_doubt("the stream's connection ended during the call");
+    rejected(RequestError::Unavailable(reason))
+}
