@@ -1,0 +1,197 @@
+//! The Rust worker of the conformance suite. Its functions obey the steps that
+//! `host/clients/conformance/trial.py` describes.
+
+use std::error::Error;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::ExitCode;
+use std::time::Duration;
+use std::{env, fmt, io, panic, thread};
+
+use bytes::Bytes;
+use quorate_client::{CallRequest, Client, ClientOptions, Job, JobError, Worker};
+use quorate_types::text::error_chain;
+use serde::Deserialize;
+use serde_json::{Value, from_value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+use tokio::process::Command;
+use tokio::runtime::{Builder, Handle};
+use tokio::task::block_in_place;
+
+const PATIENCE: Duration = Duration::from_secs(300);
+
+type AnyError = Box<dyn Error + Send + Sync>;
+
+#[derive(Clone, Deserialize)]
+struct Settings {
+    name: String,
+    control: u16,
+    concurrency: u32,
+    drain_ms: u64,
+}
+
+/// An error that panics when it is displayed.
+#[derive(Debug)]
+struct Unprintable;
+
+impl fmt::Display for Unprintable {
+    fn fmt(&self, _: &mut fmt::Formatter<'_>) -> fmt::Result {
+        panic!("no text")
+    }
+}
+
+impl Error for Unprintable {}
+
+/// A function's connection to the suite.
+struct Control(BufReader<TcpStream>);
+
+impl Control {
+    async fn say(&mut self, answer: Value) -> io::Result<()> {
+        self.0.write_all(format!("{answer}\n").as_bytes()).await
+    }
+
+    async fn next(&mut self) -> Result<(String, Value), JobError> {
+        let mut line = String::new();
+        self.0.read_line(&mut line).await?;
+        Ok(serde_json::from_str(&line)?)
+    }
+
+    async fn stream(&mut self, argument: Value) -> Result<(), AnyError> {
+        let (urls, capability, limit): (String, String, u32) = from_value(argument)?;
+        let mut call = CallRequest::new(capability, "");
+        call.namespace = env::var("QUORATE_NAMESPACE")?;
+        call.deadline = PATIENCE;
+        let mut reply = connect(&urls, PATIENCE)?.call_stream(&call).await?;
+        for _ in 0..limit {
+            let Some(chunk) = reply.next().await else { break };
+            let chunk = chunk?;
+            self.say(json!({ "text": String::from_utf8_lossy(&chunk) })).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_progress(&mut self, argument: Value) -> Result<(), AnyError> {
+        let (urls, task, seconds): (String, Value, f64) = from_value(argument)?;
+        let client = connect(&urls, Duration::from_secs_f64(seconds))?;
+        let task = from_value(task)?;
+        if let Some(progress) = client.progress(task).await? {
+            let done = f64::from(progress.done_ppm) / 1e6;
+            self.say(json!({ "done": done, "note": progress.note })).await?;
+        }
+        Ok(())
+    }
+}
+
+fn connect(urls: &str, timeout: Duration) -> Result<Client, AnyError> {
+    let options = ClientOptions::new(urls.split(',').map(str::to_owned), None);
+    let token = Some(env::var("QUORATE_TOKEN")?);
+    Ok(Client::new(ClientOptions { token, timeout, ..options })?)
+}
+
+fn value(job: &Job, argument: Value) -> Result<Bytes, JobError> {
+    let (kind, content): (String, Value) = from_value(argument)?;
+    Ok(match kind.as_str() {
+        "text" => from_value::<String>(content)?.into(),
+        "bytes" => from_value::<Vec<u8>>(content)?.into(),
+        "zeros" => vec![0_u8; from_value::<usize>(content)?].into(),
+        "input" => job.data.clone(),
+        "parsed" => job.json::<Value>()?.to_string().into(),
+        _ => return Err(JobError::permanent(format!("unknown kind of value: {kind}"))),
+    })
+}
+
+fn failure(ending: &str, message: String) -> JobError {
+    match ending {
+        "error" => JobError::retryable(message),
+        "permanent" => JobError::permanent(message),
+        "io-error" => io::Error::other(message).into(),
+        "panic" => panic!("{message}"),
+        "panic-without-message" => panic::panic_any(7_u8),
+        "unprintable" => Unprintable.into(),
+        _ => JobError::permanent(format!("unknown ending: {ending}")),
+    }
+}
+
+fn end_of(read: Result<(), AnyError>) -> Value {
+    json!({ "end": read.err().map(|error| error_chain(&*error)) })
+}
+
+async fn obey(settings: Settings, job: Job) -> Result<Bytes, JobError> {
+    let socket = TcpStream::connect(("127.0.0.1", settings.control)).await?;
+    socket.set_nodelay(true)?;
+    let mut control = Control(BufReader::new(socket));
+    let facts = json!({
+        "id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm,
+        "worker": settings.name, "is_task": job.token.is_some(),
+    });
+    control.say(facts).await?;
+    loop {
+        let (step, argument) = control.next().await?;
+        let answer = match step.as_str() {
+            "return" => return value(&job, argument),
+            "raise" => {
+                let (ending, message): (String, String) = from_value(argument)?;
+                return Err(failure(&ending, message));
+            }
+            "await-cancel" => {
+                control.say(Value::Null).await?;
+                std::future::pending().await
+            }
+            "hang" => {
+                // Only a future that does not yield can ignore being dropped.
+                let wait = async {
+                    control.say(Value::Null).await?;
+                    control.next().await
+                };
+                block_in_place(|| Handle::current().block_on(wait))?;
+                return Ok(Bytes::new());
+            }
+            "block" => {
+                thread::sleep(Duration::from_secs(from_value(argument)?));
+                Value::Null
+            }
+            "child" => {
+                let mut child =
+                    Command::new("sleep").arg(PATIENCE.as_secs().to_string()).spawn()?;
+                control.say(json!(child.id())).await?;
+                let status = child.wait().await?;
+                json!(status.signal())
+            }
+            "stream" => end_of(control.stream(argument).await),
+            "read-progress" => end_of(control.read_progress(argument).await),
+            _ => return Err(JobError::permanent(format!("unknown step: {step}"))),
+        };
+        control.say(answer).await?;
+    }
+}
+
+fn run() -> Result<(), AnyError> {
+    let settings: Settings = serde_json::from_str(&env::args().nth(1).unwrap_or_default())?;
+    let client = connect(&env::var("QUORATE_URL")?, Duration::from_secs(10))?;
+    let mut worker = Worker::new(client)
+        .name(settings.name.clone())
+        .namespace(env::var("QUORATE_NAMESPACE")?)
+        .concurrency(settings.concurrency)
+        .swarm("all")
+        .drain_timeout(Duration::from_millis(settings.drain_ms));
+    for capability in ["plain", "generator"] {
+        let settings = settings.clone();
+        worker = worker.task(capability, move |job: Job| obey(settings.clone(), job));
+    }
+    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let outcome = runtime.block_on(worker.run());
+    // Dropping the runtime would wait for a function that hangs.
+    runtime.shutdown_background();
+    Ok(outcome?)
+}
+
+fn main() -> ExitCode {
+    tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::WARN).init();
+    match run() {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!("{}", error_chain(&*error));
+            ExitCode::FAILURE
+        }
+    }
+}

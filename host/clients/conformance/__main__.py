@@ -1,0 +1,117 @@
+"""Runs the cases against the given workers on a new cluster, and prints a line for each."""
+
+import argparse
+import shlex
+import shutil
+import sys
+import tempfile
+import time
+import traceback
+from collections import Counter
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from with_cluster import Cluster
+
+from .cases import blocking, endings, network, nodes, output, reading, retry_later, signals
+from .table import CASES, CLUSTER_CASES, STYLES, Case
+from .trial import Subject, Trial
+
+# Importing a module adds its cases. The slowest modules start first.
+MODULES = (network, blocking, signals, retry_later, endings, output, reading, nodes)
+
+
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="conformance", description=__doc__)
+    parser.add_argument("quorate", help="the binary")
+    for language in STYLES:
+        parser.add_argument(f"--{language}", metavar="COMMAND", help="starts this test worker")
+    parser.add_argument("-k", action="append", default=[], metavar="PATTERN", dest="patterns")
+    parser.add_argument("--list", action="store_true")
+    parser.add_argument("--jobs", type=int, default=32)
+    parser.add_argument("--timeout", type=float, default=120)
+    return parser.parse_args()
+
+
+def report(verdict: str, name: str, who: str, detail: str = "") -> str:
+    sys.stdout.write(f"{verdict:6} {name:64} {who:16} {detail}".rstrip() + "\n")
+    sys.stdout.flush()
+    return verdict
+
+
+def attempt(name: str, body: Callable[[], None], trials: list[Trial]) -> str:
+    started, who = time.monotonic(), ",".join(str(trial.subject) for trial in trials)
+    with ExitStack() as stack:
+        for trial in trials:
+            stack.enter_context(trial.cleanup)
+        try:
+            body()
+            for trial in trials:
+                trial.check_workers()
+        except (Exception, SystemExit):  # noqa: BLE001 - any error fails the case
+            evidence = "".join(trial.evidence() for trial in trials)
+            return report("FAILED", name, who, f"\n{traceback.format_exc()}{evidence}\n")
+    return report("ok", name, who, f"{time.monotonic() - started:.1f} s")
+
+
+def main(stack: ExitStack) -> int:
+    arguments, started = parse_arguments(), time.monotonic()
+    commands = {one: shlex.split(line) for one in STYLES if (line := getattr(arguments, one))}
+
+    def is_selected(name: str) -> bool:
+        return any(pattern in name for pattern in arguments.patterns or [""])
+
+    verdicts: Counter[str] = Counter()
+    plan: list[tuple[Case, Subject]] = []
+    order = [module.__name__.rpartition(".")[2] for module in MODULES]
+    for case in sorted(CASES, key=lambda case: order.index(case.name.partition(".")[0])):
+        for language, command in commands.items() if is_selected(case.name) else ():
+            for style in STYLES[language] if case.each_style else STYLES[language][:1]:
+                subject = Subject(language, style, command)
+                if reason := case.inexpressible.get(language) or case.inexpressible.get(style):
+                    verdicts[report("n/a", case.name, str(subject), reason)] += 1
+                else:
+                    plan.append((case, subject))
+    last = {name: body for name, body in CLUSTER_CASES.items() if commands and is_selected(name)}
+    if not (plan or last or verdicts):
+        sys.exit("no case is selected; name a language, and see --list")
+    if arguments.list:
+        for case, subject in plan:
+            report("case", case.name, str(subject))
+        for name in last:
+            report("case", name, ",".join(commands))
+        return 0
+
+    for program in (arguments.quorate, *(command[0] for command in commands.values())):
+        if not shutil.which(program):
+            sys.exit(f"{program} is missing; run `cargo build --workspace --bins --examples`")
+    home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+    cluster = Cluster(arguments.quorate, home, stack)
+
+    def run(case: Case, subject: Subject) -> str:
+        trial = Trial(cluster, subject, arguments.timeout)
+        return attempt(case.name, partial(case.body, trial), [trial])
+
+    with ThreadPoolExecutor(arguments.jobs) as pool:
+        verdicts.update(pool.map(lambda planned: run(*planned), plan))
+    for name, body in last.items():
+        subjects = [Subject(one, STYLES[one][0], command) for one, command in commands.items()]
+        trials = [Trial(cluster, subject, arguments.timeout) for subject in subjects]
+        verdicts[attempt(name, partial(body, cluster, trials), trials)] += 1
+    if any(node.poll() is not None for node in cluster.nodes.values()):
+        verdicts[report("FAILED", "a node has exited", "")] += 1
+    if verdicts["FAILED"]:
+        cluster.print_logs()
+    print(
+        f"conformance: {verdicts['ok']} passed; {verdicts['FAILED']} failed;",
+        f"{verdicts['n/a']} not expressible; in {time.monotonic() - started:.0f} s",
+    )
+    return 1 if verdicts["FAILED"] else 0
+
+
+if __name__ == "__main__":
+    with ExitStack() as cleanup:
+        sys.exit(main(cleanup))

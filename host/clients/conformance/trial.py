@@ -1,0 +1,302 @@
+"""One run of a case: its namespace, its proxy, its workers and the handlers that it directs.
+
+A test worker decides nothing. Each of its handlers connects to the trial, sends one line of JSON
+with the job's facts, and then obeys lines of the form `[step, argument]`:
+
+| Step          | Argument            | The handler                                   | Answer        |
+|---------------|---------------------|-----------------------------------------------|---------------|
+| return        | a value             | returns it                                    |               |
+| yield         | a value             | yields or writes it                           | null          |
+| raise         | [ending, message]   | ends in that way                              |               |
+| retry-later   | milliseconds        | asks for a later retry                        |               |
+| progress      | [done, note]        | reports it                                    | null or error |
+| await-cancel  |                     | stops when it is cancelled                    | null, first   |
+| hang          |                     | ignores cancellation until the next line      | null, first   |
+| block         | seconds             | blocks its thread, event loop or interpreter  | null          |
+| child         |                     | starts a process and waits for its end        | pid; signal   |
+| stop          |                     | calls the worker's `stop`                     | null          |
+| stream        | [url, capability,   | reads a call's text, up to `limit` parts      | each part;    |
+|               | limit]              |                                               | then the end  |
+| follow        | [url, task]         | follows a task's output                       | the same      |
+| read-progress | [url, task, secs]   | reads a task's progress with that timeout     | the same      |
+
+A value is `["text", s]`, `["bytes", [n…]]`, `["zeros", count]`, `["json", any]`, `["input", null]`,
+`["parsed", null]` for the input's JSON, or `["unencodable", name]`. The end of a read is
+`{"end": null}`, or `{"end": "Type: message"}` after an error. The connection closes when the
+handler stops for any reason.
+"""
+
+import base64
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import threading
+import uuid
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+from with_cluster import Cluster
+
+from .api import Api, Json, Pending, decode, expect, until
+from .proxy import Proxy
+
+T = TypeVar("T")
+
+# This lease outlasts a stalled machine.
+LEASE_MS = 120_000
+INLINE_BYTES_MAX = 64 << 10
+MIB = 1 << 20
+
+# Starting an interpreter is most of a case's CPU time. Dozens at once would starve the nodes.
+_starting = threading.Semaphore(2)
+
+
+@dataclass(frozen=True)
+class Subject:
+    language: str
+    style: str
+    command: list[str]
+
+    def __str__(self) -> str:
+        return f"python/{self.style}" if self.language == "python" else self.language
+
+
+class Job:
+    """A running handler."""
+
+    def __init__(self, connection: socket.socket, timeout: float) -> None:
+        connection.settimeout(timeout)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._connection, self._lines = connection, connection.makefile("rb")
+        self.facts: Json = self.receive()
+        self.id: str = self.facts["id"]
+        self.attempt: int = self.facts["attempt"]
+        self.worker: str = self.facts["worker"]
+
+    def send(self, step: str, argument: object = None) -> None:
+        self._connection.sendall(json.dumps([step, argument]).encode() + b"\n")
+
+    def receive(self) -> Any:
+        line = self._lines.readline()
+        assert line, "the handler has stopped"
+        return json.loads(line)
+
+    def do(self, step: str, argument: object = None) -> Any:
+        self.send(step, argument)
+        return self.receive()
+
+    def emit(self, text: str) -> None:
+        self.do("yield", ["text", text])
+
+    def finish(self, text: str = "done") -> None:
+        self.send("return", ["text", text])
+
+    def is_silent_for(self, seconds: float) -> bool:
+        events = select.poll()
+        events.register(self._connection, select.POLLIN)
+        return not events.poll(seconds * 1000)
+
+    def await_stop(self) -> None:
+        with suppress(ConnectionResetError):
+            self._lines.read()
+
+    def close(self) -> None:
+        self._lines.close()
+        self._connection.close()
+
+
+class Worker:
+    """A worker's process. It leads a process group, which includes its children."""
+
+    def __init__(self, name: str, line: list[str], env: dict[str, str], log: Path) -> None:
+        self.name, self._log, self.may_exit = name, log, False
+        with log.open("w") as output:
+            self.process = subprocess.Popen(
+                line,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                process_group=0,
+            )
+
+    def log(self) -> str:
+        return self._log.read_text(errors="replace")
+
+    def signal(self, number: signal.Signals) -> None:
+        self.may_exit = True
+        self.process.send_signal(number)
+
+    def close(self) -> None:
+        with suppress(ProcessLookupError):
+            os.killpg(self.process.pid, signal.SIGKILL)
+        self.process.wait()
+
+
+class Trial:
+    def __init__(self, cluster: Cluster, subject: Subject, timeout: float) -> None:
+        self.cluster, self.subject, self.timeout = cluster, subject, timeout
+        self.language = subject.language
+        self.namespace = f"{subject.language}-{uuid.uuid4().hex[:8]}"
+        self.env = cluster.env | cluster.settings | {"QUORATE_NAMESPACE": self.namespace}
+        self.cleanup = ExitStack()
+        self.api = Api(cluster, timeout)
+        self.cleanup.callback(self.api.close)
+        self.proxy = Proxy(self.api)
+        self.cleanup.callback(self.proxy.close)
+        self._control = self.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
+        self._control.settimeout(0.2)
+        self._workers: list[Worker] = []
+
+    def worker(self, concurrency: int = 4, drain_ms: int = 600_000, **env: str) -> Worker:
+        """Starts a worker with the capabilities `plain` and `generator`, behind the proxy."""
+        name = f"{self.namespace}-{len(self._workers)}"
+        settings = {
+            "name": name,
+            "style": self.subject.style,
+            "control": self._control.getsockname()[1],
+            "concurrency": concurrency,
+            "drain_ms": drain_ms,
+        }
+        line = [*self.subject.command, json.dumps(settings)]
+        is_direct = "QUORATE_URL" in env
+        env = self.env | {"QUORATE_URL": ",".join(self.proxy.urls)} | env
+
+        def has_started() -> bool:
+            registers = any(name.encode() in one.body for one in self.proxy.requests("register"))
+            return is_direct or registers or worker.process.poll() is not None
+
+        with _starting:
+            worker = Worker(name, line, env, self.cluster.home / f"worker-{name}.log")
+            self.cleanup.callback(worker.close)
+            self._workers.append(worker)
+            until("the worker to start", has_started, self.timeout)
+        return worker
+
+    def check_workers(self) -> None:
+        for worker in self._workers:
+            status = worker.process.poll()
+            assert status is None or worker.may_exit, f"the worker exited with status {status}"
+
+    def until(self, what: str, probe: Callable[[], T | None]) -> T:
+        def checked() -> T | None:
+            self.check_workers()
+            return probe()
+
+        return until(what, checked, self.timeout)
+
+    def exit_status(self, worker: Worker) -> int:
+        worker.may_exit = True
+        return worker.process.wait(self.timeout)
+
+    def next_job(self) -> Job | None:
+        """A handler that has started, if there is one within a moment."""
+        try:
+            connection, _ = self._control.accept()
+        except TimeoutError:
+            return None
+        job = Job(connection, self.timeout)
+        self.cleanup.callback(job.close)
+        return job
+
+    def job(self, id: str | None = None) -> Job:
+        """Waits for the next handler to start. If `id` is given, the handler must be that task's."""
+        job = self.until("a handler to start", self.next_job)
+        expect(job.id, id or job.id)
+        return job
+
+    def serve(self, direct: Callable[[Job], None]) -> None:
+        """From now on, passes each handler that starts to `direct`, on a thread of its own."""
+
+        def accept() -> None:
+            with suppress(OSError):
+                while True:
+                    if job := self.next_job():
+                        threading.Thread(target=direct, args=(job,), daemon=True).start()
+
+        threading.Thread(target=accept, daemon=True).start()
+
+    def submit(self, capability: str = "plain", data: bytes = b"", **fields: object) -> str:
+        payload: Json = {"base64": base64.b64encode(data).decode()}
+        if len(data) > INLINE_BYTES_MAX:
+            blob = json.loads(self.api.send("POST", "/v1/blobs", data, "application/octet-stream"))
+            payload = {"blob": blob["sha256"], "size": blob["size"]}
+        task = {
+            "namespace": self.namespace,
+            "capabilities": [capability],
+            "input": payload,
+            "timeouts": {"heartbeat_ms": LEASE_MS},
+            "idempotency_key": uuid.uuid4().hex,
+        }
+        return str(self.api.json("POST", "/v1/tasks", task | fields)["id"])
+
+    def start(self, capability: str = "plain", data: bytes = b"", **fields: object) -> Job:
+        """Submits a task, and waits for its handler to start."""
+        return self.job(self.submit(capability, data, **fields))
+
+    def open(self, method: str, path: str, body: bytes | None = None) -> Pending:
+        pending = self.api.start(method, path, body)
+        self.cleanup.callback(pending.close)
+        return pending
+
+    def call(self, capability: str = "plain", data: bytes = b"", **options: object) -> Pending:
+        options = {"namespace": self.namespace, "deadline_ms": 300_000} | options
+        query = "&".join(f"{name}={str(value).lower()}" for name, value in options.items())
+        return self.open("POST", f"/v1/call/{capability}?{query}", data)
+
+    def task(self, id: str) -> Json:
+        task: Json = self.api.json("GET", f"/v1/tasks/{id}")
+        return task
+
+    def cancel(self, id: str) -> None:
+        self.api.json("POST", f"/v1/tasks/{id}/cancel")
+
+    def await_state(self, id: str, *states: str) -> Json:
+        def probe() -> Json | None:
+            task = self.task(id)
+            assert task["state"] in states or not task.get("finished"), f"not {states}: {task}"
+            return task if task["state"] in states else None
+
+        return self.until(f"task {id} to be {' or '.join(states)}", probe)
+
+    def result(self, id: str, attempts: int | None = 1) -> bytes:
+        """Waits for a task to complete, which must take this many attempts."""
+        task = self.await_state(id, "completed")
+        assert attempts in (None, task["attempts"]), f"expected {attempts} attempts: {task}"
+        if digest := task["result"].get("blob"):
+            return self.api.send("GET", f"/v1/blobs/{digest}", None, "")
+        return decode(task["result"])
+
+    def complete(self, job: Job, attempts: int | None = 1) -> None:
+        """Lets a task's handler return, and checks that its result is recorded."""
+        job.finish()
+        expect(self.result(job.id, attempts), b"done")
+
+    def agents(self) -> list[Json]:
+        listed = self.api.json("GET", f"/v1/agents?namespace={self.namespace}")["agents"]
+        return [agent for agent in listed if agent["spec"]["namespace"] == self.namespace]
+
+    def progress(self, id: str) -> Json | None:
+        progress: Json | None = self.api.json("GET", f"/v1/tasks/{id}/progress")["progress"]
+        return progress
+
+    def await_requests(self, kind: str, count: int = 1) -> None:
+        """Waits for further requests. A worker renews a lease once a second."""
+        target = len(self.proxy.requests(kind)) + count
+        self.until(f"{count} × {kind}", lambda: len(self.proxy.requests(kind)) >= target)
+
+    def evidence(self) -> str:
+        lines = [f"-- the last requests of {self.subject}"]
+        for request, fault in self.proxy.history[-8:]:
+            outcome = f" => {fault.name}" if fault else ""
+            lines.append(f"{request.target} {request.body[:120]!r}{outcome}")
+        for worker in self._workers:
+            lines.append(f"-- the end of the log of {worker.name}")
+            lines += [line[:240] for line in worker.log().splitlines()[-15:]]
+        return "\n".join(lines) + "\n"

@@ -1,0 +1,1 @@
+"""The Python and TypeScript test workers. The Rust one is an example of `quorate-client`."""

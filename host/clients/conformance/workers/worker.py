@@ -1,0 +1,271 @@
+"""The Python test worker. Its handlers obey the steps that `trial.py` describes."""
+
+import asyncio
+import ctypes
+import json
+import multiprocessing
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import AsyncIterator, Callable, Generator, Iterator
+from contextlib import contextmanager, suppress
+from typing import Any, NoReturn
+
+import quorate
+from quorate import AsyncClient, Client, Job, Worker
+
+SETTINGS = json.loads(sys.argv[1])
+TIMEOUT = 300
+READS = ("stream", "follow", "read-progress")
+
+worker = Worker(
+    SETTINGS["name"],
+    concurrency=SETTINGS["concurrency"],
+    swarms=["all"],
+    drain_timeout=SETTINGS["drain_ms"] / 1000,
+)
+
+
+class Unprintable(Exception):
+    def __str__(self) -> str:
+        raise RuntimeError("no text")
+
+
+def innermost(message: str) -> NoReturn:
+    raise ValueError(message)
+
+
+# Two functions take turns, because Python abbreviates the repetitions of one frame.
+def descend(depth: int, message: str) -> NoReturn:
+    if depth:
+        descend_further(depth - 1, message)
+    innermost(message)
+
+
+def descend_further(depth: int, message: str) -> NoReturn:
+    descend(depth, message)
+
+
+def fail(ending: str, message: str) -> NoReturn:
+    if (depth := {"error": 0, "deep": 100, "recursion": -1}.get(ending)) is not None:
+        descend(depth, message)
+    if ending == "exit-process":
+        os._exit(3)
+    if ending == "kill-process":
+        os.kill(os.getpid(), signal.SIGKILL)
+    errors: dict[str, BaseException] = {
+        "permanent": quorate.PermanentError(message),
+        "system-exit": SystemExit(3),
+        "keyboard-interrupt": KeyboardInterrupt(),
+        "generator-exit": GeneratorExit(),
+        "exception-group": BaseExceptionGroup(message, [SystemExit(3), ValueError()]),
+        "cancelled-error": asyncio.CancelledError(),
+        "stop-iteration": StopIteration(),
+        "timeout-error": TimeoutError(message),
+        "client-error": quorate.ConflictError(message, "conflict", 409),
+        "unprintable": Unprintable(),
+        "surrogate": ValueError(f"{message} \ud800"),
+    }
+    raise errors[ending]
+
+
+def value(job: Job, kind: str, content: Any) -> object:
+    cycle: list[object] = []
+    cycle.append(cycle)
+    unencodable = {"nan": {"score": float("nan")}, "set": {1}, "cycle": cycle, "object": object()}
+    match kind:
+        case "bytes" | "zeros":
+            return bytes(content)
+        case "input":
+            return job.data
+        case "parsed":
+            return job.json()
+        case "unencodable":
+            return unencodable[content]
+    return content
+
+
+class Control:
+    """A handler's connection to the suite."""
+
+    def __init__(self, job: Job) -> None:
+        self.job = job
+        self.socket = socket.create_connection(("127.0.0.1", SETTINGS["control"]))
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self.pending = b""
+        facts = {"id": job.id, "attempt": job.attempt, "labels": job.labels, "swarm": job.swarm}
+        self.say(facts | {"worker": SETTINGS["name"], "is_task": job.token is not None})
+
+    def say(self, answer: object = None) -> None:
+        self.socket.sendall(json.dumps(answer).encode() + b"\n")
+
+    def next(self) -> Any:
+        while b"\n" not in self.pending:
+            self._append(self.socket.recv(65536))
+        line, self.pending = self.pending.split(b"\n", 1)
+        return json.loads(line)
+
+    async def next_async(self) -> Any:
+        self.socket.setblocking(False)
+        while b"\n" not in self.pending:
+            self._append(await asyncio.get_running_loop().sock_recv(self.socket, 65536))
+        return self.next()
+
+    def _append(self, data: bytes) -> None:
+        if not data:
+            raise EOFError("the suite has gone")
+        self.pending += data
+
+    @contextmanager
+    def reading(self) -> Iterator[None]:
+        try:
+            yield
+        except quorate.QuorateError as error:
+            self.say({"end": f"{type(error).__name__}: {error}"})
+        else:
+            self.say({"end": None})
+
+    def start_child(self) -> Callable[[], None]:
+        """Returns a function that waits for the child."""
+        child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(TIMEOUT,))
+        child.start()
+        self.say(child.pid)
+
+        def wait() -> None:
+            child.join()
+            self.say(-(child.exitcode or 0))
+
+        return wait
+
+    def perform(self, step: str, argument: Any) -> None:
+        """Performs a step as blocking code."""
+        match step:
+            case "raise":
+                fail(*argument)
+            case "retry-later":
+                raise quorate.RetryLater(argument / 1000, "rate limited")
+            case "progress":
+                try:
+                    self.job.progress(*argument)
+                except (ValueError, quorate.QuorateError) as error:
+                    return self.say(repr(error))
+            case "await-cancel":
+                self.say()
+                self.job.wait_cancelled()
+                raise InterruptedError
+            case "hang":
+                self.say()
+                self.next()
+                raise InterruptedError
+            case "block" if SETTINGS["style"] == "async":
+                time.sleep(argument)
+            case "block":
+                ctypes.PyDLL(None).sleep(argument)  # A PyDLL's functions keep the GIL.
+            case "child":
+                return self.start_child()()
+            case "stop":
+                worker.stop()
+            case _:
+                with self.reading():
+                    self.read(step, *argument)
+                return
+        self.say()
+
+    async def perform_async(self, step: str, argument: Any) -> None:
+        match step:
+            case "await-cancel":
+                self.say()
+                await asyncio.Event().wait()
+            case "hang":
+                self.say()
+                while True:
+                    with suppress(asyncio.CancelledError):
+                        await self.next_async()
+                        raise InterruptedError
+            case "child":
+                await asyncio.to_thread(self.start_child())
+            case _ if step in READS:
+                with self.reading():
+                    await self.read_async(step, *argument)
+            case _:
+                self.perform(step, argument)
+
+    def read(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
+        with Client(url, timeout=limit if step == "read-progress" else TIMEOUT) as client:
+            if step == "stream":
+                for count, text in enumerate(client.stream(name, timeout=TIMEOUT).text(), 1):
+                    self.say({"text": text})
+                    if count == limit:
+                        break
+            elif step == "follow":
+                for part in client.follow(name):
+                    self.say({"text": part.text, "attempt": part.attempt, "offset": part.offset})
+            elif progress := client.progress(name):
+                self.say({"done": progress.done, "note": progress.note})
+
+    async def read_async(self, step: str, url: str, name: str, limit: float = TIMEOUT) -> None:
+        timeout = limit if step == "read-progress" else TIMEOUT
+        async with AsyncClient(url, timeout=timeout) as client:
+            if step == "stream":
+                async for text in client.stream(name, timeout=TIMEOUT).text():
+                    self.say({"text": text})
+                    if not (limit := limit - 1):
+                        break
+            elif step == "follow":
+                async for part in client.follow(name):
+                    self.say({"text": part.text, "attempt": part.attempt, "offset": part.offset})
+            elif progress := await client.progress(name):
+                self.say({"done": progress.done, "note": progress.note})
+
+
+def plain(job: Job) -> object:
+    control = Control(job)
+    with control.socket:
+        while (line := control.next())[0] != "return":
+            control.perform(*line)
+        return value(job, *line[1])
+
+
+def generator(job: Job) -> Generator[object, None, object]:
+    control = Control(job)
+    with control.socket:
+        while (line := control.next())[0] != "return":
+            if line[0] == "yield":
+                yield value(job, *line[1])
+                control.say()
+            else:
+                control.perform(*line)
+        return value(job, *line[1])
+
+
+async def plain_async(job: Job) -> object:
+    control = Control(job)
+    with control.socket:
+        while (line := await control.next_async())[0] != "return":
+            await control.perform_async(*line)
+        return value(job, *line[1])
+
+
+async def generator_async(job: Job) -> AsyncIterator[object]:
+    control = Control(job)
+    with control.socket:
+        while (line := await control.next_async())[0] != "return":
+            if line[0] == "yield":
+                yield value(job, *line[1])
+                control.say()
+            else:
+                await control.perform_async(*line)
+        yield value(job, *line[1])  # An async generator cannot return a value.
+
+
+if __name__ == "__main__":
+    if SETTINGS["style"] == "async":
+        worker.task("plain")(plain_async)
+        worker.task("generator")(generator_async)
+    else:
+        options = {"process": True} if SETTINGS["style"] == "process" else {}
+        worker.task("plain", **options)(plain)
+        worker.task("generator", **options)(generator)
+    worker.run()

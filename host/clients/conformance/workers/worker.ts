@@ -1,0 +1,158 @@
+/** The TypeScript test worker. Its handlers obey the steps that `trial.py` describes. */
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { connect } from "node:net";
+import { createInterface } from "node:readline";
+
+import * as quorate from "quorate";
+
+type Say = (answer?: unknown) => void;
+type Value = [kind: string, content: never];
+
+const TIMEOUT_MS = 300_000;
+const settings = JSON.parse(process.argv[2]!);
+const worker = new quorate.Worker({
+  name: settings.name,
+  concurrency: settings.concurrency,
+  swarms: ["all"],
+  drainTimeoutMs: settings.drain_ms,
+});
+
+function innermost(message: string): never {
+  throw new RangeError(message);
+}
+
+function descend(depth: number, message: string): never {
+  return depth ? descend(depth - 1, message) : innermost(message);
+}
+
+function fail([ending, message]: [string, string]): never {
+  const depth = { error: 0, deep: 100, recursion: -1 }[ending];
+  if (depth !== undefined) descend(depth, message);
+  const refuse = () => innermost("no text");
+  throw {
+    permanent: new quorate.PermanentError(message),
+    string: message,
+    undefined: undefined,
+    null: null,
+    symbol: Symbol(message),
+    "bare-object": Object.create(null),
+    "abort-error": Object.assign(new Error(message), { name: "AbortError" }),
+    "client-error": new quorate.ConflictError(message, "conflict", 409),
+    unprintable: new Proxy(new Error(), { get: refuse, getPrototypeOf: refuse }),
+    surrogate: new Error(`${message} \ud800`),
+  }[ending];
+}
+
+function value(job: quorate.Job, [kind, content]: Value): unknown {
+  const cycle: unknown[] = [];
+  cycle.push(cycle);
+  switch (kind) {
+    case "bytes":
+    case "zeros":
+      return new Uint8Array(content);
+    case "input":
+      return job.data;
+    case "parsed":
+      return job.json();
+    case "unencodable":
+      return {
+        nan: { score: NaN },
+        map: new Map([["a", 1]]),
+        set: { nested: new Set([1]) },
+        cycle,
+        bigint: [1n],
+        function: () => 1,
+      }[content];
+    default:
+      return content;
+  }
+}
+
+async function read(step: string, [url, name, limit]: [string, string, number], say: Say) {
+  const timeoutMs = step === "read-progress" ? limit * 1_000 : TIMEOUT_MS;
+  const client = new quorate.Client({ url, timeoutMs });
+  try {
+    if (step === "stream") {
+      for await (const text of (await client.stream(name, "", { timeoutMs })).text()) {
+        say({ text });
+        if (--limit === 0) break;
+      }
+    } else if (step === "follow") {
+      for await (const { text, attempt, offset } of await client.follow(name)) {
+        say({ text, attempt, offset });
+      }
+    } else {
+      const progress = await client.progress(name);
+      if (progress) say({ done: progress.done, note: progress.note });
+    }
+    say({ end: null });
+  } catch (error) {
+    if (!(error instanceof quorate.QuorateError)) throw error;
+    say({ end: String(error) });
+  }
+}
+
+async function* generator(job: quorate.Job): AsyncGenerator<unknown, unknown> {
+  const socket = connect({ host: "127.0.0.1", port: settings.control, noDelay: true });
+  const lines = createInterface(socket)[Symbol.asyncIterator]();
+  const say: Say = (answer = null) => socket.write(`${JSON.stringify(answer)}\n`);
+  const { id, attempt, labels, swarm, token } = job;
+  say({ id, attempt, labels, swarm, worker: worker.name, is_task: token !== undefined });
+  try {
+    for (;;) {
+      const [step, argument] = JSON.parse((await lines.next()).value);
+      switch (step) {
+        case "return":
+          return value(job, argument);
+        case "yield":
+          yield value(job, argument);
+          say();
+          break;
+        case "raise":
+          return fail(argument);
+        case "retry-later":
+          throw new quorate.RetryLater(argument, "rate limited");
+        case "progress":
+          try {
+            say(job.progress(argument[0], argument[1]));
+          } catch (error) {
+            say(String(error));
+          }
+          break;
+        case "await-cancel":
+          say();
+          if (!job.signal.aborted) await once(job.signal, "abort");
+          return;
+        case "hang":
+          say();
+          await lines.next();
+          return;
+        case "block":
+          Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, argument * 1_000);
+          say();
+          break;
+        case "child": {
+          const child = spawn("sleep", [String(TIMEOUT_MS / 1_000)]);
+          say(child.pid);
+          const [, signal] = await once(child, "exit");
+          say(signal === "SIGTERM" ? 15 : signal);
+          break;
+        }
+        case "stop":
+          worker.stop();
+          say();
+          break;
+        default:
+          await read(step, argument, say);
+      }
+    }
+  } finally {
+    socket.destroySoon();
+  }
+}
+
+worker.task("plain", async (job) => (await generator(job).next()).value);
+worker.task("generator", generator);
+await worker.run();
