@@ -6,6 +6,10 @@
 
 #![forbid(unsafe_code)]
 
+mod environment;
+mod sampler;
+
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,18 +17,20 @@ use opentelemetry::trace::{self as otel, SpanContext, Status, TraceFlags, TraceS
 use opentelemetry::{InstrumentationScope, KeyValue};
 use opentelemetry_otlp::{Protocol, SpanExporter, WithExportConfig as _, WithHttpConfig as _};
 use opentelemetry_sdk::Resource;
-use opentelemetry_sdk::resource::EnvResourceDetector;
 use opentelemetry_sdk::trace::{
-    BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor as _,
+    BatchConfigBuilder, BatchSpanProcessor, SpanData, SpanEvents, SpanLinks, SpanProcessor as _,
 };
 use quorate_types::rng::Rng;
 use quorate_types::span::{Attribute, Span, SpanId, SpanKind, Tracer};
+use quorate_types::text::error_chain;
 use quorate_types::time::micros;
 use quorate_types::{NodeId, Time, TraceId};
-use reqwest::Url;
+use reqwest::blocking::Client;
+use reqwest::{Certificate, Url};
 
-/// The timeout of one export request, which is OTLP's default.
-const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+use self::environment::{Environment, Settings};
+use self::sampler::Sampler;
+
 /// The longest time for which an unreachable collector delays a node's shutdown.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 const TRACES_PATH: &str = "/v1/traces";
@@ -35,6 +41,12 @@ pub enum OtlpError {
     /// The endpoint is not an HTTP URL.
     #[error("`{0}` is not the URL of an OTLP/HTTP collector, such as http://localhost:4318")]
     Endpoint(String),
+    /// There are no CA certificates with which to verify an `https` collector.
+    #[error(
+        "cannot load CA certificates: {0}; install ca-certificates, or set \
+         OTEL_EXPORTER_OTLP_CERTIFICATE to a PEM file with the collector's CA"
+    )]
+    Certificates(String),
     /// The HTTP client or the exporter did not start.
     #[error("cannot start the OTLP exporter: {0}")]
     Start(String),
@@ -58,30 +70,14 @@ impl Endpoint {
         let url = Url::parse(text).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
         url.map(Self).ok_or_else(|| OtlpError::Endpoint(text.to_owned()))
     }
-
-    /// Returns the endpoint that OpenTelemetry's environment variables name, unless they turn
-    /// tracing off.
-    pub fn from_environment() -> Option<Result<Self, OtlpError>> {
-        let is =
-            |name, value: &str| variable(name).is_some_and(|it| it.eq_ignore_ascii_case(value));
-        if is("OTEL_SDK_DISABLED", "true") || is("OTEL_TRACES_EXPORTER", "none") {
-            return None;
-        }
-        let exact = variable("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT").map(|url| Self::exact(&url));
-        exact.or_else(|| variable("OTEL_EXPORTER_OTLP_ENDPOINT").map(|url| Self::parse(&url)))
-    }
 }
 
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.trim().is_empty())
-}
-
-/// The exporter's settings.
+/// The node's settings for the exporter. OpenTelemetry's environment variables supply the rest.
 #[derive(Clone, Debug)]
 pub struct OtlpOptions {
-    /// The collector.
-    pub endpoint: Endpoint,
-    /// The share of traces that are recorded, from 0 to 1.
+    /// The collector, if the config file names one.
+    pub endpoint: Option<Endpoint>,
+    /// The largest share of trace ids that are selected, from 0 to 1.
     pub sample_ratio: f64,
     /// The cluster's id.
     pub cluster: String,
@@ -96,43 +92,49 @@ pub struct OtlpOptions {
 pub struct OtlpTracer {
     batches: BatchSpanProcessor,
     scope: InstrumentationScope,
-    sample_ratio: f64,
+    sampler: Sampler,
     last_id: AtomicU64,
 }
 
 impl OtlpTracer {
-    /// Starts the exporter's threads without contacting the collector. Blocks briefly, so do not
+    /// Starts the exporter's threads without contacting the collector, and logs a warning for each
+    /// variable that it does not follow. Returns `None` if export is off. Blocks briefly, so do not
     /// call it from an async task.
-    pub fn start(options: OtlpOptions) -> Result<Self, OtlpError> {
-        let OtlpOptions { endpoint: Endpoint(url), sample_ratio, cluster, node, seed } = options;
-        let mut client = reqwest::blocking::Client::builder().timeout(EXPORT_TIMEOUT).no_proxy();
-        if url.scheme() == "http" {
-            // Loading the system's CAs fails on a machine that has none.
-            client = client.tls_certs_only(std::iter::empty());
+    pub fn start(options: OtlpOptions) -> Result<Option<Self>, OtlpError> {
+        let OtlpOptions { endpoint, sample_ratio, cluster, node, seed } = options;
+        let mut environment = Environment::new(std::env::vars_os().map(|(name, value)| {
+            (name.to_string_lossy().into_owned(), value.to_string_lossy().into_owned())
+        }));
+        let settings = environment.settings(endpoint, sample_ratio);
+        for warning in &environment.warnings {
+            tracing::warn!("{warning}");
         }
-        let client = client
-            .build()
-            .map_err(|error| OtlpError::Start(quorate_types::text::error_chain(&error)))?;
+        let Some(settings) = settings else { return Ok(None) };
         let exporter = SpanExporter::builder()
             .with_http()
-            .with_http_client(client)
+            .with_http_client(http_client(&settings)?)
             .with_protocol(Protocol::HttpBinary)
-            .with_endpoint(url.as_str())
+            .with_endpoint(settings.endpoint.0.as_str())
+            .with_timeout(settings.timeout)
+            .with_headers(settings.headers.into_iter().collect())
             .build()
             .map_err(|error| OtlpError::Start(error.to_string()))?;
+        let attributes = settings.attributes.into_iter();
         let resource = Resource::builder_empty()
             .with_service_name("quorate")
             .with_attribute(KeyValue::new("service.version", env!("CARGO_PKG_VERSION")))
             .with_attribute(KeyValue::new("service.instance.id", node.to_string()))
             .with_attribute(KeyValue::new("quorate.cluster", cluster))
-            .with_detector(Box::new(EnvResourceDetector::new()))
-            .with_attributes(
-                variable("OTEL_SERVICE_NAME").map(|it| KeyValue::new("service.name", it)),
-            );
-        let mut batches = BatchSpanProcessor::builder(exporter).build();
+            .with_attributes(attributes.map(|(key, value)| KeyValue::new(key, value)));
+        let batching = BatchConfigBuilder::default()
+            .with_scheduled_delay(settings.schedule_delay)
+            .with_max_queue_size(settings.queue_size)
+            .with_max_export_batch_size(settings.batch_size)
+            .build();
+        let mut batches = BatchSpanProcessor::builder(exporter).with_batch_config(batching).build();
         batches.set_resource(&resource.build());
         let scope = InstrumentationScope::builder("quorate").build();
-        Ok(Self { batches, scope, sample_ratio, last_id: AtomicU64::new(seed) })
+        Ok(Some(Self { batches, scope, sampler: settings.sampler, last_id: AtomicU64::new(seed) }))
     }
 
     /// Sends the queued spans and stops the exporter. Blocks for at most two seconds.
@@ -143,18 +145,34 @@ impl OtlpTracer {
     }
 }
 
-/// Hashes both halves of the id, because some generators vary only one. Zero is not a trace.
-fn is_sampled(trace: TraceId, ratio: f64) -> bool {
-    let mix = |bits: u64| Rng::new(bits).next_u64();
-    let half = |bits: u128| u64::try_from(bits & u128::from(u64::MAX)).unwrap_or(u64::MAX);
-    let hash = mix(mix(half(trace.0 >> 64)) ^ half(trace.0));
-    let share = f64::from(u32::try_from(hash >> 32).unwrap_or(u32::MAX)) / 2_f64.powi(32);
-    trace != TraceId::default() && share < ratio
+fn http_client(settings: &Settings) -> Result<Client, OtlpError> {
+    let client = Client::builder().timeout(settings.timeout).no_proxy();
+    if settings.endpoint.0.scheme() == "http" {
+        // Loading the system's CAs fails on a machine that has none.
+        let client = client.tls_certs_only(std::iter::empty());
+        return client.build().map_err(|error| OtlpError::Start(error_chain(&error)));
+    }
+    let client = match &settings.certificate {
+        Some(path) => client.tls_certs_only(read_certificates(path)?),
+        None => client,
+    };
+    client.build().map_err(|error| OtlpError::Certificates(error_chain(&error)))
+}
+
+fn read_certificates(path: &Path) -> Result<Vec<Certificate>, OtlpError> {
+    let failed = |cause: String| OtlpError::Certificates(format!("{}: {cause}", path.display()));
+    let pem = std::fs::read(path).map_err(|error| failed(error.to_string()))?;
+    let found = Certificate::from_pem_bundle(&pem).ok().filter(|found| !found.is_empty());
+    found.ok_or_else(|| failed("not a list of PEM certificates".to_owned()))
 }
 
 impl Tracer for OtlpTracer {
     fn samples(&self, trace: TraceId) -> bool {
-        is_sampled(trace, self.sample_ratio)
+        self.sampler.samples(trace)
+    }
+
+    fn samples_child(&self, trace: TraceId, parent_is_sampled: bool) -> bool {
+        self.sampler.samples_child(trace, parent_is_sampled)
     }
 
     fn new_id(&self) -> SpanId {
@@ -215,17 +233,5 @@ mod tests {
         for invalid in ["", "localhost:4318", "grpc://localhost:4317", "http://"] {
             assert!(Endpoint::parse(invalid).is_err(), "{invalid}");
         }
-    }
-
-    #[test]
-    fn sampling_keeps_its_ratio_whichever_half_of_the_id_varies() {
-        for shift in [0, 64] {
-            let kept = |ratio| {
-                (1..=10_000_u128).filter(|id| is_sampled(TraceId(id << shift), ratio)).count()
-            };
-            assert_eq!((kept(0.0), kept(1.0)), (0, 10_000));
-            assert!((2_300..2_700).contains(&kept(0.25)), "{}", kept(0.25));
-        }
-        assert!(!is_sampled(TraceId::default(), 1.0));
     }
 }

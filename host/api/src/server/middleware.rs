@@ -20,7 +20,7 @@ use tracing::Instrument as _;
 use crate::server::access::{Access, bearer};
 use crate::server::connection::{Slot, run_within_budget};
 use crate::server::error::{ApiError, render};
-use crate::server::spans::run_in_span;
+use crate::server::spans::{run_in_span, warn_of_tracestate};
 use crate::server::state::{Api, Shared};
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -66,9 +66,13 @@ pub(crate) async fn around<F: Future<Output = Response> + Send>(
         let admitted = admit(api, request.headers(), request.uri()).await;
         let response = match admitted {
             Ok(access) => {
+                let tracer = api.node.tracer();
+                if tracer.is_some() {
+                    warn_of_tracestate(request.headers());
+                }
                 let answer =
                     run_within_budget(slot, request, |request| run(access, trace, request));
-                match api.node.tracer() {
+                match tracer {
                     Some(tracer) => {
                         let answer = Box::pin(answer);
                         run_in_span(tracer, (parent, given), (&method, route), answer).await

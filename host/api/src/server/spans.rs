@@ -1,8 +1,8 @@
 //! The trace span of an HTTP request.
 
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
-use axum::http::Method;
+use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use quorate_types::http::TraceParent;
 use quorate_types::service::BorrowedFuture;
@@ -21,6 +21,30 @@ const STARTS_WORK: [&str; 6] = [
     "/mcp",
 ];
 
+/// Warns of the first `tracestate` header. Neither a task's record nor a call's frame has a field
+/// for it.
+pub(crate) fn warn_of_tracestate(headers: &HeaderMap) {
+    static WARNED: Once = Once::new();
+    if headers.get("tracestate").is_some_and(|state| !state.is_empty()) {
+        WARNED.call_once(|| {
+            tracing::warn!(
+                "a request has a `tracestate`, which is neither exported nor passed to agents; \
+                 only `traceparent` is. This is logged once"
+            );
+        });
+    }
+}
+
+fn warn_of_task_sampling() {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| {
+        tracing::warn!(
+            "a task does not store its caller's sampled flag, so the sampling ratio selects the \
+             spans of its attempts, and has overruled a caller. This is logged once"
+        );
+    });
+}
+
 /// Runs a request inside the span `own`, which ends when the response's headers are ready.
 pub(crate) async fn run_in_span(
     tracer: &Arc<dyn Tracer>,
@@ -30,8 +54,16 @@ pub(crate) async fn run_in_span(
 ) -> Response {
     let (trace, parent) = (own.trace, given.and_then(TraceParent::parent));
     let starts_work = *method == Method::POST && STARTS_WORK.contains(&route);
-    let is_recorded = own.is_sampled() && (parent.is_some() || starts_work);
-    let active = (is_recorded && tracer.samples(trace)).then(|| {
+    // A caller without a span sets the sampled flag without having decided anything.
+    let is_sampled = if parent.is_none() && own.is_sampled() {
+        tracer.samples(trace)
+    } else {
+        tracer.samples_child(trace, own.is_sampled())
+    };
+    if starts_work && route == "/v1/tasks" && is_sampled != tracer.samples(trace) {
+        warn_of_task_sampling();
+    }
+    let active = (is_sampled && (parent.is_some() || starts_work)).then(|| {
         let method = method_label(method.as_str());
         let name = format!("{method} {route}");
         let span = Span::new((trace, SpanId(own.span)), parent, SpanKind::Server, name);

@@ -60,9 +60,6 @@ pub enum StartError {
     /// The node's thread failed to start, or panicked.
     #[error("cannot run the node's thread")]
     Thread(#[source] std::io::Error),
-    /// The exporter of trace spans did not start.
-    #[error("cannot export traces")]
-    Traces(#[source] quorate_otlp::OtlpError),
     /// The component engines did not start.
     #[error("cannot start the component engines: {0}")]
     Engine(String),

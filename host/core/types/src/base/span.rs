@@ -110,6 +110,9 @@ pub trait Tracer: Send + Sync {
     /// Whether to record a trace. Nodes with the same configuration give the same answer.
     fn samples(&self, trace: TraceId) -> bool;
 
+    /// Whether to record a request whose caller has already decided whether to record the trace.
+    fn samples_child(&self, trace: TraceId, parent_is_sampled: bool) -> bool;
+
     /// Returns an unused span id.
     fn new_id(&self) -> SpanId;
 

@@ -89,7 +89,7 @@ pub(crate) fn request(
 }
 
 /// Records a span for each task that a submission creates. The nodes that run a task know only its
-/// trace id, so that alone decides whether the task is recorded.
+/// trace id, so that alone decides whether its attempts are recorded. They need this span as a parent.
 fn submit(
     tracer: Arc<dyn Tracer>,
     traces: Vec<TraceId>,
@@ -100,11 +100,11 @@ fn submit(
         let response = response.await;
         let Ok(Reply::Submitted(outcomes)) = &response else { return response };
         for (trace, outcome) in traces.into_iter().zip(outcomes) {
+            let parent = context.filter(|it| it.trace == trace).and_then(|it| it.span);
             if let Ok(task) = outcome
                 && !task.existed
-                && tracer.samples(trace)
+                && (parent.is_some() || tracer.samples(trace))
             {
-                let parent = context.filter(|it| it.trace == trace).and_then(|it| it.span);
                 tracer.export(submission(trace, task.id, parent), start, tracer.now());
             }
         }
