@@ -14,7 +14,7 @@ from mcp import Client, MCPError, StdioServerParameters
 from mcp.client.streamable_http import streamable_http_client
 
 QUORATE = os.environ["QUORATE"]
-READ_ONLY = {"find_agents", "get_task", "watch_task", "list_tasks", "why"}
+READ_ONLY = {"find_agents", "get_task", "watch_task", "list_tasks", "why", "read_more"}
 
 
 class OfficialClient(unittest.IsolatedAsyncioTestCase):
@@ -55,7 +55,19 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
     async def data(self, client, tool, **arguments):
         result = await client.call_tool(tool, arguments)
         self.assertFalse(result.is_error, result)
+        if "bytes_max" not in arguments:
+            self.assertLessEqual(len(result.content[0].text.encode()), 24_000)
         return result.structured_content
+
+    async def whole_text(self, client, answer, field):
+        """A payload's text, with the parts that `read_more` gives."""
+        text = answer[field].get("text", "")
+        notes = [note["read_more"] for note in answer.get("truncated", [])]
+        more = next((more for more in notes if more["path"] == f"/{field}"), None)
+        while more:
+            part = await self.data(client, "read_more", **more)
+            text, more = text + part["data"]["text"], part.get("read_more")
+        return text
 
     async def error(self, client, tool, **arguments):
         result = await client.call_tool(tool, arguments)
@@ -73,6 +85,7 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
                         self.assertEqual(client.protocol_version, revision)
                         await self.check_calls(client)
                         await self.check_tasks(client)
+                        await self.check_trace(client)
                         await self.check_waiting_task(client, f"{transport}-{mode}")
 
     async def check_calls(self, client):
@@ -85,6 +98,10 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
         binary = await self.data(client, "call", capabilities=["echo"], input_base64="/wA=")
         self.assertEqual(binary["reply"], {"base64": "/wA="})
         self.assertIn("no registered agent", await self.error(client, "call_absent"))
+        # Over HTTP, the library sends this name in base64.
+        self.assertIn("no registered agent", await self.error(client, "call_größe"))
+        long = await self.data(client, "call_echo", input="grüß\n" * 10_000)
+        self.assertEqual(await self.whole_text(client, long, "reply"), "grüß\n" * 10_000)
         with self.assertRaisesRegex(MCPError, "unknown tool"):
             await client.call_tool("absent", {})
 
@@ -93,9 +110,18 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
         for given, text in [({"n": 1}, '{"n":1}'), ("x" * 100_000, "x" * 100_000)]:
             task = await self.data(client, "submit_task", capabilities=["echo"], input=given)
             done = await self.data(client, "watch_task", id=task["id"], timeout_ms=100_000)
-            self.assertEqual((done["state"], done["result"]), ("completed", {"text": text}))
+            self.assertEqual(done["state"], "completed")
+            self.assertEqual(await self.whole_text(client, done, "result"), text)
+            whole = await self.data(client, "get_task", id=task["id"], bytes_max=200_000)
+            self.assertEqual(whole["result"], {"text": text})
             why = await self.data(client, "why", id=task["id"])
             self.assertEqual(why["decisions"][-1]["ended"], "completed")
+
+    async def check_trace(self, client):
+        trace = os.urandom(16).hex()
+        meta = {"traceparent": f"00-{trace}-00f067aa0ba902b7-01", "tracestate": "a=b"}
+        reply = await client.call_tool("call_echo", {}, meta=meta)
+        self.assertEqual(reply.structured_content["trace"], trace)
 
     async def check_waiting_task(self, client, key):
         spec = {"capabilities": ["absent"], "labels": {"run": key}, "idempotency_key": key}
@@ -107,6 +133,17 @@ class OfficialClient(unittest.IsolatedAsyncioTestCase):
         listed = await self.data(client, "list_tasks", labels={"run": key})
         self.assertEqual([found["id"] for found in listed["tasks"]], [task])
         self.assertEqual((await self.data(client, "cancel_task", id=task))["state"], "cancelled")
+
+    async def test_capability_with_a_dot_has_a_portable_name(self):
+        self.quorate("agent deploy dev-echo --name mailer -c email.send -n mail")
+        token = self.quorate("token create mail --role worker -n mail")
+        async with self.connect("stdio", token) as client:
+            name = "call-email_send-baf96db4164b"
+            deadline = time.monotonic() + 120
+            while name not in await self.names(client):
+                self.assertLess(time.monotonic(), deadline, "the agent did not register")
+            for tool in [name, "call_email.send"]:
+                self.assertEqual((await self.data(client, tool, input="x"))["reply"], {"text": "x"})
 
     async def test_tokens_limit_the_tools(self):
         viewer = self.quorate("token create reader --role viewer")

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_types::http::DEADLINE_MS_MAX;
+use quorate_types::http::{DEADLINE_MS_MAX, TraceParent};
 use serde_json::Value;
 
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::{HttpRequest, OpenResponse, RetryMode};
+use crate::trace::with_traceparent;
 
 /// The longest wait that a tool accepts, plus the time for its requests before and after.
 const TOOL_TIMEOUT: Duration = Duration::from_millis(DEADLINE_MS_MAX + 30_000);
@@ -15,6 +16,7 @@ const TOOL_TIMEOUT: Duration = Duration::from_millis(DEADLINE_MS_MAX + 30_000);
 impl Client {
     /// Sends one JSON-RPC request to the cluster's MCP server, and returns the response. The tools
     /// use `namespace` by default. A tool call moves to another node only if it was not accepted.
+    /// The HTTP request continues the trace in the message's `_meta.traceparent`, if there is one.
     ///
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), quorate_client::ClientError> {
@@ -30,8 +32,14 @@ impl Client {
     ) -> Result<Value, ClientError> {
         let runs_tool = request["method"] == "tools/call";
         let retry = if runs_tool { RetryMode::IfNotAccepted } else { RetryMode::Always };
+        let parent = request["params"]["_meta"]["traceparent"].as_str();
+        let parent = parent.filter(|header| TraceParent::parse(header).is_some());
         let request = HttpRequest::post(&["mcp"]).query_if("namespace", namespace).json(request)?;
-        let OpenResponse { response, url } = self.send_for_headers(request.retry(retry)).await?;
+        let sent = async { self.send_for_headers(request.retry(retry)).await };
+        let OpenResponse { response, url } = match parent {
+            Some(parent) => with_traceparent(parent, sent).await?,
+            None => sent.await?,
+        };
         let (node, url) = (self.preferred(), url.to_string());
         let answer = match tokio::time::timeout(TOOL_TIMEOUT, response.bytes()).await {
             Ok(Ok(bytes)) => serde_json::from_slice::<Value>(&bytes)

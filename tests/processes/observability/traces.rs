@@ -1,6 +1,7 @@
 //! The spans that the nodes of a cluster export to an OTLP receiver.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -39,6 +40,8 @@ struct Span {
     parent: Option<u64>,
     name: String,
     node: String,
+    /// The resource's attributes, and the export request's headers.
+    origin: BTreeMap<String, String>,
     error: Option<String>,
 }
 
@@ -47,6 +50,15 @@ struct Span {
 struct Receiver(Arc<Mutex<Vec<Span>>>);
 
 impl Receiver {
+    /// Returns a running receiver and its URL.
+    async fn start() -> (Self, String) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+        let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
+        let receiver = Self::default();
+        tokio::spawn(receiver.clone().serve(listener));
+        (receiver, endpoint)
+    }
+
     async fn serve(self, listener: TcpListener) {
         while let Ok((stream, _peer)) = listener.accept().await {
             let receiver = self.clone();
@@ -61,14 +73,20 @@ impl Receiver {
     ) -> hyper::Result<hyper::Response<Empty<Bytes>>> {
         assert_eq!(request.uri().path(), "/v1/traces");
         assert_eq!(request.headers()["content-type"], "application/x-protobuf");
+        let headers = request.headers().clone();
         let body = request.into_body().collect().await?.to_bytes();
         for batch in ExportTraceServiceRequest::decode(body).expect("OTLP").resource_spans {
-            let attributes = batch.resource.expect("a resource").attributes;
-            let node = attributes.into_iter().find(|it| it.key == "service.instance.id");
-            let Some(any_value::Value::StringValue(node)) = node.and_then(|it| it.value?.value)
-            else {
-                panic!("the resource names no node")
-            };
+            let mut origin = BTreeMap::new();
+            for (name, value) in &headers {
+                origin.insert(name.to_string(), value.to_str().expect("ASCII").to_owned());
+            }
+            for attribute in batch.resource.expect("a resource").attributes {
+                let value = attribute.value.and_then(|it| it.value);
+                if let Some(any_value::Value::StringValue(text)) = value {
+                    origin.insert(attribute.key, text);
+                }
+            }
+            let node = origin["service.instance.id"].clone();
             for span in batch.scope_spans.into_iter().flat_map(|scope| scope.spans) {
                 assert!((1..=span.end_time_unix_nano).contains(&span.start_time_unix_nano));
                 let id = |bytes: Vec<u8>| <[u8; 8]>::try_from(bytes).ok().map(u64::from_be_bytes);
@@ -80,6 +98,7 @@ impl Receiver {
                     parent: id(span.parent_span_id),
                     name: span.name,
                     node: node.clone(),
+                    origin: origin.clone(),
                     error: span.status.map(|status| status.message).filter(|it| !it.is_empty()),
                 });
             }
@@ -120,11 +139,7 @@ fn named<'a>(spans: &'a [Span], name: &str) -> &'a Span {
 /// Node 1 takes the requests, node 2 has the external worker, and node 3 hosts the agent.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tasks_calls_and_broadcasts_each_give_one_connected_trace() {
-    let (receiver, listener) = (Receiver::default(), TcpListener::bind("127.0.0.1:0").await);
-    let listener = listener.expect("a port");
-    let endpoint = format!("http://{}", listener.local_addr().expect("bound"));
-    tokio::spawn(receiver.clone().serve(listener));
-
+    let (receiver, endpoint) = Receiver::start().await;
     let dir = tempfile::tempdir().expect("a folder");
     let plugin = dir.path().join("digger.wasm");
     std::fs::write(&plugin, guests::agent(&["call"], RELAYS)).expect("writable");
@@ -202,4 +217,94 @@ async fn tasks_calls_and_broadcasts_each_give_one_connected_trace() {
 
     let traces: BTreeSet<TraceId> = receiver.0.lock().iter().map(|span| span.trace).collect();
     assert_eq!(traces.len(), 5, "polls, reports and probes start no trace");
+}
+
+/// Starts one node without agents. Returns it with its URL and its token.
+fn start_node(dir: &Path, variables: &[(&str, &str)]) -> (Program, String, String) {
+    let cluster = create_cluster(dir, 1, Vec::new());
+    let (data, context) = (dir.display().to_string(), dir.join("context").display().to_string());
+    let mut variables = variables.to_vec();
+    variables.push(("QUORATE_CONTEXT", context.as_str()));
+    let arguments = ["dev", "--nodes", "1", "--data", &data, "-o", "json"];
+    let mut dev = Program::start(&arguments, dir.join("dev.log"), &variables);
+    dev.first_json();
+    (dev, cluster.urls()[0].clone(), cluster.token().to_owned())
+}
+
+/// The number of the node's warnings that contain `text`.
+fn warnings(dir: &Path, text: &str) -> usize {
+    let log = std::fs::read_to_string(dir.join("node-1/log.jsonl")).expect("a log");
+    log.lines().filter(|line| line.contains("WARN") && line.contains(text)).count()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn standard_variables_are_followed_or_give_a_warning() {
+    let (receiver, endpoint) = Receiver::start().await;
+    let dir = tempfile::tempdir().expect("a folder");
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+        ("OTEL_BSP_SCHEDULE_DELAY", "50"),
+        ("OTEL_TRACES_SAMPLER", "parentbased_traceidratio"),
+        ("OTEL_TRACES_SAMPLER_ARG", "0"),
+        ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc"),
+        ("OTEL_EXPORTER_OTLP_COMPRESSION", "gzip"),
+        ("OTEL_EXPORTER_OTLP_TRACES_HEADERS", ""),
+        ("OTEL_EXPORTER_OTLP_HEADERS", "x-key=a%20b%2541"),
+        ("OTEL_RESOURCE_ATTRIBUTES", "a=b%20c,service.name=replaced"),
+        ("OTEL_SERVICE_NAME", "billing"),
+    ];
+    let (_dev, url, token) = start_node(dir.path(), &variables);
+    let post = async |path: &str, headers: &[(&str, &str)], body: &Value| {
+        let mut request = harness::http().post(format!("{url}{path}")).bearer_auth(&token);
+        for (name, value) in headers {
+            request = request.header(*name, *value);
+        }
+        let response = request.json(body).send().await.expect("an answer");
+        assert!(response.status().is_success(), "{path}");
+        response.text().await.expect("a body");
+    };
+    let from_caller = |trace| traceparent(TraceId(trace), CALLER);
+    let task = json!({ "capabilities": ["dig"] });
+    let tool_call = |trace| {
+        let meta = json!({ "traceparent": from_caller(trace), "tracestate": "a=b" });
+        let params = json!({ "name": "submit_task", "arguments": task, "_meta": meta });
+        json!({ "jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params })
+    };
+
+    let (unsampled, sampled) = (from_caller(1).replace("-01", "-00"), from_caller(2));
+    post("/v1/tasks", &[], &task).await;
+    post("/v1/tasks", &[("traceparent", unsampled.as_str())], &task).await;
+    post("/v1/tasks", &[("traceparent", sampled.as_str())], &task).await;
+    let spans = receiver.expect(TraceId(2), Some(CALLER), &["POST /v1/tasks", " task submit"]);
+    let origin = ["a", "service.name", "x-key"].map(|key| spans[0].origin[key].as_str());
+    assert_eq!(origin, ["b c", "billing", "a b%41"]);
+
+    post("/mcp", &[], &tool_call(3)).await;
+    receiver.expect(TraceId(3), Some(CALLER), &["POST /v1/tasks", " task submit"]);
+    // `quorate mcp` relays with this method.
+    client([url.clone()], &token).mcp(&tool_call(4), None).await.expect("an answer");
+    receiver.expect(TraceId(4), Some(CALLER), &["POST /mcp", " POST /v1/tasks", "  task submit"]);
+
+    let traces: BTreeSet<TraceId> = receiver.0.lock().iter().map(|span| span.trace).collect();
+    assert_eq!(traces, BTreeSet::from([2, 3, 4].map(TraceId)), "only sampled parents are followed");
+    for text in ["PROTOCOL=grpc", "COMPRESSION", "tracestate", "calls only", "overruled a caller"] {
+        assert_eq!(warnings(dir.path(), text), 1, "{text}");
+    }
+}
+
+#[tokio::test]
+async fn node_runs_with_an_https_collector_and_no_ca_certificates() {
+    let collector = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let endpoint = format!("https://{}", collector.local_addr().expect("bound"));
+    let (dir, empty) = (tempfile::tempdir().expect("a folder"), tempfile::tempdir());
+    let empty = empty.expect("a folder");
+    let variables = [
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", endpoint.as_str()),
+        ("SSL_CERT_FILE", "/dev/null"),
+        ("SSL_CERT_DIR", empty.path().to_str().expect("UTF-8")),
+    ];
+    let (_dev, url, token) = start_node(dir.path(), &variables);
+    let request = harness::http().get(format!("{url}/v1/tasks")).bearer_auth(token);
+    assert_eq!(request.send().await.expect("an answer").status(), 200);
+    assert_eq!(warnings(dir.path(), "install ca-certificates"), 1);
 }

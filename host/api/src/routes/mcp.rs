@@ -6,7 +6,10 @@
 
 mod arguments;
 mod gateway;
+mod names;
+mod operations;
 mod tools;
+mod truncate;
 
 use std::convert::Infallible;
 
@@ -29,6 +32,7 @@ const STATELESS: &str = "2026-07-28";
 /// The revisions that `initialize` can select, newest first.
 const HANDSHAKE: [&str; 4] = ["2025-11-25", "2025-06-18", "2025-03-26", "2024-11-05"];
 
+const NAME_HEADER: &str = "mcp-name";
 const VERSION_HEADER: &str = "mcp-protocol-version";
 const VERSION_KEY: &str = "io.modelcontextprotocol/protocolVersion";
 
@@ -43,7 +47,11 @@ const UNSUPPORTED_VERSION: i32 = -32022;
 const INSTRUCTIONS: &str = "Quorate routes work to agents by capability. `find_agents` shows the \
     capabilities that exist. A call returns an agent's reply at once and is not stored. A task is \
     durable and is retried: submit it with `submit_task`, wait for it with `watch_task`, and ask \
-    `why` if it waits or fails. Times are microseconds since 1970.";
+    `why` if it waits or fails. Times are microseconds since 1970. A listing with a `cursor` has \
+    more pages. An answer with `truncated` has shortened fields, which `read_more` continues.";
+
+/// An error's message can quote the request, which has up to 4 MiB.
+const MESSAGE_BYTES_MAX: usize = 2_000;
 
 /// A JSON-RPC error object.
 #[derive(serde::Serialize)]
@@ -56,7 +64,7 @@ struct RpcError {
 
 impl RpcError {
     fn new(code: i32, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), data: None }
+        Self { code, message: truncate::message(message.into(), MESSAGE_BYTES_MAX), data: None }
     }
 
     fn respond(self, status: StatusCode, id: &Value) -> Response {
@@ -87,7 +95,7 @@ async fn serve(api: Shared, rest: Router, request: Request) -> ApiResult {
     let limit = api.options.json_bytes_max;
     let bytes = body::read(&api, &parts.headers, content, "the MCP message", limit).await?;
     headers::check_plain_body(&parts.headers)?;
-    let gateway = Gateway::new(rest, &parts)?;
+    let mut gateway = Gateway::new(rest, &parts)?;
     let request = match parse(&bytes) {
         Ok(Some(request)) => request,
         Ok(None) => return Ok(StatusCode::ACCEPTED.into_response()),
@@ -103,6 +111,9 @@ async fn serve(api: Shared, rest: Router, request: Request) -> ApiResult {
         }
     };
     let RpcRequest { id, method, params } = request;
+    if let Some(meta) = params.get("_meta") {
+        gateway.continue_trace(meta);
+    }
     let finish = move |result: Value| if is_stateless { stateless(result) } else { result };
     let result = match method.as_str() {
         "initialize" => Ok(initialize(&params)),
@@ -169,14 +180,25 @@ fn header<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).map(|value| value.to_str().unwrap_or_default())
 }
 
+/// Whether a header has this value, as it is or, for a name, as `=?base64?ENCODED?=`.
+fn header_matches(name: &str, sent: &str, value: &str) -> bool {
+    let encoded = sent.strip_prefix("=?base64?").and_then(|rest| rest.strip_suffix("?="));
+    match encoded.filter(|_encoded| name == NAME_HEADER) {
+        Some(encoded) => arguments::from_base64(encoded).is_some_and(|bytes| bytes == value),
+        None => sent == value,
+    }
+}
+
 /// Returns whether the request uses the stateless revision. Fails for an unknown revision, and for
 /// a header that contradicts the body, because a proxy may have authorised the request by it.
 fn check_version(request: &RpcRequest, headers: &HeaderMap) -> Result<bool, RpcError> {
     let named = request.params.get("_meta").and_then(|meta| meta[VERSION_KEY].as_str());
     let tool = request.params.get("name").and_then(Value::as_str);
     let method = Some(request.method.as_str());
-    for (name, in_body) in [(VERSION_HEADER, named), ("mcp-method", method), ("mcp-name", tool)] {
-        if header(headers, name).zip(in_body).is_some_and(|(sent, in_body)| sent != in_body) {
+    for (name, in_body) in [(VERSION_HEADER, named), ("mcp-method", method), (NAME_HEADER, tool)] {
+        if let Some((sent, in_body)) = header(headers, name).zip(in_body)
+            && !header_matches(name, sent, in_body)
+        {
             let message = format!("the {name} header does not match the body");
             return Err(RpcError::new(HEADER_MISMATCH, message));
         }
@@ -184,11 +206,14 @@ fn check_version(request: &RpcRequest, headers: &HeaderMap) -> Result<bool, RpcE
     match named.or_else(|| header(headers, VERSION_HEADER)) {
         _any if request.method == "initialize" => Ok(false),
         Some(STATELESS) => Ok(true),
-        Some(version) if !HANDSHAKE.contains(&version) => Err(RpcError {
-            code: UNSUPPORTED_VERSION,
-            message: format!("unsupported protocol version `{version}`"),
-            data: Some(json!({ "supported": versions(), "requested": version })),
-        }),
+        Some(version) if !HANDSHAKE.contains(&version) => {
+            let version = truncate::message(version.to_owned(), MESSAGE_BYTES_MAX);
+            Err(RpcError {
+                code: UNSUPPORTED_VERSION,
+                message: format!("unsupported protocol version `{version}`"),
+                data: Some(json!({ "supported": versions(), "requested": version })),
+            })
+        }
         Some(_) | None => Ok(false),
     }
 }

@@ -7,9 +7,10 @@ use quorate_types::Payload;
 use quorate_types::http::DEADLINE_MS_MAX;
 use schemars::JsonSchema;
 use schemars::generate::SchemaSettings;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::truncate::{BYTES_DEFAULT, BYTES_MIN};
 use crate::server::{ApiError, ApiResult};
 
 /// Below the 60 s after which many MCP hosts abandon a request.
@@ -112,6 +113,41 @@ pub(super) struct ListTasks {
     pub(super) cursor: Option<String>,
 }
 
+/// The record that holds a truncated field.
+#[derive(Clone, Copy, Deserialize, JsonSchema, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Source {
+    Task,
+    Why,
+    Agent,
+    Reply,
+}
+
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct ReadMore {
+    pub(super) source: Source,
+    /// The id of the task, the agent or the stored reply.
+    pub(super) id: String,
+    /// The field, as a JSON Pointer such as `/result`.
+    pub(super) path: String,
+    /// The number of bytes to skip.
+    #[serde(default)]
+    pub(super) offset: usize,
+}
+
+/// The argument that every tool takes besides its own.
+pub(super) const BYTES_MAX: &str = "bytes_max";
+
+pub(super) fn bytes_max(given: Option<Value>) -> ApiResult<usize> {
+    let Some(given) = given.filter(|given| !given.is_null()) else { return Ok(BYTES_DEFAULT) };
+    let bytes = given.as_u64().and_then(|bytes| usize::try_from(bytes).ok());
+    bytes.filter(|bytes| *bytes >= BYTES_MIN).ok_or_else(|| {
+        let next = format!("set it to a whole number of at least {BYTES_MIN}");
+        ApiError::invalid(format!("`{BYTES_MAX}` is invalid: {given}"), next)
+    })
+}
+
 /// The JSON Schema of `T`, without references, which some hosts do not resolve.
 pub(super) fn schema<T: JsonSchema>() -> Value {
     let mut settings = SchemaSettings::draft2020_12();
@@ -119,7 +155,13 @@ pub(super) fn schema<T: JsonSchema>() -> Value {
     settings.meta_schema = None;
     let mut schema = settings.into_generator().into_root_schema_for::<T>();
     schema.remove("title");
-    schema.to_value()
+    let mut schema = schema.to_value();
+    schema["properties"][BYTES_MAX] = json!({
+        "description": format!("The answer's size limit, {BYTES_DEFAULT} by default."),
+        "type": ["integer", "null"],
+        "minimum": BYTES_MIN,
+    });
+    schema
 }
 
 pub(super) fn timeout_ms(given: Option<u64>) -> ApiResult<u64> {
@@ -129,6 +171,13 @@ pub(super) fn timeout_ms(given: Option<u64>) -> ApiResult<u64> {
     }
     let next = format!("set it to 1 to {DEADLINE_MS_MAX}");
     Err(ApiError::invalid(format!("`timeout_ms` is out of range: {timeout_ms}"), next))
+}
+
+pub(super) fn from_base64(text: &str) -> Option<Bytes> {
+    match serde_json::from_value::<Payload>(json!({ "base64": text })) {
+        Ok(Payload::Inline(bytes)) => Some(bytes),
+        Ok(Payload::Blob { .. }) | Err(_) => None,
+    }
 }
 
 /// The media type and the bytes of an input.
@@ -141,13 +190,11 @@ pub(super) fn content(
         (None, None) => ("text/plain", Bytes::new()),
         (Some(Value::String(text)), None) => ("text/plain", Bytes::from(text)),
         (Some(value), None) => ("application/json", Bytes::from(value.to_string())),
-        (None, Some(text)) => match serde_json::from_value::<Payload>(json!({ "base64": text })) {
-            Ok(Payload::Inline(bytes)) => ("application/octet-stream", bytes),
-            Ok(Payload::Blob { .. }) | Err(_) => {
-                let next = "use the standard alphabet, with padding";
-                return Err(ApiError::invalid("`input_base64` is not base64", next));
-            }
-        },
+        (None, Some(text)) => {
+            let next = "use the standard alphabet, with padding";
+            let invalid = || ApiError::invalid("`input_base64` is not base64", next);
+            ("application/octet-stream", from_base64(&text).ok_or_else(invalid)?)
+        }
         (Some(_), Some(_)) => {
             return Err(ApiError::invalid("`input` and `input_base64` are both set", "omit one"));
         }

@@ -12,7 +12,7 @@ use http_body_util::BodyExt as _;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use quorate_types::access::Role;
-use quorate_types::http::{path_segment, traceparent};
+use quorate_types::http::{Stored, TraceParent, path_segment, traceparent};
 use quorate_types::kv::key::check_namespace;
 use quorate_types::problem::Problem;
 use quorate_types::task::NAMESPACE_DEFAULT;
@@ -26,8 +26,10 @@ use crate::server::params::unknown;
 use crate::server::{ApiError, ApiResult, route};
 
 const TRACEPARENT: &str = "traceparent";
+const TRACESTATE: &str = "tracestate";
 
 /// A path and its query.
+#[derive(Clone)]
 pub(super) struct Target(String);
 
 impl Target {
@@ -66,6 +68,8 @@ pub(super) struct Gateway {
     rest: Router,
     headers: HeaderMap,
     access: Access,
+    /// The trace context of the HTTP request.
+    transport_parent: Option<TraceParent>,
     /// The `?namespace=` of the MCP endpoint.
     pub(super) named_namespace: Option<String>,
 }
@@ -99,7 +103,23 @@ impl Gateway {
         if let Some(parent) = own.or_else(|| parts.headers.get(TRACEPARENT).cloned()) {
             headers.insert(TRACEPARENT, parent);
         }
-        Ok(Self { rest, headers, access, named_namespace })
+        let transport_parent =
+            super::header(&parts.headers, TRACEPARENT).and_then(TraceParent::parse);
+        Ok(Self { rest, headers, access, transport_parent, named_namespace })
+    }
+
+    /// Prefers a valid trace context in a message's `_meta` to that of the HTTP request. If both
+    /// are the same, the HTTP request's span stays between the caller's and the tool's.
+    pub(super) fn continue_trace(&mut self, meta: &Value) {
+        let Some(parent) = meta[TRACEPARENT].as_str().and_then(TraceParent::parse) else { return };
+        if self.transport_parent != Some(parent)
+            && let Ok(parent) = HeaderValue::try_from(parent.to_string())
+        {
+            self.headers.insert(TRACEPARENT, parent);
+        }
+        if let Some(Ok(state)) = meta[TRACESTATE].as_str().map(HeaderValue::from_str) {
+            self.headers.insert(TRACESTATE, state);
+        }
     }
 
     /// The namespace of a tool call: its own, the endpoint's, the token's first, or the default.
@@ -132,6 +152,16 @@ impl Gateway {
 
     pub(super) async fn get(&self, target: Target) -> ApiResult<Value> {
         read_json(self.send(Method::GET, target, None).await?).await
+    }
+
+    pub(super) async fn put_blob(&self, bytes: Bytes) -> ApiResult<Stored> {
+        let blob = Some(("application/octet-stream".to_owned(), bytes));
+        read_json(self.send(Method::PUT, Target::new("/v1/blobs"), blob).await?).await
+    }
+
+    pub(super) async fn get_blob(&self, digest: &str) -> ApiResult<Bytes> {
+        let target = Target::named("/v1/blobs", "id", digest, "")?;
+        read_bytes(self.send(Method::GET, target, None).await?).await
     }
 
     fn request(
