@@ -2,6 +2,8 @@
 
 use std::fs::File;
 use std::io::Read;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -29,6 +31,17 @@ pub(crate) fn bytes(path: &Path) -> anyhow::Result<Vec<u8>> {
         return Err(fatal(Exit::Usage, message, ""));
     }
     Ok(bytes)
+}
+
+/// Whether standard input is a pipe, or a file or socket with unread data. Nothing is read or
+/// awaited. An empty pipe counts, because its writer may be slower than this process.
+pub(crate) fn stdin_is_redirected() -> bool {
+    let Ok(stdin) = std::io::stdin().as_fd().try_clone_to_owned().map(File::from) else {
+        return false;
+    };
+    let has_data = || rustix::io::ioctl_fionread(&stdin).is_ok_and(|bytes| bytes > 0);
+    let kind = stdin.metadata().map(|metadata| metadata.file_type());
+    kind.is_ok_and(|kind| kind.is_fifo() || (kind.is_file() || kind.is_socket()) && has_data())
 }
 
 /// Reads a JSON file. The inner error says why the content is not a valid `what`.

@@ -9,7 +9,9 @@ const CURL: &str = r#"curl -isS -H "authorization: Bearer $QUORATE_TOKEN""#;
 fn misleading_cron_expression_is_stored_with_a_warning() {
     let shell = Shell::open("cron-warnings");
     let add = |name: &str, cron: &str| {
-        shell.run(&format!("quorate schedule add {name} -c a --paused -o json --cron {cron}")).is(0)
+        shell
+            .run(&format!("quorate schedule add {name} -c a -i x --paused -o json --cron {cron}"))
+            .is(0)
     };
     assert_eq!(add("step", "'*/90 * * * *'").says("`@every 90m`").json()["cron"], "*/90 * * * *");
     add("quartz", "'0 0 12 ? * 2'").says("Tuesday here, but Monday in Quartz");
@@ -38,4 +40,39 @@ fn full_names_wrapping_ranges_and_intervals_are_accepted() {
     let zoned = "quorate schedule add zoned -c a --cron '@every 24h' --tz Asia/Tokyo";
     shell.run(zoned).is(0).says("no effect on `@every`");
     shell.run("quorate schedule add bare -c a --cron '@every 90'").is(2).says("a unit");
+}
+
+#[test]
+fn ignored_standard_input_gets_a_warning_and_stays_unread() {
+    let shell = Shell::open("stdin");
+    shell.write("note", "one\ntwo\n");
+    for (command, code) in [
+        ("task submit -c a", 0),
+        ("schedule add s --cron @daily --paused -c a", 0),
+        ("call nobody --no-wait", 3),
+        ("call --agent nobody", 3),
+        ("call --leader nobody", 3),
+        ("swarm broadcast nobody", 3),
+    ] {
+        // The script's own input is a pipe that stays open and empty.
+        shell.run(&format!("quorate {command}")).is(code).says("`-f -`");
+    }
+    let each = "while read -r line; do quorate task submit -c a; done";
+    for script in [format!("cat note | {each}"), format!("{each} < note")] {
+        assert_eq!(shell.run(&script).is(0).says("`-f -`").out.lines().count(), 2, "{script}");
+    }
+    for input in ["< /dev/null", "-i '' < note", "-i x < note", "-f - < note", "-i @nobody"] {
+        assert_eq!(shell.run(&format!("quorate task submit -c a {input}")).is(0).err, "");
+    }
+}
+
+#[test]
+fn dash_is_stored_as_text_with_a_warning() {
+    let shell = Shell::open("dashes");
+    for store in ["kv", "gossip"] {
+        let script = format!("quorate {store} put a/k - >&2 && quorate {store} get a/k");
+        assert_eq!(shell.run(&script).is(0).says("pass `-f -` instead").out, "-");
+    }
+    shell.run("quorate task submit -c a -i -").is(0).says("pass `-f -` instead");
+    shell.run("echo x > note; quorate task submit -c a -i @note").is(0).says("pass `-f note`");
 }

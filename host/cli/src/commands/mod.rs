@@ -181,10 +181,33 @@ const fn consistency(stale: bool) -> Consistency {
 /// The bytes given by `--input` or `--file`, or none if both are absent.
 fn content(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Bytes> {
     match (text, file) {
-        (Some(text), _) => Ok(Bytes::copy_from_slice(text.as_bytes())),
+        (Some(text), _) => {
+            warn_if_source(text);
+            Ok(Bytes::copy_from_slice(text.as_bytes()))
+        }
         (None, Some(path)) => input::bytes(path).map(Bytes::from),
-        (None, None) => Ok(Bytes::new()),
+        (None, None) => {
+            // Standard input may belong to a `while read` loop around this command.
+            if input::stdin_is_redirected() {
+                warn(
+                    "standard input is ignored, and the input is empty; pass `-f -` to send it, or \
+                     `-i ''` to send nothing",
+                );
+            }
+            Ok(Bytes::new())
+        }
     }
+}
+
+/// Warns of text that other tools, such as curl, take as the source of the data.
+fn warn_if_source(text: &str) {
+    let path = text.strip_prefix('@').filter(|path| Path::new(path).is_file());
+    let (source, flag) = match path {
+        Some(path) => ("the file", quote(path)),
+        None if matches!(text, "-" | "@-") => ("standard input", "-".to_owned()),
+        None => return,
+    };
+    warn(format!("the text `{text}` itself is sent; to read {source}, pass `-f {flag}` instead"));
 }
 
 fn or_dash(value: Option<impl ToString>) -> String {
