@@ -1,6 +1,8 @@
 //! Input that is valid but probably mistaken, and commands that have no effect. Each gets a warning
 //! on standard error, and keeps its exit code and its JSON.
 
+use serde_json::json;
+
 use super::shared::Shell;
 
 const CURL: &str = r#"curl -isS -H "authorization: Bearer $QUORATE_TOKEN""#;
@@ -75,4 +77,26 @@ fn dash_is_stored_as_text_with_a_warning() {
     }
     shell.run("quorate task submit -c a -i -").is(0).says("pass `-f -` instead");
     shell.run("echo x > note; quorate task submit -c a -i @note").is(0).says("pass `-f note`");
+}
+
+#[test]
+fn comma_in_a_label_or_selector_gets_a_warning() {
+    let shell = Shell::open("commas");
+    let script = "quorate task get -o json $(quorate task submit -c a -i x -l a=1,b=2)";
+    let task = shell.run(script).is(0).says("label \"a=1,b=2\" contains a comma").json();
+    assert_eq!(task["spec"]["labels"], json!({ "a": "1,b=2" }));
+    for command in [
+        "schedule add s --cron @daily --paused -c a -i x -l a=1,b=2",
+        "task ls --label a=1,b=2",
+        "task ls -c a,b",
+        "task ls -q a,b",
+        "task ls -n a,b",
+        "task retry --label a,b",
+        "task rm --label a=1,b=2",
+        "agent deploy dev-echo --replicas 0 --no-wait --on role=server,name=n1",
+    ] {
+        shell.run(&format!("quorate {command}")).is(0).says("contains a comma");
+    }
+    let list = format!(r#"{CURL} "$QUORATE_URL/v1/tasks?label=a=1,b=2""#);
+    shell.run(&list).is(0).prints("200 OK").prints("quorate-warning: label");
 }

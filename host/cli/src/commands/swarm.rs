@@ -82,6 +82,7 @@ impl Session<'_> {
 
     /// Serves `quorate call` with --agent or --leader.
     pub(super) async fn call_one(&self, args: &CallArgs) -> anyhow::Result<()> {
+        warn_of_capabilities(&args.capabilities);
         if args.capabilities.len() > 1 {
             let message = "a call with --agent or --leader invokes one capability";
             return Err(fatal(Exit::Usage, message, "name one capability, or none for the first"));

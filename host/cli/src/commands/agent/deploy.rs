@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{check_is_agent, declared_name, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
 use crate::commands::wait_hint::with_hint;
-use crate::commands::{Session, consistency, or_dash, warn_of_capabilities};
+use crate::commands::{Session, consistency, or_dash, warn_of_capabilities, warn_of_label};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, comma_list, notice, quote};
@@ -176,6 +176,7 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
     let mut on = BTreeMap::new();
     for (key, value) in &args.on {
+        warn_of_label(key, value);
         if on.insert(key.clone(), value.clone()).is_some_and(|other| other != *value) {
             return Err(usage(format!("--on gives the label `{key}` two values")));
         }

@@ -1,14 +1,15 @@
 //! `quorate task retry` and `quorate task rm`, by id or by filter.
 
+use quorate_types::http::label_warning;
 use quorate_types::queue::TaskQuery;
 use quorate_types::service::TaskFilter;
 use quorate_types::{TaskId, TaskState};
 use serde_json::json;
 
 use crate::args::task::TaskSelection;
-use crate::commands::Session;
+use crate::commands::{Session, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
-use crate::output::notice;
+use crate::output::{notice, warn};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
@@ -22,6 +23,15 @@ impl Change {
             Self::Retry => "retried",
             Self::Remove => "removed",
         }
+    }
+}
+
+/// Warns of filters that probably match nothing because of how they are written.
+pub(super) fn warn_of_query(query: &TaskQuery) {
+    query.labels.iter().filter_map(|label| label_warning(&label.to_string())).for_each(warn);
+    warn_of_capabilities(&query.capabilities);
+    if let Some(queue) = query.filter.queue.as_ref().filter(|queue| queue.contains(',')) {
+        warn(format!("queue {queue:?} contains a comma, so it is one name and not a list"));
     }
 }
 
@@ -42,6 +52,7 @@ impl Session<'_> {
         };
         let (labels, capabilities) = (selection.labels.clone(), selection.capabilities.clone());
         let query = TaskQuery { labels, capabilities, ..filter.into() };
+        warn_of_query(&query);
         let counts = match change {
             Change::Retry => self.client.retry_matching(&query).await?,
             Change::Remove => self.client.remove_matching(&query).await?,

@@ -14,7 +14,7 @@ use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
 use serde::Serialize;
 
-use self::change::Change;
+use self::change::{Change, warn_of_query};
 use super::wait_hint::with_hint;
 use super::{Session, consistency, now, or_dash, time_text};
 use crate::args::task::{TaskCommand, TaskLsArgs};
@@ -89,6 +89,7 @@ impl Session<'_> {
         };
         let (labels, capabilities) = (args.labels.clone(), args.capabilities.clone());
         let query = TaskQuery { filter, labels, capabilities, newest_first: args.newest };
+        warn_of_query(&query);
         let page = self.client.find_tasks(&query, consistency(args.stale)).await?;
         self.output.list(&page, &page.tasks, rows)?;
         if !self.output.is_json() && !page.counts.is_empty() {

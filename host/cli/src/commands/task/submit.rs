@@ -12,7 +12,9 @@ use quorate_types::{Payload, Retry, TaskSpec, Timeouts};
 
 use crate::args::task::{SubmitArgs, TaskArgs};
 use crate::args::value::millis;
-use crate::commands::{Session, content, now, time_text, upload, warn_of_capabilities};
+use crate::commands::{
+    Session, content, now, time_text, upload, warn_of_capabilities, warn_of_label,
+};
 use crate::exit::{Exit, fatal};
 use crate::input;
 use crate::output::{notice, warn};
@@ -81,6 +83,7 @@ impl Session<'_> {
     async fn spec_from_flags(&self, args: &TaskArgs) -> anyhow::Result<TaskSpec> {
         let mut labels = BTreeMap::new();
         for (name, value) in &args.labels {
+            warn_of_label(name, value);
             if labels.insert(name.clone(), value.clone()).is_some_and(|other| other != *value) {
                 warn(format!("label `{name}` is given twice; the last value is used"));
             }
