@@ -1,6 +1,7 @@
 //! Input that is valid but probably mistaken, and commands that have no effect. Each gets a warning
 //! on standard error, and keeps its exit code and its JSON.
 
+use quorate_types::http::Register;
 use serde_json::json;
 
 use super::shared::Shell;
@@ -99,4 +100,53 @@ fn comma_in_a_label_or_selector_gets_a_warning() {
     }
     let list = format!(r#"{CURL} "$QUORATE_URL/v1/tasks?label=a=1,b=2""#);
     shell.run(&list).is(0).prints("200 OK").prints("quorate-warning: label");
+}
+
+#[test]
+fn delete_that_finds_no_key_says_so() {
+    let shell = Shell::open("misses");
+    shell.run("quorate kv put st/a v && quorate gossip put st/a v").is(0);
+    for store in ["kv", "gossip"] {
+        let run = |command: &str| shell.run(&format!("quorate {store} {command}")).is(0);
+        assert!(!run("del st/b").says("nothing was deleted").err.contains("pattern"));
+        run("del 'st/*'").says("nothing was deleted").says("patterns are not expanded");
+        run("ls 'st/*'").says("ordinary character");
+        assert_eq!(run("get st/a").out, "v");
+        assert_eq!(run("del st/a").err, "");
+        run("del st/a").says("nothing was deleted");
+    }
+    let missed = shell.run("quorate gossip del none -o json").is(0).json();
+    assert_eq!(missed, json!({ "siblings": 0, "clock": "" }));
+    shell.run("quorate kv del 'st/*' --prefix").is(0).says("no key starts with `st/*`");
+    shell.write("batch.json", r#"{"ops": [{"delete": {"key": "st/c"}}]}"#);
+    shell.run("quorate kv batch batch.json").is(0).says("key `st/c` does not exist");
+    let old = shell.run("quorate gossip put k 1 -o json").is(0).json()["clock"].take();
+    let script = format!("quorate gossip put k 2 --lww && quorate gossip del k --clock {old}");
+    shell.run(&script).is(0).says("still has values");
+}
+
+#[test]
+fn change_that_has_no_effect_says_so() {
+    let shell = Shell::open("repeats");
+    let run = |command: &str| shell.run(&format!("quorate {command}")).is(0);
+    let [one, _two] = ["one", "two"].map(|name| {
+        let (namespace, capabilities) = (shell.namespace.to_owned(), vec!["b".to_owned()]);
+        let worker = Register { namespace, name: name.to_owned(), capabilities, slots: 1 };
+        shell.runtime.block_on(shell.client().register(&worker)).expect("registered").id
+    });
+    assert_eq!(run("swarm join s one").prints("one joined s").err, "");
+    run(&format!("swarm join s {one}")).says("was already a member").prints("s is unchanged");
+    run("swarm leave s two").says("two was not a member of s").prints("s is unchanged");
+    assert_eq!(run("swarm leave s two -o json").json(), json!({ "swarm": "s", "left": ["two"] }));
+    assert_eq!(run("swarm leave s name:one two").says("two was not").word(), "name:one left s");
+
+    let lease = run("kv lease grant app --ttl 5m").word();
+    assert_eq!(run(&format!("kv lease revoke {lease}")).prints("revoked").err, "");
+    run(&format!("kv lease revoke {lease}")).says("nothing was revoked").prints("does not exist");
+
+    let task = run("task submit -c a -i x -k once").word();
+    assert_eq!(run("task submit -c a -i x -k once").says("no new task").word(), task);
+    assert_eq!(run(&format!("task cancel {task}")).err, "");
+    run(&format!("task cancel {task}")).says("was already cancelled");
+    run("node drain 1 --undo").says("n1 was not drained");
 }

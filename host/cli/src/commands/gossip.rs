@@ -2,12 +2,12 @@
 
 use quorate_client::ClientError;
 use quorate_types::RequestError;
-use quorate_types::gossip::{GossipEntry, GossipWrite};
+use quorate_types::gossip::{GossipEntry, GossipWrite, GossipWritten};
 use quorate_types::http::key_warning;
 use quorate_types::problem::Problem;
 
-use super::kv::value_text;
-use super::{Session, content, or_dash};
+use super::kv::{is_pattern, value_text, warn_of_wildcard};
+use super::{Session, content, or_dash, prior_state};
 use crate::args::gossip::GossipCommand;
 use crate::args::value::millis;
 use crate::output::{Table, notice, quote, raw, warn};
@@ -19,18 +19,21 @@ impl Session<'_> {
                 key_warning(key).into_iter().for_each(warn);
                 let mut write = GossipWrite::put(key, content(value.as_deref(), file.as_deref())?);
                 (write.clock, write.lww, write.ttl_ms) = (clock.clone(), *lww, ttl.map(millis));
-                self.gossip_write(&write).await
+                let written = self.client.gossip_write(self.global.namespace(), &write).await?;
+                self.print_written(key, &written)
             }
             GossipCommand::Del { key, clock } => {
                 let mut write = GossipWrite::delete(key);
                 write.clock.clone_from(clock);
-                self.gossip_write(&write).await
+                self.gossip_del(&write).await
             }
             GossipCommand::Get { key } => self.gossip_get(key).await,
             GossipCommand::Ls { prefix, limit, cursor } => {
+                warn_of_wildcard(prefix);
                 self.gossip_ls(prefix, cursor.as_deref(), *limit).await
             }
             GossipCommand::Watch { prefix, initial } => {
+                warn_of_wildcard(prefix);
                 let namespace = self.global.namespace();
                 let mut changes = self.client.gossip_watch(namespace, prefix, *initial).await?;
                 while let Some(entry) = changes.next().await {
@@ -41,9 +44,25 @@ impl Session<'_> {
         }
     }
 
-    async fn gossip_write(&self, write: &GossipWrite) -> anyhow::Result<()> {
-        let written = self.client.gossip_write(self.global.namespace(), write).await?;
-        self.output.item(&written, |written| {
+    async fn gossip_del(&self, write: &GossipWrite) -> anyhow::Result<()> {
+        let (namespace, key) = (self.global.namespace(), &write.key);
+        let before = prior_state(self.client.gossip_get(namespace, key).await)?;
+        let written = self.client.gossip_write(namespace, write).await?;
+        if matches!(before, Ok(None)) {
+            let hint =
+                "; patterns are not expanded, so delete each key of `quorate gossip ls PREFIX`";
+            let hint = if is_pattern(key) { hint } else { "" };
+            warn(format!("nothing was deleted: this node has no gossip key `{key}`{hint}"));
+        } else if written.siblings > 0 {
+            warn(format!(
+                "gossip key `{key}` still has values, which the delete's clock does not cover"
+            ));
+        }
+        self.print_written(key, &written)
+    }
+
+    fn print_written(&self, key: &str, written: &GossipWritten) -> anyhow::Result<()> {
+        self.output.item(written, |written| {
             let mut table = Table::fields();
             table.field("values", written.siblings);
             table.field("clock", or_dash(written.clock.as_ref()));
@@ -51,7 +70,7 @@ impl Session<'_> {
                 table.note(format!(
                     "the key has other values; to replace them, pass --lww, or the clock from: \
                      quorate gossip get {}",
-                    quote(&write.key)
+                    quote(key)
                 ));
             }
             table

@@ -34,7 +34,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context as _;
 use bytes::Bytes;
-use quorate_client::Client;
+use quorate_client::{Client, ClientError};
 use quorate_types::Time;
 use quorate_types::http::{DEADLINE_MS_MAX, capability_warning, label_warning};
 use quorate_types::service::Consistency;
@@ -43,7 +43,7 @@ pub(crate) use self::upload::upload;
 use crate::args::run::NodeCommand;
 use crate::args::{AuditCommand, Cli, Command, Global};
 use crate::context::Context;
-use crate::exit::{Exit, fatal};
+use crate::exit::{Exit, classify, fatal};
 use crate::launch::Launch;
 use crate::output::{Output, quote, warn};
 use crate::{deadline, input};
@@ -156,6 +156,17 @@ impl Session<'_> {
         let message = format!("{id} is in namespace `{actual}`, not `{given}`");
         Err(fatal(Exit::NotFound, message, format!("omit -n, or pass -n {}", quote(actual))))
     }
+}
+
+/// Accepts the result of reading the state before a change, which only serves to describe that
+/// change. The command goes on after a refusal, but does not wait twice for an unavailable cluster.
+fn prior_state<T>(read: Result<T, ClientError>) -> anyhow::Result<Result<T, Exit>> {
+    let error = match read {
+        Ok(state) => return Ok(Ok(state)),
+        Err(error) => anyhow::Error::from(error),
+    };
+    let (exit, _next) = classify(&error);
+    if exit == Exit::NoQuorum { Err(error) } else { Ok(Err(exit)) }
 }
 
 fn warn_of_capabilities(capabilities: &[String]) {

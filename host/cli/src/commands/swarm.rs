@@ -1,18 +1,20 @@
 //! `quorate swarm`, and the calls of `quorate call` that name their recipient.
 
 use quorate_client::Message;
+use quorate_types::service::Consistency;
 use quorate_types::swarm::{
-    AgentAnswer, BroadcastReport, Gather, SwarmDetail, SwarmLeadership, SwarmList, SwarmSummary,
+    AgentAnswer, BroadcastReport, Gather, SwarmDetail, SwarmLeadership, SwarmList, SwarmMember,
+    SwarmSummary,
 };
 use quorate_types::{AgentId, Payload, Token};
 use serde::Serialize;
 use serde_json::json;
 
-use super::{Session, consistency, content, or_dash, timeout, warn_of_capabilities};
+use super::{Session, consistency, content, or_dash, prior_state, timeout, warn_of_capabilities};
 use crate::args::CallArgs;
 use crate::args::swarm::{BroadcastArgs, MembersArgs, SwarmCommand};
 use crate::exit::{Exit, fatal};
-use crate::output::{self, Table, comma_list, notice, raw};
+use crate::output::{self, Table, comma_list, notice, raw, warn};
 
 #[derive(Serialize)]
 struct Reply {
@@ -35,16 +37,8 @@ impl Session<'_> {
                 let swarm = client.swarm(namespace, swarm, consistency(*stale)).await?;
                 self.output.list(&swarm, &swarm.members, |_members| member_rows(&swarm))
             }
-            SwarmCommand::Join(MembersArgs { swarm, agents }) => {
-                client.join_swarm(namespace, swarm, agents).await?;
-                let joined = json!({ "swarm": swarm, "joined": agents });
-                self.output.emit(&joined, |_| format!("{} joined {swarm}", comma_list(agents)))
-            }
-            SwarmCommand::Leave(MembersArgs { swarm, agents }) => {
-                client.leave_swarm(namespace, swarm, agents).await?;
-                let left = json!({ "swarm": swarm, "left": agents });
-                self.output.emit(&left, |_| format!("{} left {swarm}", comma_list(agents)))
-            }
+            SwarmCommand::Join(args) => self.change_swarm(args, true).await,
+            SwarmCommand::Leave(args) => self.change_swarm(args, false).await,
             SwarmCommand::Broadcast(args) => self.broadcast(args).await,
             SwarmCommand::Leader { swarm, watch: false, stale } => {
                 let leader = client.swarm_leader(namespace, swarm, consistency(*stale)).await?;
@@ -58,6 +52,34 @@ impl Session<'_> {
                 Ok(())
             }
         }
+    }
+
+    /// Adds agents to a swarm, or with `false` removes them.
+    async fn change_swarm(&self, args: &MembersArgs, joins: bool) -> anyhow::Result<()> {
+        let (MembersArgs { swarm, agents }, namespace) = (args, self.global.namespace());
+        let before = self.client.swarm(namespace, swarm, Consistency::Linearizable).await;
+        let members = match prior_state(before)? {
+            Ok(detail) => Some(detail.members),
+            Err(exit) => (exit == Exit::NotFound).then(Vec::new),
+        };
+        let (verb, state) = if joins {
+            self.client.join_swarm(namespace, swarm, agents).await?;
+            ("joined", "was already")
+        } else {
+            self.client.leave_swarm(namespace, swarm, agents).await?;
+            ("left", "was not")
+        };
+        let (unchanged, changed): (Vec<&String>, Vec<&String>) = agents.iter().partition(|agent| {
+            members.as_ref().is_some_and(|all| all.iter().any(|one| is_named(one, agent)) == joins)
+        });
+        unchanged.iter().for_each(|agent| warn(format!("{agent} {state} a member of {swarm}")));
+        self.output.emit(&json!({ "swarm": swarm, verb: agents }), |_| {
+            if changed.is_empty() {
+                format!("{swarm} is unchanged")
+            } else {
+                format!("{} {verb} {swarm}", comma_list(&changed))
+            }
+        })
     }
 
     async fn broadcast(&self, args: &BroadcastArgs) -> anyhow::Result<()> {
@@ -109,6 +131,14 @@ impl Session<'_> {
         notice(&format!("answered by {agent}{}", fenced.unwrap_or_default()));
         Ok(())
     }
+}
+
+/// Whether `agent` is a member's id or name, with or without the prefix `id:` or `name:`.
+fn is_named(member: &SwarmMember, agent: &str) -> bool {
+    let id = agent.strip_prefix("id:").unwrap_or(agent).parse::<AgentId>();
+    id.is_ok_and(|id| id == member.id)
+        || agent == member.name
+        || agent.strip_prefix("name:") == Some(member.name.as_str())
 }
 
 fn swarm_rows(swarms: &[SwarmSummary]) -> Table {

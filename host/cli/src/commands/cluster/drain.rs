@@ -8,10 +8,10 @@ use serde_json::json;
 
 use crate::args::cluster::DrainArgs;
 use crate::commands::wait_hint::with_hint;
-use crate::commands::{Session, resolve_context};
+use crate::commands::{Session, prior_state, resolve_context};
 use crate::context::store;
 use crate::exit::{Exit, fatal};
-use crate::output::notice;
+use crate::output::{notice, warn};
 
 /// The time that running tasks get to finish if `--timeout` is not given.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
@@ -27,7 +27,11 @@ impl Session<'_> {
         };
         let done = json!({ "node": node, "drained": !args.undo });
         if args.undo {
+            let members = prior_state(self.client.members().await)?.unwrap_or_default();
             self.client.undrain(node).await?;
+            if members.iter().any(|member| member.node == node && member.status == "alive") {
+                warn(format!("{node} was not drained"));
+            }
             return self.output.emit(&done, |_| format!("{node} takes work again"));
         }
         let draining = self.client.drain(node, self.global.timeout.unwrap_or(DRAIN_TIMEOUT));

@@ -2,16 +2,16 @@
 
 use std::time::Duration;
 
-use quorate_client::StreamSession;
+use quorate_client::{ClientError, StreamSession};
 use quorate_types::http::{KvLeases, Renewed};
 use quorate_types::kv::{LeaseId, LeaseInfo};
 use quorate_types::problem::ProblemKind;
 use tokio::time::Instant;
 
 use crate::args::kv::LeaseCommand;
-use crate::commands::Session;
+use crate::commands::{Session, prior_state};
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice};
+use crate::output::{Table, notice, warn};
 use crate::signals::Signals;
 
 const PAGE: u32 = 1000;
@@ -35,11 +35,17 @@ impl Session<'_> {
             LeaseCommand::Revoke { lease } => {
                 let link = self.client.connect_stream().await?;
                 self.check_lease_namespace(&link, *lease).await?;
+                let is_absent =
+                    prior_state(has_lease(&link, namespace, *lease).await)? == Ok(false);
                 link.revoke(namespace, *lease).await?;
+                if is_absent {
+                    warn(format!("nothing was revoked: {lease} has ended, or never existed"));
+                }
                 let done = serde_json::json!({ "lease": lease, "revoked": true });
                 self.output.item(&done, |_| {
                     let mut table = Table::fields();
-                    table.note(format!("{lease} revoked"));
+                    let state = if is_absent { "does not exist" } else { "revoked" };
+                    table.note(format!("{lease} {state}"));
                     table
                 })
             }
@@ -56,8 +62,8 @@ impl Session<'_> {
         if !self.global.is_flag("namespace") {
             return Ok(());
         }
-        let (namespace, before) = (self.global.namespace(), lease.0.checked_sub(1).map(LeaseId));
-        if link.leases(namespace, before, 1).await?.iter().any(|info| info.lease == lease) {
+        let namespace = self.global.namespace();
+        if has_lease(link, namespace, lease).await? {
             return Ok(());
         }
         let message = format!("namespace `{namespace}` has no lease {lease}");
@@ -124,4 +130,13 @@ impl Session<'_> {
             table
         })
     }
+}
+
+async fn has_lease(
+    link: &StreamSession,
+    namespace: &str,
+    lease: LeaseId,
+) -> Result<bool, ClientError> {
+    let before = lease.0.checked_sub(1).map(LeaseId);
+    Ok(link.leases(namespace, before, 1).await?.iter().any(|info| info.lease == lease))
 }

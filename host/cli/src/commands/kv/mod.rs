@@ -40,9 +40,11 @@ impl Session<'_> {
                 self.kv_op(Op::Delete { key: key.clone(), expect: precondition.expect() }).await
             }
             KvCommand::Ls { prefix, limit, cursor, stale } => {
+                warn_of_wildcard(prefix);
                 self.kv_ls(prefix, *limit, cursor.clone(), *stale).await
             }
             KvCommand::Watch { key, prefix, after } => {
+                warn_of_wildcard(key);
                 let subject = if *prefix {
                     WatchTarget::Prefix(key.clone())
                 } else {
@@ -76,7 +78,9 @@ impl Session<'_> {
 
     async fn kv_op(&self, op: Op) -> anyhow::Result<()> {
         let link = self.client.connect_stream().await?;
+        let miss = miss_warning(&op);
         let done = link.op(self.global.namespace(), op).await?;
+        miss.filter(|_miss| is_miss(&done)).into_iter().for_each(warn);
         self.output.item(&done, |done| {
             let mut table = Table::fields();
             op_fields(&mut table, done);
@@ -139,11 +143,17 @@ impl Session<'_> {
     async fn kv_batch(&self, file: &Path) -> anyhow::Result<()> {
         let KvBatch { ops } = input::json(file, "batch")?.map_err(anyhow::Error::msg)?;
         ops.iter().for_each(warn_of_new_key);
+        let misses: Vec<_> = ops.iter().map(miss_warning).collect();
         let link = self.client.connect_stream().await?;
         let operations = ops.into_iter().map(KvOperation::Op).collect();
         let response = link.kv(self.global.namespace(), operations).await?;
         let results = response.into_iter().map(outcome).collect::<anyhow::Result<_>>()?;
         let done = KvOutcomes { results };
+        for (miss, result) in misses.into_iter().zip(&done.results) {
+            if matches!(result, KvOutcome::Done(done) if is_miss(done)) {
+                miss.into_iter().for_each(warn);
+            }
+        }
         self.output.list(&done, &done.results, |results| {
             let mut table = Table::fields();
             for result in results {
@@ -165,6 +175,34 @@ impl Session<'_> {
         let message = format!("{count} of {total} operations failed");
         Err(anyhow::Error::from(ClientError::from(first)).context(message))
     }
+}
+
+/// Warns of a key or prefix that looks like a shell pattern.
+pub(super) fn warn_of_wildcard(key: &str) {
+    if key.contains('*') {
+        warn(format!("the `*` in `{key}` is an ordinary character; keys match whole or by prefix"));
+    }
+}
+
+/// Whether a key was probably meant to name several keys.
+pub(super) fn is_pattern(key: &str) -> bool {
+    key.contains(['*', '?']) || key.ends_with('/')
+}
+
+const fn is_miss(done: &OpResult) -> bool {
+    matches!(done, OpResult::Deleted { count: 0, .. })
+}
+
+/// The warning for a delete, in case it finds no key.
+fn miss_warning(op: &Op) -> Option<String> {
+    let key = op.path();
+    let (cause, has_hint) = match op {
+        Op::Delete { .. } => (format!("key `{key}` does not exist"), is_pattern(key)),
+        Op::DeleteRange { .. } => (format!("no key starts with `{key}`"), key.contains(['*', '?'])),
+        Op::Get { .. } | Op::Put { .. } => return None,
+    };
+    let hint = "; patterns are not expanded, so name a prefix: quorate kv del PREFIX --prefix";
+    Some(format!("nothing was deleted: {cause}{}", if has_hint { hint } else { "" }))
 }
 
 fn warn_of_dots(key: &str) {

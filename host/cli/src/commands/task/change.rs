@@ -1,15 +1,22 @@
-//! `quorate task retry` and `quorate task rm`, by id or by filter.
+//! `quorate task cancel`, and `task retry` and `task rm` by id or by filter.
 
 use quorate_types::http::label_warning;
 use quorate_types::queue::TaskQuery;
-use quorate_types::service::TaskFilter;
+use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{TaskId, TaskState};
+use serde::Serialize;
 use serde_json::json;
 
 use crate::args::task::TaskSelection;
-use crate::commands::{Session, warn_of_capabilities};
+use crate::commands::{Session, prior_state, warn_of_capabilities};
 use crate::exit::{Exit, fatal};
 use crate::output::{notice, warn};
+
+#[derive(Serialize)]
+struct Cancelled {
+    id: TaskId,
+    cancelled: bool,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Change {
@@ -36,6 +43,16 @@ pub(super) fn warn_of_query(query: &TaskQuery) {
 }
 
 impl Session<'_> {
+    pub(super) async fn cancel(&self, id: TaskId) -> anyhow::Result<()> {
+        self.check_task_namespace(id, false).await?;
+        let before = prior_state(self.client.task(id, Consistency::Linearizable).await)?;
+        self.client.cancel(id).await?;
+        if before.is_ok_and(|before| before.task.state == TaskState::Cancelled) {
+            warn(format!("{id} was already cancelled"));
+        }
+        self.output.emit(&Cancelled { id, cancelled: true }, |_| format!("{id} cancelled"))
+    }
+
     pub(super) async fn change_tasks(
         &self,
         change: Change,

@@ -12,7 +12,6 @@ use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Payload;
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
-use serde::Serialize;
 
 use self::change::{Change, warn_of_query};
 use super::wait_hint::with_hint;
@@ -20,12 +19,6 @@ use super::{Session, consistency, now, or_dash, time_text};
 use crate::args::task::{TaskCommand, TaskLsArgs};
 use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
-
-#[derive(Serialize)]
-struct Cancelled {
-    id: TaskId,
-    cancelled: bool,
-}
 
 impl Session<'_> {
     pub(super) async fn task(&self, cmd: &TaskCommand) -> anyhow::Result<()> {
@@ -62,12 +55,7 @@ impl Session<'_> {
             }
             TaskCommand::Retry(selection) => self.change_tasks(Change::Retry, selection).await,
             TaskCommand::Rm(selection) => self.change_tasks(Change::Remove, selection).await,
-            TaskCommand::Cancel { id } => {
-                self.check_task_namespace(*id, false).await?;
-                self.client.cancel(*id).await?;
-                let cancelled = Cancelled { id: *id, cancelled: true };
-                self.output.emit(&cancelled, |_| format!("{id} cancelled"))
-            }
+            TaskCommand::Cancel { id } => self.cancel(*id).await,
         }
     }
 

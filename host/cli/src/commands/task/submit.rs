@@ -38,11 +38,20 @@ impl Session<'_> {
             warn(format!("the start time {} has passed, so the task may start now", time_text(at)));
         }
         warn_if_late(&spec, delay);
+        let has_key = spec.idempotency_key.is_some();
         let submitted = self.client.submit_after(spec, counts_lost, delay).await?;
+        // Without a key of the user's, the task can only exist because the client retried.
+        if has_key && submitted.existed {
+            notice(&format!(
+                "note: {} already has this key, so no new task was added",
+                submitted.id
+            ));
+        } else if args.wait {
+            notice(&format!("{} submitted", submitted.id));
+        }
         if !args.wait {
             return self.output.emit(&submitted, |submitted| submitted.id.to_string());
         }
-        notice(&format!("{} submitted", submitted.id));
         self.watch(submitted.id).await
     }
 
