@@ -150,3 +150,16 @@ fn change_that_has_no_effect_says_so() {
     run(&format!("task cancel {task}")).says("was already cancelled");
     run("node drain 1 --undo").says("n1 was not drained");
 }
+
+#[test]
+fn token_may_be_pasted_with_its_scheme() {
+    let shell = Shell::open("bearer");
+    shell.run(r#"quorate task ls --token "Bearer $QUORATE_TOKEN""#).is(0);
+    shell.run(r#"QUORATE_TOKEN=" Authorization: bearer  $QUORATE_TOKEN " quorate task ls"#).is(0);
+    let saved = r#"quorate context add c --token "Bearer $QUORATE_TOKEN" &&
+        grep -F "\"$QUORATE_TOKEN\"" .local/state/quorate/context.d/c.json &&
+        quorate task ls --context c"#;
+    shell.run(saved).is(0);
+    shell.run("quorate context add empty --token 'Bearer '").is(0).says("only the word `Bearer`");
+    shell.run("quorate task ls --token 'Bearer wrong'").is(5);
+}

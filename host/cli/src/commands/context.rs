@@ -8,7 +8,7 @@ use crate::args::Global;
 use crate::args::access::ContextCommand;
 use crate::context::{Context, store};
 use crate::exit::{Exit, fatal};
-use crate::output::{Output, Table, notice, quote};
+use crate::output::{Output, Table, notice, quote, warn};
 
 /// A context without its secrets.
 #[derive(Serialize)]
@@ -28,6 +28,9 @@ pub(crate) fn run(cmd: &ContextCommand, global: &Global, output: Output) -> anyh
                 let next =
                     format!("quorate context add {name} --url URL --token TOKEN --ca-cert FILE");
                 return Err(fatal(Exit::Usage, "a context needs --url", next));
+            }
+            if context.token.as_ref().is_some_and(|token| token.eq_ignore_ascii_case("bearer")) {
+                warn("the token is only the word `Bearer`; is the variable after it empty?");
             }
             // This validates the URLs and the certificates, without connecting.
             context.client(super::timeout(global))?;

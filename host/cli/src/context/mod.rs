@@ -176,13 +176,15 @@ impl Context {
         let saved = if applies || given.urls.is_empty() { saved } else { Self::default() };
         let ca = given.ca.clone().or(saved.ca);
         let token = given.token.clone().or(saved.token).filter(|token| !is_blank(token));
-        let token = token.as_deref().map(parse::token).transpose().map_err(|error| {
-            fatal(
-                Exit::Usage,
-                error.to_string(),
-                "check --token, QUORATE_TOKEN or the context file",
-            )
-        })?;
+        let token = token.as_deref().map(without_scheme).map(parse::token).transpose().map_err(
+            |error| {
+                fatal(
+                    Exit::Usage,
+                    error.to_string(),
+                    "check --token, QUORATE_TOKEN or the context file",
+                )
+            },
+        )?;
         let (name, urls) = if given.urls.is_empty() {
             (saved.name, own?)
         } else {
@@ -230,6 +232,18 @@ impl Context {
         }
         Ok(())
     }
+}
+
+/// The token of a pasted header, such as `Bearer TOKEN` or `Authorization: Bearer TOKEN`.
+fn without_scheme(text: &str) -> &str {
+    fn after<'a>(text: &'a str, prefix: &str) -> Option<&'a str> {
+        let (start, rest) = text.split_at_checked(prefix.len())?;
+        start.eq_ignore_ascii_case(prefix).then_some(rest)
+    }
+    let text = parse::trim(text);
+    let value = after(text, "authorization:").map_or(text, parse::trim);
+    let token = after(value, "bearer").filter(|rest| rest.starts_with(char::is_whitespace));
+    token.map_or(text, parse::trim)
 }
 
 /// A variable that is set to nothing counts as unset.
@@ -284,6 +298,18 @@ mod tests {
         );
         let plain = resolve(Some("http://a:1"), None, secure);
         assert_eq!(plain.token, None, "the token must not be sent without TLS");
+    }
+
+    #[test]
+    fn pasted_header_gives_its_token() {
+        for pasted in ["t", " t\r\n", "Bearer t", "\u{feff}bearer\t t\n", "Authorization: BEARER t"]
+        {
+            assert_eq!(without_scheme(pasted), "t", "{pasted:?}");
+        }
+        for token in ["Bearer", "bearer-1", "authorization:t", "two words", "ééééé"] {
+            assert_eq!(without_scheme(token), token);
+        }
+        assert_eq!(without_scheme("Bearer Bearer t"), "Bearer t");
     }
 
     #[test]
