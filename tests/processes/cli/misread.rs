@@ -163,3 +163,21 @@ fn token_may_be_pasted_with_its_scheme() {
     shell.run("quorate context add empty --token 'Bearer '").is(0).says("only the word `Bearer`");
     shell.run("quorate task ls --token 'Bearer wrong'").is(5);
 }
+
+#[test]
+fn deploy_of_an_existing_name_prints_what_changes() {
+    let shell = Shell::open("redeploy");
+    let deploy = |flags: &str| {
+        shell.run(&format!("quorate agent deploy dev-echo --no-wait -o json {flags}")).is(0)
+    };
+    assert!(!deploy("--replicas 3 --on zone=a --weight 2").err.contains("deployment"));
+    let changed = deploy("--weight 2 --concurrency 4")
+        .says("changes replicas: 3 -> 1")
+        .says("changes on: zone=a -> none")
+        .says("changes concurrency: 1 -> 4")
+        .says("warning: back at the default: replicas, on;");
+    assert!(!changed.err.contains("weight"), "{changed:?}");
+    assert_eq!(changed.json()["spec"]["replicas"], 1);
+    deploy("--weight 2 --concurrency 4").says("already has this plugin and these settings");
+    shell.run("quorate agent undeploy dev-echo --no-wait").is(0);
+}

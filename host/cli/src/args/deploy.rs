@@ -9,7 +9,7 @@ use super::value;
 #[derive(Debug, Subcommand)]
 pub(crate) enum DeploymentCommand {
     /// Run an agent on nodes that the cluster chooses. Deploying a name again replaces its
-    /// component and all its settings.
+    /// component and all its settings, and prints what changes.
     #[command(after_help = "\
 Examples:
   quorate agent deploy ./crier.wasm --replicas 3

@@ -18,10 +18,12 @@ use serde_json::json;
 use super::{check_is_agent, declared_name, not_a_component};
 use crate::args::deploy::{DeployArgs, DeploymentCommand, ScaleArgs};
 use crate::commands::wait_hint::with_hint;
-use crate::commands::{Session, consistency, or_dash, warn_of_capabilities, warn_of_label};
+use crate::commands::{
+    Session, consistency, or_dash, prior_state, warn_of_capabilities, warn_of_label,
+};
 use crate::deadline;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, comma_list, notice, quote};
+use crate::output::{Table, comma_list, notice, quote, warn};
 use crate::plugin::PluginRef;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -68,13 +70,19 @@ impl Session<'_> {
         let hint = async { notice("note: waiting for the leader to check the component") };
         // The node looks a release up, because a token for one namespace cannot list the plugins.
         let release = args.component.parse().ok().filter(|_| !Path::new(&args.component).exists());
-        let view = if let Some(PluginRef { name, version }) = release {
+        let (before, view) = if let Some(PluginRef { name, version }) = release {
             let id = id(args.name.as_ref().unwrap_or(&name));
-            with_hint(self.client.deploy_release(&id, &name, version, &spec), hint).await?
+            let before = prior_state(self.client.deployment(&id, Consistency::Linearizable).await)?;
+            (before, with_hint(self.client.deploy_release(&id, &name, version, &spec), hint).await?)
         } else {
             let (name, digest) = self.store(&args.component, args.name.as_deref()).await?;
-            with_hint(self.client.deploy(&id(&name), digest, &spec), hint).await?
+            let id = id(&name);
+            let before = prior_state(self.client.deployment(&id, Consistency::Linearizable).await)?;
+            (before, with_hint(self.client.deploy(&id, digest, &spec), hint).await?)
         };
+        if let Ok(before) = before {
+            print_changes(&before, &view);
+        }
         self.finish(view, args.no_wait).await
     }
 
@@ -214,6 +222,57 @@ fn plugin_text(view: &DeploymentView) -> String {
     }
 }
 
+/// Each setting's name, and its value if it has one.
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 10] {
+    let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
+    [
+        ("replicas", Some(spec.replicas.to_string())),
+        ("concurrency", Some(spec.slots.to_string())),
+        ("weight", Some(spec.weight.to_string())),
+        ("grants", Some(spec.grants.as_ref().map_or("all".to_owned(), comma_list))),
+        ("on", list(spec.on.iter().map(|(key, value)| format!("{key}={value}")).collect())),
+        ("capabilities", list(spec.capabilities.clone().unwrap_or_default().into())),
+        ("http", list(spec.http.clone())),
+        ("swarms", list(spec.swarms.iter().cloned().collect())),
+        ("standby for", spec.standby_for.clone()),
+        ("fresh", spec.fresh.then(|| "true".to_owned())),
+    ]
+}
+
+/// Says how a deploy has changed an existing deployment.
+fn print_changes(before: &DeploymentView, after: &DeploymentView) {
+    let print = |setting: &str, old: &str, new: &str| {
+        notice(&format!("note: deployment `{}` changes {setting}: {old} -> {new}", after.name));
+    };
+    let shown = |value: Option<String>| {
+        value.filter(|it| !it.is_empty()).unwrap_or_else(|| "none".to_owned())
+    };
+    if before.digest != after.digest {
+        print("plugin", &plugin_text(before), &plugin_text(after));
+    } else if before.spec == after.spec {
+        notice(&format!(
+            "note: deployment `{}` already has this plugin and these settings",
+            after.name
+        ));
+    }
+    let defaults = settings(&DeploymentSpec::default());
+    let mut reset: Vec<&str> = Vec::new();
+    let pairs = settings(&before.spec).into_iter().zip(settings(&after.spec));
+    for (((setting, old), (_setting, new)), (_same, default)) in pairs.zip(defaults) {
+        if old != new {
+            reset.extend((new == default).then_some(setting));
+            print(setting, &shown(old), &shown(new));
+        }
+    }
+    if !reset.is_empty() {
+        warn(format!(
+            "back at the default: {}; a deploy replaces every setting, so repeat the flags of those \
+             to keep",
+            reset.join(", ")
+        ));
+    }
+}
+
 fn rows(deployments: &[DeploymentView]) -> Table {
     let mut table = Table::new(&["NAME", "NAMESPACE", "PLUGIN", "RUNNING", "STATE", "REASON"]);
     for view in deployments {
@@ -230,28 +289,17 @@ fn rows(deployments: &[DeploymentView]) -> Table {
 }
 
 fn fields(view: &DeploymentView) -> Table {
-    let (spec, mut table) = (&view.spec, Table::fields());
+    let mut table = Table::fields();
     table.field("name", &view.name);
     table.field("namespace", &view.namespace);
     table.field("plugin", plugin_text(view));
     table.field("state", view.state);
     view.reason.iter().for_each(|reason| table.field("reason", reason));
-    table.field("replicas", spec.replicas);
+    let [(name, replicas), rest @ ..] = settings(&view.spec);
+    table.field(name, or_dash(replicas));
     table.field("running", format!("{}/{}", view.running, view.desired));
-    table.field("concurrency", spec.slots);
-    table.field("weight", spec.weight);
-    table.field("grants", spec.grants.as_ref().map_or("all".to_owned(), comma_list));
-    let on = spec.on.iter().map(|(key, value)| format!("{key}={value}"));
-    let lists = [
-        ("on", on.collect()),
-        ("capabilities", spec.capabilities.clone().unwrap_or_default().into()),
-        ("http", spec.http.clone()),
-        ("swarms", spec.swarms.iter().cloned().collect()),
-        ("standby for", Vec::from_iter(spec.standby_for.clone())),
-        ("fresh", Vec::from_iter(spec.fresh.then(|| "true".to_owned()))),
-    ];
-    for (name, values) in lists.into_iter().filter(|(_name, values)| !values.is_empty()) {
-        table.field(name, comma_list(values));
+    for (name, value) in rest {
+        value.iter().for_each(|value| table.field(name, value));
     }
     for replica in &view.replicas {
         let agent = replica.agent.map_or(String::new(), |agent| format!(" as {agent}"));
