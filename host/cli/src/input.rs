@@ -59,9 +59,52 @@ pub(crate) fn parse_json<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String>
     let mut json = serde_json::Deserializer::from_str(&text);
     let value = T::deserialize(parse::strict(&mut json));
     let value = value.and_then(|value| json.end().map(|()| value));
-    value.map_err(|error| parse::plain_message(&error.to_string()))
+    value.map_err(|error| match syntax_cause(&text, &error) {
+        Some(cause) => format!("{cause} at line {}", error.line()),
+        None if parse::trim(&text).is_empty() => "it is empty".to_owned(),
+        None => parse::plain_message(&error.to_string()),
+    })
+}
+
+/// Names the mistakes for which the parser only says what it expected. The file may hold a token,
+/// so none of its text is quoted.
+fn syntax_cause(text: &str, error: &serde_json::Error) -> Option<&'static str> {
+    const CAUSES: [(&[&str], &str); 5] = [
+        (&["```"], "remove the Markdown code fence"),
+        (&["//", "/*", "#"], "JSON has no comments; remove the one"),
+        (&["'", "\u{201c}"], "JSON needs straight double quotes"),
+        (&["NaN", "Infinity"], "JSON has no NaN or Infinity; write a number"),
+        (&["null"], "unexpected null"),
+    ];
+    let line = text.split('\n').nth(error.line().checked_sub(1)?)?;
+    let rest = line.get(error.column().checked_sub(1)?..).filter(|_rest| error.is_syntax())?;
+    let found =
+        CAUSES.iter().find(|(starts, _cause)| starts.iter().any(|it| rest.starts_with(*it)));
+    found.map(|(_starts, cause)| *cause)
 }
 
 fn name(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_types::kv::Txn;
+
+    use super::parse_json;
+
+    #[test]
+    fn error_names_the_cause_of_invalid_json() {
+        for (text, cause) in [
+            (" \r\n", "it is empty"),
+            ("```json\n{}\n```", "remove the Markdown code fence at line 1"),
+            ("{\r\n  // none\r\n}", "JSON has no comments; remove the one at line 2"),
+            ("{'then': []}", "JSON needs straight double quotes at line 1"),
+            (r#"{"then": NaN}"#, "JSON has no NaN or Infinity; write a number at line 1"),
+            (r#"{"compare": [{"key": "a/b", "is": null}]}"#, "unexpected null at line 1"),
+            (r#"{"then": [],}"#, "trailing comma at line 1 column 13"),
+        ] {
+            assert_eq!(parse_json::<Txn>(text.as_bytes()).map(drop), Err(cause.to_owned()));
+        }
+    }
 }
