@@ -180,6 +180,19 @@ async function oneNode(t, { cluster, page, base, open, see, button }) {
     assert.equal((await worker.lease()).task, id);
   });
 
+  await t.test("a worker's progress and stack trace are on the task's page", async () => {
+    const worker = await cluster.worker({ name: "writer", capabilities: ["write"] });
+    const id = await submit({ capabilities: ["write"] });
+    const { token } = await worker.lease();
+    await request("POST", `/v1/tasks/${id}/progress`, { token, done_ppm: 400000, note: "page 4" });
+    await open(`tasks/${id}`);
+    await see("main", "page 4");
+    const reason = `KeyError: 'name'\n  File "app.py", line 7, in write`;
+    await request("POST", `/v1/tasks/${id}/fail`, { token, reason, retry: false });
+    await see("pre[aria-label='Stack trace']", "line 7, in write");
+    await request("DELETE", `/v1/tasks/${id}`);
+  });
+
   await t.test("a queue's dead letters are retried together, and a task is cancelled", async () => {
     const worker = await cluster.worker({ name: "mailer", capabilities: ["mail"] });
     const ids = [];

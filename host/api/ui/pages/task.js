@@ -63,6 +63,14 @@ const policyName = (name, epoch, fallback) => [
   ` (epoch ${epoch}${fallback ? ", native fallback" : ""})`,
 ];
 
+/** The summary of a failure. A worker's stack trace follows on further lines. */
+export const firstLine = (reason) => reason.split("\n", 1)[0];
+
+function stackTrace(reason) {
+  const trace = reason.slice(firstLine(reason).length + 1);
+  return trace && h("pre", { tabindex: 0, "aria-label": "Stack trace" }, trace);
+}
+
 function timeline(task, why, names, params) {
   const step = (kind, at, title, ...details) =>
     h(
@@ -78,7 +86,9 @@ function timeline(task, why, names, params) {
           title === SUBMITTED ? date(at) : `+${duration(at - task.created)}`,
         ),
       ),
-      details.filter(Boolean).map((detail) => h("p", null, detail)),
+      details
+        .filter(Boolean)
+        .map((detail) => (detail.tagName === "PRE" ? detail : h("p", null, detail))),
     );
   const nameOf = (agent) => names.get(agent) ?? `agent a${agent}`;
   const attempt = (decision) => {
@@ -99,7 +109,8 @@ function timeline(task, why, names, params) {
         policyName(decision.policy, decision.policy_epoch, decision.fallback),
         ` chose it from ${plural(decision.candidates, "candidate")}. It had ${reading.in_flight} in flight and ${percent(reading.success_ppm / 1e6)} success.`,
       ),
-      ended && kind !== "good" && sentence(ended),
+      ended && kind !== "good" && sentence(firstLine(ended)),
+      ended && stackTrace(ended),
       recovery &&
         muted(
           "The failure policy ",
@@ -120,7 +131,7 @@ function timeline(task, why, names, params) {
         tone(task.state),
         task.finished,
         ENDINGS[task.state] ?? task.state,
-        task.state !== "completed" && task.error,
+        task.state !== "completed" && task.error && firstLine(task.error),
       ),
   );
 }

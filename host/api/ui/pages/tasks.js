@@ -20,7 +20,7 @@ import {
   time,
   values,
 } from "../widgets.js";
-import { retryButton } from "./task.js";
+import { firstLine, retryButton } from "./task.js";
 
 const STATES = [
   ["", "All"],
@@ -98,7 +98,7 @@ export async function tasks(route) {
           ["State", (task) => badge(task.state)],
           ["Queue", (task) => task.spec.queue],
           ["Capabilities", (task) => tags(task.spec.capabilities)],
-          isDeadLetters && ["Error", (task) => h("span.clamp", null, task.error)],
+          isDeadLetters && ["Error", (task) => h("span.clamp", null, firstLine(task.error ?? ""))],
           ["Attempts", (task) => count(task.attempts), "number"],
           ["Submitted", (task) => time(task.created), "number"],
           !isDeadLetters && [
