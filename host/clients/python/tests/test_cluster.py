@@ -288,8 +288,11 @@ class Workers(Case):
             worker = self.worker(drain_timeout=drain_timeout)
             ids = [self.submit(name, name, heartbeat_timeout=600) for name in ("hold", "sleep")]
             self.key("started/hold"), self.key("started/sleep")
-            for one in signals:
-                worker.send_signal(one)
+            first, *later = signals
+            worker.send_signal(first)
+            # A repeat within a second is the same signal, so a later one has to follow.
+            for one in later:
+                until(lambda w=worker, one=one: w.send_signal(one) or w.poll() is not None)
             self.assertEqual(worker.wait(WAIT), 0)
             for id in ids:
                 until(lambda id=id: self.client.task(id).state in ("queued", "retrying"))

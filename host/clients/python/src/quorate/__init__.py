@@ -11,7 +11,7 @@ from ._errors import (
     TimedOutError,
     UnavailableError,
 )
-from ._job import Job
+from ._job import Job, RetryLater
 from ._lease import Lease, Lock
 from ._trace import use_traceparent
 from ._values import Broadcast, Change, Entry, Listing, Payload, Reply, Task
@@ -33,6 +33,7 @@ __all__ = [
     "PermanentError",
     "QuorateError",
     "Reply",
+    "RetryLater",
     "Task",
     "TaskFailedError",
     "TimedOutError",

@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, cont
 from typing import Concatenate, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient
+from ._durations import Duration
 from ._lease import Lease, Lock
 from ._values import Change
 
@@ -69,7 +70,7 @@ class Client:
         token: str | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
-        timeout: float = 30,
+        timeout: Duration = 30,
     ) -> None:
         """Omitted settings come from the CLI's variables, and then from its context file."""
         self._client = AsyncClient(
@@ -106,12 +107,12 @@ class Client:
         """Returns the changes to a key or prefix from now on, or `after` a revision."""
         return self._iterate(_run(self._client.watch(key, prefix=prefix, after=after)))
 
-    def lease(self, partition_key: str, *, ttl: float = 10) -> AbstractContextManager[Lease]:
+    def lease(self, partition_key: str, *, ttl: Duration = 10) -> AbstractContextManager[Lease]:
         """Keeps a lease alive during a `with` block, and then revokes it."""
         return self._hold(self._client.lease(partition_key, ttl=ttl))
 
     def lock(
-        self, name: str, *, ttl: float = 10, timeout: float | None = None
+        self, name: str, *, ttl: Duration = 10, timeout: Duration | None = None
     ) -> AbstractContextManager[Lock]:
         """Holds a lock during a `with` block. Waits for it for at most `timeout`."""
         return self._hold(self._client.lock(name, ttl=ttl, timeout=timeout))

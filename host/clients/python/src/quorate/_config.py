@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import ssl
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -56,7 +57,15 @@ def resolve(
         detail = "the CA certificate is not valid PEM; pass the `ca.pem` from a node's directory"
         raise QuorateError(detail, "config") from error
     namespace = namespace or os.environ.get("QUORATE_NAMESPACE") or "default"
-    return Config(urls, token.strip() if token else None, tls, namespace)
+    return Config(urls, _bare(token) if token else None, tls, namespace)
+
+
+def _bare(token: str) -> str:
+    """Accepts a token that was copied along with its header's scheme."""
+    token = re.sub(r"^bearer\s+", "", token.strip(), flags=re.IGNORECASE)
+    if not token.isprintable():
+        raise QuorateError("the token has a line break or another control character", "config")
+    return token
 
 
 def _normalize(url: str, has_ca: bool) -> str:

@@ -52,19 +52,31 @@ _CLASSES = {
     "unavailable": UnavailableError,
     "timeout": TimedOutError,
 }
+_PROBLEM = "urn:quorate:problem:"
+
+# What parsing raises when a body is not JSON, or not of the expected shape.
+MALFORMED = (ValueError, LookupError, TypeError, AttributeError, RecursionError)
 
 
 def from_response(status: int, body: bytes) -> QuorateError:
+    """Only a node's own problem document can be final. Anything else may come from a proxy."""
     try:
         return from_problem(json.loads(body))
-    except (ValueError, KeyError, TypeError):  # for example, a proxy's error page
-        kind = "unavailable" if status in (502, 503, 504) else "unexpected"
-        return _CLASSES.get(kind, QuorateError)(f"HTTP {status}: {body[:200]!r}", kind, status)
+    except MALFORMED:
+        return foreign(status, body)
+
+
+def foreign(status: int, body: bytes) -> QuorateError:
+    start = body[:200].decode(errors="replace")
+    detail = f"HTTP {status} is not a Quorate node's answer; check the URL and any proxy: {start!r}"
+    return UnavailableError(detail, "unavailable", status)
 
 
 def from_problem(problem: dict[str, Any]) -> QuorateError:
-    kind = problem["type"].rpartition(":")[2]
+    if not (problem["type"].startswith(_PROBLEM) and isinstance(problem["status"], int)):
+        raise ValueError("not one of Quorate's problem documents")
+    kind = problem["type"].removeprefix(_PROBLEM)
     detail = "; ".join(filter(None, [problem["detail"], problem.get("next")]))
     error = _CLASSES.get(kind, QuorateError)(detail, kind, problem["status"], problem.get("trace"))
-    error.retry_after = problem.get("retry_after_ms", 0) / 1000
+    error.retry_after = (problem.get("retry_after_ms") or 0) / 1000
     return error

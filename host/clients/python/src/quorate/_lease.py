@@ -5,10 +5,13 @@ import math
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Any
 
+from ._durations import Duration, limit, milliseconds, seconds
 from ._errors import ConflictError, QuorateError, TimedOutError
 from ._transport import Transport, segment
-from ._values import milliseconds
+from ._values import shaped
 
 # A waiter queues again after this many seconds, which bounds its wait at a silent node.
 _LOCK_WAIT = 60.0
@@ -41,10 +44,13 @@ class Lock:
 
 
 @asynccontextmanager
-async def lease(http: Transport, key: str, ttl: float) -> AsyncIterator[Lease]:
-    body = {"segment": key.partition("/")[0], "ttl_ms": milliseconds(ttl)}
+async def lease(http: Transport, key: str, ttl: Duration) -> AsyncIterator[Lease]:
+    ttl = seconds("ttl", ttl)
+    body = {"segment": key.partition("/")[0], "ttl_ms": milliseconds("ttl", ttl)}
     sent, query = time.monotonic(), {"namespace": http.namespace}
-    granted = await http.json("POST", "/v1/leases", body, query=query, once=True)
+    granted = await http.json(
+        "POST", "/v1/leases", partial(shaped, lease=str), body, query=query, once=True
+    )
     held = Lease(granted["lease"], sent + ttl)
     keeper = asyncio.create_task(_keep_alive(http, held, ttl))
     try:
@@ -54,7 +60,7 @@ async def lease(http: Transport, key: str, ttl: float) -> AsyncIterator[Lease]:
         held._expires = -math.inf
         with suppress(QuorateError):  # the lease then expires by itself
             path = f"/v1/leases/{held.id}"
-            await http.send("DELETE", path, query=query, timeout=min(ttl, http.timeout))
+            await http.command("DELETE", path, query=query, timeout=min(ttl, http.timeout))
 
 
 async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
@@ -62,7 +68,8 @@ async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
         await asyncio.sleep(max(held._expires - time.monotonic() - ttl * 2 / 3, 0.05))
         sent = time.monotonic()
         try:
-            await http.send("POST", f"/v1/leases/{held.id}/keep", timeout=ttl / 3)
+            path = f"/v1/leases/{held.id}/keep"
+            await http.json("POST", path, partial(shaped, term_ms=int), timeout=ttl / 3)
             held._expires = sent + ttl
         except QuorateError as error:
             if not error.transient:
@@ -72,22 +79,26 @@ async def _keep_alive(http: Transport, held: Lease, ttl: float) -> None:
 
 @asynccontextmanager
 async def lock(
-    http: Transport, name: str, ttl: float, timeout: float | None
+    http: Transport, name: str, ttl: Duration, timeout: Duration | None
 ) -> AsyncIterator[Lock]:
-    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+    deadline = time.monotonic() + limit("timeout", timeout)
     path, query = f"/v1/locks/{segment(name)}", {"namespace": http.namespace}
     async with lease(http, name, ttl) as held:
         while True:
             wait = min(max(deadline - time.monotonic(), 0), _LOCK_WAIT)
-            body = {"lease": held.id, "wait_ms": milliseconds(wait)}
+            body = {"lease": held.id, "wait_ms": round(wait * 1000)}
             try:
-                status = await http.json("POST", path, body, query=query, wait=wait)
+                token = await http.json("POST", path, _fencing_token, body, query=query, wait=wait)
                 break
             except (TimedOutError, ConflictError) as error:
                 if time.monotonic() >= deadline - 0.001:
                     raise TimedOutError(str(error), "timeout", error.status) from None
                 if isinstance(error, ConflictError):
                     raise
-        if "holds" not in status:
+        if token is None:
             raise ConflictError(f"the lease ended while it waited for lock {name!r}", "conflict")
-        yield Lock(held, status["holds"]["token"])
+        yield Lock(held, token)
+
+
+def _fencing_token(status: Any) -> int | None:
+    return None if status == "gone" or "waits" in status else int(status["holds"]["token"])

@@ -7,30 +7,57 @@ import asyncio
 import os
 import signal
 import threading
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
+# A launcher forwards the Ctrl-C that the terminal has sent to the whole process group already.
+_SAME_SIGNAL = 1.0
+# An idle worker keeps its handlers for this long, so that such a repeat cannot kill the process.
+_LINGER = 0.25
 
 _handled: set[signal.Signals] = set()
 _forking = threading.local()
 
 
-@contextmanager
-def handled_by(callback: Callable[[], None]) -> Iterator[None]:
-    """Calls `callback` on the running event loop for each SIGTERM and SIGINT."""
+@asynccontextmanager
+async def handled_by(callback: Callable[[], None]) -> AsyncIterator[None]:
+    """Calls `callback` on the running event loop for each SIGTERM and SIGINT, except a repeat."""
     loop = asyncio.get_running_loop()
+    first: float | None = None
+
+    def received() -> None:
+        nonlocal first
+        if first is None:
+            first = time.monotonic()
+            callback()
+        elif time.monotonic() - first >= _SAME_SIGNAL:
+            callback()
+
     previous = {one: signal.getsignal(one) for one in _SIGNALS}
     for one in _SIGNALS:
-        loop.add_signal_handler(one, callback)
+        loop.add_signal_handler(one, received)
     _handled.update(_SIGNALS)
     try:
         yield
+        if first is not None:
+            await asyncio.sleep(first + _LINGER - time.monotonic())
     finally:
         _handled.clear()
         for one, handler in previous.items():
             loop.remove_signal_handler(one)
             signal.signal(one, handler or signal.SIG_DFL)
+
+
+def disregard() -> None:
+    """Lets a helper process outlast a signal to all processes of a service, so the worker drains.
+
+    Unlike `SIG_IGN`, this is not passed on to the processes that the helper starts.
+    """
+    for one in _SIGNALS:
+        signal.signal(one, lambda *_: None)
+    _handled.update(_SIGNALS)
 
 
 def _block() -> None:

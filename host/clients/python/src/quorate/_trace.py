@@ -56,3 +56,9 @@ def handler_span(name: str, traceparent: str | None, is_task: bool) -> Iterator[
         tracer = trace.get_tracer("quorate")
         with tracer.start_as_current_span(name, parent, kind):
             yield
+
+
+def flush() -> None:
+    """Exports the finished spans of a process that is about to exit without running `atexit`."""
+    if _HAS_OPENTELEMETRY and (force := getattr(trace.get_tracer_provider(), "force_flush", None)):
+        force(2000)

@@ -5,21 +5,35 @@ import json
 import random
 import time
 import uuid
-from collections.abc import AsyncGenerator, Awaitable
-from typing import Any
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
 import aiohttp
+from aiohttp.http import HttpProcessingError
 from yarl import URL
 
 from . import _trace
 from ._config import Config
-from ._errors import QuorateError, TimedOutError, UnavailableError, from_problem, from_response
+from ._errors import (
+    MALFORMED,
+    QuorateError,
+    TimedOutError,
+    UnavailableError,
+    foreign,
+    from_problem,
+    from_response,
+)
+
+T = TypeVar("T")
+
+# The name of the event with which `events` announces each new connection.
+CONNECTED = "connected"
 
 _CONNECT_TIMEOUT = 2.0
 # A node sends a comment on an idle stream every ten seconds.
 _STREAM_SILENCE = 25.0
-_NETWORK_ERRORS = (aiohttp.ClientError, OSError)
+NETWORK_ERRORS = (aiohttp.ClientError, HttpProcessingError, OSError)
 _NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 
 
@@ -31,11 +45,15 @@ def segment(name: str) -> str:
 
 
 class Transport:
+    """Each kind of request says what a node's answer looks like. Any other answer is retried."""
+
     def __init__(self, config: Config, timeout: float) -> None:
         self.namespace = config.namespace
         self.timeout = timeout
         self._config = config
         self._preferred = 0
+        # The nodes whose `quorate-trace` header has arrived before, so that no proxy removes it.
+        self._identified: set[int] = set()
         # A session belongs to one event loop, and a forked process has a new loop.
         self._sessions: dict[asyncio.AbstractEventLoop, aiohttp.ClientSession] = {}
 
@@ -43,15 +61,78 @@ class Transport:
         if session := self._sessions.pop(asyncio.get_running_loop(), None):
             await session.close()
 
-    async def json(self, method: str, path: str, body: object = None, **options: Any) -> Any:
-        data = None if body is None else json.dumps(body).encode()
-        return json.loads(await self.send(method, path, data, **options) or b"null")
+    async def json(
+        self, method: str, path: str, parse: Callable[[Any], T], body: object = None, **options: Any
+    ) -> T:
+        """Expects JSON that `parse` accepts."""
+        return await self.fetch(
+            method, path, lambda data: parse(json.loads(data)), _encode(body), **options
+        )
 
-    async def send(
+    async def fetch(
         self,
         method: str,
         path: str,
+        parse: Callable[[bytes], T],
         data: bytes | None = None,
+        **options: Any,
+    ) -> T:
+        """Expects a body that `parse` accepts."""
+
+        async def read(node: int, response: aiohttp.ClientResponse) -> T:
+            return _parsed(response.status, await response.read(), parse)
+
+        return await self._send(method, path, data, read, **options)
+
+    async def command(self, method: str, path: str, body: object = None, **options: Any) -> None:
+        """Expects 204."""
+
+        async def read(node: int, response: aiohttp.ClientResponse) -> None:
+            data = await response.read()
+            if response.status != 204 or self._is_foreign(node, response):
+                raise foreign(response.status, data)
+
+        await self._send(method, path, _encode(body), read, **options)
+
+    async def any_json(self, method: str, path: str, body: object, **options: Any) -> Any:
+        """Expects JSON of any shape, or no body."""
+
+        async def read(node: int, response: aiohttp.ClientResponse) -> Any:
+            data = await response.read()
+            if self._is_foreign(node, response):
+                raise foreign(response.status, data)
+            return _parsed(response.status, data or b"null", json.loads)
+
+        return await self._send(method, path, _encode(body), read, **options)
+
+    async def call(self, path: str, data: bytes, **options: Any) -> bytes:
+        """Expects an agent's reply."""
+
+        async def read(node: int, response: aiohttp.ClientResponse) -> bytes:
+            return await (await self._reply(node, response)).read()
+
+        return await self._send("POST", path, data, read, call=True, **options)
+
+    async def open_call(self, path: str, data: bytes, **options: Any) -> aiohttp.ClientResponse:
+        """Expects an agent's reply, and leaves it to the caller to read and close."""
+        return await self._send("POST", path, data, self._reply, call=True, **options)
+
+    async def _reply(self, node: int, response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
+        is_reply = response.status == 200 and response.content_type == "application/octet-stream"
+        if not is_reply or self._is_foreign(node, response):
+            raise foreign(response.status, await response.read())
+        return response
+
+    def _is_foreign(self, node: int, response: aiohttp.ClientResponse) -> bool:
+        """Recognizes a proxy's answer where the body proves nothing."""
+        return node in self._identified and "quorate-trace" not in response.headers
+
+    async def _send(
+        self,
+        method: str,
+        path: str,
+        data: bytes | None,
+        read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]],
         *,
         query: dict[str, Any] | None = None,
         content_type: str = "application/json",
@@ -60,7 +141,7 @@ class Transport:
         timeout: float | None = None,
         call: bool = False,
         repeatable: bool = True,
-    ) -> bytes:
+    ) -> T:
         """Tries the nodes in turn until one answers or `timeout` passes.
 
         `once` adds an idempotency key. `wait` is the time for which a healthy node may hold the
@@ -76,6 +157,7 @@ class Transport:
         failures = 0
         # The error of an attempt that may have had an effect, which a later `busy` must not deny.
         uncertain: QuorateError | None = None
+        refusal: QuorateError | None = None
         while True:
             node, left = self._preferred, max(deadline - time.monotonic(), 0.001)
             if call:
@@ -86,19 +168,26 @@ class Transport:
             limits = aiohttp.ClientTimeout(total=limit, sock_connect=_CONNECT_TIMEOUT)
             try:
                 response = await self._open(node, method, path, query, headers, limits, data)
-                async with response:
-                    body = await response.read()
-                if response.status < 300:
-                    return body
-                error = from_response(response.status, body)
-                if not error.transient or ((call or wait) and error.kind == "timeout"):
-                    raise error
+                try:
+                    if not 200 <= response.status < 300:
+                        raise from_response(response.status, await response.read())
+                    if "quorate-trace" in response.headers:
+                        self._identified.add(node)
+                    return await read(node, response)
+                except BaseException:
+                    response.close()
+                    raise
+            except QuorateError as answer:
+                if not answer.transient or ((call or wait) and answer.kind == "timeout"):
+                    raise
+                error = refusal = answer
                 had_no_effect = error.kind == "busy"
-            except QuorateError:
-                raise
-            except _NETWORK_ERRORS as cause:
+            except NETWORK_ERRORS as cause:
                 error = self._network_error(node, cause, failures)
                 had_no_effect = isinstance(cause, _NOT_SENT)
+                # The last attempt may have had very little time, so an earlier answer says more.
+                if refusal and refusal.kind != "busy" and isinstance(cause, TimeoutError):
+                    error = refusal
             if not had_no_effect:
                 uncertain = error
             failures += 1
@@ -108,35 +197,54 @@ class Transport:
             await asyncio.sleep(pause)
 
     async def events(
-        self, path: str, query: dict[str, Any], *, patient: bool = False
-    ) -> AsyncGenerator[tuple[str, str, Any], None]:
-        """Yields the name, id and data of server-sent events, and resumes after the last id.
+        self,
+        path: str,
+        query: dict[str, Any],
+        parse: Callable[[str, str, Any], T | None],
+        *,
+        patient: bool = False,
+    ) -> AsyncGenerator[T, None]:
+        """Yields what `parse` makes of each server-sent event's name, id and data, except `None`.
 
-        Gives up when no node has served the stream for the timeout, unless it is `patient`.
+        Reconnects with the current `query`, in which the caller keeps its position. Gives up when
+        no node has served the stream for the timeout, unless it is `patient`.
         """
-        query, failures, served = dict(query), 0, time.monotonic()
+        failures, served = 0, time.monotonic()
         limits = aiohttp.ClientTimeout(sock_connect=_CONNECT_TIMEOUT, sock_read=_STREAM_SILENCE)
+
+        def parse_event(event: bytes) -> T | None:
+            lines = (line.partition(":") for line in event.decode().split("\n"))
+            fields = {name: value.strip() for name, _, value in lines}
+            if not any(fields):  # a comment
+                return None
+            data = json.loads(fields["data"])
+            if fields["event"] == "problem":
+                raise from_problem(data)
+            return parse(fields["event"], fields.get("id", ""), data)
+
         while True:
             node = self._preferred
             try:
                 async with asyncio.timeout(min(2 + 2 * failures, _STREAM_SILENCE)):
                     response = await self._open(node, "GET", path, query, self._headers(), limits)
+                    if response.status != 200 or response.content_type != "text/event-stream":
+                        body = await response.read()
+                        is_error = response.status >= 300
+                        raise (from_response if is_error else foreign)(response.status, body)
                 async with response:
-                    if response.status != 200:
-                        raise from_response(response.status, await response.read())
-                    async for name, event_id, data in _parse_events(response.content):
-                        if name == "problem":
-                            raise from_problem(data)
-                        if event_id:
-                            query["after"] = event_id
+                    if (item := parse(CONNECTED, "", None)) is not None:
+                        yield item
+                    async for event in _split_events(response.content):
+                        item = _parsed(response.status, event, parse_event)
                         failures = 0
-                        yield name, event_id, data
+                        if item is not None:
+                            yield item
                 error: QuorateError = UnavailableError("the node ended the stream", "unavailable")
             except QuorateError as problem:
                 if not problem.transient:
                     raise
                 error = problem
-            except _NETWORK_ERRORS as cause:
+            except NETWORK_ERRORS as cause:
                 error = self._network_error(node, cause, failures)
             if failures == 0:
                 served = time.monotonic()
@@ -185,7 +293,8 @@ class Transport:
 
     def _network_error(self, node: int, cause: BaseException, failures: int) -> QuorateError:
         url = self._config.urls[node]
-        if isinstance(cause, aiohttp.ClientSSLError) and failures + 1 >= len(self._config.urls):
+        is_rejected = isinstance(cause, aiohttp.ClientConnectorCertificateError)
+        if is_rejected and failures + 1 >= len(self._config.urls):
             advice = "check the URL, and pass the cluster's `ca.pem` as `ca_cert`"
             raise QuorateError(f"TLS failed with {url}: {cause}; {advice}", "tls") from cause
         if isinstance(cause, TimeoutError):
@@ -203,12 +312,20 @@ class Transport:
         return max(backoff, min(error.retry_after, 1))
 
 
-async def _parse_events(body: aiohttp.StreamReader) -> AsyncGenerator[tuple[str, str, Any], None]:
+def _encode(body: object) -> bytes | None:
+    return None if body is None else json.dumps(body).encode()
+
+
+def _parsed(status: int, body: bytes, parse: Callable[[bytes], T]) -> T:
+    try:
+        return parse(body)
+    except MALFORMED:
+        raise foreign(status, body) from None
+
+
+async def _split_events(body: aiohttp.StreamReader) -> AsyncGenerator[bytes, None]:
     pending = b""
     async for chunk in body.iter_any():
         *events, pending = (pending + chunk).split(b"\n\n")
         for event in events:
-            lines = (line.partition(":") for line in event.decode().split("\n"))
-            fields = {name: value.strip() for name, _, value in lines}
-            if "data" in fields:
-                yield fields.get("event", ""), fields.get("id", ""), json.loads(fields["data"])
+            yield event

@@ -2,6 +2,7 @@
 
 import base64
 import json
+import math
 from dataclasses import dataclass, field
 from typing import Any, Self
 
@@ -30,7 +31,50 @@ def encode(value: object) -> tuple[bytes, str]:
         return bytes(value or b""), "application/octet-stream"
     if isinstance(value, str):
         return value.encode(), "text/plain; charset=utf-8"
-    return json.dumps(value, allow_nan=False).encode(), "application/json"
+    return to_json(value).encode(), "application/json"
+
+
+def encode_part(value: object) -> bytes:
+    """Like `encode`, but a JSON value becomes one line, so that a reader can split the parts."""
+    if value is None or isinstance(value, Payload | bytes | bytearray | memoryview | str):
+        return encode(value)[0]
+    return f"{to_json(value, separators=(',', ':'), ensure_ascii=False)}\n".encode()
+
+
+def to_json(value: object, **style: Any) -> str:
+    """Raises `ValueError` or `TypeError` with the place of a value that JSON cannot hold."""
+    try:
+        return json.dumps(value, allow_nan=False, **style)
+    except (ValueError, TypeError) as error:
+        if found := _unencodable(value, "$", set()):
+            raise type(error)(f"{found} is not JSON serializable") from None
+        raise
+
+
+def _unencodable(value: object, path: str, seen: set[int]) -> str | None:
+    if isinstance(value, float):
+        return None if math.isfinite(value) else f"{json.dumps(value)} at {path}"
+    if value is None or isinstance(value, str | int) or id(value) in seen:
+        return None
+    if not isinstance(value, dict | list | tuple):
+        return f"the {type(value).__name__} at {path}"
+    seen.add(id(value))
+    for key, item in value.items() if isinstance(value, dict) else enumerate(value):
+        if found := _unencodable(item, f"{path}[{key!r}]", seen):
+            return found
+    return None
+
+
+def clip(text: str, size: int) -> str:
+    """Returns the start of `text` that fits in `size` bytes of valid UTF-8."""
+    return text[:size].encode(errors="replace")[:size].decode(errors="ignore")
+
+
+def shaped(record: Any, /, **types: type) -> dict[str, Any]:
+    """Checks that a response has these fields, since a proxy may answer with any JSON."""
+    if isinstance(record, dict) and all(isinstance(record[name], types[name]) for name in types):
+        return record
+    raise TypeError("a field has the wrong type")
 
 
 def to_inline(data: bytes) -> dict[str, Any]:
@@ -39,10 +83,6 @@ def to_inline(data: bytes) -> dict[str, Any]:
 
 def from_inline(payload: dict[str, str]) -> bytes:
     return payload["text"].encode() if "text" in payload else base64.b64decode(payload["base64"])
-
-
-def milliseconds(seconds: float | None) -> int | None:
-    return None if seconds is None else round(seconds * 1000)
 
 
 def without_none(**fields: Any) -> dict[str, Any]:
@@ -61,6 +101,7 @@ class Task:
 
     @classmethod
     def parse(cls, record: dict[str, Any]) -> Self:
+        shaped(record, id=str, state=str, spec=dict)
         return cls(record["id"], record["state"], record["attempts"], record.get("error"), record)
 
     @property

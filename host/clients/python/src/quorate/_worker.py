@@ -6,14 +6,18 @@ import secrets
 import socket
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import nullcontext
+from contextlib import AsyncExitStack
 from functools import partial
 from typing import TypeVar, overload
 
-from . import _signals
+from . import _loops, _signals
 from ._client import AsyncClient
+from ._durations import Duration, invalid, limit
 from ._errors import QuorateError
+from ._execution import Executor, InProcess
+from ._fork_server import ForkServer
 from ._job import Handler
+from ._process import InChild, run_child
 from ._runner import Runner
 from ._values import without_none
 
@@ -32,15 +36,15 @@ class Worker:
         swarms: Sequence[str] = (),
         calls: bool = True,
         standby_for: str | None = None,
-        drain_timeout: float = 25,
+        drain_timeout: Duration = 25,
         url: str | Sequence[str] | None = None,
         token: str | None = None,
         ca_cert: str | os.PathLike[str] | None = None,
         namespace: str | None = None,
     ) -> None:
         """Runs up to `concurrency` tasks, and as many calls. Each process needs its own `name`."""
-        if concurrency < 1:
-            raise QuorateError("`concurrency` must be at least 1", "invalid")
+        if not isinstance(concurrency, int) or concurrency < 1:
+            raise invalid("concurrency", "an integer of at least 1", concurrency)
         self.name = name or f"{socket.gethostname()[:40]}-{os.getpid()}-{secrets.token_hex(2)}"
         self._connect = partial(AsyncClient, url, token=token, ca_cert=ca_cert, namespace=namespace)
         self._registration = without_none(
@@ -51,36 +55,52 @@ class Worker:
             calls=calls,
             standby_for=standby_for,
         )
-        self._drain_timeout = drain_timeout
+        self._drain_timeout = limit("drain_timeout", drain_timeout)
         self._handlers: dict[str, Handler] = {}
+        self._isolated: set[str] = set()
         self._stop_requested = False
         self._stop_runner: Callable[[], object] | None = None
 
     @overload
-    def task(self, capability: H, /) -> H: ...
+    def task(self, capability: H, /, *, process: bool = False) -> H: ...
 
     @overload
-    def task(self, capability: str | None = None, /) -> Callable[[H], H]: ...
+    def task(
+        self, capability: str | None = None, /, *, process: bool = False
+    ) -> Callable[[H], H]: ...
 
-    def task(self, capability: H | str | None = None, /) -> H | Callable[[H], H]:
+    def task(
+        self, capability: H | str | None = None, /, *, process: bool = False
+    ) -> H | Callable[[H], H]:
         """Makes a function the handler of a capability, which defaults to the function's name.
 
         The function takes a `Job`, and returns bytes, text or a JSON value. An exception fails the
         attempt. An `async` function runs on the event loop, and any other on a thread of its own.
+
+        A generator streams its output. It yields bytes, text, or JSON values, each of which
+        becomes one line. The result is the concatenation, with the return value last.
+
+        With `process`, each job runs in a new child process, which suits a handler that holds the
+        GIL or may crash. A cancellation kills the child and its process group. The child is a fork
+        of the program as it was when the worker started, and its changes to variables are lost.
         """
+        if process and not hasattr(os, "fork"):
+            raise QuorateError("`process` needs a system that has fork()", "invalid")
 
         def add(handler: H) -> H:
             name = capability if isinstance(capability, str) else handler.__name__
             if name in self._handlers:
                 raise QuorateError(f"the capability {name!r} already has a handler", "invalid")
             self._handlers[name] = handler
+            if process:
+                self._isolated.add(name)
             return handler
 
         return add(capability) if callable(capability) else add
 
     def run(self) -> None:
         """Serves until `stop`, SIGTERM or SIGINT, and then drains."""
-        asyncio.run(self.serve())
+        _loops.run(self.serve())
 
     async def serve(self, *, handle_signals: bool = True) -> None:
         """Like `run`, in a running event loop. Only the main thread can handle signals."""
@@ -88,15 +108,24 @@ class Worker:
             raise QuorateError("the worker has no handler; decorate one with `task`", "invalid")
         loop = asyncio.get_running_loop()
         is_main = threading.current_thread() is threading.main_thread()
-        signals = _signals.handled_by(self.stop) if handle_signals and is_main else nullcontext()
-        async with self._connect() as client:
-            runner = Runner(client, self._registration, self._handlers, self._drain_timeout)
-            self._stop_runner = lambda: loop.call_soon_threadsafe(runner.stop)
+        async with AsyncExitStack() as stack:
+            client = self._connect()
+            executors: dict[str, Executor] = {
+                name: partial(InProcess, handler, loop) for name, handler in self._handlers.items()
+            }
+            if self._isolated:
+                # Forks before the worker has threads or connections of its own.
+                server = stack.enter_context(ForkServer(partial(run_child, self._handlers)))
+                executors |= dict.fromkeys(self._isolated, partial(InChild, server))
+            if handle_signals and is_main:
+                await stack.enter_async_context(_signals.handled_by(self.stop))
+            runner = Runner(client, self._registration, executors, self._drain_timeout, loop)
+            self._stop_runner = runner.stop
             if self._stop_requested:
                 runner.stop()
             try:
-                with signals:
-                    await runner.run()
+                # On its own thread, the runner keeps the leases while a handler blocks this loop.
+                await _loops.on_new_thread(runner.run, interrupt=runner.abort)
             finally:
                 self._stop_runner, self._stop_requested = None, False
 

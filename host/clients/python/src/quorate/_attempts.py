@@ -1,0 +1,237 @@
+"""Takes one task or call from its arrival to the report of its outcome."""
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing, suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from . import _trace
+from ._client import AsyncClient
+from ._errors import ConflictError, NotFoundError, QuorateError
+from ._execution import Executor, Outcome
+from ._failure import Failure
+from ._job import Job
+from ._output import REPLY_BYTES_MAX, Output, ProgressSender
+from ._slots import NoSlot, Slots
+from ._stalls import Stalls
+from ._values import shaped, to_inline
+
+T = TypeVar("T")
+Json = dict[str, Any]
+
+log = logging.getLogger("quorate")
+
+# The most seconds between renewals, which also reveal a cancellation.
+_RENEW_INTERVAL_MAX = 1.0
+_RETRY_PAUSE = 0.25
+# Seconds for which a failure's report waits for the output that preceded the failure.
+_FLUSH_WAIT = 2.0
+
+
+class Attempts:
+    def __init__(
+        self, client: AsyncClient, executors: Mapping[str, Executor], slots: int, stalls: Stalls
+    ) -> None:
+        self._client, self._http = client, client._http
+        self._executors, self._stalls = executors, stalls
+        self.task_slots, self.call_slots = Slots("task", slots), Slots("call", slots)
+
+    async def persist(self, action: str, request: Callable[[], Awaitable[T]]) -> T:
+        """Repeats a request until a node gives a final answer."""
+        while True:
+            started = time.monotonic()
+            try:
+                return await request()
+            except QuorateError as error:
+                if not error.transient:
+                    raise
+                if not self._stalls.since(started):
+                    log.warning("cannot %s yet: %s", action, error)
+                await asyncio.sleep(_RETRY_PAUSE)
+
+    async def _post(self, path: str, body: Json, **query: Any) -> None:
+        send = partial(self._http.command, "POST", path, body, query=query, timeout=10)
+        await self.persist(f"send {path}", send)
+
+    async def run_task(self, grant: Json, lost: Callable[[], None]) -> bool:
+        """Returns whether a report has ended the lease. Calls `lost` if the lease ends first."""
+        lease, spec = grant["lease"], grant["spec"]
+        id, token, term = lease["task"], lease["token"], lease["term_ms"] / 1000
+        path = f"/v1/tasks/{id}"
+
+        async def post(verb: str, **body: Any) -> None:
+            await self._post(f"{path}/{verb}", {"token": token, **body})
+
+        async def send_progress(done_ppm: int, note: str) -> None:
+            body = {"token": token, "done_ppm": done_ppm, "note": note}
+            await self._http.command("POST", f"{path}/progress", body, timeout=2)
+
+        progress = ProgressSender(send_progress)
+        output = Output(lambda offset, chunk: post("output", offset=offset, chunk=to_inline(chunk)))
+        renewing = asyncio.create_task(self._renew(id, token, term, lost))
+        try:
+            with self._stalls.watching(id, term), closing(progress), closing(output):
+                outcome = await self._execute(
+                    spec,
+                    self.task_slots,
+                    output,
+                    id=id,
+                    attempt=lease["attempt"],
+                    traceparent=_trace.of_task(spec.get("trace", ""), id, token),
+                    token=token,
+                    labels=spec.get("labels", {}),
+                    _report=progress.report,
+                )
+            if not isinstance(outcome, Failure):
+                store = partial(self._client._store, outcome or output.since(0))
+                try:
+                    await post("complete", result=await self.persist("store a result", store))
+                    return True
+                except ConflictError:
+                    raise
+                except QuorateError as error:
+                    outcome = Failure.of(error)
+            if not (outcome.deferral and await _defer(post, *outcome.deferral)):
+                _log_failure(id, outcome)
+                await post("fail", reason=outcome.reason, retry=outcome.retry)
+            return True
+        except NoSlot as cause:
+            log.warning("handing back task %s: %s", id, cause)
+            # If this is refused, the lease expires, or arrives again once a slot is free.
+            return await _defer(post, 0, "the worker has no free slot")
+        except QuorateError as error:
+            log.warning("the outcome of task %s was not recorded: %s", id, error)
+            return False
+        finally:
+            renewing.cancel()
+
+    async def _renew(self, id: str, token: int, term: float, lost: Callable[[], None]) -> None:
+        path, parse = f"/v1/tasks/{id}/renew", partial(shaped, term_ms=int)
+        renewed = time.monotonic()
+        while True:
+            await asyncio.sleep(min(term / 3, _RENEW_INTERVAL_MAX))
+            started = time.monotonic()
+            try:
+                await self._http.json("POST", path, parse, {"token": token}, timeout=term / 3)
+                renewed = started
+            except (NotFoundError, ConflictError) as error:
+                if self._stalls.since(renewed):
+                    log.warning("the lease of task %s ended while the worker was blocked", id)
+                else:
+                    log.info("the lease of task %s has ended: %s", id, error)
+                return lost()
+            except QuorateError as error:
+                if not self._stalls.since(started):
+                    log.warning("cannot renew the lease of task %s: %s", id, error)
+
+    async def run_call(self, call: Json, expired: Callable[[], None]) -> None:
+        """Calls `expired` if the deadline passes first."""
+        id = call["id"]
+        deadline = asyncio.get_running_loop().call_later(call["deadline_ms"] / 1000, expired)
+        try:
+            with self._stalls.watching(id):
+                await self._answer(call)
+        except QuorateError as error:
+            log.info("the reply to call %s was not delivered: %s", id, error)
+        finally:
+            deadline.cancel()
+
+    async def _answer(self, call: Json) -> None:
+        id, path = call["id"], f"/v1/calls/{call['id']}"
+
+        async def post(verb: str, **body: Any) -> None:
+            await self._post(f"{path}/{verb}", body)
+
+        async def send(offset: int, chunk: bytes) -> None:
+            await post("output", offset=offset, chunk=to_inline(chunk))
+
+        is_streamed = call["reply"] and not call.get("swarm")
+        with closing(Output(send if is_streamed else None, hold_back=True)) as output:
+            execute = partial(
+                self._execute,
+                call,
+                self.call_slots,
+                output,
+                id=id,
+                attempt=call["attempt"],
+                traceparent=call.get("traceparent") or _trace.of_unrecorded_call(call["trace"]),
+                swarm=call.get("swarm"),
+            )
+            try:
+                outcome = await execute(patient=not call["reply"])
+            except NoSlot as cause:
+                log.warning("handing back call %s: %s", id, cause)
+                if await _defer(post, 0, "the worker has no free slot"):
+                    return
+                outcome = await execute(patient=True)
+            if outcome is None:
+                await output.flush(leaving=REPLY_BYTES_MAX)
+        if isinstance(outcome, Failure):
+            if not (outcome.deferral and call["reply"] and await _defer(post, *outcome.deferral)):
+                _log_failure(id, outcome)
+                if call["reply"]:
+                    await post("reply", error=outcome.summary, retry=outcome.retry)
+        elif call["reply"]:
+            rest = outcome or output.since(output.sent)
+            try:
+                await self._reply(path, rest, output.sent if output.started else None)
+            except QuorateError as error:
+                if error.kind != "too-large":
+                    raise
+                await post("reply", error=str(error), retry=False)
+
+    async def _reply(self, path: str, rest: bytes, offset: int | None) -> None:
+        """With `offset`, the node drops the bytes of a chunk whose acknowledgement is missing."""
+        if len(rest) > REPLY_BYTES_MAX:  # a proxy may refuse it before a node can
+            detail = f"the reply has {len(rest)} bytes; the limit is {REPLY_BYTES_MAX}"
+            raise QuorateError(f"{detail}, unless a generator streams it", "too-large")
+        try:
+            await self._post(f"{path}/reply", {"result": to_inline(rest)}, offset=offset)
+        except QuorateError as error:
+            if offset != 0 or error.kind != "invalid":
+                raise
+            await self._reply(path, rest, None)  # the node is too old to stream
+
+    async def _execute(
+        self, work: Json, slots: Slots, output: Output, patient: bool = False, **facts: Any
+    ) -> Outcome:
+        # Any agent may get a task that names no capability.
+        wanted = work.get("capabilities") or list(self._executors)
+        capability = next((name for name in wanted if name in self._executors), None)
+        if capability is None:
+            return Failure.of(LookupError(f"this worker has no handler for {wanted}"))
+        async with slots.hold(patient=patient):
+            try:
+                data = await self.persist(
+                    "fetch an input", lambda: self._client._load(work["input"])
+                )
+                job = Job(data, capability=capability, content_type=work["content_type"], **facts)
+                execution = self._executors[capability](job, output.write)
+            except Exception as error:  # noqa: BLE001 - any error fails only the attempt
+                return Failure.of(error)
+            outcome = await slots.outcome(job.id, execution, abandon=output.close)
+        if isinstance(outcome, Failure):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_FLUSH_WAIT):
+                    await output.flush()
+        return outcome
+
+
+async def _defer(post: Callable[..., Awaitable[None]], delay: float, reason: str) -> bool:
+    """Returns whether the node has taken the job back, which an old cluster cannot do."""
+    try:
+        await post("defer", delay_ms=round(delay * 1000), reason=reason)
+    except QuorateError as error:
+        log.info("cannot defer a job: %s", error)
+        return False
+    return True
+
+
+def _log_failure(id: str, failure: Failure) -> None:
+    if failure.error is None:
+        log.warning("job %s failed: %s", id, failure.reason)
+    else:
+        log.warning("job %s failed", id, exc_info=failure.error)

@@ -1,0 +1,80 @@
+"""Turns whatever a handler raised into the reason that the cluster stores."""
+
+import os
+import traceback
+from dataclasses import dataclass
+from typing import Self
+
+from ._errors import PermanentError
+from ._job import RetryLater
+from ._values import clip
+
+# The API's limit on a reason.
+_REASON_BYTES_MAX = 4096
+# One frame, or the message of a cause, may take this much of the stack trace.
+_ENTRY_BYTES_MAX = 512
+_OMITTED = "  ...\n"
+_PACKAGE = os.path.dirname(__file__) + os.sep
+
+
+@dataclass(frozen=True)
+class Failure:
+    """A failed attempt. `summary` is one line, and `reason` adds the stack trace."""
+
+    summary: str
+    reason: str
+    retry: bool = True
+    # The delay and the reason of a `RetryLater`.
+    deferral: tuple[float, str] | None = None
+    # For the log. An exception does not leave a child process.
+    error: BaseException | None = None
+
+    @classmethod
+    def of(cls, error: BaseException) -> Self:
+        # A task group wraps the exception of its only failed task.
+        sole = error
+        while isinstance(sole, BaseExceptionGroup) and len(sole.exceptions) == 1:
+            sole = sole.exceptions[0]
+        deferral = None
+        if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
+            deferral = sole.delay, clip(sole.reason, _REASON_BYTES_MAX)
+        summary = _summary(error)
+        reason = _with_trace(summary, _entries(error))
+        return cls(summary, reason, not isinstance(sole, PermanentError), deferral, error)
+
+
+def _summary(error: BaseException) -> str:
+    try:
+        message = " ".join(str(error).splitlines())
+    except BaseException:  # noqa: BLE001 - `__str__` is the handler's code
+        message = "<str() failed>"
+    return clip(f"{type(error).__name__}: {message}", _REASON_BYTES_MAX)
+
+
+def _entries(error: BaseException) -> list[str]:
+    """Formats the causes and the handler's frames, with the innermost frame last."""
+    try:
+        frames = error.__traceback__
+        while frames and frames.tb_frame.f_code.co_filename.startswith(_PACKAGE):
+            frames = frames.tb_next
+        if frames is None:
+            return []
+        described = traceback.TracebackException(type(error), error, frames)
+        entries, message = list(described.format()), list(described.format_exception_only())
+    except BaseException:  # noqa: BLE001 - the exception's attributes are the handler's code
+        return []
+    if entries[-len(message) :] == message:
+        del entries[-len(message) :]
+    return [clip(entry, _ENTRY_BYTES_MAX).rstrip("\n") + "\n" for entry in entries]
+
+
+def _with_trace(summary: str, entries: list[str]) -> str:
+    """Drops the outer frames first. A long message leaves half of the space to the frames."""
+    sizes = [len(entry.encode()) for entry in entries]
+    size = sum(sizes)
+    head = clip(summary, _REASON_BYTES_MAX - min(size, _REASON_BYTES_MAX // 2)) + "\n"
+    space, first = _REASON_BYTES_MAX + 1 - len(head.encode()), 0
+    while size + (len(_OMITTED) if first else 0) > space:
+        size -= sizes[first]
+        first += 1
+    return "".join([head, _OMITTED if first else "", *entries[first:]]).removesuffix("\n")

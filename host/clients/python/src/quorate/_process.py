@@ -1,0 +1,118 @@
+"""Runs a handler in a child process, and relays its progress, output and outcome."""
+
+import os
+import signal
+import socket
+import threading
+from collections.abc import Mapping
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import fields, replace
+from multiprocessing.connection import Connection, wait
+
+from . import _loops, _trace
+from ._execution import Outcome, Write, run_blocking
+from ._failure import Failure
+from ._fork_server import ForkServer, flush_streams, kill_group
+from ._job import Handler, Job
+
+
+class InChild:
+    """The worker's end of one job. A thread waits for the child's messages."""
+
+    def __init__(self, server: ForkServer, job: Job, write: Write) -> None:
+        self.ended: Future[Outcome] = _loops.promise()
+        self._job, self._write = job, write
+        self._pid: int | None = None
+        self._lifeline, theirs = socket.socketpair()
+        _loops.start_thread(lambda: self.ended.set_result(self._run(server, theirs)))
+
+    def cancel(self) -> None:
+        with suppress(OSError):
+            self._lifeline.shutdown(socket.SHUT_WR)
+
+    def _run(self, server: ForkServer, their_lifeline: socket.socket) -> Outcome:
+        outcome: Outcome
+        with self._lifeline:
+            try:
+                ours, theirs = socket.socketpair()
+                ours.setblocking(True)
+                with Connection(ours.detach()) as channel:
+                    server.fork(theirs, their_lifeline)
+                    outcome = self._relay(channel)
+            except (EOFError, ConnectionError):
+                return _crash(self._exit_code())
+            except Exception as error:  # noqa: BLE001 - any error fails only the attempt
+                outcome = Failure.of(error)
+            finally:
+                their_lifeline.close()
+            self.cancel()
+            self._exit_code()
+            return outcome
+
+    def _relay(self, channel: Connection) -> Outcome:
+        job = self._job
+        self._pid = channel.recv()
+        channel.send(
+            {one.name: getattr(job, one.name) for one in fields(job) if one.name[0] != "_"}
+        )
+        # A process that has left the child's group may keep the channel open after a crash.
+        while channel in wait([channel, self._lifeline]) or channel.poll():
+            match channel.recv():
+                case "progress", (done_ppm, note) if job._report:
+                    job._report(done_ppm, note)
+                case "output", part:
+                    if caught_up := self._write(part):
+                        caught_up.result()
+                case "outcome", (bytes() | Failure() | None) as outcome:
+                    return outcome
+        raise EOFError
+
+    def _exit_code(self) -> int | None:
+        """Waits until the child is gone."""
+        self._lifeline.setblocking(True)
+        try:
+            return int(self._lifeline.recv(16))
+        except (OSError, ValueError):
+            if self._pid:  # the server has died, and can no longer do this
+                kill_group(self._pid)
+            return None
+
+
+def _crash(code: int | None) -> Failure:
+    if code is None:
+        how = "could not start, or its fork server was killed"
+    elif code >= 0:
+        how = f"exited with code {code}"
+    else:
+        names = {one.value: one.name for one in signal.Signals}
+        how = f"was killed by {names.get(-code, f'signal {-code}')}"
+    return Failure.of(ChildProcessError(f"the handler's process {how}"))
+
+
+def run_child(handlers: Mapping[str, Handler], connection: socket.socket) -> None:
+    """The child's end: reads one job, and runs its handler on the main thread."""
+    connection.setblocking(True)
+    channel, sending, child = Connection(connection.detach()), threading.Lock(), os.getpid()
+
+    def send(kind: str, content: object) -> None:
+        with sending:
+            channel.send((kind, content))
+
+    def report(done_ppm: int, note: str) -> None:
+        # A background thread could not send this while the handler holds the GIL.
+        with suppress(OSError):
+            send("progress", (done_ppm, note))
+
+    with suppress(EOFError, ConnectionError):  # the worker has gone
+        channel.send(child)
+        facts = channel.recv()
+        job = Job(**facts, _report=None if facts["token"] is None else report)
+        handler = handlers[job.capability]
+        outcome = run_blocking(handler, job, lambda part: send("output", part), _loops.run)
+        flush_streams()
+        _trace.flush()
+        if os.getpid() == child:  # not a fork that has returned from the handler too
+            send(
+                "outcome", replace(outcome, error=None) if isinstance(outcome, Failure) else outcome
+            )
