@@ -1,34 +1,40 @@
 import { createHash, randomUUID } from "node:crypto";
 
+import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
-import { NotFoundError, QuorateError, TaskFailedError, TimedOutError } from "./errors.js";
+import { UnavailableError } from "./errors.js";
 import { Lease, Lock } from "./lease.js";
 import type * as options from "./options.js";
-import { type Query, type Request, segment, sleep, Transport } from "./transport.js";
+import { unlessMissing } from "./problems.js";
+import { readReply, ReplyStream } from "./reply-stream.js";
+import type { Shape } from "./shape.js";
+import { taskFields } from "./submit.js";
+import { type Query, type Request, segment, Transport } from "./transport.js";
 import { encode, Entry, fromInline, Payload, toInline } from "./values.js";
 import type { Broadcast, Change, Inline, KeyRecord, Listing, Stored, Task } from "./values.js";
+import type { OutputChunk, Progress } from "./values.js";
+import { TASK, taskFailed, Waiter } from "./waiting.js";
 
 const INLINE_BYTES_MAX = 64 * 1024;
-// The API's default for the longest wait between attempts, which would cut a longer `backoffMs`.
-const BACKOFF_MAX_DEFAULT_MS = 30_000;
 // The time for which one node may transfer a blob.
 const BLOB_WAIT_MS = 60_000;
-// Each watched task takes a connection and one of the node's streams. Further waits poll.
-const TASK_WATCHES_MAX = 32;
-// A longer timer would fire at once.
-const TIMER_MS_MAX = 2 ** 31 - 1;
+
+const SUBMITTED: Shape = { id: "string", existed: "boolean" };
+const KEY: Shape = { key: "string", value: {}, modified: "string" };
+const KEY_EVENTS = { put: KEY, deleted: { key: "string" } } as const;
 
 /**
  * A connection to a cluster that fails over between its nodes. An input or value is bytes, text,
- * or anything else that `JSON.stringify` accepts.
+ * or a JSON value. A value that JSON would change, such as a `Map` or `NaN`, is an error.
  */
 export class Client {
   /** @internal */
   readonly http: Transport;
-  #taskWatches = 0;
+  readonly #waiter: Waiter;
 
   constructor(settings: options.ClientOptions = {}) {
     this.http = new Transport(resolve(settings));
+    this.#waiter = new Waiter(this.http);
   }
 
   /** Closes the connections. Idle ones do not keep the process alive, so this is optional. */
@@ -49,6 +55,10 @@ export class Client {
     return this.http.json<T>({ method, path, query, once: method !== "GET" }, body);
   }
 
+  #get<T>(path: string, shape: Shape, query?: Query): Promise<T> {
+    return this.http.json<T>({ method: "GET", path, query, shape });
+  }
+
   /** Submits a task, and returns its id once a quorum has stored it. */
   async submit(
     capability: string | readonly string[],
@@ -56,96 +66,58 @@ export class Client {
     settings: options.SubmitOptions = {},
   ): Promise<string> {
     const { data, contentType } = encode(input);
-    const { backoffMs, fields } = settings;
-    const isLong = backoffMs !== undefined && backoffMs > BACKOFF_MAX_DEFAULT_MS;
-    const spec = {
-      capabilities: [capability].flat(),
+    const fields = taskFields(capability, settings);
+    const task = {
       input: await this.store(data),
       content_type: contentType,
       idempotency_key: settings.key ?? randomUUID(),
-      queue: settings.queue,
-      priority: settings.priority,
-      labels: settings.labels,
-      delay_ms: settings.delayMs,
-      not_before: settings.notBefore?.toISOString(),
-      deadline: settings.deadline?.toISOString(),
       ...fields,
-      retry: {
-        attempts_max: settings.attempts,
-        backoff_ms: backoffMs,
-        backoff_max_ms: settings.backoffMaxMs ?? (isLong ? backoffMs : undefined),
-        ...(fields?.retry as object | undefined),
-      },
-      timeouts: {
-        queue_ms: settings.queueTimeoutMs,
-        start_ms: settings.startTimeoutMs,
-        run_ms: settings.runTimeoutMs,
-        heartbeat_ms: settings.heartbeatTimeoutMs,
-        ...(fields?.timeouts as object | undefined),
-      },
     };
     const request = { method: "POST", path: "/v1/tasks", query: this.http.scope() };
-    return (await this.http.json<{ id: string }>(request, spec)).id;
+    return (await this.http.json<{ id: string }>({ ...request, shape: SUBMITTED }, task)).id;
   }
 
   /** Reads a task. */
   async task(id: string): Promise<Task> {
-    return this.request<Task>("GET", `/v1/tasks/${segment(id)}`);
+    return this.#get(`/v1/tasks/${segment(id)}`, TASK);
   }
 
   /** Waits until a task has ended in any way. The task goes on after a timeout. */
-  async wait(id: string, { timeoutMs, signal }: options.WaitOptions = {}): Promise<Task> {
-    signal?.throwIfAborted();
-    const controller = new AbortController();
-    const abort = () => controller.abort(signal?.reason);
-    const expire = () =>
-      controller.abort(
-        new TimedOutError(`task ${id} has not ended after ${timeoutMs} ms`, "timeout"),
-      );
-    const timer =
-      (timeoutMs ?? Infinity) <= TIMER_MS_MAX ? setTimeout(expire, timeoutMs) : undefined;
-    signal?.addEventListener("abort", abort);
-    try {
-      return await this.#wait(`/v1/tasks/${segment(id)}`, controller.signal);
-    } finally {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", abort);
-    }
-  }
-
-  async #wait(path: string, signal: AbortSignal): Promise<Task> {
-    const hasEnded = (task: Task) => ["completed", "dead-letter", "cancelled"].includes(task.state);
-    for (
-      let pause = 200;
-      this.#taskWatches >= TASK_WATCHES_MAX;
-      pause = Math.min(pause * 2, 2_000)
-    ) {
-      await sleep(pause, signal);
-      const task = await this.http.json<Task>({ method: "GET", path, signal });
-      if (hasEnded(task)) return task;
-    }
-    this.#taskWatches++;
-    try {
-      for (;;) {
-        for await (const { data } of this.http.events(`${path}/watch`, {}, { signal })) {
-          if (hasEnded(data as Task)) return data as Task;
-        }
-      }
-    } finally {
-      this.#taskWatches--;
-    }
+  wait(id: string, settings: options.WaitOptions = {}): Promise<Task> {
+    return this.#waiter.wait(id, settings);
   }
 
   /** Waits for a task's result. Throws `TaskFailedError` if the task ends without one. */
   async result(id: string, settings: options.WaitOptions = {}): Promise<Payload> {
-    const { state, result, error } = await this.wait(id, settings);
-    if (state === "completed" && result) return new Payload(await this.load(result));
-    throw new TaskFailedError(`task ${id} ended as ${state}${error ? `: ${error}` : ""}`, state);
+    const task = await this.wait(id, settings);
+    if (task.state === "completed" && task.result) return new Payload(await this.load(task.result));
+    throw taskFailed(task);
+  }
+
+  /**
+   * Iterates over a task's output while it runs, and resumes across failovers. A task that streams
+   * nothing, or has completed already, gives its whole result. Ends when the task completes, and
+   * throws `TaskFailedError` if it ends in another way.
+   */
+  follow(id: string, settings: options.WaitOptions = {}): AsyncGenerator<OutputChunk, void> {
+    return this.#waiter.follow(id, settings);
+  }
+
+  /** Reads a task's progress. Returns `undefined` unless a running attempt has reported some. */
+  async progress(id: string): Promise<Progress | undefined> {
+    type Body = { progress: { done_ppm: number; note: string } | null };
+    const shape = { "progress?": { done_ppm: "number" } } as const;
+    const { progress } = await this.#get<Body>(`/v1/tasks/${segment(id)}/progress`, shape);
+    return progress ? { done: progress.done_ppm / 1_000_000, note: progress.note } : undefined;
   }
 
   /** Cancels a task. */
   async cancel(id: string): Promise<void> {
-    await this.request("POST", `/v1/tasks/${segment(id)}/cancel`);
+    await this.http.command({
+      method: "POST",
+      path: `/v1/tasks/${segment(id)}/cancel`,
+      once: true,
+    });
   }
 
   /** Calls an agent. A call that may have run is repeated only if it is `idempotent`. */
@@ -154,11 +126,34 @@ export class Client {
     input?: unknown,
     settings: options.CallOptions = {},
   ): Promise<Payload> {
+    return new Payload(await this.http.bytes(this.#routedCall(capability, input, settings)));
+  }
+
+  /**
+   * Calls an agent, and iterates over its reply as it arrives: over bytes, or with `.text()` over
+   * strings. `timeoutMs`, by default 10 seconds, limits the whole reply. A reply that is cut off
+   * throws, and leaving the loop early cancels the call.
+   */
+  stream(
+    capability: string | readonly string[],
+    input?: unknown,
+    settings: options.CallOptions = {},
+  ): ReplyStream {
+    const request = this.#routedCall(capability, input, settings, true);
+    return new ReplyStream(readReply(this.http, request));
+  }
+
+  #routedCall(
+    capability: string | readonly string[],
+    input: unknown,
+    settings: options.CallOptions,
+    stream?: true,
+  ): Request {
     const [first = "", ...more] = [capability].flat();
     const { idempotent = false, key } = settings;
-    const query = { capability: more, idempotent, key };
+    const query = { capability: more, idempotent, key, stream };
     const request = this.#call(`/v1/call/${segment(first)}`, input, query, settings);
-    return new Payload(await this.http.send({ ...request, repeatable: idempotent }));
+    return { ...request, repeatable: idempotent };
   }
 
   /** Sends a message to every live member of a swarm. */
@@ -174,7 +169,8 @@ export class Client {
     const { capability, replies, first } = settings;
     const query = { capability, replies: replies || undefined, first };
     const path = `/v1/swarms/${segment(swarm)}/broadcast`;
-    const body = await this.http.json<Body>(this.#call(path, input, query, settings));
+    const request = this.#call(path, input, query, settings);
+    const body = await this.http.json<Body>({ ...request, shape: { delivered: "number" } });
     const decoded = (body.replies ?? []).map(({ name, result, error }) => {
       return { name, result: result && new Payload(fromInline(result)), error };
     });
@@ -182,23 +178,25 @@ export class Client {
   }
 
   #call(path: string, input: unknown, query: Query, settings: options.WaitOptions): Request {
-    const { timeoutMs = 10_000, signal } = settings;
+    const timeoutMs = timeLimit("timeoutMs", settings.timeoutMs) ?? 10_000;
     const request = { method: "POST", path, query: this.http.scope(query), ...encode(input) };
-    return { ...request, timeoutMs, signal, call: true, repeatable: false };
+    return { ...request, timeoutMs, signal: settings.signal, call: true, repeatable: false };
   }
 
   /** Stores a blob, and returns its SHA-256. */
   async putBlob(data: Uint8Array): Promise<string> {
     const request = { method: "PUT", path: "/v1/blobs", ...encode(data), waitMs: BLOB_WAIT_MS };
-    return (await this.http.json<{ sha256: string }>(request)).sha256;
+    const shape = { sha256: "string" } as const;
+    return (await this.http.json<{ sha256: string }>({ ...request, shape })).sha256;
   }
 
   /** Fetches a blob and verifies it. */
   async getBlob(sha256: string): Promise<Uint8Array> {
     const path = `/v1/blobs/${segment(sha256)}`;
-    const data = await this.http.send({ method: "GET", path, waitMs: BLOB_WAIT_MS });
-    if (sha256.toLowerCase().endsWith(createHash("sha256").update(data).digest("hex"))) return data;
-    throw new QuorateError(`blob ${sha256} arrived corrupt; fetch it again`, "unexpected");
+    return this.http.bytes({ method: "GET", path, waitMs: BLOB_WAIT_MS }, (data) => {
+      if (sha256.toLowerCase().endsWith(createHash("sha256").update(data).digest("hex"))) return;
+      throw new UnavailableError(`blob ${sha256} arrived corrupt; fetch it again`, "unavailable");
+    });
   }
 
   /** @internal */
@@ -214,13 +212,8 @@ export class Client {
 
   /** Reads a key. Returns `undefined` if the key does not exist. */
   async get(key: string): Promise<Entry | undefined> {
-    try {
-      const path = `/v1/kv/${segment(key)}`;
-      return new Entry(await this.request<KeyRecord>("GET", path, undefined, this.http.scope()));
-    } catch (error) {
-      if (error instanceof NotFoundError) return undefined;
-      throw error;
-    }
+    const read = this.#get<KeyRecord>(`/v1/kv/${segment(key)}`, KEY, this.http.scope());
+    return read.then((record) => new Entry(record), unlessMissing);
   }
 
   /** Writes a key, and returns the revision. A false condition throws `ConflictError`. */
@@ -236,6 +229,7 @@ export class Client {
     const done = await this.http.json<{ put: { revision: string } }>({
       ...request,
       ...encode(value),
+      shape: { put: { revision: "string" } },
     });
     return done.put.revision;
   }
@@ -244,20 +238,18 @@ export class Client {
   async delete(key: string, settings: options.DeleteOptions = {}): Promise<boolean> {
     const query = this.http.scope({ version: settings.ifVersion, modified: settings.ifModified });
     const path = `/v1/kv/${segment(key)}`;
-    const done = await this.request<{ deleted: { count: number } }>(
-      "DELETE",
-      path,
-      undefined,
-      query,
-    );
+    const shape = { deleted: { count: "number" } } as const;
+    const request = { method: "DELETE", path, query, once: true, shape };
+    const done = await this.http.json<{ deleted: { count: number } }>(request);
     return done.deleted.count > 0;
   }
 
   /** Lists all keys under a prefix, in order. */
   async keys(prefix = ""): Promise<Listing> {
     type Page = { keys: KeyRecord[]; as_of: string; cursor?: string };
+    const shape: Shape = { keys: [KEY], as_of: "string" };
     const read = (cursor?: string) =>
-      this.request<Page>("GET", "/v1/kv", undefined, this.http.scope({ prefix, cursor }));
+      this.#get<Page>("/v1/kv", shape, this.http.scope({ prefix, cursor }));
     let page = await read();
     const listing: Listing = { entries: [], revision: page.as_of };
     for (; ; page = await read(page.cursor)) {
@@ -272,12 +264,9 @@ export class Client {
     then: readonly object[],
     otherwise: readonly object[] = [],
   ): Promise<{ held: boolean; results: unknown[] }> {
-    return this.request(
-      "POST",
-      "/v1/kv:txn",
-      { compare, then, else: otherwise },
-      this.http.scope(),
-    );
+    const request = { method: "POST", path: "/v1/kv:txn", query: this.http.scope(), once: true };
+    const body = { compare, then, else: otherwise };
+    return this.http.json({ ...request, shape: { held: "boolean" } }, body);
   }
 
   /**
@@ -291,7 +280,8 @@ export class Client {
     const { prefix, after, signal } = settings;
     const query = this.http.scope({ [prefix ? "prefix" : "key"]: key, after });
     if (after === undefined) {
-      for await (const { id } of this.http.events("/v1/kv:watch", query, { signal })) {
+      for await (const { id } of this.http.events("/v1/kv:watch", query, { shapes: {}, signal })) {
+        if (!id) continue;
         query.after = id;
         break;
       }
@@ -300,9 +290,11 @@ export class Client {
   }
 
   async *#changes(query: Query, signal?: AbortSignal): AsyncGenerator<Change, void> {
-    const events = this.http.events("/v1/kv:watch", query, { signal, patient: true });
+    const settings = { shapes: KEY_EVENTS, signal, patient: true };
+    const events = this.http.events("/v1/kv:watch", query, settings);
     try {
       for await (const { name, id: revision, data } of events) {
+        if (revision) query.after = revision;
         const record = data as KeyRecord;
         if (name === "put") yield { key: record.key, revision, entry: new Entry(record) };
         if (name === "deleted") yield { key: record.key, revision };

@@ -4,6 +4,7 @@ import { existsSync, readFileSync } from "node:fs";
 import { homedir } from "node:os";
 import { join, parse } from "node:path";
 
+import { timeLimit } from "./checks.js";
 import { QuorateError } from "./errors.js";
 import type { ClientOptions } from "./options.js";
 import { describe } from "./problems.js";
@@ -50,7 +51,9 @@ export function resolve(options: ClientOptions): Config {
     ca ||= context.ca;
   }
   const namespace = options.namespace || env.QUORATE_NAMESPACE || "default";
-  return { urls, token: token?.trim(), ca, namespace, timeoutMs: options.timeoutMs ?? 30_000 };
+  const timeoutMs = timeLimit("timeoutMs", options.timeoutMs) ?? 30_000;
+  // A token is often copied along with the scheme of its header.
+  return { urls, token: token?.trim().replace(/^Bearer\s+/i, ""), ca, namespace, timeoutMs };
 }
 
 function invalid(message: string): QuorateError {

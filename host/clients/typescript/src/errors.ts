@@ -2,6 +2,8 @@
 export class QuorateError extends Error {
   /** @internal */
   retryAfterMs = 0;
+  /** @internal Whether TLS failed although no certificate was rejected. */
+  declare isBrokenHandshake?: boolean;
 
   constructor(
     message: string,

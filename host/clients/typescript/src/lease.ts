@@ -1,12 +1,15 @@
 /** Leases that keep themselves alive, and the locks that they hold. */
 
+import { duration, timeLimit } from "./checks.js";
 import { ConflictError, TimedOutError } from "./errors.js";
 import type { LockOptions } from "./options.js";
 import { isTransient } from "./problems.js";
-import { segment, sleep, type Transport } from "./transport.js";
+import { sleep } from "./time.js";
+import { segment, type Transport } from "./transport.js";
 
 // A waiter queues again after this time, which bounds its wait at a silent node.
 const LOCK_WAIT_MS = 60_000;
+const KEPT = { term_ms: "number" } as const;
 
 /** A lease. Keys that are attached to it are deleted when it ends. */
 export class Lease {
@@ -20,10 +23,12 @@ export class Lease {
   ) {}
 
   /** @internal */
-  static async grant(http: Transport, key: string, ttlMs = 10_000): Promise<Lease> {
+  static async grant(http: Transport, key: string, ttl?: number): Promise<Lease> {
+    const ttlMs = duration("ttlMs", ttl) ?? 10_000;
+    const shape = { lease: "string" } as const;
     const sent = performance.now();
     const granted = await http.json<{ lease: string }>(
-      { method: "POST", path: "/v1/leases", query: http.scope(), once: true },
+      { method: "POST", path: "/v1/leases", query: http.scope(), once: true, shape },
       { segment: key.split("/")[0], ttl_ms: ttlMs },
     );
     const lease = new Lease(granted.lease, http, ttlMs, sent + ttlMs);
@@ -46,7 +51,7 @@ export class Lease {
     this.#ended.abort(new ConflictError(`lease ${this.id} was released`, "conflict"));
     const [path, timeoutMs] = [`/v1/leases/${this.id}`, Math.min(this.ttlMs, this.http.timeoutMs)];
     const query = this.http.scope();
-    await this.http.send({ method: "DELETE", path, query, timeoutMs }).catch(() => undefined);
+    await this.http.json({ method: "DELETE", path, query, timeoutMs }).catch(() => undefined);
   }
 
   async #keepAlive(): Promise<never> {
@@ -56,7 +61,7 @@ export class Lease {
       const sent = performance.now();
       try {
         const timeoutMs = Math.min(this.ttlMs / 3, this.lost ? Infinity : this.expires - sent);
-        await this.http.send({ method: "POST", path, timeoutMs, signal });
+        await this.http.json({ method: "POST", path, timeoutMs, signal, shape: KEPT });
         this.expires = sent + this.ttlMs;
       } catch (error) {
         if (!isTransient(error) || this.lost) throw error;
@@ -74,7 +79,7 @@ export class Lock {
 
   /** @internal */
   static async acquire(http: Transport, name: string, options: LockOptions): Promise<Lock> {
-    const deadline = performance.now() + (options.timeoutMs ?? Infinity);
+    const deadline = performance.now() + (timeLimit("timeoutMs", options.timeoutMs) ?? Infinity);
     const [path, query] = [`/v1/locks/${segment(name)}`, http.scope()];
     const lease = await Lease.grant(http, name, options.ttlMs);
     try {
@@ -82,7 +87,7 @@ export class Lock {
         const waitMs = Math.ceil(Math.min(Math.max(deadline - performance.now(), 0), LOCK_WAIT_MS));
         try {
           const status = await http.json<{ holds?: { token: number } }>(
-            { method: "POST", path, query, waitMs, signal: options.signal },
+            { method: "POST", path, query, waitMs, signal: options.signal, shape: {} },
             { lease: lease.id, wait_ms: waitMs },
           );
           if (status.holds && !lease.lost) return new Lock(lease, status.holds.token);

@@ -1,4 +1,4 @@
-/** Turns the API's problem documents into errors. */
+/** Turns the API's problem documents, and the answers of anything else, into errors. */
 
 import {
   ConflictError,
@@ -7,8 +7,9 @@ import {
   TimedOutError,
   UnavailableError,
 } from "./errors.js";
+import { hasShape } from "./shape.js";
 
-interface Problem {
+export interface Problem {
   type: string;
   status: number;
   detail: string;
@@ -17,31 +18,49 @@ interface Problem {
   retry_after_ms?: number;
 }
 
-const CLASSES: Record<string, typeof QuorateError> = {
-  "not-found": NotFoundError,
-  conflict: ConflictError,
-  unavailable: UnavailableError,
-  timeout: TimedOutError,
-};
+const TYPE_PREFIX = "urn:quorate:problem:";
 
-export function fromProblem(status: number, text: string): QuorateError {
+const CLASSES = new Map<string, typeof QuorateError>([
+  ["not-found", NotFoundError],
+  ["conflict", ConflictError],
+  ["unavailable", UnavailableError],
+  ["timeout", TimedOutError],
+]);
+
+export function fromProblem(problem: Problem): QuorateError {
+  const kind = problem.type.slice(TYPE_PREFIX.length);
+  const message = [problem.detail, problem.next].filter(Boolean).join("; ");
+  const Class = CLASSES.get(kind) ?? QuorateError;
+  const error = new Class(message, kind, problem.status, problem.trace);
+  error.retryAfterMs = Number(problem.retry_after_ms) || 0;
+  return error;
+}
+
+/** The error for an answer that is not a success. Only a node's own rejection can be final. */
+export function fromAnswer(status: number, text: string): QuorateError {
   try {
     const problem = JSON.parse(text) as Problem;
-    const kind = problem.type.slice(problem.type.lastIndexOf(":") + 1);
-    const message = [problem.detail, problem.next].filter(Boolean).join("; ");
-    const error = new (CLASSES[kind] ?? QuorateError)(message, kind, problem.status, problem.trace);
-    error.retryAfterMs = problem.retry_after_ms ?? 0;
-    return error;
+    const isProblem = hasShape(problem, { type: "string", status: "number" });
+    if (isProblem && problem.type.startsWith(TYPE_PREFIX)) return fromProblem(problem);
   } catch {
     // For example, a proxy's error page.
-    const kind = [502, 503, 504].includes(status) ? "unavailable" : "unexpected";
-    const message = `HTTP ${status}: ${text.slice(0, 200)}`;
-    return new (CLASSES[kind] ?? QuorateError)(message, kind, status);
   }
+  return foreignAnswer(status, text);
+}
+
+/** The error for an answer that no node gives. Another attempt may get past its sender. */
+export function foreignAnswer(status: number, text: string): QuorateError {
+  const start = text.slice(0, 200).replace(/\s+/g, " ").trim() || "(no body)";
+  const advice = "this is not a node's answer, so check the URL and any proxy";
+  return new UnavailableError(`HTTP ${status}: ${start}; ${advice}`, "unavailable", status);
 }
 
 export function isTransient(error: unknown): error is QuorateError {
   return error instanceof QuorateError && error.transient;
+}
+
+export function hasKind(error: unknown, kind: string): error is QuorateError {
+  return error instanceof QuorateError && error.kind === kind;
 }
 
 /** Whether the error says that a lease or a registration has ended. */
@@ -49,11 +68,17 @@ export function hasEnded(error: unknown): error is QuorateError {
   return error instanceof NotFoundError || error instanceof ConflictError;
 }
 
+/** Turns a `NotFoundError` into `undefined`. */
+export function unlessMissing(error: unknown): undefined {
+  if (error instanceof NotFoundError) return undefined;
+  throw error;
+}
+
 /** Describes any thrown value, including one that `String` rejects. */
 export function describe(error: unknown): string {
   try {
     return String(error);
   } catch {
-    return Object.prototype.toString.call(error);
+    return `an unprintable ${typeof error}`;
   }
 }

@@ -6,7 +6,8 @@ import { type Handler, Job } from "./job.js";
 import type { WorkerOptions } from "./options.js";
 import { describe, hasEnded, isTransient } from "./problems.js";
 import { inHandlerSpan, ofTask, ofUnrecordedCall } from "./trace.js";
-import { type Request, sleep } from "./transport.js";
+import { sleep } from "./time.js";
+import type { Request } from "./transport.js";
 import { encode, type Payload, type Stored, toInline } from "./values.js";
 
 // The time between heartbeats, and at most between renewals, which also reveal a cancellation.
@@ -127,7 +128,7 @@ export class Runner {
     const { id, incarnation } = this.#agent;
     const request = { method: "DELETE", path: `/v1/agents/${id}`, query: { incarnation } };
     await this.client.http
-      .send({ ...request, once: true, timeoutMs: 4_000 })
+      .command({ ...request, once: true, timeoutMs: 4_000 })
       .catch((error: unknown) => this.#warn("cannot deregister", error));
   }
 

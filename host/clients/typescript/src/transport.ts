@@ -1,21 +1,27 @@
-/** HTTP requests and event streams that fail over between nodes. */
+/** HTTP requests and streams that fail over between nodes. */
 
 import { randomUUID } from "node:crypto";
 import * as http from "node:http";
 import * as https from "node:https";
-import { setTimeout } from "node:timers/promises";
 
 import type { Config } from "./config.js";
 import { QuorateError, TimedOutError, UnavailableError } from "./errors.js";
-import { describe, fromProblem } from "./problems.js";
+import { stringify } from "./json.js";
+import { describe, foreignAnswer, fromAnswer } from "./problems.js";
+import { RoundTrip, type ServerEvent, STREAM_SILENCE_MS } from "./round-trip.js";
+import { hasShape, type Shape } from "./shape.js";
+import { sleep } from "./time.js";
 import { currentTraceparent } from "./trace.js";
 
-const CONNECT_TIMEOUT_MS = 2_000;
-// A node sends a comment on an idle stream every ten seconds.
-const STREAM_SILENCE_MS = 25_000;
 // Nodes close a connection after 30 idle seconds, so the pool drops it well before that. Node.js 18
 // tries only the first address of a name such as `localhost` unless it is told otherwise.
 const AGENT = { keepAlive: true, timeout: 15_000, autoSelectFamily: true };
+/** The time that a node gets beyond a call's deadline to report that the deadline has passed. */
+export const CALL_GRACE_MS = 2_000;
+export const EVENT_STREAM = "text/event-stream";
+const OCTET_STREAM = "application/octet-stream";
+// Every response of a node has this header.
+const NODE_HEADER = "quorate-trace";
 
 export type Query = Record<string, string | number | boolean | readonly string[] | undefined>;
 
@@ -25,6 +31,7 @@ export interface Request {
   query?: Query;
   data?: Uint8Array;
   contentType?: string;
+  headers?: Record<string, string>;
   /** Adds an idempotency key. */
   once?: boolean;
   /** The time for which a healthy node may hold the request. */
@@ -35,12 +42,16 @@ export interface Request {
   /** With `false`, the request is sent again only if it cannot have had an effect. */
   repeatable?: boolean;
   signal?: AbortSignal;
+  /** The JSON that a node answers with. */
+  shape?: Shape;
 }
 
-export interface ServerEvent {
-  name: string;
-  id: string;
-  data: unknown;
+export interface EventOptions {
+  /** The events to yield, with the shape of each. */
+  shapes: Record<string, Shape>;
+  signal?: AbortSignal;
+  /** Waits for as long as no node serves the stream, and not only for the client's timeout. */
+  patient?: boolean;
 }
 
 /** Escapes a name for a path. URL parsers would remove the names `.` and `..`. */
@@ -49,83 +60,13 @@ export function segment(name: string): string {
   return encodeURIComponent(name === "." || name === ".." ? `/${name}` : name);
 }
 
-/** Waits, or throws the signal's reason. */
-export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
-  await setTimeout(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
-}
-
-/** One request to one node. */
-class Attempt {
-  connected = false;
-  timedOut = false;
-  readonly response: Promise<http.IncomingMessage>;
-  readonly #request: http.ClientRequest;
-  #timer?: NodeJS.Timeout;
-
-  constructor(url: string, options: https.RequestOptions, limitMs: number, data?: Uint8Array) {
-    const secure = url.startsWith("https:");
-    const ends = performance.now() + limitMs;
-    const request = (this.#request = (secure ? https : http).request(url, options));
-    this.limit(Math.min(limitMs, CONNECT_TIMEOUT_MS));
-    // The body is held back until the connection stands, so `connected` says if it may be sent.
-    const send = () => {
-      this.connected = true;
-      this.limit(ends - performance.now());
-      request.end(data);
-    };
-    request.on("socket", (socket) => {
-      if (request.reusedSocket || !socket.connecting) send();
-      else socket.once(secure ? "secureConnect" : "connect", send);
-    });
-    this.response = new Promise((resolve, reject) => {
-      request.on("response", resolve).on("error", reject);
-    });
-  }
-
-  /** Restarts the timeout, or without an argument stops it. */
-  limit(ms?: number): void {
-    clearTimeout(this.#timer);
-    if (ms === undefined) return;
-    const expire = () => {
-      this.timedOut = true;
-      this.#request.destroy(new Error("timed out"));
-    };
-    this.#timer = globalThis.setTimeout(expire, Math.max(ms, 1));
-  }
-
-  async body(): Promise<Buffer> {
-    const chunks: Buffer[] = [];
-    for await (const chunk of await this.response) chunks.push(chunk as Buffer);
-    return Buffer.concat(chunks);
-  }
-
-  async *events(): AsyncGenerator<ServerEvent> {
-    let pending = "";
-    for await (const chunk of (await this.response).setEncoding("utf8")) {
-      this.limit(); // a slow consumer is not a silent node
-      const events = (pending + (chunk as string)).split("\n\n");
-      pending = events.pop() ?? "";
-      for (const event of events) {
-        const field = (name: string) =>
-          event
-            .split("\n")
-            .find((line) => line.startsWith(`${name}:`))
-            ?.slice(name.length + 1)
-            .trim();
-        const [name = "", id = "", data] = ["event", "id", "data"].map(field);
-        if (name === "problem") throw fromProblem(500, data ?? "");
-        if (data !== undefined) yield { name, id, data: JSON.parse(data) };
-      }
-      this.limit(STREAM_SILENCE_MS);
-    }
-  }
-}
-
 export class Transport {
   #preferred = 0;
   readonly #config: Config;
   readonly #plain = new http.Agent(AGENT);
   readonly #secure: https.Agent;
+  // The nodes whose `NODE_HEADER` has arrived. A gateway in front of the others may remove it.
+  readonly #identified = new Set<number>();
 
   constructor(config: Config) {
     this.#config = config;
@@ -146,44 +87,105 @@ export class Transport {
     this.#secure.destroy();
   }
 
+  /** Sends a request whose response is JSON. Without a `shape`, it may also be empty. */
   async json<T>(request: Request, body?: unknown): Promise<T> {
-    const data = body === undefined ? request.data : Buffer.from(JSON.stringify(body));
-    return JSON.parse((await this.send({ ...request, data })).toString() || "null") as T;
+    const { shape, path } = request;
+    return this.#send(withBody(request, body), async (trip, { statusCode = 0, headers }) => {
+      const text = (await trip.body()).toString();
+      try {
+        const value: unknown = JSON.parse(text || "null");
+        if (!shape || hasShape(value, shape)) return value as T;
+      } catch {
+        const isOtherFormat = !shape && headers[NODE_HEADER];
+        if (isOtherFormat) throw new QuorateError(`${path} does not return JSON`, "unexpected");
+      }
+      throw foreignAnswer(statusCode, text);
+    });
   }
 
-  /** Tries the nodes in turn until one answers or the timeout passes. */
-  async send(request: Request): Promise<Buffer> {
+  /** Sends a request whose response is 204. */
+  async command(request: Request, body?: unknown): Promise<void> {
+    await this.#send(withBody(request, body), async (trip, { statusCode = 0 }) => {
+      const text = (await trip.body()).toString();
+      if (statusCode !== 204) throw foreignAnswer(statusCode, text);
+    });
+  }
+
+  /** Sends a request whose response is raw bytes. `verify` may throw a transient error. */
+  bytes(request: Request, verify?: (data: Buffer) => void): Promise<Buffer> {
+    return this.#send(request, async (trip, response) => {
+      await expectType(trip, response, OCTET_STREAM);
+      const data = await trip.body();
+      verify?.(data);
+      return data;
+    });
+  }
+
+  /** Sends a request, and returns before the body, which is raw bytes or events. */
+  open(request: Request): Promise<RoundTrip> {
+    return this.#send(request, async (trip, response) => {
+      await expectType(trip, response, OCTET_STREAM, EVENT_STREAM);
+      return trip;
+    });
+  }
+
+  /** Yields the items of a paginated listing. */
+  async *pages<T>(
+    path: string,
+    query: Query,
+    field: string,
+    shape: Shape,
+  ): AsyncGenerator<T, void> {
+    let cursor: string | undefined;
+    do {
+      const page = await this.json<Record<string, T[]> & { cursor?: string }>({
+        method: "GET",
+        path,
+        query: this.scope({ ...query, cursor }),
+        shape: { [field]: [shape] },
+      });
+      yield* page[field] ?? [];
+      cursor = page.cursor;
+    } while (cursor);
+  }
+
+  /** Tries the nodes in turn until `read` accepts a successful response, or the timeout passes. */
+  async #send<T>(
+    request: Request,
+    read: (trip: RoundTrip, response: http.IncomingMessage) => Promise<T>,
+  ): Promise<T> {
     const { waitMs = 0, call, repeatable = true, signal } = request;
     const deadline = performance.now() + waitMs + (request.timeoutMs ?? this.timeoutMs);
-    const headers = this.#headers();
+    const headers = { ...this.#headers(), ...request.headers };
     if (request.data) headers["content-type"] = request.contentType ?? "application/json";
     if (request.data) headers["content-length"] = String(request.data.byteLength);
     if (request.once) headers["idempotency-key"] = randomUUID();
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
     let uncertain: QuorateError | undefined;
+    let previous: QuorateError | undefined;
     for (let failures = 1; ; failures++) {
       const node = this.#preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
       // A silent node is abandoned early. Each round through the nodes waits longer.
       const round = Math.min(Math.floor((failures - 1) / this.#config.urls.length), 5);
-      const limitMs = call ? left + 2_000 : Math.min(left, waitMs + 2_000 * 2 ** round);
+      const limitMs = call ? left + CALL_GRACE_MS : Math.min(left, waitMs + 2_000 * 2 ** round);
       const query = call ? { ...request.query, deadline_ms: left } : request.query;
-      const attempt = this.#open(node, { ...request, query }, headers, limitMs);
+      const trip = this.#start(node, { ...request, query }, headers, limitMs);
       let error: QuorateError;
       try {
-        const body = await attempt.body();
-        const status = (await attempt.response).statusCode ?? 0;
-        if (status < 300) return body;
-        throw fromProblem(status, body.toString());
+        return await read(trip, await this.#success(trip, node));
       } catch (cause) {
         signal?.throwIfAborted();
-        error = this.#classify(cause, attempt, node, failures);
+        error = this.#classify(cause, trip, node, failures);
         if (cause instanceof TimedOutError && (call || waitMs > 0)) throw error;
       } finally {
-        attempt.limit();
+        trip.limit();
       }
+      // An attempt that the deadline cut short says less than the answer before it.
+      if (trip.timedOut && limitMs === left && previous?.status) error.message += `; ${previous}`;
+      previous = error;
       const pause = this.#failOver(node, failures, error);
-      const hadNoEffect = !attempt.connected || error.kind === "busy";
+      const hadNoEffect = !trip.connected || error.kind === "busy";
       if (!hadNoEffect) uncertain = error;
       if (!(repeatable || hadNoEffect) || performance.now() + pause >= deadline) {
         throw uncertain && error.kind === "busy" ? uncertain : error;
@@ -192,41 +194,53 @@ export class Transport {
     }
   }
 
+  /** Returns the response if its head is that of a node's success. */
+  async #success(trip: RoundTrip, node: number): Promise<http.IncomingMessage> {
+    const response = await trip.response;
+    const { statusCode: status = 0, headers } = response;
+    if (headers[NODE_HEADER]) this.#identified.add(node);
+    const isForeign = !headers[NODE_HEADER] && this.#identified.has(node);
+    if (status >= 200 && status < 300 && !isForeign) return response;
+    const text = (await trip.body()).toString();
+    if (status >= 400) throw fromAnswer(status, text);
+    throw foreignAnswer(status, headers.location ? `a redirect to ${headers.location}` : text);
+  }
+
   /**
-   * Yields server-sent events, and resumes after the last id. Gives up when no node has served the
-   * stream for the timeout, unless it is `patient`.
+   * Yields server-sent events, and connects again whenever the stream ends. Each connection reads
+   * `query` again, so the caller can keep its position there, and starts with the event `open`. An
+   * event that is not in `shapes` yields only its id, as the event `position`.
    */
   async *events(
     path: string,
-    start: Query,
-    { signal, patient }: { signal?: AbortSignal; patient?: boolean },
+    query: Query,
+    { shapes, signal, patient }: EventOptions,
   ): AsyncGenerator<ServerEvent, never> {
-    const query = { ...start };
     for (let failures = 1, served = 0; ; failures++) {
       const node = this.#preferred;
       const limitMs = Math.min(2_000 * failures, STREAM_SILENCE_MS);
-      const attempt = this.#open(
-        node,
-        { method: "GET", path, query, signal },
-        this.#headers(),
-        limitMs,
-      );
+      const request = { method: "GET", path, query, signal };
+      const trip = this.#start(node, request, this.#headers(), limitMs);
       let error: QuorateError;
       try {
-        const status = (await attempt.response).statusCode ?? 0;
-        if (status !== 200) throw fromProblem(status, (await attempt.body()).toString());
-        attempt.limit(STREAM_SILENCE_MS);
-        for await (const event of attempt.events()) {
-          if (event.id) query.after = event.id;
+        await expectType(trip, await this.#success(trip, node), EVENT_STREAM);
+        trip.limit();
+        yield { name: "open", id: "", data: undefined };
+        for await (const event of trip.events()) {
+          const shape = event && shapes[event.name];
+          if (shape && !hasShape(event.data, shape)) {
+            throw foreignAnswer(200, JSON.stringify(event.data));
+          }
           failures = 1;
-          yield event;
+          if (shape) yield event;
+          else if (event?.id) yield { name: "position", id: event.id, data: undefined };
         }
         throw new UnavailableError("the node ended the stream", "unavailable");
       } catch (cause) {
         signal?.throwIfAborted();
-        error = this.#classify(cause, attempt, node, failures);
+        error = this.#classify(cause, trip, node, failures);
       } finally {
-        attempt.limit();
+        trip.abandon();
       }
       if (failures === 1) served = performance.now();
       if (!patient && performance.now() - served > this.timeoutMs) throw error;
@@ -242,7 +256,7 @@ export class Transport {
     };
   }
 
-  #open(node: number, request: Request, headers: Record<string, string>, limitMs: number): Attempt {
+  #start(node: number, request: Request, headers: http.OutgoingHttpHeaders, limitMs: number) {
     const { method, path, query = {}, data, signal } = request;
     signal?.throwIfAborted();
     const pairs = Object.entries(query).flatMap(([name, values]) =>
@@ -251,24 +265,28 @@ export class Transport {
     const search = pairs.length > 0 ? (path.includes("?") ? "&" : "?") + pairs.join("&") : "";
     const url = `${this.#config.urls[node]}${path}${search}`;
     const agent = url.startsWith("https:") ? this.#secure : this.#plain;
-    return new Attempt(url, { method, headers, agent, signal }, limitMs, data);
+    return new RoundTrip(url, { method, headers, agent, signal }, limitMs, data);
   }
 
   /** Returns the error if another attempt may succeed, and otherwise throws it. */
-  #classify(cause: unknown, attempt: Attempt, node: number, failures: number): QuorateError {
+  #classify(cause: unknown, trip: RoundTrip, node: number, failures: number): QuorateError {
     if (cause instanceof QuorateError) {
       if (cause.transient) return cause;
       throw cause;
     }
     const url = this.#config.urls[node];
-    const isTls = /CERT|SSL|TLS|UNABLE_TO_|EPROTO/.test(
-      (cause as NodeJS.ErrnoException).code ?? "",
-    );
-    if (isTls && !attempt.connected && failures >= this.#config.urls.length) {
+    const code = (cause as NodeJS.ErrnoException).code ?? "";
+    const isTls = /CERT|SSL|TLS|UNABLE_TO_|EPROTO/.test(code);
+    if (isTls && !trip.connected && failures >= this.#config.urls.length) {
       const advice = "check the URL, and pass the cluster's `ca.pem` as `caCert`";
-      throw new QuorateError(`TLS failed with ${url}: ${describe(cause)}; ${advice}`, "tls");
+      const error = new QuorateError(
+        `TLS failed with ${url}: ${describe(cause)}; ${advice}`,
+        "tls",
+      );
+      error.isBrokenHandshake = !/CERT|UNABLE_TO_/.test(code);
+      throw error;
     }
-    if (attempt.timedOut) return new TimedOutError(`${url} did not answer in time`, "timeout");
+    if (trip.timedOut) return new TimedOutError(`${url} did not answer in time`, "timeout");
     return new UnavailableError(`cannot reach ${url}: ${describe(cause)}`, "unavailable");
   }
 
@@ -280,4 +298,17 @@ export class Transport {
     const backoff = Math.min(50 * 2 ** (failures / nodes), 1_000) * (0.5 + Math.random() / 2);
     return Math.max(backoff, Math.min(error.retryAfterMs, 1_000));
   }
+}
+
+function withBody(request: Request, body: unknown): Request {
+  return body === undefined ? request : { ...request, data: Buffer.from(stringify(body)) };
+}
+
+/** Refuses a body that has no shape to check, if its head shows that no node has sent it. */
+async function expectType(trip: RoundTrip, response: http.IncomingMessage, ...types: string[]) {
+  const { statusCode = 0, headers } = response;
+  const hasType = types.some((type) => (headers["content-type"] ?? type).startsWith(type));
+  const isExpected = hasType || headers[NODE_HEADER];
+  if (statusCode === 200 && isExpected) return;
+  throw foreignAnswer(statusCode, (await trip.body()).toString());
 }

@@ -1,5 +1,9 @@
 /** The values that requests take and return. */
 
+import { types } from "node:util";
+
+import { parse, stringify } from "./json.js";
+
 /** An input, a result or a value. */
 export class Payload {
   constructor(readonly data: Uint8Array) {}
@@ -9,9 +13,9 @@ export class Payload {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(this.data);
   }
 
-  /** The content, parsed as JSON. */
+  /** The content, parsed as JSON. It may start with a byte order mark. */
   json<T = unknown>(): T {
-    return JSON.parse(this.text) as T;
+    return parse(this.data) as T;
   }
 }
 
@@ -23,14 +27,14 @@ export function encode(value: unknown): { data: Uint8Array; contentType: string 
   const binary = (data: Uint8Array) => ({ data, contentType: "application/octet-stream" });
   if (value === undefined) return binary(new Uint8Array());
   if (value instanceof Payload) return binary(value.data);
-  if (value instanceof ArrayBuffer) return binary(new Uint8Array(value));
+  if (types.isAnyArrayBuffer(value)) return binary(new Uint8Array(value));
   if (ArrayBuffer.isView(value)) {
     return binary(new Uint8Array(value.buffer, value.byteOffset, value.byteLength));
   }
   if (typeof value === "string") {
     return { data: Buffer.from(value), contentType: "text/plain; charset=utf-8" };
   }
-  return { data: Buffer.from(JSON.stringify(value)), contentType: "application/json" };
+  return { data: Buffer.from(stringify(value)), contentType: "application/json" };
 }
 
 export function toInline(data: Uint8Array): Inline {
@@ -105,4 +109,21 @@ export interface Broadcast {
   replies: Reply[];
   missing: { name: string; reason: string }[];
   unanswered: { name: string; reason: string }[];
+}
+
+/** A piece of a task's output. */
+export interface OutputChunk {
+  data: Uint8Array;
+  /** `data` as UTF-8. A character that is split between chunks belongs to the later one. */
+  text: string;
+  attempt: number;
+  /** The number of bytes before this chunk. 0 after earlier chunks means that a retry starts over. */
+  offset: number;
+}
+
+/** What a task's running attempt has last reported. */
+export interface Progress {
+  /** From 0 to 1. */
+  done: number;
+  note: string;
 }

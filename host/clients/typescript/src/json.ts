@@ -1,0 +1,75 @@
+/** JSON that says what its value says. */
+
+import { types } from "node:util";
+
+import { QuorateError } from "./errors.js";
+
+/**
+ * Like `JSON.stringify`, but refuses a value whose content would be lost. As usual, `toJSON` is
+ * honoured, `undefined` is absent or `null`, and an object's methods are left out.
+ */
+export function stringify(root: unknown): string {
+  const places = new Map<unknown, { holder: unknown; key: string }>();
+  const pathOf = (holder: unknown, key: string): string => {
+    const place = places.get(holder);
+    if (!place) return "$";
+    const step = Array.isArray(holder)
+      ? `[${key}]`
+      : /^[A-Za-z_]\w*$/.test(key)
+        ? `.${key}`
+        : `[${JSON.stringify(key)}]`;
+    return pathOf(place.holder, place.key) + step;
+  };
+  const ancestors: unknown[] = [];
+  return JSON.stringify(root, function (this: Record<string, unknown>, key, value: unknown) {
+    while (ancestors.length > 0 && ancestors.at(-1) !== this) places.delete(ancestors.pop());
+    if (typeof value === "function" && places.has(this) && !Array.isArray(this)) return undefined;
+    const loss = places.has(value)
+      ? { what: "a circular reference", advice: "remove it" }
+      : lossOf(value === null ? this[key] : value);
+    if (loss) {
+      const message = `cannot encode ${loss.what} at ${pathOf(this, key)} as JSON; ${loss.advice}`;
+      throw new QuorateError(message, "invalid");
+    }
+    if (typeof value === "object" && value !== null) {
+      ancestors.push(value);
+      places.set(value, { holder: this, key });
+    }
+    return value;
+  });
+}
+
+/** Describes a value that JSON cannot hold. */
+function lossOf(value: unknown): { what: string; advice: string } | undefined {
+  const loss = (what: string, advice: string) => ({ what, advice });
+  if (typeof value === "number" && !Number.isFinite(value)) {
+    return loss(String(value), "use null or a string");
+  }
+  if (typeof value === "bigint") return loss(`the BigInt ${value}n`, "use a string or a number");
+  if (typeof value === "symbol") return loss(value.toString(), "use a string");
+  if (typeof value === "function") return loss("a function", "call it");
+  if (typeof value !== "object" || value === null || Array.isArray(value)) return undefined;
+
+  const type = Object.prototype.toString.call(value).slice("[object ".length, -1);
+  if (type === "Object") return undefined;
+  if (types.isBoxedPrimitive(value)) return lossOf(value.valueOf());
+  if (types.isDate(value)) {
+    return Number.isNaN(value.getTime()) ? loss("an invalid Date", "use null") : undefined;
+  }
+  if (types.isMap(value)) return loss("a Map", "convert it with `Object.fromEntries`");
+  if (types.isPromise(value)) return loss("a Promise", "await it");
+  if (types.isNativeError(value)) return loss(`an Error (${value.name})`, "use its message");
+  const named = `${/^[AEIO]/.test(type) ? "an" : "a"} ${type}`;
+  if (ArrayBuffer.isView(value)) return loss(named, "convert it to an array or to base64");
+  // Any other built-in type keeps its content in internal slots, and would become `{}`.
+  if (Object.keys(value).length > 0 && !types.isSet(value)) return undefined;
+  const isIterable = Symbol.iterator in value;
+  return loss(named, isIterable ? "convert it with `Array.from`" : "convert it to plain data");
+}
+
+/** Parses JSON in UTF-8, or in the encoding that its byte order mark names. */
+export function parse(data: Uint8Array): unknown {
+  const mark = ((data[0] ?? 0) << 8) | (data[1] ?? 0);
+  const encoding = mark === 0xfffe ? "utf-16le" : mark === 0xfeff ? "utf-16be" : "utf-8";
+  return JSON.parse(new TextDecoder(encoding, { fatal: true }).decode(data));
+}

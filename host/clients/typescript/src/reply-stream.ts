@@ -1,0 +1,72 @@
+/** Reads a call's reply as it arrives. */
+
+import { QuorateError, TimedOutError, UnavailableError } from "./errors.js";
+import { describe } from "./problems.js";
+import type { RoundTrip } from "./round-trip.js";
+import { CALL_GRACE_MS, EVENT_STREAM, type Request, type Transport } from "./transport.js";
+import { fromInline, type Inline } from "./values.js";
+
+/** A call's reply as it arrives. The call starts with the iteration, which can be done once. */
+export class ReplyStream implements AsyncIterable<Uint8Array> {
+  readonly #chunks: AsyncGenerator<Uint8Array, void>;
+  #isRead = false;
+
+  constructor(chunks: AsyncGenerator<Uint8Array, void>) {
+    this.#chunks = chunks;
+  }
+
+  [Symbol.asyncIterator](): AsyncGenerator<Uint8Array, void> {
+    // A second iteration would end at once, and look like a complete reply.
+    if (this.#isRead) throw new QuorateError("a reply's stream can be read only once", "invalid");
+    this.#isRead = true;
+    return this.#chunks;
+  }
+
+  /** Iterates over the reply as UTF-8, and never splits a character. Throws if it is not valid. */
+  async *text(): AsyncGenerator<string, void> {
+    const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+    for await (const chunk of this) {
+      const text = decoder.decode(chunk, { stream: true });
+      if (text) yield text;
+    }
+    decoder.decode();
+  }
+}
+
+/** @internal Sends a call, and yields its reply. Nothing is repeated after the first byte. */
+export async function* readReply(http: Transport, call: Request): AsyncGenerator<Uint8Array, void> {
+  const deadline = performance.now() + (call.timeoutMs ?? http.timeoutMs);
+  const waitMs = () => Math.max(deadline - performance.now(), 0) + CALL_GRACE_MS;
+  const trip = await http.open({ ...call, headers: { "quorate-reply": "events" } });
+  try {
+    const isEvents = (await trip.response).headers["content-type"]?.startsWith(EVENT_STREAM);
+    yield* isEvents ? fromEvents(trip, waitMs) : fromBytes(trip, waitMs);
+  } catch (cause) {
+    call.signal?.throwIfAborted();
+    if (cause instanceof QuorateError) throw cause;
+    if (performance.now() >= deadline) {
+      throw new TimedOutError("the reply is incomplete: the call's deadline passed", "timeout");
+    }
+    throw new UnavailableError(`the reply is incomplete: ${describe(cause)}`, "unavailable");
+  } finally {
+    trip.abandon();
+  }
+}
+
+async function* fromEvents(trip: RoundTrip, waitMs: () => number) {
+  let isDone = false;
+  // Reading to the end of the response keeps the connection for the next request.
+  for await (const event of trip.events(waitMs)) {
+    if (event?.name === "chunk") yield fromInline((event.data as { chunk: Inline }).chunk);
+    isDone ||= event?.name === "done";
+  }
+  if (!isDone) throw new Error("the stream ended early");
+}
+
+/** An older node sends the reply itself, and only HTTP's framing marks the end. */
+async function* fromBytes(trip: RoundTrip, waitMs: () => number) {
+  yield* trip.chunks(waitMs);
+  const { headers } = await trip.response;
+  if (headers["transfer-encoding"] || headers["content-length"]) return;
+  throw new Error("the connection closed, and a proxy has removed the end marker");
+}

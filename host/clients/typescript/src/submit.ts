@@ -1,0 +1,43 @@
+/** Turns a submission's options into the API's task fields. */
+
+import { duration, instant } from "./checks.js";
+import type { SubmitOptions } from "./options.js";
+
+// The API's default for the longest wait between attempts, which would cut a longer `backoffMs`.
+const BACKOFF_MAX_DEFAULT_MS = 30_000;
+
+/** The fields of a task, except for its input and its idempotency key. */
+export function taskFields(
+  capability: string | readonly string[],
+  settings: SubmitOptions,
+): object {
+  const { fields } = settings;
+  // An infinite limit is none, which leaves the API's default.
+  const limit = (name: keyof SubmitOptions) =>
+    settings[name] === Infinity ? undefined : duration(name, settings[name]);
+  const backoffMs = duration("backoffMs", settings.backoffMs);
+  const isLong = backoffMs !== undefined && backoffMs > BACKOFF_MAX_DEFAULT_MS;
+  return {
+    capabilities: [capability].flat(),
+    queue: settings.queue,
+    priority: settings.priority,
+    labels: settings.labels,
+    delay_ms: duration("delayMs", settings.delayMs),
+    not_before: instant("notBefore", settings.notBefore),
+    deadline: instant("deadline", settings.deadline),
+    ...fields,
+    retry: {
+      attempts_max: settings.attempts,
+      backoff_ms: backoffMs,
+      backoff_max_ms: limit("backoffMaxMs") ?? (isLong ? backoffMs : undefined),
+      ...(fields?.retry as object | undefined),
+    },
+    timeouts: {
+      queue_ms: limit("queueTimeoutMs"),
+      start_ms: limit("startTimeoutMs"),
+      run_ms: limit("runTimeoutMs"),
+      heartbeat_ms: limit("heartbeatTimeoutMs"),
+      ...(fields?.timeouts as object | undefined),
+    },
+  };
+}

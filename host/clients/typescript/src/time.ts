@@ -1,0 +1,37 @@
+/** Waits and time limits. */
+
+import { setTimeout as delay } from "node:timers/promises";
+
+/** A longer timer would fire at once. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;
+
+/** Waits, or throws the signal's reason. */
+export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
+  await delay(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
+}
+
+/** Waits for a promise, but for at most `ms`. */
+export async function waitAtMost(ms: number, promise: Promise<unknown>): Promise<void> {
+  let timer: NodeJS.Timeout | undefined;
+  const expired = new Promise((resolve) => (timer = setTimeout(resolve, ms)));
+  await Promise.race([promise, expired]).finally(() => clearTimeout(timer));
+}
+
+/** A signal that follows `parent`, and also aborts with the error of `expired` after `ms`. */
+export function withTimeLimit(
+  parent: AbortSignal | undefined,
+  ms: number | undefined,
+  expired: () => Error,
+): { signal: AbortSignal; dispose(): void } {
+  parent?.throwIfAborted();
+  const controller = new AbortController();
+  const abort = () => controller.abort(parent?.reason);
+  const expire = () => controller.abort(expired());
+  const timer = (ms ?? Infinity) <= TIMER_MS_MAX ? setTimeout(expire, ms) : undefined;
+  parent?.addEventListener("abort", abort);
+  const dispose = () => {
+    clearTimeout(timer);
+    parent?.removeEventListener("abort", abort);
+  };
+  return { signal: controller.signal, dispose };
+}
