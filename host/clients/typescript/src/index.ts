@@ -3,7 +3,7 @@
 export { Client } from "./client.js";
 export type * from "./options.js";
 export * from "./errors.js";
-export { Job, type Handler } from "./job.js";
+export { Job, RetryLater, type Handler, type RunningJob } from "./job.js";
 export { Lease, Lock } from "./lease.js";
 export { ReplyStream } from "./reply-stream.js";
 export { withTraceparent } from "./trace.js";

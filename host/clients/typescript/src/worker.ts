@@ -1,19 +1,21 @@
-/** The worker's public face: its settings, its handlers and its signals. */
+/** The worker's public face: its settings and its handlers. */
 
 import { randomBytes } from "node:crypto";
 import { hostname } from "node:os";
 
+import { invalid, timeLimit } from "./checks.js";
 import { Client } from "./client.js";
 import { QuorateError } from "./errors.js";
-import type { Handler } from "./job.js";
+import type { RunningJob } from "./job.js";
 import type { WorkerOptions } from "./options.js";
-import { Runner } from "./runner.js";
+import { Runner } from "./worker/runner.js";
+import { StopSignals } from "./worker/signals.js";
 
 /** An agent that serves tasks, calls and broadcasts with the functions given to `task`. */
 export class Worker {
   readonly name: string;
   readonly #options: WorkerOptions;
-  readonly #handlers = new Map<string, Handler>();
+  readonly #handlers = new Map<string, (job: RunningJob) => unknown>();
   #runner?: Runner;
 
   constructor(options: WorkerOptions = {}) {
@@ -21,13 +23,15 @@ export class Worker {
     if (!Number.isInteger(concurrency) || concurrency < 1) {
       throw new QuorateError("`concurrency` must be a whole number of at least 1", "invalid");
     }
+    timeLimit("drainTimeoutMs", options.drainTimeoutMs);
     this.name =
       name ?? `${hostname().slice(0, 40)}-${process.pid}-${randomBytes(2).toString("hex")}`;
     this.#options = options;
   }
 
-  /** Makes a function the handler of a capability. */
-  task(capability: string, handler: Handler): this {
+  /** Makes a function the handler of a capability. The type `Handler` says what it may return. */
+  task(capability: string, handler: (job: RunningJob) => unknown): this {
+    if (typeof handler !== "function") throw invalid("handler", "a function", handler);
     if (this.#handlers.has(capability)) {
       throw new QuorateError(`the capability "${capability}" already has a handler`, "invalid");
     }
@@ -38,6 +42,10 @@ export class Worker {
   /**
    * Serves until `stop`, SIGTERM or SIGINT, and then drains. If a signal stopped the worker and a
    * handler ignores its cancellation, the process exits a second after this method returns.
+   *
+   * An uncaught exception or unhandled rejection in code that a handler started fails only that
+   * attempt, aborts its `signal` and frees its slot. Any other is left to Node.js, which by default
+   * ends the process.
    */
   async run({ handleSignals = true } = {}): Promise<void> {
     if (this.#handlers.size === 0) {
@@ -46,20 +54,14 @@ export class Worker {
     if (this.#runner) throw new QuorateError("the worker is already running", "invalid");
     const client = new Client(this.#options);
     const runner = (this.#runner = new Runner(client, this.name, this.#handlers, this.#options));
-    const signals = handleSignals ? ["SIGTERM", "SIGINT"] : [];
-    let signalled = false;
-    const onSignal = () => {
-      signalled = true;
-      runner.stop();
-    };
-    for (const signal of signals) process.on(signal, onSignal);
+    const signals = handleSignals ? new StopSignals(() => runner.stop()) : undefined;
     try {
       await runner.run();
     } finally {
-      for (const signal of signals) process.off(signal, onSignal);
+      signals?.close();
       this.#runner = undefined;
       client.close();
-      if (signalled && runner.busy) setTimeout(() => process.exit(), 1_000).unref();
+      if (signals?.received && runner.busy) setTimeout(() => process.exit(), 1_000).unref();
     }
   }
 

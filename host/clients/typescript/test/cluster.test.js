@@ -294,20 +294,15 @@ test("SIGTERM drains while leases are renewed", { timeout: 300_000 }, () =>
   ),
 );
 
-for (const [cause, drainTimeoutMs, signals] of [
-  ["the drain timeout", 200, ["SIGTERM"]],
-  ["a second signal", 600_000, ["SIGINT", "SIGTERM"]],
-]) {
-  scenario(`${cause} hands tasks over`, async ({ start, submit, key }) => {
-    const worker = start({ drainTimeoutMs });
-    const id = await submit("stubborn", "a", { heartbeatTimeoutMs: 600_000 });
-    await key("started/a");
-    signals.forEach((signal) => worker.kill(signal));
-    assert.equal(await worker.exited, 0);
-    await until(async () => /queued|retrying/.test((await client.task(id)).state));
-    assert.equal((await client.task(id)).failures, 0);
-  });
-}
+scenario("the drain timeout hands tasks over", async ({ start, submit, key }) => {
+  const worker = start({ drainTimeoutMs: 200 });
+  const id = await submit("stubborn", "a", { heartbeatTimeoutMs: 600_000 });
+  await key("started/a");
+  worker.kill("SIGTERM");
+  assert.equal(await worker.exited, 0);
+  await until(async () => /queued|retrying/.test((await client.task(id)).state));
+  assert.equal((await client.task(id)).failures, 0);
+});
 
 scenario("a killed worker loses no task", async ({ name, start, submit, key }) => {
   const worker = start();

@@ -1,0 +1,183 @@
+/** One attempt of a task or call, from its wait for a slot to the report of its outcome. */
+
+import { TimedOutError } from "../errors.js";
+import { describe, hasEnded, hasKind } from "../problems.js";
+import { sleep } from "../time.js";
+import { ofTask, ofUnrecordedCall } from "../trace.js";
+import { toInline } from "../values.js";
+import { type Failure, failureOf } from "./failure.js";
+import type { Handlers, Outcome } from "./handlers.js";
+import type { Link } from "./link.js";
+import { checkSize, Output, REPLY_BYTES_MAX } from "./output.js";
+import { progressReporter } from "./progress.js";
+import { type Call, type Grant, RENEWED } from "./protocol.js";
+import { Slots } from "./slots.js";
+
+// The longest time between renewals, which also reveal a cancellation.
+const RENEW_MS = 1_000;
+// A job that gets no slot in this time is handed back.
+const SLOT_WAIT_MS = 1_000;
+const NO_SLOT = { delay_ms: 0, reason: "the worker has no free slot" };
+// Progress and output may outlive their attempt by this time.
+const BACKGROUND = { timeoutMs: 5_000 };
+
+export class Attempts {
+  readonly taskSlots: Slots;
+  readonly callSlots: Slots;
+
+  constructor(
+    private readonly link: Link,
+    private readonly handlers: Handlers,
+    concurrency: number,
+  ) {
+    this.taskSlots = new Slots(concurrency);
+    this.callSlots = new Slots(concurrency);
+  }
+
+  /** Returns whether the node knows that the lease has ended. */
+  async runTask(grant: Grant, job: AbortController): Promise<boolean> {
+    const { task: id, token, term_ms } = grant.lease;
+    const [path, { signal }] = [`/v1/tasks/${id}`, job];
+    const defer = (later: object) => this.#defer(path, { token, ...later }, signal);
+    if (!(await this.taskSlots.acquire(signal, Math.min(SLOT_WAIT_MS, term_ms / 3)))) {
+      this.link.warn(`task ${id} found no free slot, so the worker gives it up`);
+      return defer(NO_SLOT);
+    }
+    const ended = new AbortController();
+    this.#renew(grant, job, ended.signal).catch(() => undefined);
+    try {
+      let verb = "complete";
+      let body: object;
+      try {
+        const { data } = await this.#executeTask(grant, signal, ended.signal);
+        const store = () => this.link.client.store(data);
+        body = { token, result: await this.link.persist("store a result", signal, store) };
+      } catch (thrown) {
+        signal.throwIfAborted();
+        const failure = failureOf(thrown);
+        if (failure.later && (await defer(failure.later))) return true;
+        this.#log(id, failure);
+        [verb, body] = ["fail", { token, reason: failure.reason, retry: failure.retry }];
+      }
+      const report = () => this.link.tell(`${path}/${verb}`, body, { signal });
+      await this.link.persist(`${verb} task ${id}`, signal, report);
+      return true;
+    } finally {
+      ended.abort();
+    }
+  }
+
+  async #executeTask(grant: Grant, signal: AbortSignal, ended: AbortSignal): Promise<Outcome> {
+    const { task: id, token, attempt } = grant.lease;
+    const tell = (verb: string, body: object) =>
+      this.link.tell(`/v1/tasks/${id}/${verb}`, { token, ...body }, { ...BACKGROUND, signal });
+    const output = new Output("task", (offset, chunk) =>
+      this.link.persist(`send the output of task ${id}`, ended, () =>
+        tell("output", { offset, chunk: toInline(chunk) }),
+      ),
+    );
+    try {
+      const progress = progressReporter((report) => tell("progress", report), ended);
+      const traceparent = ofTask(grant.spec.trace, id, token);
+      const labels = grant.spec.labels ?? {};
+      const facts = { id, token, attempt, traceparent, signal, labels, progress };
+      return await this.handlers.run(grant.spec, facts, output);
+    } finally {
+      this.taskSlots.release(signal);
+    }
+  }
+
+  async #renew({ lease }: Grant, job: AbortController, ended: AbortSignal): Promise<void> {
+    const { task, token, term_ms } = lease;
+    const request = { timeoutMs: term_ms / 3, shape: RENEWED };
+    for (let renewed = performance.now(); ;) {
+      await sleep(Math.min(term_ms / 3, RENEW_MS), ended);
+      if (job.signal.aborted) return;
+      const sent = performance.now();
+      try {
+        await this.link.ask(`/v1/tasks/${task}/renew`, { token }, request);
+        renewed = performance.now();
+      } catch (error) {
+        if (ended.aborted) return;
+        if (hasEnded(error)) {
+          const cause = "its lease ended while the event loop was blocked";
+          if (this.link.stalls.since(renewed)) this.link.warn(`task ${task} is lost: ${cause}`);
+          return job.abort(error);
+        }
+        if (this.link.stalls.since(sent)) continue;
+        this.link.warn(`cannot renew the lease of task ${task}: ${describe(error)}`);
+      }
+    }
+  }
+
+  async runCall(call: Call, job: AbortController): Promise<void> {
+    const expire = () => job.abort(new TimedOutError("the call's deadline has passed", "timeout"));
+    const timer = setTimeout(expire, call.deadline_ms).unref();
+    const ended = new AbortController();
+    try {
+      await this.#answer(call, job.signal, ended.signal);
+    } finally {
+      clearTimeout(timer);
+      ended.abort();
+    }
+  }
+
+  async #answer(call: Call, signal: AbortSignal, ended: AbortSignal): Promise<void> {
+    const { id, attempt, swarm } = call;
+    const path = `/v1/calls/${id}`;
+    // A call that the node does not take back waits for a slot until its deadline.
+    if (!(await this.callSlots.acquire(signal, call.reply ? SLOT_WAIT_MS : undefined))) {
+      if (await this.#defer(path, NO_SLOT, signal)) return;
+      await this.callSlots.acquire(signal);
+    }
+    const send = (offset: number, chunk: Uint8Array) =>
+      this.link.persist(`send the output of call ${id}`, ended, () => {
+        const body = { offset, chunk: toInline(chunk) };
+        return this.link.tell(`${path}/output`, body, { ...BACKGROUND, signal });
+      });
+    const output = new Output("call", call.reply && !swarm ? send : undefined);
+    const reply = (body: object, offset?: number) =>
+      this.link.persist(`reply to call ${id}`, signal, () =>
+        this.link.tell(`${path}/reply`, body, { query: { offset }, signal }),
+      );
+    let outcome: Outcome;
+    try {
+      const traceparent = call.traceparent ?? ofUnrecordedCall(call.trace);
+      const facts = { id, attempt, swarm, traceparent, signal, labels: {} };
+      const running = this.handlers.run(call, facts, output);
+      outcome = await running.finally(() => this.callSlots.release(signal));
+      if (!call.reply) return;
+      checkSize(outcome.data.byteLength, REPLY_BYTES_MAX);
+    } catch (thrown) {
+      signal.throwIfAborted();
+      const failure = failureOf(thrown);
+      if (call.reply && failure.later && (await this.#defer(path, failure.later, signal))) return;
+      this.#log(id, failure);
+      if (call.reply) await reply({ error: failure.summary, retry: failure.retry });
+      return;
+    }
+    const body = { result: toInline(outcome.data) };
+    await reply(body, output.isStreamed ? outcome.offset : undefined).catch((error: unknown) => {
+      // A node that takes no chunks takes no offset either.
+      if (output.isStreamed && hasKind(error, "invalid")) return reply(body);
+      if (hasKind(error, "too-large")) return reply({ error: error.message, retry: false });
+      throw error;
+    });
+  }
+
+  /** Hands a job back to the node. Returns false if the node refuses, as an old one does. */
+  async #defer(path: string, body: object, signal: AbortSignal): Promise<boolean> {
+    const request = () => this.link.tell(`${path}/defer`, body, { signal });
+    try {
+      await this.link.persist("hand a job back", signal, request);
+      return true;
+    } catch {
+      signal.throwIfAborted();
+      return false;
+    }
+  }
+
+  #log(id: string, { reason }: Failure): void {
+    this.link.warn(`job ${id} failed: ${reason}`);
+  }
+}

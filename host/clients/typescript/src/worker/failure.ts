@@ -1,0 +1,86 @@
+/** Describes what a handler has thrown. */
+
+import { inspect, types } from "node:util";
+
+import { PermanentError } from "../errors.js";
+import { RetryLater } from "../job.js";
+import { describe } from "../problems.js";
+
+/** The API's limit on the reason of a failure. */
+export const REASON_BYTES_MAX = 4_096;
+const CAUSES_MAX = 3;
+// In a bundle, this library's frames cannot be told from the handler's, so all are kept.
+const LIBRARY = /^file:\/\/(.*\/)worker\/failure\.js$/.exec(import.meta.url)?.[1];
+
+export interface Failure {
+  /** `Type: message`, on one line. */
+  summary: string;
+  /** The summary, followed by the handler's stack frames from the innermost, and by the causes. */
+  reason: string;
+  retry: boolean;
+  later?: { delay_ms: number; reason: string };
+}
+
+export function failureOf(thrown: unknown): Failure {
+  const summary = clip(summarize(thrown), REASON_BYTES_MAX);
+  const failure: Failure = { summary, reason: summary, retry: true };
+  try {
+    failure.retry = !(thrown instanceof PermanentError);
+    if (thrown instanceof RetryLater) {
+      failure.later = { delay_ms: thrown.delayMs, reason: clip(thrown.reason, REASON_BYTES_MAX) };
+    }
+    failure.reason = fit(summary, traceOf(thrown, CAUSES_MAX));
+  } catch {
+    // Any access to a thrown value can throw, for example through a getter.
+  }
+  return failure;
+}
+
+/** Cuts text between characters, and replaces unpaired surrogates, which the API would reject. */
+export function clip(text: string, bytesMax: number): string {
+  const start = Buffer.from(text.slice(0, bytesMax)).subarray(0, bytesMax);
+  return new TextDecoder("utf-8", { ignoreBOM: true }).decode(start, { stream: true });
+}
+
+function isError(value: unknown): value is Error {
+  return types.isNativeError(value) || value instanceof Error;
+}
+
+function summarize(thrown: unknown): string {
+  let text;
+  try {
+    if (isError(thrown)) {
+      // A subclass inherits the name `Error` unless it sets its own.
+      const type = (thrown.name === "Error" && thrown.constructor.name) || thrown.name;
+      text = thrown.message ? `${type}: ${thrown.message}` : String(type);
+    } else {
+      text = `${typeof thrown}: ${typeof thrown === "string" ? thrown : inspect(thrown)}`;
+    }
+  } catch {
+    text = `${typeof thrown}: ${describe(thrown)}`;
+  }
+  const lines = text.slice(0, REASON_BYTES_MAX).split(/[\r\n]+/);
+  return lines.map((line) => line.trim()).join(" ");
+}
+
+function traceOf(thrown: unknown, causes: number): string[] {
+  if (!isError(thrown)) return [];
+  const isHandlers = (line: string) =>
+    /^ {4}at /.test(line) && !/[( ]node:/.test(line) && !(LIBRARY && line.includes(LIBRARY));
+  const frames = String(thrown.stack).split("\n").filter(isHandlers);
+  const cause: unknown = thrown instanceof AggregateError ? thrown.errors[0] : thrown.cause;
+  if (cause === undefined || causes === 0) return frames;
+  return [...frames, `Caused by ${clip(summarize(cause), 512)}`, ...traceOf(cause, causes - 1)];
+}
+
+/** Drops the last lines that do not fit. A long summary leaves half of the space to the trace. */
+function fit(summary: string, trace: string[]): string {
+  const traceBytes = trace.reduce((sum, line) => sum + 1 + Buffer.byteLength(line), 0);
+  let text = clip(summary, REASON_BYTES_MAX - Math.min(traceBytes, REASON_BYTES_MAX / 2));
+  for (const line of trace) {
+    const longer = `${text}\n${line}`;
+    if (Buffer.byteLength(longer) > REASON_BYTES_MAX) break;
+    text = longer;
+  }
+  return clip(text, REASON_BYTES_MAX);
+}

@@ -1,0 +1,108 @@
+/** Runs a handler so that, however it ends, only its attempt is affected. */
+
+import { setImmediate } from "node:timers/promises";
+
+import { Job, type RunningJob } from "../job.js";
+import { waitAtMost } from "../time.js";
+import { inHandlerSpan } from "../trace.js";
+import { encode, type Payload } from "../values.js";
+import { failureOf } from "./failure.js";
+import { drain, isStreamed } from "./generator.js";
+import type { Link } from "./link.js";
+import { checkSize, type Output } from "./output.js";
+import type { Input } from "./protocol.js";
+import { owningStrays } from "./strays.js";
+
+// A cancelled handler that runs for longer is reported as stuck.
+const STUCK_MS = 1_000;
+// The time in which the output of a failed generator may still be delivered.
+const LAST_OUTPUT_MS = 1_000;
+
+export type Facts = Omit<Job, keyof Payload | "capability" | "contentType">;
+
+/** What the result or reply carries, and the number of bytes that were streamed before it. */
+export interface Outcome {
+  offset: number;
+  data: Uint8Array;
+}
+
+export class Handlers {
+  constructor(
+    private readonly link: Link,
+    private readonly byCapability: ReadonlyMap<string, (job: RunningJob) => unknown>,
+  ) {}
+
+  /** Fetches the input and runs the handler. Settles when the handler has stopped. */
+  async run(work: Input, facts: Facts, output: Output): Promise<Outcome> {
+    // Any agent may get a task that names no capability.
+    const wanted = work.capabilities?.length ? work.capabilities : [...this.byCapability.keys()];
+    const capability = wanted.find((name) => this.byCapability.has(name)) ?? "";
+    const handler = this.byCapability.get(capability);
+    if (!handler) throw new Error(`this worker has no handler for ${wanted.join(", ")}`);
+    const load = () => this.link.client.load(work.input);
+    const input = await this.link.persist("fetch an input", facts.signal, load);
+    try {
+      return await this.#contain(facts, async (signal) => {
+        const job = new Job(input, {
+          ...facts,
+          signal,
+          capability,
+          contentType: work.content_type,
+        });
+        return (await inHandlerSpan(job, async () => {
+          const value = await handler(job as RunningJob);
+          if (isStreamed(value)) return drain(value, output, signal).then(() => output.remainder());
+          const { data } = encode(value);
+          checkSize(data.byteLength);
+          return { offset: 0, data };
+        })) as Outcome;
+      });
+    } catch (error) {
+      if (output.isStreamed) await waitAtMost(LAST_OUTPUT_MS, output.flush());
+      throw error;
+    } finally {
+      output.close();
+    }
+  }
+
+  /**
+   * Runs `body`, and fails at once if it leaves an error uncaught. Its signal then aborts, but it is
+   * not awaited: the callback that threw was often the one that would have ended it.
+   */
+  async #contain<T>(facts: Facts, body: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { id, signal: cancelled } = facts;
+    cancelled.throwIfAborted();
+    const own = new AbortController();
+    let fail: ((error: unknown) => void) | undefined;
+    let stuck: NodeJS.Timeout | undefined;
+    const onStray = (error: unknown) => {
+      // A cancelled handler keeps its slot until it stops, even if its abort listener throws.
+      if (!fail || cancelled.aborted) {
+        return this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).reason}`);
+      }
+      fail(error);
+      fail = undefined;
+      own.abort(error);
+    };
+    const warnStuck = () =>
+      this.link.warn(
+        `job ${id} was cancelled, but its handler is stuck and keeps its slot; ` +
+          "make the handler stop when `job.signal` aborts",
+      );
+    cancelled.addEventListener("abort", () => {
+      if (fail) stuck = setTimeout(warnStuck, STUCK_MS).unref();
+      owningStrays(onStray, () => own.abort(cancelled.reason));
+    });
+    try {
+      return await new Promise<T>((resolve, reject) => {
+        fail = reject;
+        // Node.js finds a handler's last unhandled rejections only after it has returned.
+        const settle = (value: T) => setImmediate(value).then(resolve);
+        owningStrays(onStray, () => body(own.signal)).then(settle, reject);
+      });
+    } finally {
+      fail = undefined;
+      clearTimeout(stuck);
+    }
+  }
+}

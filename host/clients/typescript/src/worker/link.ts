@@ -1,0 +1,56 @@
+import type { Client } from "../client.js";
+import { QuorateError } from "../errors.js";
+import { describe } from "../problems.js";
+import { sleep } from "../time.js";
+import type { Request } from "../transport.js";
+import type { Stalls } from "./stalls.js";
+
+const RETRY_PAUSE_MS = 250;
+
+/** A worker's requests to the cluster, and its warnings about them. */
+export class Link {
+  constructor(
+    readonly client: Client,
+    readonly stalls: Stalls,
+    private readonly logger: { warn(message: string): void },
+  ) {}
+
+  /** Posts a request whose response is JSON. */
+  ask<T>(path: string, body: object, more: Partial<Request>): Promise<T> {
+    return this.client.http.json<T>({ method: "POST", path, ...more }, body);
+  }
+
+  /** Posts a request whose response is empty. */
+  tell(path: string, body: object, more: Partial<Request>): Promise<void> {
+    return this.client.http.command({ method: "POST", path, ...more }, body);
+  }
+
+  /** Repeats a request until it succeeds or is finally rejected. */
+  async persist<T>(action: string, signal: AbortSignal, request: () => Promise<T>): Promise<T> {
+    for (;;) {
+      signal.throwIfAborted();
+      const started = performance.now();
+      try {
+        return await request();
+      } catch (error) {
+        signal.throwIfAborted();
+        if (isFinal(error)) throw error;
+        if (!this.stalls.since(started)) this.warn(`cannot ${action} yet: ${describe(error)}`);
+        await sleep(RETRY_PAUSE_MS, signal);
+      }
+    }
+  }
+
+  warn(message: string): void {
+    try {
+      this.logger.warn(`quorate: ${message}`);
+    } catch {
+      // A broken logger must not cost a result.
+    }
+  }
+}
+
+/** Whether a node has rejected the request for good, or this process a node's certificate. */
+export function isFinal(error: unknown): boolean {
+  return !(error instanceof QuorateError && (error.transient || error.isBrokenHandshake));
+}

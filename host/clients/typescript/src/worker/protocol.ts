@@ -1,0 +1,44 @@
+/** The messages that a node sends to a worker. */
+
+import type { Shape } from "../shape.js";
+import type { Stored } from "../values.js";
+
+export interface Agent {
+  id: number;
+  incarnation: number;
+}
+
+export interface Input {
+  capabilities?: string[];
+  input: Stored;
+  content_type: string;
+  trace: string;
+}
+
+export interface Grant {
+  lease: { task: string; token: number; attempt: number; term_ms: number };
+  spec: Input & { labels?: Record<string, string> };
+}
+
+export interface Call extends Input {
+  id: string;
+  attempt: number;
+  deadline_ms: number;
+  reply: boolean;
+  swarm?: string;
+  traceparent?: string;
+}
+
+export interface Work {
+  leases: Grant[];
+  calls: Call[];
+  cancelled: string[];
+}
+
+export const AGENT: Shape = { id: "number", incarnation: "number" };
+export const RENEWED: Shape = { term_ms: "number" };
+export const WORK: Shape = {
+  leases: [{ lease: { task: "string", token: "number", term_ms: "number" }, spec: { input: {} } }],
+  calls: [{ id: "string", deadline_ms: "number", input: {} }],
+  cancelled: ["string"],
+};

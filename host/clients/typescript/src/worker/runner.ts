@@ -1,0 +1,242 @@
+/** The worker loop: register, poll, start jobs and drain. */
+
+import type { Client } from "../client.js";
+import type { RunningJob } from "../job.js";
+import type { WorkerOptions } from "../options.js";
+import { describe, hasEnded, hasKind } from "../problems.js";
+import { sleep } from "../time.js";
+import { Attempts } from "./attempts.js";
+import { Handlers } from "./handlers.js";
+import { Link } from "./link.js";
+import { AGENT, type Agent, WORK, type Work } from "./protocol.js";
+import { Stalls } from "./stalls.js";
+import { containStrays } from "./strays.js";
+
+// The time between heartbeats.
+const BEAT_MS = 1_000;
+const POLL_WAIT_MS = 5_000;
+// A poll that asks for less than the concurrency is short, because a slot may become free.
+const LIMITED_POLL_WAIT_MS = 250;
+// Most cancelled handlers stop within this time, so the next poll need not ask for less.
+const CANCEL_GRACE_MS = 20;
+// The longest pause between registrations that end before their first poll is answered.
+const REGISTER_PAUSE_MAX_MS = 8_000;
+// The API's limit on the lists of an exchange.
+const EXCHANGE_ITEMS_MAX = 1_024;
+// Broadcasts without replies take no slot at the node. Polling pauses while this many jobs wait for
+// a local slot, so that further messages stay in the node's bounded mailbox.
+const BACKLOG_MAX = 256;
+// A call has no lease, so a stall during calls is measured against a task's default term.
+const DEFAULT_TERM_MS = 10_000;
+
+export class Runner {
+  readonly #slots: number;
+  readonly #link: Link;
+  readonly #attempts: Attempts;
+  readonly #jobs = new Map<AbortController, { id: string; termMs: number }>();
+  readonly #leases = new Map<string, number>();
+  readonly #calls = new Map<string, AbortController>();
+  // A node that lags may deliver a lease again shortly after its result.
+  readonly #reported: string[] = [];
+  readonly #stopping = new AbortController();
+  #aborting = false;
+  #cancelledAt = -Infinity;
+  // Whether a node has refused `max_leases` and `max_calls` since the last poll that needed neither.
+  #lacksLimits = false;
+  #agent?: Agent;
+
+  constructor(
+    client: Client,
+    private readonly name: string,
+    private readonly handlers: ReadonlyMap<string, (job: RunningJob) => unknown>,
+    private readonly options: WorkerOptions,
+  ) {
+    this.#slots = options.concurrency ?? 1;
+    const stalls = new Stalls((ms) => this.#reportStall(ms));
+    this.#link = new Link(client, stalls, options.logger ?? console);
+    this.#attempts = new Attempts(this.#link, new Handlers(this.#link, handlers), this.#slots);
+  }
+
+  get busy(): boolean {
+    return this.#jobs.size > 0;
+  }
+
+  stop(): void {
+    this.#aborting = this.#stopping.signal.aborted;
+    this.#stopping.abort();
+  }
+
+  async run(): Promise<void> {
+    const done = new AbortController();
+    const stopContaining = containStrays();
+    this.#beat(done.signal).catch(() => undefined);
+    try {
+      await this.#poll(this.#stopping.signal).catch((error: unknown) => {
+        if (!this.#stopping.signal.aborted) throw error;
+      });
+      const deadline = performance.now() + (this.options.drainTimeoutMs ?? 25_000);
+      while (this.busy && !this.#aborting && performance.now() < deadline) await sleep(20);
+    } finally {
+      done.abort();
+      this.#cancelAll(new Error("the worker is stopping"));
+      await this.#deregister();
+      this.#link.stalls.close();
+      stopContaining();
+    }
+  }
+
+  #cancelAll(reason: Error): void {
+    for (const job of this.#jobs.keys()) job.abort(reason);
+  }
+
+  /** Hands the unfinished tasks to other agents at once. */
+  async #deregister(): Promise<void> {
+    if (!this.#agent) return;
+    const { id, incarnation } = this.#agent;
+    const request = { method: "DELETE", path: `/v1/agents/${id}`, query: { incarnation } };
+    await this.#link.client.http
+      .command({ ...request, once: true, timeoutMs: 4_000 })
+      .catch((error: unknown) => this.#link.warn(`cannot deregister: ${describe(error)}`));
+  }
+
+  async #poll(signal: AbortSignal): Promise<never> {
+    const link = this.#link;
+    for (let pause = BEAT_MS / 4; ; pause = Math.min(pause * 2, REGISTER_PAUSE_MAX_MS)) {
+      const agent = await link.persist("register", signal, () => this.#register(signal));
+      this.#agent = agent;
+      try {
+        for (;;) {
+          while (this.#jobs.size >= 2 * this.#slots + BACKLOG_MAX) await sleep(20, signal);
+          const work = await link.persist("poll", signal, () => this.#exchange(agent, signal));
+          if (work) this.#accept(work);
+          pause = BEAT_MS / 4;
+        }
+      } catch (error) {
+        if (!hasEnded(error)) throw error;
+        link.warn(`registering again: ${describe(error)}`);
+        this.#agent = undefined;
+        this.#cancelAll(error);
+      }
+      await sleep(pause, signal);
+    }
+  }
+
+  #register(signal: AbortSignal): Promise<Agent> {
+    const { queues, swarms, calls = true, standbyFor: standby_for } = this.options;
+    const [name, slots, capabilities] = [this.name, this.#slots, [...this.handlers.keys()]];
+    const body = { name, slots, capabilities, queues, swarms, calls, standby_for };
+    const query = this.#link.client.http.scope();
+    return this.#link.ask("/v1/agents", body, { query, once: true, signal, shape: AGENT });
+  }
+
+  /** Polls for as much work as there are free slots. */
+  async #exchange({ id, incarnation }: Agent, signal: AbortSignal): Promise<Work | undefined> {
+    const { taskSlots, callSlots } = this.#attempts;
+    const isLimited = () => (taskSlots.limit ?? callSlots.limit) !== undefined;
+    const isRecent = performance.now() - this.#cancelledAt < CANCEL_GRACE_MS;
+    if (isRecent && isLimited()) await sleep(CANCEL_GRACE_MS, signal);
+    this.#lacksLimits &&= isLimited();
+
+    const all = Math.min(this.#slots, EXCHANGE_ITEMS_MAX);
+    const [max_leases, max_calls] = [taskSlots, callSlots].map(
+      ({ limit }) => limit && Math.min(limit, all),
+    );
+    const sendsLimits = isLimited() && !this.#lacksLimits;
+    const max = sendsLimits ? all : Math.min(max_leases ?? all, max_calls ?? all);
+    // An exchange that asks for nothing is a heartbeat, and would renew a lease that was given up.
+    if (max === 0) return sleep(LIMITED_POLL_WAIT_MS, signal).then(() => undefined);
+    const waitMs = isLimited() ? LIMITED_POLL_WAIT_MS : POLL_WAIT_MS;
+    const body = {
+      incarnation,
+      max,
+      ...(sendsLimits && { max_leases, max_calls }),
+      wait_ms: waitMs,
+      holding: [...this.#leases.values()],
+      running: [...this.#calls.keys()].slice(0, EXCHANGE_ITEMS_MAX),
+    };
+    const request = { waitMs, timeoutMs: 5_000, signal, shape: WORK };
+    try {
+      return await this.#link.ask<Work>(`/v1/agents/${id}/exchange`, body, request);
+    } catch (error) {
+      if (!(sendsLimits && hasKind(error, "invalid"))) throw error;
+      this.#lacksLimits = true;
+      return undefined;
+    }
+  }
+
+  /** Shows that the worker is alive while it runs calls, even if no poll is open. */
+  async #beat(signal: AbortSignal): Promise<never> {
+    for (;;) {
+      await sleep(BEAT_MS, signal);
+      if (!this.#agent || this.#calls.size === 0) continue;
+      const { id, incarnation } = this.#agent;
+      // The poll handles these errors.
+      await this.#link
+        .tell(`/v1/agents/${id}/heartbeat`, { incarnation }, { signal })
+        .catch(() => undefined);
+    }
+  }
+
+  #accept({ leases, calls, cancelled }: Work): void {
+    for (const id of cancelled) this.#calls.get(id)?.abort(new Error("the caller no longer waits"));
+    for (const grant of leases) {
+      const { task: id, token, term_ms: termMs } = grant.lease;
+      const key = `${id}/${token}`;
+      if (this.#leases.has(key) || this.#reported.includes(key)) continue;
+      this.#leases.set(key, token);
+      const run = async (job: AbortController) => {
+        if (!(await this.#attempts.runTask(grant, job))) return;
+        if (this.#reported.push(key) > EXCHANGE_ITEMS_MAX) this.#reported.shift();
+      };
+      this.#start(id, termMs, run, () => this.#leases.delete(key));
+    }
+    for (const call of calls) {
+      const run = (job: AbortController) => this.#attempts.runCall(call, job);
+      const job = this.#start(call.id, DEFAULT_TERM_MS, run, () => this.#calls.delete(call.id));
+      if (call.reply) this.#calls.set(call.id, job);
+    }
+  }
+
+  /** Starts a job. `forget` runs once, when the job is cancelled or has ended. */
+  #start(
+    id: string,
+    termMs: number,
+    run: (job: AbortController) => Promise<void>,
+    forget: () => void,
+  ): AbortController {
+    const [job, started] = [new AbortController(), performance.now()];
+    this.#jobs.set(job, { id, termMs });
+    job.signal.addEventListener("abort", () => {
+      this.#cancelledAt = performance.now();
+      forget();
+    });
+    void run(job)
+      .catch((error: unknown) => {
+        if (job.signal.aborted) return;
+        const isOwnFault = hasEnded(error) && this.#link.stalls.since(started);
+        const cause = isOwnFault
+          ? "the job ended, and the event loop was blocked"
+          : describe(error);
+        this.#link.warn(`the outcome of job ${id} was not recorded: ${cause}`);
+      })
+      .finally(() => {
+        this.#jobs.delete(job);
+        if (!job.signal.aborted) forget();
+      });
+    return job;
+  }
+
+  /** Warns of a stall that took a third of a lease's term, and returns whether this one did. */
+  #reportStall(ms: number): boolean {
+    const jobs = [...this.#jobs.values()];
+    if (!jobs.some(({ termMs }) => ms >= termMs / 3)) return ms >= DEFAULT_TERM_MS / 3;
+    const ids = jobs.map(({ id }) => id);
+    const running = ids.slice(0, 16).join(", ") + (ids.length > 16 ? " and others" : "");
+    this.#link.warn(
+      `the event loop was blocked for ${(ms / 1_000).toFixed(1)} s while running ${running}, so ` +
+        "this worker could renew no lease; move blocking work to a worker thread, or raise the " +
+        "task's heartbeat_timeout (the option `heartbeatTimeoutMs` of `submit`)",
+    );
+    return true;
+  }
+}
