@@ -64,7 +64,7 @@ class Clients(Case):
     def test_package_is_the_installed_one_and_typed(self):
         self.assertIn("site-packages", quorate.__file__)
         self.assertTrue(Path(quorate.__file__).with_name("py.typed").exists())
-        public = {name for name in vars(AsyncClient) if not name.startswith("_")}
+        public = {name for name in dir(AsyncClient) if not name.startswith("_")}
         self.assertLessEqual(public, set(vars(Client)))
 
     def test_settings_and_their_errors(self):

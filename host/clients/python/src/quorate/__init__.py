@@ -7,33 +7,54 @@ from ._errors import (
     NotFoundError,
     PermanentError,
     QuorateError,
+    SubmitManyError,
     TaskFailedError,
     TimedOutError,
     UnavailableError,
 )
+from ._gossip import GossipEntry, GossipWritten
 from ._job import Job, RetryLater
 from ._lease import Lease, Lock
+from ._queues import Queue
+from ._schedules import Schedule
+from ._streams import AsyncStream, Stream
+from ._swarms import Swarm, SwarmLeader, SwarmMember
+from ._tasks import Explanation, OutputChunk, Progress, Retried
 from ._trace import use_traceparent
 from ._values import Broadcast, Change, Entry, Listing, Payload, Reply, Task
 from ._worker import Worker
 
 __all__ = [
     "AsyncClient",
+    "AsyncStream",
     "Broadcast",
     "Change",
     "Client",
     "ConflictError",
     "Entry",
+    "Explanation",
+    "GossipEntry",
+    "GossipWritten",
     "Job",
     "Lease",
     "Listing",
     "Lock",
     "NotFoundError",
+    "OutputChunk",
     "Payload",
     "PermanentError",
+    "Progress",
+    "Queue",
     "QuorateError",
     "Reply",
+    "Retried",
     "RetryLater",
+    "Schedule",
+    "Stream",
+    "SubmitManyError",
+    "Swarm",
+    "SwarmLeader",
+    "SwarmMember",
     "Task",
     "TaskFailedError",
     "TimedOutError",

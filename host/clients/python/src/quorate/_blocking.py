@@ -12,7 +12,7 @@ from typing import Concatenate, ParamSpec, Self, TypeVar
 from ._client import AsyncClient
 from ._durations import Duration
 from ._lease import Lease, Lock
-from ._values import Change
+from ._streams import AsyncStream, Stream
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -41,6 +41,14 @@ def _run(awaitable: Awaitable[T]) -> T:
         future.cancel()  # after a KeyboardInterrupt
 
 
+async def _next(items: AsyncGenerator[T, None]) -> list[T]:
+    """Returns the next item, which may be `None`, or nothing at the end."""
+    try:
+        return [await anext(items)]
+    except StopAsyncIteration:
+        return []
+
+
 def _close(client: AsyncClient) -> None:
     """Closes a client that was dropped, or is still open when the interpreter exits."""
     if loop := _loops.get(os.getpid()):
@@ -56,6 +64,36 @@ def _blocking(
     @functools.wraps(method)
     def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> T:
         return _run(method(self._client, *args, **kwargs))
+
+    return wrapper
+
+
+def _iterating(
+    method: Callable[Concatenate[AsyncClient, P], AsyncGenerator[T, None]],
+) -> Callable[Concatenate["Client", P], Generator[T, None, None]]:
+    @functools.wraps(method)
+    def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+        return self._iterate(method(self._client, *args, **kwargs))
+
+    return wrapper
+
+
+def _watching(
+    method: Callable[Concatenate[AsyncClient, P], Awaitable[AsyncGenerator[T, None]]],
+) -> Callable[Concatenate["Client", P], Generator[T, None, None]]:
+    @functools.wraps(method)
+    def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Generator[T, None, None]:
+        return self._iterate(_run(method(self._client, *args, **kwargs)))
+
+    return wrapper
+
+
+def _streaming(
+    method: Callable[Concatenate[AsyncClient, P], AsyncStream],
+) -> Callable[Concatenate["Client", P], Stream]:
+    @functools.wraps(method)
+    def wrapper(self: "Client", /, *args: P.args, **kwargs: P.kwargs) -> Stream:
+        return Stream(self._iterate(method(self._client, *args, **kwargs)._take()))
 
     return wrapper
 
@@ -86,26 +124,54 @@ class Client:
 
     close = _blocking(AsyncClient.close)
     request = _blocking(AsyncClient.request)
+    put_blob = _blocking(AsyncClient.put_blob)
+    get_blob = _blocking(AsyncClient.get_blob)
+
     submit = _blocking(AsyncClient.submit)
+    submit_many = _blocking(AsyncClient.submit_many)
     task = _blocking(AsyncClient.task)
     wait = _blocking(AsyncClient.wait)
     result = _blocking(AsyncClient.result)
+    follow = _iterating(AsyncClient.follow)
+    progress = _blocking(AsyncClient.progress)
+    why = _blocking(AsyncClient.why)
+    tasks = _iterating(AsyncClient.tasks)
     cancel = _blocking(AsyncClient.cancel)
+    retry = _blocking(AsyncClient.retry)
+    retry_all = _blocking(AsyncClient.retry_all)
+    remove = _blocking(AsyncClient.remove)
+
+    queues = _blocking(AsyncClient.queues)
+    queue = _blocking(AsyncClient.queue)
+    pause_queue = _blocking(AsyncClient.pause_queue)
+    resume_queue = _blocking(AsyncClient.resume_queue)
+    add_schedule = _blocking(AsyncClient.add_schedule)
+    schedules = _blocking(AsyncClient.schedules)
+    schedule = _blocking(AsyncClient.schedule)
+    pause_schedule = _blocking(AsyncClient.pause_schedule)
+    resume_schedule = _blocking(AsyncClient.resume_schedule)
+    remove_schedule = _blocking(AsyncClient.remove_schedule)
+
     call = _blocking(AsyncClient.call)
+    stream = _streaming(AsyncClient.stream)
     broadcast = _blocking(AsyncClient.broadcast)
-    put_blob = _blocking(AsyncClient.put_blob)
-    get_blob = _blocking(AsyncClient.get_blob)
+    call_leader = _blocking(AsyncClient.call_leader)
+    swarm = _blocking(AsyncClient.swarm)
+    swarm_leader = _blocking(AsyncClient.swarm_leader)
+    watch_swarm_leader = _watching(AsyncClient.watch_swarm_leader)
+
+    gossip_get = _blocking(AsyncClient.gossip_get)
+    gossip_put = _blocking(AsyncClient.gossip_put)
+    gossip_delete = _blocking(AsyncClient.gossip_delete)
+    gossip_keys = _blocking(AsyncClient.gossip_keys)
+    gossip_watch = _watching(AsyncClient.gossip_watch)
+
     get = _blocking(AsyncClient.get)
     put = _blocking(AsyncClient.put)
     delete = _blocking(AsyncClient.delete)
     keys = _blocking(AsyncClient.keys)
     txn = _blocking(AsyncClient.txn)
-
-    def watch(
-        self, key: str, *, prefix: bool = False, after: str | None = None
-    ) -> Generator[Change, None, None]:
-        """Returns the changes to a key or prefix from now on, or `after` a revision."""
-        return self._iterate(_run(self._client.watch(key, prefix=prefix, after=after)))
+    watch = _watching(AsyncClient.watch)
 
     def lease(self, partition_key: str, *, ttl: Duration = 10) -> AbstractContextManager[Lease]:
         """Keeps a lease alive during a `with` block, and then revokes it."""
@@ -121,8 +187,8 @@ class Client:
 
     def _iterate(self, items: AsyncGenerator[T, None]) -> Generator[T, None, None]:
         # The event loop closes `items` when it is dropped.
-        while (item := _run(anext(items, None))) is not None:
-            yield item
+        while step := _run(_next(items)):
+            yield step[0]
 
     @contextmanager
     def _hold(self, manager: AbstractAsyncContextManager[T]) -> Iterator[T]:

@@ -51,3 +51,7 @@ def timestamp(option: str, value: object) -> str | None:
     if not isinstance(value, datetime):
         raise invalid(option, "a datetime, such as datetime.now(UTC) + timedelta(hours=1)", value)
     return value.astimezone(UTC).isoformat()
+
+
+def from_microseconds(time: int) -> datetime:
+    return datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time)

@@ -1,7 +1,7 @@
 """The library's exceptions."""
 
 import json
-from typing import Any
+from typing import Any, Self
 
 
 class QuorateError(Exception):
@@ -40,6 +40,29 @@ class TimedOutError(QuorateError, TimeoutError):
 
 class TaskFailedError(QuorateError):
     """The awaited task ended without a result. `kind` is `dead-letter` or `cancelled`."""
+
+
+class SubmitManyError(QuorateError):
+    """`submit_many` stopped early. `kind` is that of the error that stopped it.
+
+    `ids` has an item for each input: its task's id, or `None` if it is not known to be accepted.
+    To submit the rest and nothing twice, repeat `submit_many` with the same inputs and this `key`.
+    """
+
+    def __init__(
+        self, detail: str, kind: str = "", status: int | None = None, trace: str | None = None
+    ) -> None:
+        super().__init__(detail, kind, status, trace)
+        self.ids: list[str | None] = []
+        self.key = ""
+
+    @classmethod
+    def _after(cls, cause: QuorateError, ids: list[str | None], key: str) -> Self:
+        accepted = f"{len(ids) - ids.count(None)} of {len(ids)} tasks were accepted (see `ids`)"
+        detail = f"{accepted}; a repeat with key={key!r} submits only the rest: {cause}"
+        error = cls(detail, cause.kind, cause.status, cause.trace)
+        error.ids, error.key, error.retry_after = ids, key, cause.retry_after
+        return error
 
 
 class PermanentError(Exception):

@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import logging
 import random
 import time
 import uuid
@@ -13,7 +14,7 @@ import aiohttp
 from aiohttp.http import HttpProcessingError
 from yarl import URL
 
-from . import _trace
+from . import _sse, _trace
 from ._config import Config
 from ._errors import (
     MALFORMED,
@@ -21,11 +22,12 @@ from ._errors import (
     TimedOutError,
     UnavailableError,
     foreign,
-    from_problem,
     from_response,
 )
 
 T = TypeVar("T")
+
+log = logging.getLogger("quorate")
 
 # The name of the event with which `events` announces each new connection.
 CONNECTED = "connected"
@@ -115,7 +117,13 @@ class Transport:
 
     async def open_call(self, path: str, data: bytes, **options: Any) -> aiohttp.ClientResponse:
         """Expects an agent's reply, and leaves it to the caller to read and close."""
-        return await self._send("POST", path, data, self._reply, call=True, **options)
+
+        async def read(node: int, response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
+            is_events = response.status == 200 and response.content_type == _sse.CONTENT_TYPE
+            return response if is_events else await self._reply(node, response)
+
+        headers = {"quorate-reply": "events"}
+        return await self._send("POST", path, data, read, call=True, headers=headers, **options)
 
     async def _reply(self, node: int, response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
         is_reply = response.status == 200 and response.content_type == "application/octet-stream"
@@ -136,20 +144,24 @@ class Transport:
         *,
         query: dict[str, Any] | None = None,
         content_type: str = "application/json",
+        headers: dict[str, str] | None = None,
         once: bool = False,
+        warn: bool = False,
         wait: float = 0,
+        silence: float | None = None,
         timeout: float | None = None,
         call: bool = False,
         repeatable: bool = True,
     ) -> T:
         """Tries the nodes in turn until one answers or `timeout` passes.
 
-        `once` adds an idempotency key. `wait` is the time for which a healthy node may hold the
-        request. A `call` passes the remaining time on to the node. A request that is not
-        `repeatable` is sent again only if it cannot have had an effect.
+        `once` adds an idempotency key, and `warn` logs the node's warnings. `wait` is the time for
+        which a healthy node may hold the request, and `silence` the part of it without a byte. A
+        `call` passes the remaining time on to the node. A request that is not `repeatable` is sent
+        again only if it cannot have had an effect.
         """
         deadline = time.monotonic() + wait + (self.timeout if timeout is None else timeout)
-        headers = self._headers()
+        headers = self._headers() | (headers or {})
         if data is not None:
             headers["Content-Type"] = content_type
         if once:
@@ -160,12 +172,15 @@ class Transport:
         refusal: QuorateError | None = None
         while True:
             node, left = self._preferred, max(deadline - time.monotonic(), 0.001)
+            # A silent node is abandoned early. Each round through the nodes waits longer.
+            factor = 2 ** min(failures // len(self._config.urls), 5)
             if call:
                 query, limit = {**(query or {}), "deadline_ms": max(int(left * 1000), 1)}, left + 2
             else:
-                # A silent node is abandoned early. Each round through the nodes waits longer.
-                limit = min(left, wait + 2 * 2 ** min(failures // len(self._config.urls), 5))
-            limits = aiohttp.ClientTimeout(total=limit, sock_connect=_CONNECT_TIMEOUT)
+                limit = min(left, wait + 2 * factor)
+            limits = aiohttp.ClientTimeout(
+                total=limit, sock_connect=_CONNECT_TIMEOUT, sock_read=silence and silence * factor
+            )
             try:
                 response = await self._open(node, method, path, query, headers, limits, data)
                 try:
@@ -173,6 +188,8 @@ class Transport:
                         raise from_response(response.status, await response.read())
                     if "quorate-trace" in response.headers:
                         self._identified.add(node)
+                    for warning in response.headers.getall("quorate-warning", []) if warn else []:
+                        log.warning("%s", warning)
                     return await read(node, response)
                 except BaseException:
                     response.close()
@@ -202,40 +219,30 @@ class Transport:
         query: dict[str, Any],
         parse: Callable[[str, str, Any], T | None],
         *,
-        patient: bool = False,
+        patient: Callable[[], bool] = lambda: False,
     ) -> AsyncGenerator[T, None]:
         """Yields what `parse` makes of each server-sent event's name, id and data, except `None`.
 
         Reconnects with the current `query`, in which the caller keeps its position. Gives up when
-        no node has served the stream for the timeout, unless it is `patient`.
+        no node has served the stream for the timeout, unless it is `patient` by then.
         """
         failures, served = 0, time.monotonic()
         limits = aiohttp.ClientTimeout(sock_connect=_CONNECT_TIMEOUT, sock_read=_STREAM_SILENCE)
-
-        def parse_event(event: bytes) -> T | None:
-            lines = (line.partition(":") for line in event.decode().split("\n"))
-            fields = {name: value.strip() for name, _, value in lines}
-            if not any(fields):  # a comment
-                return None
-            data = json.loads(fields["data"])
-            if fields["event"] == "problem":
-                raise from_problem(data)
-            return parse(fields["event"], fields.get("id", ""), data)
 
         while True:
             node = self._preferred
             try:
                 async with asyncio.timeout(min(2 + 2 * failures, _STREAM_SILENCE)):
                     response = await self._open(node, "GET", path, query, self._headers(), limits)
-                    if response.status != 200 or response.content_type != "text/event-stream":
+                    if response.status != 200 or response.content_type != _sse.CONTENT_TYPE:
                         body = await response.read()
                         is_error = response.status >= 300
                         raise (from_response if is_error else foreign)(response.status, body)
                 async with response:
                     if (item := parse(CONNECTED, "", None)) is not None:
                         yield item
-                    async for event in _split_events(response.content):
-                        item = _parsed(response.status, event, parse_event)
+                    async for event in _sse.split(response.content):
+                        item = _sse.parse(event, parse)
                         failures = 0
                         if item is not None:
                             yield item
@@ -248,7 +255,7 @@ class Transport:
                 error = self._network_error(node, cause, failures)
             if failures == 0:
                 served = time.monotonic()
-            if not patient and time.monotonic() - served > self.timeout:
+            if not patient() and time.monotonic() - served > self.timeout:
                 raise error
             failures += 1
             await asyncio.sleep(self._fail_over(node, failures, error))
@@ -321,11 +328,3 @@ def _parsed(status: int, body: bytes, parse: Callable[[bytes], T]) -> T:
         return parse(body)
     except MALFORMED:
         raise foreign(status, body) from None
-
-
-async def _split_events(body: aiohttp.StreamReader) -> AsyncGenerator[bytes, None]:
-    pending = b""
-    async for chunk in body.iter_any():
-        *events, pending = (pending + chunk).split(b"\n\n")
-        for event in events:
-            yield event

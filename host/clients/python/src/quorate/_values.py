@@ -3,8 +3,11 @@
 import base64
 import json
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import Any, Self, TypeVar
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -83,6 +86,10 @@ def to_inline(data: bytes) -> dict[str, Any]:
 
 def from_inline(payload: dict[str, str]) -> bytes:
     return payload["text"].encode() if "text" in payload else base64.b64decode(payload["base64"])
+
+
+def from_json(parse: Callable[[Any], T]) -> Callable[[bytes], T]:
+    return lambda body: parse(json.loads(body))
 
 
 def without_none(**fields: Any) -> dict[str, Any]:

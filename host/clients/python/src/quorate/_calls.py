@@ -1,0 +1,93 @@
+"""Calls, with a whole or a streamed reply."""
+
+from collections.abc import AsyncGenerator, Sequence
+from typing import Any
+
+from . import _sse
+from ._connection import Connection
+from ._durations import Duration, seconds
+from ._errors import TimedOutError, UnavailableError
+from ._streams import AsyncStream
+from ._task_fields import names
+from ._transport import NETWORK_ERRORS, segment
+from ._values import Payload, encode, from_inline
+
+
+class Calls(Connection):
+    async def call(
+        self,
+        capability: str | Sequence[str],
+        input: object = None,
+        *,
+        timeout: Duration = 10,
+        idempotent: bool = False,
+        key: str | None = None,
+    ) -> Payload:
+        """Calls an agent. A call that may have run is repeated only if it is `idempotent`."""
+        options = self._call(capability, input, timeout, idempotent, key)
+        return Payload(await self._http.call(**options))
+
+    def stream(
+        self,
+        capability: str | Sequence[str],
+        input: object = None,
+        *,
+        timeout: Duration = 10,
+        idempotent: bool = False,
+        key: str | None = None,
+    ) -> AsyncStream:
+        """Like `call`, but iterates over the reply's bytes as they arrive, or over its `text()`.
+
+        The call starts with the iteration, and `timeout` covers the whole reply. A reply that is
+        cut short raises an error. Leaving the loop early cancels the call.
+        """
+        options = self._call(capability, input, timeout, idempotent, key)
+        options["query"]["stream"] = True
+        return AsyncStream(self._chunks(options))
+
+    def _call(
+        self,
+        capability: str | Sequence[str],
+        input: object,
+        timeout: Duration,
+        idempotent: bool,
+        key: str | None,
+    ) -> dict[str, Any]:
+        first, *more = names("capability", capability) or [""]
+        query = self._scope(capability=more, idempotent=idempotent, key=key)
+        target = {"path": f"/v1/call/{segment(first)}", "repeatable": idempotent}
+        return target | call_options(input, query, timeout)
+
+    async def _chunks(self, options: dict[str, Any]) -> AsyncGenerator[bytes, None]:
+        response = await self._http.open_call(**options)
+        try:
+            if response.content_type != _sse.CONTENT_TYPE:
+                # An older node marks a cut reply only by omitting HTTP's final chunk.
+                async for chunk in response.content.iter_any():
+                    yield chunk
+                return
+            async for event in _sse.split(response.content):
+                match _sse.parse(event, _reply_event):
+                    case "done":
+                        return
+                    case bytes(chunk) if chunk:
+                        yield chunk
+            raise UnavailableError("the reply was cut short", "unavailable")
+        except TimedOutError:
+            raise
+        except TimeoutError:
+            raise TimedOutError("the reply did not end in time", "timeout") from None
+        except NETWORK_ERRORS as cause:
+            raise UnavailableError(f"the reply was cut short: {cause}", "unavailable") from cause
+        finally:
+            response.close()
+
+
+def _reply_event(name: str, _: str, data: Any) -> bytes | str:
+    return from_inline(data["chunk"]) if name == "chunk" else name
+
+
+def call_options(input: object, query: dict[str, Any], timeout: Duration) -> dict[str, Any]:
+    data, content_type = encode(input)
+    limit = seconds("timeout", timeout)
+    return {"data": data, "content_type": content_type, "query": query, "timeout": limit}

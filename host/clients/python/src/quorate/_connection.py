@@ -1,0 +1,125 @@
+"""What all groups of the client's methods share: the transport, pages and blobs."""
+
+import hashlib
+import os
+from collections.abc import AsyncGenerator, Callable, Sequence
+from typing import Any, Self, TypeVar
+
+from . import _config
+from ._durations import Duration, seconds
+from ._transport import Transport, segment
+from ._values import from_inline, from_json, shaped, to_inline, without_none
+
+T = TypeVar("T")
+
+_INLINE_BYTES_MAX = 64 * 1024
+# Seconds for which one node may transfer a blob.
+_BLOB_WAIT = 60.0
+# A transfer that stands still for this long, plus a second for each MiB of an upload, has stalled.
+_BLOB_SILENCE = 10.0
+_PAGE_ITEMS = 100
+
+
+class Connection:
+    def __init__(
+        self,
+        url: str | Sequence[str] | None = None,
+        *,
+        token: str | None = None,
+        ca_cert: str | os.PathLike[str] | None = None,
+        namespace: str | None = None,
+        timeout: Duration = 30,
+    ) -> None:
+        """Omitted settings come from the CLI's variables, and then from its context file."""
+        timeout = seconds("timeout", timeout)
+        self._http = Transport(_config.resolve(url, token, ca_cert, namespace), timeout)
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes the connections."""
+        await self._http.close()
+
+    async def request(self, /, method: str, path: str, body: object = None, **query: Any) -> Any:
+        """Sends JSON to any route that is not a call, and returns the response's JSON.
+
+        The client's namespace is not added, because not every route takes one.
+        """
+        return await self._http.any_json(method, path, body, query=query, once=method != "GET")
+
+    async def put_blob(self, data: bytes) -> str:
+        """Stores a blob, and returns its SHA-256."""
+        parse = from_json(lambda stored: str(shaped(stored, sha256=str)["sha256"]))
+        media = "application/octet-stream"
+        return await self._http.fetch(
+            "PUT",
+            "/v1/blobs",
+            parse,
+            data,
+            content_type=media,
+            wait=_BLOB_WAIT,
+            silence=_BLOB_SILENCE + len(data) / 2**20,
+        )
+
+    async def get_blob(self, sha256: str) -> bytes:
+        """Fetches a blob and verifies it."""
+
+        def verified(data: bytes) -> bytes:
+            if hashlib.sha256(data).hexdigest() != sha256.lower().removeprefix("sha256:"):
+                raise ValueError("the content has another digest")
+            return data
+
+        return await self._http.fetch(
+            "GET", f"/v1/blobs/{segment(sha256)}", verified, wait=_BLOB_WAIT, silence=_BLOB_SILENCE
+        )
+
+    async def _task(
+        self, spec: dict[str, Any], input: tuple[bytes, str], key: str | None = None
+    ) -> dict[str, Any]:
+        """Adds an encoded input and an idempotency key to the other fields of a task."""
+        data, content_type = input
+        own = without_none(
+            input=await self._store(data), content_type=content_type, idempotency_key=key
+        )
+        return own | spec
+
+    async def _store(self, data: bytes) -> dict[str, Any]:
+        if len(data) <= _INLINE_BYTES_MAX:
+            return to_inline(data)
+        return {"blob": await self.put_blob(data), "size": len(data)}
+
+    async def _load(self, payload: dict[str, Any]) -> bytes:
+        return await self.get_blob(payload["blob"]) if "blob" in payload else from_inline(payload)
+
+    async def _pages(
+        self,
+        path: str,
+        field: str,
+        parse: Callable[[Any], T],
+        limit: int | None = None,
+        **query: Any,
+    ) -> AsyncGenerator[T, None]:
+        """Yields the items in each page's `field`. A page may be empty and still have a cursor."""
+
+        def parse_page(page: Any) -> tuple[list[T], str | None]:
+            return [*map(parse, shaped(page, **{field: list})[field])], page.get("cursor")
+
+        query = self._scope(**query)
+        while limit != 0:
+            query["limit"] = min(limit or _PAGE_ITEMS, _PAGE_ITEMS)
+            items, query["cursor"] = await self._http.json("GET", path, parse_page, query=query)
+            for item in items:
+                yield item
+            if not query["cursor"]:
+                return
+            limit = limit and limit - len(items)
+
+    async def _change(self, method: str, path: str) -> None:
+        await self._http.command(method, path, query=self._scope(), once=True)
+
+    def _scope(self, **query: Any) -> dict[str, Any]:
+        return {"namespace": self._http.namespace, **query}

@@ -1,0 +1,156 @@
+"""Submits one task, or many in batches."""
+
+import asyncio
+import hashlib
+import json
+import time
+import uuid
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
+from functools import partial
+from typing import Any, Unpack
+
+from ._connection import Connection
+from ._durations import Duration, invalid
+from ._errors import QuorateError, SubmitManyError, from_problem
+from ._task_fields import SubmitOptions, task_fields
+from ._values import Payload, encode, shaped
+
+# Half of what a node admits at once, so that a batch does not have to wait for all other clients.
+_BATCH_TASKS_MAX = 512
+# With one more task, a batch stays below the 1 MiB to which proxies commonly limit a body.
+_BATCH_BYTES = 768 << 10
+_KEY_BYTES_MAX = 256
+_RETRY_PAUSE = 0.25
+
+
+class Submissions(Connection):
+    async def submit(
+        self,
+        capability: str | Sequence[str],
+        input: object = None,
+        *,
+        key: str | None = None,
+        queue: str | None = None,
+        priority: int | None = None,
+        labels: Mapping[str, str] | None = None,
+        delay: Duration | None = None,
+        not_before: datetime | None = None,
+        deadline: datetime | None = None,
+        attempts: int | None = None,
+        backoff: Duration | None = None,
+        backoff_max: Duration | None = None,
+        queue_timeout: Duration | None = None,
+        start_timeout: Duration | None = None,
+        run_timeout: Duration | None = None,
+        heartbeat_timeout: Duration | None = None,
+        fields: Mapping[str, Any] | None = None,
+    ) -> str:
+        """Submits a task, and returns its id once a quorum has stored it.
+
+        `key` is the idempotency key. `fields` sets any other task field of the API.
+        """
+        options = SubmitOptions(
+            queue=queue,
+            priority=priority,
+            labels=labels,
+            delay=delay,
+            not_before=not_before,
+            deadline=deadline,
+            attempts=attempts,
+            backoff=backoff,
+            backoff_max=backoff_max,
+            queue_timeout=queue_timeout,
+            start_timeout=start_timeout,
+            run_timeout=run_timeout,
+            heartbeat_timeout=heartbeat_timeout,
+            fields=fields,
+        )
+        spec = task_fields(capability, options)
+        task = await self._task(spec, encode(input), uuid.uuid4().hex if key is None else key)
+        parse = partial(shaped, id=str, existed=bool)
+        submitted = await self._http.json("POST", "/v1/tasks", parse, task, query=self._scope())
+        return str(submitted["id"])
+
+    async def submit_many(
+        self,
+        capability: str | Sequence[str],
+        inputs: Iterable[object],
+        *,
+        key: str | None = None,
+        **options: Unpack[SubmitOptions],
+    ) -> list[str]:
+        """Submits a task for each of any number of inputs, and returns the ids in the same order.
+
+        Takes the options of `submit`. Input N gets the idempotency key `KEY/N`, so a repeat with
+        the same `key` and inputs creates no task twice. The tasks are not submitted atomically:
+        `SubmitManyError` tells which were accepted, and has the `key` to repeat the rest with.
+        """
+        is_one = isinstance(inputs, str | bytes | bytearray | memoryview | Mapping | Payload)
+        if is_one or not isinstance(inputs, Iterable):
+            raise invalid("inputs", "a list or another iterable of inputs", inputs)
+        if not isinstance(key, str | None):
+            raise invalid("key", "a string", key)
+        spec, key = task_fields(capability, options), uuid.uuid4().hex if key is None else key
+        if "idempotency_key" in spec:
+            raise QuorateError("the tasks cannot share an `idempotency_key`; pass `key`", "invalid")
+        # An input that cannot be encoded is found before any task exists.
+        encoded = [_encode_at(index, one) for index, one in enumerate(inputs)]
+        ids: list[str | None] = [None] * len(encoded)
+        batch: dict[int, dict[str, Any]] = {}
+        size = 0
+        try:
+            for index, one in enumerate(encoded):
+                batch[index] = await self._task(spec, one, _key_at(key, index))
+                size += len(json.dumps(batch[index]))
+                if len(batch) == _BATCH_TASKS_MAX or size >= _BATCH_BYTES or index + 1 == len(ids):
+                    await self._submit_batch(batch, ids)
+                    batch, size = {}, 0
+        except QuorateError as cause:
+            raise SubmitManyError._after(cause, ids, key) from cause
+        return [id for id in ids if id is not None]
+
+    async def _submit_batch(self, batch: dict[int, dict[str, Any]], ids: list[str | None]) -> None:
+        """Fills in `ids`. Repeats the tasks that a full queue has refused, while any get in."""
+        progressed = time.monotonic()
+        while True:
+            body, parse = {"tasks": list(batch.values())}, partial(_outcomes, len(batch))
+            outcomes = await self._http.json("POST", "/v1/tasks", parse, body, query=self._scope())
+            errors = []
+            for index, outcome in zip(list(batch), outcomes, strict=True):
+                if isinstance(outcome, str):
+                    ids[index], progressed = outcome, time.monotonic()
+                    del batch[index]
+                else:
+                    outcome.args = (f"input {index}: {outcome}",)
+                    errors.append(outcome)
+            if not errors:
+                return
+            error = min(errors, key=lambda error: error.transient)
+            if not error.transient or time.monotonic() - progressed >= self._http.timeout:
+                raise error
+            await asyncio.sleep(min(max(error.retry_after, _RETRY_PAUSE), 1))
+
+
+def _encode_at(index: int, input: object) -> tuple[bytes, str]:
+    try:
+        return encode(input)
+    except (TypeError, ValueError) as error:
+        error.add_note(f"This is input {index}. No task was submitted.")
+        raise
+
+
+def _key_at(key: str, index: int) -> str:
+    """Derives a task's key as the API does from a batch's `Idempotency-Key`."""
+    own = f"{key}/{index}"
+    fits = len(own.encode()) <= _KEY_BYTES_MAX
+    return own if fits else f"{hashlib.sha256(key.encode()).hexdigest()}/{index}"
+
+
+def _outcomes(count: int, answer: Any) -> list[str | QuorateError]:
+    if len(answer["tasks"]) != count:
+        raise ValueError("each task has one outcome")
+    return [
+        from_problem(one["problem"]) if "problem" in one else shaped(one["submitted"], id=str)["id"]
+        for one in answer["tasks"]
+    ]

@@ -1,0 +1,224 @@
+"""Reads, awaits, lists and changes tasks."""
+
+import asyncio
+import codecs
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
+from dataclasses import dataclass, field
+from typing import Any, Self
+
+from ._connection import Connection
+from ._durations import Duration, invalid, limit
+from ._errors import QuorateError, TaskFailedError, TimedOutError
+from ._task_fields import names
+from ._transport import segment
+from ._values import Payload, Task, from_inline, shaped
+
+# Each watched task takes a connection and one of the node's streams. Further waits poll.
+_TASK_WATCHES_MAX = 32
+# Seconds for which one node may work through the tasks that match a filter.
+_BULK_WAIT = 10.0
+
+
+@dataclass(frozen=True)
+class Progress:
+    """What a running task has last reported. `done` is from 0 to 1."""
+
+    done: float
+    note: str
+
+
+@dataclass(frozen=True)
+class OutputChunk:
+    """Bytes of a task's output, which start at `offset` within the output of one `attempt`.
+
+    An `offset` of 0 after earlier chunks means that a new attempt has started over. `text` has the
+    characters that end in this chunk, with U+FFFD for bytes that are not UTF-8.
+    """
+
+    data: bytes
+    text: str
+    attempt: int
+    offset: int
+
+
+@dataclass(frozen=True)
+class Explanation:
+    """Why a task waits, if it does, and the policies' decisions about it in the API's JSON."""
+
+    waits: str | None
+    decisions: list[dict[str, Any]]
+    recoveries: list[dict[str, Any]]
+    record: dict[str, Any] = field(repr=False)
+
+    @classmethod
+    def parse(cls, record: dict[str, Any]) -> Self:
+        shaped(record, task=str, decisions=list)
+        return cls(record.get("waits"), record["decisions"], record.get("recoveries", []), record)
+
+
+@dataclass(frozen=True)
+class Retried:
+    """The number of tasks that were queued again, and of those `skipped` for a passed deadline."""
+
+    count: int
+    skipped: int
+
+
+class Tasks(Connection):
+    _task_watches = 0
+
+    async def task(self, id: str) -> Task:
+        """Reads a task."""
+        return await self._http.json("GET", f"/v1/tasks/{segment(id)}", Task.parse)
+
+    async def wait(self, id: str, *, timeout: Duration | None = None) -> Task:
+        """Waits until a task has ended in any way. The task goes on after a timeout."""
+        timeout = limit("timeout", timeout)
+        try:
+            async with asyncio.timeout(timeout):
+                return await self._wait(id)
+        except QuorateError:
+            raise
+        except TimeoutError:
+            raise TimedOutError(f"task {id} has not ended after {timeout:g} s", "timeout") from None
+
+    async def _wait(self, id: str) -> Task:
+        pause = 0.1
+        while self._task_watches >= _TASK_WATCHES_MAX:
+            await asyncio.sleep(pause := min(pause * 2, 2))
+            if (task := await self.task(id)).finished:
+                return task
+        self._task_watches += 1
+        try:
+            path = f"/v1/tasks/{segment(id)}/watch"
+            async with aclosing(self._http.events(path, {}, _finished_task)) as events:
+                return await anext(events)
+        finally:
+            self._task_watches -= 1
+
+    async def result(self, id: str, *, timeout: Duration | None = None) -> Payload:
+        """Waits for a task's result. Raises `TaskFailedError` if the task ends without one."""
+        task = _completed(await self.wait(id, timeout=timeout))
+        return Payload(await self._load(task.record["result"]))
+
+    async def follow(self, id: str) -> AsyncGenerator[OutputChunk, None]:
+        """Iterates over a task's output while it runs, and resumes at any node.
+
+        Ends when the task has completed, and raises `TaskFailedError` if it ends in another way.
+        The chunks of the last attempt add up to the result, also for a reader that comes late.
+        """
+
+        def parse(name: str, _: str, data: Any) -> tuple[bytes, int, int] | Task | None:
+            if name != "output":
+                return _finished_task(name, _, data)
+            shaped(data, attempt=int, offset=int)
+            return from_inline(data["chunk"]), data["attempt"], data["offset"]
+
+        position: dict[str, int] = {}
+        decoder = codecs.getincrementaldecoder("utf-8")("replace")
+        events = self._http.events(f"/v1/tasks/{segment(id)}/output", position, parse)
+        async with aclosing(events):
+            while not isinstance(event := await anext(events), Task):
+                data, attempt, offset = event
+                if offset == 0:
+                    decoder.reset()
+                position.update(attempt=attempt, offset=offset + len(data))
+                yield OutputChunk(data, decoder.decode(data), attempt, offset)
+        _completed(event)
+        if text := decoder.decode(b"", final=True):
+            yield OutputChunk(b"", text, **position)
+
+    async def progress(self, id: str) -> Progress | None:
+        """Reads a running task's progress. Returns `None` if its attempt has reported none."""
+        return await self._http.json("GET", f"/v1/tasks/{segment(id)}/progress", _progress)
+
+    async def why(self, id: str) -> Explanation:
+        """Explains why a task waits, and where and why its attempts ran."""
+        return await self._http.json("GET", f"/v1/tasks/{segment(id)}/why", Explanation.parse)
+
+    def tasks(
+        self,
+        *,
+        state: str | None = None,
+        queue: str | None = None,
+        labels: Mapping[str, str | None] | None = None,
+        capability: str | Sequence[str] | None = None,
+        newest: bool = False,
+        limit: int | None = None,
+    ) -> AsyncGenerator[Task, None]:
+        """Iterates over the tasks that match all filters, by id or the `newest` first.
+
+        A label whose value is `None` matches any value. `limit` bounds the total; pages are
+        fetched as they are needed.
+        """
+        if limit is not None and (not isinstance(limit, int) or limit < 0):
+            raise invalid("limit", "an integer of at least 0", limit)
+        query = _filters(state, queue, labels, capability) | {"order": "newest" if newest else None}
+        return self._pages("/v1/tasks", "tasks", Task.parse, limit, **query)
+
+    async def cancel(self, id: str) -> None:
+        """Cancels a task."""
+        await self._http.command("POST", f"/v1/tasks/{segment(id)}/cancel", once=True)
+
+    async def retry(self, id: str) -> None:
+        """Queues a dead-lettered, cancelled or retrying task again."""
+        await self._http.command("POST", f"/v1/tasks/{segment(id)}/retry", once=True)
+
+    async def retry_all(
+        self,
+        *,
+        state: str | None = None,
+        queue: str | None = None,
+        labels: Mapping[str, str | None] | None = None,
+        capability: str | Sequence[str] | None = None,
+    ) -> Retried:
+        """Retries the tasks that match the filters of `tasks`. `state` defaults to `dead-letter`."""
+
+        def parse(counts: Any) -> Retried:
+            return Retried(shaped(counts, count=int, skipped=int)["count"], counts["skipped"])
+
+        query = self._scope(**_filters(state, queue, labels, capability))
+        return await self._http.json(
+            "POST", "/v1/tasks:retry", parse, query=query, once=True, wait=_BULK_WAIT
+        )
+
+    async def remove(self, id: str) -> None:
+        """Removes a finished task's record, along with its idempotency key."""
+        await self._http.command("DELETE", f"/v1/tasks/{segment(id)}", once=True)
+
+
+def _filters(
+    state: str | None,
+    queue: str | None,
+    labels: Mapping[str, str | None] | None,
+    capability: str | Sequence[str] | None,
+) -> dict[str, Any]:
+    labels = {} if labels is None else labels
+    if not (
+        isinstance(labels, Mapping) and all(isinstance(it, str | None) for it in labels.values())
+    ):
+        raise invalid("labels", "a mapping of strings to strings or None", labels)
+    return {
+        "state": state,
+        "queue": queue,
+        "label": [name if it is None else f"{name}={it}" for name, it in labels.items()] or None,
+        "capability": None if capability is None else names("capability", capability),
+    }
+
+
+def _progress(answer: Any) -> Progress | None:
+    if (progress := answer["progress"]) is None:
+        return None
+    return Progress(progress["done_ppm"] / 1_000_000, progress["note"])
+
+
+def _completed(task: Task) -> Task:
+    if task.state != "completed":
+        cause = f": {task.error}" if task.error else ""
+        raise TaskFailedError(f"task {task.id} ended as {task.state}{cause}", task.state)
+    return task
+
+
+def _finished_task(name: str, id: str, data: Any) -> Task | None:
+    return task if name == "task" and (task := Task.parse(data)).finished else None
