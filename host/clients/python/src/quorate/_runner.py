@@ -72,9 +72,9 @@ class Runner:
         self.stop()
         self.stop()
 
-    async def run(self) -> None:
+    async def run(self, registered: Callable[[], None]) -> None:
         stopping, aborting = map(asyncio.wrap_future, (self._stopping, self._aborting))
-        polling = asyncio.create_task(self._poll())
+        polling = asyncio.create_task(self._poll(registered))
         chores = [polling, *map(asyncio.create_task, (self._beat(), self._stalls.run()))]
         try:
             await asyncio.wait([polling, stopping], return_when=asyncio.FIRST_COMPLETED)
@@ -106,11 +106,12 @@ class Runner:
             except QuorateError as error:
                 log.warning("cannot deregister: %s", error)
 
-    async def _poll(self) -> None:
+    async def _poll(self, registered: Callable[[], None]) -> None:
         pause = _BEAT / 4
         while True:
             agent = self._agent = await self._attempts.persist("register", self._register)
             log.info("registered %s as agent a%s", self._registration["name"], agent["id"])
+            registered()
             try:
                 while True:
                     while len(self._jobs) >= 2 * self._slots + _BACKLOG_MAX:

@@ -58,6 +58,7 @@ class Worker:
         self._drain_timeout = limit("drain_timeout", drain_timeout)
         self._handlers: dict[str, Handler] = {}
         self._isolated: set[str] = set()
+        self._registered = threading.Event()
         self._stop_requested = False
         self._stop_runner: Callable[[], object] | None = None
 
@@ -125,9 +126,10 @@ class Worker:
                 runner.stop()
             try:
                 # On its own thread, the runner keeps the leases while a handler blocks this loop.
-                await _loops.on_new_thread(runner.run, interrupt=runner.abort)
+                await _loops.on_new_thread(partial(runner.run, self._registered.set), runner.abort)
             finally:
                 self._stop_runner, self._stop_requested = None, False
+                self._registered.clear()
 
     def stop(self) -> None:
         """Starts the drain, from any thread. A second call cancels the jobs that still run."""

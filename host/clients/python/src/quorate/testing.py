@@ -1,0 +1,174 @@
+"""A real cluster for an application's tests."""
+
+import json
+import os
+import select
+import shutil
+import subprocess
+import tempfile
+import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any, Self
+
+from . import _loops
+from ._blocking import Client
+from ._client import AsyncClient
+from ._durations import Duration, seconds
+from ._errors import MALFORMED, QuorateError, TimedOutError
+from ._fork_server import kill_group
+from ._worker import Worker
+
+__all__ = ["LocalCluster"]
+
+# Runs the cluster beside a subshell that cleans up if the tests are killed, which closes its input.
+# `$0` is the directory, and `exec` makes `$$` the cluster's process id.
+_GUARD = """
+exec 3<&0
+(
+    read -r _ <&3
+    kill $$
+    for _ in 1 2 3 4 5 6 7 8 9 10; do kill -0 $$ && sleep 0.5; done
+    rm -rf "$0"
+    kill -s KILL 0
+) >/dev/null 2>&1 &
+exec "$@" </dev/null 3<&-
+"""
+# Seconds that the cluster gets to stop its node.
+_STOP_WAIT = 30
+
+
+class LocalCluster:
+    """A one-node cluster that runs during a `with` block, on free loopback ports.
+
+        with LocalCluster() as cluster:
+            client = cluster.client()
+            assert client.call("echo", "hello").text == "hello"
+
+    `binary` defaults to `QUORATE_BIN`, and then to `quorate` on the PATH. `timeout` limits the
+    start. The cluster keeps its data in a temporary directory, and neither reads nor changes the
+    user's contexts. It stops with the block, or when the process dies.
+    """
+
+    def __init__(
+        self, binary: str | os.PathLike[str] | None = None, *, timeout: Duration = 60
+    ) -> None:
+        self.url = ""
+        self.token = ""
+        self._binary, self._timeout = binary, seconds("timeout", timeout)
+        self._cleanup: ExitStack | None = None
+
+    def __enter__(self) -> Self:
+        if self._cleanup:
+            raise QuorateError("the cluster is running already", "invalid")
+        with ExitStack() as stack:
+            self._start(stack)
+            self._cleanup = stack.pop_all()
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        cleanup, self._cleanup = self._cleanup, None
+        if cleanup:
+            cleanup.close()
+
+    def client(self, **options: Any) -> Client:
+        """Returns a `Client` of the cluster, which is closed with it."""
+        return self._running().enter_context(Client(**self._settings() | options))
+
+    def async_client(self, **options: Any) -> AsyncClient:
+        """Returns an `AsyncClient` of the cluster. Use it in `async with`."""
+        return AsyncClient(**self._settings() | options)
+
+    def worker(self, name: str | None = None, **options: Any) -> Worker:
+        """Returns a `Worker` of the cluster, which is stopped with it.
+
+        Add its handlers, and then pass it to `start`, or run it yourself.
+        """
+        worker = Worker(name, **self._settings() | options)
+        self._running().callback(worker.stop)
+        return worker
+
+    def start(self, worker: Worker) -> None:
+        """Runs a worker on a background thread until the cluster stops, which cancels its jobs.
+
+        Returns once the worker has registered. An error that ends the worker is raised here, or
+        at the end of the `with` block.
+        """
+        cleanup, ended = self._running(), _loops.promise()
+
+        def run() -> None:
+            try:
+                worker.run()
+                ended.set_result(None)
+            except BaseException as error:  # noqa: BLE001 - the test's thread raises it
+                ended.set_exception(error)
+
+        def stop() -> None:
+            worker.stop()
+            worker.stop()
+            ended.result()
+
+        _loops.start_thread(run)
+        with ExitStack() as stack:
+            stack.callback(stop)
+            deadline = time.monotonic() + self._timeout
+            while not (worker._registered.wait(0.05) or ended.done()):
+                if time.monotonic() > deadline:
+                    raise TimedOutError(f"the worker {worker.name} has not registered", "timeout")
+            if not ended.done():
+                cleanup.push(stack.pop_all())
+
+    def _running(self) -> ExitStack:
+        if not self._cleanup:
+            raise QuorateError("the cluster is not running; use it in a `with` block", "invalid")
+        return self._cleanup
+
+    def _settings(self) -> dict[str, Any]:
+        self._running()
+        return {"url": self.url, "token": self.token, "namespace": "default"}
+
+    def _start(self, stack: ExitStack) -> None:
+        wanted = os.fspath(self._binary or os.environ.get("QUORATE_BIN") or "quorate")
+        if not (binary := shutil.which(wanted)):
+            advice = "pass the path of the `quorate` binary, set QUORATE_BIN or add it to the PATH"
+            raise QuorateError(f"cannot find the program {wanted!r}; {advice}", "config")
+        home = stack.enter_context(
+            tempfile.TemporaryDirectory(prefix="quorate-", ignore_cleanup_errors=True)
+        )
+        env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
+        env["QUORATE_CONTEXT"] = f"{home}/context.json"
+        env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], home)
+        command = [binary, "dev", "--nodes", "1", "--data", f"{home}/data", "--output", "json"]
+        log = Path(home, "log")
+        with log.open("wb") as errors:
+            process = subprocess.Popen(
+                ["/bin/sh", "-c", _GUARD, home, *command],
+                env=env,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                start_new_session=True,
+            )
+        stack.enter_context(process)
+        stack.callback(_stop, process)
+        assert process.stdout
+        if not select.select([process.stdout], [], [], max(min(self._timeout, 86_400), 0))[0]:
+            raise TimedOutError(f"{binary} has not started in time{_tail(log)}", "timeout")
+        try:
+            started = json.loads(process.stdout.readline())
+            self.url, self.token = started["urls"][0], started["token"]
+        except MALFORMED:
+            raise QuorateError(f"{binary} did not start a cluster{_tail(log)}", "config") from None
+
+
+def _stop(process: subprocess.Popen[bytes]) -> None:
+    try:
+        process.terminate()
+        with suppress(subprocess.TimeoutExpired):
+            process.wait(_STOP_WAIT)
+    finally:
+        kill_group(process.pid)
+
+
+def _tail(log: Path) -> str:
+    return "".join(f"\n{line}" for line in log.read_text(errors="replace").splitlines()[-20:])
