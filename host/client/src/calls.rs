@@ -17,7 +17,8 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::{HttpRequest, OpenResponse, RetryMode};
+use crate::response::OpenResponse;
+use crate::retry::{GRACE, HttpRequest, RetryMode};
 use crate::sse::{Frame, Parser, SseError};
 
 /// A call to an agent.
@@ -74,6 +75,8 @@ pub struct CallReply {
 pub struct CallStream {
     response: Response,
     url: String,
+    /// The call's timeout. A node ends the reply by then, so a longer silence is a stall.
+    deadline: Duration,
     /// `None` if the node is older than feature level 18, and sends the bare bytes.
     parser: Option<Parser>,
     frames: VecDeque<Frame>,
@@ -113,7 +116,10 @@ impl CallStream {
             }
             let url = &self.url;
             let cut = |source| ClientError::Unreachable { url: url.clone(), source };
-            let bytes = self.response.chunk().await.map_err(cut)?;
+            let after = self.deadline;
+            let stalled = |_elapsed| ClientError::Timeout { url: url.clone(), after };
+            let next = tokio::time::timeout(after + GRACE, self.response.chunk()).await;
+            let bytes = next.map_err(stalled)?.map_err(cut)?;
             let Some(parser) = &mut self.parser else { return Ok(bytes) };
             let mut frames = Vec::new();
             match bytes.map(|bytes| parser.push(&bytes, &mut frames)) {
@@ -181,22 +187,35 @@ impl Client {
     /// # Ok(()) }
     /// ```
     pub async fn call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
-        self.open_call(call_request(call, true)).await
+        self.open_call(call_request(call, true), call.deadline).await
     }
 
     /// Like [`Self::try_call`], but streams the reply.
     pub async fn try_call_stream(&self, call: &CallRequest) -> Result<CallStream, ClientError> {
-        self.open_call(call_request(call, true).query("wait", false)).await
+        self.open_call(call_request(call, true).query("wait", false), call.deadline).await
     }
 
-    async fn open_call(&self, request: HttpRequest) -> Result<CallStream, ClientError> {
+    async fn open_call(
+        &self,
+        request: HttpRequest,
+        deadline: Duration,
+    ) -> Result<CallStream, ClientError> {
         let request = request.header(HEADER_REPLY, REPLY_EVENTS);
         let OpenResponse { response, url } = self.send_for_headers(request).await?;
         let trace = header(response.headers(), HEADER_TRACE).ok_or_else(|| missing_header(&url))?;
         let media_type = header::<String>(response.headers(), "content-type").unwrap_or_default();
         let parser = media_type.starts_with("text/event-stream").then(Parser::default);
         let (url, frames) = (url.to_string(), VecDeque::new());
-        Ok(CallStream { response, url, parser, frames, end: None, has_failed: false, trace })
+        Ok(CallStream {
+            response,
+            url,
+            deadline,
+            parser,
+            frames,
+            end: None,
+            has_failed: false,
+            trace,
+        })
     }
 }
 

@@ -5,7 +5,8 @@
 //! Retries are always safe. Idempotent requests are retried freely. Other writes carry a random
 //! idempotency key, unless the caller gave one. A call is retried only if it is marked idempotent
 //! or was definitely not accepted. An event stream resumes at its last revision on any node, and
-//! reports an error if it cannot.
+//! reports an error if it cannot. An answer that is not a node's, such as a proxy's error page, counts
+//! as a lost response.
 
 #![forbid(unsafe_code)]
 
@@ -31,6 +32,7 @@ mod membership;
 mod plugins;
 mod queues;
 mod reconnect;
+mod response;
 mod retry;
 mod schedules;
 mod sse;

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::{HttpRequest, OpenResponse, RetryMode};
+use crate::response::OpenResponse;
+use crate::retry::{HttpRequest, RetryMode};
 use crate::trace::with_traceparent;
 
 /// The longest wait that a tool accepts, plus the time for its requests before and after.

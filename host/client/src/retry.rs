@@ -10,12 +10,13 @@ use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::text::error_chain;
 use quorate_types::{RequestError, TraceId};
 use reqwest::header::{CONTENT_TYPE, HeaderMap};
-use reqwest::{Method, Response, Url};
+use reqwest::{Method, Response, StatusCode, Url};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
+use crate::response::{Answer, BodyTimeouts, OpenResponse};
 
 /// Extra time after a deadline for the node's own timeout error to arrive.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
@@ -24,6 +25,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after trying every node, unless a node sent a retry delay.
 const ROUND_PAUSE: Duration = Duration::from_millis(50);
+/// The same pause after an answer that is not a node's, which may come from a rate limiter.
+const FOREIGN_PAUSE: Duration = Duration::from_millis(250);
 
 /// Minimum timeout of one attempt, so that a short deadline is not split into useless slices.
 const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(1);
@@ -140,12 +143,6 @@ impl HttpRequest {
     }
 }
 
-/// A response whose body is still unread, and the URL that it came from.
-pub(crate) struct OpenResponse {
-    pub(crate) response: Response,
-    pub(crate) url: Url,
-}
-
 enum Attempt {
     Succeeded(Response),
     /// A retry may succeed, later or on another node.
@@ -166,13 +163,11 @@ impl Client {
         &self,
         request: HttpRequest,
     ) -> Result<T, ClientError> {
-        let (bytes, url) = self.send_for_bytes(request).await?;
-        serde_json::from_slice(&bytes)
-            .map_err(|error| ClientError::Garbled { url: url.to_string(), what: error.to_string() })
+        self.send_for_body(request, Answer::json::<T>).await
     }
 
     pub(crate) async fn send_discarding(&self, request: HttpRequest) -> Result<(), ClientError> {
-        self.send_for_bytes(request).await.map(|_nothing| ())
+        self.send_for_body(request, Answer::confirmation).await
     }
 
     pub(crate) async fn send_for_bytes(
@@ -182,40 +177,38 @@ impl Client {
         self.send_for_parts(request).await.map(|(_headers, bytes, url)| (bytes, url))
     }
 
-    /// Sends the request and reads the headers and body. Retries a broken body if that is safe.
     pub(crate) async fn send_for_parts(
         &self,
         request: HttpRequest,
     ) -> Result<(HeaderMap, Bytes, Url), ClientError> {
-        let started = Instant::now();
-        let total = request.timeout.unwrap_or(self.0.timeout);
-        loop {
-            let remaining = total.saturating_sub(started.elapsed());
-            let OpenResponse { mut response, url } =
-                self.send_for_headers(request.clone().timeout(remaining)).await?;
-            let headers = std::mem::take(response.headers_mut());
-            let rest = total.saturating_sub(started.elapsed()) + GRACE;
-            match tokio::time::timeout(rest, response.bytes()).await {
-                Ok(Ok(bytes)) => return Ok((headers, bytes, url)),
-                Ok(Err(_broken))
-                    if request.retry == RetryMode::Always && started.elapsed() < total =>
-                {
-                    self.prefer(self.preferred() + 1);
-                }
-                Ok(Err(source)) => {
-                    return Err(ClientError::Unreachable { url: url.to_string(), source });
-                }
-                Err(_elapsed) => {
-                    return Err(ClientError::Timeout { url: url.to_string(), after: total });
-                }
-            }
-        }
+        let answer = self.send_for_body(request, Answer::require_node).await?;
+        Ok((answer.headers, answer.body, answer.url))
     }
 
     pub(crate) async fn send_for_headers(
         &self,
         request: HttpRequest,
     ) -> Result<OpenResponse, ClientError> {
+        self.send_and_read(request, |open: OpenResponse, _timeouts| open.require_node()).await
+    }
+
+    async fn send_for_body<T>(
+        &self,
+        request: HttpRequest,
+        decode: fn(Answer) -> Result<T, ClientError>,
+    ) -> Result<T, ClientError> {
+        let read = move |open: OpenResponse, timeouts: BodyTimeouts| async move {
+            open.read(timeouts).await.and_then(decode)
+        };
+        self.send_and_read(request, read).await
+    }
+
+    /// Sends the request until `read` accepts a successful response, or a retry is unsafe or futile.
+    async fn send_and_read<T, F: Future<Output = Result<T, ClientError>>>(
+        &self,
+        request: HttpRequest,
+        read: impl Fn(OpenResponse, BodyTimeouts) -> F,
+    ) -> Result<T, ClientError> {
         let started = Instant::now();
         let total = request.timeout.unwrap_or(self.0.timeout);
         let trace = request.trace.unwrap_or_else(|| self.request_trace());
@@ -227,10 +220,24 @@ impl Client {
             let node = self.preferred() % nodes;
             let url = self.url(node, &request);
             let remaining = total.saturating_sub(started.elapsed());
-            let (error, after) = match self.try_once(&request, &url, remaining, trace).await {
-                Attempt::Succeeded(response) => return Ok(OpenResponse { response, url }),
-                Attempt::Fatal(error) => return Err(error),
-                Attempt::Retryable { error, after } => (error, after),
+            let tried_once = self.try_once(&request, &url, remaining, trace).await;
+            let (error, after, retryable) = match tried_once {
+                Attempt::Succeeded(response) => {
+                    let timeouts = BodyTimeouts {
+                        total: total.saturating_sub(started.elapsed()) + GRACE,
+                        idle: self.attempt_timeout(&request, remaining) + GRACE,
+                    };
+                    match read(OpenResponse { response, url }, timeouts).await {
+                        Ok(value) => return Ok(value),
+                        Err(error) => {
+                            (error, Some(FOREIGN_PAUSE), request.retry == RetryMode::Always)
+                        }
+                    }
+                }
+                Attempt::Fatal(error) if error.kind().is_some() => return Err(error),
+                // No node has answered, so the next request should try another.
+                Attempt::Fatal(error) => (error, None, false),
+                Attempt::Retryable { error, after } => (error, after, true),
             };
             tried += 1;
             // Another node may have a valid certificate, but waiting does not repair one.
@@ -242,6 +249,9 @@ impl Client {
             if self.preferred() % nodes == node {
                 self.prefer(node + 1);
             }
+            if !retryable {
+                return Err(error);
+            }
             let is_busy = error.kind() == Some(ProblemKind::Busy);
             if is_busy
                 && busy_since.get_or_insert_with(Instant::now).elapsed() >= request.busy_max
@@ -251,7 +261,7 @@ impl Client {
             }
             let pause =
                 if tried % nodes == 0 { after.unwrap_or(ROUND_PAUSE) } else { Duration::ZERO };
-            if started.elapsed() + pause >= total {
+            if started.elapsed().saturating_add(pause) >= total {
                 return Err(uncertain.filter(|_earlier| is_busy).unwrap_or(error));
             }
             if request.method != Method::GET && may_have_applied(&error) {
@@ -310,6 +320,15 @@ impl Client {
         url
     }
 
+    /// If other nodes can be tried, one gets half of the remaining time.
+    fn attempt_timeout(&self, request: &HttpRequest, remaining: Duration) -> Duration {
+        if self.0.nodes.len() > 1 && request.retry == RetryMode::Always {
+            (remaining / 2).max(request.attempt_timeout_min).min(remaining)
+        } else {
+            remaining
+        }
+    }
+
     async fn try_once(
         &self,
         request: &HttpRequest,
@@ -317,13 +336,7 @@ impl Client {
         remaining: Duration,
         trace: TraceId,
     ) -> Attempt {
-        // If other nodes can be tried, this one gets half of the remaining time.
-        let can_fail_over = self.0.nodes.len() > 1 && request.retry == RetryMode::Always;
-        let attempt_timeout = if can_fail_over {
-            (remaining / 2).max(request.attempt_timeout_min).min(remaining)
-        } else {
-            remaining
-        };
+        let attempt_timeout = self.attempt_timeout(request, remaining);
         let sent = self.build_request(request, url, attempt_timeout, trace).send();
         let answered = match tokio::time::timeout(attempt_timeout + GRACE, sent).await {
             Ok(answered) => answered,
@@ -416,12 +429,14 @@ pub(crate) async fn read_problem(response: Response) -> Option<Problem> {
 }
 
 async fn classify_error(request: &HttpRequest, url: &Url, response: Response) -> Attempt {
-    let status = response.status();
-    let Some(problem) = read_problem(response).await else {
-        return Attempt::Fatal(ClientError::Garbled {
-            url: url.to_string(),
-            what: format!("HTTP status {status} without a problem body"),
-        });
+    let answer = OpenResponse { response, url: url.clone() }.read_error().await;
+    let Ok(problem) = serde_json::from_slice::<Problem>(&answer.body) else {
+        // A proxy may have forwarded the request, whatever its page says.
+        let retryable = request.retry == RetryMode::Always && !answer.is_json_from_node();
+        // Another node may have another proxy, but waiting does not raise a size limit.
+        let is_too_large = answer.status == StatusCode::PAYLOAD_TOO_LARGE;
+        let after = if is_too_large { Duration::MAX } else { FOREIGN_PAUSE };
+        return retry_if(retryable, answer.garbled("without a problem body"), Some(after));
     };
     let retryable = match problem.kind {
         // The request was not accepted.
@@ -457,7 +472,9 @@ mod tests {
 
     /// Runs `request` against a server that loses its first response, and returns what it received.
     async fn attempts(request: impl AsyncFnOnce(&Client)) -> Vec<String> {
-        attempts_ending_with("HTTP/1.1 204 No Content\r\n\r\n", request).await
+        let problem = Problem::from(RequestError::Conflict("final".to_owned()));
+        let problem = serde_json::to_string(&problem).expect("JSON");
+        attempts_ending_with(&format!("HTTP/1.1 409 Conflict\r\n\r\n{problem}"), request).await
     }
 
     async fn attempts_ending_with(last: &str, request: impl AsyncFnOnce(&Client)) -> Vec<String> {

@@ -3,8 +3,8 @@
 use std::time::{Duration, Instant};
 
 use quorate_types::http::{
-    ExplanationResponse, ProgressResponse, SubmitMany, SubmitOutcome, SubmittedMany, TaskCounts,
-    TaskResponse, WhyResponse,
+    ExplanationResponse, SubmitMany, SubmitOutcome, SubmittedMany, TaskCounts, TaskResponse,
+    WhyResponse,
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
@@ -175,8 +175,14 @@ impl Client {
 
     /// Reads the progress that a task's agent last reported, if any.
     pub async fn progress(&self, id: TaskId) -> Result<Option<Progress>, ClientError> {
+        /// The field is required, or any JSON object from a proxy would read as "no progress".
+        #[derive(serde::Deserialize)]
+        struct Reported {
+            #[serde(deserialize_with = "serde::Deserialize::deserialize")]
+            progress: Option<Progress>,
+        }
         let request = HttpRequest::get(&["v1", "tasks", &id.to_string(), "progress"]);
-        Ok(self.send::<ProgressResponse>(request).await?.progress)
+        Ok(self.send::<Reported>(request).await?.progress)
     }
 
     /// Cancels a task.
