@@ -29,6 +29,7 @@ mod exchange;
 mod gossip;
 mod mcp;
 mod membership;
+mod output;
 mod plugins;
 mod queues;
 mod reconnect;
@@ -55,6 +56,7 @@ pub use deprecated::*;
 pub use error::ClientError;
 pub use events::{EventStream, StreamEvent};
 pub use gossip::GossipStream;
+pub use output::{OutputEvent, TaskOutput};
 pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };

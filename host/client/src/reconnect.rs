@@ -64,7 +64,7 @@ impl ReconnectingReader {
         serde_json::from_str(&frame.data).map_err(|error| self.malformed(&error.to_string()))
     }
 
-    fn malformed(&self, what: &str) -> ClientError {
+    pub(crate) fn malformed(&self, what: &str) -> ClientError {
         ClientError::Garbled { url: self.url.clone(), what: what.to_owned() }
     }
 }
