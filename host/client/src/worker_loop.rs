@@ -1,14 +1,21 @@
 //! A [`Worker`] serves tasks, calls and broadcasts with async functions.
 
 mod attempt;
+mod failure;
+mod feed;
 mod job;
+mod persist;
 mod poll;
+mod slots;
+mod threads;
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+#[cfg(unix)]
+use std::time::Instant;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -16,13 +23,17 @@ use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use quorate_types::http::Registration;
 
 use self::attempt::Attempts;
-pub use self::job::{Job, JobError};
+pub use self::failure::JobError;
+pub use self::job::Job;
 use self::poll::Poller;
 use crate::client::Client;
 use crate::error::ClientError;
 
 /// Shorter than the 30 s after which Kubernetes kills a process that it has asked to stop.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(25);
+/// A signal within this time of the first is a copy, as when a parent process forwards a Ctrl-C.
+#[cfg(unix)]
+const SIGNAL_REPEAT: Duration = Duration::from_secs(1);
 
 type Function = Arc<dyn Fn(Job) -> BoxFuture<'static, Result<Bytes, JobError>> + Send + Sync>;
 
@@ -113,6 +124,10 @@ impl Worker {
 
     /// Sets the function that serves a capability. An error or a panic fails the attempt. The
     /// worker cancels a job by dropping its future.
+    ///
+    /// Functions are polled on threads of their own, within the context of the worker's runtime. One
+    /// that blocks its thread delays nothing else, but cannot be cancelled until it next awaits, and
+    /// keeps its slot until then. To learn a panic's location, the worker extends the panic hook.
     pub fn task<F, Fut, T>(mut self, capability: impl Into<String>, function: F) -> Self
     where
         F: Fn(Job) -> Fut + Send + Sync + 'static,
@@ -126,7 +141,8 @@ impl Worker {
         self
     }
 
-    /// Serves until SIGTERM or SIGINT, and then drains. A second signal ends the drain.
+    /// Serves until SIGTERM or SIGINT, and then drains. Another signal ends the drain, unless it
+    /// comes within a second of the first.
     ///
     /// The worker outlasts any outage. It returns an error only if a retry cannot help, as with a
     /// revoked token.
@@ -140,7 +156,10 @@ impl Worker {
             let terminated = terminate.poll_recv(context);
             if terminated.is_ready() { terminated } else { interrupt.poll_recv(context) }
         });
-        self.serve(signals).await
+        let mut first = None;
+        let is_new =
+            move |_signal: &()| std::future::ready(is_new_signal(&mut first, Instant::now()));
+        self.serve(signals.filter(is_new)).await
     }
 
     /// Serves until `shutdown` completes, and then drains. Installs no signal handler.
@@ -166,5 +185,25 @@ impl Worker {
         }
         poller.leave().await;
         outcome
+    }
+}
+
+/// Whether a signal that arrives `now` is more than a copy of the `first`.
+#[cfg(unix)]
+fn is_new_signal(first: &mut Option<Instant>, now: Instant) -> bool {
+    let is_new = first.is_none_or(|first| now.duration_since(first) >= SIGNAL_REPEAT);
+    first.get_or_insert(now);
+    is_new
+}
+
+#[cfg(test)]
+mod tests {
+    #[cfg(unix)]
+    #[test]
+    fn signal_within_a_second_of_the_first_is_a_copy() {
+        use super::{Duration, Instant, is_new_signal};
+        let (start, mut first) = (Instant::now(), None);
+        let is_new = |ms| is_new_signal(&mut first, start + Duration::from_millis(ms));
+        assert_eq!([0, 50, 999, 1000].map(is_new), [true, false, false, true]);
     }
 }

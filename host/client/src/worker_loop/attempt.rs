@@ -2,49 +2,77 @@
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_types::http::{Registered, Renew, TraceParent};
+use quorate_types::attestation::AttemptFailure;
+use quorate_types::http::{Registered, Renew, Renewed, TraceParent};
 use quorate_types::limits::{CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::problem::ProblemKind;
+use quorate_types::progress::Progress;
+use quorate_types::text::error_chain;
 use quorate_types::view::{LeaseGrant, LeaseView};
-use quorate_types::worker::WorkerCall;
-use quorate_types::{Payload, TraceId};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use quorate_types::worker::{WorkerCall, WorkerCallId};
+use quorate_types::{Payload, TaskId, TraceId};
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Function;
-use super::job::{Job, JobError};
+use super::failure::JobError;
+use super::feed::{CHUNK_BYTES_MAX, Feed};
+use super::job::Job;
+use super::persist::{has_ended, is_transient, persist};
+use super::slots::{Slot, Slots};
 use crate::client::Client;
 use crate::error::ClientError;
 use crate::retry::HttpRequest;
-use crate::trace::{no_parent, with_traceparent};
+use crate::trace::no_parent;
 
 /// The time between heartbeats, and at most between renewals, which also reveal a cancellation.
 const BEAT: Duration = Duration::from_secs(1);
-pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+/// A task or call that gets no slot within this time goes back to the node.
+const SLOT_WAIT: Duration = Duration::from_secs(1);
+const NO_SLOT: &str = "the worker has no free slot";
+/// The time for which a task's failure waits for the output before it to be sent.
+const FLUSH_WAIT: Duration = Duration::from_secs(1);
 
 /// The state that a worker's attempts share.
 pub(super) struct Attempts {
     client: Client,
     functions: BTreeMap<String, Function>,
-    task_slots: Semaphore,
-    call_slots: Semaphore,
+    pub(super) task_slots: Slots,
+    pub(super) call_slots: Slots,
+    /// Makes every task renew its lease now.
+    renew_now: Notify,
+}
+
+/// Ends a feed when its attempt ends, so that a cancelled function's writes fail.
+struct OpenFeed(Arc<Feed>);
+
+impl Drop for OpenFeed {
+    fn drop(&mut self) {
+        self.0.end();
+    }
 }
 
 impl Attempts {
     pub(super) fn new(client: Client, functions: BTreeMap<String, Function>, slots: u32) -> Self {
-        let slots = || Semaphore::new((slots as usize).min(Semaphore::MAX_PERMITS));
-        Self { client, functions, task_slots: slots(), call_slots: slots() }
+        let (task_slots, call_slots) = (Slots::new(slots), Slots::new(slots));
+        Self { client, functions, task_slots, call_slots, renew_now: Notify::new() }
     }
 
     /// Runs a task while it renews the lease. Returns whether the outcome was recorded.
     pub(super) async fn task(&self, grant: &LeaseGrant) -> bool {
+        if self.task_slots.is_full() {
+            // The node has seen a slot become free, so one of the other leases has ended.
+            self.renew_now.notify_waiters();
+        }
+        let term = Duration::from_millis(grant.lease.term_ms);
         let reported = tokio::select! {
             biased;
+            never = report_stalls(grant.lease.task, term) => match never {},
             reported = self.run_and_report(grant) => reported,
             ended = self.renew(&grant.lease) => Err(ended),
         };
@@ -55,31 +83,68 @@ impl Attempts {
     }
 
     async fn run_and_report(&self, grant: &LeaseGrant) -> Result<(), ClientError> {
-        let (client, spec) = (&self.client, &grant.spec);
-        let (task, token) = (grant.lease.task, grant.lease.token);
-        let job = Job {
-            id: task.to_string(),
-            content_type: spec.content_type.clone(),
-            attempt: grant.lease.attempt,
-            token: Some(token),
-            labels: spec.labels.clone(),
-            traceparent: grant.traceparent(),
-            ..Job::default()
+        let (client, task, token) = (&self.client, grant.lease.task, grant.lease.token);
+        let Ok(slot) = timeout(SLOT_WAIT, self.task_slots.take()).await else {
+            tracing::warn!(%task, "handing a task back: {NO_SLOT}");
+            let hand_back = || client.defer(task, token, Duration::ZERO, NO_SLOT);
+            return persist("hand a task back", hand_back).await;
         };
-        let outcome = match self.run(&self.task_slots, &spec.capabilities, &spec.input, job).await {
-            Ok(data) => self.store(data).await.map_err(JobError::from),
+        let feed = OpenFeed(Arc::default());
+        let write = |offset: u64, chunk: Bytes| client.write_output(task, token, offset, chunk);
+        let report = |progress: Progress| async move {
+            client.report_progress(task, token, &progress).await
+        };
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.run_task(slot, grant, &feed.0) => outcome,
+            never = feed.0.send_output(write) => match never {},
+            never = feed.0.send_progress(report) => match never {},
+        };
+        let stored = match outcome {
+            Ok(data) => self.store(data).await,
             Err(error) => Err(error),
         };
-        match outcome {
+        let failure = match stored {
             Ok(result) => {
-                persist("complete a task", || client.complete(task, token, result.clone())).await
+                let complete = || client.complete(task, token, result.clone());
+                return persist("complete a task", complete).await;
             }
-            Err(JobError(failure)) => {
-                let (reason, retry) = (failure.error.as_str(), failure.retry);
-                tracing::warn!(%task, reason, "task failed");
-                persist("fail a task", || client.fail(task, token, reason, retry)).await
+            Err(failure) => failure,
+        };
+        let (reason, retry) = (failure.reason.as_str(), failure.retry);
+        if let Some(delay) = failure.delay {
+            let deferred = persist("defer a task", || client.defer(task, token, delay, reason));
+            if deferred.await.is_ok() {
+                return Ok(());
             }
         }
+        tracing::warn!(%task, reason, "task failed");
+        persist("fail a task", || client.fail(task, token, reason, retry)).await
+    }
+
+    /// Returns the task's whole result.
+    async fn run_task(
+        &self,
+        slot: Slot,
+        grant: &LeaseGrant,
+        feed: &Arc<Feed>,
+    ) -> Result<Bytes, JobError> {
+        let spec = &grant.spec;
+        let job = Job {
+            id: grant.lease.task.to_string(),
+            content_type: spec.content_type.clone(),
+            attempt: grant.lease.attempt,
+            token: Some(grant.lease.token),
+            labels: spec.labels.clone(),
+            traceparent: grant.traceparent(),
+            feed: Some(Arc::clone(feed)),
+            ..Job::default()
+        };
+        let outcome = self.run(slot, &spec.capabilities, &spec.input, job).await;
+        if outcome.is_err() {
+            timeout(FLUSH_WAIT, feed.flush(0)).await.ok();
+        }
+        Ok(feed.finish(outcome?)?.unwrap_or_else(|| feed.end().0))
     }
 
     /// Renews a lease until it ends, and returns the error that said so.
@@ -90,10 +155,14 @@ impl Attempts {
             Ok(request) => request,
             Err(error) => return error,
         };
+        let mut last = Instant::now();
         loop {
-            sleep(third.min(BEAT)).await;
-            match self.client.send_discarding(request.clone()).await {
-                Ok(()) => {}
+            // A renewal that took long is followed by the next at once.
+            let pause = third.min(BEAT).saturating_sub(last.elapsed());
+            timeout(pause, self.renew_now.notified()).await.ok();
+            last = Instant::now();
+            match self.client.send::<Renewed>(request.clone()).await {
+                Ok(_renewed) => {}
                 Err(error) if has_ended(&error) => return error,
                 Err(error) => tracing::warn!(task = %lease.task, %error, "cannot renew the lease"),
             }
@@ -102,29 +171,117 @@ impl Attempts {
 
     /// Answers a call, unless its deadline passes first.
     pub(super) async fn call(&self, agent: Registered, call: &WorkerCall) {
+        let answer = timeout(Duration::from_millis(call.deadline_ms), self.answer(call));
+        let answered = tokio::select! {
+            answered = answer => answered,
+            never = self.beat(agent) => match never {},
+        };
+        if let Ok(Err(error)) = answered {
+            tracing::info!(call = %call.id, %error, "the reply was not delivered");
+        }
+    }
+
+    async fn answer(&self, call: &WorkerCall) -> Result<(), ClientError> {
+        let (client, id) = (&self.client, call.id);
+        let Some(slot) = self.slot_for(call).await else { return Ok(()) };
+        let is_streamed = call.reply && call.swarm.is_none();
+        let feed = OpenFeed(Arc::new(if is_streamed { Feed::paced() } else { Feed::default() }));
+        let write = |offset: u64, chunk: Bytes| client.write_call_output(id, offset, chunk);
+        let stream =
+            async { if is_streamed { feed.0.send_output(write).await } else { pending().await } };
+        let outcome = tokio::select! {
+            biased;
+            outcome = self.run_call(slot, call, &feed.0, is_streamed) => outcome,
+            never = stream => match never {},
+        };
+        let failure = match outcome {
+            Ok(reply) if call.reply => return persist("reply", || self.reply(id, &reply)).await,
+            Ok(_unwanted) => return Ok(()),
+            Err(failure) => failure,
+        };
+        let reason = failure.summary.as_str();
+        if let Some(delay) = failure.delay
+            && call.reply
+            && self.defer_call(id, delay, reason).await
+        {
+            return Ok(());
+        }
+        tracing::warn!(call = %id, reason = failure.reason.as_str(), "call failed");
+        if !call.reply {
+            return Ok(());
+        }
+        let failure = AttemptFailure { error: reason.to_owned(), retry: failure.retry };
+        persist("reply", || client.reply(id, Err(failure.clone()))).await
+    }
+
+    /// Waits for a slot, or hands the call back. A broadcast has no other agent to go to.
+    async fn slot_for(&self, call: &WorkerCall) -> Option<Slot> {
+        if call.swarm.is_none() {
+            if let Ok(slot) = timeout(SLOT_WAIT, self.call_slots.take()).await {
+                return Some(slot);
+            }
+            tracing::warn!(call = %call.id, "handing a call back: {NO_SLOT}");
+            if self.defer_call(call.id, Duration::ZERO, NO_SLOT).await {
+                return None;
+            }
+        }
+        Some(self.call_slots.take().await)
+    }
+
+    /// Returns whether the call has left this worker. An older cluster refuses to take it back.
+    async fn defer_call(&self, id: WorkerCallId, delay: Duration, reason: &str) -> bool {
+        match persist("defer a call", || self.client.defer_call(id, delay, reason)).await {
+            Ok(()) => true,
+            Err(error) => error.kind() == Some(ProblemKind::Conflict),
+        }
+    }
+
+    async fn run_call(
+        &self,
+        slot: Slot,
+        call: &WorkerCall,
+        feed: &Arc<Feed>,
+        is_streamed: bool,
+    ) -> Result<Reply, JobError> {
         let job = Job {
             id: call.id.to_string(),
             content_type: call.content_type.clone(),
             attempt: call.attempt,
             swarm: call.swarm.clone(),
             traceparent: call.traceparent.clone().or_else(|| unrecorded(call.trace)),
+            feed: Some(Arc::clone(feed)),
             ..Job::default()
         };
-        let run = self.run(&self.call_slots, &call.capabilities, &call.input, job);
-        let outcome = tokio::select! {
-            outcome = timeout(Duration::from_millis(call.deadline_ms), run) => outcome,
-            never = self.beat(agent) => match never {},
+        let outcome = self.run(slot, &call.capabilities, &call.input, job).await;
+        let outcome = outcome.and_then(|last| feed.finish(last));
+        if is_streamed {
+            // The caller gets the output before an error. A reply can carry the last chunk itself.
+            feed.flush(if outcome.is_ok() { CHUNK_BYTES_MAX } else { 0 }).await;
+        }
+        let (offset, rest) = match outcome? {
+            Some(whole) => (None, whole),
+            None => {
+                let (output, sent) = feed.end();
+                (is_streamed.then_some(sent as u64), output.slice(sent..))
+            }
         };
-        let Ok(outcome) = outcome else { return };
-        let outcome = outcome.and_then(inline_reply).map_err(|JobError(failure)| failure);
-        if let Err(failure) = &outcome {
-            tracing::warn!(call = %call.id, reason = failure.error.as_str(), "call failed");
+        if rest.len() > CALL_BYTES_MAX {
+            let size = rest.len();
+            let reason = format!("the reply has {size} bytes; the limit is {CALL_BYTES_MAX}");
+            return Err(JobError::permanent(reason));
         }
-        if call.reply
-            && let Err(error) = self.client.reply(call.id, outcome).await
-        {
-            tracing::info!(call = %call.id, %error, "the reply was not delivered");
+        Ok(Reply { offset, rest })
+    }
+
+    async fn reply(&self, id: WorkerCallId, reply: &Reply) -> Result<(), ClientError> {
+        if let Some(offset) = reply.offset {
+            let replied = self.client.reply_from(id, offset, reply.rest.clone()).await;
+            // An older cluster takes no offset, and has taken no chunk either.
+            if offset > 0 || !replied.as_ref().is_err_and(|error| !is_transient(error)) {
+                return replied;
+            }
         }
+        self.client.reply(id, Ok(Payload::Inline(reply.rest.clone()))).await
     }
 
     /// Shows that the worker is alive during a long call, even if no poll is open.
@@ -138,29 +295,21 @@ impl Attempts {
 
     async fn run(
         &self,
-        slots: &Semaphore,
+        slot: Slot,
         wanted: &[String],
         input: &Payload,
         mut job: Job,
     ) -> Result<Bytes, JobError> {
-        let _slot = slots.acquire().await?;
         let (capability, function) = self.function_for(wanted)?;
         job.capability = capability;
         job.data = match input {
             Payload::Inline(data) => data.clone(),
             Payload::Blob { digest, .. } => {
-                persist("fetch an input", || self.client.get_blob(*digest)).await?
+                let fetched = persist("fetch an input", || self.client.get_blob(*digest)).await;
+                fetched.map_err(|error| JobError::retryable(error_chain(&error)))?
             }
         };
-        // On a task of its own, a function can neither stall the renewals nor unwind through them.
-        // Dropping the set cancels the function.
-        let mut own = JoinSet::new();
-        let traceparent = job.traceparent.clone().unwrap_or_default();
-        own.spawn(with_traceparent(&traceparent, async move { function(job).await }));
-        match own.join_next().await {
-            Some(joined) => joined?,
-            None => Err(JobError::retryable("the function did not start")),
-        }
+        slot.run(function, job).await
     }
 
     fn function_for(&self, wanted: &[String]) -> Result<(String, Function), JobError> {
@@ -174,21 +323,42 @@ impl Attempts {
         found.map(|(name, function)| (name.clone(), Arc::clone(function))).ok_or_else(missing)
     }
 
-    async fn store(&self, data: Bytes) -> Result<Payload, ClientError> {
+    async fn store(&self, data: Bytes) -> Result<Payload, JobError> {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(data));
         }
-        let stored = persist("store a result", || self.client.put_blob(data.clone())).await?;
+        let stored = persist("store a result", || self.client.put_blob(data.clone())).await;
+        let stored = stored.map_err(|error| JobError::retryable(error_chain(&error)))?;
         Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
     }
 }
 
-fn inline_reply(data: Bytes) -> Result<Payload, JobError> {
-    if data.len() > CALL_BYTES_MAX {
-        let reason = format!("the reply has {} bytes; the limit is {CALL_BYTES_MAX}", data.len());
-        return Err(JobError::permanent(reason));
+/// The part of a call's reply that the node may lack.
+struct Reply {
+    /// The number of bytes before `rest`, if the function streamed. A chunk beyond it may have
+    /// reached the node too.
+    offset: Option<u64>,
+    rest: Bytes,
+}
+
+/// Warns whenever this process has not run its timers for a third of the lease.
+async fn report_stalls(task: TaskId, term: Duration) -> Infallible {
+    let third = term / 3;
+    let tick = (third / 2).min(BEAT);
+    loop {
+        let started = Instant::now();
+        sleep(tick).await;
+        let stalled = started.elapsed().saturating_sub(tick);
+        if stalled > third {
+            tracing::warn!(
+                %task,
+                "this worker's runtime was blocked or paused for {:.1} s, and could not renew a \
+                 lease of {:.1} s; avoid blocking it, or raise the task's heartbeat_timeout",
+                stalled.as_secs_f64(),
+                term.as_secs_f64(),
+            );
+        }
     }
-    Ok(Payload::Inline(data))
 }
 
 /// The context of a call whose spans no node records. It keeps the trace id for nested requests.
@@ -197,40 +367,25 @@ fn unrecorded(trace: TraceId) -> Option<String> {
     (trace != TraceId::default()).then(|| parent.to_string())
 }
 
-/// Whether the error says that a lease or a registration has ended.
-pub(super) fn has_ended(error: &ClientError) -> bool {
-    matches!(error.kind(), Some(ProblemKind::NotFound | ProblemKind::Conflict))
-}
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
 
-fn is_transient(error: &ClientError) -> bool {
-    match error {
-        ClientError::Refused(problem) => matches!(
-            problem.kind,
-            ProblemKind::Busy | ProblemKind::Unavailable | ProblemKind::Timeout
-        ),
-        ClientError::Broken { .. } => !error.is_tls(),
-        // A proxy's error page is garbled.
-        ClientError::Unreachable { .. }
-        | ClientError::Timeout { .. }
-        | ClientError::Garbled { .. } => true,
-        ClientError::Address(_) | ClientError::Setup(_) | ClientError::Gap { .. } => false,
-    }
-}
+    use super::*;
 
-/// Repeats a request for as long as the cluster is unavailable.
-pub(super) async fn persist<T, F>(
-    action: &'static str,
-    request: impl Fn() -> F,
-) -> Result<T, ClientError>
-where
-    F: Future<Output = Result<T, ClientError>>,
-{
-    loop {
-        match request().await {
-            Ok(answer) => return Ok(answer),
-            Err(error) if is_transient(&error) => tracing::warn!(%error, "cannot {action} yet"),
-            Err(error) => return Err(error),
-        }
-        sleep(RETRY_PAUSE).await;
+    #[tokio::test]
+    async fn blocked_runtime_is_logged_with_the_task_and_the_setting() {
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        let subscriber = tracing_subscriber::fmt().with_writer(Arc::new(writer)).finish();
+        let logging = tracing::subscriber::set_default(subscriber);
+        let (task, term) = (TaskId::new(0, 4321), Duration::from_millis(30));
+        let mut stalls = std::pin::pin!(report_stalls(task, term));
+        assert!(futures::poll!(&mut stalls).is_pending());
+        std::thread::sleep(term);
+        timeout(term, stalls).await.expect_err("it never ends");
+        drop(logging);
+        let mut line = String::new();
+        BufReader::new(reader).read_line(&mut line).expect("the log");
+        assert!(line.contains(&task.to_string()) && line.contains("heartbeat_timeout"), "{line}");
     }
 }

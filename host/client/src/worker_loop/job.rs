@@ -1,15 +1,17 @@
-//! The argument and the error of a worker's function.
+//! The argument of a worker's function.
 
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::str::Utf8Error;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_types::Token;
-use quorate_types::attestation::AttemptFailure;
-use quorate_types::limits::REASON_BYTES_MAX;
-use quorate_types::text::{clipped, error_chain};
+use quorate_types::limits::NOTE_BYTES_MAX;
+use quorate_types::progress::Progress;
 use serde::de::DeserializeOwned;
+
+use super::failure::JobError;
+use super::feed::Feed;
 
 /// The input of a task, call or broadcast, and facts about the attempt.
 #[derive(Clone, Debug, Default)]
@@ -33,6 +35,8 @@ pub struct Job {
     pub swarm: Option<String>,
     /// The attempt's W3C trace context, which the function's own requests continue.
     pub traceparent: Option<String>,
+    /// Absent from a job that no worker has made, as in a test.
+    pub(super) feed: Option<Arc<Feed>>,
 }
 
 impl Job {
@@ -41,30 +45,77 @@ impl Job {
         std::str::from_utf8(&self.data)
     }
 
-    /// The input, parsed as JSON.
+    /// The input, parsed as JSON. A leading byte order mark is ignored.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, serde_json::Error> {
-        serde_json::from_slice(&self.data)
+        serde_json::from_slice(self.data.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&self.data[..]))
+    }
+
+    /// Reports a task's progress, and fails only if `done` is not from 0 to 1. The worker sends the
+    /// latest report in the background, at most five times a second. A call's reports are ignored.
+    pub fn progress(&self, done: f64, note: &str) -> Result<(), JobError> {
+        if !(0.0..=1.0).contains(&done) {
+            return Err(JobError::retryable(format!("progress must be from 0 to 1, not {done}")));
+        }
+        #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "in range")]
+        let done_ppm = (done * 1e6).round() as u32;
+        if let Some(feed) = &self.feed {
+            let note = note[..note.floor_char_boundary(NOTE_BYTES_MAX)].to_owned();
+            feed.report(Progress { done_ppm, note });
+        }
+        Ok(())
+    }
+
+    /// Streams a part of the result or reply, which is everything written and then the function's
+    /// return value. A call waits here while over 1 MiB is unsent. A broadcast is not streamed.
+    ///
+    /// Fails if the job has ended or was cancelled, and permanently if the output exceeds 64 MiB.
+    ///
+    /// ```no_run
+    /// # fn add(worker: quorate_client::Worker) -> quorate_client::Worker {
+    /// worker.task("count", |job: quorate_client::Job| async move {
+    ///     for n in 1..=10 {
+    ///         job.write(format!("{n}\n")).await?;
+    ///         job.progress(f64::from(n) / 10.0, "counting")?;
+    ///     }
+    ///     Ok("done")
+    /// })
+    /// # }
+    /// ```
+    pub async fn write(&self, data: impl Into<Bytes>) -> Result<(), JobError> {
+        let data: Bytes = data.into();
+        match &self.feed {
+            Some(feed) => feed.write(&data).await,
+            None => Ok(()),
+        }
     }
 }
 
-/// The reason why an attempt failed. `?` turns any error into a retryable one.
-#[derive(Clone, Debug)]
-pub struct JobError(pub(super) AttemptFailure);
+#[cfg(test)]
+mod tests {
+    use std::panic::{RefUnwindSafe, UnwindSafe};
 
-impl JobError {
-    /// A failure after which another attempt may succeed.
-    pub fn retryable(reason: impl Into<String>) -> Self {
-        Self(AttemptFailure { error: clipped(reason.into(), REASON_BYTES_MAX), retry: true })
+    use super::*;
+
+    const _: fn(Job, JobError) = |job, error| {
+        fn is_shareable(_value: impl Send + Sync + Unpin + UnwindSafe + RefUnwindSafe) {}
+        is_shareable((job, error));
+    };
+
+    #[test]
+    fn json_ignores_a_byte_order_mark() {
+        let job = Job { data: "\u{feff}[1]".into(), ..Job::default() };
+        assert_eq!(job.json::<Vec<u8>>().expect("JSON"), [1]);
     }
 
-    /// A failure that ends the task or call without another attempt.
-    pub fn permanent(reason: impl Into<String>) -> Self {
-        Self(AttemptFailure { error: clipped(reason.into(), REASON_BYTES_MAX), retry: false })
-    }
-}
-
-impl<E: Error> From<E> for JobError {
-    fn from(error: E) -> Self {
-        Self::retryable(error_chain(&error))
+    #[test]
+    fn progress_is_from_zero_to_one() {
+        let job = Job { feed: Some(Arc::default()), ..Job::default() };
+        for done in [0.0, 0.5, 1.0] {
+            job.progress(done, &"€".repeat(100)).expect("in range");
+        }
+        for done in [-0.1, 1.1, f64::NAN, f64::INFINITY] {
+            let error = job.progress(done, "").expect_err("out of range");
+            assert_eq!(error.reason, format!("progress must be from 0 to 1, not {done}"));
+        }
     }
 }

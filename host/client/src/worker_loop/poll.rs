@@ -4,22 +4,29 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join;
 use quorate_types::http::{Exchange, Exchanged, Registered, Registration};
+use quorate_types::problem::ProblemKind;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCallId};
 use quorate_types::{TaskId, Token};
 use tokio::task::{AbortHandle, JoinError, JoinSet};
 use tokio::time::{sleep, timeout};
 
-use super::attempt::{Attempts, RETRY_PAUSE, has_ended, persist};
+use super::attempt::Attempts;
+use super::persist::{RETRY_PAUSE, has_ended, persist};
 use crate::client::Client;
 use crate::error::ClientError;
 
 const POLL_WAIT_MS: u64 = 5_000;
+/// The wait of a poll that stuck functions have limited. It cannot use a slot that becomes free.
+const LIMITED_WAIT_MS: u64 = 250;
 /// Broadcasts without replies take no slot at the node. Polling pauses while this many jobs wait
 /// for a local slot, so that further messages stay in the node's bounded mailbox.
 const BACKLOG_MAX: usize = 256;
 /// The time for each step of leaving. The cluster recovers the tasks of a worker that gives up.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(4);
+/// The time that cancelled functions get to run their destructors before the worker leaves.
+const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest pause between registrations that end before their first poll is answered.
 const REGISTER_PAUSE_MAX: Duration = Duration::from_secs(8);
 
@@ -79,6 +86,7 @@ impl Poller {
 
     async fn poll(&mut self, agent: Registered) -> ClientError {
         let slots = self.registration.slots;
+        let mut node_takes_limits = true;
         loop {
             self.reap();
             while self.jobs.len() >= (slots as usize).saturating_mul(2).saturating_add(BACKLOG_MAX)
@@ -89,10 +97,29 @@ impl Poller {
             let mut exchange = Exchange::new(agent.incarnation, slots, POLL_WAIT_MS);
             exchange.holding = Some(self.leases.keys().map(|(_task, token)| *token).collect());
             exchange.running = self.calls.keys().copied().take(EXCHANGE_ITEMS_MAX).collect();
+            exchange.max_leases = self.attempts.task_slots.limit(self.leases.len());
+            exchange.max_calls = self.attempts.call_slots.limit(self.calls.len());
+            match exchange.max_leases.into_iter().chain(exchange.max_calls).min() {
+                None => node_takes_limits = true,
+                Some(_lowest) if node_takes_limits => exchange.wait_ms = LIMITED_WAIT_MS,
+                // A poll for nothing is a heartbeat, which would renew a lease that has no slot.
+                Some(0) => {
+                    sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+                Some(lowest) => {
+                    (exchange.max_leases, exchange.max_calls) = (None, None);
+                    (exchange.max, exchange.wait_ms) = (lowest, LIMITED_WAIT_MS);
+                }
+            }
+            let has_limits = exchange.max_leases.or(exchange.max_calls).is_some();
             let (client, exchange) = (&self.client, &exchange);
             let polled = persist("poll", || client.exchange(agent.id, exchange)).await;
             match polled {
                 Ok(work) => self.accept(agent, work),
+                Err(error) if has_limits && error.kind() == Some(ProblemKind::Invalid) => {
+                    node_takes_limits = false;
+                }
                 Err(error) => return error,
             }
         }
@@ -150,6 +177,8 @@ impl Poller {
     /// Cancels the remaining jobs and deregisters, which hands their tasks to other agents at once.
     pub(super) async fn leave(mut self) {
         timeout(LEAVE_TIMEOUT, self.jobs.shutdown()).await.ok();
+        let stopped = join(self.attempts.task_slots.stopped(), self.attempts.call_slots.stopped());
+        timeout(STOP_TIMEOUT, stopped).await.ok();
         let Some(agent) = self.agent else { return };
         match timeout(LEAVE_TIMEOUT, self.client.deregister(agent.id, agent.incarnation)).await {
             Ok(Ok(())) => {}

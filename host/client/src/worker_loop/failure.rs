@@ -1,0 +1,137 @@
+//! The error of a worker's function, and the failure reason that is made of it.
+
+use std::error::Error;
+use std::panic::Location;
+use std::time::Duration;
+
+use quorate_types::limits::{DEFER_MS_MAX, REASON_BYTES_MAX};
+use quorate_types::text::{clipped, error_chain};
+
+const DELAY_MAX: Duration = Duration::from_millis(DEFER_MS_MAX);
+/// The longest line of a trace, bytes, so that one long cause does not displace the others.
+const TRACE_LINE_BYTES_MAX: usize = 1024;
+/// The part of a reason that a long trace leaves to the message, bytes.
+const MESSAGE_BYTES_MIN: usize = 1024;
+const OMITTED: &str = "\n  ...";
+
+/// The reason why an attempt failed. `?` turns any error into a retryable one, which records the
+/// error's type, its causes and the location of the `?`.
+#[derive(Clone, Debug)]
+pub struct JobError {
+    /// The reason that a task records: a message, and then any trace.
+    pub(super) reason: String,
+    /// The error that a caller gets, on one line.
+    pub(super) summary: String,
+    pub(super) retry: bool,
+    /// The delay of [`Self::retry_later`].
+    pub(super) delay: Option<Duration>,
+}
+
+impl JobError {
+    /// A failure after which another attempt may succeed.
+    pub fn retryable(reason: impl Into<String>) -> Self {
+        let reason = clipped(reason.into(), REASON_BYTES_MAX);
+        Self { summary: one_line(&reason), reason, retry: true, delay: None }
+    }
+
+    /// A failure that ends the task or call without another attempt.
+    pub fn permanent(reason: impl Into<String>) -> Self {
+        Self { retry: false, ..Self::retryable(reason) }
+    }
+
+    /// Hands the job back, to run again after `delay`, which is capped at 30 days. This uses none of
+    /// a task's attempts and does not count against the worker, but the job's deadline still binds.
+    /// Below feature level 18, it is an ordinary retryable failure.
+    pub fn retry_later(delay: Duration) -> Self {
+        let delay = delay.min(DELAY_MAX);
+        Self { delay: Some(delay), ..Self::retryable(format!("RetryLater: retry in {delay:?}")) }
+    }
+
+    pub(super) fn panicked(message: &str, location: Option<String>) -> Self {
+        let message = format!("panic: {message}");
+        let trace: Vec<_> = location.iter().map(|location| format!("at {location}")).collect();
+        Self { reason: with_trace(&message, &trace), ..Self::retryable(message) }
+    }
+}
+
+impl<E: Error> From<E> for JobError {
+    #[track_caller]
+    fn from(error: E) -> Self {
+        let causes = std::iter::successors(error.source(), |cause| (*cause).source());
+        let mut trace = vec![format!("at {}", Location::caller())];
+        trace.extend(causes.map(|cause| format!("caused by: {cause}")));
+        let message = format!("{}: {error}", short_name(std::any::type_name::<E>()));
+        Self { reason: with_trace(&message, &trace), ..Self::retryable(error_chain(&error)) }
+    }
+}
+
+/// A type's name without its path. A type that is only called `Error` keeps its module.
+fn short_name(full: &str) -> String {
+    let path = full.split('<').next().unwrap_or(full);
+    let mut segments = path.rsplit("::").filter(|segment| *segment != "error");
+    match (segments.next(), segments.next()) {
+        (Some("Error"), Some(module)) => format!("{module}::Error"),
+        (name, _) => name.unwrap_or(path).to_owned(),
+    }
+}
+
+fn one_line(text: &str) -> String {
+    text.split(['\r', '\n']).filter(|line| !line.is_empty()).collect::<Vec<_>>().join(" ")
+}
+
+/// Joins a message and a trace within `REASON_BYTES_MAX`. The trace's last lines are the innermost,
+/// so they are the ones that survive.
+fn with_trace(message: &str, trace: &[String]) -> String {
+    let tail_max = REASON_BYTES_MAX - message.len().min(MESSAGE_BYTES_MIN) - OMITTED.len();
+    let mut tail = String::new();
+    for line in trace.iter().rev() {
+        let line = format!("\n  {}", clipped(one_line(line), TRACE_LINE_BYTES_MAX));
+        if tail.len() + line.len() > tail_max {
+            tail.insert_str(0, OMITTED);
+            break;
+        }
+        tail.insert_str(0, &line);
+    }
+    clipped(message.to_owned(), REASON_BYTES_MAX - tail.len()) + &tail
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Debug, thiserror::Error)]
+    #[error("no port")]
+    struct NoPort(#[source] std::num::ParseIntError);
+
+    #[test]
+    fn question_mark_records_type_location_and_causes() {
+        let parse = || -> Result<u16, JobError> { Ok("x".parse::<u16>().map_err(NoPort)?) };
+        let at = format!("  at {}:{}:", file!(), line!() - 1);
+        let error = parse().expect_err("not a number");
+        let lines: Vec<_> = error.reason.lines().collect();
+        assert_eq!(lines[0], "NoPort: no port");
+        assert!(lines[1].starts_with(&at), "{lines:?}");
+        assert_eq!(lines[2..], ["  caused by: invalid digit found in string"]);
+        assert_eq!(error.summary, "no port: invalid digit found in string");
+
+        let error = JobError::from(std::io::Error::other("two\r\nlines"));
+        assert!(error.reason.starts_with("io::Error: two"), "{}", error.reason);
+        assert_eq!(error.summary, "two lines");
+    }
+
+    #[test]
+    fn long_reason_keeps_its_start_and_the_innermost_lines() {
+        let trace: Vec<_> = (0..1000).map(|depth| format!("caused by: é{depth}")).collect();
+        for message in ["short".to_owned(), "é".repeat(10_000)] {
+            let reason = with_trace(&message, &trace);
+            assert!((REASON_BYTES_MAX - 32..=REASON_BYTES_MAX).contains(&reason.len()));
+            assert!(reason.starts_with(&clipped(message, MESSAGE_BYTES_MIN)));
+            assert!(reason.contains(OMITTED) && reason.ends_with("\n  caused by: é999"));
+        }
+    }
+
+    #[test]
+    fn delay_is_capped() {
+        assert_eq!(JobError::retry_later(Duration::MAX).delay, Some(DELAY_MAX));
+    }
+}

@@ -1,0 +1,48 @@
+//! Which errors a worker waits out, and which it acts on.
+
+use std::time::Duration;
+
+use quorate_types::problem::ProblemKind;
+use tokio::time::sleep;
+
+use crate::error::ClientError;
+
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Whether the error says that a lease or a registration has ended.
+pub(super) fn has_ended(error: &ClientError) -> bool {
+    matches!(error.kind(), Some(ProblemKind::NotFound | ProblemKind::Conflict))
+}
+
+pub(super) fn is_transient(error: &ClientError) -> bool {
+    match error {
+        ClientError::Refused(problem) => matches!(
+            problem.kind,
+            ProblemKind::Busy | ProblemKind::Unavailable | ProblemKind::Timeout
+        ),
+        ClientError::Broken { .. } => !error.is_tls(),
+        // A proxy's error page is garbled.
+        ClientError::Unreachable { .. }
+        | ClientError::Timeout { .. }
+        | ClientError::Garbled { .. } => true,
+        ClientError::Address(_) | ClientError::Setup(_) | ClientError::Gap { .. } => false,
+    }
+}
+
+/// Repeats a request for as long as the cluster is unavailable.
+pub(super) async fn persist<T, F>(
+    action: &'static str,
+    request: impl Fn() -> F,
+) -> Result<T, ClientError>
+where
+    F: Future<Output = Result<T, ClientError>>,
+{
+    loop {
+        match request().await {
+            Ok(answer) => return Ok(answer),
+            Err(error) if is_transient(&error) => tracing::warn!(%error, "cannot {action} yet"),
+            Err(error) => return Err(error),
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}
