@@ -152,6 +152,10 @@ fn classify_client_error(error: &ClientError, list_hint: &str) -> (Exit, String)
         ClientError::Gap { .. } => {
             (Exit::NoQuorum, "resume with --after and the last revision printed".to_owned())
         }
+        ClientError::Garbled { .. } if error.is_too_large_for_proxy() => (
+            Exit::Failed,
+            "raise the proxy's limit, or pass a node's own address as --url".to_owned(),
+        ),
         ClientError::Garbled { .. } | ClientError::Setup(_) => {
             (Exit::Failed, "check that --url points at a Quorate node's API".to_owned())
         }

@@ -4,6 +4,17 @@ use std::time::Duration;
 
 use quorate_types::problem::{Problem, ProblemKind};
 
+/// The start of a [`ClientError::Garbled`] for a 413 that is not a node's.
+const TOO_LARGE: &str = "HTTP status 413";
+
+fn advice(what: &str) -> &'static str {
+    if what.starts_with(TOO_LARGE) {
+        "a proxy limits the size of requests, as nginx does with `client_max_body_size`"
+    } else {
+        "check that this is a quorate node"
+    }
+}
+
 /// The reason why a request failed. Branch on the variant and on [`ClientError::kind`].
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -40,7 +51,7 @@ pub enum ClientError {
     #[error("invalid node URL `{0}`; use https://HOST:PORT or http://HOST:PORT")]
     Address(String),
     /// The server's response does not follow the Quorate protocol.
-    #[error("unexpected response from {url}: {what}; check that this is a quorate node")]
+    #[error("unexpected response from {url}: {what}; {}", advice(.what))]
     Garbled {
         /// The server.
         url: String,
@@ -63,6 +74,11 @@ impl ClientError {
     pub fn is_tls(&self) -> bool {
         let Self::Broken { source, .. } = self else { return false };
         source.get_ref().is_some_and(|cause| cause.is::<crate::tls::TlsFailure>())
+    }
+
+    /// Whether a proxy in front of the node refused the request for its size.
+    pub fn is_too_large_for_proxy(&self) -> bool {
+        matches!(self, Self::Garbled { what, .. } if what.starts_with(TOO_LARGE))
     }
 
     /// The problem's kind, if a node rejected the request.

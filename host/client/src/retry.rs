@@ -423,11 +423,6 @@ fn retry_if(retryable: bool, error: ClientError, after: Option<Duration>) -> Att
     if retryable { Attempt::Retryable { error, after } } else { Attempt::Fatal(error) }
 }
 
-pub(crate) async fn read_problem(response: Response) -> Option<Problem> {
-    let body = tokio::time::timeout(GRACE, response.bytes()).await.ok()?.ok()?;
-    serde_json::from_slice(&body).ok()
-}
-
 async fn classify_error(request: &HttpRequest, url: &Url, response: Response) -> Attempt {
     let answer = OpenResponse { response, url: url.clone() }.read_error().await;
     let Ok(problem) = serde_json::from_slice::<Problem>(&answer.body) else {

@@ -177,14 +177,18 @@ async fn lock_outlives_a_lost_request_but_not_its_holder() {
 }
 
 #[tokio::test]
-async fn frame_that_the_proxy_finds_too_large_fails_alone() {
+async fn request_that_the_proxy_finds_too_large_names_the_limit() {
     let server = Server::open().await;
     let (_proxy, url) = Proxy::start(&server).await;
     let link = connect(&url).await;
     let value = "v".repeat(BODY_BYTES_MAX).as_str().into();
     let put = Op::Put { key: "app/a".to_owned(), value, lease: None, expect: None };
     let error = link.kv(NAMESPACE, vec![KvOperation::Op(put)]).await.expect_err("too large");
-    assert!(format!("{error:?}").contains("client_max_body_size"), "{error:?}");
+    let call = CallRequest::new("echo", vec![0; BODY_BYTES_MAX + 1]);
+    for error in [error, client(&[&url]).call(&call).await.expect_err("too large")] {
+        assert!(error.is_too_large_for_proxy(), "{error:?}");
+        assert!(error.to_string().ends_with("`client_max_body_size`"), "{error}");
+    }
     assert_eq!(link.put(NAMESPACE, "app/a", "1".into()).await.expect("put").1, 1);
 }
 

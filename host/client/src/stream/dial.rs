@@ -13,7 +13,8 @@ use reqwest::{RequestBuilder, Response, StatusCode, Upgraded};
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::{HttpRequest, read_problem};
+use crate::response::{Answer, OpenResponse};
+use crate::retry::HttpRequest;
 
 /// Connecting takes milliseconds on a LAN.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -112,20 +113,15 @@ impl Client {
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             return Ok(DialOutcome::Connected(Some(response.upgrade().await?)));
         }
-        Ok(self.refusal(node, response).await)
+        Ok(refusal(&read(response).await))
     }
 
     /// Checks that a node takes frames over plain HTTP. It answers an empty body with a heartbeat.
     pub(super) async fn probe_fallback(&self, node: usize) -> DialOutcome {
         let probe = async {
-            let response = self.fallback_request(node, Bytes::new()).send().await?;
-            if response.status() != StatusCode::OK {
-                return Ok(self.refusal(node, response).await);
-            }
-            if response.bytes().await? != HEARTBEAT {
-                return Ok(self.foreign_answer(node, StatusCode::OK));
-            }
-            Ok(DialOutcome::Connected(None))
+            let answer = read(self.fallback_request(node, Bytes::new()).send().await?).await;
+            let is_served = answer.status == StatusCode::OK && answer.body == HEARTBEAT;
+            Ok(if is_served { DialOutcome::Connected(None) } else { refusal(&answer) })
         };
         self.try_dial(node, probe).await
     }
@@ -143,31 +139,28 @@ impl Client {
         let url = self.url(node, &request);
         self.build_request(&request, &url, DIAL_TIMEOUT, self.new_trace_id())
     }
+}
 
-    async fn refusal(&self, node: usize, response: Response) -> DialOutcome {
-        let status = response.status();
-        let Some(problem) = read_problem(response).await else {
-            return self.foreign_answer(node, status);
-        };
-        if problem.kind == ProblemKind::MethodNotAllowed {
-            let detail = "a proxy did not pass the upgrade to the native stream on, and the node is \
-                          too old to serve the stream over plain HTTP";
-            let next = "let the proxy pass the Upgrade and Connection headers, or upgrade the node";
-            return DialOutcome::Rejected(Problem::new(ProblemKind::Invalid, detail, next).into());
-        }
-        if matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
-            return DialOutcome::Retryable(problem.into());
-        }
-        DialOutcome::Rejected(problem.into())
-    }
+async fn read(response: Response) -> Answer {
+    let url = response.url().clone();
+    OpenResponse { response, url }.read_error().await
+}
 
-    /// An answer that is not a node's. A proxy's error page may be gone at the next attempt.
-    fn foreign_answer(&self, node: usize, status: StatusCode) -> DialOutcome {
-        DialOutcome::Retryable(ClientError::Garbled {
-            url: self.0.nodes[node].to_string(),
-            what: format!("HTTP status {status} instead of the native stream"),
-        })
+fn refusal(answer: &Answer) -> DialOutcome {
+    let Ok(problem) = serde_json::from_slice::<Problem>(&answer.body) else {
+        // A proxy's error page may be gone at the next attempt.
+        return DialOutcome::Retryable(answer.garbled("instead of the native stream"));
+    };
+    if problem.kind == ProblemKind::MethodNotAllowed {
+        let detail = "a proxy did not pass the upgrade to the native stream on, and the node is too \
+                      old to serve the stream over plain HTTP";
+        let next = "let the proxy pass the Upgrade and Connection headers, or upgrade the node";
+        return DialOutcome::Rejected(Problem::new(ProblemKind::Invalid, detail, next).into());
     }
+    if matches!(answer.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS) {
+        return DialOutcome::Retryable(problem.into());
+    }
+    DialOutcome::Rejected(problem.into())
 }
 
 /// The I/O error behind a failed request, so that callers can match on its kind.

@@ -32,7 +32,7 @@ use super::session::{Command, MISSED_HEARTBEATS_MAX};
 use super::work::{call_in_doubt, is_repeatable};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::read_problem;
+use crate::response::OpenResponse;
 
 /// Bytes in each direction of the pipe. A writer waits when they are unread.
 const PIPE_BYTES: usize = 256 << 10;
@@ -246,21 +246,18 @@ impl Requests {
         if status.is_success() {
             return Ok(response);
         }
-        match read_problem(response).await {
-            Some(problem) if problem.kind == ProblemKind::Busy && !is_repeatable(frame) => {
+        let url = response.url().clone();
+        let answer = OpenResponse { response, url }.read_error().await;
+        match serde_json::from_slice::<Problem>(&answer.body) {
+            Ok(problem) if problem.kind == ProblemKind::Busy && !is_repeatable(frame) => {
                 Err(Failure::Refused(problem.into()))
             }
-            None if status == StatusCode::PAYLOAD_TOO_LARGE => {
-                Err(Failure::Refused(too_large_for_proxy().into()))
+            Err(_page) if status == StatusCode::PAYLOAD_TOO_LARGE => {
+                Err(Failure::Refused(answer.garbled("without a problem body")))
             }
-            Some(_) | None => Err(Failure::Lost),
+            Ok(_) | Err(_) => Err(Failure::Lost),
         }
     }
-}
-
-fn too_large_for_proxy() -> Problem {
-    let next = "raise the proxy's limit on request bodies, such as nginx's `client_max_body_size`";
-    Problem::new(ProblemKind::TooLarge, "a proxy refused the request as too large", next)
 }
 
 fn lost<E>(_cause: E) -> Failure {
