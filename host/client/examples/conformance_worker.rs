@@ -8,17 +8,18 @@ use std::time::Duration;
 use std::{env, fmt, io, panic, thread};
 
 use bytes::Bytes;
-use quorate_client::{CallRequest, Client, ClientOptions, Job, JobError, Worker};
+use quorate_client::{CallRequest, Client, ClientOptions, Job, JobError, OutputEvent, Worker};
 use quorate_types::text::error_chain;
+use quorate_types::{TaskId, TaskState};
 use serde::Deserialize;
 use serde_json::{Value, from_value, json};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::TcpStream;
 use tokio::process::Command;
-use tokio::runtime::{Builder, Handle};
+use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 type AnyError = Box<dyn Error + Send + Sync>;
 
@@ -60,8 +61,8 @@ impl Control {
         let (urls, capability, limit): (String, String, u32) = from_value(argument)?;
         let mut call = CallRequest::new(capability, "");
         call.namespace = env::var("QUORATE_NAMESPACE")?;
-        call.deadline = PATIENCE;
-        let mut reply = connect(&urls, PATIENCE)?.call_stream(&call).await?;
+        call.deadline = TIMEOUT;
+        let mut reply = connect(&urls, TIMEOUT)?.call_stream(&call).await?;
         for _ in 0..limit {
             let Some(chunk) = reply.next().await else { break };
             let chunk = chunk?;
@@ -70,10 +71,26 @@ impl Control {
         Ok(())
     }
 
+    async fn follow(&mut self, argument: Value) -> Result<(), AnyError> {
+        let (urls, task): (String, TaskId) = from_value(argument)?;
+        let mut output = connect(&urls, TIMEOUT)?.follow(task).await?;
+        while let Some(event) = output.next().await {
+            let event = event?;
+            if let OutputEvent::Chunk { attempt, offset, data } = &event {
+                let text = String::from_utf8_lossy(data);
+                self.say(json!({ "text": text, "attempt": attempt, "offset": offset })).await?;
+            } else if let OutputEvent::End(task) = &event
+                && task.state != TaskState::Completed
+            {
+                return Err(format!("{:?}", task.error).into());
+            }
+        }
+        Ok(())
+    }
+
     async fn read_progress(&mut self, argument: Value) -> Result<(), AnyError> {
-        let (urls, task, seconds): (String, Value, f64) = from_value(argument)?;
+        let (urls, task, seconds): (String, TaskId, f64) = from_value(argument)?;
         let client = connect(&urls, Duration::from_secs_f64(seconds))?;
-        let task = from_value(task)?;
         if let Some(progress) = client.progress(task).await? {
             let done = f64::from(progress.done_ppm) / 1e6;
             self.say(json!({ "done": done, "note": progress.note })).await?;
@@ -104,7 +121,7 @@ fn failure(ending: &str, message: String) -> JobError {
     match ending {
         "error" => JobError::retryable(message),
         "permanent" => JobError::permanent(message),
-        "io-error" => io::Error::other(message).into(),
+        "io-error" => JobError::from(io::Error::other(message)),
         "panic" => panic!("{message}"),
         "panic-without-message" => panic::panic_any(7_u8),
         "unprintable" => Unprintable.into(),
@@ -129,6 +146,17 @@ async fn obey(settings: Settings, job: Job) -> Result<Bytes, JobError> {
         let (step, argument) = control.next().await?;
         let answer = match step.as_str() {
             "return" => return value(&job, argument),
+            "yield" => {
+                job.write(value(&job, argument)?).await?;
+                Value::Null
+            }
+            "retry-later" => {
+                return Err(JobError::retry_later(Duration::from_millis(from_value(argument)?)));
+            }
+            "progress" => {
+                let (done, note): (f64, String) = from_value(argument)?;
+                json!(job.progress(done, &note).err().map(|error| format!("{error:?}")))
+            }
             "raise" => {
                 let (ending, message): (String, String) = from_value(argument)?;
                 return Err(failure(&ending, message));
@@ -151,13 +179,13 @@ async fn obey(settings: Settings, job: Job) -> Result<Bytes, JobError> {
                 Value::Null
             }
             "child" => {
-                let mut child =
-                    Command::new("sleep").arg(PATIENCE.as_secs().to_string()).spawn()?;
+                let mut child = Command::new("sleep").arg(TIMEOUT.as_secs().to_string()).spawn()?;
                 control.say(json!(child.id())).await?;
                 let status = child.wait().await?;
                 json!(status.signal())
             }
             "stream" => end_of(control.stream(argument).await),
+            "follow" => end_of(control.follow(argument).await),
             "read-progress" => end_of(control.read_progress(argument).await),
             _ => return Err(JobError::permanent(format!("unknown step: {step}"))),
         };
@@ -165,7 +193,7 @@ async fn obey(settings: Settings, job: Job) -> Result<Bytes, JobError> {
     }
 }
 
-fn run() -> Result<(), AnyError> {
+async fn run() -> Result<(), AnyError> {
     let settings: Settings = serde_json::from_str(&env::args().nth(1).unwrap_or_default())?;
     let client = connect(&env::var("QUORATE_URL")?, Duration::from_secs(10))?;
     let mut worker = Worker::new(client)
@@ -178,16 +206,13 @@ fn run() -> Result<(), AnyError> {
         let settings = settings.clone();
         worker = worker.task(capability, move |job: Job| obey(settings.clone(), job));
     }
-    let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let outcome = runtime.block_on(worker.run());
-    // Dropping the runtime would wait for a function that hangs.
-    runtime.shutdown_background();
-    Ok(outcome?)
+    Ok(worker.run().await?)
 }
 
-fn main() -> ExitCode {
+#[tokio::main(worker_threads = 2)]
+async fn main() -> ExitCode {
     tracing_subscriber::fmt().with_ansi(false).with_max_level(tracing::Level::WARN).init();
-    match run() {
+    match run().await {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             tracing::error!("{}", error_chain(&*error));
