@@ -61,3 +61,4 @@ mod tracing;
 mod worker_loop;
 mod worker_moves;
 mod worker_nodes;
+mod worker_output;

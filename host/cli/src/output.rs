@@ -230,7 +230,15 @@ mod tests {
             ),
             (
                 &[" raw(", "::raw("],
-                &["commands/blob.rs", "kv/mod.rs", "manual.rs", "call.rs", "swarm.rs", "gossip.rs"],
+                &[
+                    "commands/blob.rs",
+                    "kv/mod.rs",
+                    "manual.rs",
+                    "call.rs",
+                    "swarm.rs",
+                    "gossip.rs",
+                    "task/follow.rs",
+                ],
             ),
         ];
         let mut bypasses = Vec::new();

@@ -169,7 +169,13 @@ fn users_text_cannot_forge_output() {
         r#"task ls --state "$(<text)""#.to_owned(),
         r#"task ls "--$(<text)""#.to_owned(),
     ] {
-        let all = shell.run(&format!("quorate {command} 2>&1")).prints(r"x\nstate  completed").out;
+        // A failure's further lines are its stack trace, which `task watch` leaves out.
+        let shown = match command.split(' ').nth(1) {
+            Some("why") => "\n  | failed: x\n  | state  completed",
+            Some("watch") => "dead-letter (x)\n",
+            Some(_) | None => r"x\nstate  completed",
+        };
+        let all = shell.run(&format!("quorate {command} 2>&1")).prints(shown).out;
         assert!(
             !all.contains(['\x1b', '\u{9b}', '\u{202e}']) && !all.contains("\nstate  c"),
             "{all}"

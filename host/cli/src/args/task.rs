@@ -46,6 +46,12 @@ Examples:
         /// Task id.
         id: TaskId,
     },
+    /// Print a task's output as it is produced, up to the whole result. Exits 1 unless it completes.
+    #[command(after_help = "Example:\n  quorate task output t0000000000000001")]
+    Output {
+        /// Task id.
+        id: TaskId,
+    },
     /// Explain each attempt: the agent that the balancer chose, and what the failure policy decided.
     #[command(after_help = "Example:\n  quorate task why t0000000000000001")]
     Why {
@@ -55,7 +61,7 @@ Examples:
         #[arg(long)]
         stale: bool,
     },
-    /// Follow a task until it ends. Exits 1 unless it completes.
+    /// Follow a task and its progress until it ends. Exits 1 unless it completes.
     #[command(after_help = "Example:\n  quorate task watch t0000000000000001")]
     Watch {
         /// Task id.

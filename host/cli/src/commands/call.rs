@@ -13,7 +13,7 @@ use crate::args::CallArgs;
 use crate::output::{self, Table, notice, raw};
 
 /// A shell's exit code for a process that wrote to a closed pipe.
-const EXIT_CLOSED_PIPE: i32 = 141;
+pub(super) const EXIT_CLOSED_PIPE: i32 = 141;
 
 #[derive(Serialize)]
 struct Reply {

@@ -32,7 +32,9 @@ fn line(event: &EventLine) -> String {
     let text = match &event.kind {
         EventKind::Task { task, state, agent, reason, .. } => {
             let by = agent.map_or(String::new(), |agent| format!(" by {agent}"));
-            let suffix = reason.as_ref().map_or(String::new(), |reason| format!(" ({reason})"));
+            let suffix = reason
+                .as_ref()
+                .map_or(String::new(), |reason| format!(" ({})", super::task::first_line(reason)));
             format!("task {task} {state}{by}{suffix}")
         }
         EventKind::AgentUp { agent, incarnation, node, name } => {

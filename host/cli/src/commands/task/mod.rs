@@ -1,6 +1,7 @@
 //! `quorate task`: submits, lists, inspects, watches, cancels, retries and removes tasks.
 
 mod change;
+mod follow;
 mod submit;
 mod why;
 
@@ -14,11 +15,12 @@ use quorate_types::view::TaskView;
 use quorate_types::{TaskId, TaskState};
 
 use self::change::{Change, warn_of_query};
-use super::wait_hint::with_hint;
 use super::{Session, consistency, now, or_dash, time_text};
 use crate::args::task::{TaskCommand, TaskLsArgs};
-use crate::exit::{Exit, fatal};
 use crate::output::{Table, notice};
+
+/// The attempts that a task's record keeps.
+const DECISIONS_MAX: u32 = 16;
 
 impl Session<'_> {
     pub(super) async fn task(&self, cmd: &TaskCommand) -> anyhow::Result<()> {
@@ -36,7 +38,12 @@ impl Session<'_> {
             TaskCommand::Why { id, stale } => {
                 self.check_task_namespace(*id, *stale).await?;
                 let response = self.client.explain(*id, consistency(*stale)).await?;
-                self.output.item(&response, |response| why::table(&response.why))
+                let mut first = 1;
+                if u32::try_from(response.why.history.decisions.len()) == Ok(DECISIONS_MAX) {
+                    let task = self.client.task(*id, consistency(*stale)).await?.task;
+                    first += task.attempts.saturating_sub(DECISIONS_MAX);
+                }
+                self.output.item(&response, |response| why::table(&response.why, first))
             }
             TaskCommand::Progress { id } => {
                 // A task that is not leased has no progress, so its state is shown instead.
@@ -44,7 +51,7 @@ impl Session<'_> {
                 self.check_namespace(id, &task.spec.namespace)?;
                 let progress = self.client.progress(*id).await?;
                 self.output.emit(&progress, |progress| match progress {
-                    Some(Progress { done_ppm, note }) => format!("{} % {note}", done_ppm / 10_000),
+                    Some(progress) => progress_text(progress),
                     None if task.state == TaskState::Leased => "no progress reported".to_owned(),
                     None => format!("{:?}", task.state).to_lowercase(),
                 })
@@ -52,6 +59,10 @@ impl Session<'_> {
             TaskCommand::Watch { id } => {
                 self.check_task_namespace(*id, false).await?;
                 self.watch(*id).await
+            }
+            TaskCommand::Output { id } => {
+                self.check_task_namespace(*id, false).await?;
+                self.follow_output(*id).await
             }
             TaskCommand::Retry(selection) => self.change_tasks(Change::Retry, selection).await,
             TaskCommand::Rm(selection) => self.change_tasks(Change::Remove, selection).await,
@@ -87,38 +98,6 @@ impl Session<'_> {
         self.output.more(page.cursor.as_deref());
         Ok(())
     }
-
-    /// Prints each state change, and fails unless the task completes.
-    async fn watch(&self, id: TaskId) -> anyhow::Result<()> {
-        let mut states = self.client.watch(id).await?;
-        let mut last: Option<TaskView> = None;
-        while let Some(task) = with_hint(states.next(), self.hint_queued(last.as_ref())).await {
-            let task = task?;
-            self.output.emit(&task, line)?;
-            last = Some(task);
-        }
-        let Some(task) = last else { anyhow::bail!("the watch of {id} ended without a state") };
-        if task.state == TaskState::Completed {
-            return Ok(());
-        }
-        let reason = task.error.map_or(String::new(), |error| format!(": {error}"));
-        let message = format!("{id} ended as {}{reason}", task.state);
-        Err(fatal(Exit::Failed, message, format!("quorate task why {id}")))
-    }
-}
-
-fn line(task: &TaskView) -> String {
-    let mut parts = vec![task.id.to_string(), task.state.to_string()];
-    if let Some(lease) = &task.lease {
-        parts.push(format!("by {} in attempt {}", lease.agent, lease.attempt));
-    }
-    if let Some(error) = &task.error {
-        parts.push(format!("({error})"));
-    }
-    if let Some(result) = &task.result {
-        parts.push(payload_text(result));
-    }
-    parts.join(" ")
 }
 
 fn rows(tasks: &[TaskView]) -> Table {
@@ -185,10 +164,31 @@ fn fields(task: &TaskView) -> Table {
         table.field(&format!("result from {}", attested.witness.node), text);
     }
     if let Some(error) = &task.error {
-        table.field("error", error);
+        table.field("error", first_line(error));
     }
     table.field("trace", task.spec.trace);
+    if let Some(error) = task.error.as_ref().filter(|_error| task.result.is_none()) {
+        add_stack_trace(&mut table, "the error in full:", error);
+    }
     table
+}
+
+fn progress_text(progress: &Progress) -> String {
+    format!("{} % {}", progress.done_ppm / 10_000, progress.note)
+}
+
+/// The summary of a failure. A worker's stack trace follows on further lines.
+pub(super) fn first_line(reason: &str) -> &str {
+    reason.lines().next().unwrap_or_default()
+}
+
+/// Adds a failure below a table, if it has more than its first line. The margin keeps a line from
+/// passing for a row.
+fn add_stack_trace(table: &mut Table, title: &str, reason: &str) {
+    if reason.lines().nth(1).is_some() {
+        table.note(title.to_owned());
+        reason.lines().for_each(|line| table.note(format!("  | {line}")));
+    }
 }
 
 /// A duration as one word, in its two largest units.

@@ -1,12 +1,16 @@
 //! The table of `quorate task why`: each attempt's routing, and what followed its failure.
 
+use std::collections::BTreeSet;
+
 use quorate_types::recovery::{Recovery, TaskExplanation};
 use quorate_types::view::Decision;
 
+use super::{add_stack_trace, first_line};
 use crate::commands::{or_dash, time_text};
 use crate::output::Table;
 
-pub(super) fn table(why: &TaskExplanation) -> Table {
+/// `first` is the number of the oldest attempt that the explanation has.
+pub(super) fn table(why: &TaskExplanation, first: u32) -> Table {
     let mut table = Table::new(&[
         "ATTEMPT",
         "AGENT",
@@ -19,9 +23,15 @@ pub(super) fn table(why: &TaskExplanation) -> Table {
         "LEASED AT",
         "OUTCOME",
     ]);
-    let attempts = || (1_u32..).zip(&why.history.decisions);
+    let attempts = || (first..).zip(&why.history.decisions);
     for (attempt, decision) in attempts() {
         table.row(cells(attempt, decision));
+    }
+    let mut shown = BTreeSet::new();
+    for (attempt, decision) in attempts() {
+        if let Some(ended) = decision.ended.as_ref().filter(|ended| shown.insert(*ended)) {
+            add_stack_trace(&mut table, &format!("attempt {attempt}:"), ended);
+        }
     }
     for recovery in &why.recoveries {
         let failed = attempts().find(|(_, decision)| decision.token == recovery.token);
@@ -65,6 +75,6 @@ fn cells(attempt: u32, decision: &Decision) -> [String; 10] {
         load.latency_us.to_string(),
         format!("{} %", load.success_ppm / 10_000),
         time_text(decision.at),
-        or_dash(decision.ended.as_ref()),
+        or_dash(decision.ended.as_deref().map(first_line)),
     ]
 }

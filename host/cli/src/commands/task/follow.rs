@@ -1,0 +1,112 @@
+//! `quorate task watch` and `quorate task output`: follow a task until it ends.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use quorate_client::OutputEvent;
+use quorate_types::http::OutputChunk;
+use quorate_types::progress::Progress;
+use quorate_types::view::TaskView;
+use quorate_types::{Payload, TaskId, TaskState};
+
+use super::{first_line, payload_text, progress_text};
+use crate::commands::Session;
+use crate::commands::call::EXIT_CLOSED_PIPE;
+use crate::commands::wait_hint::with_hint;
+use crate::exit::{Exit, fatal};
+use crate::output::{self, notice, raw};
+
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+
+impl Session<'_> {
+    /// Prints each state change, and fails unless the task completes.
+    pub(super) async fn watch(&self, id: TaskId) -> anyhow::Result<()> {
+        let mut states = self.client.watch(id).await?;
+        let mut last: Option<TaskView> = None;
+        loop {
+            let is_leased = last.as_ref().is_some_and(|task| task.state == TaskState::Leased);
+            let next = tokio::select! {
+                next = with_hint(states.next(), self.hint_queued(last.as_ref())) => next,
+                never = self.show_progress(id), if is_leased => match never {},
+            };
+            let Some(task) = next.transpose()? else { break };
+            self.output.emit(&task, line)?;
+            last = Some(task);
+        }
+        let Some(task) = last else { anyhow::bail!("the watch of {id} ended without a state") };
+        check_completed(&task)
+    }
+
+    /// Prints each new report on standard error, because standard output has only states.
+    async fn show_progress(&self, id: TaskId) -> Infallible {
+        let mut shown: Option<Progress> = None;
+        loop {
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+            // Progress is advisory, and the watch reports a cluster that is unavailable.
+            if let Ok(Some(progress)) = self.client.progress(id).await
+                && shown.as_ref() != Some(&progress)
+            {
+                notice(format!("{id} {}", progress_text(&progress)).trim_end());
+                shown = Some(progress);
+            }
+        }
+    }
+
+    /// Prints the output of each attempt, and fails unless the task completes.
+    pub(super) async fn follow_output(&self, id: TaskId) -> anyhow::Result<()> {
+        let mut events = self.client.follow(id).await?;
+        let (mut has_output, mut is_line_open) = (false, false);
+        while let Some(event) = events.next().await.transpose()? {
+            let starts_over = has_output && matches!(event, OutputEvent::Chunk { offset: 0, .. });
+            let is_break = starts_over || matches!(event, OutputEvent::End(_));
+            if is_break && is_line_open && output::is_terminal() {
+                raw(b"\n")?;
+            }
+            if let OutputEvent::Chunk { attempt, offset, data } = event {
+                if starts_over {
+                    notice(&format!("note: the output starts over in attempt {attempt}"));
+                }
+                has_output = true;
+                if self.output.is_json() {
+                    let chunk = OutputChunk { attempt, offset, chunk: Payload::Inline(data) };
+                    self.output.emit(&chunk, |_chunk| String::new())?;
+                } else {
+                    is_line_open = !data.ends_with(b"\n");
+                    raw(&data)?;
+                }
+            } else if let OutputEvent::End(task) = event {
+                return check_completed(&task);
+            }
+            if output::is_closed() {
+                std::process::exit(EXIT_CLOSED_PIPE);
+            }
+        }
+        anyhow::bail!("the output of {id} ended without a state")
+    }
+}
+
+fn check_completed(task: &TaskView) -> anyhow::Result<()> {
+    let TaskView { id, state, error, .. } = task;
+    if *state == TaskState::Completed {
+        return Ok(());
+    }
+    let reason = error.as_ref().map_or(String::new(), |error| format!(": {}", first_line(error)));
+    let message = format!("{id} ended as {state}{reason}");
+    Err(fatal(Exit::Failed, message, format!("quorate task why {id}")))
+}
+
+fn line(task: &TaskView) -> String {
+    let mut parts = vec![task.id.to_string(), task.state.to_string()];
+    if let Some(lease) = &task.lease {
+        parts.push(format!("by {} in attempt {}", lease.agent, lease.attempt));
+    }
+    // The error stays in the record while later attempts run and succeed.
+    let is_superseded = matches!(task.state, TaskState::Leased | TaskState::Completed);
+    if let Some(error) = task.error.as_ref().filter(|_error| !is_superseded) {
+        parts.push(format!("({})", first_line(error)));
+    }
+    if let Some(result) = &task.result {
+        parts.push(payload_text(result));
+    }
+    parts.join(" ")
+}
