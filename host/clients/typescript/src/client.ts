@@ -3,16 +3,22 @@ import { createHash, randomUUID } from "node:crypto";
 import { timeLimit } from "./checks.js";
 import { resolve } from "./config.js";
 import { UnavailableError } from "./errors.js";
+import * as gossip from "./gossip.js";
+import * as keys from "./keys.js";
 import { Lease, Lock } from "./lease.js";
 import type * as options from "./options.js";
-import { unlessMissing } from "./problems.js";
+import type * as records from "./records.js";
 import { readReply, ReplyStream } from "./reply-stream.js";
+import { addSchedule, SCHEDULE } from "./schedules.js";
 import type { Shape } from "./shape.js";
 import { taskFields } from "./submit.js";
-import { type Query, type Request, segment, Transport } from "./transport.js";
-import { encode, Entry, fromInline, Payload, toInline } from "./values.js";
-import type { Broadcast, Change, Inline, KeyRecord, Listing, Stored, Task } from "./values.js";
-import type { OutputChunk, Progress } from "./values.js";
+import { submitMany } from "./submit-many.js";
+import * as swarms from "./swarms.js";
+import * as search from "./task-search.js";
+import { collect, type Query, type Request, segment, Transport } from "./transport.js";
+import { encode, fromInline, Payload, toInline } from "./values.js";
+import type { Broadcast, Change, Entry, Inline, Listing, Stored, Task } from "./values.js";
+import type { GossipEntry, GossipWritten, OutputChunk, Progress } from "./values.js";
 import { TASK, taskFailed, Waiter } from "./waiting.js";
 
 const INLINE_BYTES_MAX = 64 * 1024;
@@ -20,8 +26,7 @@ const INLINE_BYTES_MAX = 64 * 1024;
 const BLOB_WAIT_MS = 60_000;
 
 const SUBMITTED: Shape = { id: "string", existed: "boolean" };
-const KEY: Shape = { key: "string", value: {}, modified: "string" };
-const KEY_EVENTS = { put: KEY, deleted: { key: "string" } } as const;
+const QUEUE: Shape = { name: "string", depth: "number" };
 
 /**
  * A connection to a cluster that fails over between its nodes. An input or value is bytes, text,
@@ -59,6 +64,10 @@ export class Client {
     return this.http.json<T>({ method: "GET", path, query, shape });
   }
 
+  #command(method: string, path: string, query?: Query): Promise<void> {
+    return this.http.command({ method, path, query, once: true });
+  }
+
   /** Submits a task, and returns its id once a quorum has stored it. */
   async submit(
     capability: string | readonly string[],
@@ -75,6 +84,29 @@ export class Client {
     };
     const request = { method: "POST", path: "/v1/tasks", query: this.http.scope() };
     return (await this.http.json<{ id: string }>({ ...request, shape: SUBMITTED }, task)).id;
+  }
+
+  /**
+   * Submits a task for each of any number of inputs, in batches, and returns the ids in the same
+   * order. Input N gets the idempotency key `KEY/N`, so a repeat with the same `key` adds only the
+   * missing tasks. If it stops early, `SubmitManyError` tells which tasks were accepted.
+   */
+  submitMany(
+    capability: string | readonly string[],
+    inputs: Iterable<unknown>,
+    settings: options.SubmitOptions = {},
+  ): Promise<string[]> {
+    return submitMany(this, capability, inputs, settings);
+  }
+
+  /** Iterates over the tasks that match all filters. Pages are fetched as they are needed. */
+  tasks(settings: options.TaskListOptions = {}): AsyncGenerator<Task, void> {
+    return search.list(this.http, settings);
+  }
+
+  /** Explains why a task waits, and where and why its attempts ran. */
+  async why(id: string): Promise<records.Explanation> {
+    return this.#get(`/v1/tasks/${segment(id)}/why`, { task: "string", decisions: [{}] });
   }
 
   /** Reads a task. */
@@ -113,11 +145,82 @@ export class Client {
 
   /** Cancels a task. */
   async cancel(id: string): Promise<void> {
-    await this.http.command({
-      method: "POST",
-      path: `/v1/tasks/${segment(id)}/cancel`,
-      once: true,
-    });
+    await this.#command("POST", `/v1/tasks/${segment(id)}/cancel`);
+  }
+
+  /** Queues a dead letter, a cancelled task or a retrying one again, with all its attempts. */
+  async retry(id: string): Promise<void> {
+    await this.#command("POST", `/v1/tasks/${segment(id)}/retry`);
+  }
+
+  /** Retries the tasks that match all filters. The default `state` is `dead-letter`. */
+  retryAll(filters: options.TaskFilters = {}): Promise<records.Retried> {
+    return search.retryAll(this.http, filters);
+  }
+
+  /** Deletes a task that has ended, and frees its idempotency key. */
+  async remove(id: string): Promise<void> {
+    await this.#command("DELETE", `/v1/tasks/${segment(id)}`);
+  }
+
+  /** Lists the queues. A queue exists while it has tasks or is paused. */
+  queues(): Promise<records.Queue[]> {
+    return collect(this.http.pages("/v1/queues", {}, "queues", QUEUE));
+  }
+
+  /** Reads a queue's backlog. */
+  async queue(name: string): Promise<records.Queue> {
+    return this.#get(`/v1/queues/${segment(name)}`, QUEUE, this.http.scope());
+  }
+
+  /** Stops leasing a queue's tasks. Running attempts finish, and new tasks are still accepted. */
+  async pauseQueue(name: string): Promise<void> {
+    await this.#command("POST", `/v1/queues/${segment(name)}/pause`, this.http.scope());
+  }
+
+  /** Resumes a paused queue. */
+  async resumeQueue(name: string): Promise<void> {
+    await this.#command("POST", `/v1/queues/${segment(name)}/resume`, this.http.scope());
+  }
+
+  /**
+   * Adds a schedule that submits a task at the times of `cron`. Adding the same definition again
+   * changes nothing, and another one under the same name throws `ConflictError`. An expression that
+   * is probably misread, such as a step of 90 minutes, emits a process warning.
+   */
+  addSchedule(
+    name: string,
+    cron: string,
+    capability: string | readonly string[],
+    input?: unknown,
+    settings: options.ScheduleOptions = {},
+  ): Promise<records.Schedule> {
+    return addSchedule(this, { name, cron, capability, input }, settings);
+  }
+
+  /** Lists the schedules. */
+  schedules(): Promise<records.Schedule[]> {
+    return collect(this.http.pages("/v1/schedules", {}, "schedules", SCHEDULE));
+  }
+
+  /** Reads a schedule. */
+  async schedule(name: string): Promise<records.Schedule> {
+    return this.#get(`/v1/schedules/${segment(name)}`, SCHEDULE, this.http.scope());
+  }
+
+  /** Stops a schedule's firings. Those that fall into the pause are never submitted. */
+  async pauseSchedule(name: string): Promise<void> {
+    await this.#command("POST", `/v1/schedules/${segment(name)}/pause`, this.http.scope());
+  }
+
+  /** Continues a paused schedule with the next firing after now. */
+  async resumeSchedule(name: string): Promise<void> {
+    await this.#command("POST", `/v1/schedules/${segment(name)}/resume`, this.http.scope());
+  }
+
+  /** Removes a schedule. Its tasks stay. */
+  async removeSchedule(name: string): Promise<void> {
+    await this.#command("DELETE", `/v1/schedules/${segment(name)}`, this.http.scope());
   }
 
   /** Calls an agent. A call that may have run is repeated only if it is `idempotent`. */
@@ -177,6 +280,40 @@ export class Client {
     return { unanswered: [], ...body, replies: decoded };
   }
 
+  /** Reads a swarm's members and leader. A swarm exists only while it has members. */
+  async swarm(name: string): Promise<records.Swarm> {
+    return this.#get(`/v1/swarms/${segment(name)}`, { members: [{}] }, this.http.scope());
+  }
+
+  /** Reads a swarm's leader. Returns `undefined` if it has no leader, or no members. */
+  swarmLeader(name: string): Promise<records.SwarmLeader | undefined> {
+    return swarms.leader(this.http, name);
+  }
+
+  /**
+   * Iterates over a swarm's current leader and then each new one, with `undefined` while there is
+   * none. It resumes at any node, and waits for as long as the cluster is unreachable.
+   */
+  watchSwarmLeader(
+    name: string,
+    { signal }: { signal?: AbortSignal } = {},
+  ): AsyncGenerator<records.SwarmLeader | undefined, void> {
+    return swarms.leaders(this.http, name, signal);
+  }
+
+  /** Calls a swarm's leader. A call that may have run is never repeated. */
+  async callLeader(
+    swarm: string,
+    input?: unknown,
+    settings: options.LeaderCallOptions = {},
+  ): Promise<Payload> {
+    const [path, query] = [
+      `/v1/swarms/${segment(swarm)}/call`,
+      { capability: settings.capability },
+    ];
+    return new Payload(await this.http.bytes(this.#call(path, input, query, settings)));
+  }
+
   #call(path: string, input: unknown, query: Query, settings: options.WaitOptions): Request {
     const timeoutMs = timeLimit("timeoutMs", settings.timeoutMs) ?? 10_000;
     const request = { method: "POST", path, query: this.http.scope(query), ...encode(input) };
@@ -211,51 +348,23 @@ export class Client {
   }
 
   /** Reads a key. Returns `undefined` if the key does not exist. */
-  async get(key: string): Promise<Entry | undefined> {
-    const read = this.#get<KeyRecord>(`/v1/kv/${segment(key)}`, KEY, this.http.scope());
-    return read.then((record) => new Entry(record), unlessMissing);
+  get(key: string): Promise<Entry | undefined> {
+    return keys.get(this.http, key);
   }
 
   /** Writes a key, and returns the revision. A false condition throws `ConflictError`. */
-  async put(key: string, value: unknown, settings: options.PutOptions = {}): Promise<string> {
-    const { ifAbsent, ifVersion: version, ifModified: modified, lease } = settings;
-    const query = this.http.scope({
-      absent: ifAbsent || undefined,
-      version,
-      modified,
-      lease: lease?.id,
-    });
-    const request = { method: "PUT", path: `/v1/kv/${segment(key)}`, query, once: true };
-    const done = await this.http.json<{ put: { revision: string } }>({
-      ...request,
-      ...encode(value),
-      shape: { put: { revision: "string" } },
-    });
-    return done.put.revision;
+  put(key: string, value: unknown, settings: options.PutOptions = {}): Promise<string> {
+    return keys.put(this.http, key, value, settings);
   }
 
   /** Deletes a key, and returns whether it existed. */
-  async delete(key: string, settings: options.DeleteOptions = {}): Promise<boolean> {
-    const query = this.http.scope({ version: settings.ifVersion, modified: settings.ifModified });
-    const path = `/v1/kv/${segment(key)}`;
-    const shape = { deleted: { count: "number" } } as const;
-    const request = { method: "DELETE", path, query, once: true, shape };
-    const done = await this.http.json<{ deleted: { count: number } }>(request);
-    return done.deleted.count > 0;
+  delete(key: string, settings: options.DeleteOptions = {}): Promise<boolean> {
+    return keys.remove(this.http, key, settings);
   }
 
   /** Lists all keys under a prefix, in order. */
-  async keys(prefix = ""): Promise<Listing> {
-    type Page = { keys: KeyRecord[]; as_of: string; cursor?: string };
-    const shape: Shape = { keys: [KEY], as_of: "string" };
-    const read = (cursor?: string) =>
-      this.#get<Page>("/v1/kv", shape, this.http.scope({ prefix, cursor }));
-    let page = await read();
-    const listing: Listing = { entries: [], revision: page.as_of };
-    for (; ; page = await read(page.cursor)) {
-      for (const record of page.keys) listing.entries.push(new Entry(record));
-      if (!page.cursor) return listing;
-    }
+  keys(prefix = ""): Promise<Listing> {
+    return keys.list(this.http, prefix);
   }
 
   /** Runs a transaction, written in the API's JSON. */
@@ -273,35 +382,46 @@ export class Client {
    * Returns the changes to a key or prefix. The iterator resumes at any node, and waits for as long
    * as the cluster is unreachable.
    */
-  async watch(
-    key: string,
-    settings: options.WatchOptions = {},
-  ): Promise<AsyncGenerator<Change, void>> {
-    const { prefix, after, signal } = settings;
-    const query = this.http.scope({ [prefix ? "prefix" : "key"]: key, after });
-    if (after === undefined) {
-      for await (const { id } of this.http.events("/v1/kv:watch", query, { shapes: {}, signal })) {
-        if (!id) continue;
-        query.after = id;
-        break;
-      }
-    }
-    return this.#changes(query, signal);
+  watch(key: string, settings: options.WatchOptions = {}): Promise<AsyncGenerator<Change, void>> {
+    return keys.watch(this.http, key, settings);
   }
 
-  async *#changes(query: Query, signal?: AbortSignal): AsyncGenerator<Change, void> {
-    const settings = { shapes: KEY_EVENTS, signal, patient: true };
-    const events = this.http.events("/v1/kv:watch", query, settings);
-    try {
-      for await (const { name, id: revision, data } of events) {
-        if (revision) query.after = revision;
-        const record = data as KeyRecord;
-        if (name === "put") yield { key: record.key, revision, entry: new Entry(record) };
-        if (name === "deleted") yield { key: record.key, revision };
-      }
-    } catch (error) {
-      if (!signal?.aborted) throw error;
-    }
+  /** Reads a gossip key at one node. Returns `undefined` if the key has no value there. */
+  gossipGet(key: string): Promise<GossipEntry | undefined> {
+    return gossip.get(this.http, key);
+  }
+
+  /**
+   * Writes a gossip key, in place of the values that were read with `clock`. With `lww`, the last
+   * writer wins. With neither, the value becomes a sibling of the others.
+   */
+  gossipPut(
+    key: string,
+    value: unknown,
+    settings: options.GossipPutOptions = {},
+  ): Promise<GossipWritten> {
+    return gossip.put(this.http, key, value, settings);
+  }
+
+  /** Deletes a gossip key's values. `key` is one key, not a pattern, and need not exist. */
+  gossipDelete(key: string, settings: options.GossipDeleteOptions = {}): Promise<GossipWritten> {
+    return gossip.remove(this.http, key, settings);
+  }
+
+  /** Lists one node's gossip keys under a prefix, in order. */
+  gossipKeys(prefix = ""): Promise<GossipEntry[]> {
+    return gossip.list(this.http, prefix);
+  }
+
+  /**
+   * Returns each new state of the gossip keys under a prefix; a deleted key has no `values`. Gossip
+   * keys have no history, so changes in quick succession or during a failover may appear as one.
+   */
+  gossipWatch(
+    prefix = "",
+    settings: options.GossipWatchOptions = {},
+  ): Promise<AsyncGenerator<GossipEntry, void>> {
+    return gossip.watch(this.http, prefix, settings);
   }
 
   /** Grants a lease, and keeps it alive until it is released. The default TTL is 10 seconds. */

@@ -36,6 +36,24 @@ export class TimedOutError extends QuorateError {}
 /** The awaited task ended without a result. `kind` is `dead-letter` or `cancelled`. */
 export class TaskFailedError extends QuorateError {}
 
+/**
+ * `submitMany` stopped early. `kind` is that of its `cause`. To submit the rest and nothing twice,
+ * call it again with the same inputs and options, and with this `key`.
+ */
+export class SubmitManyError extends QuorateError {
+  constructor(
+    cause: QuorateError,
+    /** For each input, its task's id, or `undefined` if it is not known to be accepted. */
+    readonly ids: readonly (string | undefined)[],
+    readonly key: string,
+  ) {
+    const accepted = `${ids.filter(Boolean).length} of ${ids.length} tasks are known to be accepted`;
+    const advice = `see \`ids\`, and submit the same inputs with the key "${key}" to add the rest`;
+    super(`${cause.message} (${accepted}; ${advice})`, cause.kind, cause.status, cause.trace);
+    this.cause = cause;
+  }
+}
+
 /** Throw this in a handler to fail the task or call without another attempt. */
 export class PermanentError extends Error {
   override name = "PermanentError";

@@ -1,5 +1,7 @@
 /** The options of the client and the worker. */
 
+import type { TaskState } from "./values.js";
+
 /** Omitted settings come from the CLI's variables, and then from its context file. */
 export interface ClientOptions {
   /** Node URLs, as a list or separated by commas. */
@@ -91,4 +93,55 @@ export interface WatchOptions {
 export interface LockOptions extends WaitOptions {
   /** The lock is released this long after the last keepalive. The default is 10 seconds. */
   ttlMs?: number;
+}
+
+/** A task must match all the filters. */
+export interface TaskFilters {
+  state?: TaskState;
+  queue?: string;
+  /** The labels that a task has. The value `null` matches any value. */
+  labels?: Record<string, string | null>;
+  /** The capabilities that a task requires, possibly among others. */
+  capability?: string | readonly string[];
+}
+
+export interface TaskListOptions extends TaskFilters {
+  /** Starts with the latest submission. The default order is by id. */
+  newest?: boolean;
+  /** The number of tasks in all. The default is no limit. */
+  limit?: number;
+}
+
+/** A schedule's own options, and those of the tasks that it submits. */
+export interface ScheduleOptions extends Omit<
+  SubmitOptions,
+  "key" | "delayMs" | "notBefore" | "deadline"
+> {
+  /** An IANA name, such as `Europe/Berlin`. The default is UTC. */
+  timeZone?: string;
+  paused?: boolean;
+}
+
+export interface GossipDeleteOptions {
+  /** Affects only the values that were read with this clock. */
+  clock?: string;
+}
+
+export interface GossipPutOptions extends GossipDeleteOptions {
+  /** Last writer wins: replaces all values without a clock. */
+  lww?: boolean;
+  /** The value expires after this time. */
+  ttlMs?: number;
+}
+
+export interface GossipWatchOptions {
+  /** Starts with all existing keys. */
+  initial?: boolean;
+  /** Ends the iteration. */
+  signal?: AbortSignal;
+}
+
+export interface LeaderCallOptions extends WaitOptions {
+  /** Chooses the leader's handler. The default is its first. */
+  capability?: string;
 }

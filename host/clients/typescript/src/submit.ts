@@ -1,10 +1,34 @@
 /** Turns a submission's options into the API's task fields. */
 
-import { duration, instant } from "./checks.js";
+import { duration, instant, noOtherOptions } from "./checks.js";
 import type { SubmitOptions } from "./options.js";
 
 // The API's default for the longest wait between attempts, which would cut a longer `backoffMs`.
 const BACKOFF_MAX_DEFAULT_MS = 30_000;
+
+const OPTIONS: Record<keyof SubmitOptions, true> = {
+  key: true,
+  queue: true,
+  priority: true,
+  labels: true,
+  delayMs: true,
+  notBefore: true,
+  deadline: true,
+  attempts: true,
+  backoffMs: true,
+  backoffMaxMs: true,
+  queueTimeoutMs: true,
+  startTimeoutMs: true,
+  runTimeoutMs: true,
+  heartbeatTimeoutMs: true,
+  fields: true,
+};
+
+/** Refuses a misspelled option. `submit` does not, because its callers may pass other keys. */
+export function checkSubmitOptions(method: string, settings: SubmitOptions): void {
+  const others = Object.entries(settings).filter(([name]) => !Object.hasOwn(OPTIONS, name));
+  noOtherOptions(method, Object.fromEntries(others));
+}
 
 /** The fields of a task, except for its input and its idempotency key. */
 export function taskFields(

@@ -10,11 +10,13 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   await delay(ms, undefined, { signal }).catch(() => signal?.throwIfAborted());
 }
 
-/** Waits for a promise, but for at most `ms`. */
-export async function waitAtMost(ms: number, promise: Promise<unknown>): Promise<void> {
+/** Waits for a promise, but returns `undefined` after `ms`. */
+export async function waitAtMost<T>(ms: number, promise: Promise<T>): Promise<T | undefined> {
   let timer: NodeJS.Timeout | undefined;
-  const expired = new Promise((resolve) => (timer = setTimeout(resolve, ms)));
-  await Promise.race([promise, expired]).finally(() => clearTimeout(timer));
+  const expired = new Promise<undefined>((resolve) => {
+    timer = setTimeout(() => resolve(undefined), Math.min(ms, TIMER_MS_MAX));
+  });
+  return Promise.race([promise, expired]).finally(() => clearTimeout(timer));
 }
 
 /** A signal that follows `parent`, and also aborts with the error of `expired` after `ms`. */

@@ -44,6 +44,8 @@ export interface Request {
   signal?: AbortSignal;
   /** The JSON that a node answers with. */
   shape?: Shape;
+  /** Receives the node's remarks on a request that is valid but probably mistaken. */
+  warn?: (warning: string) => void;
 }
 
 export interface EventOptions {
@@ -58,6 +60,13 @@ export interface EventOptions {
 export function segment(name: string): string {
   if (!name) throw new QuorateError("a name or key cannot be empty", "invalid");
   return encodeURIComponent(name === "." || name === ".." ? `/${name}` : name);
+}
+
+/** Reads all pages of a listing. */
+export async function collect<T>(listing: AsyncIterable<T>): Promise<T[]> {
+  const items: T[] = [];
+  for await (const item of listing) items.push(item);
+  return items;
 }
 
 export class Transport {
@@ -135,6 +144,7 @@ export class Transport {
     query: Query,
     field: string,
     shape: Shape,
+    signal?: AbortSignal,
   ): AsyncGenerator<T, void> {
     let cursor: string | undefined;
     do {
@@ -143,6 +153,7 @@ export class Transport {
         path,
         query: this.scope({ ...query, cursor }),
         shape: { [field]: [shape] },
+        signal,
       });
       yield* page[field] ?? [];
       cursor = page.cursor;
@@ -173,7 +184,11 @@ export class Transport {
       const trip = this.#start(node, { ...request, query }, headers, limitMs);
       let error: QuorateError;
       try {
-        return await read(trip, await this.#success(trip, node));
+        const response = await this.#success(trip, node);
+        const answer = await read(trip, response);
+        const warning = response.headers["quorate-warning"];
+        if (warning) request.warn?.(String(warning));
+        return answer;
       } catch (cause) {
         signal?.throwIfAborted();
         error = this.#classify(cause, trip, node, failures);

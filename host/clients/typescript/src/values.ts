@@ -127,3 +127,19 @@ export interface Progress {
   done: number;
   note: string;
 }
+
+/** A gossip key. A write that passes `clock` replaces exactly these values. */
+export interface GossipEntry {
+  key: string;
+  /** Several after concurrent writes, and none if a watch reports the key's deletion. */
+  values: Payload[];
+  clock: string;
+}
+
+/** A gossip key after a write. */
+export interface GossipWritten {
+  /** The number of values that the key has now. */
+  siblings: number;
+  /** The clock for the next write. It is missing if the key has other values: read those first. */
+  clock?: string;
+}

@@ -1,0 +1,71 @@
+/** The API's records, with its field names. Times are microseconds since 1970. */
+
+import type { TaskState } from "./values.js";
+
+/** Why a task waits, and where and why its attempts ran. */
+export interface Explanation {
+  task: string;
+  /** The reason for which the task is not running, if it waits. */
+  waits?: string | null;
+  /** The balancer's choice for each of the latest attempts. `ended` is the attempt's outcome. */
+  decisions: { agent: number; token: number; at: number; policy: string; ended?: string | null }[];
+  /** The failure policy's decision after each failed attempt. */
+  recoveries?: { token: number; policy: string; actions: string[]; delay_ms?: number | null }[];
+  /** Whether the task may have crashed a worker. */
+  suspected?: boolean;
+  trace: string;
+}
+
+/** The outcome of `retryAll`. */
+export interface Retried {
+  count: number;
+  /** The matching tasks that were not retried, because their deadline has passed. */
+  skipped: number;
+}
+
+/** A queue's backlog. */
+export interface Queue {
+  name: string;
+  namespace: string;
+  paused: boolean;
+  /** The tasks that are queued or retrying. */
+  depth: number;
+  /** The part of `depth` that may not start yet. */
+  delayed: number;
+  counts: Partial<Record<TaskState, number>>;
+  oldest_age_ms: number | null;
+}
+
+/** A schedule, with its firings so far. */
+export interface Schedule {
+  name: string;
+  namespace: string;
+  cron: string;
+  time_zone: string;
+  paused: boolean;
+  /** The fields of the tasks that the schedule submits. */
+  task: Record<string, unknown>;
+  created: number;
+  fired: number;
+  next: number | null;
+  last: number | null;
+  last_task: string | null;
+  last_missed: number | null;
+}
+
+/** A swarm's leader. Pass the fencing `token` to the resource that only the leader may change. */
+export interface SwarmLeader {
+  agent: number;
+  name: string;
+  incarnation: number;
+  token: number;
+  since: number;
+}
+
+/** A swarm's members. `leader` is null while no member is up. */
+export interface Swarm {
+  name: string;
+  namespace: string;
+  leader: SwarmLeader | null;
+  members: { id: number; name: string; node: number; hosted: boolean; status: string }[];
+}

@@ -1,0 +1,49 @@
+/** Lists and retries the tasks that match filters. */
+
+import { invalid, noOtherOptions } from "./checks.js";
+import type { TaskFilters, TaskListOptions } from "./options.js";
+import type { Retried } from "./records.js";
+import type { Query, Transport } from "./transport.js";
+import type { Task } from "./values.js";
+import { TASK } from "./waiting.js";
+
+// A task's record may hold an input and a result of 64 KiB each.
+const PAGE_TASKS = 100;
+
+/** A filter that is misspelled or of the wrong type is an error, because it would select all tasks. */
+function queryOf(method: string, filters: TaskFilters): Query {
+  if (typeof filters !== "object") throw invalid("filters", "an object", filters);
+  const { state, queue, labels = {}, capability, ...others } = filters;
+  noOtherOptions(method, others);
+  if (Object.prototype.toString.call(labels) !== "[object Object]") {
+    throw invalid("labels", "a plain object", labels);
+  }
+  const label = Object.entries(labels).map(([name, value]) => {
+    if (value === null) return name;
+    if (typeof value === "string") return `${name}=${value}`;
+    throw invalid(`labels.${name}`, "a string, or null for any value", value);
+  });
+  return { state, queue, label, capability };
+}
+
+export async function* list(http: Transport, options: TaskListOptions): AsyncGenerator<Task, void> {
+  const { newest, limit = Infinity, ...filters } = options;
+  if (!(limit === Infinity || (Number.isInteger(limit) && limit >= 0))) {
+    throw invalid("limit", "a whole number", limit);
+  }
+  const order = newest ? "newest" : undefined;
+  const query = { ...queryOf("tasks", filters), order, limit: Math.min(limit, PAGE_TASKS) };
+  let left = limit;
+  if (left === 0) return;
+  for await (const task of http.pages<Task>("/v1/tasks", query, "tasks", TASK)) {
+    yield task;
+    if (--left === 0) return;
+  }
+}
+
+export async function retryAll(http: Transport, filters: TaskFilters): Promise<Retried> {
+  const query = http.scope(queryOf("retryAll", filters));
+  // The node walks all shards before it answers.
+  const request = { method: "POST", path: "/v1/tasks:retry", query, once: true, waitMs: 10_000 };
+  return http.json({ ...request, shape: { count: "number", skipped: "number" } });
+}
