@@ -1,0 +1,179 @@
+/** A real cluster for an application's tests. Import it from `quorate/testing`. */
+
+import { spawn } from "node:child_process";
+import { mkdtemp, rm } from "node:fs/promises";
+import type { Socket } from "node:net";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { createInterface } from "node:readline";
+
+import { noOtherOptions, timeLimit } from "./checks.js";
+import { Client } from "./client.js";
+import { QuorateError, TimedOutError } from "./errors.js";
+import type { ClientOptions, WorkerOptions } from "./options.js";
+import { waitAtMost } from "./time.js";
+import { Worker } from "./worker.js";
+
+// The shell leads the cluster's process group. Its input closes however this process ends, even by
+// SIGKILL. It then stops the group and removes the directory, which is its `$0`.
+const GUARD = `"$@" </dev/null & exec >/dev/null 2>&1
+trap '' TERM; read -r _; kill -s TERM 0; wait; rm -rf "$0"`;
+// `quorate dev` gives its node ten seconds to stop.
+const STOP_WAIT_MS = 15_000;
+const LOG_CHARS_MAX = 4_096;
+
+export interface LocalClusterOptions {
+  /** The `quorate` program. The default is `QUORATE_BIN`, and then `quorate` on the PATH. */
+  binary?: string;
+  /** The time that the cluster gets to start. The default is a minute. */
+  timeoutMs?: number;
+}
+
+/**
+ * A cluster of one node on free loopback ports, with its data in a temporary directory. It changes
+ * none of the user's contexts. It does not keep this process alive, and ends with it at the latest.
+ *
+ * ```ts
+ * const cluster = await LocalCluster.start();
+ * void cluster.worker().task("shout", (job) => job.text.toUpperCase()).run();
+ * const reply = await cluster.client().call("shout", "hello");
+ * await cluster.stop();
+ * ```
+ */
+export class LocalCluster {
+  readonly #process: GuardedProcess;
+  readonly #clients: Client[] = [];
+  readonly #workers: OwnedWorker[] = [];
+  #stopped?: Promise<void>;
+
+  private constructor(
+    readonly url: string,
+    /** The admin token. */
+    readonly token: string,
+    process: GuardedProcess,
+  ) {
+    this.#process = process;
+  }
+
+  /** Starts a cluster, and returns once it serves requests. */
+  static async start(options: LocalClusterOptions = {}): Promise<LocalCluster> {
+    const { binary = process.env.QUORATE_BIN || "quorate", timeoutMs, ...others } = options;
+    noOtherOptions("LocalCluster.start", others);
+    const limitMs = timeLimit("timeoutMs", timeoutMs) ?? 60_000;
+    const dev = new GuardedProcess(binary, await mkdtemp(join(tmpdir(), "quorate-")));
+    const printed = await waitAtMost(limitMs, dev.firstLine);
+    try {
+      const { urls, token } = JSON.parse(printed ?? "") as { urls: string[]; token: string };
+      const cluster = new LocalCluster(urls.join(), token, dev);
+      dev.keepAlive(false);
+      return cluster;
+    } catch {
+      await dev.stop();
+    }
+    if (printed === undefined) {
+      const message = `${binary} has not started a cluster after ${limitMs} ms\n${dev.log}`;
+      throw new TimedOutError(message.trim(), "timeout");
+    }
+    const advice = "pass the `quorate` program as `binary`, set QUORATE_BIN or add it to the PATH";
+    const message = `${binary} did not start a cluster; ${advice}\n${dev.log}`;
+    throw new QuorateError(message.trim(), "config");
+  }
+
+  /** Returns a new client of the cluster. */
+  client(options: ClientOptions = {}): Client {
+    const client = new Client({ ...this.#settings(), ...options });
+    this.#clients.push(client);
+    return client;
+  }
+
+  /**
+   * Returns a new worker of the cluster. Add its handlers and call its `run`, which returns when the
+   * cluster stops. By default, this worker leaves signals to the test runner.
+   */
+  worker(options: WorkerOptions = {}): Worker {
+    const worker = new OwnedWorker({ ...this.#settings(), ...options });
+    this.#workers.push(worker);
+    return worker;
+  }
+
+  /** Cancels the workers' jobs, stops them and the node, and removes the data. Safe to repeat. */
+  stop(): Promise<void> {
+    return (this.#stopped ??= (async () => {
+      await Promise.allSettled(this.#workers.map((worker) => worker.cancel()));
+      for (const client of this.#clients) client.close();
+      await this.#process.stop();
+    })());
+  }
+
+  #settings(): ClientOptions {
+    if (this.#stopped) throw new QuorateError("the cluster was stopped", "invalid");
+    return { url: this.url, token: this.token, namespace: "default" };
+  }
+}
+
+class OwnedWorker extends Worker {
+  readonly #runs: Promise<void>[] = [];
+
+  override async run({ handleSignals = false } = {}): Promise<void> {
+    const running = super.run({ handleSignals });
+    this.#runs.push(running);
+    await running;
+  }
+
+  async cancel(): Promise<void> {
+    this.stop();
+    this.stop();
+    await Promise.allSettled(this.#runs);
+  }
+}
+
+/** `quorate dev` under `GUARD`. */
+class GuardedProcess {
+  /** The end of the standard error. */
+  log = "";
+  /** Empty if the program has exited without printing one. */
+  readonly firstLine: Promise<string>;
+  readonly #child;
+  readonly #closed: Promise<boolean>;
+
+  constructor(
+    binary: string,
+    private readonly home: string,
+  ) {
+    const isInherited = ([name]: [string, unknown]) =>
+      !/^(QUORATE|OTEL)_|^NOTIFY_SOCKET$/.test(name);
+    const env = {
+      ...Object.fromEntries(Object.entries(process.env).filter(isInherited)),
+      QUORATE_CONTEXT: join(home, "context.json"),
+    };
+    const dev = [binary, "dev", "--nodes", "1", "--data", join(home, "data"), "--output", "json"];
+    const child = spawn("/bin/sh", ["-c", GUARD, home, ...dev], { env, detached: true });
+    this.#child = child;
+    const append = (text: unknown) => (this.log = `${this.log}${text}`.slice(-LOG_CHARS_MAX));
+    child.on("error", append).stderr.setEncoding("utf8").on("data", append);
+    this.#closed = new Promise((resolve) => child.on("close", () => resolve(true)));
+    this.firstLine = new Promise((resolve) => {
+      createInterface(child.stdout)
+        .on("line", resolve)
+        .on("close", () => resolve(""));
+    });
+  }
+
+  /** Sets whether the cluster keeps this process from exiting. */
+  keepAlive(keeps: boolean): void {
+    const { stdin, stdout, stderr } = this.#child;
+    for (const handle of [this.#child, ...([stdin, stdout, stderr] as Socket[])]) {
+      handle[keeps ? "ref" : "unref"]();
+    }
+  }
+
+  async stop(): Promise<void> {
+    this.keepAlive(true);
+    this.#child.stdin.destroy();
+    if (!(await waitAtMost(STOP_WAIT_MS, this.#closed)) && this.#child.pid) {
+      process.kill(-this.#child.pid, "SIGKILL");
+      await this.#closed;
+    }
+    await rm(this.home, { recursive: true, force: true, maxRetries: 3 });
+  }
+}
