@@ -1,6 +1,6 @@
 //! An external worker keeps its identity and its leases when its node restarts or crashes.
 //!
-//! `host/clients/rolling_restart.py` runs the same scenario with the other clients.
+//! `host/clients/conformance/cases/nodes.py` runs this scenario over TLS, with all three clients.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

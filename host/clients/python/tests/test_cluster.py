@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
-from signal import SIGINT, SIGKILL, SIGTERM
+from signal import SIGKILL
 from unittest import mock
 
 import quorate
@@ -263,58 +263,6 @@ class Workers(Case):
 
         asyncio.run(abandon())
         self.key("cancelled/call")
-
-    def test_sigterm_drains_while_leases_are_renewed(self):
-        def drains(ttl):
-            self.name = f"drain-{ttl}"
-            worker, running = self.worker(), self.submit("hold", "a", heartbeat_timeout=ttl)
-            self.key("started/a")
-            worker.terminate()
-            self.assertRaises(TimedOutError, self.client.wait, running, timeout=ttl + 1)
-            late = self.submit("echo")
-            self.assertRaises(TimedOutError, self.client.wait, late, timeout=0.5)
-            self.client.put(f"{self.name}/go", "")
-            self.assertEqual(worker.wait(WAIT), 0)
-            outcomes = [
-                (task.state, task.attempts) for task in map(self.client.task, [running, late])
-            ]
-            return outcomes == [("completed", 1), ("queued", 0)]
-
-        self.assertTrue(any(map(drains, TTLS)))
-
-    def test_drain_timeout_or_second_signal_hands_tasks_over(self):
-        for drain_timeout, signals in ((0.2, [SIGTERM]), (600, [SIGINT, SIGTERM])):
-            self.name = f"signals-{len(signals)}"
-            worker = self.worker(drain_timeout=drain_timeout)
-            ids = [self.submit(name, name, heartbeat_timeout=600) for name in ("hold", "sleep")]
-            self.key("started/hold"), self.key("started/sleep")
-            first, *later = signals
-            worker.send_signal(first)
-            # A repeat within a second is the same signal, so a later one has to follow.
-            for one in later:
-                until(lambda w=worker, one=one: w.send_signal(one) or w.poll() is not None)
-            self.assertEqual(worker.wait(WAIT), 0)
-            for id in ids:
-                until(lambda id=id: self.client.task(id).state in ("queued", "retrying"))
-                self.assertEqual(self.client.task(id).record["failures"], 0)
-
-    def test_terminating_a_forked_child_does_not_stop_the_worker(self):
-        worker = self.worker()
-        for _ in range(2):
-            self.assertEqual(self.result(self.submit("fork")).json(), -SIGTERM)
-        worker.terminate()
-        self.assertEqual(worker.wait(WAIT), 0)
-
-    def test_killed_worker_loses_no_task(self):
-        worker = self.worker()
-        id = self.submit("hold", "a", heartbeat_timeout=3)
-        self.key("started/a")
-        worker.kill()
-        worker.wait()
-        self.client.put(f"{self.name}/go", "")
-        self.worker()
-        self.assertEqual(self.result(id).text, "a")
-        self.assertGreater(self.client.task(id).attempts, 1)
 
     def test_trace_continues_through_handlers(self):
         self.worker()

@@ -5,10 +5,8 @@ Its first argument prefixes its capabilities, swarm and keys. The second has its
 
 import asyncio
 import json
-import multiprocessing
 import os
 import sys
-import time
 
 from quorate import AsyncClient, Client, Job, PermanentError, Worker
 
@@ -48,15 +46,6 @@ def hold(job: Job) -> str:
     return job.text
 
 
-@worker.task(f"{NAME}.report")
-def report(job: Job) -> None:
-    """Prints its id, and runs for the seconds in its input or until the test writes `go`."""
-    os.write(sys.stdout.fileno(), f"{job.id}\n".encode())
-    end = time.monotonic() + float(job.text)
-    while not job.wait_cancelled(0.2) and time.monotonic() < end and not client.get(f"{NAME}/go"):
-        pass
-
-
 @worker.task(f"{NAME}.sleep")
 async def sleep(job: Job) -> None:
     async with AsyncClient(timeout=120) as own:
@@ -75,15 +64,6 @@ def name(job: Job) -> str:
 @worker.task(f"{NAME}.nest")
 def nest(job: Job) -> object:
     return {"parent": job.traceparent, "child": client.submit("nobody")}
-
-
-@worker.task(f"{NAME}.fork")
-def fork(job: Job) -> int | None:
-    child = multiprocessing.get_context("fork").Process(target=time.sleep, args=(60,))
-    child.start()
-    child.terminate()
-    child.join()
-    return child.exitcode
 
 
 worker.run()

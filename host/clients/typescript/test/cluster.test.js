@@ -49,7 +49,7 @@ function isolated(body) {
     const line = [fileURLToPath(new URL(file, import.meta.url)), name, JSON.stringify(options)];
     const child = spawn(process.execPath, line, { stdio: ["ignore", "ignore", "inherit"] });
     children.push(child);
-    return Object.assign(child, { exited: once(child, "exit").then(([code]) => code) });
+    return child;
   };
   const submit = (handler, input, options) =>
     client.submit(`${name}.${handler}`, input, { heartbeatTimeoutMs: lasting.ttlMs, ...options });
@@ -273,47 +273,6 @@ scenario("cancellation reaches handlers", async ({ name, start, submit, key }) =
   caller.abort();
   await assert.rejects(call, { name: "AbortError" });
   await key("cancelled/call");
-});
-
-test("SIGTERM drains while leases are renewed", { timeout: 300_000 }, () =>
-  withSomeTtl((ttlMs) =>
-    isolated(async ({ name, start, submit, key }) => {
-      const worker = start();
-      const running = await submit("hold", "a", { heartbeatTimeoutMs: ttlMs });
-      await key("started/a");
-      worker.kill("SIGTERM");
-      await assert.rejects(client.wait(running, { timeoutMs: ttlMs + 1_000 }), TimedOutError);
-      const late = await submit("echo");
-      await assert.rejects(client.wait(late, { timeoutMs: 500 }), TimedOutError);
-      await client.put(`${name}/go`, "");
-      assert.equal(await worker.exited, 0);
-      const { state, attempts } = await client.task(running);
-      assert.deepEqual([state, attempts], ["completed", 1]);
-      assert.equal((await client.task(late)).attempts, 0);
-    }),
-  ),
-);
-
-scenario("the drain timeout hands tasks over", async ({ start, submit, key }) => {
-  const worker = start({ drainTimeoutMs: 200 });
-  const id = await submit("stubborn", "a", { heartbeatTimeoutMs: 600_000 });
-  await key("started/a");
-  worker.kill("SIGTERM");
-  assert.equal(await worker.exited, 0);
-  await until(async () => /queued|retrying/.test((await client.task(id)).state));
-  assert.equal((await client.task(id)).failures, 0);
-});
-
-scenario("a killed worker loses no task", async ({ name, start, submit, key }) => {
-  const worker = start();
-  const id = await submit("hold", "a", { heartbeatTimeoutMs: 3_000 });
-  await key("started/a");
-  worker.kill("SIGKILL");
-  await worker.exited;
-  await client.put(`${name}/go`, "");
-  start();
-  assert.equal((await result(id)).text, "a");
-  assert.ok((await client.task(id)).attempts > 1);
 });
 
 scenario("a trace continues through handlers", async ({ name, start }) => {

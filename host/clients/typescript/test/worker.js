@@ -29,19 +29,6 @@ worker.task(`${name}.hold`, async (job) => {
   return job.text;
 });
 
-// Prints its id, and runs for the seconds in its input or until the test writes `go`.
-worker.task(`${name}.report`, async (job) => {
-  console.log(job.id);
-  const end = Date.now() + 1000 * Number(job.text);
-  do await setTimeout(200);
-  while (!job.signal.aborted && Date.now() < end && !(await client.get(`${name}/go`)));
-});
-
-worker.task(`${name}.stubborn`, async (job) => {
-  await client.put(`${name}/started/${job.text}`, "");
-  await setTimeout(600_000);
-});
-
 worker.task(`${name}.name`, () => worker.name);
 
 worker.task(`${name}.nest`, async (job) => {
