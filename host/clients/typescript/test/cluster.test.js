@@ -98,7 +98,7 @@ test("a call that an overloaded node refuses is repeated after the pause", async
     else response.writeHead(429).end(JSON.stringify(busy));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => server.close().closeAllConnections());
+  t.after(() => (server.close(), server.closeAllConnections()));
   const own = new Client({ url: `http://127.0.0.1:${server.address().port}`, token: "unchecked" });
   assert.equal((await own.call("echo", "a", patient)).text, "a");
   assert.equal(arrivals.length, 2);
@@ -112,7 +112,7 @@ test("a write that may have been applied is not reported as busy", async (t) => 
     response.writeHead(503).end(JSON.stringify({ type, status: 503, retry_after_ms: 300 }));
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
-  t.after(() => server.close().closeAllConnections());
+  t.after(() => (server.close(), server.closeAllConnections()));
   const url = `http://127.0.0.1:${server.address().port}`;
   const own = new Client({ url, token: "unchecked", timeoutMs: 800 });
   await assert.rejects(own.delete("a/b"), { kind: /^(unavailable|timeout)$/ });

@@ -1,0 +1,90 @@
+// What the tests with a LocalCluster share.
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { createServer, request as forward } from "node:http";
+import { after, test } from "node:test";
+import { setTimeout } from "node:timers/promises";
+import { fileURLToPath } from "node:url";
+
+import { LocalCluster } from "quorate/testing";
+
+export const patient = { timeoutMs: 120_000 };
+export const range = (count) => [...Array(count).keys()];
+export const next = async (iterator) => (await iterator.next()).value;
+
+export async function all(iterable) {
+  const items = [];
+  for await (const item of iterable) items.push(item);
+  return items;
+}
+
+export async function until(condition) {
+  const deadline = Date.now() + patient.timeoutMs;
+  for (; Date.now() < deadline; await setTimeout(20)) {
+    const value = await condition();
+    if (value) return value;
+  }
+  assert.fail("the condition did not become true");
+}
+
+export const cluster = await LocalCluster.start(patient);
+after(() => cluster.stop());
+
+let scenarios = 0;
+
+/** A test with a namespace of its own. Its workers, processes and proxies end with it. */
+export function scenario(title, body) {
+  const settings = { ...patient, namespace: `n${++scenarios}` };
+  test(title, { timeout: 300_000 }, async (t) => {
+    const warnings = [];
+
+    /** Runs a worker in this process. */
+    function serve(handlers, options = {}) {
+      const logger = { warn: (message) => warnings.push(message) };
+      const worker = cluster.worker({ ...settings, logger, drainTimeoutMs: 0, ...options });
+      for (const [capability, handler] of Object.entries(handlers))
+        worker.task(capability, handler);
+      const running = worker.run();
+      const stop = () => (worker.stop(), running);
+      t.after(stop);
+      return { name: worker.name, stop };
+    }
+
+    /** Runs a program of this folder, which finds the cluster through its variables. */
+    function start(file, env = {}) {
+      const own = { QUORATE_URL: cluster.url, QUORATE_TOKEN: cluster.token, ...env };
+      const child = spawn(process.execPath, [fileURLToPath(new URL(file, import.meta.url))], {
+        env: { ...process.env, QUORATE_NAMESPACE: settings.namespace, ...own },
+      });
+      t.after(() => child.kill("SIGKILL"));
+      const closed = once(child, "close").then(([code]) => code);
+      const started = Object.assign(child, { closed, log: "" });
+      child.stderr.setEncoding("utf8").on("data", (text) => (started.log += text));
+      return started;
+    }
+
+    /** A proxy for the node. `intercept(request, response, body)` returns true if it has answered. */
+    async function proxy(intercept = () => false, options = {}) {
+      const server = createServer(async (request, response) => {
+        const body = Buffer.concat(await all(request));
+        if (await intercept(request, response, body)) return;
+        const { method, url } = request;
+        const headers = { ...request.headers, host: new URL(cluster.url).host };
+        const upstream = forward(cluster.url + url, { method, headers }, (answer) => {
+          response.writeHead(answer.statusCode, answer.headers).flushHeaders();
+          answer.on("error", () => response.destroy()).pipe(response);
+        });
+        upstream.on("error", () => response.destroy()).end(body);
+        response.on("close", () => response.writableFinished || upstream.destroy());
+      });
+      await once(server.listen(0, "127.0.0.1"), "listening");
+      t.after(() => (server.close(), server.closeAllConnections()));
+      const url = `http://127.0.0.1:${server.address().port}`;
+      const client = cluster.client({ ...settings, url, ...options });
+      return { client, cut: () => server.closeAllConnections() };
+    }
+
+    await body({ client: cluster.client(settings), serve, start, proxy, warnings });
+  });
+}

@@ -1,0 +1,153 @@
+// Inputs, options and answers that must not be misread.
+import assert from "node:assert/strict";
+import { test } from "node:test";
+
+import { Client, Job, Payload, RetryLater, UnavailableError, Worker } from "quorate";
+
+import { all, cluster, patient, scenario } from "./support.js";
+
+const naming = (text) => (error) => {
+  assert.equal(error.kind, "invalid", error.stack);
+  assert.ok(error.message.includes(text), `"${error.message}" lacks "${text}"`);
+  return true;
+};
+
+scenario("a value that JSON would change is named with its path", async ({ client }) => {
+  const cycle = { list: [] };
+  cycle.list.push(cycle);
+  for (const [value, text] of [
+    [new Map([["a", 1]]), "a Map at $ "],
+    [{ score: NaN }, "NaN at $.score "],
+    [{ a: [{}, { "b c": -Infinity }] }, '-Infinity at $.a[1]["b c"] '],
+    [{ done: { x: [1] }, tags: new Set([1]) }, "a Set at $.tags "],
+    [[1n], "the BigInt 1n at $[0] "],
+    [{ wrapped: { toJSON: () => ({ inner: Infinity }) } }, "Infinity at $.wrapped.inner "],
+    [{ at: new Date(NaN) }, "an invalid Date at $.at "],
+    [{ later: Promise.resolve() }, "a Promise at $.later "],
+    [{ error: new TypeError("x") }, "an Error (TypeError) at $.error "],
+    [{ vector: Float32Array.of(1) }, "a Float32Array at $.vector "],
+    [new Map().keys(), "a Map Iterator at $ "],
+    [[/x/], "a RegExp at $[0] "],
+    [[Symbol("s")], "Symbol(s) at $[0] "],
+    [() => 1, "a function at $ "],
+    [cycle, "a circular reference at $.list[0] "],
+  ]) {
+    await assert.rejects(client.put("a", value), naming(text));
+  }
+  assert.equal(await client.get("a"), undefined);
+});
+
+scenario("every input is checked", async ({ client }) => {
+  const bad = { score: NaN };
+  for (const send of [
+    () => client.submit("a", bad),
+    () => client.submitMany("a", ["good", bad]),
+    () => client.submit("a", "", { fields: bad }),
+    () => client.call("a", bad),
+    () => all(client.stream("a", bad)),
+    () => client.callLeader("a", bad),
+    () => client.broadcast("a", bad),
+    () => client.addSchedule("a", "@daily", "a", bad),
+    () => client.gossipPut("a", bad),
+    () => client.txn([], [bad]),
+    () => client.request("POST", "/v1/tasks", bad),
+  ]) {
+    await assert.rejects(async () => send(), naming(".score "));
+  }
+  const labels = new Map([["a", "b"]]);
+  await assert.rejects(client.submit("a", "", { labels }), naming("a Map at $.labels "));
+  assert.deepEqual(await all(client.tasks()), []);
+});
+
+scenario("other values keep their JSON", async ({ client }) => {
+  class Point {
+    x = 1;
+    method = () => 2;
+  }
+  const shared = { n: 0 };
+  const value = {
+    ...{ at: new Date(0), url: new URL("https://a.invalid/"), bytes: Buffer.of(1) },
+    ...{ absent: undefined, list: [undefined, null], twice: [shared, shared] },
+    ...{ point: new Point(), bare: Object.create(null), boxed: Object(1), "": {} },
+  };
+  await client.put("a", value);
+  assert.equal((await client.get("a")).text, JSON.stringify(value));
+});
+
+test("JSON may start with a byte order mark", () => {
+  const text = '\ufeff{"a": "é"}';
+  const utf16 = () => Buffer.from(text, "utf16le");
+  for (const data of [Buffer.from(text), utf16(), utf16().swap16()]) {
+    assert.deepEqual(new Payload(data).json(), { a: "é" });
+  }
+  assert.equal(new Payload(Buffer.from(text)).text, text);
+});
+
+scenario("a duration or time of the wrong type names its option", async ({ client }) => {
+  const ofSubmit = ["delayMs", "backoffMs", "backoffMaxMs", "queueTimeoutMs", "startTimeoutMs"];
+  for (const wrong of ["5s", "5000", NaN, new Date(), 5n]) {
+    for (const [name, use] of [
+      ...[...ofSubmit, "runTimeoutMs", "heartbeatTimeoutMs"].map((name) => [
+        name,
+        (options) => client.submit("a", "", options),
+      ]),
+      ["timeoutMs", (options) => new Client({ url: cluster.url, ...options })],
+      ["timeoutMs", (options) => client.result("t1", options)],
+      ["timeoutMs", (options) => all(client.follow("t1", options))],
+      ["timeoutMs", (options) => client.call("a", "", options)],
+      ["timeoutMs", (options) => client.lock("a", options)],
+      ["ttlMs", (options) => client.lease("a", options)],
+      ["ttlMs", (options) => client.gossipPut("a", "", options)],
+      ["drainTimeoutMs", (options) => new Worker(options)],
+      ["delayMs", (options) => new RetryLater(options.delayMs)],
+    ]) {
+      await assert.rejects(async () => use({ [name]: wrong }), naming(`\`${name}\` must be`));
+    }
+  }
+  for (const wrong of [3_600, "tomorrow", new Date(NaN)]) {
+    for (const name of ["deadline", "notBefore"]) {
+      await assert.rejects(
+        client.submit("a", "", { [name]: wrong }),
+        naming(`\`${name}\` must be`),
+      );
+    }
+  }
+  assert.throws(() => new RetryLater(Date.now()), naming("30 days"));
+  const id = await client.submit("a", "", { runTimeoutMs: Infinity, queueTimeoutMs: 1e7 / 3 });
+  assert.deepEqual((await client.task(id)).spec.timeouts, { queue_ms: 3_333_334 });
+});
+
+test("a job that a test has built takes progress", () => {
+  const job = new Job(Buffer.from(""), { id: "t1" });
+  assert.equal(job.progress(0.5, "half"), undefined);
+  assert.throws(() => job.progress(50), naming("`done` must be a number from 0 to 1, not 50"));
+});
+
+test("a token may be pasted with its scheme", async () => {
+  const client = cluster.client({ ...patient, token: `Bearer ${cluster.token}` });
+  assert.equal((await client.request("GET", "/v1/whoami")).role, "admin");
+});
+
+scenario("a proxy's answer is never taken for the node's", async ({ proxy }) => {
+  let answers = [];
+  const { client } = await proxy((_request, response) => {
+    const [status, type, body] = answers.shift() ?? [];
+    return status && response.writeHead(status, { "content-type": type }).end(body);
+  });
+  const html = (status) => [status, "text/html", "<h1>Proxy</h1>"];
+  // A call that may have run is not repeated.
+  answers = [html(200)];
+  await assert.rejects(client.call("a", "", patient), (error) => {
+    assert.match(error.message, /^HTTP 200: <h1>Proxy<\/h1>/);
+    return error instanceof UnavailableError;
+  });
+  const faults = () => [html(404), [200, "application/json", "{}"], [204, "text/plain", ""]];
+  answers = faults();
+  const id = await client.submit("a");
+  answers = faults();
+  await client.cancel(id);
+  assert.equal((await client.task(id)).state, "cancelled");
+  await client.put("a", "1");
+  answers = faults();
+  assert.equal((await client.get("a")).text, "1");
+});

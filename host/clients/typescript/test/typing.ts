@@ -1,0 +1,36 @@
+// Compiled against the installed package, to check how handlers, jobs and streams are typed.
+import { type Handler, Job, type Payload, RetryLater } from "quorate";
+import { LocalCluster } from "quorate/testing";
+
+const cluster = await LocalCluster.start({ binary: "quorate" });
+const [client, worker] = [cluster.client(), cluster.worker({ concurrency: 2 })];
+
+// The ways in which a test builds a job, none of which mentions `progress`.
+const facts: Omit<Job, keyof Payload> = {
+  id: "t1",
+  capability: "a",
+  contentType: "text/plain",
+  attempt: 1,
+  labels: {},
+  signal: new AbortController().signal,
+};
+const literal: Job = { ...facts, data: new Uint8Array(), text: "", json: <T>() => ({}) as T };
+const annotated: Handler = (job: Job) => job.progress(0.5, "half");
+[literal, new Job(literal.data, facts)].map(annotated);
+
+worker.task("annotated", annotated).task("inferred", async function* (job) {
+  // @ts-expect-error Progress is a number.
+  job.progress("half");
+  yield job.text;
+  throw new RetryLater(1_000, "rate limited");
+});
+
+export const texts: string[] = await client.submitMany("a", new Set([1]), { key: "k" });
+for await (const text of client.stream("a").text()) texts.push(text);
+for await (const { text } of client.follow("t1")) texts.push(text);
+for await (const { id } of client.tasks({ state: "queued", limit: 5 })) texts.push(id);
+for await (const { key } of await client.gossipWatch("a/")) texts.push(key);
+for await (const leader of client.watchSwarmLeader("a")) texts.push(leader?.name ?? "");
+// @ts-expect-error A schedule's tasks have no deadline.
+await client.addSchedule("a", "@daily", "a", "", { deadline: new Date() });
+await cluster.stop();
