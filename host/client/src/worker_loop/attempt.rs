@@ -23,7 +23,7 @@ use super::Function;
 use super::failure::JobError;
 use super::feed::{CHUNK_BYTES_MAX, Feed};
 use super::job::Job;
-use super::persist::{has_ended, is_transient, persist};
+use super::persist::{has_ended, is_transient, persist, persist_upload};
 use super::slots::{Slot, Slots};
 use crate::client::Client;
 use crate::error::ClientError;
@@ -327,7 +327,7 @@ impl Attempts {
         if data.len() <= INLINE_BYTES_MAX {
             return Ok(Payload::Inline(data));
         }
-        let stored = persist("store a result", || self.client.put_blob(data.clone())).await;
+        let stored = persist_upload("store a result", || self.client.put_blob(data.clone())).await;
         let stored = stored.map_err(|error| JobError::retryable(error_chain(&error)))?;
         Ok(Payload::Blob { digest: stored.sha256, size: stored.size })
     }

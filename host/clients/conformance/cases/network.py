@@ -130,6 +130,17 @@ def put_blob(t: Trial) -> None:
 
 
 @case()
+def result_above_the_proxys_limit_fails_its_attempt(t: Trial) -> None:
+    t.worker()
+    t.proxy.rule = lambda request: page(413) if request.kind == "put-blob" else None
+    job = t.start(retry={"attempts_max": 1})
+    job.send("return", ["zeros", 70_000])
+    task = t.await_state(job.id, "dead-letter")
+    assert "client_max_body_size" in task["error"], task
+    t.complete(t.start())
+
+
+@case()
 def reply(t: Trial) -> None:
     with faulty(t, "reply"):
         call = t.call()

@@ -51,7 +51,10 @@ export function fromAnswer(status: number, text: string): QuorateError {
 /** The error for an answer that no node gives. Another attempt may get past its sender. */
 export function foreignAnswer(status: number, text: string): QuorateError {
   const start = text.slice(0, 200).replace(/\s+/g, " ").trim() || "(no body)";
-  const advice = "this is not a node's answer, so check the URL and any proxy";
+  const advice =
+    status === 413
+      ? "a proxy limits the size of requests, so raise its limit (client_max_body_size in nginx)"
+      : "this is not a node's answer, so check the URL and any proxy";
   return new UnavailableError(`HTTP ${status}: ${start}; ${advice}`, "unavailable", status);
 }
 

@@ -18,6 +18,8 @@ import { currentTraceparent } from "./trace.js";
 const AGENT = { keepAlive: true, timeout: 15_000, autoSelectFamily: true };
 /** The time that a node gets beyond a call's deadline to report that the deadline has passed. */
 export const CALL_GRACE_MS = 2_000;
+// Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
+const TOO_LARGE_TRIES = 3;
 export const EVENT_STREAM = "text/event-stream";
 const OCTET_STREAM = "application/octet-stream";
 // Every response of a node has this header.
@@ -174,7 +176,7 @@ export class Transport {
     // The error of an attempt that may have had an effect, which a later `busy` must not deny.
     let uncertain: QuorateError | undefined;
     let previous: QuorateError | undefined;
-    for (let failures = 1; ; failures++) {
+    for (let failures = 1, tooLarge = 0; ; failures++) {
       const node = this.#preferred;
       const left = Math.max(Math.ceil(deadline - performance.now()), 1);
       // A silent node is abandoned early. Each round through the nodes waits longer.
@@ -199,6 +201,9 @@ export class Transport {
       // An attempt that the deadline cut short says less than the answer before it.
       if (trip.timedOut && limitMs === left && previous?.status) error.message += `; ${previous}`;
       previous = error;
+      if (error.status === 413 && ++tooLarge >= TOO_LARGE_TRIES * this.#config.urls.length) {
+        throw error;
+      }
       const pause = this.#failOver(node, failures, error);
       const hadNoEffect = !trip.connected || error.kind === "busy";
       if (!hadNoEffect) uncertain = error;

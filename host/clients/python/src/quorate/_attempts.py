@@ -86,7 +86,7 @@ class Attempts:
                     _report=progress.report,
                 )
             if not isinstance(outcome, Failure):
-                store = partial(self._client._store, outcome or output.since(0))
+                store = partial(self._store, outcome or output.since(0))
                 try:
                     await post("complete", result=await self.persist("store a result", store))
                     return True
@@ -107,6 +107,14 @@ class Attempts:
             return False
         finally:
             renewing.cancel()
+
+    async def _store(self, result: bytes) -> Json:
+        try:
+            return await self._client._store(result)
+        except QuorateError as error:
+            if error.status == 413:  # a proxy's limit, which would hold the task for ever
+                raise QuorateError(str(error), "too-large", 413) from None
+            raise
 
     async def _renew(self, id: str, token: int, term: float, lost: Callable[[], None]) -> None:
         path, parse = f"/v1/tasks/{id}/renew", partial(shaped, term_ms=int)

@@ -91,7 +91,10 @@ def from_response(status: int, body: bytes) -> QuorateError:
 
 def foreign(status: int, body: bytes) -> QuorateError:
     start = body[:200].decode(errors="replace")
-    detail = f"HTTP {status} is not a Quorate node's answer; check the URL and any proxy: {start!r}"
+    advice = "check the URL and any proxy"
+    if status == 413:
+        advice = "raise the proxy's limit on requests (client_max_body_size in nginx)"
+    detail = f"HTTP {status} is not a Quorate node's answer; {advice}: {start!r}"
     return UnavailableError(detail, "unavailable", status)
 
 

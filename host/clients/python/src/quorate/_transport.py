@@ -35,6 +35,8 @@ CONNECTED = "connected"
 _CONNECT_TIMEOUT = 2.0
 # A node sends a comment on an idle stream every ten seconds.
 _STREAM_SILENCE = 25.0
+# Tries at each node before a proxy's 413 is believed. Waiting does not raise a size limit.
+_TOO_LARGE_TRIES = 3
 NETWORK_ERRORS = (aiohttp.ClientError, HttpProcessingError, OSError)
 _NOT_SENT = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError)
 
@@ -166,7 +168,7 @@ class Transport:
             headers["Content-Type"] = content_type
         if once:
             headers["Idempotency-Key"] = uuid.uuid4().hex
-        failures = 0
+        failures = too_large = 0
         # The error of an attempt that may have had an effect, which a later `busy` must not deny.
         uncertain: QuorateError | None = None
         refusal: QuorateError | None = None
@@ -208,6 +210,9 @@ class Transport:
             if not had_no_effect:
                 uncertain = error
             failures += 1
+            too_large += error.status == 413
+            if too_large >= _TOO_LARGE_TRIES * len(self._config.urls):
+                raise error
             pause = self._fail_over(node, failures, error)
             if not (repeatable or had_no_effect) or time.monotonic() + pause >= deadline:
                 raise uncertain if uncertain and error.kind == "busy" else error

@@ -1,6 +1,6 @@
 /** One attempt of a task or call, from its wait for a slot to the report of its outcome. */
 
-import { TimedOutError } from "../errors.js";
+import { QuorateError, TimedOutError } from "../errors.js";
 import { describe, hasEnded, hasKind } from "../problems.js";
 import { sleep } from "../time.js";
 import { ofTask, ofUnrecordedCall } from "../trace.js";
@@ -50,7 +50,7 @@ export class Attempts {
       let body: object;
       try {
         const { data } = await this.#executeTask(grant, signal, ended.signal);
-        const store = () => this.link.client.store(data);
+        const store = () => this.link.client.store(data).catch(endIfTooLarge);
         body = { token, result: await this.link.persist("store a result", signal, store) };
       } catch (thrown) {
         signal.throwIfAborted();
@@ -180,4 +180,10 @@ export class Attempts {
   #log(id: string, { reason }: Failure): void {
     this.link.warn(`job ${id} failed: ${reason}`);
   }
+}
+
+/** Makes a proxy's size limit final, because it would otherwise hold the task for ever. */
+function endIfTooLarge(error: unknown): never {
+  const isTooLarge = error instanceof QuorateError && error.status === 413;
+  throw isTooLarge ? new QuorateError(error.message, "too-large", 413) : error;
 }
