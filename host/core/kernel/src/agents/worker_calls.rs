@@ -59,6 +59,8 @@ struct Call {
     taken_by: Option<NodeId>,
     /// The length of the part of the reply that the worker has streamed.
     sent_bytes: u64,
+    /// How often the worker has handed the call back.
+    deferrals: u32,
 }
 
 fn wants_reply(spec: &CallSpec) -> bool {
@@ -376,6 +378,7 @@ impl Agents {
             taken_at,
             taken_by,
             sent_bytes: 0,
+            deferrals: 0,
         };
         let nonce = calls.insert(&mut self.rng, call);
         if let Some(budget) = budget.filter(|_budget| had_to_wait) {

@@ -16,6 +16,10 @@ use crate::context::Ctx;
 use crate::frame::CallUpdate;
 use crate::message::PendingId;
 
+/// How often the shortest wait of a deferred call doubles. Without this, a handler that always asks
+/// for an immediate retry would run fifty times a second.
+const BACKOFF_DOUBLINGS_MAX: u32 = 5;
+
 #[derive(Debug)]
 pub(crate) enum CallReport {
     Output { part: OutputPart, is_last: bool },
@@ -116,22 +120,32 @@ impl WorkerCalls {
         let call = self.take_awaited(cx, id)?;
         let (key, worker, now) = (call.key, call.worker, cx.now.mono);
         self.inbox(now, worker).active_at = now;
-        let until = now + delay.max(REDELIVERY_DELAY_MIN);
+        let backoff = REDELIVERY_DELAY_MIN * 2_u32.pow(call.deferrals.min(BACKOFF_DOUBLINGS_MAX));
+        let until = now + delay.max(backoff);
         let fail = |cx: &mut Ctx<'_>, but: &str| {
             let cause = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
             let ms = delay.as_millis();
             let message = format!("the worker asked for a retry in {ms} ms{cause}, but {but}");
             key.send(cx, CallUpdate::Failed(message));
         };
-        match (key.is_routed(), until < call.deadline) {
-            _ if call.sent_bytes > 0 => fail(cx, "part of its reply was already sent"),
-            (true, _) if delay.is_zero() => key.send(cx, CallUpdate::Busy),
-            (true, false) => key.refuse_as_late(cx),
-            (false, false) => fail(cx, "the deadline is earlier"),
-            (_, true) => {
-                let nonce = self.insert(rng, Call { taken_by: None, had_to_wait: true, ..call });
-                self.deferred.set(nonce, until);
-            }
+        if call.sent_bytes > 0 {
+            fail(cx, "part of its reply was already sent");
+        } else if key.is_routed() && delay.is_zero() {
+            key.send(cx, CallUpdate::Busy);
+        } else if call.deadline <= until {
+            // Not `Busy`: clients would repeat the call at once, against the worker's request.
+            fail(cx, "the deadline is earlier");
+        } else {
+            let call = Call {
+                taken_by: None,
+                had_to_wait: true,
+                // The delay is not part of the worker's latency.
+                received_at: until,
+                deferrals: call.deferrals.saturating_add(1),
+                ..call
+            };
+            let nonce = self.insert(rng, call);
+            self.deferred.set(nonce, until);
         }
         Ok(worker)
     }

@@ -112,8 +112,8 @@ impl Agents {
             CallUpdate::Faulted { message, crashed: true }
         };
         let can_move = || self.has_other_agents(cx, (call.key, call.worker), &call.spec, 1);
-        let is_silent = self.liveness.is_suspect(agent)
-            || cx.view.agent(agent).is_some_and(|record| record.down.is_some());
+        let is_down = cx.view.agent(agent).is_some_and(|record| record.down.is_some());
+        let is_silent = is_down || self.liveness.is_suspect(agent);
         match (call.taken_by, has_ended(cx, call.worker)) {
             (None, true) => Some(CallUpdate::Unknown),
             (Some(_), true) => Some(lost("was removed or replaced")),
@@ -122,10 +122,10 @@ impl Agents {
                 let has_waited = call.received_at + PICKUP_MAX <= now;
                 ((is_absent || is_silent) && has_waited && can_move()).then_some(CallUpdate::Busy)
             }
-            (Some(_), false) => {
-                (is_silent && call.spec.idempotent && call.sent_bytes == 0 && can_move())
-                    .then(|| lost("stopped responding"))
-            }
+            // A reply that has begun cannot move, and its reader should not wait out the deadline.
+            (Some(_), false) if call.sent_bytes > 0 => is_down.then(|| lost("stopped responding")),
+            (Some(_), false) => (is_silent && call.spec.idempotent && can_move())
+                .then(|| lost("stopped responding")),
         }
     }
 }

@@ -313,10 +313,33 @@ fn deferred_call_frees_its_slot_and_returns_after_its_delay() {
 }
 
 #[test]
+fn call_that_is_deferred_again_and_again_waits_longer() {
+    let (mut env, worker, mut call) = newest_with_call();
+    for wait_ms in [20, 40, 80, 160, 320, 640, 640] {
+        env.reply(defer(call, 1));
+        let waiting = poll(&mut env, worker, &[]);
+        env.advance(Duration::from_millis(wait_ms - 1));
+        assert!(env.response(waiting).is_none(), "{wait_ms} ms");
+        env.advance(SECOND / 5);
+        call = work(&mut env, waiting).calls[0].id;
+    }
+}
+
+#[test]
+fn streamed_reply_fails_before_its_deadline_when_the_worker_is_down() {
+    let (mut env, _worker, call) = newest_with_call();
+    env.reply(part(call, 0, "one", false));
+    env.advance(50 * SECOND);
+    let error = env.events[1].clone().expect_err("the call fails").to_string();
+    assert!(error.contains("stopped responding during the call"), "{error}");
+}
+
+#[test]
 fn call_that_cannot_be_deferred_ends_at_once() {
     let (mut env, _worker, call) = newest_with_call();
     env.reply(defer(call, 3_600_000));
-    assert!(matches!(env.events[..], [Err(RequestError::Busy { .. })]), "{:?}", env.events);
+    let error = env.events[0].clone().expect_err("the call fails").to_string();
+    assert!(error.contains("3600000 ms (busy), but the deadline is earlier"), "{error}");
 
     let (mut env, _worker, call) = newest_with_call();
     env.reply(part(call, 0, "one", false));
