@@ -8,6 +8,7 @@
 use std::time::Duration;
 use std::{io, iter};
 
+use axum::Extension;
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, HeaderName, HeaderValue, TRAILER};
 use axum::http::{HeaderMap, StatusCode};
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 
 use super::task_output::split_event;
 use crate::server::answer::raw_answer;
+use crate::server::connection::CallInProgress;
 use crate::server::input::deadline;
 use crate::server::operation::OCTET_STREAM;
 use crate::server::sse::{EventData, sse};
@@ -149,7 +151,7 @@ fn events_of(source: Events, first: CallEvent) -> Response {
             Err(error) => (Err(error), None),
         })
     });
-    sse(events).into_response()
+    (Extension(CallInProgress), sse(events)).into_response()
 }
 
 struct Events {

@@ -45,7 +45,7 @@ const HEADER_MISMATCH: i32 = -32020;
 const UNSUPPORTED_VERSION: i32 = -32022;
 
 const INSTRUCTIONS: &str = "Quorate routes work to agents by capability. `find_agents` shows the \
-    capabilities that exist. A call returns an agent's reply at once and is not stored. A task is \
+    capabilities that exist. A call returns an agent's reply at once and is not durable. A task is \
     durable and is retried: submit it with `submit_task`, wait for it with `watch_task`, and ask \
     `why` if it waits or fails. Times are microseconds since 1970. A listing with a `cursor` has \
     more pages. An answer with `truncated` has shortened fields, which `read_more` continues.";

@@ -106,6 +106,11 @@ impl Slot {
     }
 }
 
+/// Marks an event stream that is a call's reply. The call has already run, so a 503 would make its
+/// client repeat it. Its deadline ends it, and the limit on concurrent calls applies instead.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CallInProgress;
+
 /// Runs a request if the budget allows it. An event stream is recognised by its response, so that
 /// no route can escape the budget. An upgrade is refused before its route runs, because hyper hands
 /// the socket to a waiting route even after a 503.
@@ -126,5 +131,6 @@ pub(crate) async fn run_within_budget<F: Future<Output = Response>>(
     }
     let response = run(request).await;
     let is_sse = response.headers().get(CONTENT_TYPE).is_some_and(|it| it == "text/event-stream");
-    if is_sse && !slot.start_stream() { over_budget().into_response() } else { response }
+    let is_stream = is_sse && response.extensions().get::<CallInProgress>().is_none();
+    if is_stream && !slot.start_stream() { over_budget().into_response() } else { response }
 }

@@ -1,10 +1,12 @@
 //! Calls and blobs over plain HTTP.
 
+use quorate_api::ApiOptions;
 use quorate_types::problem::ProblemKind;
 use quorate_types::{Digest, RequestError};
 use reqwest::Method;
 
-use crate::server::{Server, json, problem};
+use crate::server::{Server, TOKEN, json, problem};
+use crate::toy::FakeNode;
 
 #[tokio::test]
 async fn buffered_reply_has_routing_headers() {
@@ -101,4 +103,21 @@ async fn blob_is_addressed_by_content() {
     problem(absent.expect("response"), ProblemKind::NotFound).await;
     let nonsense = server.auth(Method::GET, "/v1/blobs/abc").send().await.expect("response");
     problem(nonsense, ProblemKind::Invalid).await;
+}
+
+/// A 503 after the call has run would make its client run it again.
+#[tokio::test]
+async fn reply_as_events_is_served_when_streams_use_their_whole_budget() {
+    // Streams may use seven of eight connections.
+    let options = ApiOptions { connections_max: 8, ..ApiOptions::new(TOKEN) };
+    let server = Server::with(FakeNode::default(), options).await;
+    let mut watches = Vec::new();
+    for _ in 0..7 {
+        let watch = server.auth(Method::GET, "/v1/locks/app/k?watch=true").send().await;
+        watches.push(watch.and_then(reqwest::Response::error_for_status).expect("a stream"));
+    }
+    let call = server.auth(Method::POST, "/v1/call/echo").header("quorate-reply", "events");
+    let reply = call.body("hello").send().await.expect("response");
+    assert_eq!(reply.status(), 200);
+    assert!(reply.text().await.expect("events").contains("hello"));
 }
