@@ -10,7 +10,6 @@ use bytes::Bytes;
 use quorate_types::attestation::AttemptFailure;
 use quorate_types::http::{Registered, Renew, Renewed, TraceParent};
 use quorate_types::limits::{CALL_BYTES_MAX, INLINE_BYTES_MAX};
-use quorate_types::problem::ProblemKind;
 use quorate_types::progress::Progress;
 use quorate_types::text::error_chain;
 use quorate_types::view::{LeaseGrant, LeaseView};
@@ -230,10 +229,7 @@ impl Attempts {
 
     /// Returns whether the call has left this worker. An older cluster refuses to take it back.
     async fn defer_call(&self, id: WorkerCallId, delay: Duration, reason: &str) -> bool {
-        match persist("defer a call", || self.client.defer_call(id, delay, reason)).await {
-            Ok(()) => true,
-            Err(error) => error.kind() == Some(ProblemKind::Conflict),
-        }
+        persist("defer a call", || self.client.defer_call(id, delay, reason)).await.is_ok()
     }
 
     async fn run_call(

@@ -43,7 +43,8 @@ impl JobError {
     /// a task's attempts and does not count against the worker, but the job's deadline still binds.
     /// Below feature level 18, it is an ordinary retryable failure.
     pub fn retry_later(delay: Duration) -> Self {
-        let delay = delay.min(DELAY_MAX);
+        // To a node, a delay of zero means that the worker has no free slot.
+        let delay = delay.clamp(Duration::from_millis(1), DELAY_MAX);
         Self { delay: Some(delay), ..Self::retryable(format!("RetryLater: retry in {delay:?}")) }
     }
 

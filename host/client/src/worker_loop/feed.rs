@@ -25,7 +25,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// The state that a function shares with its attempt.
 #[derive(Default)]
 pub(super) struct Feed {
-    /// Whether the function waits for a slow reader.
+    /// Whether the function waits while too much of its output is unsent.
     is_paced: bool,
     state: Mutex<State>,
     /// Wakes everyone who waits for the state to change.
@@ -73,7 +73,7 @@ impl fmt::Debug for Feed {
 }
 
 impl Feed {
-    /// The feed of a call, whose function goes no faster than the caller reads.
+    /// The feed of a call, whose function goes no faster than the node accepts its output.
     pub(super) fn paced() -> Self {
         Self { is_paced: true, ..Self::default() }
     }

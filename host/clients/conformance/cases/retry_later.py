@@ -75,7 +75,16 @@ def call_is_handed_out_again_or_refused(t: Trial) -> None:
 
     call = t.call()
     t.job().send("retry-later", HOUR_MS)
-    call.problem(429)
+    call.problem(502)
+
+
+@case()
+def call_fails_if_the_feature_level_is_too_low_to_defer_it(t: Trial) -> None:
+    t.proxy.rule = lambda request: problem(409, "conflict") if request.kind == "defer" else None
+    t.worker()
+    call = t.call()
+    t.job().send("retry-later", 100)
+    call.problem(502)
 
 
 @case()
