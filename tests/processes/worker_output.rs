@@ -64,7 +64,7 @@ async fn output_is_followed_across_a_retry_and_a_change_of_leader() {
     let progress = Progress { done_ppm: 400_000, note: "chapter 2".to_owned() };
     edge.report_progress(id, first.token, &progress).await.expect("reported");
     for url in &urls {
-        let shown = quorate(&format!("task progress {id}"), &[url.clone()], &token);
+        let shown = quorate(&format!("task progress {id}"), std::slice::from_ref(url), &token);
         assert_eq!(shown, (Some(0), "40 % chapter 2\n".to_owned()), "{url}");
     }
     let (log, variables) =

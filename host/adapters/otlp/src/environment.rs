@@ -290,7 +290,7 @@ mod tests {
     #[test]
     fn sampler_decides_for_a_root_a_sampled_parent_and_an_unsampled_parent() {
         let tasks = "for requests and calls only";
-        let cases: [(&str, &str, f64, [bool; 3], &[&str]); 14] = [
+        let cases: [(_, _, _, _, &[&str]); 14] = [
             ("", "", 1.0, [true, true, false], &[]),
             ("", "", 0.0, [false, false, false], &["also drops"]),
             ("", "0", 1.0, [true, true, false], &["ignored unless"]),
