@@ -43,9 +43,9 @@ export class Worker {
    * Serves until `stop`, SIGTERM or SIGINT, and then drains. If a signal stopped the worker and a
    * handler ignores its cancellation, the process exits a second after this method returns.
    *
-   * An uncaught exception or unhandled rejection in code that a handler started fails only that
-   * attempt, aborts its `signal` and frees its slot. Any other is left to Node.js, which by default
-   * ends the process.
+   * An uncaught exception or unhandled rejection in code that a running handler started fails only
+   * that attempt, aborts its `signal` and frees its slot. Any other, including one that comes after
+   * its job has ended, is left to Node.js, which by default ends the process.
    */
   async run({ handleSignals = true } = {}): Promise<void> {
     if (this.#handlers.size === 0) {

@@ -75,14 +75,20 @@ export class Handlers {
     const own = new AbortController();
     let fail: ((error: unknown) => void) | undefined;
     let stuck: NodeJS.Timeout | undefined;
+    let isOver = false;
     const onStray = (error: unknown) => {
+      // A connection or timer that outlives its job may now serve another job, which would wait for
+      // ever for the callback that threw.
+      if (isOver) return false;
       // A cancelled handler keeps its slot until it stops, even if its abort listener throws.
       if (!fail || cancelled.aborted) {
-        return this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).reason}`);
+        this.link.warn(`job ${id} left an uncaught error: ${failureOf(error).reason}`);
+        return true;
       }
       fail(error);
       fail = undefined;
       own.abort(error);
+      return true;
     };
     const warnStuck = () =>
       this.link.warn(
@@ -103,6 +109,8 @@ export class Handlers {
     } finally {
       fail = undefined;
       clearTimeout(stuck);
+      // The errors that come with a failure, such as those of abort listeners, are still the job's.
+      void setImmediate().then(() => (isOver = true));
     }
   }
 }

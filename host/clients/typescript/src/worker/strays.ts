@@ -2,7 +2,8 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 
-type Owner = (error: unknown) => void;
+/** Returns false to leave the error to Node.js. */
+type Owner = (error: unknown) => boolean;
 
 const owners = new AsyncLocalStorage<Owner>();
 
@@ -24,9 +25,7 @@ export function containStrays(): () => void {
 // A monitor changes nothing by itself, so an error without an owner takes its usual course. Node.js
 // raises an unhandled rejection as an uncaught exception, unless the application listens for it.
 function onUncaught(error: unknown): void {
-  const owner = owners.getStore();
-  if (!owner) return;
+  if (!owners.getStore()?.(error)) return;
   // Node.js emits this event next, and ends the process only if the event has no listener.
   process.once("uncaughtException", () => undefined);
-  owner(error);
 }

@@ -84,12 +84,14 @@ scenario("a blocked event loop is named", async ({ client, serve, warnings }) =>
 
 scenario("an uncaught error fails only its own attempt", async ({ client, start }) => {
   const worker = start("stray-worker.js");
-  await run(client, "late");
   const bystander = await client.submit("bystander", "", LASTING);
   // One slot remains, so each of these also shows that the one before has freed it.
   for (const ending of ["timer", "rejection", "last-rejection", "emitter"]) {
     assert.match((await run(client, "stray", ending)).error, RegExp(`Error: ${ending}\n`));
   }
+  assert.match((await run(client, "stray", "two-rejections")).error, /Error: first\n/);
+  assert.match((await run(client, "stray", "cleanup")).error, /Error: timer\n/);
+  await until(() => worker.log.includes("left an uncaught error: RangeError: cleanup"));
   const caller = new AbortController();
   const call = client.call("listener", "", { ...patient, signal: caller.signal });
   await until(() => worker.log.includes("listening"));
@@ -98,9 +100,19 @@ scenario("an uncaught error fails only its own attempt", async ({ client, start 
   await until(() => worker.log.includes("left an uncaught error: RangeError: listener"));
   await run(client, "open");
   assert.equal((await client.result(bystander, patient)).text, "unharmed");
-  await until(() => worker.log.includes("left an uncaught error: RangeError: late"));
   assert.equal(worker.exitCode, null);
 });
+
+for (const [ending, state] of Object.entries({ return: "completed", timer: "dead-letter" })) {
+  scenario(`an uncaught error of a ${state} task ends the process`, async ({ client, start }) => {
+    const worker = start("stray-worker.js");
+    assert.equal((await run(client, "late", ending)).state, state);
+    await client.submit("open", "", LASTING);
+    await until(() => worker.log.includes("RangeError: late"));
+    assert.doesNotMatch(worker.log, /left an uncaught error/);
+    assert.equal(await worker.closed, 1);
+  });
+}
 
 for (const cause of ["throw", "reject"]) {
   scenario(`a ${cause} outside any handler ends the process`, async ({ client, start }) => {

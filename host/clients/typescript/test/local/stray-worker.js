@@ -17,6 +17,11 @@ const ENDINGS = {
   rejection: () => (Promise.resolve("rejection").then(boom), never()),
   "last-rejection": () => void (async () => boom("last-rejection"))(),
   emitter: () => (setImmediate(() => new EventEmitter().emit("error", Error("emitter"))), never()),
+  "two-rejections": async () => {
+    for (const one of ["first", "second"].map(async (message) => boom(message))) await one;
+  },
+  cleanup: (job) => (job.signal.addEventListener("abort", () => boom("cleanup")), ENDINGS.timer()),
+  return: () => undefined,
 };
 
 process.stdin.once("data", (line) =>
@@ -24,9 +29,9 @@ process.stdin.once("data", (line) =>
 );
 
 await new Worker({ concurrency: 2 })
-  .task("stray", (job) => ENDINGS[job.text]())
+  .task("stray", (job) => ENDINGS[job.text](job))
   .task("bystander", () => once(gate, "open").then(() => "unharmed"))
-  .task("late", () => void once(gate, "open").then(() => boom("late")))
+  .task("late", (job) => (once(gate, "open").then(() => boom("late")), ENDINGS[job.text](job)))
   .task("open", () => gate.emit("open"))
   .task("listener", (job) => {
     job.signal.addEventListener("abort", () => boom("listener"));
