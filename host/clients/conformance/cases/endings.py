@@ -190,6 +190,20 @@ def long_reason_is_cut_at_a_character(t: Trial) -> None:
         assert "€€€" in text and "\ufffd" not in text, text
 
 
+@case(each_style=True)
+def retry_without_a_delay_is_not_a_hand_back(t: Trial) -> None:
+    """A `delay_ms` of 0 is reserved for a job that the worker could not start."""
+    t.worker()
+    job = t.start()
+    job.send("retry-later", 0)
+    t.complete(t.job(job.id), attempts=2)
+    call = t.call()
+    t.job().send("retry-later", 0)
+    t.job().finish()
+    expect(call.read(), b"done")
+    expect({request.json()["delay_ms"] for request in t.proxy.requests("defer")}, {1})
+
+
 @case()
 def broadcast_reaches_the_handler(t: Trial) -> None:
     worker = t.worker()

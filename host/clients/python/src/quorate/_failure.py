@@ -13,6 +13,8 @@ from ._values import clip
 _REASON_BYTES_MAX = 4096
 # One frame, or the message of a cause, may take this much of the stack trace.
 _ENTRY_BYTES_MAX = 512
+# In seconds. To a node, a delay of 0 ms means that the worker could not start the job.
+_DELAY_MIN = 0.001
 _OMITTED = "  ...\n"
 _PACKAGE = os.path.dirname(__file__) + os.sep
 
@@ -37,7 +39,7 @@ class Failure:
             sole = sole.exceptions[0]
         deferral = None
         if isinstance(sole, RetryLater) and hasattr(sole, "delay"):
-            deferral = sole.delay, clip(sole.reason, _REASON_BYTES_MAX)
+            deferral = max(sole.delay, _DELAY_MIN), clip(sole.reason, _REASON_BYTES_MAX)
         summary = _summary(error)
         reason = _with_trace(summary, _entries(error))
         return cls(summary, reason, not isinstance(sole, PermanentError), deferral, error)

@@ -27,7 +27,9 @@ export function failureOf(thrown: unknown): Failure {
   try {
     failure.retry = !(thrown instanceof PermanentError);
     if (thrown instanceof RetryLater) {
-      failure.later = { delay_ms: thrown.delayMs, reason: clip(thrown.reason, REASON_BYTES_MAX) };
+      // To a node, a delay of 0 means that the worker could not start the job.
+      const delay_ms = Math.max(thrown.delayMs, 1);
+      failure.later = { delay_ms, reason: clip(thrown.reason, REASON_BYTES_MAX) };
     }
     failure.reason = fit(summary, traceOf(thrown, CAUSES_MAX));
   } catch {
