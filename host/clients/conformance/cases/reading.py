@@ -48,6 +48,17 @@ def character_may_span_chunks(t: Trial) -> None:
     split_character(job)
 
 
+@case(each_style=True, rust="the client yields bytes, and decodes no text")
+def invalid_utf8_is_replaced(t: Trial) -> None:
+    reader, proxy = start_reader(t)
+    reader.send("stream", [proxy.urls[0], "generator", 100])
+    job = t.job()
+    job.do("yield", ["bytes", [*b"a", 0xFF, *b"b"]])
+    expect(reader.receive(), {"text": "a\ufffdb"})
+    job.send("return", ["bytes", [0xC3]])
+    expect([reader.receive(), reader.receive()], [{"text": "\ufffd"}, END])
+
+
 @case(each_style=True)
 def cut_stream_never_looks_complete(t: Trial) -> None:
     reader, proxy = start_reader(t)

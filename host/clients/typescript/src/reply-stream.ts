@@ -22,14 +22,15 @@ export class ReplyStream implements AsyncIterable<Uint8Array> {
     return this.#chunks;
   }
 
-  /** Iterates over the reply as UTF-8, and never splits a character. Throws if it is not valid. */
+  /** Iterates over the reply as text in whole characters, with U+FFFD for invalid UTF-8. */
   async *text(): AsyncGenerator<string, void> {
-    const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
+    const decoder = new TextDecoder("utf-8", { ignoreBOM: true });
     for await (const chunk of this) {
       const text = decoder.decode(chunk, { stream: true });
       if (text) yield text;
     }
-    decoder.decode();
+    const rest = decoder.decode();
+    if (rest) yield rest;
   }
 }
 
