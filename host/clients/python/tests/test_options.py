@@ -50,6 +50,11 @@ class Options(unittest.TestCase):
         self.assertEqual(RetryLater(timedelta(minutes=2)).delay, 120)
         self.assertFalse(job.wait_cancelled(timedelta(0)))
 
+    def test_call_needs_a_finite_timeout(self):
+        client = self.client
+        for method in (client.call, client.stream, client.broadcast, client.call_leader):
+            self.assert_named(method, "a", timeout=math.inf)
+
     def test_time_must_be_a_datetime(self):
         for wrong in (3600, 0, timedelta(hours=1), "2100-01-01T00:00:00Z"):
             self.assert_named(self.client.submit, "a", deadline=wrong)

@@ -1,11 +1,12 @@
 """Calls, with a whole or a streamed reply."""
 
+import math
 from collections.abc import AsyncGenerator, Sequence
 from typing import Any
 
 from . import _sse
 from ._connection import Connection
-from ._durations import Duration, seconds
+from ._durations import Duration, invalid, seconds
 from ._errors import TimedOutError, UnavailableError
 from ._streams import AsyncStream
 from ._task_fields import names
@@ -90,4 +91,6 @@ def _reply_event(name: str, _: str, data: Any) -> bytes | str:
 def call_options(input: object, query: dict[str, Any], timeout: Duration) -> dict[str, Any]:
     data, content_type = encode(input)
     limit = seconds("timeout", timeout)
+    if limit * 1000 == math.inf:
+        raise invalid("timeout", "finite, because a call always has a deadline", timeout)
     return {"data": data, "content_type": content_type, "query": query, "timeout": limit}
