@@ -70,6 +70,15 @@ with LocalCluster({BINARY!r}, timeout={WAIT}) as cluster:
             self.assertLess(time.monotonic(), deadline)
             time.sleep(0.05)
 
+    def test_node_inherits_no_collector_or_service_manager(self):
+        program = self.home / "program"
+        program.write_text('#!/bin/sh\necho "[$OTEL_SERVICE_NAME|$NOTIFY_SOCKET|$OTHER]" >&2\n')
+        program.chmod(0o700)
+        user = dict.fromkeys(["OTEL_SERVICE_NAME", "NOTIFY_SOCKET", "OTHER"], "set")
+        self.enterContext(mock.patch.dict(os.environ, user))
+        cluster = LocalCluster(program, timeout=WAIT)
+        self.assertRaisesRegex(QuorateError, r"\[\|\|set\]", cluster.__enter__)
+
     def test_failed_start_says_why(self):
         program = self.home / "program"
         self.assertRaisesRegex(QuorateError, "QUORATE_BIN", LocalCluster(program).__enter__)

@@ -135,7 +135,7 @@ class LocalCluster:
         home = stack.enter_context(
             tempfile.TemporaryDirectory(prefix="quorate-", ignore_cleanup_errors=True)
         )
-        env = {name: it for name, it in os.environ.items() if not name.startswith("QUORATE_")}
+        env = {name: it for name, it in os.environ.items() if _is_inherited(name)}
         env["QUORATE_CONTEXT"] = f"{home}/context.json"
         env |= dict.fromkeys(["HOME", "XDG_STATE_HOME", "XDG_CONFIG_HOME"], home)
         command = [binary, "dev", "--nodes", "1", "--data", f"{home}/data", "--output", "json"]
@@ -172,3 +172,8 @@ def _stop(process: subprocess.Popen[bytes]) -> None:
 
 def _tail(log: Path) -> str:
     return "".join(f"\n{line}" for line in log.read_text(errors="replace").splitlines()[-20:])
+
+
+def _is_inherited(variable: str) -> bool:
+    """The node must not reach the user's cluster, trace collector or service manager."""
+    return not (variable.startswith(("QUORATE_", "OTEL_")) or variable == "NOTIFY_SOCKET")
