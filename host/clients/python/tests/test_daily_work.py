@@ -91,6 +91,7 @@ class Tasks(Case):
         other = client.submit("work", "another input", key="k/1")
         with self.assertRaisesRegex(SubmitManyError, "2 of 3 tasks.*key='k'.*input 1") as raised:
             client.submit_many("work", ["a", "b", "c"], key="k")
+        self.assertIn("the same inputs and options", str(raised.exception))
         first, refused, last = raised.exception.ids
         self.assertEqual((refused, raised.exception.kind), (None, "conflict"))
         client.cancel(other)

@@ -48,7 +48,8 @@ export class SubmitManyError extends QuorateError {
     readonly key: string,
   ) {
     const accepted = `${ids.filter(Boolean).length} of ${ids.length} tasks are known to be accepted`;
-    const advice = `see \`ids\`, and submit the same inputs with the key "${key}" to add the rest`;
+    const repeat = `repeat the same inputs and options with the key "${key}"`;
+    const advice = `see \`ids\`, and ${repeat} to add the rest`;
     super(`${cause.message} (${accepted}; ${advice})`, cause.kind, cause.status, cause.trace);
     this.cause = cause;
   }

@@ -46,7 +46,8 @@ class SubmitManyError(QuorateError):
     """`submit_many` stopped early. `kind` is that of the error that stopped it.
 
     `ids` has an item for each input: its task's id, or `None` if it is not known to be accepted.
-    To submit the rest and nothing twice, repeat `submit_many` with the same inputs and this `key`.
+    To submit the rest and nothing twice, repeat `submit_many` with the same inputs and options,
+    and with this `key`.
     """
 
     def __init__(
@@ -59,7 +60,8 @@ class SubmitManyError(QuorateError):
     @classmethod
     def _after(cls, cause: QuorateError, ids: list[str | None], key: str) -> Self:
         accepted = f"{len(ids) - ids.count(None)} of {len(ids)} tasks were accepted (see `ids`)"
-        detail = f"{accepted}; a repeat with key={key!r} submits only the rest: {cause}"
+        advice = f"to submit only the rest, repeat the same inputs and options with key={key!r}"
+        detail = f"{accepted}; {advice}: {cause}"
         error = cls(detail, cause.kind, cause.status, cause.trace)
         error.ids, error.key, error.retry_after = ids, key, cause.retry_after
         return error

@@ -83,8 +83,8 @@ class Submissions(Connection):
         """Submits a task for each of any number of inputs, and returns the ids in the same order.
 
         Takes the options of `submit`. Input N gets the idempotency key `KEY/N`, so a repeat with
-        the same `key` and inputs creates no task twice. The tasks are not submitted atomically:
-        `SubmitManyError` tells which were accepted, and has the `key` to repeat the rest with.
+        the same `key`, inputs and options creates no task twice. The tasks are not submitted
+        atomically: `SubmitManyError` tells which were accepted, and has the `key` for a repeat.
         """
         is_one = isinstance(inputs, str | bytes | bytearray | memoryview | Mapping | Payload)
         if is_one or not isinstance(inputs, Iterable):

@@ -44,7 +44,7 @@ scenario("submitMany tells which tasks were accepted", async ({ client, proxy })
   const error = await own.submitMany("a", inputs).catch((error) => error);
   assert.ok(error instanceof SubmitManyError);
   assert.equal(error.kind, "full");
-  assert.match(error.message, /11 of 20 tasks are known to be accepted/);
+  assert.match(error.message, /11 of 20 tasks are known to be accepted.*same inputs and options/);
   assert.deepEqual(error.ids, [...(await idsOf(client.tasks())), ...Array(9).fill(undefined)]);
   const ids = await own.submitMany("a", inputs, { key: error.key });
   assert.deepEqual(ids.slice(0, 11), error.ids.slice(0, 11));
