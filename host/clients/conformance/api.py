@@ -36,8 +36,8 @@ def decode(payload: Json) -> bytes:
 class Pending:
     """A request that has been sent, and whose response may be read in parts."""
 
-    def __init__(self, connection: HTTPSConnection) -> None:
-        self._connection = connection
+    def __init__(self, connection: HTTPSConnection, timeout: float) -> None:
+        self._connection, self._timeout = connection, timeout
         self._response: HTTPResponse | None = None
 
     @property
@@ -59,8 +59,11 @@ class Pending:
         """Reads the name and data of the next server-sent event."""
         self.read(0)
         fields: dict[str, str] = {}
+        # Keepalive comments prevent the socket's own timeout.
+        deadline = time.monotonic() + self._timeout
         while (line := self.response.readline()) != b"\n" or "data" not in fields:
             assert line, "the event stream has ended"
+            assert time.monotonic() < deadline, "timed out waiting for an event"
             name, _, value = line.decode().partition(":")
             fields[name] = value.strip()
         return fields["event"], json.loads(fields["data"])
@@ -88,7 +91,7 @@ class Api:
         """Sends a request once, on a connection of its own."""
         connection = self._connect()
         connection.request(method, path, body, self._headers)
-        return Pending(connection)
+        return Pending(connection, self._timeout)
 
     def send(self, method: str, path: str, body: bytes | None, content_type: str) -> bytes:
         """Sends a request that is safe to repeat, to each node in turn while they are unavailable."""

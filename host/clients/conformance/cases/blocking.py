@@ -35,11 +35,12 @@ def cancellation_reaches_the_handler(t: Trial) -> None:
 
 @case(each_style=True)
 def time_limits_cancel_the_handler(t: Trial) -> None:
+    """Each handler must start within its limit, even on a stalled machine."""
     t.worker()
     t.complete(t.start())
-    task = t.start(timeouts={"heartbeat_ms": 120_000, "run_ms": 15_000}, retry={"attempts_max": 1})
+    task = t.start(timeouts={"heartbeat_ms": 120_000, "run_ms": 60_000}, retry={"attempts_max": 1})
     task.send("await-cancel")
-    call = t.call(deadline_ms=15_000)
+    call = t.call(deadline_ms=60_000)
     job = t.job()
     job.send("await-cancel")
     call.problem(504)

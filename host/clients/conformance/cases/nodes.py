@@ -55,13 +55,14 @@ class Load:
 
 def restart(cluster: Cluster, loads: list[Load], node: int, *, crash: bool) -> None:
     agents, process = [load.agent() for load in loads], cluster.nodes[node - 1]
+    timeout = loads[0].t.timeout
     if crash:
         process.kill()
-        process.wait()
+        process.wait(timeout)
     else:
         until("the drain", lambda: cluster.run("node", "drain", str(node)) is not None)
         process.terminate()
-        assert process.wait() == 0, f"node {node} did not shut down cleanly"
+        assert process.wait(timeout) == 0, f"node {node} did not shut down cleanly"
     for load, before in zip(loads, agents, strict=True):
         load.assert_moved(before, node)
     cluster.start(node - 1)
