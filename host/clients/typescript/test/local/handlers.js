@@ -75,6 +75,13 @@ scenario("a reason has the error's class, frames and cause", async ({ client, se
   assert.match((await run(client, "map")).error, /cannot encode a Map at \$\.totals as JSON/);
 });
 
+scenario("the default handler depends on the kind of job", async ({ client, serve }) => {
+  serve({ zebra: () => "zebra", ant: () => "ant" }, { swarms: ["herd"] });
+  assert.equal((await run(client, [])).result.text, "zebra");
+  await until(() => client.swarmLeader("herd"));
+  assert.equal((await client.callLeader("herd", "", patient)).text, "ant");
+});
+
 scenario("a blocked event loop is named", async ({ client, serve, warnings }) => {
   serve({ block: () => block(1_200) });
   const id = await client.submit("block", "", { heartbeatTimeoutMs: 3_000 });
