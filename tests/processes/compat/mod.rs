@@ -9,6 +9,7 @@ mod batches;
 mod clock;
 mod council;
 mod data;
+mod deferrals;
 mod deployments;
 mod fixture;
 mod plugins;
