@@ -96,7 +96,7 @@ scenario("dead letters are retried and removed", async ({ client, serve }) => {
   serve({
     a() {
       if (isBroken) throw new PermanentError("broken");
-      return "mended";
+      return "repaired";
     },
   });
   const [one, other] = await client.submitMany("a", range(2));
@@ -111,7 +111,7 @@ scenario("dead letters are retried and removed", async ({ client, serve }) => {
   }
   await client.retry(one);
   assert.deepEqual(await client.retryAll({ labels: { user: "7" } }), { count: 1, skipped: 0 });
-  for (const id of [one, labelled]) assert.equal((await client.result(id, patient)).text, "mended");
+  for (const id of [one, labelled]) assert.equal((await client.result(id, patient)).text, "repaired");
   assert.deepEqual(await idsOf(client.tasks({ state: "dead-letter" })), [other]);
   await client.remove(other);
   await assert.rejects(client.task(other), NotFoundError);
