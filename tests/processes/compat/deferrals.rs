@@ -1,17 +1,34 @@
 //! The data directories of a cluster at feature level 18, whose snapshots and log hold deferred
 //! tasks, and schedules with an interval, full names and wrapping ranges.
 
+use serde_json::Value;
+
 use super::fixture::Fixture;
-use crate::harness::TIMEOUT;
+use crate::harness::{TIMEOUT, http};
+
+/// The nodes wrote the fixture in 2112. They now step civil time back, and timestamps move with it.
+fn remove_times(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, _value| name != "created" && name != "at");
+            fields.values_mut().for_each(remove_times);
+        }
+        Value::Array(items) => items.iter_mut().for_each(remove_times),
+        _scalar => {}
+    }
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deferred_tasks_and_schedules_open_as_recorded() {
     let mut fixture = Fixture::unpack("v6/deferrals.tar.gz", 3);
     fixture.start().await;
     let responses = fixture.responses();
-    let routes: Vec<_> = responses.keys().map(String::as_str).collect();
-    assert_eq!(routes.len(), 16, "the record and the history of 8 tasks");
-    fixture.assert_routes(&routes).await;
+    assert_eq!(responses.len(), 16, "the record and the history of 8 tasks");
+    let http = http();
+    for (route, mut recorded) in responses {
+        remove_times(&mut recorded);
+        fixture.assert_served(&http, &route, &recorded).await;
+    }
     let schedules = fixture.run("schedule ls").to_string();
     for cron in ["@every 90m", "0 22-2 * * Friday-Monday"] {
         assert_eq!(schedules.matches(cron).count(), 2, "{schedules}");
