@@ -175,15 +175,24 @@ impl Session<'_> {
     pub(crate) async fn leader(&self, cmd: &LeaderCommand) -> anyhow::Result<()> {
         let LeaderCommand::Transfer { to, group } = cmd;
         self.client.move_leader(*group, *to).await?;
-        let nodes = self.client.cluster().await?;
-        let views = nodes.iter().flat_map(|node| &node.groups).filter(|view| view.group == *group);
-        let leader = views.max_by_key(|view| view.term).and_then(|view| view.leader);
+        let leader = match to {
+            Some(to) => Some(*to),
+            None => newest_leader(&self.client.cluster().await?, *group),
+        };
         let moved = LeaderChanged { group: *group, leader };
         self.output.emit(&moved, |_| match leader {
             Some(leader) => format!("{leader} is the leader of {group}"),
             None => format!("leadership of {group} transferred"),
         })
     }
+}
+
+/// The leader of the highest term in which some node knows one. Right after an election, a voter
+/// can be in the new term and not have heard from the winner yet.
+fn newest_leader(nodes: &[NodeView], group: GroupId) -> Option<NodeId> {
+    let views = nodes.iter().flat_map(|node| &node.groups).filter(|view| view.group == group);
+    let (_term, leader) = views.filter_map(|view| Some((view.term, view.leader?))).max()?;
+    Some(leader)
 }
 
 fn levels(nodes: &[NodeView]) -> Table {
