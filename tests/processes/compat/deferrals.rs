@@ -14,7 +14,7 @@ fn remove_times(value: &mut Value) {
             fields.values_mut().for_each(remove_times);
         }
         Value::Array(items) => items.iter_mut().for_each(remove_times),
-        _scalar => {}
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 
