@@ -162,7 +162,7 @@ fn deleted_value_returns_only_if_all_nodes_that_saw_the_delete_restart_together(
         }
         mesh.set(0, put("expiring", "old").ttl_ms(5_000));
         mesh.run(MOMENT);
-        mesh.frozen.insert(2);
+        mesh.partition(&[0, 0, 1]);
         mesh.set(0, GossipWrite::delete("deleted"));
         mesh.set(0, GossipWrite::delete("expiring"));
         mesh.set(0, put("replaced", "new").last_writer_wins());
@@ -173,7 +173,7 @@ fn deleted_value_returns_only_if_all_nodes_that_saw_the_delete_restart_together(
         mesh.run(pause);
         mesh.restart(1);
         mesh.run(pause);
-        mesh.frozen.clear();
+        mesh.heal();
         mesh.run(2 * SECOND);
         mesh.assert_everywhere("deleted", &expected);
         mesh.assert_everywhere("replaced", if pause.is_zero() { &["old"] } else { &["new"] });
