@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Draws docs/peers.svg from the tables of docs/benchmarks.md. benches/run calls this script."""
+"""Draws peers.svg from the tables in docs/internals. benches/run calls this script."""
 
 import math
 import re
@@ -8,7 +8,7 @@ from html import escape
 from pathlib import Path
 from typing import NamedTuple
 
-DOCS = Path(__file__).resolve().parent.parent / "docs"
+DOCS = Path(__file__).resolve().parent.parent / "docs/internals"
 WIDTH, ROW_HEIGHT, TOP = 800, 24, 56
 # The bars lie between these horizontal positions, on a logarithmic scale.
 LEFT, RIGHT = 380, 750

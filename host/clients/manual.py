@@ -14,7 +14,13 @@ from contextlib import ExitStack
 from pathlib import Path
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGES = ("handlers", "running-handlers", "clients", "client-methods", "client-testing")
+PAGES = (
+    "guides/handlers",
+    "guides/running-handlers",
+    "guides/clients",
+    "reference/client-methods",
+    "guides/client-testing",
+)
 
 
 def main(language: str, command: list[str], stack: ExitStack) -> None:

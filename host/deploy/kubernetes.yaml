@@ -1,4 +1,4 @@
-# A cluster of three nodes. Create its secret first; docs/deployment.md has the commands.
+# A cluster of three nodes. Create its secret first; docs/operate/deployment.md has the commands.
 
 # The headless service, whose DNS name lists the nodes as seeds, and leads to unready nodes too.
 apiVersion: v1

@@ -1,4 +1,5 @@
-// Drives the dashboard of a real cluster in headless Chromium. docs/dashboard.md says how to run it.
+// Drives the dashboard of a real cluster in headless Chromium.
+// docs/operate/dashboard.md says how to run it.
 
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";

@@ -6,7 +6,7 @@ use std::process::Command;
 use crate::harness::QUORATE;
 
 fn manual(file: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/start").join(file)
 }
 
 #[test]

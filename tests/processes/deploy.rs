@@ -1,6 +1,6 @@
 //! Runs the commands and environments of the files in `host/deploy`, in network namespaces, and the
-//! procedures of `docs/deployment.md` that use them. The tests stand in for kubectl, systemctl and
-//! docker.
+//! procedures of `docs/operate/deployment.md` that use them. The tests stand in for kubectl,
+//! systemctl and docker.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

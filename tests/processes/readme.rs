@@ -66,7 +66,9 @@ fn tour_swaps_a_policy_and_rolls_it_back() {
 
 #[test]
 fn relative_links_lead_to_files() {
-    let pages = std::fs::read_dir(repository().join("docs")).expect("the manual");
+    let folders = ["", "start", "guides", "operate", "reference", "internals"];
+    let folders = folders.map(|folder| repository().join("docs").join(folder));
+    let pages = folders.iter().flat_map(|folder| std::fs::read_dir(folder).expect("the manual"));
     let pages = pages.map(|entry| entry.expect("a readable entry").path());
     let pages = pages.filter(|page| page.extension().is_some_and(|extension| extension == "md"));
     for page in pages.chain([repository().join("README.md")]) {

@@ -248,7 +248,7 @@ class Manual(Proxied):
             ' -addext basicConstraints=critical,CA:FALSE; cp "$QUORATE_CA_CERT" ca.pem'
         )
         os.environ["QUORATE_CA_CERT"] = str(cls.folder / "proxy.pem")
-        (config,) = blocks((REPOSITORY / "docs/proxies.md").read_text(), "nginx")
+        (config,) = blocks((REPOSITORY / "docs/operate/proxies.md").read_text(), "nginx")
         local = {f"node-{n}:7400": node for n, node in enumerate(NODES, 1)}
         local |= {"listen 443": f"listen 127.0.0.1:{port}", "/etc/quorate": str(cls.folder)}
         for written, address in local.items():

@@ -88,7 +88,11 @@ fn invalid_input_is_rejected_with_next_step() {
             ["unknown scenario `slow`", "slow-node, failing-node", "--scenario all"],
         ),
         ("none.wasm", 3, ["cannot read none.wasm", "os error 2", "next: quorate plugin build"]),
-        ("text.wasm", 1, ["text.wasm is not a valid balancing policy", ": ", "docs/plugins.md"]),
+        (
+            "text.wasm",
+            1,
+            ["text.wasm is not a valid balancing policy", ": ", "docs/guides/plugins.md"],
+        ),
         ("standard -s bursty", 2, ["for the failure slot", "fail-fast, hang", "--slot failure"]),
         ("--slot failure --chart x.svg", 2, ["--chart", "only balancers", "next:"]),
         ("round-robin --slot failure", 1, ["not a valid failure policy", "handling", "next:"]),

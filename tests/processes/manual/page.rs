@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 
-pub(crate) const OPERATIONS: Page = Page(include_str!("../../../docs/operations.md"));
-pub(crate) const DEPLOYMENT: Page = Page(include_str!("../../../docs/deployment.md"));
-pub(crate) const WORKERS: Page = Page(include_str!("../../../docs/workers.md"));
+pub(crate) const OPERATIONS: Page = Page(include_str!("../../../docs/operate/operations.md"));
+pub(crate) const DEPLOYMENT: Page = Page(include_str!("../../../docs/operate/deployment.md"));
+pub(crate) const WORKERS: Page = Page(include_str!("../../../docs/operate/workers.md"));
 
 /// The text of a page.
 #[derive(Clone, Copy)]

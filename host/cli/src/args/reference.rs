@@ -1,4 +1,5 @@
-//! Generates `docs/cli-reference.md` from the commands' definitions, and checks that it is current.
+//! Generates `docs/reference/cli-reference.md` from the commands' definitions, and checks that it
+//! is current.
 
 use std::path::Path;
 
@@ -101,12 +102,12 @@ fn reference_is_current() {
     let mut page = PREFACE.to_owned();
     section(&command, "quorate", &mut page);
     assert!(page.contains("\n### quorate task submit\n") && !page.contains("--liars"), "{page}");
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/cli-reference.md");
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/cli-reference.md");
     if std::env::var_os(RECORD).is_some() {
         std::fs::write(&file, &page).expect("written");
     }
     assert!(
         std::fs::read_to_string(&file).is_ok_and(|recorded| recorded == page),
-        "docs/cli-reference.md is out of date; run `{RECORD}=1 cargo test --workspace reference_is_current`"
+        "docs/reference/cli-reference.md is out of date; run `{RECORD}=1 cargo test --workspace reference_is_current`"
     );
 }

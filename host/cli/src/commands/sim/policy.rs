@@ -138,7 +138,7 @@ pub(super) fn admit<C, E: ToString>(
 ) -> anyhow::Result<C> {
     let invalid = |reason: String| {
         let message = format!("{name} is not a valid {kind} policy: {reason}");
-        fatal(Exit::Failed, message, "see docs/plugins.md for how to write one")
+        fatal(Exit::Failed, message, "see docs/guides/plugins.md for how to write one")
     };
     let class = Class::of_policy(bytes).map_err(|error| invalid(error.to_string()))?;
     let mut limits = PolicyLimits { net: None, ..PolicyLimits::of(class) };
@@ -160,7 +160,11 @@ pub(super) fn run_all<P: ?Sized, R: Send>(
         while let Some(policy) = policies.get(next.fetch_add(1, Ordering::Relaxed)) {
             let result = run(policy).map_err(|error| {
                 let message = format!("{} in {scenario}: {error}", policy.name());
-                fatal(Exit::CheckFailed, message, "see docs/plugins.md for the policy's contract")
+                fatal(
+                    Exit::CheckFailed,
+                    message,
+                    "see docs/guides/plugins.md for the policy's contract",
+                )
             });
             results.lock().push(result);
             progress.advance(1);

@@ -152,7 +152,7 @@ fn node_that_outlasts_the_tombstones_resurrects_nothing_and_loses_nothing() {
     mesh.assert_everywhere("away", &["v"]);
 }
 
-/// The exception that `docs/gossip.md` states: a delete exists only in memory, like any write.
+/// The exception in `docs/guides/gossip.md`: a delete exists only in memory, like any write.
 #[test]
 fn deleted_value_returns_only_if_all_nodes_that_saw_the_delete_restart_together() {
     for (pause, expected) in [(Duration::ZERO, vec!["old"]), (SECOND, Vec::new())] {
