@@ -117,5 +117,6 @@ def draw(rows: list[Bar]) -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    measured = list(bars((DOCS / "benchmarks.md").read_text(encoding="utf-8")))
+    pages = [page.read_text(encoding="utf-8") for page in sorted(DOCS.glob("benchmarks-*.md"))]
+    measured = list(bars("".join(pages)))
     (DOCS / "peers.svg").write_text("\n".join(draw(measured)), encoding="utf-8")

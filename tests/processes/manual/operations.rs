@@ -1,4 +1,4 @@
-//! The procedures of `docs/operate/operations.md` on a cluster with hand-written config files.
+//! The procedures of `docs/operate` on a cluster with hand-written config files.
 
 use std::fs;
 

@@ -2,7 +2,15 @@
 
 use std::collections::VecDeque;
 
-pub(crate) const OPERATIONS: Page = Page(include_str!("../../../docs/operate/operations.md"));
+/// The pages about a running cluster, read as one.
+pub(crate) const OPERATIONS: Page = Page(concat!(
+    include_str!("../../../docs/operate/config-files.md"),
+    include_str!("../../../docs/operate/members.md"),
+    include_str!("../../../docs/operate/upgrades.md"),
+    include_str!("../../../docs/operate/backup.md"),
+    include_str!("../../../docs/operate/recovery.md"),
+    include_str!("../../../docs/operate/monitoring.md"),
+));
 pub(crate) const DEPLOYMENT: Page = Page(include_str!("../../../docs/operate/deployment.md"));
 pub(crate) const WORKERS: Page = Page(include_str!("../../../docs/operate/workers.md"));
 

@@ -163,7 +163,7 @@ pub(super) fn run_all<P: ?Sized, R: Send>(
                 fatal(
                     Exit::CheckFailed,
                     message,
-                    "see docs/guides/plugins.md for the policy's contract",
+                    "see docs/guides/writing-policies.md for the policy's contract",
                 )
             });
             results.lock().push(result);
