@@ -74,13 +74,6 @@ def bars(page: str) -> Iterator[Bar]:
     ):
         yield Bar("etcd", label, etcd.number([ours], clients) / etcd.number([theirs], clients))
 
-    gossip = Section(page, "chitchat")
-    ratio = gossip.number(["V0"], "p50 ms") / gossip.number(["processes: PUT"], 2)
-    yield Bar("chitchat", "Spreading a key to 60 nodes", ratio)
-    ratio = Section(page, "openraft").number(["64"], "puts ratio")
-    yield Bar("openraft", "Puts against a stateless log, 64 clients", ratio)
-    yield Bar("openraft", "Simulation", Section(page, "simulated").number(["Quorate"], "ratio"))
-
 
 def draw(rows: list[Bar]) -> Iterator[str]:
     exponents = [0.0, *(math.log2(bar.ratio) for bar in rows)]
