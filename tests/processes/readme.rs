@@ -14,7 +14,7 @@ fn tour(readme: &str) -> Vec<&str> {
     let section = readme.split("\n## ").find(|section| section.starts_with("Five-minute tour"));
     let blocks = section.expect("the README has a tour").split("```sh\n").skip(1);
     let blocks = blocks.filter_map(|rest| rest.split("```").next());
-    // The Python worker needs a package registry, so the Python client's tests run its block.
+    // The Python worker needs a package registry, so the Python client's tests run its blocks.
     blocks.filter(|block| !block.contains("worker.py")).flat_map(str::lines).collect()
 }
 
@@ -48,11 +48,8 @@ fn tour_swaps_a_policy_and_rolls_it_back() {
     };
     let transcript: Vec<_> = tour[1..].iter().map(|line| (*line, run(line))).collect();
     for (command, expected) in [
-        ("agent ls", "echo"),
-        ("call echo", "hello"),
-        ("task submit", "completed"),
-        ("policy ls", "round-robin"),
-        ("policy explain", " e1 "),
+        ("policy apply", "round-robin"),
+        ("call echo", "call 3"),
         ("kv get", "hello"),
         ("quorate lock", "I hold the lock"),
     ] {

@@ -159,7 +159,7 @@ class Proxied(unittest.TestCase):
         lines = "".join(blocks(tour, "sh")[1:]).replace(".venv/bin/python", sys.executable)
         script = "\n".join(line for line in lines.splitlines() if "pip install" not in line)
         output = self.sh(f"trap 'kill $! 2>/dev/null || true' EXIT\n{script}\nwait")
-        for expected in ["completed", "round-robin", "call 3", "I hold the lock", "HELLO"]:
+        for expected in ["HELLO", "AGAIN", "round-robin", "call 3", "I hold the lock"]:
             self.assertIn(expected, output)
 
     def test_python_watches_keys_and_tasks(self) -> None:

@@ -172,11 +172,11 @@ class Clients(Case):
 class Workers(Case):
     def test_readme_worker(self):
         readme = (HERE.parents[3] / "README.md").read_text()
-        blocks = re.search(r"```python\n(.*?)```.*?```sh\n(.*?)```", readme, re.DOTALL)
+        blocks = re.search(r"```python\n(.*?)```" + r".*?```sh\n(.*?)```" * 2, readme, re.DOTALL)
         folder = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (folder / "worker.py").write_text(blocks[1])
         # This environment has the wheel, and so stands in for the block's first line.
-        install, commands = blocks[2].split("\n", 1)
+        install, commands = (blocks[2] + blocks[3]).split("\n", 1)
         self.assertIn("pip install ./host/clients/python", install)
         (folder / ".venv").symlink_to(sys.prefix)
         script = f"trap 'kill $! 2>/dev/null || true' EXIT\n{commands}wait $!"
@@ -185,6 +185,7 @@ class Workers(Case):
         env["QUORATE_TIMEOUT"] = str(WAIT)
         output = subprocess.check_output(["sh", "-ec", script], cwd=folder, env=env, text=True)
         self.assertIn("HELLO", output)
+        self.assertIn("AGAIN", output)
 
     def test_tasks_calls_and_broadcasts(self):
         client, echo = self.client, f"{self.name}.echo"
