@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_ledger::{Command, Outcome, ShardCommand};
+pub(crate) use quorate_ledger::Batching;
+use quorate_ledger::{Command, Outcome};
 use quorate_types::{GroupId, Time};
 
 use crate::io::{Effect, ProposalResult, Ticket};
@@ -23,44 +24,6 @@ const ENTRY_BYTES: usize = 128 << 10;
 /// The largest queue whose effect is predicted, in commands and bytes. A prediction applies each
 /// command a second time, which pays while commits are the bottleneck and the processor is not.
 const PREDICTED_MAX: (usize, usize) = (8, 4 << 10);
-
-/// The way in which a command enters the log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Batching {
-    /// The command shares an entry with others.
-    Shared,
-    /// The command changes the rules of assignments, so its index is a boundary for readers of the
-    /// log. It follows the queued commands in an entry of its own.
-    Alone,
-    /// The command concerns no task, and bypasses the queue.
-    Bypass,
-}
-
-impl Batching {
-    #[expect(clippy::wildcard_enum_match_arm, reason = "any command may be an entry by itself")]
-    pub(crate) fn of(command: &Command) -> Self {
-        let Command::Shard(command) = command.inner() else { return Self::Bypass };
-        match command {
-            ShardCommand::Submit(_)
-            | ShardCommand::Assign(_)
-            | ShardCommand::AssignIf(..)
-            | ShardCommand::Complete { .. }
-            | ShardCommand::Attest { .. }
-            | ShardCommand::Finish { .. }
-            | ShardCommand::Fail { .. }
-            | ShardCommand::FailPlanned { .. }
-            | ShardCommand::Expire { .. }
-            | ShardCommand::Defer(_)
-            | ShardCommand::Lose(_)
-            | ShardCommand::Cancel(_)
-            | ShardCommand::Sweep => Self::Shared,
-            ShardCommand::Kv(_) | ShardCommand::KvExpire(_) | ShardCommand::AgentKv { .. } => {
-                Self::Bypass
-            }
-            _ => Self::Alone,
-        }
-    }
-}
 
 #[derive(Debug, Default)]
 struct Queue {

@@ -1,7 +1,8 @@
-//! The commands that can be proposed to a group. Each kind has its own number and version in the
-//! log (see [`crate::entry`]). A released encoding never changes without a new version.
+//! The commands that can be proposed to a group, and the bodies of the system commands. A released
+//! encoding never changes without a new version (see [`crate::entry`]).
 
 mod shard;
+mod table;
 
 use std::collections::BTreeSet;
 
@@ -9,22 +10,18 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
-use quorate_types::agent::{LivenessChange, Promote, Registration};
-use quorate_types::attestation::AttemptResult;
 use quorate_types::idempotency::Idempotency;
-use quorate_types::kv::{KvRequest, LeaseId};
-use quorate_types::plugin::{PluginOrigin, RegistryChange};
-use quorate_types::queue::ScopedName;
-use quorate_types::recovery::{RecoveryPlan, TaskSelector};
+use quorate_types::plugin::PluginOrigin;
 use quorate_types::rollout::Plan;
-use quorate_types::worker::AttemptEnd;
 use quorate_types::{
-    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, Index, NodeId, Payload,
-    PolicyEpoch, Submission, TaskId, Time, Token,
+    AgentId, CapabilitySet, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, Time,
 };
 
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
-use crate::shard::schedules::ScheduleCommand;
+pub use self::table::{CommandKind, ShardCommand, SystemCommand};
+use crate::feature_level::{
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_IDEMPOTENCY,
+};
 
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";
@@ -40,18 +37,18 @@ pub enum Command {
     /// A command for a shard's state machine.
     Shard(ShardCommand),
     /// Applies a system or shard command and records its outcome under a key. A repetition returns
-    /// that outcome and has no effect. Requires feature level 10, like the next two.
+    /// that outcome and has no effect.
     Keyed(Idempotency, Box<Command>),
     /// Binds a key to its request, in any group. Returns `Outcome::Recorded`.
     ClaimKey(Idempotency),
     /// Records the answer to a request of several steps. Returns `Outcome::Recorded`.
     RecordKey(Idempotency, Bytes),
-    /// Applies a system command on behalf of the named token. Requires feature level 12.
+    /// Applies a system command on behalf of the named token.
     As(String, Box<Command>),
     /// Applies shard commands, which may be keyed, in order and independently of each other.
-    /// Returns `Outcome::Batch`. Requires feature level 16.
+    /// Returns `Outcome::Batch`.
     Batch(Vec<Command>),
-    /// States the civil time at this entry, in any group. Requires feature level 17.
+    /// States the civil time at this entry, in any group.
     SetClock(Time),
 }
 
@@ -78,9 +75,29 @@ impl Command {
     /// Names the token on whose behalf a system command is applied. Other commands have no actor.
     #[must_use]
     pub fn by(self, actor: Option<String>) -> Self {
-        match actor {
-            Some(actor) if matches!(self, Self::System(_)) => Self::As(actor, Box::new(self)),
-            Some(_) | None => self,
+        let Some(actor) = actor else { return self };
+        match self {
+            Self::System(_) => Self::As(actor, Box::new(self)),
+            Self::Shard(_)
+            | Self::Keyed(..)
+            | Self::ClaimKey(_)
+            | Self::RecordKey(..)
+            | Self::As(..)
+            | Self::Batch(_)
+            | Self::SetClock(_) => self,
+        }
+    }
+
+    /// The feature level that the cluster must reach before this command is proposed or applied.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::System(command) => command.level(),
+            Self::Shard(command) => command.level(),
+            Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
+            Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
+            Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
+            Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
+            Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
         }
     }
 
@@ -102,64 +119,31 @@ impl From<ShardCommand> for Command {
     }
 }
 
-/// A change to nodes, agents or slots. Tasks are unaffected until a shard adopts the change.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum SystemCommand {
-    /// Registers a node's start and retires its earlier agents. Returns `Outcome::NodeUp`.
-    NodeUp(NodeUp),
-    /// Declares a node down and retires its agents. From feature level 17, this command and `NodeUp`
-    /// only detach the external workers that are not marked as down.
-    NodeDown(NodeDown),
-    /// Registers an agent, or its next incarnation. Returns `Outcome::Registered`.
-    RegisterAgent(AgentSpec),
-    /// Retires an agent that left or crashed.
-    RetireAgent(RetireAgent),
-    /// Activates a policy, unless it is already active. Returns `Outcome::Activated`.
-    ActivatePolicy(Activate),
-    /// Raises the feature level, once every member supports it.
-    RaiseFeatureLevel(u32),
-    /// Seeds the member list from the config file. Has no effect once the list exists.
-    SeedMembers(Vec<ClusterMember>),
-    /// Adds a member, or changes its name or address.
-    AdmitMember(ClusterMember),
-    /// Removes a member. Its id is never reused.
-    RemoveMember(NodeId),
-    /// Protects a group's current and future voters from removal, until the group's next
-    /// reservation. Requires feature level 2.
-    ReserveVoters(Reservation),
-    /// Starts a rollout. Returns `Outcome::Offered` if the plan has stages, and
-    /// `Outcome::Activated` if the version is activated immediately. Requires feature level 3.
-    OfferPolicy(Offer),
-    /// Moves a rollout to a later stage. Requires feature level 3.
-    AdvancePolicy(Advance),
-    /// Rolls a policy version back. Requires feature level 3.
-    RevertPolicy(Revert),
-    /// Changes the trusted publishers or the registered plugins. Requires feature level 4.
-    ChangeRegistry(RegistryChange),
-    /// Appends a denied operation to the audit log. Requires feature level 4.
-    Audit(AuditNote),
-    /// Changes a hosted agent's capabilities. Requires feature level 6.
-    SetCapabilities(SetCapabilities),
-    /// Like `RegisterAgent`, possibly as a standby. Requires feature level 11, like the next three.
-    Register(Registration),
-    /// Marks agents as down or revives them, skipping incarnations that have ended.
-    SetLiveness(Vec<LivenessChange>),
-    /// Removes a bounded number of agents that are down or retired.
-    RemoveAgents {
-        /// The time for which an agent must have been absent, milliseconds.
-        absent_ms: u64,
-    },
-    /// Promotes a standby, with a reason. Returns `Outcome::Promoted`.
-    Promote(Promote, String),
-    /// Attaches detached external workers to nodes, skipping moves that no longer apply. Requires
-    /// feature level 17.
-    MoveAgents(Vec<AgentMove>),
-    /// Changes a swarm's members or leader. Requires feature level 14.
-    Swarm(quorate_types::swarm::SwarmChange),
-    /// Changes access to the cluster, or a member's place in it. Requires feature level 12.
-    Cluster(ClusterCommand),
-    /// Changes the deployments or their replicas. Requires feature level 13.
-    Deployment(crate::system::deployments::DeploymentCommand),
+/// The way in which a command enters the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Batching {
+    /// The command shares an entry with others.
+    Shared,
+    /// The command changes the rules of assignments, so its index is a boundary for readers of the
+    /// log. It follows the queued commands in an entry of its own.
+    Alone,
+    /// The command concerns no task, and bypasses the queue.
+    Bypass,
+}
+
+impl Batching {
+    /// The way in which `command` enters the log.
+    pub fn of(command: &Command) -> Self {
+        match command {
+            Command::Shard(command) => command.batching(),
+            Command::Keyed(_, inner) | Command::As(_, inner) => Self::of(inner),
+            Command::System(_)
+            | Command::ClaimKey(_)
+            | Command::RecordKey(..)
+            | Command::Batch(_)
+            | Command::SetClock(_) => Self::Bypass,
+        }
+    }
 }
 
 /// A change to the tokens, the invitations or the members.
@@ -176,125 +160,12 @@ pub enum ClusterCommand {
     Drain(NodeId, bool),
     /// Like `ReserveVoters`. From now on, only members that join later become voters by themselves.
     ReserveChosen(Reservation),
-    /// Like `Join` without an invitation, for a worker. Requires feature level 13, like the next two.
+    /// Like `Join` without an invitation, for a worker.
     JoinWorker(ClusterMember),
     /// Like `AdmitMember`, for a worker.
     AdmitWorker(ClusterMember),
     /// Replaces a member's labels.
     SetLabels(NodeId, quorate_types::member::Labels),
-}
-
-/// A change to the tasks, leases or keys of one shard.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ShardCommand {
-    /// Submits tasks independently. Returns `Outcome::Submitted`, in the same order.
-    Submit(Vec<Submission>),
-    /// Grants leases independently. Returns `Outcome::Assigned`, in the same order.
-    Assign(Vec<Assignment>),
-    /// Like `Assign`, but rejected as a whole unless `Ledger::task_digest` has this value. Requires
-    /// feature level 16.
-    AssignIf(Digest, Vec<Assignment>),
-    /// Completes a task.
-    Complete {
-        /// The task.
-        task: TaskId,
-        /// The lease's fencing token.
-        token: Token,
-        /// The task's result.
-        result: Payload,
-    },
-    /// Ends an attempt of a task whose results are compared. Requires feature level 9.
-    Attest {
-        /// The task.
-        task: TaskId,
-        /// The lease's fencing token.
-        token: Token,
-        /// The attempt's result or failure.
-        found: AttemptResult,
-        /// The signature of the agent's node over the attestation.
-        signature: [Digest; 2],
-    },
-    /// Reports a failed attempt.
-    Fail {
-        /// The task.
-        task: TaskId,
-        /// The lease's fencing token.
-        token: Token,
-        /// The error message.
-        error: String,
-        /// Whether the failure is retryable.
-        retry: bool,
-    },
-    /// Expires task leases that had no heartbeat for their term, skipping any that already ended.
-    /// Returns `Outcome::Requeued`.
-    Expire {
-        /// The leases.
-        leases: Vec<(TaskId, Token)>,
-        /// The reason to record.
-        reason: String,
-    },
-    /// Ends attempts independently. Returns `Outcome::Finished`. Requires feature level 13.
-    Finish {
-        /// The namespace that the tasks must be in, if any.
-        namespace: Option<String>,
-        /// The attempts. A retryable failure has the failure policy's plan.
-        attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
-    },
-    /// Cancels a task.
-    Cancel(TaskId),
-    /// Copies agent incarnations from the system state machine. Returns `Outcome::Requeued`.
-    AdoptAgents {
-        /// The system group's index at which the agents were read. The shard ignores a read older
-        /// than its last adoption, which could revive retired agents or evict live ones.
-        from: Index,
-        /// The incarnations to record.
-        agents: Vec<AgentAdoption>,
-    },
-    /// Copies a slot's policy epoch from the system state machine.
-    AdoptPolicy(PolicyAdoption),
-    /// Dead-letters overdue tasks and purges those past retention. Returns `Outcome::Swept`.
-    Sweep,
-    /// Executes requests on keys, leases and locks. Returns `Outcome::Kv`, in the same order.
-    Kv(Vec<KvRequest>),
-    /// Expires key-value leases that had no keepalive for their TTL, unless they already ended.
-    KvExpire(Vec<LeaseId>),
-    /// Like `Fail`, with the failure policy's plan. Requires feature level 11, like those below.
-    FailPlanned {
-        /// The task.
-        task: TaskId,
-        /// The lease's fencing token.
-        token: Token,
-        /// The error message.
-        error: String,
-        /// Whether the failure is retryable.
-        retry: bool,
-        /// The failure policy's plan.
-        plan: RecoveryPlan,
-    },
-    /// Like `Expire`, with the cause of each loss. Returns `Outcome::Requeued`.
-    Lose(Vec<LostAttempt>),
-    /// Queues tasks again with all their attempts. Returns `Outcome::TasksChanged`.
-    RetryTasks(TaskSelector),
-    /// Purges finished tasks. Returns `Outcome::TasksChanged`.
-    RemoveTasks(TaskSelector),
-    /// Like `Kv`, but only if the shard has adopted the agent's incarnation as a primary.
-    AgentKv {
-        /// The agent that writes.
-        agent: AgentId,
-        /// The agent's incarnation.
-        incarnation: Incarnation,
-        /// The write.
-        request: KvRequest,
-    },
-    /// Pauses this shard's part of a queue, or with `false` resumes it. Requires feature level 15,
-    /// like the next command.
-    PauseQueue(ScopedName, bool),
-    /// Changes or advances schedules.
-    Schedule(ScheduleCommand),
-    /// Replaces the limits on unfinished tasks. Requires feature level 16.
-    SetLimits(crate::limits::TaskLimits),
-    /// Ends an attempt that counts neither as failed nor as lost. Requires feature level 18.
-    Defer(quorate_types::worker::Deferral),
 }
 
 /// A member of the cluster.

@@ -5,13 +5,6 @@ pub use quorate_types::limits::{
     FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
 };
 
-use quorate_types::access::AccessChange;
-use quorate_types::plugin::RegistryChange;
-use quorate_types::worker::FEATURE_LEVEL_HANDLERS;
-
-use crate::command::{AdoptedStatus, ClusterCommand, Command, ShardCommand, SystemCommand};
-use crate::shard::schedules::ScheduleCommand;
-
 /// The feature level of a new cluster.
 pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
 
@@ -74,85 +67,3 @@ pub const FEATURE_LEVEL_TASK_LIMITS: u32 = 16;
 
 /// The level that separates civil time from ledger time.
 pub const FEATURE_LEVEL_CLOCK: u32 = 17;
-
-impl Command {
-    /// The feature level that the cluster must reach before this command is proposed or applied.
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::System(SystemCommand::ReserveVoters(_)) => FEATURE_LEVEL_RESERVATIONS,
-            Self::System(
-                SystemCommand::OfferPolicy(_)
-                | SystemCommand::AdvancePolicy(_)
-                | SystemCommand::RevertPolicy(_),
-            ) => FEATURE_LEVEL_ROLLOUTS,
-            Self::System(SystemCommand::ChangeRegistry(RegistryChange::Heed(_))) => {
-                FEATURE_LEVEL_COUNCIL
-            }
-            Self::System(SystemCommand::ChangeRegistry(_) | SystemCommand::Audit(_)) => {
-                FEATURE_LEVEL_REGISTRY
-            }
-            Self::System(SystemCommand::SetCapabilities(_)) => FEATURE_LEVEL_CAPABILITIES,
-            Self::System(SystemCommand::Deployment(command)) => command.level(),
-            Self::Shard(ShardCommand::SetLimits(_)) => FEATURE_LEVEL_TASK_LIMITS,
-            Self::Shard(ShardCommand::Defer(_)) => FEATURE_LEVEL_HANDLERS,
-            Self::Shard(ShardCommand::Attest { .. }) => FEATURE_LEVEL_ATTESTATION,
-            Self::Shard(ShardCommand::Schedule(ScheduleCommand::Advance(steps)))
-                if steps.iter().any(|step| step.closes_period) =>
-            {
-                FEATURE_LEVEL_CLOCK
-            }
-            Self::Shard(ShardCommand::PauseQueue(..) | ShardCommand::Schedule(_)) => {
-                FEATURE_LEVEL_QUEUES
-            }
-            Self::Shard(ShardCommand::Submit(batch))
-                if batch.iter().any(|one| one.delay_ms > 0) =>
-            {
-                FEATURE_LEVEL_QUEUES
-            }
-            Self::Shard(
-                ShardCommand::RetryTasks(selector) | ShardCommand::RemoveTasks(selector),
-            ) => selector.level(),
-            Self::Shard(ShardCommand::Lose(lost)) if lost.iter().any(|one| one.spares_suspect) => {
-                crate::LostAttempt::FEATURE_LEVEL_SPARING
-            }
-            Self::Shard(ShardCommand::AssignIf(..)) => FEATURE_LEVEL_BATCHES,
-            Self::Shard(ShardCommand::Finish { .. }) => FEATURE_LEVEL_WORKERS,
-            Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
-            Self::Batch(all) => all.iter().map(Self::level).fold(FEATURE_LEVEL_BATCHES, u32::max),
-            Self::As(_actor, inner) => inner.level().max(FEATURE_LEVEL_ACCESS),
-            Self::System(SystemCommand::Cluster(
-                ClusterCommand::JoinWorker(_)
-                | ClusterCommand::AdmitWorker(_)
-                | ClusterCommand::SetLabels(..)
-                | ClusterCommand::ChangeAccess(AccessChange::InviteWorkers(_)),
-            )) => FEATURE_LEVEL_WORKERS,
-            Self::System(SystemCommand::Cluster(_)) => FEATURE_LEVEL_ACCESS,
-            Self::SetClock(_) => FEATURE_LEVEL_CLOCK,
-            Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
-            Self::System(SystemCommand::MoveAgents(_)) => FEATURE_LEVEL_MOVES,
-            Self::System(SystemCommand::Swarm(_)) => FEATURE_LEVEL_SWARMS,
-            Self::System(SystemCommand::Register(registration)) => registration.level(),
-            Self::System(
-                SystemCommand::SetLiveness(_)
-                | SystemCommand::RemoveAgents { .. }
-                | SystemCommand::Promote(..),
-            )
-            | Self::Shard(
-                ShardCommand::FailPlanned { .. }
-                | ShardCommand::Lose(_)
-                | ShardCommand::AgentKv { .. },
-            ) => FEATURE_LEVEL_FAILURE_HANDLING,
-            Self::Shard(ShardCommand::Submit(batch)) if batch.iter().any(|one| one.counts_lost) => {
-                FEATURE_LEVEL_FAILURE_HANDLING
-            }
-            Self::Shard(ShardCommand::AdoptAgents { agents, .. })
-                if agents
-                    .iter()
-                    .any(|one| one.loss.is_some() || one.status == AdoptedStatus::Standby) =>
-            {
-                FEATURE_LEVEL_FAILURE_HANDLING
-            }
-            Self::System(_) | Self::Shard(_) => FEATURE_LEVEL_FIRST,
-        }
-    }
-}

@@ -99,12 +99,17 @@ impl Ledger {
 
     /// Checks that this group runs the state machine that the command is for.
     fn check_role(&self, command: &Command) -> Result<(), ApplyError> {
-        match (self.role, command.inner()) {
-            (GroupRole::Both, _)
-            | (_, Command::ClaimKey(_) | Command::RecordKey(..) | Command::SetClock(_))
-            | (GroupRole::System, Command::System(_))
-            | (GroupRole::Shard, Command::Shard(_) | Command::Batch(_)) => Ok(()),
-            (role @ (GroupRole::System | GroupRole::Shard), _) => Err(ApplyError::Role { role }),
+        let needed = match command {
+            Command::System(_) => GroupRole::System,
+            Command::Shard(_) | Command::Batch(_) => GroupRole::Shard,
+            Command::Keyed(_, inner) | Command::As(_, inner) => return self.check_role(inner),
+            Command::ClaimKey(_) | Command::RecordKey(..) | Command::SetClock(_) => return Ok(()),
+        };
+        let role = self.role;
+        if role == needed || role == GroupRole::Both {
+            Ok(())
+        } else {
+            Err(ApplyError::Role { role })
         }
     }
 

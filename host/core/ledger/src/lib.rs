@@ -44,10 +44,10 @@ pub use adoptions::Adoptions;
 pub use agent_set::AgentSet;
 pub use clock::{CLOCK_STEP_MIN, ClockOffset};
 pub use command::{
-    Activate, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote,
-    ClusterCommand, ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, PolicyAdoption,
-    Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, SetCapabilities, ShardCommand,
-    SystemCommand,
+    Activate, AdoptedStatus, Advance, AgentAdoption, AgentMove, Assignment, AuditNote, Batching,
+    ClusterCommand, ClusterMember, Command, CommandKind, LostAttempt, NodeDown, NodeUp, Offer,
+    PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, SetCapabilities,
+    ShardCommand, SystemCommand,
 };
 pub use feature_level::{
     FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_BATCHES,

@@ -58,11 +58,22 @@ pub struct TaskRecord(Box<Task>);
 
 /// The server's side.
 impl Ledger {
-    /// Retains a command that is about to be executed, if the system state depends on it.
+    /// Whether worker nodes apply the command, because their copy of the state depends on it.
+    fn is_mirrored(&self, command: &Command) -> bool {
+        match command {
+            Command::System(_) => true,
+            Command::SetClock(_) => self.group() == GroupId::SYSTEM,
+            Command::Keyed(_, inner) | Command::As(_, inner) => self.is_mirrored(inner),
+            Command::Shard(_)
+            | Command::Batch(_)
+            | Command::ClaimKey(_)
+            | Command::RecordKey(..) => false,
+        }
+    }
+
+    /// Retains a command that is about to be executed, if worker nodes apply it.
     pub(crate) fn retain_for_workers(&mut self, command: &Command) {
-        let is_system_clock =
-            matches!(command, Command::SetClock(_)) && self.group() == GroupId::SYSTEM;
-        if !matches!(command.inner(), Command::System(_)) && !is_system_clock {
+        if !self.is_mirrored(command) {
             return;
         }
         if self.system.member_list.workers().is_empty() {

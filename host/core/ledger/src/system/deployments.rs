@@ -26,7 +26,6 @@ use super::plugin_registry::{Item, ItemKey};
 use super::{Agent, Policy, System};
 use crate::command::RetireAgent;
 use crate::entry::ApplyAt;
-use crate::feature_level::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::limits::{ROLE_AGENTS_MAX, check_agent, check_name};
 use crate::outcome::{Events, Outcome, StepResult};
 
@@ -137,11 +136,6 @@ pub enum DeploymentCommand {
 }
 
 impl DeploymentCommand {
-    pub(crate) fn level(&self) -> u32 {
-        let joins_swarms = matches!(self, Self::Deploy(new) if !new.spec.swarms.is_empty());
-        if joins_swarms { FEATURE_LEVEL_SWARMS } else { FEATURE_LEVEL_WORKERS }
-    }
-
     /// The operation and the subject of the command's audit entry.
     pub(super) fn describe(&self) -> Option<(&'static str, String)> {
         let subject = |id: &DeploymentName| format!("{}/{}", id.namespace, id.name);

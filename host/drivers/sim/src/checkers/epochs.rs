@@ -62,45 +62,22 @@ impl Epochs {
         let shard = self.shards.entry(group).or_default();
         let mut adopted: &[AgentAdoption] = &[];
         let chosen = entry.map(assignments).unwrap_or_default();
-        if let Some(Command::Shard(command)) = entry {
-            match command {
-                ShardCommand::AdoptAgents { from, agents } if *from >= shard.from => {
-                    adopted = agents;
-                    (shard.from, shard.is_new) = (*from, true);
-                    for adoption in agents {
-                        shard.adopt(&self.decided, (index, *from), adoption)?;
-                    }
+        if let Some(Command::Shard(ShardCommand::AdoptAgents { from, agents })) = entry {
+            shard.is_new = true;
+            if *from >= shard.from {
+                adopted = agents;
+                shard.from = *from;
+                for adoption in agents {
+                    shard.adopt(&self.decided, (index, *from), adoption)?;
                 }
-                ShardCommand::AdoptAgents { .. } => shard.is_new = true,
-                ShardCommand::AdoptPolicy(policy) if policy.epoch > activated(&policy.slot) => {
-                    let (epoch, newest) = (policy.epoch, activated(&policy.slot));
-                    return Invariant::Adoption.violated(format!(
-                        "epoch {epoch} was adopted at {index}, but the newest activated is {newest}"
-                    ));
-                }
-                ShardCommand::AdoptPolicy(_)
-                | ShardCommand::Assign(_)
-                | ShardCommand::AssignIf(..)
-                | ShardCommand::Submit(_)
-                | ShardCommand::Complete { .. }
-                | ShardCommand::Finish { .. }
-                | ShardCommand::Attest { .. }
-                | ShardCommand::Fail { .. }
-                | ShardCommand::Expire { .. }
-                | ShardCommand::Cancel(_)
-                | ShardCommand::Sweep
-                | ShardCommand::FailPlanned { .. }
-                | ShardCommand::Defer(_)
-                | ShardCommand::Lose(_)
-                | ShardCommand::RetryTasks(_)
-                | ShardCommand::RemoveTasks(_)
-                | ShardCommand::PauseQueue(..)
-                | ShardCommand::Schedule(_)
-                | ShardCommand::SetLimits(_)
-                | ShardCommand::AgentKv { .. }
-                | ShardCommand::Kv(_)
-                | ShardCommand::KvExpire(_) => {}
             }
+        } else if let Some(Command::Shard(ShardCommand::AdoptPolicy(policy))) = entry
+            && policy.epoch > activated(&policy.slot)
+        {
+            let (epoch, newest) = (policy.epoch, activated(&policy.slot));
+            return Invariant::Adoption.violated(format!(
+                "epoch {epoch} was adopted at {index}, but the newest activated is {newest}"
+            ));
         }
         events.iter().try_for_each(|event| shard.follow(index, event, &chosen))?;
         adopted.iter().try_for_each(|adoption| shard.is_fenced(index, adoption.agent))

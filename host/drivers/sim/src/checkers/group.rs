@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_ledger::{Command, Ledger};
+use quorate_ledger::{Command, CommandKind, Ledger};
 use quorate_raft::{LogEntry, log_entry};
 use quorate_storage::Record;
 use quorate_types::{Digest, GroupId, Index, NodeId, Term};
@@ -147,14 +147,10 @@ impl GroupChecker {
 
 /// Decodes batches, and assignment, adoption, pause and KV commands. No checker reads the others.
 fn decode_checked(record: Record) -> Option<Command> {
-    const ASSIGN: u16 = 102;
-    const KV: u16 = 110;
-    const ADOPT: [u16; 2] = [107, 108];
-    const PAUSE_QUEUE: u16 = 119;
-    const BATCH: u16 = 205;
+    use CommandKind::{AdoptAgents, AdoptPolicy, Assign, Batch, Kv, PauseQueue};
     let Ok(LogEntry::Command(entry)) = log_entry(record.payload) else { return None };
-    let kind = entry.first_chunk().map(|kind| u16::from_be_bytes(*kind))?;
-    if ![ASSIGN, KV, PAUSE_QUEUE, BATCH].contains(&kind) && !ADOPT.contains(&kind) {
+    let kind = CommandKind::of(&entry)?;
+    if !matches!(kind, Batch | Assign | AdoptAgents | AdoptPolicy | PauseQueue | Kv) {
         return None;
     }
     Command::decode(&entry).ok().map(|(command, _at)| command)

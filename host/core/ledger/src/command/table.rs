@@ -1,0 +1,341 @@
+//! The table of log commands. A row declares a command with its fields, its kind number, its
+//! [`Batching`] if it is a shard command, and the feature level that it requires.
+//!
+//! The fields, in their order, are the body of the log entry. A kind number is never reused: system
+//! commands have 1 to 100, and shard commands 101 to 200. Worker nodes apply every system command
+//! and no shard command. Only system commands are audited, by the rules in `system/audit.rs`.
+
+use quorate_types::agent::{LivenessChange, Promote, Registration};
+use quorate_types::attestation::AttemptResult;
+use quorate_types::kv::{KvRequest, LeaseId};
+use quorate_types::plugin::RegistryChange;
+use quorate_types::queue::ScopedName;
+use quorate_types::recovery::{RecoveryPlan, TaskSelector};
+use quorate_types::swarm::SwarmChange;
+use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
+use quorate_types::{
+    AgentId, AgentSpec, Digest, Incarnation, Index, NodeId, Payload, Submission, TaskId, Time,
+    Token,
+};
+
+use super::*;
+use crate::entry::{read, read_as, read_batch, read_keyed, write};
+use crate::feature_level::*;
+use crate::limits::TaskLimits;
+use crate::outcome::ApplyError;
+use crate::shard::schedules::ScheduleCommand;
+use crate::system::deployments::DeploymentCommand;
+
+macro_rules! commands {
+    (
+        $($(#[$enum_doc:meta])* pub enum $enum:ident {$(
+            $(#[$doc:meta])*
+            $name:ident
+            $(($($item:ident: $item_type:ty),+))?
+            $({$($(#[$field_doc:meta])* $field:ident: $field_type:ty,)+})?
+            = $kind:literal $(in $batching:ident)?, $level:expr;
+        )+})+
+        impl Command {$($own:ident = $own_kind:literal, $decode:expr;)+}
+    ) => {
+        $(
+            $(#[$enum_doc])*
+            #[derive(Clone, Debug, PartialEq, Eq)]
+            pub enum $enum {$(
+                $(#[$doc])*
+                $name $(($($item_type),+))? $({$($(#[$field_doc])* $field: $field_type),+})?,
+            )+}
+
+            impl $enum {
+                #[expect(unused_variables, reason = "most levels do not depend on the fields")]
+                pub(crate) fn level(&self) -> u32 {
+                    match self {$(Self::$name $(($($item),+))? $({$($field),+})? => $level,)+}
+                }
+
+                pub(crate) fn encode(&self, at: Time) -> Bytes {
+                    match self {$(Self::$name $(($($item),+))? $({$($field),+})? => {
+                        write(CommandKind::$name, at, &($($($item),+)? $($($field),+)?))
+                    })+}
+                }
+            }
+        )+
+
+        impl ShardCommand {
+            pub(super) const fn batching(&self) -> Batching {
+                match self {$($($($enum::$name { .. } => Batching::$batching,)?)+)+}
+            }
+        }
+
+        /// The kind of a log entry, which can be read without decoding the entry.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        #[repr(u16)]
+        #[expect(missing_docs, reason = "each kind has the name of its command")]
+        pub enum CommandKind {
+            $($($name = $kind,)+)+
+            $($own = $own_kind,)+
+        }
+
+        impl CommandKind {
+            /// The kind of an encoded command, unless it is truncated or unknown to this binary.
+            pub fn of(entry: &[u8]) -> Option<Self> {
+                match u16::from_be_bytes(*entry.first_chunk()?) {
+                    $($($kind => Some(Self::$name),)+)+
+                    $($own_kind => Some(Self::$own),)+
+                    _unknown => None,
+                }
+            }
+
+            #[allow(unused_parens, reason = "a single field is encoded without a tuple")]
+            pub(crate) fn decode(self, body: &[u8]) -> Result<Command, ApplyError> {
+                match self {
+                    $($(Self::$name => {
+                        let ($($($item),+)? $($($field),+)?) = read(self, body)?;
+                        Ok($enum::$name $(($($item),+))? $({$($field),+})?.into())
+                    })+)+
+                    $(Self::$own => $decode(self, body),)+
+                }
+            }
+        }
+    };
+}
+
+commands! {
+    /// A change to nodes, agents or slots. Tasks are unaffected until a shard adopts the change.
+    pub enum SystemCommand {
+        /// Registers a node's start and retires its earlier agents. Returns `Outcome::NodeUp`.
+        NodeUp(up: NodeUp) = 1, FEATURE_LEVEL_FIRST;
+        /// Declares a node down and retires its agents. From feature level 17, this command and
+        /// `NodeUp` only detach the external workers that are not marked as down.
+        NodeDown(down: NodeDown) = 2, FEATURE_LEVEL_FIRST;
+        /// Registers an agent, or its next incarnation. Returns `Outcome::Registered`.
+        RegisterAgent(spec: AgentSpec) = 3, FEATURE_LEVEL_FIRST;
+        /// Retires an agent that left or crashed.
+        RetireAgent(retire: RetireAgent) = 4, FEATURE_LEVEL_FIRST;
+        /// Activates a policy, unless it is already active. Returns `Outcome::Activated`.
+        ActivatePolicy(activate: Activate) = 5, FEATURE_LEVEL_FIRST;
+        /// Raises the feature level, once every member supports it.
+        RaiseFeatureLevel(level: u32) = 6, FEATURE_LEVEL_FIRST;
+        /// Seeds the member list from the config file. Has no effect once the list exists.
+        SeedMembers(members: Vec<ClusterMember>) = 7, FEATURE_LEVEL_FIRST;
+        /// Adds a member, or changes its name or address.
+        AdmitMember(member: ClusterMember) = 8, FEATURE_LEVEL_FIRST;
+        /// Removes a member. Its id is never reused.
+        RemoveMember(node: NodeId) = 9, FEATURE_LEVEL_FIRST;
+        /// Protects a group's current and future voters from removal, until the group's next
+        /// reservation.
+        ReserveVoters(reservation: Reservation) = 10, FEATURE_LEVEL_RESERVATIONS;
+        /// Starts a rollout. Returns `Outcome::Offered` if the plan has stages, and
+        /// `Outcome::Activated` if the version is activated immediately.
+        OfferPolicy(offer: Offer) = 11, FEATURE_LEVEL_ROLLOUTS;
+        /// Moves a rollout to a later stage.
+        AdvancePolicy(advance: Advance) = 12, FEATURE_LEVEL_ROLLOUTS;
+        /// Rolls a policy version back.
+        RevertPolicy(revert: Revert) = 13, FEATURE_LEVEL_ROLLOUTS;
+        /// Changes the trusted publishers or the registered plugins.
+        ChangeRegistry(change: RegistryChange) = 14, registry_level(change);
+        /// Appends a denied operation to the audit log.
+        Audit(note: AuditNote) = 15, FEATURE_LEVEL_REGISTRY;
+        /// Changes a hosted agent's capabilities.
+        SetCapabilities(change: SetCapabilities) = 16, FEATURE_LEVEL_CAPABILITIES;
+        /// Like `RegisterAgent`, possibly as a standby.
+        Register(registration: Registration) = 17, registration.level();
+        /// Marks agents as down or revives them, skipping incarnations that have ended.
+        SetLiveness(changes: Vec<LivenessChange>) = 18, FEATURE_LEVEL_FAILURE_HANDLING;
+        /// Removes a bounded number of agents that are down or retired.
+        RemoveAgents {
+            /// The time for which an agent must have been absent, milliseconds.
+            absent_ms: u64,
+        } = 19, FEATURE_LEVEL_FAILURE_HANDLING;
+        /// Promotes a standby, with a reason. Returns `Outcome::Promoted`.
+        Promote(promote: Promote, reason: String) = 20, FEATURE_LEVEL_FAILURE_HANDLING;
+        /// Changes access to the cluster, or a member's place in it.
+        Cluster(command: ClusterCommand) = 21, cluster_level(command);
+        /// Changes the deployments or their replicas.
+        Deployment(command: DeploymentCommand) = 23, deployment_level(command);
+        /// Changes a swarm's members or leader.
+        Swarm(change: SwarmChange) = 26, FEATURE_LEVEL_SWARMS;
+        /// Attaches detached external workers to nodes, skipping moves that no longer apply.
+        MoveAgents(moves: Vec<AgentMove>) = 30, FEATURE_LEVEL_MOVES;
+    }
+
+    /// A change to the tasks, leases or keys of one shard.
+    pub enum ShardCommand {
+        /// Submits tasks independently. Returns `Outcome::Submitted`, in the same order.
+        Submit(batch: Vec<Submission>) = 101 in Shared, submit_level(batch);
+        /// Grants leases independently. Returns `Outcome::Assigned`, in the same order.
+        Assign(assignments: Vec<Assignment>) = 102 in Shared, FEATURE_LEVEL_FIRST;
+        /// Completes a task.
+        Complete {
+            /// The task.
+            task: TaskId,
+            /// The lease's fencing token.
+            token: Token,
+            /// The task's result.
+            result: Payload,
+        } = 103 in Shared, FEATURE_LEVEL_FIRST;
+        /// Reports a failed attempt.
+        Fail {
+            /// The task.
+            task: TaskId,
+            /// The lease's fencing token.
+            token: Token,
+            /// The error message.
+            error: String,
+            /// Whether the failure is retryable.
+            retry: bool,
+        } = 104 in Shared, FEATURE_LEVEL_FIRST;
+        /// Expires task leases that had no heartbeat for their term, skipping any that already
+        /// ended. Returns `Outcome::Requeued`.
+        Expire {
+            /// The leases.
+            leases: Vec<(TaskId, Token)>,
+            /// The reason to record.
+            reason: String,
+        } = 105 in Shared, FEATURE_LEVEL_FIRST;
+        /// Cancels a task.
+        Cancel(task: TaskId) = 106 in Shared, FEATURE_LEVEL_FIRST;
+        /// Copies agent incarnations from the system state machine. Returns `Outcome::Requeued`.
+        AdoptAgents {
+            /// The system group's index at which the agents were read. The shard ignores a read
+            /// older than its last adoption, which could revive retired agents or evict live ones.
+            from: Index,
+            /// The incarnations to record.
+            agents: Vec<AgentAdoption>,
+        } = 107 in Alone, adoption_level(agents);
+        /// Copies a slot's policy epoch from the system state machine.
+        AdoptPolicy(adoption: PolicyAdoption) = 108 in Alone, FEATURE_LEVEL_FIRST;
+        /// Dead-letters overdue tasks and purges those past retention. Returns `Outcome::Swept`.
+        Sweep = 109 in Shared, FEATURE_LEVEL_FIRST;
+        /// Executes requests on keys, leases and locks. Returns `Outcome::Kv`, in the same order.
+        Kv(requests: Vec<KvRequest>) = 110 in Bypass, FEATURE_LEVEL_FIRST;
+        /// Expires key-value leases that had no keepalive for their TTL, unless they already ended.
+        KvExpire(leases: Vec<LeaseId>) = 111 in Bypass, FEATURE_LEVEL_FIRST;
+        /// Ends an attempt of a task whose results are compared.
+        Attest {
+            /// The task.
+            task: TaskId,
+            /// The lease's fencing token.
+            token: Token,
+            /// The attempt's result or failure.
+            found: AttemptResult,
+            /// The signature of the agent's node over the attestation.
+            signature: [Digest; 2],
+        } = 112 in Shared, FEATURE_LEVEL_ATTESTATION;
+        /// Like `Fail`, with the failure policy's plan.
+        FailPlanned {
+            /// The task.
+            task: TaskId,
+            /// The lease's fencing token.
+            token: Token,
+            /// The error message.
+            error: String,
+            /// Whether the failure is retryable.
+            retry: bool,
+            /// The failure policy's plan.
+            plan: RecoveryPlan,
+        } = 113 in Shared, FEATURE_LEVEL_FAILURE_HANDLING;
+        /// Like `Expire`, with the cause of each loss. Returns `Outcome::Requeued`.
+        Lose(attempts: Vec<LostAttempt>) = 114 in Shared, loss_level(attempts);
+        /// Queues tasks again with all their attempts. Returns `Outcome::TasksChanged`.
+        RetryTasks(selector: TaskSelector) = 115 in Alone, selector.level();
+        /// Purges finished tasks. Returns `Outcome::TasksChanged`.
+        RemoveTasks(selector: TaskSelector) = 116 in Alone, selector.level();
+        /// Like `Kv`, but only if the shard has adopted the agent's incarnation as a primary.
+        AgentKv {
+            /// The agent that writes.
+            agent: AgentId,
+            /// The agent's incarnation.
+            incarnation: Incarnation,
+            /// The write.
+            request: KvRequest,
+        } = 117 in Bypass, FEATURE_LEVEL_FAILURE_HANDLING;
+        /// Ends attempts independently. Returns `Outcome::Finished`.
+        Finish {
+            /// The namespace that the tasks must be in, if any.
+            namespace: Option<String>,
+            /// The attempts. A retryable failure has the failure policy's plan.
+            attempts: Vec<(AttemptEnd, Option<RecoveryPlan>)>,
+        } = 118 in Shared, FEATURE_LEVEL_WORKERS;
+        /// Pauses this shard's part of a queue, or with `false` resumes it.
+        PauseQueue(queue: ScopedName, paused: bool) = 119 in Alone, FEATURE_LEVEL_QUEUES;
+        /// Changes or advances schedules.
+        Schedule(command: ScheduleCommand) = 120 in Alone, schedule_level(command);
+        /// Like `Assign`, but rejected as a whole unless `Ledger::task_digest` has this value.
+        AssignIf(predicted: Digest, all: Vec<Assignment>) = 121 in Shared, FEATURE_LEVEL_BATCHES;
+        /// Replaces the limits on unfinished tasks.
+        SetLimits(limits: TaskLimits) = 122 in Alone, FEATURE_LEVEL_TASK_LIMITS;
+        /// Ends an attempt that counts neither as failed nor as lost.
+        Defer(deferral: Deferral) = 123 in Shared, FEATURE_LEVEL_HANDLERS;
+    }
+
+    // The other variants of `Command`, with their decoders.
+    impl Command {
+        Keyed = 201, read_keyed;
+        ClaimKey = 202, |kind, body| read(kind, body).map(Command::ClaimKey);
+        RecordKey = 203,
+            |kind, body| read(kind, body).map(|(key, answer)| Command::RecordKey(key, answer));
+        As = 204, read_as;
+        Batch = 205, read_batch;
+        SetClock = 206, |kind, body| read(kind, body).map(Command::SetClock);
+    }
+}
+
+fn registry_level(change: &RegistryChange) -> u32 {
+    use RegistryChange::{Add, Distrust, Heed, Remove, Trust};
+    match change {
+        Trust(_) | Distrust(_) | Add(_) | Remove(..) => FEATURE_LEVEL_REGISTRY,
+        Heed(_) => FEATURE_LEVEL_COUNCIL,
+    }
+}
+
+fn cluster_level(command: &ClusterCommand) -> u32 {
+    use AccessChange::{CreateToken, Invite, InviteWorkers, RevokeInvitation, RevokeToken};
+    use ClusterCommand::*;
+    match command {
+        ChangeAccess(CreateToken(_) | RevokeToken(_) | Invite(_) | RevokeInvitation(_))
+        | Join(..)
+        | SetAddress(..)
+        | Drain(..)
+        | ReserveChosen(_) => FEATURE_LEVEL_ACCESS,
+        ChangeAccess(InviteWorkers(_)) | JoinWorker(_) | AdmitWorker(_) | SetLabels(..) => {
+            FEATURE_LEVEL_WORKERS
+        }
+    }
+}
+
+fn deployment_level(command: &DeploymentCommand) -> u32 {
+    use DeploymentCommand::{Deny, Deploy, Place, Report, Scale, Undeploy};
+    match command {
+        Deploy(new) if !new.spec.swarms.is_empty() => FEATURE_LEVEL_SWARMS,
+        Deploy(_) | Deny(..) | Scale(..) | Undeploy(_) | Report(..) | Place(_) => {
+            FEATURE_LEVEL_WORKERS
+        }
+    }
+}
+
+fn schedule_level(command: &ScheduleCommand) -> u32 {
+    use ScheduleCommand::{Add, Advance, Remove, SetPaused};
+    match command {
+        Advance(steps) if steps.iter().any(|step| step.closes_period) => FEATURE_LEVEL_CLOCK,
+        Add(_) | SetPaused(..) | Remove(_) | Advance(_) => FEATURE_LEVEL_QUEUES,
+    }
+}
+
+fn submit_level(batch: &[Submission]) -> u32 {
+    if batch.iter().any(|one| one.delay_ms > 0) {
+        FEATURE_LEVEL_QUEUES
+    } else if batch.iter().any(|one| one.counts_lost) {
+        FEATURE_LEVEL_FAILURE_HANDLING
+    } else {
+        FEATURE_LEVEL_FIRST
+    }
+}
+
+fn adoption_level(agents: &[AgentAdoption]) -> u32 {
+    let is_new = |one: &AgentAdoption| one.loss.is_some() || one.status == AdoptedStatus::Standby;
+    if agents.iter().any(is_new) { FEATURE_LEVEL_FAILURE_HANDLING } else { FEATURE_LEVEL_FIRST }
+}
+
+fn loss_level(attempts: &[LostAttempt]) -> u32 {
+    let spares = attempts.iter().any(|one| one.spares_suspect);
+    if spares { LostAttempt::FEATURE_LEVEL_SPARING } else { FEATURE_LEVEL_FAILURE_HANDLING }
+}
