@@ -15,7 +15,6 @@ use crate::ledger::Ledger;
 use crate::limits::GENERATION_GAP;
 use crate::shard::Shard;
 use crate::system::members::MemberList;
-use crate::system::plugin_registry::ItemKey;
 use crate::system::{Agent, Node, Retired, System};
 
 /// The parameters of a new generation.
@@ -55,11 +54,10 @@ impl System {
         // The council may be lost or belong to another cluster. Dropping it gives away nothing,
         // because an operator who can reset the generation already controls the cluster.
         if let Some(followed) = self.followed() {
-            self.remove_item(&ItemKey::Members);
+            self.tables_mut().council.clear();
             let subject = format!("{}: its slots are free", followed.council.short());
             let note = AuditNote { operation: "forget council".to_owned(), subject, denied: None };
-            let audited = self.audit(at, note);
-            assert!(audited.is_ok(), "appending to the audit log cannot fail");
+            self.audit(at, note);
         }
         for node in self.nodes.clone().values() {
             let down = Some(node.down.clone().unwrap_or_else(|| reason.clone()));

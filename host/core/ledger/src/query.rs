@@ -36,10 +36,11 @@ impl Ledger {
         self.system.agents.ptr_eq(&other.system.agents)
     }
 
-    /// Returns true if both states share their active policies and their plugin registry.
+    /// Returns true if both states share their active policies and all of their small tables, which
+    /// include the plugin registry and the tokens.
     pub fn has_plugins_of(&self, other: &Self) -> bool {
         let (own, other) = (&self.system, &other.system);
-        own.policies.ptr_eq(&other.policies) && own.registry.ptr_eq(&other.registry)
+        own.policies.ptr_eq(&other.policies) && own.tables.is_same(&other.tables)
     }
 
     /// The limits on this shard's unfinished tasks.

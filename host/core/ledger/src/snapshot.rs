@@ -19,7 +19,6 @@ use crate::shard::stored::StoredTask;
 use crate::shard::task::Task;
 use crate::shard::{AdoptedAgent, AdoptedPolicy, EpochCount, ShardCounters};
 use crate::system::members::MemberList;
-use crate::system::plugin_registry::Item;
 use crate::system::rollout::SlotHistory;
 use crate::system::{Agent, Node, Policy, SystemCounters};
 
@@ -49,7 +48,7 @@ struct Header {
     rollouts: u64,
     /// Omitted when zero, for the same reason.
     #[serde(rename = "library", default, skip_serializing_if = "is_zero")]
-    registry: u64,
+    items: u64,
     tasks: u64,
     adopted_agents: u64,
     adopted_policies: u64,
@@ -153,7 +152,7 @@ impl Ledger {
             agents: count(self.system.agents.len()),
             policies: count(self.system.policies.len()),
             rollouts: count(self.system.rollouts.len()),
-            registry: count(self.system.registry.len()),
+            items: count(self.system.tables.count()),
             tasks: count(self.shard.tasks.len()),
             adopted_agents: count(self.shard.agents.len()),
             adopted_policies: count(self.shard.policies.len()),
@@ -171,7 +170,7 @@ impl Ledger {
         self.system.agents.values().for_each(|agent| cbor::append(bytes, agent));
         self.system.policies.values().for_each(|policy| cbor::append(bytes, policy));
         self.system.rollouts.values().for_each(|history| cbor::append(bytes, history));
-        self.system.registry.values().for_each(|item| cbor::append(bytes, item));
+        self.system.tables.items().for_each(|item| cbor::append(bytes, &item));
         self.shard.indexes.by_queue.paused.iter().for_each(|queue| cbor::append(bytes, queue));
         self.shard.schedules.records.values().for_each(|record| cbor::append(bytes, record));
     }
@@ -234,8 +233,8 @@ impl Ledger {
         for _history in 0..head.rollouts {
             ledger.system.store_history(read::<SlotHistory>(rest)?);
         }
-        for _item in 0..head.registry {
-            ledger.system.store_item(read::<Item>(rest)?);
+        for _item in 0..head.items {
+            ledger.system.tables_mut().restore(read(rest)?);
         }
         for _queue in 0..head.paused_queues {
             ledger.shard.store_pause(read(rest)?, true);

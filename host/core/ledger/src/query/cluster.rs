@@ -6,7 +6,6 @@ use quorate_types::{Digest, GroupId, NodeId, RequestError, Time};
 use crate::command::ClusterCommand;
 use crate::ledger::Ledger;
 use crate::system::Agent;
-use crate::system::plugin_registry::ItemKey;
 
 impl Ledger {
     /// Looks up a token by the hash of its secret. The token may have expired.
@@ -46,13 +45,7 @@ impl Ledger {
 
     /// The nodes that are marked as drained.
     pub fn drained(&self) -> impl Iterator<Item = NodeId> {
-        let marks = self
-            .system
-            .registry
-            .range(ItemKey::Drained(NodeId(0))..=ItemKey::Drained(NodeId(u64::MAX)));
-        marks.filter_map(
-            |(key, _item)| if let ItemKey::Drained(node) = key { Some(*node) } else { None },
-        )
+        self.system.tables.drained.keys().copied()
     }
 
     /// Returns whether a hosted agent gets no new work because its node is drained.

@@ -15,7 +15,7 @@ use crate::command::ClusterMember;
 use crate::ledger::Ledger;
 use crate::system::deployments::{Deployment, Placement};
 use crate::system::members::MemberList;
-use crate::system::plugin_registry::{Item, ItemKey};
+use crate::system::tables::Tables;
 use crate::system::{Node, System};
 
 /// Replicas on one node. Each publishes load samples, and gossip holds 8,192 records for a node.
@@ -41,7 +41,7 @@ pub(super) type Occupancy = BTreeMap<NodeId, usize>;
 /// The tables that placement depends on, apart from the progress of stopping replicas.
 #[derive(Clone, Debug)]
 pub struct PlacementInputs {
-    registry: OrdMap<ItemKey, Arc<Item>>,
+    tables: Arc<Tables>,
     nodes: OrdMap<NodeId, Arc<Node>>,
     member_list: Arc<MemberList>,
 }
@@ -49,7 +49,7 @@ pub struct PlacementInputs {
 impl PlacementInputs {
     /// Returns true if the ledger still has these tables. Equal tables may give false.
     pub fn are_current(&self, ledger: &Ledger) -> bool {
-        self.registry.ptr_eq(&ledger.system.registry)
+        self.tables.is_same(&ledger.system.tables)
             && self.nodes.ptr_eq(&ledger.system.nodes)
             && Arc::ptr_eq(&self.member_list, &ledger.system.member_list)
     }
@@ -58,9 +58,9 @@ impl PlacementInputs {
 impl Ledger {
     /// The present deployments, nodes and members, for detecting a change in constant time.
     pub fn placement_inputs(&self) -> PlacementInputs {
-        let System { registry, nodes, member_list, .. } = &self.system;
+        let System { tables, nodes, member_list, .. } = &self.system;
         let member_list = Arc::clone(member_list);
-        PlacementInputs { registry: registry.clone(), nodes: nodes.clone(), member_list }
+        PlacementInputs { tables: Arc::clone(tables), nodes: nodes.clone(), member_list }
     }
 
     /// Returns the changes that bring the deployments closer to their specifications.

@@ -11,7 +11,6 @@ use quorate_types::member::NodeRole;
 use quorate_types::{Digest, NodeId, RequestError, Time};
 
 use super::System;
-use super::plugin_registry::{Item, ItemKey};
 use crate::limits::check_name;
 use crate::outcome::{Outcome, StepResult};
 
@@ -24,9 +23,6 @@ const INVITATIONS_MAX: usize = 256;
 const USES_MAX: u32 = 64;
 const WORKER_USES_MAX: u32 = 256;
 const INVITATION_MS_MAX: u64 = 30 * 24 * 3600 * 1000;
-
-const FIRST: Digest = Digest([0; 32]);
-const LAST: Digest = Digest([u8::MAX; 32]);
 
 /// The reason why an invitation admits no further node.
 fn end_of(invitation: &InvitationInfo, now: Time) -> Option<&'static str> {
@@ -41,26 +37,19 @@ fn end_of(invitation: &InvitationInfo, now: Time) -> Option<&'static str> {
 
 impl System {
     fn tokens(&self) -> impl Iterator<Item = (Digest, &TokenInfo)> {
-        let items = self.registry.range(ItemKey::Token(FIRST)..=ItemKey::Token(LAST));
-        items.filter_map(|(_key, item)| {
-            if let Item::Token(hash, token) = &**item { Some((*hash, token)) } else { None }
-        })
+        self.tables.tokens.iter().map(|(hash, token)| (*hash, &**token))
     }
 
     fn invitations(&self) -> impl Iterator<Item = (Digest, &InvitationInfo)> {
-        let items = self.registry.range(ItemKey::Invitation(FIRST)..=ItemKey::Invitation(LAST));
-        items.filter_map(|(_key, item)| {
-            if let Item::Invitation(hash, one) = &**item { Some((*hash, one)) } else { None }
-        })
+        self.tables.invitations.iter().map(|(hash, invitation)| (*hash, &**invitation))
     }
 
     pub(crate) fn token(&self, hash: &Digest) -> Option<&TokenInfo> {
-        let item = self.registry.get(&ItemKey::Token(*hash)).map(Arc::as_ref);
-        if let Some(Item::Token(_hash, token)) = item { Some(token) } else { None }
+        self.tables.tokens.get(hash).map(Arc::as_ref)
     }
 
     pub(super) fn invitation(&self, hash: Digest) -> Option<&InvitationInfo> {
-        self.invitations().find(|(known, _)| *known == hash).map(|(_hash, invitation)| invitation)
+        self.tables.invitations.get(&hash).map(Arc::as_ref)
     }
 
     pub(crate) fn access_list(&self) -> AccessList {
@@ -80,16 +69,14 @@ impl System {
                 let found = self.tokens().find(|(_hash, token)| token.name == name);
                 let (hash, _token) =
                     found.ok_or_else(|| RequestError::NotFound(format!("token `{name}`")))?;
-                self.remove_item(&ItemKey::Token(hash));
+                self.tables_mut().tokens.remove(&hash);
             }
             AccessChange::RevokeInvitation(id) => {
                 let found = self.invitations().find(|(_hash, one)| one.id == id);
                 let (hash, one) =
                     found.ok_or_else(|| RequestError::NotFound(format!("invitation `{id}`")))?;
-                self.store_item(Item::Invitation(
-                    hash,
-                    InvitationInfo { revoked: true, ..one.clone() },
-                ));
+                let revoked = InvitationInfo { revoked: true, ..one.clone() };
+                self.tables_mut().invitations.insert(hash, revoked);
             }
         }
         Ok(Outcome::Done)
@@ -110,18 +97,18 @@ impl System {
                     "token `{name}` already exists; choose another name, or revoke it first"
                 )));
             }
-            None if self.tokens().count() < TOKENS_MAX => None,
+            None if self.tables.tokens.len() < TOKENS_MAX => None,
             None => {
                 let expired = self.tokens().find(|(_hash, token)| token.is_expired(now));
                 Some(expired.ok_or_else(|| full("tokens", TOKENS_MAX))?.0)
             }
         };
         if let Some(replaced) = replaced {
-            self.remove_item(&ItemKey::Token(replaced));
+            self.tables_mut().tokens.remove(&replaced);
         }
         let expires = ttl_ms.map(|ms| now + Duration::from_millis(ms));
         let token = TokenInfo { name, role, namespaces, created: now, expires };
-        self.store_item(Item::Token(hash, token.clone()));
+        self.tables_mut().tokens.insert(hash, token.clone());
         Ok(Outcome::Token(token))
     }
 
@@ -145,11 +132,11 @@ impl System {
         if let Some(known) = self.invitation(hash) {
             return Ok(Outcome::Invitation(known.clone()));
         }
-        if self.invitations().count() >= INVITATIONS_MAX {
+        if self.tables.invitations.len() >= INVITATIONS_MAX {
             let ended = self.invitations().filter(|(_hash, one)| end_of(one, now).is_some());
             let oldest = ended.min_by_key(|(_hash, one)| one.created);
             let (oldest, _one) = oldest.ok_or_else(|| full("invitations", INVITATIONS_MAX))?;
-            self.remove_item(&ItemKey::Invitation(oldest));
+            self.tables_mut().invitations.remove(&oldest);
         }
         let expires = now + Duration::from_millis(ttl_ms);
         let invitation = InvitationInfo {
@@ -161,7 +148,7 @@ impl System {
             revoked: false,
             role,
         };
-        self.store_item(Item::Invitation(hash, invitation.clone()));
+        self.tables_mut().invitations.insert(hash, invitation.clone());
         Ok(Outcome::Invitation(invitation))
     }
 
@@ -190,7 +177,7 @@ impl System {
     pub(super) fn use_invitation(&mut self, hash: Digest, node: NodeId) {
         if let Some(mut invitation) = self.invitation(hash).cloned() {
             invitation.joined.push(node);
-            self.store_item(Item::Invitation(hash, invitation));
+            self.tables_mut().invitations.insert(hash, invitation);
         }
     }
 }

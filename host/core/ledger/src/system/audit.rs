@@ -1,10 +1,57 @@
-//! The commands that the audit log records, and their descriptions.
+//! The audit log, and the commands that it records. The log is replicated state, so readers see
+//! what a quorum has committed. Its oldest entries are evicted first.
 
+use quorate_types::access::AuditRecord;
 use quorate_types::agent::Promote;
-use quorate_types::plugin::RegistryChange;
+use quorate_types::plugin::{AuditEntry, RegistryChange};
+use quorate_types::text::printable;
 
 use super::{System, council};
 use crate::command::{AuditNote, SystemCommand};
+use crate::entry::ApplyAt;
+use crate::limits::clip;
+
+/// Audit entries, each under 1 KiB.
+const AUDIT_MAX: usize = 1000;
+/// Denials among the audit entries.
+const DENIALS_MAX: usize = 500;
+
+impl System {
+    /// Appends a completed or denied operation to the audit log.
+    pub(crate) fn audit(&mut self, at: ApplyAt, note: AuditNote) {
+        let AuditNote { operation: act, subject, denied } = note;
+        let (index, at, tables) = (at.index, at.civil, self.tables_mut());
+        let sanitize = |text: String| printable(&clip(text));
+        let (act, subject, denied) = (sanitize(act), sanitize(subject), denied.map(sanitize));
+        let denials = || tables.audit.values().filter(|entry| entry.denied.is_some());
+        // Denials have their own limit, so a flood of them cannot evict all completed operations.
+        let oldest = if denials().count() >= DENIALS_MAX {
+            denials().next()
+        } else {
+            tables.audit.values().next().filter(|_oldest| tables.audit.len() >= AUDIT_MAX)
+        };
+        if let Some(oldest) = oldest.map(|entry| entry.index) {
+            tables.audit.remove(&oldest);
+            tables.actors.remove(&oldest);
+        }
+        tables.audit.insert(index, AuditEntry { index, at, act, subject, denied });
+    }
+
+    /// Records the actor of the entry being applied, if that entry was audited.
+    pub(crate) fn name_actor(&mut self, at: ApplyAt, actor: String) {
+        if self.tables.audit.contains_key(&at.index) {
+            self.tables_mut().actors.insert(at.index, printable(&clip(actor)));
+        }
+    }
+
+    pub(crate) fn with_actor(&self, entry: AuditEntry) -> AuditRecord {
+        AuditRecord { actor: self.tables.actors.get(&entry.index).cloned(), entry }
+    }
+
+    pub(crate) fn audit_log(&self, limit: usize) -> Vec<AuditEntry> {
+        self.tables.audit.values().rev().take(limit).map(|entry| AuditEntry::clone(entry)).collect()
+    }
+}
 
 /// Returns the audit entry for a command that changes the cluster's configuration or plugins.
 /// Commands that nodes issue on their own produce events instead.

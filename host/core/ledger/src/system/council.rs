@@ -10,7 +10,6 @@ use quorate_signing::members::{Genesis, Members};
 use quorate_types::council::{ApplyDecision, FollowedCouncil};
 use quorate_types::{PolicyEpoch, RequestError, cbor};
 
-use super::plugin_registry::{Item, ItemKey};
 use super::{Policy, System};
 use crate::entry::ApplyAt;
 use crate::outcome::{Events, Outcome, StepResult};
@@ -41,7 +40,7 @@ impl System {
         let members = known
             .after(&decision)
             .map_err(|_error| denied("its certificate does not hold for the members of now"))?;
-        self.store_item(Item::Members(Box::new(members)));
+        self.tables_mut().council.insert((), members);
         self.withdraw_disallowed(at, events);
         Ok(Outcome::Done)
     }
@@ -66,8 +65,7 @@ impl System {
     }
 
     fn council_members(&self) -> Option<&Members> {
-        let item = self.registry.get(&ItemKey::Members)?.as_ref();
-        if let Item::Members(members) = item { Some(members) } else { None }
+        self.tables.council.get(&()).map(|members| &**members)
     }
 
     pub(crate) fn followed(&self) -> Option<FollowedCouncil> {

@@ -22,7 +22,6 @@ use quorate_types::{
     AgentSpec, Digest, Incarnation, Index, NodeId, PolicyEpoch, RequestError, Time,
 };
 
-use super::plugin_registry::{Item, ItemKey};
 use super::{Agent, Policy, System};
 use crate::command::RetireAgent;
 use crate::entry::ApplyAt;
@@ -204,10 +203,6 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     check_swarms(&spec.swarms)
 }
 
-fn as_deployment(item: &Item) -> Option<&Arc<Deployment>> {
-    if let Item::Deployment(deployment) = item { Some(deployment) } else { None }
-}
-
 /// Reads.
 impl System {
     pub(crate) fn keeps_lost_replicas(&self) -> bool {
@@ -215,12 +210,11 @@ impl System {
     }
 
     pub(crate) fn deployments(&self) -> impl Iterator<Item = &Arc<Deployment>> {
-        let items = self.registry.range(ItemKey::Deployment(DeploymentName::default())..);
-        items.map_while(|(_key, item)| as_deployment(item))
+        self.tables.deployments.values()
     }
 
     pub(crate) fn deployment(&self, id: &DeploymentName) -> Option<&Arc<Deployment>> {
-        as_deployment(self.registry.get(&ItemKey::Deployment(id.clone()))?)
+        self.tables.deployments.get(id)
     }
 
     /// The latest registration of a replica, live or retired, if it came from the replica's node.
@@ -457,7 +451,7 @@ impl System {
 
     fn store_deployment(&mut self, at: ApplyAt, mut deployment: Deployment) {
         if deployment.undeployed && deployment.replicas.is_empty() {
-            self.remove_item(&ItemKey::Deployment(deployment.id));
+            self.tables_mut().deployments.remove(&deployment.id);
             return;
         }
         let mut reports = std::mem::take(&mut deployment.reports);
@@ -468,6 +462,6 @@ impl System {
                 && (matches!(report.status, LoadStatus::Refused(_)) || has_replicas())
         });
         let deployment = Deployment { changed: at.index, reports, ..deployment };
-        self.store_item(Item::Deployment(Arc::new(deployment)));
+        self.tables_mut().deployments.insert(deployment.id.clone(), deployment);
     }
 }

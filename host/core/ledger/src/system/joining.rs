@@ -1,13 +1,10 @@
 //! Nodes that join by invitation, correct their address or labels, are drained, or may become voters.
 
-use std::sync::Arc;
-
 use quorate_types::access::{AccessChange, Joiner};
 use quorate_types::member::NodeRole;
 use quorate_types::{Digest, GroupId, NodeId, RequestError, Time};
 
 use super::members::MemberList;
-use super::plugin_registry::{Item, ItemKey};
 use super::{Agent, System};
 use crate::command::{ClusterCommand, ClusterMember};
 use crate::ledger::Ledger;
@@ -55,12 +52,12 @@ impl System {
             ClusterCommand::Drain(node, _) if self.member_list.get(node).is_none() => {
                 return Err(RequestError::NotFound(format!("node {node}")));
             }
-            ClusterCommand::Drain(node, true) => self.store_item(Item::Drained(node)),
-            ClusterCommand::Drain(node, false) => _ = self.remove_item(&ItemKey::Drained(node)),
+            ClusterCommand::Drain(node, drained) => self.set_drained(node, drained),
             ClusterCommand::ReserveChosen(reservation) => {
                 let group = reservation.group;
                 self.reserve_voters(reservation)?;
-                self.store_item(Item::Chosen(group, self.member_list.next_id()));
+                let next = self.member_list.next_id();
+                self.tables_mut().chosen.insert(group, next);
             }
         }
         Ok(Outcome::Done)
@@ -134,7 +131,17 @@ impl System {
     }
 
     pub(crate) fn is_drained(&self, node: NodeId) -> bool {
-        self.registry.contains_key(&ItemKey::Drained(node))
+        self.tables.drained.contains_key(&node)
+    }
+
+    pub(super) fn set_drained(&mut self, node: NodeId, drained: bool) {
+        if drained {
+            self.tables_mut().drained.insert(node, ());
+        } else if !self.tables_mut().drained.remove(&node) {
+            return;
+        }
+        // A drain and its end change which agents are usable, without changing their records.
+        self.unchecked_roles.extend(self.roles.keys().cloned());
     }
 
     /// Whether the agent runs on a drained node. An external worker only connects to its node.
@@ -144,17 +151,14 @@ impl System {
 
     /// Whether a member may become a voter by itself: no operator has passed it over.
     pub(crate) fn may_promote(&self, group: GroupId, node: NodeId) -> bool {
-        let chosen = self.registry.get(&ItemKey::Chosen(group)).map(Arc::as_ref);
-        !matches!(chosen, Some(Item::Chosen(_group, next)) if node < *next)
+        self.tables.chosen.get(&group).is_none_or(|next| node >= *next)
     }
 
     /// Drops what refers to the members of an earlier generation. Tokens stay.
     pub(crate) fn forget_membership(&mut self) {
-        for key in self.registry.clone().keys() {
-            if matches!(key, ItemKey::Invitation(_) | ItemKey::Drained(_) | ItemKey::Chosen(_)) {
-                self.remove_item(key);
-            }
-        }
+        self.tables_mut().invitations.clear();
+        self.tables_mut().chosen.clear();
+        self.tables.drained.clone().keys().for_each(|node| self.set_drained(*node, false));
     }
 
     /// The operation and the subject of a command's audit entry. A repetition has none.

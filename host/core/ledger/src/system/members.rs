@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use quorate_types::member::{Labels, NodeRole, check_labels};
 use quorate_types::{GroupId, NodeId, RequestError};
 
-use super::plugin_registry::ItemKey;
 use super::{Node, System};
 use crate::command::{ClusterMember, Reservation};
 use crate::entry::ApplyAt;
@@ -330,7 +329,7 @@ impl System {
         list.workers.remove(&id);
         list.labels.remove(&id);
         self.store_member_list(list);
-        self.remove_item(&ItemKey::Drained(id));
+        self.set_drained(id, false);
         let up = self.nodes.get(&id).filter(|node| node.down.is_none()).cloned();
         if let Some(node) = up {
             let down = Some("it was removed from the cluster".to_owned());

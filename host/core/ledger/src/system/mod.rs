@@ -11,11 +11,12 @@ pub(crate) mod deployments;
 mod joining;
 mod liveness;
 pub(crate) mod members;
-pub(crate) mod plugin_registry;
+mod plugin_registry;
 mod registration;
 pub(crate) mod rollout;
 pub(crate) mod standby;
 mod swarms;
+pub(crate) mod tables;
 
 use std::sync::Arc;
 
@@ -33,9 +34,9 @@ use quorate_types::{
 
 use self::agent_index::AgentIndex;
 use self::members::MemberList;
-use self::plugin_registry::{Item, ItemKey};
 use self::rollout::SlotHistory;
 use self::standby::Role;
+use self::tables::Tables;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::feature_level::{
@@ -167,8 +168,7 @@ pub(crate) struct System {
     pub(crate) policies: OrdMap<String, Arc<Policy>>,
     /// Only for slots that were offered a version, which requires feature level 3.
     pub(crate) rollouts: OrdMap<String, Arc<SlotHistory>>,
-    /// Empty below feature level 4.
-    pub(crate) registry: OrdMap<ItemKey, Arc<Item>>,
+    pub(crate) tables: Arc<Tables>,
     pub(crate) member_list: Arc<MemberList>,
     /// Derived: agents by namespace and name.
     pub(crate) names: OrdMap<Arc<(String, String)>, AgentId>,
@@ -237,7 +237,10 @@ impl System {
             SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
             SystemCommand::Cluster(command) => self.change_cluster(at.civil, command),
             SystemCommand::Deployment(command) => self.change_deployments(at, command, events),
-            SystemCommand::Audit(note) => self.audit(at, note),
+            SystemCommand::Audit(note) => {
+                self.audit(at, note);
+                Ok(Outcome::Done)
+            }
             SystemCommand::SetCapabilities(change) => self.set_capabilities(change, events),
         };
         if result.is_ok() {
@@ -246,14 +249,13 @@ impl System {
         self.settle_swarms(at, &review);
         // Use the level after the command, as the first releases with an audit log did.
         let entry = entry.filter(|_note| self.counters.feature_level >= audit_from);
-        let result = match (result, entry) {
-            (Ok(outcome), Some(note)) => self.audit(at, note).map(|_entry| outcome),
+        match (&result, entry) {
+            (Ok(_outcome), Some(note)) => self.audit(at, note),
             (Err(RequestError::Denied(reason)), Some(note)) => {
-                let note = AuditNote { denied: Some(reason.clone()), ..note };
-                self.audit(at, note).and(Err(RequestError::Denied(reason)))
+                self.audit(at, AuditNote { denied: Some(reason.clone()), ..note });
             }
-            (result, _) => result,
-        };
+            (Err(_), _) | (_, None) => {}
+        }
         result.unwrap_or_else(Outcome::Rejected)
     }
 
@@ -396,23 +398,13 @@ impl System {
         }
     }
 
-    pub(crate) fn store_item(&mut self, item: Item) {
-        self.sum.add(RecordHash::of("library", &item));
-        self.recheck_roles_if_drain(&item.key());
-        if let Some(before) = self.registry.insert(item.key(), Arc::new(item)) {
-            self.sum.remove(RecordHash::of("library", &*before));
-        }
-    }
-
-    pub(crate) fn remove_item(&mut self, key: &ItemKey) -> Option<Arc<Item>> {
-        let item = self.registry.remove(key)?;
-        self.recheck_roles_if_drain(key);
-        self.sum.remove(RecordHash::of("library", &*item));
-        Some(item)
+    pub(crate) fn tables_mut(&mut self) -> &mut Tables {
+        Arc::make_mut(&mut self.tables)
     }
 
     pub(crate) fn sum(&self) -> SetHash {
         let mut sum = self.sum;
+        sum.merge(self.tables.sum());
         sum.add(RecordHash::of("system", &self.counters));
         sum
     }
@@ -425,7 +417,7 @@ impl System {
         self.agents.values().for_each(|agent| sum.add(RecordHash::of("agent", &**agent)));
         self.policies.values().for_each(|policy| sum.add(RecordHash::of("policy", &**policy)));
         self.rollouts.values().for_each(|history| sum.add(RecordHash::of("course", &**history)));
-        self.registry.values().for_each(|item| sum.add(RecordHash::of("library", &**item)));
+        self.tables.items().for_each(|item| sum.add(item.hash()));
         sum
     }
 }

@@ -284,7 +284,7 @@ impl System {
             && self.counters.feature_level >= FEATURE_LEVEL_STAGE_AUDIT
         {
             let operation = "advance policy".to_owned();
-            self.audit(at, AuditNote { operation, subject, denied: None })?;
+            self.audit(at, AuditNote { operation, subject, denied: None });
         }
         Ok(Outcome::Done)
     }

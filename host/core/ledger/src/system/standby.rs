@@ -15,7 +15,6 @@ use quorate_types::agent::{Promote, Promoted};
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentSpec, CapabilitySet, EventKind, RequestError};
 
-use super::plugin_registry::ItemKey;
 use super::{Agent, System};
 use crate::entry::ApplyAt;
 use crate::limits::{ROLE_AGENTS_MAX, check_name, clip};
@@ -300,13 +299,6 @@ impl System {
         };
         let standby = Agent::clone(standby);
         Ok(Outcome::Promoted(self.take_over(at, standby, clip(reason), events)))
-    }
-
-    /// A drain and its end change which agents are usable, without changing their records.
-    pub(super) fn recheck_roles_if_drain(&mut self, changed: &ItemKey) {
-        if matches!(changed, ItemKey::Drained(_)) {
-            self.unchecked_roles.extend(self.roles.keys().cloned());
-        }
     }
 
     /// Promotes a standby in every role whose primary is down, retired, removed or drained.

@@ -22,7 +22,6 @@ use quorate_types::swarm::{
 use quorate_types::text::clipped;
 use quorate_types::{AgentId, AgentSpec, RequestError, Token};
 
-use super::plugin_registry::{Item, ItemKey};
 use super::{Agent, System};
 use crate::command::SystemCommand;
 use crate::entry::ApplyAt;
@@ -128,8 +127,7 @@ impl System {
     }
 
     fn joined(&self, agent: AgentId) -> BTreeSet<String> {
-        let item = self.registry.get(&ItemKey::SwarmsJoined(agent)).map(Arc::as_ref);
-        if let Some(Item::SwarmsJoined(_, names)) = item { names.clone() } else { BTreeSet::new() }
+        self.tables.swarms_joined.get(&agent).map(Arc::as_ref).cloned().unwrap_or_default()
     }
 
     /// Adds the swarms that an agent joined by command to those that its registration declares,
@@ -223,9 +221,9 @@ impl System {
             }
         }
         if joined.is_empty() {
-            self.remove_item(&ItemKey::SwarmsJoined(agent.id));
+            self.tables_mut().swarms_joined.remove(&agent.id);
         } else {
-            self.store_item(Item::SwarmsJoined(agent.id, joined));
+            self.tables_mut().swarms_joined.insert(agent.id, joined);
         }
         self.store_agent(agent);
     }
@@ -233,9 +231,8 @@ impl System {
 
 /// Leadership.
 impl System {
-    fn leader_of(&self, (namespace, swarm): SwarmKey) -> Option<&SwarmLeader> {
-        let item = self.registry.get(&ItemKey::SwarmLeader(namespace, swarm)).map(Arc::as_ref);
-        if let Some(Item::SwarmLeader(_, _, leader)) = item { Some(leader) } else { None }
+    fn leader_of(&self, key: &SwarmKey) -> Option<&SwarmLeader> {
+        self.tables.swarm_leaders.get(key).map(Arc::as_ref)
     }
 
     /// Notes the state before a command, or before a generation reset if there is none.
@@ -264,7 +261,7 @@ impl System {
             }
         }
         for agent in departed {
-            self.remove_item(&ItemKey::SwarmsJoined(agent));
+            self.tables_mut().swarms_joined.remove(&agent);
         }
         for key in changed {
             self.settle(at, key);
@@ -272,7 +269,7 @@ impl System {
     }
 
     fn settle(&mut self, at: ApplyAt, key: SwarmKey) {
-        let leader = self.leader_of(key.clone());
+        let leader = self.leader_of(&key);
         let current = leader.and_then(|leader| {
             self.agents.get(&leader.agent).filter(|agent| {
                 agent.incarnation == leader.incarnation
@@ -293,7 +290,7 @@ impl System {
         };
         match next.cloned() {
             Some(next) => self.elect(at, key, &next),
-            None => _ = self.remove_item(&ItemKey::SwarmLeader(key.0, key.1)),
+            None => _ = self.tables_mut().swarm_leaders.remove(&key),
         }
     }
 
@@ -313,7 +310,7 @@ impl System {
     fn step_down(&mut self, at: ApplyAt, id: AgentId, token: Token) {
         let Some(agent) = self.agents.get(&id).cloned() else { return };
         for key in swarms_of(&agent) {
-            let leader = self.leader_of(key.clone());
+            let leader = self.leader_of(&key);
             let leads = leader.is_some_and(|leader| leader.agent == id && leader.token <= token);
             let next = self.candidates(&key, id).find(|next| !self.is_draining(next)).cloned();
             if let Some(next) = next.filter(|next| leads && next.id != id) {
@@ -324,7 +321,7 @@ impl System {
 
     /// The token is the entry's index, which keeps growing when a swarm is emptied and refilled, and
     /// across a restore.
-    fn elect(&mut self, at: ApplyAt, (namespace, swarm): SwarmKey, agent: &Agent) {
+    fn elect(&mut self, at: ApplyAt, key: SwarmKey, agent: &Agent) {
         let leader = SwarmLeader {
             agent: agent.id,
             name: agent.spec.name.clone(),
@@ -332,7 +329,7 @@ impl System {
             token: Token(at.index.0),
             since: at.civil,
         };
-        self.store_item(Item::SwarmLeader(namespace, swarm, leader));
+        self.tables_mut().swarm_leaders.insert(key, leader);
     }
 }
 
@@ -360,7 +357,7 @@ impl Ledger {
 
     /// A swarm's leader. `None` if no member is up, or the swarm does not exist.
     pub fn swarm_leader(&self, namespace: &str, swarm: &str) -> Option<&SwarmLeader> {
-        self.system.leader_of(key_of(namespace, swarm))
+        self.system.leader_of(&key_of(namespace, swarm))
     }
 
     /// Whether an agent expects broadcasts and direct calls: it takes calls, or is in a swarm.

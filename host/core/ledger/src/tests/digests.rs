@@ -15,7 +15,7 @@ use super::fixture::{N1, World, agent, member, text};
 use crate::set_hash::{Canonical, digest_of};
 use crate::shard::spec::{Identity, SpecCache};
 use crate::shard::task::{NodeFailures, Phase, Task, TaskLease};
-use crate::system::plugin_registry::Item;
+use crate::system::tables::Item;
 use crate::{GenerationReset, Policy, Reservation, Rollout, SlotHistory, SystemCommand};
 
 /// Asserts that the record and each changed copy of it all have different hashes.
@@ -217,19 +217,19 @@ fn plugin_registry_and_audit_log_affect_digest() {
     let [first, second] = [1, 2].map(|patch| Version([1, 0, patch]));
     let publisher = |key, name: &str, grants: &[&str]| {
         let grants = grants.iter().map(|grant| (*grant).to_owned()).collect();
-        Item::Publisher(Publisher { key, name: name.to_owned(), grants })
+        Item::Publisher(Publisher { key, name: name.to_owned(), grants }.into())
     };
     let release = |version, content: &[u8]| {
         let (name, digest) = ("fewest".to_owned(), Digest::of(content));
-        Item::Release(Release { name, version, publisher: acme, digest, size: 9 })
+        Item::Release(Release { name, version, publisher: acme, digest, size: 9 }.into())
     };
     let newest = |publisher, version| {
-        Item::Newest(PluginOrigin { publisher, name: "fewest".to_owned(), version })
+        Item::Newest(PluginOrigin { publisher, name: "fewest".to_owned(), version }.into())
     };
     let audit = |subject: &str, denied: Option<&str>| {
         let (act, subject) = ("apply policy".to_owned(), subject.to_owned());
         let denied = denied.map(str::to_owned);
-        Item::Audit(AuditEntry { index: Index(7), at: Time(8), act, subject, denied })
+        Item::Audit(AuditEntry { index: Index(7), at: Time(8), act, subject, denied }.into())
     };
     let items = [
         publisher(acme, "acme", &[]),
