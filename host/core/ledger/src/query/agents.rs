@@ -1,14 +1,12 @@
 //! Lookups of agents through the index.
 
-use std::sync::Arc;
-
 use quorate_types::agent::Promoted;
 use quorate_types::{AgentId, Index, Requirements};
 
 use crate::agent_set::{AgentSet, intersection};
 use crate::ledger::Ledger;
 use crate::system::Agent;
-use crate::system::agent_index::{Kind, Tag};
+use crate::system::agent_index::Tag;
 
 impl Ledger {
     /// The agents that are not retired and have all `tags`, ordered by id.
@@ -39,11 +37,6 @@ impl Ledger {
         intersection(sets, None, AgentId(0)).take(limit).filter_map(|id| self.agent(id)).collect()
     }
 
-    /// The number of agents that [`Self::find_agents`] finds.
-    pub fn count_agents(&self, tags: &[Tag<'_>]) -> usize {
-        self.system.index.find(tags, None, AgentId(0)).count()
-    }
-
     /// The active agents that are in the required namespace and have all required capabilities.
     pub fn agents_for(&self, wanted: &Requirements) -> impl Iterator<Item = &Agent> {
         let mut tags = Tag::all_of(Some(&wanted.namespace), &wanted.capabilities);
@@ -56,11 +49,6 @@ impl Ledger {
     /// Whether an external worker has outlived its node's incarnation, and has not moved yet.
     pub fn is_detached(&self, agent: &Agent) -> bool {
         self.system.is_detached(agent)
-    }
-
-    /// The names of the swarms that have a member in any namespace, sorted.
-    pub fn swarm_names(&self) -> impl Iterator<Item = &str> {
-        self.system.index.names(Kind::Swarm).keys().map(Arc::as_ref)
     }
 
     /// Each agent's latest promotion, if it came after the entry at `index`, oldest first.

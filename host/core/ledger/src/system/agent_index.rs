@@ -34,10 +34,6 @@ pub enum Tag<'a> {
     Capability(&'a str),
     /// The agent names this queue.
     Queue(&'a str),
-    /// The agent is a member of this swarm.
-    Swarm(&'a str),
-    /// The agent is a replica of this deployment.
-    Deployment(&'a str),
 }
 
 impl<'a> Tag<'a> {
@@ -59,8 +55,6 @@ impl<'a> Tag<'a> {
             Self::Namespace(name) => Key::Named(Kind::Namespace, name),
             Self::Capability(name) => Key::Named(Kind::Capability, name),
             Self::Queue(name) => Key::Named(Kind::Queue, name),
-            Self::Swarm(name) => Key::Named(Kind::Swarm, name),
-            Self::Deployment(name) => Key::Named(Kind::Deployment, name),
         }
     }
 }
@@ -71,8 +65,6 @@ pub(crate) enum Kind {
     Namespace,
     Capability,
     Queue,
-    Swarm,
-    Deployment,
 }
 
 enum Key<'a> {
@@ -84,7 +76,7 @@ enum Key<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AgentIndex {
     plain: OrdMap<Tag<'static>, AgentSet>,
-    named: [OrdMap<Arc<str>, AgentSet>; 5],
+    named: [OrdMap<Arc<str>, AgentSet>; 3],
 }
 
 impl AgentIndex {
@@ -150,8 +142,6 @@ fn tags_of(agent: Option<&Agent>) -> Vec<Tag<'_>> {
     tags.extend(agent.takes_calls().then_some(Tag::Callable));
     tags.extend(options.queues.is_empty().then_some(Tag::AnyQueue));
     tags.extend(options.queues.iter().map(|name| Tag::Queue(name)));
-    tags.extend(options.swarms.iter().map(|name| Tag::Swarm(name)));
-    tags.extend(options.deployment.as_deref().map(Tag::Deployment));
     tags.sort_unstable();
     tags
 }

@@ -34,8 +34,6 @@ fn has(agent: &Agent, tag: Tag<'_>) -> bool {
         Tag::Namespace(name) => agent.spec.namespace == name,
         Tag::Capability(name) => agent.spec.capabilities.names().iter().any(|one| one == name),
         Tag::Queue(name) => agent.options.queues.contains(name),
-        Tag::Swarm(name) => agent.options.swarms.contains(name),
-        Tag::Deployment(name) => agent.options.deployment.as_deref() == Some(name),
     }
 }
 
@@ -111,7 +109,7 @@ fn index_feed_and_adoptions_agree_with_scans_on_a_random_history() {
             world.adopt();
         }
     }
-    assert!(world.ledger.count_agents(&[]) > 128, "the history spans several words");
+    assert!(world.ledger.find_agents(&[]).count() > 128, "the history spans several words");
 }
 
 #[test]

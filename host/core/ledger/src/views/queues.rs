@@ -1,6 +1,5 @@
 //! Queues and schedules across all shards. No query here reads a task.
 
-use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use quorate_types::Time;
@@ -11,12 +10,6 @@ use super::Views;
 use crate::shard::schedules::Schedule;
 
 impl Views {
-    /// The namespaces that have tasks or paused queues.
-    pub fn task_namespaces(&self) -> BTreeSet<&str> {
-        let namespaces = self.shards().flat_map(|shard| shard.shard.indexes.by_queue.totals.keys());
-        namespaces.map(|namespace| &**namespace).collect()
-    }
-
     /// A queue's backlog at civil time `now`. The queue is paused if any shard has paused it.
     pub fn queue(&self, namespace: &str, name: &str, now: Time) -> QueueView {
         let mut view = QueueView {
