@@ -94,6 +94,29 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("anyhow", &["cli"]),
 ];
 
+/// The kernel's modules, lowest first. Each may import only those before it.
+const KERNEL_MODULES: &[&str] = &[
+    "hosting",
+    "io",
+    "clock",
+    "frame",
+    "proposals",
+    "message",
+    "context",
+    "calendar",
+    // The subsystems.
+    "request",
+    "cluster",
+    "routing",
+    "agents",
+    "leader",
+    "plugins",
+    "swarms",
+    // The modules that see several subsystems.
+    "metrics",
+    "kernel",
+];
+
 const LINES_MAX: usize = 500;
 const BANNED: &[&str] =
     &["manager", "handler", "helper", "util", "utils", "common", "misc", "tracker", "processor"];
@@ -188,6 +211,37 @@ fn every_crate_is_in_layer_table() {
         }
     }
     assert_none("crates missing from the layer table", &violations);
+}
+
+/// A path must name its module right after `crate::`. A re-export of the crate's root, a group in
+/// braces and a `super::` that reaches the root would all hide a cycle.
+#[test]
+fn kernel_modules_import_only_lower_modules() {
+    let rank = |path: &str| {
+        let module = path.split(|c: char| !c.is_alphanumeric() && c != '_').next()?;
+        KERNEL_MODULES.iter().position(|known| *known == module)
+    };
+    let mut violations = Vec::new();
+    for (name, text) in all_sources() {
+        let Some(path) = name.strip_prefix("host/core/kernel/src/") else { continue };
+        if path == "lib.rs" || path.starts_with("kernel") {
+            continue;
+        }
+        let Some(own) = rank(path) else {
+            violations.push(format!("{name}: not in KERNEL_MODULES"));
+            continue;
+        };
+        let to_root = "super::".repeat(path.split('/').count());
+        let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+        for (number, line) in (1..).zip(code.lines().map(str::trim)) {
+            let mut imports = line.split("crate::").skip(1).map(rank);
+            let is_upward = imports.any(|other| other.is_none_or(|other| other > own));
+            if (is_upward || line.contains(&to_root)) && !line.starts_with("//") {
+                violations.push(format!("{name}:{number}: {line}"));
+            }
+        }
+    }
+    assert_none("kernel imports that could form a cycle", &violations);
 }
 
 #[test]

@@ -26,40 +26,30 @@ use std::time::Duration;
 
 use quorate_ledger::{AgentFeed, Ledger};
 use quorate_types::agent_log::LogLine;
-use quorate_types::deployment::DeploymentRequest;
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rng::Rng;
-use quorate_types::service::AgentFilter;
 use quorate_types::{
-    AgentId, CapabilitySet, Digest, EventKind, GroupId, Incarnation, Index, NodeId, Reply,
-    RequestError, TaskId, TaskState, Time,
+    EventKind, GroupId, Incarnation, Index, NodeId, Reply, RequestError, TaskState, Time,
 };
-use quorate_types::{attestation::AttemptResult, worker::WorkerCallId};
 
-#[cfg(test)]
-pub(crate) use self::call_polls::Pull;
-pub(crate) use self::call_polls::RelayFrame;
 pub(crate) use self::calls::CallKey;
 use self::calls::HostedCalls;
 use self::deployments::Deployments;
 use self::external::Workers;
-pub(crate) use self::external::{CatchUp, Poll};
 use self::hosted::HostedAgents;
 use self::lifecycle::Lifecycle;
 use self::liveness::Liveness;
-pub(crate) use self::liveness::Sighting;
 use self::replicas::Replicas;
 use self::running_tasks::{LeaseKey, RunningTasks};
 use self::versions::AgentVersions;
-pub(crate) use self::worker_calls::CallReport;
 use self::worker_calls::WorkerCalls;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
-use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, unexpected};
-use crate::io::{
-    Effect, KernelConfig, PreparationError, PreparedComponent, Ticket, WorkId, WorkResult,
+use crate::frame::{
+    ControlFrame, OpResult, Operation, OperationError, Response, Sighting, unexpected,
 };
-use crate::message::{Message, PendingId, Purpose, Target, ToCluster};
+use crate::io::{Effect, KernelConfig, Ticket, WorkId, WorkResult};
+use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToCluster};
 
 /// The pause before a failed registration or report is retried: about one election. Without it, an
 /// immediate rejection would cause a busy loop.
@@ -70,35 +60,6 @@ const REDELIVERY_DELAY_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Started tasks per frame. At about 20 B each, a frame stays below 128 KiB.
 const STARTS_BATCH: usize = 4096;
-
-/// A message to this subsystem.
-#[derive(Debug)]
-pub(crate) enum ToAgents {
-    Poll(Poll),
-    /// A result that this poll counted on was refused.
-    EndWait(PendingId),
-    /// The read barrier of this open poll has ended.
-    PollCaughtUp(PendingId),
-    /// An external worker's replies to calls that this node holds.
-    Replies(PendingId, Vec<(WorkerCallId, AttemptResult)>),
-    CallReport(PendingId, WorkerCallId, CallReport),
-    PublishWorkerLoads,
-    Progress(PendingId, TaskId),
-    List(PendingId, AgentFilter),
-    Find(PendingId, quorate_types::agent::AgentQuery),
-    Describe(PendingId, AgentId),
-    /// The failure policy asks to replace this primary by its standby, for this reason.
-    PromoteStandby(AgentId, String),
-    /// A component was compiled for this slot and has these capabilities.
-    ComponentReady(String, Digest, CapabilitySet),
-    VersionPrepared(Digest, Result<(), PreparationError>),
-    Deployment(PendingId, DeploymentRequest),
-    DeploymentPrepared(Ticket, Result<PreparedComponent, PreparationError>),
-    NodeRegistered(OpResult),
-    Registered(usize, Operation, OpResult),
-    Reported(Operation, OpResult),
-    ResultRecorded(WorkId, OpResult),
-}
 
 pub(crate) struct Agents {
     node_incarnation: Option<Incarnation>,

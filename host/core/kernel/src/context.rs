@@ -128,6 +128,16 @@ impl<'a> Ctx<'a> {
         self.view.system().feature_level() >= level
     }
 
+    pub(crate) const fn is_worker(&self) -> bool {
+        self.config.member.role.is_worker()
+    }
+
+    /// The connected peers that are not worker nodes.
+    pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<'a> {
+        let (state, view) = (self.state, self.view);
+        state.connected.iter().copied().filter(move |peer| !view.member_list().is_worker(*peer))
+    }
+
     /// The trusted publishers, from the feature level that introduces them.
     pub(crate) fn trust(&self) -> Option<Trust> {
         self.supports(FEATURE_LEVEL_REGISTRY).then(|| self.view.system().trust())

@@ -1,26 +1,33 @@
 //! Frames on the `Control` and `Call` lanes, encoded as the CBOR pair `(version, body)`.
 
+mod compact;
+pub(crate) mod swarm;
+
 use bytes::Bytes;
 use quorate_dispatch::Delivery;
+use quorate_types::kv::LeaseId;
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::member::MemberRequest;
 use quorate_types::view::CallSpec;
+use quorate_types::worker::{WorkerCall, WorkerCallId};
 use quorate_types::{
     AgentId, CallId, Digest, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError,
-    TaskId, Token, cbor,
+    TaskId, Term, Time, Token, cbor,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::agents::RelayFrame;
-use crate::agents::Sighting;
-use crate::leader::LeaseTimes;
-use crate::swarms::SwarmFrame;
+pub(crate) use self::compact::FEATURE_LEVEL_COMPACT_CALLS;
+use self::swarm::SwarmFrame;
+use crate::io::DiskHealth;
 
 /// The protocol version at the start of every kernel frame.
 pub const FRAME_VERSION: u16 = 1;
 /// Margin between the largest response and the largest frame.
 const FRAME_SPARE_BYTES: usize = 1 << 10;
+
+/// The key of a request in this node's table of pending requests.
+pub(crate) type PendingId = u64;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Operation {
@@ -124,9 +131,81 @@ pub(crate) enum ControlFrame {
     /// To all nodes: the external workers that recently contacted the sender. Needs feature level 11.
     Seen(Vec<Sighting>),
     /// Between a worker node and a server. Needs feature level 13.
-    Mirror(crate::cluster::MirrorFrame),
+    Mirror(MirrorFrame),
     /// Between a member and a voter, if both binaries support feature level 17.
-    Vitals(crate::cluster::VitalsFrame),
+    Vitals(VitalsFrame),
+}
+
+/// One of a leader's timers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Timer {
+    Lease(TaskId, Token),
+    Start(TaskId, Token),
+    Run(TaskId, Token),
+    Key(LeaseId),
+}
+
+/// The timers of a group's leader when it stopped leading, in milliseconds left.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LeaseTimes {
+    pub(crate) group: GroupId,
+    pub(crate) term: Term,
+    pub(crate) left_ms: Vec<(Timer, u64)>,
+}
+
+/// An external worker's latest contact with the reporting node.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Sighting {
+    pub(crate) agent: AgentId,
+    pub(crate) incarnation: Incarnation,
+    /// The time since the contact, which unlike `at` does not depend on synchronized clocks.
+    pub(crate) ago_ms: u64,
+    /// The reporting node's wall clock at the contact.
+    pub(crate) at: Time,
+}
+
+/// A frame between a worker node and a server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum MirrorFrame {
+    /// To the followed server.
+    Fetch(Fetch),
+    /// To a worker: a part of an encoded update.
+    Part { session: u64, sequence: u64, bytes: Bytes, is_last: bool },
+    /// To shard leaders, from a worker that holds leases: its monotonic time.
+    Ping(Time),
+    /// The answer to a ping, with the groups that the sender leads.
+    Pong(Time, Vec<GroupId>),
+}
+
+/// A request for the next part. A worker repeats it when it has more to ask.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Fetch {
+    pub(crate) session: u64,
+    pub(crate) sequence: u64,
+    /// The index of the worker's copy of each group. A server that is behind it sends nothing.
+    pub(crate) indexes: Vec<Index>,
+    /// Whether the worker has a copy of the system state at all.
+    pub(crate) has_system: bool,
+    /// The number of the latest read barrier that the worker waits for, or 0.
+    pub(crate) barrier: u64,
+    /// Agents that have begun a poll, which must see whether a task is ready for them.
+    pub(crate) polling: Vec<AgentId>,
+    /// Agents that poll at the worker, although they registered at another node.
+    pub(crate) guests: Vec<AgentId>,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) enum VitalsFrame {
+    /// Carries the sender's monotonic time, which the answer repeats.
+    Probe {
+        sent: Time,
+        disk: DiskHealth,
+    },
+    Answer {
+        sent: Time,
+        wall: Time,
+        disk: DiskHealth,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -156,17 +235,39 @@ pub(crate) enum CallFrame {
     Swarm(SwarmFrame),
     /// The fields of `Start`, in their order and without their names. Needs feature level 16.
     #[serde(rename = "s")]
-    CompactStart(
-        CallId,
-        u32,
-        AgentId,
-        Incarnation,
-        u64,
-        #[serde(with = "crate::routing::compact")] Box<CallSpec>,
-    ),
+    CompactStart(CallId, u32, AgentId, Incarnation, u64, #[serde(with = "compact")] Box<CallSpec>),
     /// An attempt's last `Chunk`, with the length that `Done` would carry. Needs feature level 16.
     #[serde(rename = "l")]
     LastChunk(CallId, u32, u64, Bytes),
+}
+
+/// A frame between the node that an external worker polls and its home. Needs feature level 13.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum RelayFrame {
+    Pull(Pull),
+    /// The poll has closed.
+    Withdraw(PendingId, (AgentId, Incarnation)),
+    /// From the home. Ends the pull, unless both lists are empty.
+    Hand {
+        poll: PendingId,
+        calls: Vec<WorkerCall>,
+        cancelled: Vec<WorkerCallId>,
+    },
+    /// These calls, which need no reply, have reached the worker.
+    Taken(Vec<WorkerCallId>),
+    /// These calls have not reached the worker.
+    Return(Vec<WorkerCallId>),
+}
+
+/// A poll's request for calls. It replaces an earlier one of the same poll.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Pull {
+    pub(crate) poll: PendingId,
+    pub(crate) worker: (AgentId, Incarnation),
+    pub(crate) max: u32,
+    pub(crate) running: Vec<WorkerCallId>,
+    /// Whether the poll is too short to wait, and needs an answer even if no call is queued.
+    pub(crate) confirm: bool,
 }
 
 /// The serialized form of [`Delivery`].

@@ -10,6 +10,7 @@ use quorate_policy::Snapshot;
 use quorate_signing::council::Signer;
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::health::ClusterEventKind;
+use quorate_types::member::{Labels, NodeRole};
 use quorate_types::plugin::{PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::AgentUpdate;
 use quorate_types::view::{CallEvent, CallSpec};
@@ -173,7 +174,7 @@ pub struct KernelConfig {
     /// The membership changes that this node makes by itself.
     pub autopilot: Autopilot,
     /// This node's role and labels.
-    pub member: crate::MemberConfig,
+    pub member: MemberConfig,
     /// The limits that this node logs in the shards that it leads. `None` leaves them as they are.
     pub task_limits: Option<quorate_ledger::TaskLimits>,
     /// Whether recent balancer decisions are recorded for inspection and replay.
@@ -184,6 +185,17 @@ pub struct KernelConfig {
     pub policy_state: Vec<u8>,
     /// The ledgers' injected bugs: a node reports its feature level before it applies any entry.
     pub faults: Faults,
+}
+
+/// A node's role and labels, and how it treats workers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct MemberConfig {
+    /// The role under which this node was admitted.
+    pub role: NodeRole,
+    /// The labels that this node writes into the member list.
+    pub labels: Labels,
+    /// While this node leads the system group, it removes workers that have been down this long.
+    pub remove_workers_after: Option<Duration>,
 }
 
 /// The default lease TTL: survives three missed 3 s heartbeats, and is still a tolerable wait.

@@ -28,68 +28,34 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_dispatch::{Recorder, Versions};
-use quorate_ledger::{Adoptions, Command, FEATURE_LEVEL_IDEMPOTENCY};
+use quorate_ledger::{Adoptions, FEATURE_LEVEL_IDEMPOTENCY};
 use quorate_types::deadlines::Deadlines;
-use quorate_types::idempotency::Idempotency;
 use quorate_types::kv::{LeaseId, group_of_lease};
 use quorate_types::view::LeaseView;
-use quorate_types::worker::AttemptEnd;
 use quorate_types::{
-    AgentId, AgentSpec, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request,
-    RequestError, TaskId, TaskState, Term, Time, Token,
+    AgentId, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError, TaskId,
+    TaskState, Term, Time, Token,
 };
 
 use self::attempts::Plans;
 use self::credits::Offers;
 use self::duties::Proposal;
 use self::handover::{Inbox, Renewals, TRANSFER_MAX, shorten};
-pub(crate) use self::handover::{LeaseTimes, Timer};
 use self::kv_leases::KvLeases;
 use self::output::LiveOutput;
-pub(crate) use self::output::OutputRequest;
 use self::placement::Placement;
-pub(crate) use self::placement::PlacementLoad;
 use self::schedules::Scheduler;
 use self::turns::Turns;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::frame::{Abort, ControlFrame};
+use crate::frame::{ControlFrame, LeaseTimes, Timer};
 use crate::io::{KernelConfig, Ticket};
-use crate::message::PendingId;
+use crate::message::{PendingId, PlacementLoad, ToLeader};
 
 /// An expiry or a node's failure is proposed again if it has not committed after this long.
 const REPROPOSE_DELAY: Duration = Duration::from_millis(500);
 /// The default run timeout of a task whose results are compared: ten minutes.
 const COMPARED_RUN_MS: u64 = 600_000;
-
-/// A message to this subsystem.
-#[derive(Debug)]
-pub(crate) enum ToLeader {
-    RenewTask(PendingId, GroupId, TaskId, Token),
-    /// Renew a KV lease, and answer the request if one is given.
-    RenewKvLease(Option<PendingId>, LeaseId),
-    EndAttempt(AttemptReport),
-    Output(PendingId, TaskId, OutputRequest),
-    /// End these attempts of a shard's tasks, if they are in the namespace.
-    FinishAttempts((PendingId, GroupId), Option<String>, Vec<AttemptEnd>),
-    /// Propose the command that registers this agent. The entry's outcome answers the request.
-    Register(PendingId, Box<(AgentSpec, Command)>),
-    /// This node has started to transfer the group's leadership.
-    Transferring(GroupId),
-}
-
-/// An agent's report that its attempt has no result. The entry's outcome answers the request.
-#[derive(Debug)]
-pub(crate) struct AttemptReport {
-    pub(crate) id: PendingId,
-    pub(crate) key: Option<Idempotency>,
-    pub(crate) lease: (GroupId, TaskId, Token),
-    pub(crate) reason: String,
-    /// Whether the failure is retryable, or `None` if the agent gives the task back.
-    pub(crate) retry: Option<bool>,
-    /// Set if the host, not the agent, ended the attempt.
-    pub(crate) abort: Option<Abort>,
-}
 
 #[derive(Debug, Default)]
 struct LedGroup {

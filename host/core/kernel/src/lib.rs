@@ -18,7 +18,8 @@
 //! | `swarms` | Broadcasts and direct calls in flight, and the mailboxes of this node's agents |
 //!
 //! Subsystems borrow a `context`, which also lends them the failure policy, and request work with a
-//! `message`. Only `kernel` knows them all.
+//! `message`. Only `kernel` knows them all. Imports run one way, in the order that `tests/tidy.rs`
+//! lists: `io`, `frame`, `message` and `context` are below every subsystem.
 
 #![forbid(unsafe_code)]
 
@@ -40,14 +41,14 @@ mod request;
 mod routing;
 mod swarms;
 
-pub use cluster::{HealthGauges, MemberConfig, Upstream};
+pub use cluster::{HealthGauges, Upstream};
 pub use frame::FRAME_VERSION;
 pub use hosting::{DeploymentLoad, Hosting};
 pub use io::{
     ApiRequestId, Autopilot, CRASH_WINDOW, CRASHES_MAX, DiskHealth, DryRun, Effect, GroupChange,
-    GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberInfo,
-    Now, PREPARED_CACHE_SIZE, Preparation, PreparationError, PreparedComponent, RestartRule,
-    Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
+    GroupChangeError, Input, KernelConfig, LEASE_TTL_DEFAULT, LocalAgent, LogFailure, MemberConfig,
+    MemberInfo, Now, PREPARED_CACHE_SIZE, Preparation, PreparationError, PreparedComponent,
+    RestartRule, Supervisor, Ticket, WEIGHT_DEFAULT, WorkFailure, WorkId, WorkOrder,
 };
 pub use kernel::Kernel;
 pub use metrics::{KernelMetric, KernelMetrics};

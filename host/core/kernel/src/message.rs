@@ -6,20 +6,25 @@
 use std::time::Duration;
 
 use quorate_ledger::Command;
+use quorate_types::agent::AgentQuery;
+use quorate_types::attestation::AttemptResult;
+use quorate_types::deployment::DeploymentRequest;
+use quorate_types::idempotency::Idempotency;
+use quorate_types::kv::LeaseId;
 use quorate_types::member::MemberRequest;
 use quorate_types::plugin::RegistryChange;
+use quorate_types::progress::Progress;
 use quorate_types::rollout::Plan;
 use quorate_types::service::{AgentFilter, RolloutAction};
-use quorate_types::{AgentId, Digest, GroupId, LoadSample, NodeId, PolicyEpoch, RequestError};
+use quorate_types::worker::{AttemptEnd, OutputPart, OutputPosition, WorkerCallId};
+use quorate_types::{
+    AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId,
+    PolicyEpoch, RequestError, TaskId, Time, Token,
+};
 
-pub(crate) use crate::agents::ToAgents;
-pub(crate) use crate::cluster::ToWorkers;
-use crate::frame::{CallFrame, ControlFrame, OpResult, Operation};
-use crate::io::{Effect, Ticket, WorkId};
-pub(crate) use crate::leader::ToLeader;
-
-/// The key of a request in this node's table of pending requests.
-pub(crate) type PendingId = u64;
+pub(crate) use crate::frame::PendingId;
+use crate::frame::{Abort, CallFrame, ControlFrame, OpResult, Operation};
+use crate::io::{Effect, PreparationError, PreparedComponent, Ticket, WorkId};
 
 /// A slot that holds a policy, rather than an agent's version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -158,6 +163,119 @@ pub(crate) enum ToRequests {
 }
 
 #[derive(Debug)]
+pub(crate) enum ToAgents {
+    Poll(Poll),
+    /// A result that this poll counted on was refused.
+    EndWait(PendingId),
+    /// The read barrier of this open poll has ended.
+    PollCaughtUp(PendingId),
+    /// An external worker's replies to calls that this node holds.
+    Replies(PendingId, Vec<(WorkerCallId, AttemptResult)>),
+    CallReport(PendingId, WorkerCallId, CallReport),
+    PublishWorkerLoads,
+    Progress(PendingId, TaskId),
+    List(PendingId, AgentFilter),
+    Find(PendingId, AgentQuery),
+    Describe(PendingId, AgentId),
+    /// The failure policy asks to replace this primary by its standby, for this reason.
+    PromoteStandby(AgentId, String),
+    /// A component was compiled for this slot and has these capabilities.
+    ComponentReady(String, Digest, CapabilitySet),
+    VersionPrepared(Digest, Result<(), PreparationError>),
+    Deployment(PendingId, DeploymentRequest),
+    DeploymentPrepared(Ticket, Result<PreparedComponent, PreparationError>),
+    NodeRegistered(OpResult),
+    Registered(usize, Operation, OpResult),
+    Reported(Operation, OpResult),
+    ResultRecorded(WorkId, OpResult),
+}
+
+/// An external worker's long poll for leases or calls.
+#[derive(Debug)]
+pub(crate) struct Poll {
+    pub(crate) id: PendingId,
+    pub(crate) agent: AgentId,
+    pub(crate) incarnation: Incarnation,
+    /// The end of the wait that the worker asked for.
+    pub(crate) until: Time,
+    /// The poll stays open beyond its wait until this time, while a task is ready for the worker.
+    pub(crate) extended_until: Time,
+    pub(crate) max_leases: u32,
+    pub(crate) max_calls: u32,
+    /// The leases that the worker knows it holds, if it lists them.
+    pub(crate) holding: Option<Vec<Token>>,
+    /// The calls whose cancellation ends the poll.
+    pub(crate) running: Vec<WorkerCallId>,
+    /// The leases whose results are on their way to the log.
+    pub(crate) reported: Vec<(TaskId, Token)>,
+    pub(crate) catch_up: CatchUp,
+}
+
+/// The read barrier without which a short poll could end before this node knows of a ready task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CatchUp {
+    /// The barrier starts at this time, unless the poll has its work by then.
+    At(Time),
+    Running,
+    /// The barrier has ended, or the poll needs none.
+    Done,
+}
+
+#[derive(Debug)]
+pub(crate) enum CallReport {
+    Output { part: OutputPart, is_last: bool },
+    Defer { delay: Duration, reason: String },
+}
+
+#[derive(Debug)]
+pub(crate) enum ToLeader {
+    RenewTask(PendingId, GroupId, TaskId, Token),
+    /// Renew a KV lease, and answer the request if one is given.
+    RenewKvLease(Option<PendingId>, LeaseId),
+    EndAttempt(AttemptReport),
+    Output(PendingId, TaskId, OutputRequest),
+    /// End these attempts of a shard's tasks, if they are in the namespace.
+    FinishAttempts((PendingId, GroupId), Option<String>, Vec<AttemptEnd>),
+    /// Propose the command that registers this agent. The entry's outcome answers the request.
+    Register(PendingId, Box<(AgentSpec, Command)>),
+    /// This node has started to transfer the group's leadership.
+    Transferring(GroupId),
+}
+
+/// An agent's report that its attempt has no result. The entry's outcome answers the request.
+#[derive(Debug)]
+pub(crate) struct AttemptReport {
+    pub(crate) id: PendingId,
+    pub(crate) key: Option<Idempotency>,
+    pub(crate) lease: (GroupId, TaskId, Token),
+    pub(crate) reason: String,
+    /// Whether the failure is retryable, or `None` if the agent gives the task back.
+    pub(crate) retry: Option<bool>,
+    /// Set if the host, not the agent, ended the attempt.
+    pub(crate) abort: Option<Abort>,
+}
+
+#[derive(Debug)]
+pub(crate) enum OutputRequest {
+    SetProgress(Token, Progress),
+    ReadProgress,
+    Write(Token, OutputPart),
+    Read(OutputPosition),
+}
+
+/// The work of placement, by which submissions are paced.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct PlacementLoad {
+    /// The slots that wait for the commit of an assignment from a backlog.
+    pub(crate) assigning: usize,
+    /// The slots that hold a lease.
+    pub(crate) leased: usize,
+    /// The assignments that were committed since the last reading, and their commands.
+    pub(crate) assigned: usize,
+    pub(crate) batches: usize,
+}
+
+#[derive(Debug)]
 pub(crate) enum ToCluster {
     Change(PendingId, GroupId, MemberRequest),
     ListMembers(PendingId),
@@ -177,6 +295,27 @@ pub(crate) enum ToCluster {
     Drain(PendingId, NodeId, bool),
     /// The node is marked as drained: answer the request once nothing is left on it.
     AwaitDrain(PendingId, NodeId),
+}
+
+#[derive(Debug)]
+pub(crate) enum ToWorkers {
+    /// On a worker: finish this barrier once the copy has every write acknowledged so far.
+    CatchUp(PendingId),
+    /// An agent has begun a poll, and a barrier follows.
+    Polling(AgentId),
+    /// On a server: the barrier of this worker's session succeeded, or failed.
+    BarrierFinished(NodeId, u64, bool),
+    /// A worker registers. It must count as alive at once, or it would be declared down again
+    /// until its next probe.
+    Registering(NodeId),
+    List(PendingId),
+    Sync(PendingId),
+}
+
+impl From<ToWorkers> for Message {
+    fn from(message: ToWorkers) -> Self {
+        ToCluster::Workers(message).into()
+    }
 }
 
 #[derive(Debug)]

@@ -2,8 +2,6 @@
 //!
 //! The registry joins the ledger's agent records with reachability and load from gossip.
 
-pub(crate) mod compact;
-
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::time::Duration;

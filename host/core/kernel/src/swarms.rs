@@ -8,7 +8,6 @@
 //! a quorum, a message goes ahead after a short wait, to the members that this node knows. A call
 //! to a leader does not, because that leader may have been replaced.
 
-mod frames;
 mod mailboxes;
 mod outgoing;
 mod polls;
@@ -24,15 +23,13 @@ use quorate_types::service::Consistency;
 use quorate_types::swarm::{Envelope, Recipients, SwarmReply, SwarmRequest};
 use quorate_types::{CallId, GroupId, Index, NodeId, Reply, Request, RequestError, Time};
 
-pub(crate) use self::frames::SwarmFrame;
-#[cfg(test)]
-pub(crate) use self::frames::{Content, MemberOutcome, Refusal};
 use self::mailboxes::Mailboxes;
 use self::outgoing::{Outgoing, Unsent};
 use self::polls::LeaderPolls;
 use crate::agents::Agents;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, needs_upgrade};
+use crate::frame::swarm::SwarmFrame;
 use crate::frame::{CallUpdate, OpResult, OperationError};
 use crate::io::{ApiRequestId, Effect};
 use crate::message::{Purpose, Target};

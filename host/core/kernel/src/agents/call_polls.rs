@@ -9,14 +9,12 @@ use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
 use quorate_types::worker::{Work, WorkerCall, WorkerCallId};
-use quorate_types::{AgentId, Incarnation, NodeId, Reply, Time};
-use serde::{Deserialize, Serialize};
+use quorate_types::{AgentId, NodeId, Reply, Time};
 
 use super::Agents;
-use super::external::Poll;
 use crate::context::Ctx;
-use crate::frame::CallFrame;
-use crate::message::PendingId;
+use crate::frame::{CallFrame, Pull, RelayFrame};
+use crate::message::{PendingId, Poll};
 
 /// A pull is repeated at this interval, because frames can be lost.
 pub(super) const PULL_INTERVAL: Duration = Duration::from_millis(500);
@@ -25,35 +23,6 @@ pub(super) const PULL_INTERVAL: Duration = Duration::from_millis(500);
 const TASK_HEAD_START: Duration = Duration::from_millis(50);
 /// A worker that got calls is expected back for this long, so its leases wait here for it.
 const RETURN_WAIT: Duration = Duration::from_secs(10);
-
-/// A poll's request for calls. It replaces an earlier one of the same poll.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Pull {
-    pub(crate) poll: PendingId,
-    pub(crate) worker: (AgentId, Incarnation),
-    pub(crate) max: u32,
-    pub(crate) running: Vec<WorkerCallId>,
-    /// Whether the poll is too short to wait, and needs an answer even if no call is queued.
-    pub(crate) confirm: bool,
-}
-
-/// A frame between the node that a worker polls and the worker's home. Needs feature level 13.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum RelayFrame {
-    Pull(Pull),
-    /// The poll has closed.
-    Withdraw(PendingId, (AgentId, Incarnation)),
-    /// From the home. Ends the pull, unless both lists are empty.
-    Hand {
-        poll: PendingId,
-        calls: Vec<WorkerCall>,
-        cancelled: Vec<WorkerCallId>,
-    },
-    /// These calls, which need no reply, have reached the worker.
-    Taken(Vec<WorkerCallId>),
-    /// These calls have not reached the worker.
-    Return(Vec<WorkerCallId>),
-}
 
 impl RelayFrame {
     pub(super) fn send(self, cx: &mut Ctx<'_>, to: NodeId) {

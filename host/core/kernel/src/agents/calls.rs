@@ -20,9 +20,8 @@ use self::timing::Budget;
 use super::supervision::CrashCause;
 use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::Ctx;
-use crate::frame::{CallFrame, CallUpdate};
+use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
 use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
-use crate::routing::compact::FEATURE_LEVEL_COMPACT_CALLS;
 
 /// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
 pub(super) const QUEUED_PER_SLOT: u32 = 3;

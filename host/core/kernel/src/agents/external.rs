@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorate_ledger::ReadyTask;
 use quorate_types::deadlines::Deadlines;
 use quorate_types::view::{LeaseGrant, TaskView};
-use quorate_types::worker::{AttemptEnd, Work, WorkerCallId};
+use quorate_types::worker::{AttemptEnd, Work};
 use quorate_types::{AgentId, Incarnation, Reply, Request, ShardLayout, Time, Token};
 
 use super::call_polls::CallPolls;
@@ -27,7 +27,7 @@ use super::running_tasks::LeaseKey;
 use super::{Agents, send_to_shard_leaders};
 use crate::context::{Ctx, registration_ended};
 use crate::frame::ControlFrame;
-use crate::message::{PendingId, ToRequests};
+use crate::message::{CatchUp, PendingId, Poll, ToRequests};
 
 /// Offers are repeated at this interval. The leader drops one after three intervals.
 const OFFER_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,37 +39,6 @@ const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// Leases wait at most this long for a task of another shard that ranks ahead of them.
 const LINGER_MAX: Duration = Duration::from_millis(250);
-
-/// An external worker's long poll for leases or calls.
-#[derive(Debug)]
-pub(crate) struct Poll {
-    pub(crate) id: PendingId,
-    pub(crate) agent: AgentId,
-    pub(crate) incarnation: Incarnation,
-    /// The end of the wait that the worker asked for.
-    pub(crate) until: Time,
-    /// The poll stays open beyond its wait until this time, while a task is ready for the worker.
-    pub(crate) extended_until: Time,
-    pub(crate) max_leases: u32,
-    pub(crate) max_calls: u32,
-    /// The leases that the worker knows it holds, if it lists them.
-    pub(crate) holding: Option<Vec<Token>>,
-    /// The calls whose cancellation ends the poll.
-    pub(crate) running: Vec<WorkerCallId>,
-    /// The leases whose results are on their way to the log.
-    pub(crate) reported: Vec<LeaseKey>,
-    pub(crate) catch_up: CatchUp,
-}
-
-/// The read barrier without which a short poll could end before this node knows of a ready task.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum CatchUp {
-    /// The barrier starts at this time, unless the poll has its work by then.
-    At(Time),
-    Running,
-    /// The barrier has ended, or the poll needs none.
-    Done,
-}
 
 impl Poll {
     fn due(&self) -> Time {

@@ -20,11 +20,10 @@ use quorate_policy::failure::guard::Verdict;
 use quorate_policy::failure::{HeartbeatStats, Peer};
 use quorate_types::agent::{AgentDetail, AgentStatus, LivenessChange};
 use quorate_types::{AgentId, GroupId, Incarnation, NodeId, Request, Time};
-use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::frame::ControlFrame;
+use crate::frame::{ControlFrame, Sighting};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// A contact is reported at every check for this long, so that lost frames do not matter. After
@@ -36,17 +35,6 @@ const INTERVAL_MIN: Duration = Duration::from_secs(2);
 const INTERVAL_MAX: Duration = Duration::from_millis(7_500);
 /// Sightings per frame. At under 100 B each, a frame stays below 512 KiB. Changes per entry, too.
 const BATCH: usize = 4096;
-
-/// A worker's latest contact with the reporting node.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Sighting {
-    pub(crate) agent: AgentId,
-    pub(crate) incarnation: Incarnation,
-    /// The time since the contact, which unlike `at` does not depend on synchronized clocks.
-    pub(crate) ago_ms: u64,
-    /// The reporting node's wall clock at the contact.
-    pub(crate) at: Time,
-}
 
 #[derive(Debug)]
 struct Contact {

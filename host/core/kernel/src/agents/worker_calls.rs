@@ -21,14 +21,13 @@ use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Time};
 
-pub(crate) use self::reports::CallReport;
 use super::Agents;
-use super::call_polls::{PULL_INTERVAL, Pull, RelayFrame};
+use super::call_polls::PULL_INTERVAL;
 use super::calls::timing::{Budget, RunTime};
 use super::calls::{CallKey, QUEUED_PER_SLOT};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::frame::CallUpdate;
+use crate::frame::{CallUpdate, Pull, RelayFrame};
 use crate::message::{Message, ToCluster};
 
 /// A worker that has neither polled nor replied for this long is passed over, if another agent fits.

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use quorate_ledger::{Agent, Tag};
 use quorate_types::{AgentId, EventKind, GroupId, Index, NodeId, Request, TaskId, Time, cbor};
 
-use super::workers::{Fetch, GroupLeader, HEARTBEAT, MirrorFrame, Update, send, slot};
+use super::workers::{GroupLeader, HEARTBEAT, Update, send, slot};
 use crate::context::Ctx;
+use crate::frame::{Fetch, MirrorFrame};
 use crate::message::{Purpose, Target};
 
 /// The size of a part. One part per worker is in flight, so it never fills the lane.

@@ -11,8 +11,9 @@ use std::time::Duration;
 use quorate_types::view::LeaseView;
 use quorate_types::{GroupId, NodeId, TaskId, Time, Token};
 
-use super::workers::{MirrorFrame, send};
+use super::workers::send;
 use crate::context::Ctx;
+use crate::frame::MirrorFrame;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 

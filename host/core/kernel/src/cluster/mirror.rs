@@ -13,9 +13,10 @@ use quorate_membership::Status;
 use quorate_types::{AgentId, EventKind, GroupId, Index, NodeId, TaskId, Time, cbor};
 
 use super::lease_clock::LeaseClock;
-use super::workers::{Fetch, GroupLeader, MirrorFrame, Update, Upstream, send, slot};
+use super::workers::{GroupLeader, Update, Upstream, send, slot};
 use crate::context::Ctx;
 use crate::frame::Response;
+use crate::frame::{Fetch, MirrorFrame};
 use crate::io::{Effect, Input, KernelConfig};
 use crate::message::{PendingId, ToRequests};
 

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use quorate_ledger::FEATURE_LEVEL_CLOCK;
 use quorate_types::{GroupId, NodeId, Reply, Request, Time};
-use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use crate::clock::ClockSample;
 use crate::context::{Ctx, NodeState};
-use crate::frame::{ControlFrame, OpResult, Response};
+use crate::frame::{ControlFrame, OpResult, Response, VitalsFrame};
 use crate::io::{DiskHealth, Now};
 use crate::message::{Message, Purpose, Target};
 
@@ -21,20 +20,6 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Worker nodes are many, lead nothing and have no log.
 const WORKER_INTERVAL: Duration = Duration::from_secs(5);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum VitalsFrame {
-    /// Carries the sender's monotonic time, which the answer repeats.
-    Probe {
-        sent: Time,
-        disk: DiskHealth,
-    },
-    Answer {
-        sent: Time,
-        wall: Time,
-        disk: DiskHealth,
-    },
-}
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Support {

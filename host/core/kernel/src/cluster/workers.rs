@@ -13,32 +13,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_ledger::{Ledger, TaskRecord};
-use quorate_types::member::{Labels, MemberDetail, NodeRole};
-use quorate_types::{
-    AgentId, Digest, EventKind, GroupId, Index, NodeId, Reply, TaskId, Term, Time,
-};
+use quorate_types::member::MemberDetail;
+use quorate_types::{Digest, EventKind, GroupId, Index, NodeId, Reply, TaskId, Term, Time};
 use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use super::mirror::Mirror;
 use crate::context::Ctx;
-use crate::frame::ControlFrame;
+use crate::frame::{ControlFrame, MirrorFrame};
 use crate::io::Input;
-use crate::message::{Message, PendingId, ToCluster, ToRequests};
+use crate::message::{ToRequests, ToWorkers};
 
 /// A server answers within this time, even if nothing has changed.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-
-/// A node's role and labels, and how it treats workers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct MemberConfig {
-    /// The role under which this node was admitted.
-    pub role: NodeRole,
-    /// The labels that this node writes into the member list.
-    pub labels: Labels,
-    /// While this node leads the system group, it removes workers that have been down this long.
-    pub remove_workers_after: Option<Duration>,
-}
 
 /// The servers as a worker knows them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,36 +34,6 @@ pub struct Upstream {
     pub server: Option<NodeId>,
     /// The system group's voters.
     pub voters: Vec<NodeId>,
-}
-
-/// A frame between a worker and a server.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum MirrorFrame {
-    /// To the followed server.
-    Fetch(Fetch),
-    /// To a worker: a part of an encoded [`Update`].
-    Part { session: u64, sequence: u64, bytes: Bytes, is_last: bool },
-    /// To shard leaders, from a worker that holds leases: its monotonic time.
-    Ping(Time),
-    /// The answer to a ping, with the groups that the sender leads.
-    Pong(Time, Vec<GroupId>),
-}
-
-/// A request for the next part. A worker repeats it when it has more to ask.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Fetch {
-    pub(super) session: u64,
-    pub(super) sequence: u64,
-    /// The index of the worker's copy of each group. A server that is behind it sends nothing.
-    pub(super) indexes: Vec<Index>,
-    /// Whether the worker has a copy of the system state at all.
-    pub(super) has_system: bool,
-    /// The number of the latest read barrier that the worker waits for, or 0.
-    pub(super) barrier: u64,
-    /// Agents that have begun a poll, which must see whether a task is ready for them.
-    pub(super) polling: Vec<AgentId>,
-    /// Agents that poll at the worker, although they registered at another node.
-    pub(super) guests: Vec<AgentId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,39 +59,6 @@ pub(super) struct Update {
     pub(super) tasks: Vec<(TaskId, Option<TaskRecord>)>,
     /// The latest of the worker's read barriers that this update satisfies.
     pub(super) barrier: u64,
-}
-
-#[derive(Debug)]
-pub(crate) enum ToWorkers {
-    /// On a worker: finish this barrier once the copy has every write acknowledged so far.
-    CatchUp(PendingId),
-    /// An agent has begun a poll, and a barrier follows.
-    Polling(AgentId),
-    /// On a server: the barrier of this worker's session succeeded, or failed.
-    BarrierFinished(NodeId, u64, bool),
-    /// A worker registers. It must count as alive at once, or it would be declared down again
-    /// until its next probe.
-    Registering(NodeId),
-    List(PendingId),
-    Sync(PendingId),
-}
-
-impl From<ToWorkers> for Message {
-    fn from(message: ToWorkers) -> Self {
-        ToCluster::Workers(message).into()
-    }
-}
-
-impl<'a> Ctx<'a> {
-    pub(crate) const fn is_worker(&self) -> bool {
-        self.config.member.role.is_worker()
-    }
-
-    /// The connected peers that are not workers.
-    pub(crate) fn servers(&self) -> impl Iterator<Item = NodeId> + use<'a> {
-        let (state, view) = (self.state, self.view);
-        state.connected.iter().copied().filter(move |peer| !view.member_list().is_worker(*peer))
-    }
 }
 
 pub(super) fn send(cx: &mut Ctx<'_>, to: NodeId, frame: MirrorFrame) {

@@ -10,10 +10,9 @@ use quorate_types::{Lane, NodeId, Reply};
 use super::Subsystems;
 use crate::agents::CallKey;
 use crate::context::Ctx;
-use crate::frame::{self, CallFrame, CallUpdate, ControlFrame};
+use crate::frame::{self, CallFrame, CallUpdate, ControlFrame, FEATURE_LEVEL_COMPACT_CALLS};
 use crate::io::{Effect, ProposalResult, Ticket};
 use crate::message::{Message, PolicySlot, ToAgents};
-use crate::routing::compact::FEATURE_LEVEL_COMPACT_CALLS;
 use crate::swarms::Swarms;
 
 /// Hands a message to its recipient, and lends it the subsystems that it depends on.

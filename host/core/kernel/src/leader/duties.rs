@@ -15,11 +15,11 @@ use quorate_types::{AgentSpec, GroupId, GroupRole, NodeId, TaskId};
 
 use super::attempts::Ending;
 use super::placement::{AssignBatch, Placement};
-use super::{AttemptReport, Leader, LedGroup, REPROPOSE_DELAY};
+use super::{Leader, LedGroup, REPROPOSE_DELAY};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::io::{ProposalResult, Ticket};
-use crate::message::{PendingId, ToRequests};
+use crate::message::{AttemptReport, PendingId, ToRequests};
 use crate::routing::Routing;
 
 /// The pause after a failed proposal. Without it, retries would spin while a log is reopening.

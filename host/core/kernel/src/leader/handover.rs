@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
-use quorate_types::kv::LeaseId;
-use quorate_types::{GroupId, TaskId, Term, Time, Token};
-use serde::{Deserialize, Serialize};
+use quorate_types::{GroupId, Term, Time};
+
+use crate::frame::{LeaseTimes, Timer};
 
 /// A transfer takes at most a few election timeouts. Anything later belongs to another change.
 pub(super) const TRANSFER_MAX: Duration = Duration::from_secs(10);
@@ -24,23 +24,6 @@ const TIMERS_PER_FRAME: usize = 16_384;
 const FRAMES_MAX: usize = 64;
 /// The least time that a carried lease has left, in which a renewal finds the new leader.
 const TIME_LEFT_MIN: Duration = Duration::from_millis(100);
-
-/// One of a leader's timers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Timer {
-    Lease(TaskId, Token),
-    Start(TaskId, Token),
-    Run(TaskId, Token),
-    Key(LeaseId),
-}
-
-/// The timers of a group's leader when it stopped leading, in milliseconds left.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LeaseTimes {
-    pub(crate) group: GroupId,
-    pub(crate) term: Term,
-    pub(crate) left_ms: Vec<(Timer, u64)>,
-}
 
 impl LeaseTimes {
     /// Splits a leader's timers into frames.

@@ -15,7 +15,7 @@ use quorate_types::{GroupId, Reply, RequestError, TaskId, Time, Token};
 
 use super::lease_ended;
 use crate::context::Ctx;
-use crate::message::PendingId;
+use crate::message::{OutputRequest, PendingId};
 
 /// The output kept for each task: the largest chunk, which fits a frame. Older bytes are dropped.
 const TASK_BYTES_MAX: usize = CALL_BYTES_MAX;
@@ -23,14 +23,6 @@ const TASK_BYTES_MAX: usize = CALL_BYTES_MAX;
 const TOTAL_BYTES_MAX: usize = 128 << 20;
 /// A read without output ends after this long, so that the reads of departed clients do not pile up.
 const READ_WAIT: Duration = Duration::from_secs(1);
-
-#[derive(Debug)]
-pub(crate) enum OutputRequest {
-    SetProgress(Token, Progress),
-    ReadProgress,
-    Write(Token, OutputPart),
-    Read(OutputPosition),
-}
 
 #[derive(Debug, Default)]
 struct Attempt {

@@ -22,22 +22,11 @@ use quorate_types::{AgentId, GroupId, NodeId, Requirements, TaskId, TaskState, T
 use super::candidates::Vacancies;
 use crate::context::Ctx;
 use crate::io::KernelConfig;
+use crate::message::PlacementLoad;
 use crate::routing::Routing;
 
 /// A task that is this old when it is assigned is part of a backlog.
 const BACKLOG_AGE: Duration = Duration::from_millis(100);
-
-/// The work of placement, by which submissions are paced.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct PlacementLoad {
-    /// The slots that wait for the commit of an assignment from a backlog.
-    pub(crate) assigning: usize,
-    /// The slots that hold a lease.
-    pub(crate) leased: usize,
-    /// The assignments that were committed since the last reading, and their commands.
-    pub(crate) assigned: usize,
-    pub(crate) batches: usize,
-}
 
 /// A policy's choice whose outcome is not known yet.
 #[derive(Debug)]

@@ -20,9 +20,9 @@ use super::{Requests, kv, route, worker_nodes};
 use crate::context::{Ctx, needs_upgrade};
 use crate::frame::{ControlFrame, Operation, OperationError, Response, reject, reply};
 use crate::io::{Effect, GroupChange};
-use crate::leader::AttemptReport;
 use crate::message::{
-    ApplySpec, Message, PendingId, PolicySlot, ToAgents, ToCluster, ToLeader, ToPlugins, ToWorkers,
+    ApplySpec, AttemptReport, Message, PendingId, PolicySlot, ToAgents, ToCluster, ToLeader,
+    ToPlugins, ToWorkers,
 };
 
 impl Requests {

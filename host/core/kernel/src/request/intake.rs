@@ -23,8 +23,7 @@ use quorate_types::{GroupId, Time};
 
 use super::Requests;
 use crate::context::Ctx;
-use crate::leader::PlacementLoad;
-use crate::message::PendingId;
+use crate::message::{PendingId, PlacementLoad};
 
 /// The submitted tasks in one shard's log from which further ones wait. They fill a few entries.
 const WINDOW: usize = 512;

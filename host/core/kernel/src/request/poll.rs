@@ -15,10 +15,9 @@ use quorate_types::{AgentId, Reply, Request, RequestError, ShardLayout};
 
 use super::Requests;
 use super::pending::Origin;
-use crate::agents::{CatchUp, Poll};
 use crate::context::{Ctx, disk_blocked, registration_ended};
 use crate::frame::{OpResult, Operation, reject};
-use crate::message::{PendingId, Target, ToAgents};
+use crate::message::{CatchUp, PendingId, Poll, Target, ToAgents};
 
 /// A poll with a shorter wait stays open for up to this long while a task is ready for its worker,
 /// because an assignment takes a commit.

@@ -7,11 +7,9 @@ use quorate_types::worker::{Deferral, WorkerCallId, WorkerRequest};
 use quorate_types::{GroupId, RequestError};
 
 use super::Requests;
-use crate::agents::CallReport;
 use crate::context::Ctx;
 use crate::frame::OperationError;
-use crate::leader::OutputRequest;
-use crate::message::{PendingId, Target, ToAgents, ToLeader};
+use crate::message::{CallReport, OutputRequest, PendingId, Target, ToAgents, ToLeader};
 
 pub(super) fn target_of(cx: &Ctx<'_>, request: &WorkerRequest) -> Result<Target, RequestError> {
     let own = cx.config.node;

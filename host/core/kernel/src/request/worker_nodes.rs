@@ -13,8 +13,7 @@ use quorate_types::{GroupId, NodeId, Request, RequestError, TaskId};
 use super::pending::Origin;
 use super::{Requests, keyed};
 use crate::context::Ctx;
-use crate::leader::OutputRequest;
-use crate::message::{PendingId, Target, ToAgents, ToLeader, ToWorkers};
+use crate::message::{OutputRequest, PendingId, Target, ToAgents, ToLeader, ToWorkers};
 
 /// Rejects what a starting worker would answer from an empty state.
 pub(super) fn check_caught_up(cx: &Ctx<'_>, request: &Request) -> Result<(), RequestError> {

@@ -15,9 +15,9 @@ use quorate_types::swarm::BroadcastInfo;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
-use super::frames::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use crate::agents::{Agents, CallKey};
 use crate::context::Ctx;
+use crate::frame::swarm::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use crate::frame::{CallFrame, CallUpdate};
 
 /// Messages in one mailbox, including those that run. A full mailbox refuses further ones.

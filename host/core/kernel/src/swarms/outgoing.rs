@@ -8,12 +8,12 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::swarm::{AgentAnswer, Envelope, Gather, Recipients, SwarmReply};
 use quorate_types::{AgentId, Incarnation, NodeId, RequestError, Time, Token};
 
-use super::frames::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use super::report::Broadcast;
 use super::respond;
 use crate::cluster::Cluster;
 use crate::context::Ctx;
 use crate::frame::CallFrame;
+use crate::frame::swarm::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use crate::io::ApiRequestId;
 
 /// The memory of all messages in flight, with their replies. Further messages get `Busy`.

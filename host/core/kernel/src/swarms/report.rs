@@ -7,8 +7,8 @@ use quorate_types::swarm::{
 };
 use quorate_types::{AgentId, NodeId, Payload};
 
-use super::frames::{MemberOutcome, Refusal};
 use crate::context::Ctx;
+use crate::frame::swarm::{MemberOutcome, Refusal};
 
 #[derive(Debug)]
 pub(super) struct Broadcast {

@@ -14,17 +14,11 @@ use super::{Call, Worker, WorkerCalls, has_ended, is_one_way};
 use crate::agents::{Agents, REDELIVERY_DELAY_MIN};
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
-use crate::message::PendingId;
+use crate::message::{CallReport, PendingId};
 
 /// How often the shortest wait of a deferred call doubles. Without this, a handler that always asks
 /// for an immediate retry would run fifty times a second.
 const BACKOFF_DOUBLINGS_MAX: u32 = 5;
-
-#[derive(Debug)]
-pub(crate) enum CallReport {
-    Output { part: OutputPart, is_last: bool },
-    Defer { delay: Duration, reason: String },
-}
 
 fn not_awaited(id: WorkerCallId) -> RequestError {
     RequestError::Conflict(format!(

@@ -1,6 +1,9 @@
 //! Frames whose encoding the compatibility tests freeze.
 
+use quorate_types::AgentId;
+
 use super::*;
+use crate::frame::Fetch;
 
 impl MirrorFrame {
     /// One frame of each kind but the ping. The part holds a whole update.

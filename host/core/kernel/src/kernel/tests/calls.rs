@@ -4,8 +4,7 @@ use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::span::SpanId;
 
 use super::*;
-use crate::frame::{CallFrame, CallUpdate};
-use crate::routing::compact::FEATURE_LEVEL_COMPACT_CALLS;
+use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
 
 const PEER: NodeId = NodeId(2);
 

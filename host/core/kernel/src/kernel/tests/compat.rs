@@ -27,14 +27,11 @@ use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Te
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
-use crate::agents::Sighting;
-use crate::agents::{Pull, RelayFrame};
-use crate::cluster::VitalsFrame;
+use crate::frame::swarm::{Content, MemberOutcome, Refusal, SwarmFrame};
 use crate::frame::{
-    Abort, CallFrame, CallUpdate, ControlFrame, Operation, OperationError, Response, decode, encode,
+    Abort, CallFrame, CallUpdate, ControlFrame, LeaseTimes, MirrorFrame, Operation, OperationError,
+    Pull, RelayFrame, Response, Sighting, Timer, VitalsFrame, decode, encode,
 };
-use crate::leader::{LeaseTimes, Timer};
-use crate::swarms::{Content, MemberOutcome, Refusal, SwarmFrame};
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
 use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
@@ -641,14 +638,14 @@ fn control_frames_match_frozen_samples() {
         "vitals-probe" => Vitals(VitalsFrame::Probe { sent: TIME, disk }),
         "vitals-answer" => Vitals(VitalsFrame::Answer { sent: TIME, wall: TIME, disk }),
         "leader-pinned" => Pin(GROUP),
-        "mirror" => Mirror(crate::cluster::MirrorFrame::Ping(TIME)),
+        "mirror" => Mirror(MirrorFrame::Ping(TIME)),
         "lease-times" => LeaseTimes(LeaseTimes { group: GROUP, term: Term(4), left_ms }),
         "seen" => Seen(vec![Sighting { agent: AGENT, incarnation: INCARNATION, ago_ms: 20, at: TIME }]),
     );
     let request =
         |operation| ControlFrame::Request { id: 1, group: Some(GROUP), operation, timeout_ms: 500 };
     frames.extend(wrap("request", operations, request));
-    frames.extend(wrap("mirror", crate::cluster::MirrorFrame::samples(), ControlFrame::Mirror));
+    frames.extend(wrap("mirror", MirrorFrame::samples(), ControlFrame::Mirror));
     let response = |result| ControlFrame::Response { id: 1, result };
     frames.extend(wrap("response", results, |done| response(Ok(done))));
     frames.extend(wrap("error", failures, |error| response(Err(error))));

@@ -3,7 +3,7 @@
 use quorate_types::agent::{AGENT_RETENTION_MS, AgentDetail, AgentStatus, Promote};
 
 use super::*;
-use crate::agents::Sighting;
+use crate::frame::Sighting;
 
 const PEER: NodeId = NodeId(2);
 

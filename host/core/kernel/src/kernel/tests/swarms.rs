@@ -11,8 +11,8 @@ use quorate_types::swarm::{
 
 use super::*;
 use crate::frame::CallFrame;
+use crate::frame::swarm::{Content, MemberOutcome, Refusal, SwarmFrame};
 use crate::io::WorkFailure;
-use crate::swarms::{Content, MemberOutcome, Refusal, SwarmFrame};
 
 const PEER: NodeId = NodeId(2);
 

@@ -9,8 +9,7 @@ use quorate_types::worker::{
 };
 
 use super::*;
-use crate::agents::{Pull, RelayFrame};
-use crate::frame::{CallFrame, CallUpdate};
+use crate::frame::{CallFrame, CallUpdate, Pull, RelayFrame};
 
 const PEER: NodeId = NodeId(2);
 

@@ -6,7 +6,7 @@ use quorate_types::recovery::Loss;
 use quorate_types::{LoadSample, PolicyEpoch, Retry};
 
 use super::*;
-use crate::agents::Sighting;
+use crate::frame::Sighting;
 
 const HOME: NodeId = NodeId(2);
 const PEER: NodeId = NodeId(3);

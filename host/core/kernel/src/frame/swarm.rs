@@ -1,11 +1,11 @@
-//! The frames of a message on the `Call` lane. All need feature level 14.
+//! The frames of a broadcast or a direct call on the `Call` lane. All need feature level 14.
 
 use bytes::Bytes;
 use quorate_types::{AgentId, Incarnation, Token, TraceId};
 use serde::{Deserialize, Serialize};
 
 /// Identifies a message among those that one node has sent.
-pub(super) type MessageId = u64;
+pub(crate) type MessageId = u64;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum SwarmFrame {
@@ -50,7 +50,7 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    pub(super) const fn reason(self) -> &'static str {
+    pub(crate) const fn reason(self) -> &'static str {
         match self {
             Self::Ended => "its registration has ended",
             Self::MailboxFull => "its mailbox is full",
@@ -69,7 +69,7 @@ pub(crate) enum MemberOutcome {
 
 impl MemberOutcome {
     /// An upper estimate of the encoded size.
-    pub(super) fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         64 + match self {
             Self::Replied(body) => body.len(),
             Self::Failed(reason) => reason.len(),
