@@ -1,55 +1,42 @@
 //! The agents on this node: hosted components, and external workers that poll its API.
 //!
 //! The ledger assigns leases. This subsystem starts the work, sends heartbeats and records results.
+//! [`Agents`] keeps the node's registration, and hands each lease and call to the part that has its
+//! agent. [`Deployments`] adds replicas to [`HostedAgents`]; the parts share nothing else.
 //!
 //! The log also assigns the node an incarnation. When the log ends that incarnation, because peers
 //! declared the node down, everything here is fenced: the node drops its tasks and registers again.
 
-mod call_polls;
 mod calls;
 mod deployments;
 mod external;
 mod hosted;
-mod lifecycle;
-mod liveness;
-mod replicas;
-mod running_tasks;
-mod standby;
-mod supervision;
-mod tasks;
-mod versions;
-mod worker_calls;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_ledger::{AgentFeed, Ledger};
-use quorate_types::agent_log::LogLine;
+use quorate_ledger::{AgentFeed, FEATURE_LEVEL_FAILURE_HANDLING, Ledger};
+use quorate_signing::attestation;
+use quorate_types::agent::Promote;
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
+use quorate_types::health::ClusterEventKind;
 use quorate_types::progress::AgentUpdate;
 use quorate_types::rng::Rng;
 use quorate_types::{
-    EventKind, GroupId, Incarnation, Index, NodeId, Reply, RequestError, TaskState, Time,
+    AgentId, EventKind, GroupId, Incarnation, Index, NodeId, Reply, Request, RequestError, TaskId,
+    TaskState, Time, Token,
 };
 
-pub(crate) use self::calls::CallKey;
-use self::calls::HostedCalls;
+pub(crate) use self::calls::{CallAttempt, CallKey};
 use self::deployments::Deployments;
-use self::external::Workers;
+use self::external::ExternalWorkers;
 use self::hosted::HostedAgents;
-use self::lifecycle::Lifecycle;
-use self::liveness::Liveness;
-use self::replicas::Replicas;
-use self::running_tasks::{LeaseKey, RunningTasks};
-use self::versions::AgentVersions;
-use self::worker_calls::WorkerCalls;
 use crate::cluster::Cluster;
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
-use crate::frame::{
-    ControlFrame, OpResult, Operation, OperationError, Response, Sighting, unexpected,
-};
-use crate::io::{Effect, KernelConfig, Ticket, WorkId, WorkResult};
-use crate::message::{Message, PendingId, Purpose, Target, ToAgents, ToCluster};
+use crate::frame::{ControlFrame, OpResult, Operation, OperationError, Response, unexpected};
+use crate::io::{Effect, KernelConfig, WorkId};
+use crate::message::{PendingId, Purpose, Target, ToAgents};
 
 /// The pause before a failed registration or report is retried: about one election. Without it, an
 /// immediate rejection would cause a busy loop.
@@ -61,156 +48,153 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 /// Started tasks per frame. At about 20 B each, a frame stays below 128 KiB.
 const STARTS_BATCH: usize = 4096;
 
+type LeaseKey = (TaskId, Token);
+
+/// Started tasks with a start timeout, still to be reported to the leaders.
+#[derive(Default)]
+struct Starts(Vec<LeaseKey>);
+
+impl Starts {
+    fn queue(&mut self, cx: &Ctx<'_>, leases: impl IntoIterator<Item = LeaseKey>) {
+        self.0.extend(leases.into_iter().filter(|(task, _token)| {
+            cx.view.timeouts(*task).is_some_and(|timeouts| timeouts.start_ms.is_some())
+        }));
+    }
+}
+
 pub(crate) struct Agents {
-    node_incarnation: Option<Incarnation>,
+    pub(crate) hosted: HostedAgents,
+    pub(crate) external: ExternalWorkers,
+    pub(crate) deployments: Deployments,
     boot: u64,
-    /// The source of a new `boot` id after this node is fenced.
+    /// The source of call nonces, and of a new `boot` id after this node is fenced.
     rng: Rng,
     register_node_at: Option<Time>,
-    hosted: HostedAgents,
-    lifecycle: Lifecycle,
-    versions: AgentVersions,
-    replicas: Replicas,
-    deployments: Deployments,
     records: AgentFeed,
     /// The previous state of each group.
     applied: BTreeMap<GroupId, Arc<Ledger>>,
-    tasks: RunningTasks,
-    calls: HostedCalls,
-    workers: Workers,
-    worker_calls: WorkerCalls,
-    liveness: Liveness,
     /// The system group's index up to which promotions were reported, once this node is in the log.
     promotions_seen: Option<Index>,
-    /// Hosted agents that have sent their plugin's name after they registered.
-    plugin_reported: BTreeMap<usize, Incarnation>,
-    last_work: u64,
     heartbeat_at: Time,
-    /// Started tasks with a start timeout, still to be reported to the leaders.
-    started: Vec<LeaseKey>,
+    starts: Starts,
 }
 
 impl Agents {
     pub(crate) fn new(config: &KernelConfig, rng: Rng) -> Self {
         Self {
-            node_incarnation: None,
+            hosted: HostedAgents::new(config),
+            external: ExternalWorkers::default(),
+            deployments: Deployments::default(),
             boot: config.boot,
             rng,
             register_node_at: None,
-            hosted: HostedAgents::new(config.agents.iter().map(|agent| agent.slots)),
-            lifecycle: Lifecycle::new(config),
-            versions: AgentVersions::new(config),
-            replicas: Replicas::default(),
-            deployments: Deployments::default(),
             records: AgentFeed::default(),
             applied: BTreeMap::new(),
-            tasks: RunningTasks::default(),
-            calls: HostedCalls::default(),
-            workers: Workers::default(),
-            worker_calls: WorkerCalls::default(),
-            liveness: Liveness::default(),
             promotions_seen: None,
-            plugin_reported: BTreeMap::new(),
-            last_work: 0,
             heartbeat_at: Time::ZERO,
-            started: Vec::new(),
+            starts: Starts::default(),
         }
     }
 
     pub(crate) fn node_incarnation(&self) -> Option<Incarnation> {
-        self.node_incarnation
-    }
-
-    pub(crate) fn versions(&self) -> &AgentVersions {
-        &self.versions
+        self.hosted.node_incarnation()
     }
 
     pub(crate) fn poll_timeout(&self) -> Option<Time> {
         let timeouts = [
             self.register_node_at,
-            self.lifecycle.poll_timeout(),
-            self.versions.poll_timeout(),
-            self.replicas.poll_timeout(),
+            self.hosted.poll_timeout(),
+            self.external.poll_timeout(),
             self.deployments.poll_timeout(),
-            self.tasks.next_due(),
-            self.calls.poll_timeout(),
-            self.workers.poll_timeout(),
-            self.worker_calls.poll_timeout(),
-            self.liveness.poll_timeout(),
         ];
         timeouts.into_iter().flatten().chain([self.heartbeat_at]).min()
     }
 
     pub(crate) fn receive(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster, message: ToAgents) {
+        let Self { hosted, external, deployments, starts, rng, .. } = self;
         match message {
-            ToAgents::Poll(poll) => self.on_poll(cx, poll),
-            ToAgents::PollCaughtUp(id) => self.workers.on_caught_up(id),
-            ToAgents::EndWait(id) => self.workers.end_wait(cx.now.mono, id),
-            ToAgents::Replies(id, replies) => self.on_replies(cx, id, replies),
-            ToAgents::CallReport(id, call, report) => self.on_call_report(cx, id, call, report),
-            ToAgents::PublishWorkerLoads => self.worker_calls.publish_loads(cx, cluster),
-            ToAgents::Progress(id, task) => {
-                cx.reply(id, Reply::Progress(self.tasks.progress(task)))
+            ToAgents::Poll(poll) => external.on_poll(cx, starts, poll),
+            ToAgents::PollCaughtUp(id) => external.on_caught_up(id),
+            ToAgents::EndWait(id) => external.end_wait(cx.now.mono, id),
+            ToAgents::Replies(id, replies) => external.on_replies(cx, id, replies),
+            ToAgents::CallReport(id, call, report) => {
+                external.on_call_report(cx, rng, id, call, report)
             }
+            ToAgents::PublishWorkerLoads => external.publish_loads(cx, cluster),
+            ToAgents::Progress(id, task) => cx.reply(id, Reply::Progress(hosted.progress(task))),
             ToAgents::Find(id, query) => {
                 let mut page = cx.view.agent_page(&query);
-                page.agents.iter_mut().for_each(|agent| self.liveness.describe(cx, cluster, agent));
+                page.agents.iter_mut().for_each(|agent| external.describe(cx, cluster, agent));
                 cx.reply(id, Reply::AgentPage(page));
             }
             ToAgents::List(id, filter) => {
                 let mut agents = cx.view.agent_details(&filter);
-                agents.iter_mut().for_each(|agent| self.liveness.describe(cx, cluster, agent));
+                agents.iter_mut().for_each(|agent| external.describe(cx, cluster, agent));
                 cx.reply(id, Reply::AgentDetails(agents));
             }
             ToAgents::Describe(id, agent) => match cx.view.agent_detail(agent) {
                 Some(mut detail) => {
-                    self.liveness.describe(cx, cluster, &mut detail);
+                    external.describe(cx, cluster, &mut detail);
                     cx.reply(id, Reply::Agent(Box::new(detail)));
                 }
                 None => cx.reject(id, RequestError::NotFound(format!("agent {agent}"))),
             },
-            ToAgents::PromoteStandby(agent, reason) => standby::replace(cx, agent, reason),
+            ToAgents::PromoteStandby(agent, reason) => promote_standby(cx, agent, reason),
             ToAgents::ComponentReady(slot, digest, capabilities) => {
-                self.versions.add_prepared((slot, digest), capabilities);
+                hosted.versions_mut().add_prepared((slot, digest), capabilities);
             }
             ToAgents::VersionPrepared(digest, result) => {
                 if let Err(error) = result {
-                    self.versions.on_fetch_failed(cx, digest, &error);
+                    hosted.versions_mut().on_fetch_failed(cx, digest, &error);
                 }
-                self.sync_versions(cx);
+                hosted.sync_versions(cx);
             }
-            ToAgents::Deployment(id, request) => self.deployments.serve(cx, id, request),
-            ToAgents::DeploymentPrepared(ticket, result) if self.deployments.owns(ticket) => {
-                self.deployments.on_checked(cx, ticket, result);
+            ToAgents::Deployment(id, request) => deployments.serve(cx, id, request),
+            ToAgents::DeploymentPrepared(ticket, result) => {
+                deployments.on_prepared(cx, hosted, ticket, result)
             }
-            ToAgents::DeploymentPrepared(ticket, result) => self.on_loaded(cx, ticket, result),
             ToAgents::NodeRegistered(result) => self.on_node_registered(cx, result),
             ToAgents::Registered(index, sent, result) => {
-                self.on_registered(cx, index, &sent, result)
+                hosted.on_registered(cx, index, &sent, result)
             }
-            ToAgents::Reported(sent, result) => self.on_reported(cx, sent, result),
-            ToAgents::ResultRecorded(work, result) => self.on_result_recorded(cx, work, result),
+            ToAgents::Reported(sent, result) => hosted.on_reported(cx, sent, result),
+            ToAgents::ResultRecorded(work, result) => hosted.on_result_recorded(cx, work, result),
         }
     }
 
     pub(crate) fn on_request_closed(&mut self, cx: &Ctx<'_>, id: PendingId) {
         self.deployments.on_request_closed(id);
-        if let Some((agent, incarnation)) = self.workers.close_poll(id) {
-            self.liveness.on_contact(cx, agent, incarnation);
+        self.external.on_request_closed(cx, id);
+    }
+
+    /// Adds this node's identity or signature to an external worker's request.
+    pub(crate) fn complete_request(&mut self, cx: &Ctx<'_>, request: Request) -> Request {
+        self.external.complete_request(
+            cx,
+            self.hosted.node_incarnation().unwrap_or_default(),
+            request,
+        )
+    }
+
+    pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: AgentUpdate) {
+        self.hosted.on_work_update(cx, &mut self.starts, work, update);
+    }
+
+    pub(crate) fn start_call(&mut self, cx: &mut Ctx<'_>, attempt: CallAttempt) {
+        match self.hosted.index_of(attempt.agent.0, attempt.agent.1) {
+            Some(index) => self.hosted.start_call(cx, index, attempt),
+            None => self.external.start_call(cx, &mut self.rng, attempt),
         }
     }
 
-    pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, from: NodeId, workers: &[Sighting]) {
-        self.liveness.on_seen(cx, from, workers);
+    pub(crate) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
+        self.hosted.cancel_call(cx, key);
+        self.external.cancel_call(cx, key);
     }
 
-    pub(crate) fn on_logs(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, lines: Vec<LogLine>) {
-        self.deployments.on_logs(cx, ticket, lines);
-    }
-
-    fn next_work_id(&mut self) -> WorkId {
-        self.last_work += 1;
-        WorkId(self.last_work)
+    pub(crate) fn cancel_calls_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        self.external.on_peer_gone(cx, peer);
+        self.hosted.cancel_calls_from(cx, peer);
     }
 
     pub(crate) fn register_node(&self, cx: &mut Ctx<'_>) {
@@ -222,11 +206,7 @@ impl Agents {
     fn on_node_registered(&mut self, cx: &mut Ctx<'_>, result: OpResult) {
         let error = match result {
             Ok(Response::NodeUp(incarnation)) => {
-                if self.node_incarnation.replace(incarnation) != Some(incarnation) {
-                    tracing::info!(node = %cx.config.node, %incarnation, "node registered");
-                    (0..cx.config.agents.len()).for_each(|index| self.register(cx, index));
-                }
-                return;
+                return self.hosted.on_node_registered(cx, incarnation);
             }
             Ok(other) => OperationError::Refused(unexpected(&other)),
             Err(error) => error,
@@ -240,28 +220,20 @@ impl Agents {
     }
 
     fn is_fenced(&self, cx: &Ctx<'_>) -> bool {
-        let Some(own) = self.node_incarnation else { return false };
+        let Some(own) = self.node_incarnation() else { return false };
         cx.view.node(cx.config.node).is_some_and(|node| {
             node.incarnation > own || node.incarnation == own && node.down.is_some()
         })
     }
 
-    fn on_fenced(&mut self, cx: &mut Ctx<'_>) {
-        tracing::warn!(node = %cx.config.node, "this node was declared down; registering again");
-        let running: Vec<WorkId> = self.tasks.leases().map(|(_lease, work)| work).collect();
-        running.into_iter().for_each(|work| self.drop_task(cx, work));
-        self.reset_replicas(cx);
-        self.hosted.unregister_all();
-        self.lifecycle.cancel_registrations();
-        self.node_incarnation = None;
-        self.boot = self.rng.next_u64();
-        self.register_node(cx);
-    }
-
     /// Starts and stops work according to the entries that a group applied.
     pub(crate) fn on_applied(&mut self, cx: &mut Ctx<'_>, group: GroupId, events: &[EventKind]) {
         if group == GroupId::SYSTEM && self.is_fenced(cx) {
-            self.on_fenced(cx);
+            tracing::warn!(node = %cx.config.node, "this node was declared down; registering again");
+            self.hosted.on_fenced(cx);
+            self.deployments.on_fenced();
+            self.boot = self.rng.next_u64();
+            self.register_node(cx);
         }
         let is_replay = self.promotions_seen.is_none();
         let is_task = |event: &EventKind| matches!(event, EventKind::Task { .. });
@@ -270,18 +242,18 @@ impl Agents {
         if group == GroupId::SYSTEM {
             let mut changed: Vec<_> = self.records.poll(ledger).iter().map(|it| it.id).collect();
             if before.as_ref().is_none_or(|it| it.feature_level() != ledger.feature_level()) {
-                changed.extend(self.hosted.registered().iter().map(|(_index, (agent, _))| *agent));
+                changed.extend(self.hosted.registered());
             }
             for agent in changed {
-                self.hosted.find(agent).into_iter().for_each(|index| self.sync_agent(cx, index));
-                self.reject_ended_polls(cx, agent);
+                self.hosted.on_record_changed(cx, agent);
+                self.external.reject_ended_polls(cx, agent);
             }
         }
         if events.is_empty() {
             // A snapshot may have replaced the entries.
             if before.is_none_or(|before| !before.has_leases_of(ledger)) {
-                self.reconcile_leases(cx);
-                self.reconcile_workers(cx);
+                self.hosted.reconcile_leases(cx);
+                self.external.reconcile_leases(cx, &mut self.starts);
             }
         }
         if group == GroupId::SYSTEM && (events.is_empty() || !events.iter().all(is_task)) {
@@ -289,43 +261,44 @@ impl Agents {
         }
         for event in events {
             if let (EventKind::AgentUp { agent, incarnation, .. }, false) = (event, is_replay) {
-                self.liveness.on_registered(cx, *agent, *incarnation);
+                self.external.on_registered(cx, *agent, *incarnation);
             }
             let EventKind::Task { task, state, agent: Some(agent), token: Some(token), .. } = event
             else {
                 continue;
             };
-            let lease = (*task, *token);
-            if *state == TaskState::Leased {
-                self.on_lease_granted(cx, *agent, lease);
-            } else {
-                self.workers.on_lease_ended(*agent, lease);
-                if let Some(work) = self.tasks.of_lease(lease) {
-                    self.drop_task(cx, work);
+            if *state != TaskState::Leased {
+                self.external.on_lease_ended(*agent, (*task, *token));
+                self.hosted.on_lease_ended(cx, (*task, *token));
+            } else if let Some(lease) = cx.view.lease(*task).filter(|lease| lease.token == *token) {
+                // Otherwise the view is ahead of the event, and a later event ends the lease.
+                match self.hosted.index_of(*agent, lease.incarnation) {
+                    Some(index) => self.hosted.start_task(cx, index, &lease),
+                    None => self.external.on_lease_granted(*agent, &lease),
                 }
             }
         }
     }
 
-    pub(crate) fn on_work_update(&mut self, cx: &mut Ctx<'_>, work: WorkId, update: AgentUpdate) {
-        match update {
-            AgentUpdate::Started => {
-                if !self.calls.mark_started(cx, work) {
-                    self.on_task_started(cx, work);
-                }
-            }
-            AgentUpdate::Progress(progress) => self.tasks.set_progress(work, progress),
-            AgentUpdate::Chunk(chunk) => self.calls.send_chunk(cx, work, chunk),
+    fn report_promotions(&mut self, cx: &mut Ctx<'_>) {
+        if !cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) {
+            return;
         }
-    }
-
-    /// Sends a task's result to the log, or a call's result to its caller.
-    pub(crate) fn on_work_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
-        let result = result.map_err(tasks::truncate_message);
-        if self.tasks.get(work).is_some() {
-            self.on_task_finished(cx, work, result);
-        } else {
-            self.on_call_finished(cx, work, result);
+        let system = cx.view.system();
+        // Entries before this node's own registration are replayed history.
+        let own = cx.view.node(cx.config.node).filter(|node| node.boot == self.boot);
+        let seen = self.promotions_seen;
+        self.promotions_seen = (seen.is_some() || own.is_some()).then(|| system.index());
+        let Some(seen) = seen else { return };
+        for promoted in system.promotions_after(seen) {
+            let (agent, reason) = (promoted.agent, promoted.reason.clone());
+            let replaces = promoted.previous.unwrap_or_default();
+            tracing::info!(%agent, role = promoted.role, reason, "a standby was promoted");
+            cx.emit(Effect::ClusterEvent(ClusterEventKind::AgentPromoted {
+                agent,
+                replaces,
+                reason,
+            }));
         }
     }
 
@@ -333,51 +306,29 @@ impl Agents {
         if self.register_node_at.take_if(|at| *at <= cx.now.mono).is_some() {
             self.register_node(cx);
         }
-        self.deployments.tick(cx);
-        self.tick_replicas(cx);
-        self.tick_lifecycle(cx);
-        self.tick_tasks(cx);
-        self.tick_polls(cx);
-        self.tick_worker_calls(cx);
-        self.liveness.tick(cx, self.workers.polling());
+        self.deployments.tick(cx, &mut self.hosted);
+        self.hosted.tick(cx);
+        self.external.tick(cx, &mut self.starts);
     }
 
     /// Makes heartbeats and offers due now, because a new leader knows neither.
     pub(crate) fn resend_updates(&mut self) {
         self.heartbeat_at = Time::ZERO;
-        self.workers.resend_offers();
+        self.external.resend_offers();
     }
 
     /// Sends heartbeats, task starts and offers to the shard leaders, and load samples to gossip.
     pub(crate) fn send_updates(&mut self, cx: &mut Ctx<'_>) {
         if self.heartbeat_at <= cx.now.mono {
             self.heartbeat_at = cx.now.mono + HEARTBEAT_INTERVAL;
-            let busy = self.hosted.with_tasks();
-            if !busy.is_empty() {
-                send_to_shard_leaders(cx, &ControlFrame::Alive(busy));
-            }
-            let held: Vec<_> = self.tasks.started().chain(self.workers.delivered()).collect();
-            self.queue_starts(cx, &held);
+            self.hosted.send_heartbeat(cx, &mut self.starts);
+            self.starts.queue(cx, self.external.delivered());
         }
-        for batch in std::mem::take(&mut self.started).chunks(STARTS_BATCH) {
+        for batch in std::mem::take(&mut self.starts.0).chunks(STARTS_BATCH) {
             send_to_shard_leaders(cx, &ControlFrame::Started(batch.to_vec()));
         }
-        self.send_offers(cx);
-        for (agent, load) in self.hosted.take_load_changes() {
-            cx.post(ToCluster::PublishLoad(agent, load));
-            cx.post(Message::LoadChanged(agent));
-        }
-    }
-
-    fn queue_starts(&mut self, cx: &Ctx<'_>, leases: &[LeaseKey]) {
-        self.started.extend(leases.iter().filter(|(task, _token)| {
-            cx.view.timeouts(*task).is_some_and(|timeouts| timeouts.start_ms.is_some())
-        }));
-    }
-
-    #[cfg(test)]
-    pub(crate) fn forget_workers(&mut self) {
-        self.workers = Workers::default();
+        self.external.send_offers(cx, &mut self.starts);
+        self.hosted.publish_loads(cx);
     }
 }
 
@@ -404,5 +355,30 @@ fn permanent(error: &OperationError) -> Option<&RequestError> {
         | RequestError::Timeout(_)
         | RequestError::Agent(_)
         | RequestError::Compacted(_) => None,
+    }
+}
+
+/// Carries out the failure policy's request to replace a primary, if it has a standby.
+fn promote_standby(cx: &mut Ctx<'_>, agent: AgentId, reason: String) {
+    if let Some(primary) = cx.view.agent(agent)
+        && cx.view.system().has_standby(agent)
+    {
+        cx.report(Request::Promote(Promote::Replace(agent, primary.incarnation), reason));
+    }
+}
+
+/// Builds the request that records a result, signed by this node if the task compares results.
+fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: AttemptResult) -> Request {
+    let Some(claim) = cx.view.attestation(task, token, &result) else {
+        return unsigned(task, token, result);
+    };
+    let signed = attestation::sign(&cx.config.signer, task, claim, result.is_err());
+    Request::Attest(task, token, result, signed.signature)
+}
+
+fn unsigned(task: TaskId, token: Token, result: AttemptResult) -> Request {
+    match result {
+        Ok(output) => Request::Complete(task, token, output),
+        Err(AttemptFailure { error, retry }) => Request::Fail(task, token, error, retry),
     }
 }

@@ -185,13 +185,13 @@ impl Kernel {
                 self.run(now, |s, cx| s.agents.on_work_update(cx, work, update));
             }
             Input::WorkEnded(work, result) => {
-                self.run(now, |s, cx| s.agents.on_work_finished(cx, work, result));
+                self.run(now, |s, cx| s.agents.hosted.on_work_finished(cx, work, result));
             }
             Input::Prepared(ticket, digest, result) => {
                 self.run(now, |s, cx| s.plugins.on_prepared(cx, &s.agents, ticket, digest, result));
             }
             Input::Logs(ticket, lines) => {
-                self.run(now, |s, cx| s.agents.on_logs(cx, ticket, lines))
+                self.run(now, |s, cx| s.agents.deployments.on_logs(cx, ticket, lines))
             }
             Input::UnusedBlobs(blobs) => self.run(now, |s, cx| s.requests.check_unused(cx, blobs)),
         }
@@ -235,7 +235,7 @@ impl Kernel {
         while let Some(effect) = self.subsystems.routing.poll_effect() {
             self.run(now, |s, cx| on_call_effect(s, cx, effect));
         }
-        self.run(now, |s, cx| s.agents.tick_calls(cx));
+        self.run(now, |s, cx| s.agents.hosted.tick_calls(cx));
         self.run(now, |s, cx| s.swarms.flush(cx));
         self.run(now, |s, cx| s.routing.save_policy_state(cx));
         self.drain_failure_events(now);
@@ -354,7 +354,7 @@ impl Kernel {
                 self.state.config.members = members;
             }
             if !same_plugins {
-                self.run(now, |s, cx| s.agents.sync_versions(cx));
+                self.run(now, |s, cx| s.agents.hosted.sync_versions(cx));
             }
         }
         self.run(now, |s, cx| s.plugins.sync_policy(cx, &s.agents));

@@ -10,7 +10,7 @@
 //! | Subsystem | State that it owns |
 //! |---|---|
 //! | `request` | Pending requests, with their retries, reads and batches |
-//! | `agents` | This node's registration, its hosted agents and its external workers |
+//! | `agents` | This node's registration, and three parts: hosted agents, external workers and deployments |
 //! | `leader` | Lease timers and task placement for the groups that this node leads |
 //! | `cluster` | Gossip, membership changes, the feature level and leader balancing |
 //! | `plugins` | Activation, download and staged rollout of components |

@@ -159,7 +159,12 @@ impl Plugins {
             let status = if is_loaded { READY } else { fetch.last_error().unwrap_or(LOADING) };
             (slot.name().to_owned(), status.to_owned())
         });
-        let slots = agents.versions().slot_status(cx).into_iter().chain(agents.deployed_slots(cx));
+        let slots = agents
+            .hosted
+            .versions()
+            .slot_status(cx)
+            .into_iter()
+            .chain(agents.deployments.slot_status(cx));
         let slots =
             slots.map(|(slot, ready)| (slot, if ready { READY } else { LOADING }.to_owned()));
         slots.chain(policies).collect()
@@ -210,7 +215,7 @@ impl Plugins {
         let logged = cx.view.policy(slot).into_iter().chain(previous);
         let logged = logged.chain(rollout.map(|rollout| &rollout.policy));
         let active = PolicySlot::ALL.map(|slot| self.versions(slot).active.digest);
-        let running = agents.versions().in_use(slot).chain(active);
+        let running = agents.hosted.versions().in_use(slot).chain(active);
         logged.map(|policy| policy.digest).chain(running).collect()
     }
 

@@ -1,30 +1,33 @@
-//! Runs calls on hosted agents.
+//! An attempt of a call at a hosted agent or an external worker, and whether it can finish in time.
 //!
-//! The hosting node does admission control: beyond an agent's slots and a short queue, a call is
-//! rejected as busy and the caller's router picks another agent. A call is cancelled at its
-//! deadline even if the caller stays silent. An agent can defer a call until before that deadline.
+//! A call that starts too late takes a slot from one that could succeed, and its timeout makes a
+//! healthy agent look broken. So the agent's node measures how long calls run, and refuses a call
+//! that has less time left. A call that has hardly waited always starts, because it may be a
+//! cheaper one than the others, and because only a call that runs can correct the measurement.
 
-pub(super) mod timing;
-
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
-use quorate_types::deadlines::Deadlines;
+use quorate_dispatch::negligible_wait;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::view::CallSpec;
-use quorate_types::{AgentId, CallId, Incarnation, NodeId, Payload, Time};
+use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
-use self::timing::Budget;
-use super::supervision::CrashCause;
-use super::{Agents, REDELIVERY_DELAY_MIN, standby};
 use crate::context::Ctx;
 use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
-use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
 
+/// The feature level that adds `CallUpdate::TooLate` and `CallUpdate::Delayed`.
+const FEATURE_LEVEL_CALL_TIMING: u32 = 17;
 /// Calls that may wait for each slot of an agent, besides the running one (a bulkhead).
 pub(super) const QUEUED_PER_SLOT: u32 = 3;
+
+/// An attempt that has reached its agent's node.
+pub(crate) struct CallAttempt {
+    pub(crate) key: CallKey,
+    pub(crate) agent: (AgentId, Incarnation),
+    pub(crate) timeout: Duration,
+    pub(crate) spec: CallSpec,
+}
 
 /// Identifies one attempt of a call across the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,199 +60,93 @@ impl CallKey {
         }
         self.send(cx, CallUpdate::Done(total));
     }
+
+    fn knows_timing(self, cx: &Ctx<'_>) -> bool {
+        self.from == cx.config.node || cx.supports(FEATURE_LEVEL_CALL_TIMING)
+    }
+
+    /// Refuses an attempt that the agent would not finish in time.
+    pub(super) fn refuse_as_late(self, cx: &mut Ctx<'_>) {
+        let update = if self.knows_timing(cx) { CallUpdate::TooLate } else { CallUpdate::Busy };
+        self.send(cx, update);
+    }
+
+    /// Tells the router if an attempt that starts now has lost much of its time in a queue.
+    pub(super) fn report_delay(self, cx: &mut Ctx<'_>, budget: Budget) {
+        if budget.left(cx.now.mono) < budget.nearly_all() && self.knows_timing(cx) {
+            self.send(cx, CallUpdate::Delayed);
+        }
+    }
 }
 
-#[derive(Debug)]
-struct HostedCall {
-    key: CallKey,
-    /// Kept for redelivery.
-    order: WorkOrder,
-    received_at: Time,
+/// The time that the caller has given a call, across all its attempts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Budget {
+    total: Duration,
     deadline: Time,
-    started_at: Option<Time>,
-    /// Set while a routed call waits for a slot.
-    queued: Option<Budget>,
-    /// Bytes of the reply that were streamed before the end.
-    sent_bytes: u64,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct HostedCalls {
-    /// Boxed, because removing the oldest call moves the others in its tree node.
-    table: BTreeMap<WorkId, Box<HostedCall>>,
-    by_key: BTreeMap<CallKey, WorkId>,
-    deadlines: Deadlines<WorkId>,
-    redeliveries: Deadlines<WorkId>,
-}
-
-impl HostedCalls {
-    pub(super) fn poll_timeout(&self) -> Option<Time> {
-        self.deadlines.earliest().into_iter().chain(self.redeliveries.earliest()).min()
+impl Budget {
+    /// Returns `None` for a swarm's message, which no other agent can take.
+    pub(super) fn of(key: CallKey, spec: &CallSpec, now: Time, left: Duration) -> Option<Self> {
+        let total = Duration::from_millis(spec.deadline_ms).max(left);
+        key.is_routed().then_some(Self { total, deadline: now + left })
     }
 
-    /// Returns false if the work is not a call.
-    pub(super) fn mark_started(&mut self, cx: &mut Ctx<'_>, work: WorkId) -> bool {
-        let Some(call) = self.table.get_mut(&work) else { return false };
-        (call.started_at, call.order.start_within) = (Some(cx.now.mono), None);
-        if let Some(budget) = call.queued.take() {
-            call.key.report_delay(cx, budget);
-        }
-        true
+    fn left(self, now: Time) -> Duration {
+        self.deadline.since(now)
     }
 
-    pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, work: WorkId, chunk: Bytes) {
-        let Some(call) = self.table.get_mut(&work) else { return };
-        call.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
-        call.key.send(cx, CallUpdate::Chunk(chunk));
-    }
-
-    /// Schedules a redelivery if the deadline allows, and no chunk would be sent twice.
-    fn defer(&mut self, work: WorkId, until: Time) -> bool {
-        let call = self.table.get(&work);
-        let may = call.is_some_and(|call| {
-            call.started_at.is_some() && call.sent_bytes == 0 && until < call.deadline
-        });
-        if may {
-            self.redeliveries.set(work, until);
-        }
-        may
+    fn nearly_all(self) -> Duration {
+        self.total - negligible_wait(self.total)
     }
 }
 
-impl Agents {
-    pub(crate) fn start_call(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        key: CallKey,
-        (agent, incarnation): (AgentId, Incarnation),
-        timeout: Duration,
-        spec: CallSpec,
-    ) {
-        let Some(index) = self.hosted.index_of(agent, incarnation) else {
-            return self.start_worker_call(cx, key, (agent, incarnation), timeout, spec);
-        };
-        // The network promises at-most-once delivery, but a duplicate must never run twice.
-        if self.calls.by_key.contains_key(&key) {
-            return;
-        }
-        let (now, budget) = (cx.now.mono, Budget::of(key, &spec, cx.now.mono, timeout));
-        if budget.is_some_and(|budget| !self.hosted.can_finish(index, now, budget)) {
-            return key.refuse_as_late(cx);
-        }
-        let start_within = budget.and_then(|budget| self.hosted.wait_max(index, now, budget));
-        if !self.hosted.admit_call(index, QUEUED_PER_SLOT) {
-            return key.send(cx, CallUpdate::Busy);
-        }
-        let CallKey { from, call, attempt } = key;
-        let caller = cx.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
-        let order = WorkOrder {
-            agent: index,
-            version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
-            incarnation,
-            task: None,
-            // Call ids restart with each incarnation of the calling node.
-            id: format!("{from}-{caller}-{call}"),
-            attempt,
-            capability: spec.capabilities.first().cloned().unwrap_or_default(),
-            content_type: spec.content_type,
-            input: Payload::Inline(spec.body),
-            trace: spec.trace,
-            parent: spec.parent,
-            role: standby::role_of(cx, agent),
-            start_within,
-        };
-        let (work, deadline, queued) =
-            (self.next_work_id(), now + timeout, start_within.and(budget));
-        cx.emit(Effect::StartWork(work, Box::new(order.clone())));
-        let call = HostedCall {
-            key,
-            order,
-            received_at: now,
-            deadline,
-            started_at: None,
-            queued,
-            sent_bytes: 0,
-        };
-        self.calls.table.insert(work, Box::new(call));
-        self.calls.by_key.insert(key, work);
-        self.calls.deadlines.set(work, deadline);
+/// The moving average of the time that an agent's calls run, without their wait for a slot.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RunTime(Option<Duration>);
+
+impl RunTime {
+    pub(super) fn record(&mut self, took: Duration) {
+        self.0 = Some(self.0.map_or(took, |mean| mean - mean / 8 + took / 8));
     }
 
-    pub(crate) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
-        if let Some(work) = self.calls.by_key.get(&key).copied() {
-            self.cancel_call_work(cx, work);
-        }
-        self.worker_calls.cancel(cx, key);
-    }
-
-    pub(crate) fn cancel_calls_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
-        self.worker_calls.on_peer_gone(cx, peer);
-        let orphaned = self.calls.table.iter().filter(|(_work, call)| call.key.from == peer);
-        for work in orphaned.map(|(work, _call)| *work).collect::<Vec<_>>() {
-            self.cancel_call_work(cx, work);
+    /// Notes a call that was cancelled after this time. An agent that hangs soon starts only calls
+    /// that have not waited, whose timeouts count against it.
+    pub(super) fn record_unfinished(&mut self, ran: Duration) {
+        let mean = self.0.unwrap_or_default();
+        if ran > mean {
+            self.0 = Some(mean + (ran - mean) / 4);
         }
     }
 
-    /// Redelivers deferred calls and cancels expired ones. Callers need no notice of the latter,
-    /// because they enforce the same deadline with their own clocks.
-    pub(crate) fn tick_calls(&mut self, cx: &mut Ctx<'_>) {
-        while let Some(work) = self.calls.redeliveries.pop_expired(cx.now.mono) {
-            let Some(order) = self.calls.table.get(&work).map(|call| &call.order) else { continue };
-            let version =
-                self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
-            cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
-        }
-        while let Some(work) = self.calls.deadlines.pop_expired(cx.now.mono) {
-            self.cancel_call_work(cx, work);
-        }
+    /// The time that a call needs to have left when it starts, with a quarter to spare.
+    fn needed(self, budget: Budget) -> Duration {
+        (self.0.unwrap_or_default() * 5 / 4).min(budget.nearly_all())
     }
 
-    fn cancel_call_work(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
-        if let Some(call) = self.remove_call(work)
-            && let Some((at, time)) = call.started_at.zip(self.hosted.call_time(call.order.agent))
-        {
-            time.record_unfinished(cx.now.mono.since(at));
-        }
-        cx.emit(Effect::CancelWork(work));
+    /// The time for which a call may wait for a slot. The refusal then still reaches its router
+    /// before the deadline.
+    pub(super) fn wait_max(self, now: Time, budget: Budget) -> Duration {
+        budget.left(now).saturating_sub(self.needed(budget).max(negligible_wait(budget.total)))
     }
 
-    fn remove_call(&mut self, work: WorkId) -> Option<Box<HostedCall>> {
-        let call = self.calls.table.remove(&work)?;
-        self.calls.by_key.remove(&call.key);
-        self.calls.deadlines.cancel(work);
-        self.calls.redeliveries.cancel(work);
-        self.hosted.remove_call(call.order.agent);
-        Some(call)
+    /// Like [`Self::wait_max`], for a queue that cannot ask again when a slot is free. Before the
+    /// first measurement, a call returns to its router early enough for a second try.
+    pub(super) fn fixed_wait_max(self, now: Time, budget: Budget) -> Duration {
+        self.wait_max(now, budget) / if self.0.is_some() { 1 } else { 2 }
     }
 
-    pub(super) fn on_call_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
-        let now = cx.now.mono;
-        let delay = result.as_ref().err().and_then(|fault| fault.retry_after);
-        if delay.is_some_and(|delay| self.calls.defer(work, now + delay.max(REDELIVERY_DELAY_MIN)))
-        {
-            return;
-        }
-        let Some(call) = self.remove_call(work) else { return };
-        let HostedCall { key, order, received_at, started_at, sent_bytes, .. } = *call;
-        if started_at.is_none() && delay.is_some() {
-            // This node is overloaded, but another may not be.
-            return key.send(cx, CallUpdate::Busy);
-        }
-        if let Some((at, time)) = started_at.zip(self.hosted.call_time(order.agent)) {
-            time.record(now.since(at));
-        }
-        self.hosted.record(order.agent, now.since(received_at), result.is_ok());
-        self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
-        let last = match result {
-            Ok(Payload::Inline(rest)) => return key.send_reply(cx, sent_bytes, rest),
-            Ok(Payload::Blob { digest, .. }) => CallUpdate::Failed(format!(
-                "a call's reply must be inline, but it is blob {digest}"
-            )),
-            Err(fault) if fault.retry && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) => {
-                CallUpdate::Faulted { message: fault.message, crashed: fault.crashed }
-            }
-            Err(fault) => CallUpdate::Failed(fault.message),
-        };
-        key.send(cx, last);
+    /// Whether a call that starts now is likely to finish in time.
+    pub(super) fn can_start(self, now: Time, budget: Budget) -> bool {
+        budget.left(now) >= self.needed(budget)
+    }
+
+    /// Whether a call is likely to finish in time behind `held` calls, which run or wait.
+    pub(super) fn can_finish(self, now: Time, budget: Budget, held: usize, slots: usize) -> bool {
+        let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+        let Some(waiting) = held.checked_sub(slots) else { return self.can_start(now, budget) };
+        let wait = self.0.unwrap_or_default().saturating_mul(narrow(waiting + 1));
+        wait / narrow(slots.max(1)) < self.wait_max(now, budget)
     }
 }

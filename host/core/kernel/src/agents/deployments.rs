@@ -1,7 +1,9 @@
-//! Requests about deployments, and the placement of replicas by the system group's leader.
+//! Deployments: their requests, their placement by the system group's leader, and their replicas.
 //!
 //! The leader checks a component as it would for a slot before the deployment enters the log. The
 //! nodes that get replicas check it again by their own config.
+
+mod replicas;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,6 +15,8 @@ use quorate_types::agent_log::LogLine;
 use quorate_types::deployment::{DeploymentName, DeploymentRequest, DeploymentSpec};
 use quorate_types::{Digest, GroupId, Reply, RequestError, Time};
 
+use self::replicas::Replicas;
+use super::hosted::HostedAgents;
 use crate::context::{Ctx, needs_upgrade};
 use crate::hosting::DeploymentLoad;
 use crate::io::{DryRun, Effect, Preparation, PreparationError, PreparedComponent, Ticket};
@@ -35,17 +39,33 @@ struct Check {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Deployments {
+pub(crate) struct Deployments {
     checks: BTreeMap<Ticket, Check>,
     log_reads: BTreeMap<Ticket, PendingId>,
     /// The state from which the last plan was made, and when.
     planned: Option<(PlacementInputs, Time)>,
     plan_at: Option<Time>,
+    replicas: Replicas,
 }
 
 impl Deployments {
-    pub(super) const fn poll_timeout(&self) -> Option<Time> {
-        self.plan_at
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.plan_at.into_iter().chain(self.replicas.poll_timeout()).min()
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Ctx<'_>, hosted: &mut HostedAgents) {
+        self.plan(cx);
+        self.replicas.tick(cx, hosted);
+    }
+
+    /// Forgets this node's replicas. Those that stay placed here are added again.
+    pub(super) fn on_fenced(&mut self) {
+        self.replicas.reset();
+    }
+
+    /// The slot of each deployed plugin, and whether this node has loaded the latest revision.
+    pub(crate) fn slot_status(&self, cx: &Ctx<'_>) -> Vec<(String, bool)> {
+        self.replicas.slot_status(cx)
     }
 
     pub(super) fn serve(&mut self, cx: &mut Ctx<'_>, id: PendingId, request: DeploymentRequest) {
@@ -83,7 +103,7 @@ impl Deployments {
         cx.propose_for(id, SystemCommand::Deployment(command));
     }
 
-    pub(super) fn on_logs(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, lines: Vec<LogLine>) {
+    pub(crate) fn on_logs(&mut self, cx: &mut Ctx<'_>, ticket: Ticket, lines: Vec<LogLine>) {
         if let Some(id) = self.log_reads.remove(&ticket) {
             cx.reply(id, Reply::AgentLogs(lines));
         }
@@ -108,20 +128,17 @@ impl Deployments {
         self.checks.insert(cx.emit_ticketed(|ticket| Effect::Prepare(ticket, preparation)), check);
     }
 
-    pub(super) fn owns(&self, ticket: Ticket) -> bool {
-        self.checks.contains_key(&ticket)
-    }
-
-    pub(super) fn on_checked(
+    pub(super) fn on_prepared(
         &mut self,
         cx: &mut Ctx<'_>,
+        hosted: &mut HostedAgents,
         ticket: Ticket,
         result: Result<PreparedComponent, PreparationError>,
     ) {
-        let Some(Check { request: Some(request), id, digest, spec }) = self.checks.remove(&ticket)
-        else {
-            return;
+        let Some(Check { request, id, digest, spec }) = self.checks.remove(&ticket) else {
+            return self.replicas.on_loaded(cx, hosted, ticket, result);
         };
+        let Some(request) = request else { return };
         let command = match result {
             Ok(PreparedComponent { origin, name: plugin, .. }) => {
                 DeploymentCommand::Deploy(Box::new(NewDeployment {
@@ -153,7 +170,7 @@ impl Deployments {
     }
 
     /// Proposes the placements that the ledger lacks, while this node leads the system group.
-    pub(super) fn tick(&mut self, cx: &mut Ctx<'_>) {
+    fn plan(&mut self, cx: &mut Ctx<'_>) {
         let (system, now) = (cx.view.system(), cx.now.mono);
         if !cx.state.leads(GroupId::SYSTEM) {
             (self.planned, self.plan_at) = (None, None);
@@ -184,7 +201,7 @@ impl Deployments {
 }
 
 /// Builds the request to prepare a component that the log has in a deployment.
-pub(super) fn preparation(cx: &Ctx<'_>, digest: Digest, load: DeploymentLoad) -> Preparation {
+fn preparation(cx: &Ctx<'_>, digest: Digest, load: DeploymentLoad) -> Preparation {
     Preparation {
         slot: String::new(),
         digest,

@@ -1,107 +1,33 @@
-//! External workers that long-poll this node for tasks.
-//!
-//! An open poll offers the worker's free slots to the shard leaders. A lease committed for the
-//! worker answers the poll, and the task then counts as started.
-//!
-//! If that response is lost, the worker's heartbeats renew a lease that it does not know about. So
-//! a poll may list the leases that the worker holds, and any that stay missing are redelivered.
-//!
-//! An exchange polls while its results are on their way, and offers their slots. The results reach
-//! the leader first, so they and the next leases can share an entry.
-//!
-//! Shards commit their assignments separately. So a poll that could take more is not answered
-//! while a task that ranks ahead of its leases is still being assigned.
+//! External workers: processes that poll this node's API for tasks and calls.
 
-use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+mod call_polls;
+mod calls;
+mod liveness;
+mod polls;
 
-use quorate_ledger::ReadyTask;
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::agent::{AgentDetail, AgentOptions, Registration};
+use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
-use quorate_types::view::{LeaseGrant, TaskView};
-use quorate_types::worker::{AttemptEnd, Work};
-use quorate_types::{AgentId, Incarnation, Reply, Request, ShardLayout, Time, Token};
+use quorate_types::rng::Rng;
+use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkPoll, WorkerCallId, WorkerRequest};
+use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, Time};
 
-use super::call_polls::CallPolls;
-use super::running_tasks::LeaseKey;
-use super::{Agents, send_to_shard_leaders};
-use crate::context::{Ctx, registration_ended};
-use crate::frame::ControlFrame;
-use crate::message::{CatchUp, PendingId, Poll, ToRequests};
-
-/// Offers are repeated at this interval. The leader drops one after three intervals.
-const OFFER_INTERVAL: Duration = Duration::from_millis(500);
-const POLL_WAIT_MAX: Duration = Duration::from_secs(60);
-/// The wait before a missing lease is redelivered. By then this node has applied a completion that
-/// went through another node, and a response that crossed the poll has arrived.
-const REDELIVERY_DELAY: Duration = Duration::from_secs(1);
-/// A poll whose wait is over checks this often whether a task is still on its way to the worker.
-const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
-/// Leases wait at most this long for a task of another shard that ranks ahead of them.
-const LINGER_MAX: Duration = Duration::from_millis(250);
-
-impl Poll {
-    fn due(&self) -> Time {
-        if let CatchUp::At(at) = self.catch_up { at.min(self.until) } else { self.until }
-    }
-
-    /// Whether a task is ready for the worker, or a result that would free a slot is on its way.
-    fn expects_lease(&self, cx: &Ctx<'_>) -> bool {
-        let is_held = |(task, token): &LeaseKey| {
-            cx.view.lease(*task).is_some_and(|lease| lease.token == *token)
-        };
-        self.max_leases > 0
-            && (next_tasks(cx, self.agent).next().is_some() || self.reported.iter().any(is_held))
-    }
-}
+use self::call_polls::CallPolls;
+use self::calls::WorkerCalls;
+use self::liveness::Liveness;
+use self::polls::Worker;
+use super::calls::{CallAttempt, CallKey};
+use super::{Starts, attested, unsigned};
+use crate::cluster::Cluster;
+use crate::context::Ctx;
+use crate::frame::{CallUpdate, RelayFrame, Sighting};
+use crate::message::{CallReport, PendingId};
 
 #[derive(Debug, Default)]
-struct Worker {
-    incarnation: Incarnation,
-    polls: VecDeque<Poll>,
-    undelivered: BTreeSet<LeaseKey>,
-    delivered: BTreeSet<LeaseKey>,
-    /// Delivered leases that the last poll did not list, and when to redeliver each.
-    missing: BTreeMap<LeaseKey, Time>,
-    /// The last offer less the leases granted since, as the leaders count it too.
-    offered: u32,
-}
-
-impl Worker {
-    fn is_idle(&self) -> bool {
-        self.polls.is_empty() && self.undelivered.is_empty() && self.delivered.is_empty()
-    }
-
-    fn find_missing(&mut self, now: Time, holding: &[Token]) {
-        let holds = |lease: &LeaseKey| holding.contains(&lease.1);
-        self.missing.retain(|lease, _at| !holds(lease));
-        // Another node has delivered these.
-        self.delivered.extend(self.undelivered.extract_if(.., holds));
-        for lease in self.delivered.iter().filter(|lease| !holds(lease)) {
-            self.missing.entry(*lease).or_insert(now + REDELIVERY_DELAY);
-        }
-    }
-
-    /// The number of leases that take a slot: all but those whose results are on their way.
-    fn slots_taken(&self, cx: &Ctx<'_>, agent: AgentId) -> usize {
-        let reported: BTreeSet<_> = self.polls.iter().flat_map(|poll| &poll.reported).collect();
-        if reported.is_empty() {
-            return cx.view.leases_count(agent);
-        }
-        cx.view.leases_of(agent).filter(|one| !reported.contains(&(one.task, one.token))).count()
-    }
-
-    fn requeue_missing(&mut self, now: Time) {
-        for (lease, _at) in self.missing.extract_if(.., |_lease, at| *at <= now) {
-            self.delivered.remove(&lease);
-            self.undelivered.insert(lease);
-        }
-    }
-}
-
-/// The workers that poll or hold leases here. A step visits only those that changed.
-#[derive(Debug, Default)]
-pub(super) struct Workers {
+pub(crate) struct ExternalWorkers {
+    /// The workers that poll or hold leases here. A step visits only those that changed.
     table: BTreeMap<AgentId, Worker>,
     polls: BTreeMap<PendingId, AgentId>,
     poll_deadlines: Deadlines<PendingId>,
@@ -112,347 +38,189 @@ pub(super) struct Workers {
     repeat_offers_at: Time,
     /// Workers whose leases wait for a task of another shard, and the end of that wait.
     lingering: BTreeMap<AgentId, Time>,
-    pub(super) call_polls: CallPolls,
+    call_polls: CallPolls,
+    calls: WorkerCalls,
+    liveness: Liveness,
 }
 
-impl Workers {
+impl ExternalWorkers {
     pub(super) fn poll_timeout(&self) -> Option<Time> {
-        // A call can answer a poll after the offers of its step were sent.
-        if !self.changed.is_empty() {
-            return Some(Time::ZERO);
+        let timeouts =
+            [self.next_poll_timer(), self.calls.poll_timeout(), self.liveness.poll_timeout()];
+        timeouts.into_iter().flatten().min()
+    }
+
+    pub(super) fn tick(&mut self, cx: &mut Ctx<'_>, starts: &mut Starts) {
+        self.tick_polls(cx, starts);
+        self.calls.tick(cx, &self.liveness);
+        self.tick_liveness(cx);
+    }
+
+    pub(super) fn on_request_closed(&mut self, cx: &Ctx<'_>, id: PendingId) {
+        if let Some((agent, incarnation)) = self.close_poll(id) {
+            self.liveness.on_contact(cx, agent, incarnation);
         }
-        let next = self.repeat_offers_at.min(self.poll_deadlines.earliest()?);
-        let others = self.lingering.values().copied().chain(self.call_polls.poll_timeout());
-        Some(others.fold(next, Time::min))
     }
 
-    pub(super) fn polling(&self) -> impl Iterator<Item = (AgentId, Incarnation)> {
-        let polling = self.table.iter().filter(|(_agent, worker)| !worker.polls.is_empty());
-        polling.map(|(agent, worker)| (*agent, worker.incarnation))
+    pub(super) fn on_registered(&mut self, cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) {
+        self.liveness.on_registered(cx, agent, incarnation);
     }
 
-    pub(super) fn resend_offers(&mut self) {
-        self.repeat_offers_at = Time::ZERO;
+    pub(crate) fn on_seen(&mut self, cx: &Ctx<'_>, from: NodeId, workers: &[Sighting]) {
+        workers.iter().for_each(|sighting| self.liveness.note(cx, *sighting, from));
     }
 
-    pub(super) fn delivered(&self) -> impl Iterator<Item = LeaseKey> {
-        self.table.values().flat_map(|worker| &worker.delivered).copied()
+    pub(super) fn describe(&self, cx: &Ctx<'_>, cluster: &Cluster, detail: &mut AgentDetail) {
+        self.liveness.describe(cx, cluster, detail);
     }
 
-    /// Returns the poll's worker, if the poll was open.
-    pub(super) fn close_poll(&mut self, id: PendingId) -> Option<(AgentId, Incarnation)> {
-        let agent = self.polls.remove(&id)?;
-        self.poll_deadlines.cancel(id);
-        self.call_polls.close(id);
-        self.changed.insert(agent);
-        self.lingering.remove(&agent);
-        let worker = self.table.get_mut(&agent)?;
-        worker.polls.retain(|poll| poll.id != id);
-        Some((agent, worker.incarnation))
+    pub(super) fn start_call(&mut self, cx: &mut Ctx<'_>, rng: &mut Rng, attempt: CallAttempt) {
+        self.calls.start(cx, &self.liveness, rng, attempt);
     }
 
-    fn poll_mut(&mut self, id: PendingId) -> Option<&mut Poll> {
-        let worker = self.table.get_mut(self.polls.get(&id)?)?;
-        worker.polls.iter_mut().find(|poll| poll.id == id)
+    pub(super) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
+        self.calls.cancel(cx, key);
     }
 
-    /// The time at which to look at an unanswered poll again, or `None` if it ends now.
-    fn next_check(&mut self, cx: &mut Ctx<'_>, id: PendingId) -> Option<Time> {
-        let (now, is_unconfirmed) = (cx.now.mono, self.call_polls.is_unconfirmed(id));
-        let poll = self.poll_mut(id)?;
-        if matches!(poll.catch_up, CatchUp::At(_)) && poll.due() <= now {
-            poll.catch_up = CatchUp::Running;
-            cx.post(ToRequests::CatchUpPoll(id));
-        }
-        if now < poll.due() {
-            return Some(poll.due());
-        }
-        let is_unsure = is_unconfirmed || poll.catch_up == CatchUp::Running;
-        let stays = now < poll.extended_until && (is_unsure || poll.expects_lease(cx));
-        stays.then(|| now + RECHECK_INTERVAL)
+    /// Takes back a call that no poll has taken, without an update. Returns whether it did.
+    pub(crate) fn withdraw_call(&mut self, key: CallKey) -> bool {
+        self.calls.withdraw(key)
     }
 
-    pub(super) fn on_caught_up(&mut self, id: PendingId) {
-        let Some(poll) = self.poll_mut(id) else { return };
-        poll.catch_up = CatchUp::Done;
-        let agent = poll.agent;
-        self.granted.insert(agent);
-        self.poll_deadlines.set(id, Time::ZERO);
+    pub(super) fn on_peer_gone(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        self.calls.on_peer_gone(cx, peer);
     }
 
-    /// Makes a poll one that does not wait, and withdraws the slots of its reported leases.
-    pub(super) fn end_wait(&mut self, now: Time, id: PendingId) {
-        let Some(poll) = self.poll_mut(id) else { return };
-        (poll.until, poll.reported) = (now, Vec::new());
-        let agent = poll.agent;
-        self.changed.insert(agent);
-        self.poll_deadlines.set(id, now);
-    }
-
-    /// Queues a lease for delivery at the end of the step, unless the worker is not here or has it.
-    pub(super) fn on_lease_granted(
+    pub(super) fn on_replies(
         &mut self,
-        agent: AgentId,
-        incarnation: Incarnation,
-        lease: LeaseKey,
+        cx: &mut Ctx<'_>,
+        id: PendingId,
+        replies: Vec<(WorkerCallId, AttemptResult)>,
     ) {
-        if let Some(worker) = self.table.get_mut(&agent)
-            && worker.incarnation == incarnation
-            && !worker.delivered.contains(&lease)
-        {
-            worker.undelivered.insert(lease);
-            worker.offered = worker.offered.saturating_sub(1);
-            self.granted.insert(agent);
+        self.calls.on_replies(cx, &mut self.liveness, id, replies);
+    }
+
+    pub(super) fn on_call_report(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        rng: &mut Rng,
+        id: PendingId,
+        call: WorkerCallId,
+        report: CallReport,
+    ) {
+        self.calls.on_call_report(cx, &mut self.liveness, rng, id, call, report);
+    }
+
+    pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>, cluster: &Cluster) {
+        self.calls.publish_loads(cx, cluster);
+    }
+
+    pub(crate) fn on_relay_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: RelayFrame) {
+        let calls = &mut self.calls;
+        match frame {
+            RelayFrame::Pull(pull) => calls.on_pull(cx, from, pull),
+            RelayFrame::Withdraw(poll, worker) => {
+                calls.on_withdrawn(cx.now.mono, from, poll, worker)
+            }
+            RelayFrame::Hand { poll, calls, cancelled } => {
+                let work = Work { leases: Vec::new(), calls, cancelled };
+                if self.call_polls.on_handed(cx, from, poll, work) {
+                    self.on_request_closed(cx, poll);
+                }
+            }
+            RelayFrame::Taken(ids) => {
+                ids.iter().for_each(|id| calls.end(cx, id.nonce, Some(CallUpdate::Done(0))));
+            }
+            RelayFrame::Return(ids) => calls.on_returned(cx, from, &ids),
         }
     }
 
-    pub(super) fn on_lease_ended(&mut self, agent: AgentId, lease: LeaseKey) {
-        let Some(worker) = self.table.get_mut(&agent) else { return };
-        worker.undelivered.remove(&lease);
-        worker.delivered.remove(&lease);
-        worker.missing.remove(&lease);
-        if !worker.polls.is_empty() {
-            // The freed slot joins the worker's offer.
-            self.changed.insert(agent);
-        }
-        // A poll may have stayed open only for this result.
-        for poll in worker.polls.iter().filter(|poll| !poll.reported.is_empty()) {
-            self.poll_deadlines.set(poll.id, Time::ZERO);
-        }
-        if worker.is_idle() && !self.changed.contains(&agent) && !self.call_polls.was_served(agent)
-        {
-            self.table.remove(&agent);
-        }
-    }
-
-    /// Returns a worker's oldest poll with its leases, most urgent first, if it can be answered.
-    fn take_delivery(
+    /// Adds to a worker's request what only the receiving node can: its identity or its signature.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "only workers' requests need completing")]
+    pub(super) fn complete_request(
         &mut self,
         cx: &Ctx<'_>,
-        agent: AgentId,
-    ) -> Option<(PendingId, Vec<LeaseGrant>)> {
-        let lingering_until = self.lingering.remove(&agent);
-        let worker = self.table.get_mut(&agent).filter(|worker| !worker.undelivered.is_empty())?;
-        let poll = worker.polls.front().filter(|poll| poll.catch_up != CatchUp::Running)?;
-        let now = cx.now.mono;
-        let mut leases = Vec::new();
-        // The view may be ahead of the event that ends a lease.
-        worker.undelivered.retain(|&(task, token)| {
-            let Some(TaskView { lease: Some(lease), spec, created, .. }) = cx.view.task(task)
-            else {
-                return false;
-            };
-            let is_current = lease.token == token;
-            let order = (Reverse(spec.priority), created, task);
-            leases.extend(is_current.then_some((order, LeaseGrant { lease, spec })));
-            is_current
-        });
-        leases.sort_unstable_by_key(|(order, _grant)| *order);
-        // A lease from an earlier offer is delivered even if none is wanted, to be handed back.
-        let max = usize::try_from(poll.max_leases.max(1)).unwrap_or(usize::MAX);
-        let last = leases.last()?.0;
-        let until =
-            lingering_until.unwrap_or(now + LINGER_MAX).min(poll.until.max(poll.extended_until));
-        if cx.config.layout != ShardLayout::ONE
-            && leases.len() < max
-            && now < until
-            && next_tasks(cx, agent).any(|task| !task.alone && task.order() < last)
-        {
-            self.lingering.insert(agent, until);
-            return None;
+        own: Incarnation,
+        request: Request,
+    ) -> Request {
+        if let Some((agent, incarnation)) = sender_of(cx, &request) {
+            self.liveness.on_contact(cx, agent, incarnation);
         }
-        let grants: Vec<_> = leases.into_iter().take(max).map(|(_order, grant)| grant).collect();
-        for lease in grants.iter().map(key_of) {
-            worker.undelivered.remove(&lease);
-            worker.delivered.insert(lease);
-        }
-        Some((poll.id, grants))
-    }
-}
-
-impl Agents {
-    pub(super) fn on_poll(&mut self, cx: &mut Ctx<'_>, mut poll: Poll) {
-        let Poll { agent, incarnation, .. } = poll;
-        self.liveness.on_contact(cx, agent, incarnation);
-        let first_seen = || {
-            // A worker that does not list its leases gets all of them again.
-            let (held, none) = (leases_of(cx, agent, incarnation), BTreeSet::new());
-            let (undelivered, delivered) =
-                if poll.holding.is_some() { (none, held) } else { (held, none) };
-            Worker { incarnation, undelivered, delivered, ..Worker::default() }
+        let node = cx.config.node;
+        let external = |spec| AgentSpec { node, node_incarnation: own, hosted: false, ..spec };
+        let (task, token, result) = match request {
+            Request::Keyed(key, inner) => {
+                return Request::Keyed(key, Box::new(self.complete_request(cx, own, *inner)));
+            }
+            Request::As(actor, inner) => {
+                return Request::As(actor, Box::new(self.complete_request(cx, own, *inner)));
+            }
+            Request::Worker(WorkerRequest::Finish { namespace, mut attempts }) => {
+                self.sign_attempts(cx, own, &mut attempts);
+                return Request::Worker(WorkerRequest::Finish { namespace, attempts });
+            }
+            Request::Complete(task, token, output) => (task, token, Ok(output)),
+            Request::Fail(task, token, error, retry) => {
+                (task, token, Err(AttemptFailure { error, retry }))
+            }
+            Request::Register(spec) => return Request::Register(external(spec)),
+            Request::RegisterAgent(Registration { spec, standby_for, options, .. }) => {
+                let options = AgentOptions { deployment: None, ..options };
+                let (spec, plugin) = (external(spec), None);
+                return Request::RegisterAgent(Registration { spec, standby_for, plugin, options });
+            }
+            other => return other,
         };
-        let worker = self.workers.table.entry(agent).or_insert_with(first_seen);
-        if worker.incarnation != incarnation {
-            *worker = first_seen();
+        // Never sign a client's claim about a task that a hosted agent holds.
+        let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+        if agent.is_some_and(|agent| agent.spec.hosted) {
+            unsigned(task, token, result)
+        } else {
+            attested(cx, task, token, result)
         }
-        for lease in &poll.reported {
-            // Another node has delivered it.
-            worker.delivered.extend(worker.undelivered.take(lease));
-        }
-        if let Some(holding) = &poll.holding {
-            worker.find_missing(cx.now.mono, holding);
-        }
-        if matches!(poll.catch_up, CatchUp::At(_)) && !worker.undelivered.is_empty() {
-            // Another node may have delivered these leases, and they may have ended since.
-            poll.catch_up = CatchUp::Running;
-            cx.post(ToRequests::CatchUpPoll(poll.id));
-        }
-        self.workers.call_polls.open(cx, &poll, || poll.expects_lease(cx));
-        self.workers.polls.insert(poll.id, agent);
-        let until = poll.until.min(cx.now.mono + POLL_WAIT_MAX);
-        self.workers.poll_deadlines.set(poll.id, poll.due().min(until));
-        self.workers.changed.insert(agent);
-        let max_leases = poll.max_leases.min(slots_of(cx, agent));
-        worker.polls.push_back(Poll { max_leases, until, ..poll });
-        self.answer_polls(cx, agent);
     }
 
     /// Treats each attempt like a report of its own: as a contact, and as a result to sign.
-    pub(super) fn sign_attempts(&mut self, cx: &Ctx<'_>, attempts: &mut [AttemptEnd]) {
+    fn sign_attempts(&mut self, cx: &Ctx<'_>, own: Incarnation, attempts: &mut [AttemptEnd]) {
         for end in attempts {
             let report = match end.result.clone() {
                 Ok(result) => Request::Complete(end.task, end.token, result),
                 Err(failure) => Request::Fail(end.task, end.token, failure.error, failure.retry),
             };
-            if let Request::Attest(.., signature) = self.complete_request(cx, report) {
+            if let Request::Attest(.., signature) = self.complete_request(cx, own, report) {
                 end.signature = Some(signature);
             }
         }
     }
 
-    /// Answers a worker's polls, oldest first, while it has undelivered leases.
-    pub(super) fn answer_polls(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
-        while let Some((id, grants)) = self.workers.take_delivery(cx, agent) {
-            self.queue_starts(cx, &grants.iter().map(key_of).collect::<Vec<_>>());
-            self.workers.call_polls.on_leases_delivered(agent);
-            self.answer_poll(cx, id, grants);
-        }
-    }
-
-    fn answer_poll(&mut self, cx: &mut Ctx<'_>, id: PendingId, leases: Vec<LeaseGrant>) {
-        let reply = if self.workers.call_polls.contains(id) {
-            Reply::Work(Work { leases, ..Work::default() })
-        } else {
-            Reply::Leases(leases)
-        };
-        self.on_request_closed(cx, id);
-        cx.reply(id, reply);
-    }
-
-    /// Answers the polls that have leases, and those whose wait is over.
-    pub(super) fn tick_polls(&mut self, cx: &mut Ctx<'_>) {
-        let now = cx.now.mono;
-        let mut served = std::mem::take(&mut self.workers.granted);
-        served.extend(self.workers.lingering.keys());
-        for agent in served {
-            self.answer_polls(cx, agent);
-        }
-        while let Some(id) = self.workers.poll_deadlines.pop_expired(now) {
-            match self.workers.next_check(cx, id) {
-                Some(at) => self.workers.poll_deadlines.set(id, at),
-                None => self.answer_poll(cx, id, Vec::new()),
-            }
-        }
-        self.workers.call_polls.flush(cx);
-        while let Some(agent) = self.workers.call_polls.pop_departed(now) {
-            self.workers.changed.insert(agent);
-        }
-    }
-
-    /// Fails a worker's open polls if it was fenced, so that it registers again at once.
-    pub(super) fn reject_ended_polls(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
-        let polls = self.workers.table.get(&agent).into_iter().flat_map(|worker| &worker.polls);
-        let ended = polls.filter(|poll| {
-            let record = cx.view.agent(poll.agent);
-            record.is_none_or(|one| one.incarnation != poll.incarnation || one.retired.is_some())
-        });
-        let ended: Vec<_> = ended.map(|poll| (poll.id, poll.agent, poll.incarnation)).collect();
-        for (id, agent, incarnation) in ended {
-            self.workers.close_poll(id);
-            cx.reject(id, registration_ended(agent, incarnation));
-        }
-    }
-
-    pub(super) fn reconcile_workers(&mut self, cx: &mut Ctx<'_>) {
-        for agent in self.workers.table.keys().copied().collect::<Vec<_>>() {
-            if let Some(worker) = self.workers.table.get_mut(&agent) {
-                let held = leases_of(cx, agent, worker.incarnation);
-                worker.delivered.retain(|lease| held.contains(lease));
-                worker.missing.retain(|lease, _at| held.contains(lease));
-                worker.undelivered = &held - &worker.delivered;
-                if worker.is_idle() {
-                    self.workers.changed.insert(agent);
-                }
-            }
-            self.answer_polls(cx, agent);
-        }
-    }
-
-    /// Sends the offers that changed, and all of them once per interval. An idle worker is
-    /// forgotten after its last offer, until it polls again.
-    pub(super) fn send_offers(&mut self, cx: &mut Ctx<'_>) {
-        if self.workers.repeat_offers_at <= cx.now.mono {
-            self.workers.repeat_offers_at = cx.now.mono + OFFER_INTERVAL;
-            for agent in self.workers.polls.values().copied().collect::<BTreeSet<_>>() {
-                if let Some(worker) = self.workers.table.get_mut(&agent) {
-                    worker.requeue_missing(cx.now.mono);
-                    // The worker may have joined its first swarm since a poll opened.
-                    for poll in &worker.polls {
-                        if !self.workers.call_polls.contains(poll.id) {
-                            self.workers.call_polls.open(cx, poll, || false);
-                        }
-                    }
-                }
-                self.answer_polls(cx, agent);
-            }
-            self.workers.changed.extend(self.workers.polls.values());
-        }
-        for agent in std::mem::take(&mut self.workers.changed) {
-            let Some(worker) = self.workers.table.get_mut(&agent) else { continue };
-            let wanted =
-                worker.polls.iter().map(|poll| poll.max_leases).fold(0, u32::saturating_add);
-            // Several polls together must not exceed the worker's slots either.
-            let held = u32::try_from(worker.slots_taken(cx, agent)).unwrap_or(u32::MAX);
-            let waiting = u32::try_from(worker.undelivered.len()).unwrap_or(u32::MAX);
-            let open = wanted.saturating_sub(waiting).min(slots_of(cx, agent).saturating_sub(held));
-            // An offer that is used up needs no withdrawal, except that the leaders of several
-            // shards catch up only before an offer that replaces none.
-            let left = std::mem::replace(&mut worker.offered, open);
-            if open > 0 || left > 0 || cx.config.layout != ShardLayout::ONE {
-                let as_of = cx.state.applied.iter().map(|(group, at)| (*group, *at)).collect();
-                let incarnation = worker.incarnation;
-                send_to_shard_leaders(cx, &ControlFrame::Offer { agent, incarnation, open, as_of });
-            }
-            if worker.is_idle() && !self.workers.call_polls.was_served(agent) {
-                self.workers.table.remove(&agent);
-            }
-        }
+    #[cfg(test)]
+    pub(crate) fn forget_polls(&mut self) {
+        let Self { calls, liveness, .. } = std::mem::take(self);
+        (self.calls, self.liveness) = (calls, liveness);
     }
 }
 
-const fn key_of(grant: &LeaseGrant) -> LeaseKey {
-    (grant.lease.task, grant.lease.token)
-}
-
-/// The first ready task of each queue, if the worker has a free slot for it.
-fn next_tasks<'a>(cx: &Ctx<'a>, agent: AgentId) -> impl Iterator<Item = ReadyTask> + use<'a> {
-    let (view, held) = (cx.view, cx.view.leases_count(agent));
-    let record = view.agent(agent).filter(|record| {
-        let has_slot = u32::try_from(held).is_ok_and(|held| held < record.spec.slots);
-        let now = |shard: &quorate_ledger::Ledger| cx.ledger_time(shard.group());
-        has_slot && !record.is_standby() && view.isolated_on(agent, now).is_none()
-    });
-    let times: Vec<_> = view.shards().map(|shard| (shard, cx.ledger_time(shard.group()))).collect();
-    times.into_iter().flat_map(move |(shard, now)| {
-        record.into_iter().flat_map(move |record| shard.first_ready_for(record, now))
-    })
-}
-
-fn slots_of(cx: &Ctx<'_>, agent: AgentId) -> u32 {
-    cx.view.agent(agent).map_or(1, |record| record.spec.slots.max(1))
-}
-
-fn leases_of(cx: &Ctx<'_>, agent: AgentId, incarnation: Incarnation) -> BTreeSet<LeaseKey> {
-    let held = cx.view.leases_of(agent).filter(|lease| lease.incarnation == incarnation);
-    held.map(|lease| (lease.task, lease.token)).collect()
+/// The worker that a request shows to be alive.
+#[expect(clippy::wildcard_enum_match_arm, reason = "workers send only these requests")]
+fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> {
+    match *request {
+        Request::Heartbeat(agent, incarnation, _) | Request::Take { agent, incarnation, .. } => {
+            Some((agent, incarnation))
+        }
+        Request::Worker(WorkerRequest::Poll(WorkPoll { agent, incarnation, .. })) => {
+            Some((agent, incarnation))
+        }
+        Request::Renew(task, token)
+        | Request::Worker(
+            WorkerRequest::Progress(task, token, _)
+            | WorkerRequest::TaskOutput(task, token, _)
+            | WorkerRequest::DeferTask(Deferral { task, token, .. }),
+        )
+        | Request::Complete(task, token, _)
+        | Request::Fail(task, token, ..) => {
+            let lease = cx.view.lease(task).filter(|lease| lease.token == token)?;
+            Some((lease.agent, lease.incarnation))
+        }
+        _ => None,
+    }
 }

@@ -1,192 +1,278 @@
-//! The table of hosted agents: each one's registration, work in flight and load statistics.
+//! Hosted agents: the components from the config file, and the replicas of deployments.
+//!
+//! Each has an index: its position in `KernelConfig::agents`, or a later one that is never reused.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod calls;
+mod lifecycle;
+mod running_tasks;
+mod supervision;
+mod table;
+mod tasks;
+mod versions;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_types::{AgentId, Incarnation, LoadSample, Time};
+use quorate_ledger::REPLICA_STOPPED;
+use quorate_types::limits::REASON_BYTES_MAX;
+use quorate_types::progress::{AgentUpdate, Progress};
+use quorate_types::text::clipped;
+use quorate_types::{AgentId, Digest, Incarnation, Request, TaskId, Time};
 
-use super::calls::timing::{Budget, RunTime};
+use self::calls::HostedCalls;
+use self::lifecycle::Lifecycle;
+use self::running_tasks::RunningTasks;
+use self::table::AgentTable;
+use self::versions::AgentVersions;
+use super::{LeaseKey, Starts, send_to_shard_leaders};
+use crate::context::Ctx;
+use crate::frame::ControlFrame;
+use crate::hosting::Hosting;
+use crate::io::{Effect, KernelConfig, LocalAgent, WorkFailure, WorkId, WorkResult};
+use crate::message::{Message, ToCluster};
+
+/// The time that a stopping replica stays for work that was already on its way.
+const STOP_DELAY: Duration = Duration::from_millis(250);
+/// The interval at which a stopping replica is checked for work.
+const STOP_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Default)]
-struct HostedAgent {
-    slots: u32,
-    registration: Option<(AgentId, Incarnation)>,
-    calls: u32,
-    tasks: u32,
-    latency_us: u64,
-    success_ppm: u32,
-    call_time: RunTime,
-    published: Option<LoadSample>,
-}
-
-impl HostedAgent {
-    /// Updates the moving averages, in which a new sample weighs 1/8.
-    fn record(&mut self, took: Duration, ok: bool) {
-        let took = quorate_types::time::micros(took);
-        self.latency_us = if self.latency_us == 0 {
-            took
-        } else {
-            self.latency_us - self.latency_us / 8 + took / 8
-        };
-        self.success_ppm = self.success_ppm - self.success_ppm / 8 + if ok { 125_000 } else { 0 };
-    }
-
-    fn load(&self) -> LoadSample {
-        let in_flight = self.tasks + self.calls;
-        LoadSample {
-            in_flight,
-            load: 10 * in_flight / self.slots.max(1),
-            latency_us: self.latency_us,
-            success_ppm: self.success_ppm.min(1_000_000),
-        }
-    }
-}
-
-/// Hosted agents by their index: those of `KernelConfig::agents`, and then replicas.
-#[derive(Debug)]
-pub(super) struct HostedAgents {
-    table: BTreeMap<usize, HostedAgent>,
-    by_agent: BTreeMap<AgentId, usize>,
-    /// Agents whose load may differ from the published sample.
-    changed: BTreeSet<usize>,
+pub(crate) struct HostedAgents {
+    /// The incarnation under which the agents register, once the log has assigned one.
+    node_incarnation: Option<Incarnation>,
+    table: AgentTable,
+    lifecycle: Lifecycle,
+    versions: AgentVersions,
+    tasks: RunningTasks,
+    calls: HostedCalls,
+    last_work: u64,
+    replicas: BTreeMap<usize, LocalAgent>,
+    /// Replicas that get no new work, and the time from which each may stop.
+    stopping: BTreeMap<usize, Time>,
+    stop_at: Option<Time>,
 }
 
 impl HostedAgents {
-    pub(super) fn new(slots: impl Iterator<Item = u32>) -> Self {
-        let (table, by_agent, changed) = Default::default();
-        let mut agents = Self { table, by_agent, changed };
-        slots.enumerate().for_each(|(index, slots)| agents.add(index, slots));
-        agents
+    pub(super) fn new(config: &KernelConfig) -> Self {
+        let mut table = AgentTable::default();
+        config.agents.iter().enumerate().for_each(|(index, agent)| table.add(index, agent.slots));
+        let (lifecycle, versions) = (Lifecycle::new(config), AgentVersions::new(config));
+        Self { table, lifecycle, versions, ..Self::default() }
     }
 
-    pub(super) fn add(&mut self, index: usize, slots: u32) {
-        let idle = HostedAgent { slots, success_ppm: 1_000_000, ..HostedAgent::default() };
-        self.table.insert(index, idle);
+    pub(super) fn node_incarnation(&self) -> Option<Incarnation> {
+        self.node_incarnation
     }
 
-    pub(super) fn remove(&mut self, index: usize) {
-        self.unregister(index);
-        self.table.remove(&index);
+    pub(crate) fn versions(&self) -> &AgentVersions {
+        &self.versions
     }
 
-    pub(super) fn set_slots(&mut self, index: usize, slots: u32) {
-        self.update(index, |hosted| hosted.slots = slots);
-    }
-
-    pub(super) fn is_idle(&self, index: usize) -> bool {
-        self.table.get(&index).is_none_or(|hosted| hosted.calls + hosted.tasks == 0)
-    }
-
-    pub(super) fn register(&mut self, index: usize, agent: AgentId, incarnation: Incarnation) {
-        let Some(hosted) = self.table.get_mut(&index) else { return };
-        hosted.registration = Some((agent, incarnation));
-        hosted.published = None;
-        self.by_agent.insert(agent, index);
-        self.changed.insert(index);
-    }
-
-    pub(super) fn unregister_all(&mut self) {
-        self.by_agent.clear();
-        self.table.values_mut().for_each(|hosted| hosted.registration = None);
-    }
-
-    pub(super) fn unregister(&mut self, index: usize) -> Option<(AgentId, Incarnation)> {
-        let ended = self.table.get_mut(&index)?.registration.take()?;
-        self.by_agent.remove(&ended.0);
-        Some(ended)
-    }
-
-    pub(super) fn registration(&self, index: usize) -> Option<(AgentId, Incarnation)> {
-        self.table.get(&index)?.registration
-    }
-
-    pub(super) fn is_registered(&self, index: usize) -> bool {
-        self.registration(index).is_some()
-    }
-
-    pub(super) fn registered(&self) -> Vec<(usize, (AgentId, Incarnation))> {
-        let all = self.table.iter();
-        all.filter_map(|(index, hosted)| Some((*index, hosted.registration?))).collect()
-    }
-
-    /// The index of an agent that is registered, in any incarnation.
-    pub(super) fn find(&self, agent: AgentId) -> Option<usize> {
-        self.by_agent.get(&agent).copied()
+    pub(super) fn versions_mut(&mut self) -> &mut AgentVersions {
+        &mut self.versions
     }
 
     pub(super) fn index_of(&self, agent: AgentId, incarnation: Incarnation) -> Option<usize> {
-        let index = self.find(agent)?;
-        (self.registration(index) == Some((agent, incarnation))).then_some(index)
+        self.table.index_of(agent, incarnation)
     }
 
-    pub(super) fn with_tasks(&self) -> Vec<(AgentId, Incarnation)> {
-        let busy = self.table.values().filter(|hosted| hosted.tasks > 0);
-        busy.filter_map(|hosted| hosted.registration).collect()
+    pub(super) fn registered(&self) -> impl Iterator<Item = AgentId> {
+        self.table.registered().into_iter().map(|(_index, (agent, _incarnation))| agent)
     }
 
-    /// Whether the agent is likely to finish a new call in time.
-    pub(super) fn can_finish(&self, index: usize, now: Time, budget: Budget) -> bool {
-        self.table.get(&index).is_some_and(|hosted| {
-            let (calls, slots) = (hosted.calls as usize, hosted.slots.max(1) as usize);
-            hosted.call_time.can_finish(now, budget, calls, slots)
-                && self.wait_max(index, now, budget).is_none_or(|time| !time.is_zero())
-        })
+    pub(super) fn progress(&self, task: TaskId) -> Option<Progress> {
+        self.tasks.progress(task)
     }
 
-    /// The longest wait of a new call for a slot, or `None` if a slot is free.
-    pub(super) fn wait_max(&self, index: usize, now: Time, budget: Budget) -> Option<Duration> {
-        let hosted = self.table.get(&index)?;
-        let is_full = hosted.calls + hosted.tasks >= hosted.slots.max(1);
-        is_full.then(|| hosted.call_time.fixed_wait_max(now, budget))
+    /// The settings of an agent from the config file, or of a replica.
+    fn local<'a>(&'a self, config: &'a KernelConfig, index: usize) -> Option<&'a LocalAgent> {
+        config.agents.get(index).or_else(|| self.replicas.get(&index))
     }
 
-    pub(super) fn call_time(&mut self, index: usize) -> Option<&mut RunTime> {
-        self.table.get_mut(&index).map(|hosted| &mut hosted.call_time)
+    fn next_work_id(&mut self) -> WorkId {
+        self.last_work += 1;
+        WorkId(self.last_work)
     }
 
-    /// Counts a call unless every slot already has one running and `queued` waiting.
-    pub(super) fn admit_call(&mut self, index: usize, queued: u32) -> bool {
-        self.table.get_mut(&index).is_some_and(|hosted| {
-            let admitted = hosted.calls < hosted.slots.max(1) * (1 + queued);
-            hosted.calls += u32::from(admitted);
-            self.changed.insert(index);
-            admitted
-        })
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        let timeouts = [
+            self.stop_at,
+            self.lifecycle.poll_timeout(),
+            self.versions.poll_timeout(),
+            self.tasks.next_due(),
+            self.calls.poll_timeout(),
+        ];
+        timeouts.into_iter().flatten().min()
     }
 
-    pub(super) fn remove_call(&mut self, index: usize) {
-        self.update(index, |hosted| hosted.calls -= 1);
+    pub(super) fn tick(&mut self, cx: &mut Ctx<'_>) {
+        if self.stop_at.take_if(|at| *at <= cx.now.mono).is_some() {
+            self.stop_idle_replicas(cx);
+        }
+        self.tick_lifecycle(cx);
+        self.tick_tasks(cx);
     }
 
-    pub(super) fn add_task(&mut self, index: usize) {
-        self.update(index, |hosted| hosted.tasks += 1);
-    }
-
-    pub(super) fn remove_task(&mut self, index: usize) {
-        self.update(index, |hosted| hosted.tasks -= 1);
-    }
-
-    pub(super) fn record(&mut self, index: usize, took: Duration, ok: bool) {
-        self.update(index, |hosted| hosted.record(took, ok));
-    }
-
-    fn update(&mut self, index: usize, change: impl FnOnce(&mut HostedAgent)) {
-        if let Some(hosted) = self.table.get_mut(&index) {
-            change(hosted);
-            self.changed.insert(index);
+    pub(super) fn on_node_registered(&mut self, cx: &mut Ctx<'_>, incarnation: Incarnation) {
+        if self.node_incarnation.replace(incarnation) != Some(incarnation) {
+            tracing::info!(node = %cx.config.node, %incarnation, "node registered");
+            (0..cx.config.agents.len()).for_each(|index| self.register(cx, index));
         }
     }
 
-    pub(super) fn take_load_changes(&mut self) -> Vec<(AgentId, LoadSample)> {
-        let mut changes = Vec::new();
-        for index in std::mem::take(&mut self.changed) {
-            let Some(hosted) = self.table.get_mut(&index) else { continue };
-            let Some((agent, _incarnation)) = hosted.registration else { continue };
-            let load = hosted.load();
-            if hosted.published.replace(load) != Some(load) {
-                changes.push((agent, load));
+    /// Drops all tasks, replicas and registrations.
+    pub(super) fn on_fenced(&mut self, cx: &mut Ctx<'_>) {
+        let running: Vec<WorkId> = self.tasks.leases().map(|(_lease, work)| work).collect();
+        running.into_iter().for_each(|work| self.drop_task(cx, work));
+        while let Some(&index) = self.replicas.keys().next() {
+            self.remove_replica(cx, index);
+        }
+        self.table.unregister_all();
+        self.lifecycle.cancel_registrations();
+        self.node_incarnation = None;
+    }
+
+    pub(super) fn on_record_changed(&mut self, cx: &mut Ctx<'_>, agent: AgentId) {
+        self.table.find(agent).into_iter().for_each(|index| self.sync_agent(cx, index));
+    }
+
+    pub(super) fn on_lease_ended(&mut self, cx: &mut Ctx<'_>, lease: LeaseKey) {
+        self.tasks.of_lease(lease).into_iter().for_each(|work| self.drop_task(cx, work));
+    }
+
+    pub(super) fn on_work_update(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        starts: &mut Starts,
+        work: WorkId,
+        update: AgentUpdate,
+    ) {
+        match update {
+            AgentUpdate::Started => {
+                if !self.calls.mark_started(cx, work) {
+                    self.on_task_started(cx, starts, work);
+                }
             }
+            AgentUpdate::Progress(progress) => self.tasks.set_progress(work, progress),
+            AgentUpdate::Chunk(chunk) => self.calls.send_chunk(cx, work, chunk),
         }
-        changes
     }
+
+    /// Sends a task's result to the log, or a call's result to its caller.
+    pub(crate) fn on_work_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
+        // An agent's error message could otherwise exceed a frame and never be delivered.
+        let result = result.map_err(|fault| WorkFailure {
+            message: clipped(fault.message, REASON_BYTES_MAX),
+            ..fault
+        });
+        if self.tasks.get(work).is_some() {
+            self.on_task_finished(cx, work, result);
+        } else {
+            self.on_call_finished(cx, work, result);
+        }
+    }
+
+    /// Renews the agents' leases, and repeats the starts of their tasks.
+    pub(super) fn send_heartbeat(&self, cx: &mut Ctx<'_>, starts: &mut Starts) {
+        let busy = self.table.with_tasks();
+        if !busy.is_empty() {
+            send_to_shard_leaders(cx, &ControlFrame::Alive(busy));
+        }
+        starts.queue(cx, self.tasks.started());
+    }
+
+    pub(super) fn publish_loads(&mut self, cx: &mut Ctx<'_>) {
+        for (agent, load) in self.table.take_load_changes() {
+            cx.post(ToCluster::PublishLoad(agent, load));
+            cx.post(Message::LoadChanged(agent));
+        }
+    }
+
+    pub(super) fn add_replica(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        local: LocalAgent,
+        version: Digest,
+    ) {
+        self.table.add(index, local.slots);
+        self.lifecycle.add(index);
+        self.versions.set(cx.config, index, version, local.capabilities.clone());
+        self.replicas.insert(index, local);
+        self.register(cx, index);
+    }
+
+    /// Whether a replica exists and is not stopping.
+    pub(super) fn runs_replica(&self, index: usize) -> bool {
+        self.replicas.contains_key(&index) && !self.stopping.contains_key(&index)
+    }
+
+    /// Moves a replica to another revision of its deployment.
+    pub(super) fn update_replica(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        local: LocalAgent,
+        version: Digest,
+    ) {
+        let logged = |it: &LocalAgent| (it.slots, it.standby_for.clone(), it.swarms.clone());
+        let (spec, weight) = (logged(&local), local.weight);
+        let previous = self.versions.set(cx.config, index, version, local.capabilities.clone());
+        self.table.set_slots(index, local.slots);
+        let has_changed =
+            self.replicas.insert(index, local).is_some_and(|old| logged(&old) != spec);
+        // The new revision may fix the crashes, so a suspension ends.
+        if self.lifecycle.resume(index) || has_changed {
+            self.table.unregister(index);
+            self.register(cx, index);
+        } else if let Some((agent, _incarnation)) = self.table.registration(index) {
+            self.report_capabilities(cx, index, &previous);
+            cx.post(ToCluster::PublishWeight(agent, weight));
+        }
+    }
+
+    /// Removes a replica once it is idle.
+    pub(super) fn stop_replica(&mut self, now: Time, index: usize) {
+        if self.replicas.contains_key(&index) {
+            self.stopping.entry(index).or_insert(now + STOP_DELAY);
+            self.stop_at.get_or_insert(now + STOP_DELAY);
+        }
+    }
+
+    /// Forgets a replica. Its calls finish, and its tasks end with their leases.
+    pub(super) fn remove_replica(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        if self.replicas.remove(&index).is_some() {
+            self.stopping.remove(&index);
+            self.table.remove(index);
+            self.lifecycle.remove(index);
+            self.versions.remove(index);
+            cx.emit(Effect::Host(Hosting::Remove(index)));
+        }
+    }
+
+    fn stop_idle_replicas(&mut self, cx: &mut Ctx<'_>) {
+        let (stopping, now) = (self.stopping.iter(), cx.now.mono);
+        let idle = stopping.filter(|(index, from)| **from <= now && self.table.is_idle(**index));
+        for index in idle.map(|(index, _from)| *index).collect::<Vec<_>>() {
+            // If the stop has overtaken a new registration, the log still has the previous one.
+            let previous = || {
+                let local = self.replicas.get(&index)?;
+                let record = cx.view.system().agent_named(&local.namespace, &local.name)?;
+                let is_live = record.spec.node == cx.config.node && record.retired.is_none();
+                is_live.then_some((record.id, record.incarnation))
+            };
+            if let Some((agent, incarnation)) = self.table.registration(index).or_else(previous) {
+                let reason = REPLICA_STOPPED.to_owned();
+                cx.report(Request::Retire { agent, incarnation, reason });
+            }
+            self.remove_replica(cx, index);
+        }
+        self.stop_at = (!self.stopping.is_empty()).then(|| now + STOP_INTERVAL);
+    }
+}
+
+/// The agent's id and the owner of its durable keys, if it shares a role with other agents.
+fn role_of(cx: &Ctx<'_>, agent: AgentId) -> Option<(AgentId, String)> {
+    let record = cx.view.agent(agent).filter(|record| record.role.is_some())?;
+    Some((agent, record.key_owner().to_owned()))
 }

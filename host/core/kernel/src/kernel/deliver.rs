@@ -8,7 +8,7 @@ use quorate_types::view::NodeView;
 use quorate_types::{Lane, NodeId, Reply};
 
 use super::Subsystems;
-use crate::agents::CallKey;
+use crate::agents::{CallAttempt, CallKey};
 use crate::context::Ctx;
 use crate::frame::{self, CallFrame, CallUpdate, ControlFrame, FEATURE_LEVEL_COMPACT_CALLS};
 use crate::io::{Effect, ProposalResult, Ticket};
@@ -150,7 +150,7 @@ fn on_control_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: C
         ControlFrame::Vitals(frame) => s.cluster.on_vitals(cx, from, frame),
         ControlFrame::Pin(group) => s.cluster.pin_leadership(cx, group),
         ControlFrame::LeaseTimes(times) => s.leader.on_lease_times(cx, times),
-        ControlFrame::Seen(workers) => s.agents.on_seen(cx, from, &workers),
+        ControlFrame::Seen(workers) => s.agents.external.on_seen(cx, from, &workers),
     }
 }
 
@@ -160,14 +160,17 @@ fn on_call_frame(s: &mut Subsystems, cx: &mut Ctx<'_>, from: NodeId, frame: Call
         | CallFrame::CompactStart(call, attempt, agent, incarnation, timeout_ms, spec) => {
             let (key, timeout) =
                 (CallKey { from, call, attempt }, Duration::from_millis(timeout_ms));
-            s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
+            s.agents.start_call(
+                cx,
+                CallAttempt { key, agent: (agent, incarnation), timeout, spec: *spec },
+            );
         }
         CallFrame::LastChunk(call, attempt, total, chunk) => {
             for update in [CallUpdate::Chunk(chunk), CallUpdate::Done(total)] {
                 on_call_frame(s, cx, from, CallFrame::Update { call, attempt, update });
             }
         }
-        CallFrame::Relay(frame) => s.agents.on_relay_frame(cx, from, frame),
+        CallFrame::Relay(frame) => s.agents.external.on_relay_frame(cx, from, frame),
         CallFrame::Abandon { call, attempt } => {
             s.agents.cancel_call(cx, CallKey { from, call, attempt });
         }
@@ -191,7 +194,10 @@ pub(super) fn on_call_effect(s: &mut Subsystems, cx: &mut Ctx<'_>, effect: CallE
             // A local call bypasses the frame, which would round its timeout to milliseconds.
             if node == cx.config.node {
                 let key = CallKey { from: node, call, attempt };
-                return s.agents.start_call(cx, key, (agent, incarnation), timeout, *spec);
+                return s.agents.start_call(
+                    cx,
+                    CallAttempt { key, agent: (agent, incarnation), timeout, spec: *spec },
+                );
             }
             let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
             let start = if cx.supports(FEATURE_LEVEL_COMPACT_CALLS) {

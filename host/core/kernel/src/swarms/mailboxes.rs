@@ -15,7 +15,7 @@ use quorate_types::swarm::BroadcastInfo;
 use quorate_types::view::CallSpec;
 use quorate_types::{AgentId, CallId, Incarnation, NodeId, Time};
 
-use crate::agents::{Agents, CallKey};
+use crate::agents::{Agents, CallAttempt, CallKey};
 use crate::context::Ctx;
 use crate::frame::swarm::{Content, MemberOutcome, MessageId, Refusal, SwarmFrame};
 use crate::frame::{CallFrame, CallUpdate};
@@ -197,7 +197,7 @@ impl Mailboxes {
         self.last_call += 1;
         let (call, recipient) = (CallId(CALL_MARK | self.last_call), (agent.id, agent.incarnation));
         let key = key_of(cx, call);
-        agents.start_call(cx, key, recipient, timeout, spec);
+        agents.start_call(cx, CallAttempt { key, agent: recipient, timeout, spec });
         let reply = Some(BytesMut::new());
         self.running.insert(call, Running { recipient, received: next, reply });
     }
@@ -287,7 +287,7 @@ impl Mailboxes {
         let deposed = self.running.extract_if(.., |call, Running { recipient, received, .. }| {
             received.content.leader.is_some()
                 && matches!(check(cx, *recipient, &received.content), Err(Refusal::Deposed))
-                && agents.withdraw_worker_call(key_of(cx, *call))
+                && agents.external.withdraw_call(key_of(cx, *call))
         });
         for (_call, Running { recipient, received, .. }) in deposed.collect::<Vec<_>>() {
             self.table.entry(recipient).and_modify(|mailbox| mailbox.running -= 1);

@@ -279,7 +279,7 @@ fn short_poll_at_a_lagging_node_gets_no_finished_lease() {
     let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
     let (worker, leases) = busy_worker(&mut env);
     // Behave like a node that has neither delivered the leases nor applied the first result.
-    env.kernel.subsystems.agents.forget_workers();
+    env.kernel.subsystems.agents.external.forget_polls();
     let (task, token) = (leases[0].task, leases[0].token);
     let complete = ShardCommand::Complete { task, token, result: Payload::default() };
     let entry = Command::from(complete).encode(env.now);

@@ -63,7 +63,7 @@ fn new_node_delivers_only_unlisted_leases() {
     env.submit("echo");
     let known = env.leases(poll).remove(0).lease.token;
     // Behave like a node that has not seen the worker before.
-    env.kernel.subsystems.agents.forget_workers();
+    env.kernel.subsystems.agents.external.forget_polls();
     let poll = poll_holding(&mut env, worker, &[known]);
     env.advance(Duration::from_secs(3));
     assert!(env.response(poll).is_none(), "the worker listed the lease");

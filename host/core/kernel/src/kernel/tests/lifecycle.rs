@@ -40,7 +40,7 @@ impl Harness {
     }
 
     fn version_for(&self, capability: &str) -> Digest {
-        let versions = self.kernel.subsystems.agents.versions();
+        let versions = self.kernel.subsystems.agents.hosted.versions();
         versions.for_capability(&self.kernel.state.config, 0, Some(&capability.to_owned()))
     }
 
@@ -156,7 +156,7 @@ fn grouped_agents_register_in_order() {
     let rule = RestartRule::Rest;
     let ordered =
         Supervisor { agents: vec![1, 0], rule, crashes_max: 3, window: Duration::from_secs(10) };
-    env.kernel.subsystems.agents.set_supervisor(2, ordered);
+    env.kernel.subsystems.agents.hosted.set_supervisor(2, ordered);
     env.lead(true);
     let names: Vec<_> = env.ledger().agents().map(|agent| agent.spec.name.clone()).collect();
     assert_eq!(names, ["sing-agent", "echo-agent"], "in registration order");
@@ -168,7 +168,7 @@ fn repeated_restarts_suspend_group_until_timeout_or_upgrade() {
     let rule = RestartRule::One;
     let strict =
         Supervisor { agents: vec![0], rule, crashes_max: 1, window: Duration::from_secs(10) };
-    env.kernel.subsystems.agents.set_supervisor(1, strict);
+    env.kernel.subsystems.agents.hosted.set_supervisor(1, strict);
     let crash_four_times = |env: &mut Harness| {
         for _restart in 0..4 {
             env.submit("echo");

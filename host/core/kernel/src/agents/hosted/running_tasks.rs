@@ -6,10 +6,9 @@ use quorate_types::deadlines::Deadlines;
 use quorate_types::progress::Progress;
 use quorate_types::{Request, TaskId, Time, Token};
 
+use crate::agents::LeaseKey;
 use crate::frame::Abort;
 use crate::io::{WorkFailure, WorkId};
-
-pub(super) type LeaseKey = (TaskId, Token);
 
 #[derive(Debug)]
 pub(super) struct RunningTask {

@@ -118,11 +118,8 @@ impl Liveness {
         }
     }
 
-    pub(super) fn on_seen(&mut self, cx: &Ctx<'_>, from: NodeId, workers: &[Sighting]) {
-        workers.iter().for_each(|sighting| self.note(cx, *sighting, from));
-    }
-
-    fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, node: NodeId) {
+    /// Notes that `node` has heard from a worker.
+    pub(super) fn note(&mut self, cx: &Ctx<'_>, sighting: Sighting, node: NodeId) {
         let Sighting { agent, incarnation, ago_ms, at } = sighting;
         let is_current = |one: &&Agent| is_worker(one) && one.incarnation == incarnation;
         let Some(worker) = cx.view.agent(agent).filter(is_current) else { return };

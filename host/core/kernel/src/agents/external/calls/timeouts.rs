@@ -5,9 +5,8 @@ use std::time::Duration;
 use quorate_types::Time;
 use quorate_types::view::CallSpec;
 
-use super::{Call, PICKUP_MAX, Worker, WorkerCalls, has_ended, slots_of};
-use crate::agents::calls::timing::Budget;
-use crate::agents::{Agents, CallKey};
+use super::{Call, Liveness, PICKUP_MAX, Worker, WorkerCalls, has_ended, slots_of};
+use crate::agents::calls::{Budget, CallKey};
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
 use crate::message::ToAgents;
@@ -45,80 +44,62 @@ impl WorkerCalls {
         });
         displaced.inspect(|nonce| self.refuse_as_late(cx, *nonce)).is_some()
     }
-}
-
-impl Agents {
-    /// Whether the call's router can choose among `count` other agents that seem to be alive.
-    pub(super) fn has_other_agents(
-        &self,
-        cx: &Ctx<'_>,
-        (key, worker): (CallKey, Worker),
-        spec: &CallSpec,
-        count: u32,
-    ) -> bool {
-        let wanted = spec.requirements();
-        let mut others = cx.view.agents_for(&wanted).filter(|other| {
-            other.id != worker.0 && other.takes_calls() && !self.liveness.is_suspect(other.id)
-        });
-        key.is_routed() && (0..count).all(|_| others.next().is_some())
-    }
 
     /// Ends the calls that have expired or whose workers have gone. Callers need no notice of a
     /// deadline, because they enforce it with their own clocks.
-    pub(in crate::agents) fn tick_worker_calls(&mut self, cx: &mut Ctx<'_>) {
+    pub(in crate::agents::external) fn tick(&mut self, cx: &mut Ctx<'_>, liveness: &Liveness) {
         let now = cx.now.mono;
-        while let Some(nonce) = self.worker_calls.start_by.pop_expired(now) {
-            self.worker_calls.refuse_as_late(cx, nonce);
+        while let Some(nonce) = self.start_by.pop_expired(now) {
+            self.refuse_as_late(cx, nonce);
         }
-        while let Some(nonce) = self.worker_calls.deadlines.pop_expired(now) {
-            self.worker_calls.end(cx, nonce, None);
+        while let Some(nonce) = self.deadlines.pop_expired(now) {
+            self.end(cx, nonce, None);
         }
-        while let Some(nonce) = self.worker_calls.deferred.pop_expired(now) {
-            self.worker_calls.requeue(cx, nonce);
+        while let Some(nonce) = self.deferred.pop_expired(now) {
+            self.requeue(cx, nonce);
         }
-        if self.worker_calls.check_at <= now {
-            self.worker_calls.check_at = now + CHECK_INTERVAL;
-            for inbox in self.worker_calls.inboxes.values_mut() {
+        if self.check_at <= now {
+            self.check_at = now + CHECK_INTERVAL;
+            for inbox in self.inboxes.values_mut() {
                 inbox.pulls.retain(|(.., expires)| now < *expires);
             }
-            let calls = self.worker_calls.table.iter();
-            let stranded: Vec<_> =
-                calls.filter_map(|(nonce, call)| Some((*nonce, self.verdict(cx, call)?))).collect();
+            let stranded = self
+                .table
+                .iter()
+                .filter_map(|(nonce, call)| Some((*nonce, self.verdict(cx, liveness, call)?)));
             // Queued calls go first, so that a freed slot hands none of them out.
             let (queued, taken): (Vec<_>, Vec<_>) = stranded
-                .into_iter()
                 .partition(|(_nonce, update)| !matches!(update, CallUpdate::Faulted { .. }));
             for (nonce, update) in queued {
-                if let Some(call) = self.worker_calls.remove(nonce) {
+                if let Some(call) = self.remove(nonce) {
                     call.key.send(cx, update);
                 }
             }
             for (nonce, update) in taken {
-                self.worker_calls.end(cx, nonce, Some(update));
+                self.end(cx, nonce, Some(update));
             }
-            let inboxes = &mut self.worker_calls.inboxes;
-            inboxes.retain(|worker, inbox| !inbox.pulls.is_empty() || !has_ended(cx, *worker));
+            self.inboxes.retain(|worker, inbox| !inbox.pulls.is_empty() || !has_ended(cx, *worker));
         }
-        if !self.worker_calls.changed.is_empty() {
+        if !self.changed.is_empty() {
             cx.post(ToAgents::PublishWorkerLoads);
         }
     }
 
     /// The answer for a call that should no longer wait for its worker.
-    fn verdict(&self, cx: &Ctx<'_>, call: &Call) -> Option<CallUpdate> {
+    fn verdict(&self, cx: &Ctx<'_>, liveness: &Liveness, call: &Call) -> Option<CallUpdate> {
         let (now, agent) = (cx.now.mono, call.worker.0);
         let lost = |cause: &str| {
             let message = format!("worker {agent} {cause} during the call, which may have run");
             CallUpdate::Faulted { message, crashed: true }
         };
-        let can_move = || self.has_other_agents(cx, (call.key, call.worker), &call.spec, 1);
+        let can_move = || has_other_agents(cx, liveness, call.key, call.worker, &call.spec, 1);
         let is_down = cx.view.agent(agent).is_some_and(|record| record.down.is_some());
-        let is_silent = is_down || self.liveness.is_suspect(agent);
+        let is_silent = is_down || liveness.is_suspect(agent);
         match (call.taken_by, has_ended(cx, call.worker)) {
             (None, true) => Some(CallUpdate::Unknown),
             (Some(_), true) => Some(lost("was removed or replaced")),
             (None, false) => {
-                let is_absent = self.worker_calls.inboxes.get(&call.worker)?.is_absent(now);
+                let is_absent = self.inboxes.get(&call.worker)?.is_absent(now);
                 let has_waited = call.received_at + PICKUP_MAX <= now;
                 ((is_absent || is_silent) && has_waited && can_move()).then_some(CallUpdate::Busy)
             }
@@ -128,4 +109,20 @@ impl Agents {
                 .then(|| lost("stopped responding")),
         }
     }
+}
+
+/// Whether the call's router can choose among `count` other agents that seem to be alive.
+pub(super) fn has_other_agents(
+    cx: &Ctx<'_>,
+    liveness: &Liveness,
+    key: CallKey,
+    worker: Worker,
+    spec: &CallSpec,
+    count: u32,
+) -> bool {
+    let wanted = spec.requirements();
+    let mut others = cx.view.agents_for(&wanted).filter(|other| {
+        other.id != worker.0 && other.takes_calls() && !liveness.is_suspect(other.id)
+    });
+    key.is_routed() && (0..count).all(|_| others.next().is_some())
 }

@@ -21,13 +21,13 @@ use quorate_types::view::CallSpec;
 use quorate_types::worker::{EXCHANGE_ITEMS_MAX, WorkerCall, WorkerCallId};
 use quorate_types::{AgentId, Incarnation, LoadSample, NodeId, Payload, Time};
 
-use super::Agents;
+use self::timeouts::has_other_agents;
 use super::call_polls::PULL_INTERVAL;
-use super::calls::timing::{Budget, RunTime};
-use super::calls::{CallKey, QUEUED_PER_SLOT};
+use super::liveness::Liveness;
+use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT, RunTime};
 use crate::cluster::Cluster;
 use crate::context::Ctx;
-use crate::frame::{CallUpdate, Pull, RelayFrame};
+use crate::frame::{CallUpdate, PendingId, Pull, RelayFrame};
 use crate::message::{Message, ToCluster};
 
 /// A worker that has neither polled nor replied for this long is passed over, if another agent fits.
@@ -175,7 +175,7 @@ impl WorkerCalls {
     }
 
     /// Ends a call without its worker's reply, and tells a poll that lists it as running.
-    fn end(&mut self, cx: &mut Ctx<'_>, nonce: u64, update: Option<CallUpdate>) {
+    pub(super) fn end(&mut self, cx: &mut Ctx<'_>, nonce: u64, update: Option<CallUpdate>) {
         let Some(Call { key, worker, taken_at, taken_by, .. }) = self.remove(nonce) else { return };
         if update.is_none() && taken_by.is_some() {
             let now = cx.now.mono;
@@ -267,7 +267,7 @@ impl WorkerCalls {
         is_answered
     }
 
-    fn on_pull(&mut self, cx: &mut Ctx<'_>, from: NodeId, pull: Pull) {
+    pub(super) fn on_pull(&mut self, cx: &mut Ctx<'_>, from: NodeId, pull: Pull) {
         let (now, Pull { poll, worker, confirm, .. }) = (cx.now.mono, &pull);
         let (poll, worker, confirm) = (*poll, *worker, *confirm);
         let inbox = self.inbox(now, worker);
@@ -280,8 +280,21 @@ impl WorkerCalls {
         }
     }
 
+    pub(super) fn on_withdrawn(
+        &mut self,
+        now: Time,
+        from: NodeId,
+        poll: PendingId,
+        worker: Worker,
+    ) {
+        if let Some(inbox) = self.inboxes.get_mut(&worker) {
+            inbox.pulls.retain(|(node, pull, _)| (*node, pull.poll) != (from, poll));
+            inbox.active_at = now;
+        }
+    }
+
     /// Puts calls back at the front of their queue.
-    fn on_returned(&mut self, cx: &mut Ctx<'_>, from: NodeId, ids: &[WorkerCallId]) {
+    pub(super) fn on_returned(&mut self, cx: &mut Ctx<'_>, from: NodeId, ids: &[WorkerCallId]) {
         let mut returned = None;
         for id in ids.iter().rev() {
             if let Some(call) = self.table.get_mut(&id.nonce)
@@ -319,18 +332,16 @@ impl WorkerCalls {
             }
         }
     }
-}
 
-impl Agents {
     /// Queues an attempt for an external worker, or refuses it.
-    pub(super) fn start_worker_call(
+    pub(super) fn start(
         &mut self,
         cx: &mut Ctx<'_>,
-        key: CallKey,
-        worker: Worker,
-        timeout: Duration,
-        spec: CallSpec,
+        liveness: &Liveness,
+        rng: &mut Rng,
+        attempt: CallAttempt,
     ) {
+        let CallAttempt { key, agent: worker, timeout, spec } = attempt;
         let is_here = cx.view.agent(worker.0).is_some_and(|record| {
             (record.incarnation, record.spec.node) == (worker.1, cx.config.node)
                 && !record.spec.hosted
@@ -340,25 +351,25 @@ impl Agents {
         if !is_here {
             return key.send(cx, CallUpdate::Unknown);
         }
-        if self.worker_calls.by_key.contains_key(&key) {
+        if self.by_key.contains_key(&key) {
             return;
         }
         let (now, one_way) = (cx.now.mono, !wants_reply(&spec));
         let per_slot = 1 + usize::try_from(QUEUED_PER_SLOT).unwrap_or_default();
         let limit = if one_way { EXCHANGE_ITEMS_MAX } else { slots_of(cx, worker) * per_slot };
-        let is_absent = self.worker_calls.inbox(now, worker).is_absent(now);
+        let is_absent = self.inbox(now, worker).is_absent(now);
         // A call that has had as many attempts as there are other agents waits for a while.
         // Otherwise, workers that poll rarely would pass it around and never see it.
-        if self.worker_calls.held_bytes + held_size(&spec) > HELD_BYTES_MAX
-            || is_absent && self.has_other_agents(cx, (key, worker), &spec, key.attempt)
+        if self.held_bytes + held_size(&spec) > HELD_BYTES_MAX
+            || is_absent && has_other_agents(cx, liveness, key, worker, &spec, key.attempt)
         {
             return key.send(cx, CallUpdate::Busy);
         }
-        let (calls, budget) = (&mut self.worker_calls, Budget::of(key, &spec, now, timeout));
-        if budget.is_some_and(|budget| !calls.make_time(cx, worker, budget, now + timeout)) {
+        let budget = Budget::of(key, &spec, now, timeout);
+        if budget.is_some_and(|budget| !self.make_time(cx, worker, budget, now + timeout)) {
             return key.refuse_as_late(cx);
         }
-        let inbox = calls.inbox(now, worker);
+        let inbox = self.inbox(now, worker);
         let (held, call_time) = (inbox.held(), inbox.call_time);
         if held >= limit {
             return key.send(cx, CallUpdate::Busy);
@@ -379,41 +390,18 @@ impl Agents {
             sent_bytes: 0,
             deferrals: 0,
         };
-        let nonce = calls.insert(&mut self.rng, call);
+        let nonce = self.insert(rng, call);
         if let Some(budget) = budget.filter(|_budget| had_to_wait) {
-            calls.start_by.set(nonce, now + call_time.wait_max(now, budget));
+            self.start_by.set(nonce, now + call_time.wait_max(now, budget));
         }
-        calls.inbox(now, worker).queued.push_back(nonce);
-        calls.hand_out(cx, worker);
+        self.inbox(now, worker).queued.push_back(nonce);
+        self.hand_out(cx, worker);
     }
 
-    /// Takes back a call that no poll has taken, without an update. Returns whether it did.
-    pub(crate) fn withdraw_worker_call(&mut self, key: CallKey) -> bool {
-        let calls = &mut self.worker_calls;
-        let is_queued =
-            |nonce: &u64| calls.table.get(nonce).is_some_and(|it| it.taken_by.is_none());
-        let queued = calls.by_key.get(&key).copied().filter(is_queued);
-        queued.and_then(|nonce| calls.remove(nonce)).is_some()
-    }
-
-    pub(crate) fn on_relay_frame(&mut self, cx: &mut Ctx<'_>, from: NodeId, frame: RelayFrame) {
-        let calls = &mut self.worker_calls;
-        match frame {
-            RelayFrame::Pull(pull) => calls.on_pull(cx, from, pull),
-            RelayFrame::Withdraw(poll, worker) => {
-                if let Some(inbox) = calls.inboxes.get_mut(&worker) {
-                    inbox.pulls.retain(|(node, pull, _)| (*node, pull.poll) != (from, poll));
-                    inbox.active_at = cx.now.mono;
-                }
-            }
-            RelayFrame::Hand { poll, calls, cancelled } => {
-                self.on_calls_handed(cx, (from, poll), calls, cancelled);
-            }
-            RelayFrame::Taken(ids) => {
-                ids.iter().for_each(|id| calls.end(cx, id.nonce, Some(CallUpdate::Done(0))));
-            }
-            RelayFrame::Return(ids) => calls.on_returned(cx, from, &ids),
-        }
+    pub(super) fn withdraw(&mut self, key: CallKey) -> bool {
+        let is_queued = |nonce: &u64| self.table.get(nonce).is_some_and(|it| it.taken_by.is_none());
+        let queued = self.by_key.get(&key).copied().filter(is_queued);
+        queued.and_then(|nonce| self.remove(nonce)).is_some()
     }
 }
 

@@ -76,7 +76,7 @@ impl AgentVersions {
     }
 
     /// The current and earlier versions of one agent.
-    pub(super) fn of(&self, index: usize) -> impl Iterator<Item = Digest> {
+    pub(in crate::agents) fn of(&self, index: usize) -> impl Iterator<Item = Digest> {
         let earlier = self.earlier.get(&index).into_iter().flatten();
         earlier.map(|(digest, _)| *digest).chain([self.current(index)])
     }
@@ -104,7 +104,11 @@ impl AgentVersions {
         found.map_or_else(|| self.current(index), |(digest, _)| *digest)
     }
 
-    pub(super) fn add_prepared(&mut self, key: (String, Digest), capabilities: CapabilitySet) {
+    pub(in crate::agents) fn add_prepared(
+        &mut self,
+        key: (String, Digest),
+        capabilities: CapabilitySet,
+    ) {
         self.fetching.remove(&key.1);
         self.prepared.retain(|(other, _)| *other != key);
         self.prepared.push_back((key, capabilities));
@@ -169,7 +173,7 @@ impl AgentVersions {
         }
     }
 
-    pub(super) fn on_fetch_failed(
+    pub(in crate::agents) fn on_fetch_failed(
         &mut self,
         cx: &Ctx<'_>,
         version: Digest,

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
-use quorate_types::worker::{Work, WorkerCall, WorkerCallId};
+use quorate_types::worker::Work;
 use quorate_types::{AgentId, NodeId, Reply, Time};
 
-use super::Agents;
 use crate::context::Ctx;
 use crate::frame::{CallFrame, Pull, RelayFrame};
 use crate::message::{PendingId, Poll};
@@ -103,36 +102,34 @@ impl CallPolls {
             }
         }
     }
-}
 
-impl Agents {
-    /// Answers a poll with the calls from its worker's home.
-    pub(super) fn on_calls_handed(
+    /// Answers a poll with the calls from its worker's home. Returns whether it did.
+    pub(super) fn on_handed(
         &mut self,
         cx: &mut Ctx<'_>,
-        (from, id): (NodeId, PendingId),
-        calls: Vec<WorkerCall>,
-        cancelled: Vec<WorkerCallId>,
-    ) {
-        let polls = &mut self.workers.call_polls;
-        let Some((_home, pull)) = polls.table.get_mut(&id).filter(|(home, _)| *home == from) else {
+        from: NodeId,
+        id: PendingId,
+        work: Work,
+    ) -> bool {
+        let calls = &work.calls;
+        let Some((_home, pull)) = self.table.get_mut(&id).filter(|(home, _)| *home == from) else {
             if !calls.is_empty() {
                 RelayFrame::Return(calls.iter().map(|call| call.id).collect()).send(cx, from);
             }
-            return;
+            return false;
         };
-        if calls.is_empty() && cancelled.is_empty() {
+        if calls.is_empty() && work.cancelled.is_empty() {
             pull.confirm = false;
-            return;
+            return false;
         }
-        polls.served.set(pull.worker.0, cx.now.mono + RETURN_WAIT);
+        self.served.set(pull.worker.0, cx.now.mono + RETURN_WAIT);
         // The home has dropped the pull, so it needs no withdrawal.
-        polls.table.remove(&id);
+        self.table.remove(&id);
         let taken: Vec<_> = calls.iter().filter(|call| !call.reply).map(|call| call.id).collect();
-        self.on_request_closed(cx, id);
-        cx.reply(id, Reply::Work(Work { leases: Vec::new(), calls, cancelled }));
+        cx.reply(id, Reply::Work(work));
         if !taken.is_empty() {
             RelayFrame::Taken(taken).send(cx, from);
         }
+        true
     }
 }

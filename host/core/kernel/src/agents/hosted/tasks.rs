@@ -3,20 +3,14 @@
 use std::time::Duration;
 
 use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
-use quorate_signing::attestation;
-use quorate_types::agent::{AgentOptions, Registration};
-use quorate_types::attestation::{AttemptFailure, AttemptResult};
-use quorate_types::limits::REASON_BYTES_MAX;
-use quorate_types::text::clipped;
+use quorate_types::attestation::AttemptFailure;
 use quorate_types::view::{LeaseGrant, LeaseView};
-use quorate_types::worker::{Deferral, WorkPoll, WorkerRequest};
-use quorate_types::{
-    AgentId, AgentSpec, GroupId, Incarnation, Reply, Request, RequestError, TaskId, Token,
-};
+use quorate_types::{GroupId, Reply, Request, RequestError};
 
-use super::running_tasks::{LeaseKey, Phase};
+use super::running_tasks::Phase;
 use super::supervision::CrashCause;
-use super::{Agents, REDELIVERY_DELAY_MIN, standby};
+use super::{HostedAgents, role_of};
+use crate::agents::{REDELIVERY_DELAY_MIN, Starts, attested};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{Abort, OpResult, Operation, OperationError, Response};
 use crate::io::{Effect, WorkFailure, WorkId, WorkOrder, WorkResult};
@@ -29,29 +23,19 @@ const RECORD_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// An overloaded node holds a task this long before it returns the task for another node.
 const OVERLOAD_HOLD: Duration = Duration::from_secs(10);
 
-impl Agents {
-    pub(super) fn on_lease_granted(&mut self, cx: &mut Ctx<'_>, agent: AgentId, key: LeaseKey) {
-        // The view may be ahead of the event. A later event then reports the end of the lease.
-        let Some(lease) = cx.view.lease(key.0).filter(|lease| lease.token == key.1) else { return };
-        if let Some(index) = self.hosted.index_of(agent, lease.incarnation) {
-            self.start_task(cx, index, &lease);
-        } else {
-            self.workers.on_lease_granted(agent, lease.incarnation, key);
-        }
-    }
-
+impl HostedAgents {
     /// Starts the tasks that are leased to an agent and do not run yet.
     pub(super) fn start_leases_of(&mut self, cx: &mut Ctx<'_>, index: usize) {
-        let Some((agent, incarnation)) = self.hosted.registration(index) else { return };
+        let Some((agent, incarnation)) = self.table.registration(index) else { return };
         let view = cx.view;
         for lease in view.leases_of(agent).filter(|lease| lease.incarnation == incarnation) {
             self.start_task(cx, index, &lease);
         }
     }
 
-    pub(super) fn reconcile_leases(&mut self, cx: &mut Ctx<'_>) {
+    pub(in crate::agents) fn reconcile_leases(&mut self, cx: &mut Ctx<'_>) {
         let view = cx.view;
-        for (index, _registration) in self.hosted.registered() {
+        for (index, _registration) in self.table.registered() {
             self.start_leases_of(cx, index);
         }
         for ((task, token), work) in self.tasks.leases().collect::<Vec<_>>() {
@@ -62,7 +46,12 @@ impl Agents {
     }
 
     /// Gives an agent the task of a lease, unless the agent already has it.
-    fn start_task(&mut self, cx: &mut Ctx<'_>, index: usize, lease: &LeaseView) {
+    pub(in crate::agents) fn start_task(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        lease: &LeaseView,
+    ) {
         let key = (lease.task, lease.token);
         if self.tasks.of_lease(key).is_some() {
             return;
@@ -70,7 +59,7 @@ impl Agents {
         let Some(grant) = cx.view.grant(lease.task) else { return };
         let work = self.next_work_id();
         self.tasks.insert(work, index, key, cx.now.mono);
-        self.hosted.add_task(index);
+        self.table.add_task(index);
         self.deliver_task(cx, work, index, grant);
     }
 
@@ -98,25 +87,25 @@ impl Agents {
             input: spec.input,
             trace: spec.trace,
             parent: None,
-            role: standby::role_of(cx, lease.agent),
+            role: role_of(cx, lease.agent),
             start_within: None,
         };
         cx.emit(Effect::StartWork(work, Box::new(order)));
     }
 
     /// Starts the run timeout, which excludes the time that the task was queued at its agent.
-    pub(super) fn on_task_started(&mut self, cx: &Ctx<'_>, work: WorkId) {
+    pub(super) fn on_task_started(&mut self, cx: &Ctx<'_>, starts: &mut Starts, work: WorkId) {
         let Some(lease) = self.tasks.get(work).map(|running| running.lease) else { return };
         let run_ms = cx.view.timeouts(lease.0).and_then(|timeouts| timeouts.run_ms);
         let deadline = cx.now.mono + run_ms.map_or(RUN_TIMEOUT_DEFAULT, Duration::from_millis);
         if self.tasks.start(work, deadline) {
-            self.queue_starts(cx, &[lease]);
+            starts.queue(cx, [lease]);
         }
     }
 
     pub(super) fn drop_task(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
         let Some(task) = self.tasks.remove(work) else { return };
-        self.hosted.remove_task(task.agent);
+        self.table.remove_task(task.agent);
         if matches!(task.phase, Phase::Active) {
             cx.emit(Effect::CancelWork(work));
         }
@@ -142,7 +131,7 @@ impl Agents {
                 return self.tasks.finish(work, request, Some(hold_until.max(now)));
             }
         }
-        self.hosted.record(index, now.since(running.received_at), result.is_ok());
+        self.table.record(index, now.since(running.received_at), result.is_ok());
         let crashed = result.as_ref().is_err_and(|fault| fault.crashed);
         let timed_out = running.deadline.is_some_and(|deadline| deadline <= now);
         let abort = crashed.then_some(Abort::Crash).or(timed_out.then_some(Abort::Timeout));
@@ -169,7 +158,12 @@ impl Agents {
         cx.request(Purpose::RecordResult(work), Target::Leader(group), operation, INTERNAL_TIMEOUT);
     }
 
-    pub(super) fn on_result_recorded(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: OpResult) {
+    pub(in crate::agents) fn on_result_recorded(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        work: WorkId,
+        result: OpResult,
+    ) {
         match result {
             Ok(Response::Api(reply)) if *reply == Reply::Done => self.drop_task(cx, work),
             Err(OperationError::Refused(
@@ -228,93 +222,4 @@ impl Agents {
             }
         }
     }
-
-    /// Adds to a worker's request what only the receiving node can: its identity or its signature.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "only workers' requests need completing")]
-    pub(crate) fn complete_request(&mut self, cx: &Ctx<'_>, request: Request) -> Request {
-        if let Some((agent, incarnation)) = sender_of(cx, &request) {
-            self.liveness.on_contact(cx, agent, incarnation);
-        }
-        let (task, token, result) = match request {
-            Request::Keyed(key, inner) => {
-                return Request::Keyed(key, Box::new(self.complete_request(cx, *inner)));
-            }
-            Request::As(actor, inner) => {
-                return Request::As(actor, Box::new(self.complete_request(cx, *inner)));
-            }
-            Request::Worker(WorkerRequest::Finish { namespace, mut attempts }) => {
-                self.sign_attempts(cx, &mut attempts);
-                return Request::Worker(WorkerRequest::Finish { namespace, attempts });
-            }
-            Request::Complete(task, token, output) => (task, token, Ok(output)),
-            Request::Fail(task, token, error, retry) => {
-                (task, token, Err(AttemptFailure { error, retry }))
-            }
-            Request::Register(spec) => return Request::Register(self.external(cx, spec)),
-            Request::RegisterAgent(Registration { spec, standby_for, options, .. }) => {
-                let options = AgentOptions { deployment: None, ..options };
-                let (spec, plugin) = (self.external(cx, spec), None);
-                return Request::RegisterAgent(Registration { spec, standby_for, plugin, options });
-            }
-            other => return other,
-        };
-        // Never sign a client's claim about a task that a hosted agent holds.
-        let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
-        if agent.is_some_and(|agent| agent.spec.hosted) {
-            unsigned(task, token, result)
-        } else {
-            attested(cx, task, token, result)
-        }
-    }
-
-    fn external(&self, cx: &Ctx<'_>, spec: AgentSpec) -> AgentSpec {
-        let node_incarnation = self.node_incarnation.unwrap_or_default();
-        AgentSpec { node: cx.config.node, node_incarnation, hosted: false, ..spec }
-    }
-}
-
-/// The worker that a request shows to be alive.
-#[expect(clippy::wildcard_enum_match_arm, reason = "workers send only these requests")]
-fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> {
-    match *request {
-        Request::Heartbeat(agent, incarnation, _) | Request::Take { agent, incarnation, .. } => {
-            Some((agent, incarnation))
-        }
-        Request::Worker(WorkerRequest::Poll(WorkPoll { agent, incarnation, .. })) => {
-            Some((agent, incarnation))
-        }
-        Request::Renew(task, token)
-        | Request::Worker(
-            WorkerRequest::Progress(task, token, _)
-            | WorkerRequest::TaskOutput(task, token, _)
-            | WorkerRequest::DeferTask(Deferral { task, token, .. }),
-        )
-        | Request::Complete(task, token, _)
-        | Request::Fail(task, token, ..) => {
-            let lease = cx.view.lease(task).filter(|lease| lease.token == token)?;
-            Some((lease.agent, lease.incarnation))
-        }
-        _ => None,
-    }
-}
-
-/// Builds the request that records a result, signed by this node if the task compares results.
-fn attested(cx: &Ctx<'_>, task: TaskId, token: Token, result: AttemptResult) -> Request {
-    let Some(claim) = cx.view.attestation(task, token, &result) else {
-        return unsigned(task, token, result);
-    };
-    let signed = attestation::sign(&cx.config.signer, task, claim, result.is_err());
-    Request::Attest(task, token, result, signed.signature)
-}
-
-fn unsigned(task: TaskId, token: Token, result: AttemptResult) -> Request {
-    match result {
-        Ok(output) => Request::Complete(task, token, output),
-        Err(AttemptFailure { error, retry }) => Request::Fail(task, token, error, retry),
-    }
-}
-
-/// Limits an agent's error message, which could otherwise exceed a frame and never be delivered.
-pub(super) fn truncate_message(fault: WorkFailure) -> WorkFailure {
-    WorkFailure { message: clipped(fault.message, REASON_BYTES_MAX), ..fault }
 }

@@ -10,8 +10,8 @@ use quorate_types::rng::Rng;
 use quorate_types::worker::{OutputPart, WorkerCallId};
 use quorate_types::{Payload, Reply, RequestError};
 
-use super::{Call, Worker, WorkerCalls, has_ended, is_one_way};
-use crate::agents::{Agents, REDELIVERY_DELAY_MIN};
+use super::{Call, Liveness, Worker, WorkerCalls, has_ended, is_one_way};
+use crate::agents::REDELIVERY_DELAY_MIN;
 use crate::context::Ctx;
 use crate::frame::CallUpdate;
 use crate::message::{CallReport, PendingId};
@@ -106,7 +106,8 @@ impl WorkerCalls {
     /// Frees a call's slot, and keeps the call under a new id or returns it to its router.
     fn defer(
         &mut self,
-        (cx, rng): (&mut Ctx<'_>, &mut Rng),
+        cx: &mut Ctx<'_>,
+        rng: &mut Rng,
         id: WorkerCallId,
         delay: Duration,
         reason: &str,
@@ -156,17 +157,11 @@ impl WorkerCalls {
         self.changed.insert(worker);
         self.hand_out(cx, worker);
     }
-}
 
-/// Whether the call is a message whose sender waits for nothing, so any report is accepted.
-fn needs_no_report(cx: &Ctx<'_>, id: WorkerCallId) -> bool {
-    is_one_way(id.nonce) && id.node == cx.config.node
-}
-
-impl Agents {
-    pub(in crate::agents) fn on_replies(
+    pub(in crate::agents::external) fn on_replies(
         &mut self,
         cx: &mut Ctx<'_>,
+        liveness: &mut Liveness,
         id: PendingId,
         replies: Vec<(WorkerCallId, AttemptResult)>,
     ) {
@@ -181,23 +176,24 @@ impl Agents {
                 Err(failure) => Err(failure),
             };
             if !needs_no_report(cx, call) {
-                workers.insert(self.worker_calls.finish(cx, call, result)?);
+                workers.insert(self.finish(cx, call, result)?);
             }
             Ok(())
         };
         let receipts = replies.into_iter().map(accept).collect();
         cx.reply(id, Reply::Reported(receipts));
-        workers.into_iter().for_each(|worker| self.on_worker_reported(cx, worker));
+        workers.into_iter().for_each(|worker| self.on_reported(cx, liveness, worker));
     }
 
-    pub(in crate::agents) fn on_call_report(
+    pub(in crate::agents::external) fn on_call_report(
         &mut self,
         cx: &mut Ctx<'_>,
+        liveness: &mut Liveness,
+        rng: &mut Rng,
         id: PendingId,
         call: WorkerCallId,
         report: CallReport,
     ) {
-        let calls = &mut self.worker_calls;
         let accepted = match report {
             CallReport::Output { .. } if needs_no_report(cx, call) => {
                 return cx.reply(id, Reply::Done);
@@ -205,22 +201,25 @@ impl Agents {
             CallReport::Defer { .. } if needs_no_report(cx, call) => Err(RequestError::Conflict(
                 format!("call {call} is a broadcast without replies, which is delivered only once"),
             )),
-            CallReport::Output { part, is_last } => calls.stream(cx, call, &part, is_last),
-            CallReport::Defer { delay, reason } => {
-                calls.defer((cx, &mut self.rng), call, delay, &reason)
-            }
+            CallReport::Output { part, is_last } => self.stream(cx, call, &part, is_last),
+            CallReport::Defer { delay, reason } => self.defer(cx, rng, call, delay, &reason),
         };
         match accepted {
             Ok(worker) => {
                 cx.reply(id, Reply::Done);
-                self.on_worker_reported(cx, worker);
+                self.on_reported(cx, liveness, worker);
             }
             Err(error) => cx.reject(id, error),
         }
     }
 
-    fn on_worker_reported(&mut self, cx: &mut Ctx<'_>, worker: Worker) {
-        self.liveness.on_contact(cx, worker.0, worker.1);
-        self.worker_calls.hand_out(cx, worker);
+    fn on_reported(&mut self, cx: &mut Ctx<'_>, liveness: &mut Liveness, worker: Worker) {
+        liveness.on_contact(cx, worker.0, worker.1);
+        self.hand_out(cx, worker);
     }
+}
+
+/// Whether the call is a message whose sender waits for nothing, so any report is accepted.
+fn needs_no_report(cx: &Ctx<'_>, id: WorkerCallId) -> bool {
+    is_one_way(id.nonce) && id.node == cx.config.node
 }

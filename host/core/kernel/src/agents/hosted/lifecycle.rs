@@ -15,10 +15,11 @@ use quorate_ledger::{
 };
 use quorate_types::agent::{AgentOptions, Registration};
 use quorate_types::plugin::SignatureStatus;
-use quorate_types::{AgentSpec, CapabilitySet, Digest, Reply, Request, Time};
+use quorate_types::{AgentSpec, CapabilitySet, Digest, Incarnation, Reply, Request, Time};
 
+use super::HostedAgents;
 use super::supervision::{CrashCause, Restart, Supervision};
-use super::{Agents, RETRY_DELAY, permanent};
+use crate::agents::{RETRY_DELAY, permanent};
 use crate::context::{Ctx, INTERNAL_TIMEOUT};
 use crate::frame::{OpResult, Operation, OperationError, Response, unexpected};
 use crate::io::{KernelConfig, WorkResult};
@@ -47,6 +48,8 @@ pub(super) struct Lifecycle {
     waiting: BTreeMap<usize, &'static str>,
     /// Reports that the log has not accepted yet, and when to retry each.
     unreported: Vec<(Time, Operation)>,
+    /// Agents that have sent their plugin's name after they registered.
+    plugin_reported: BTreeMap<usize, Incarnation>,
 }
 
 impl Lifecycle {
@@ -67,24 +70,24 @@ impl Lifecycle {
         self.supervision.add(index);
     }
 
+    /// Ends an agent's pause after crashes, and returns whether there was one.
+    pub(super) fn resume(&mut self, index: usize) -> bool {
+        self.suspended.remove(&index).is_some()
+    }
+
     pub(super) fn remove(&mut self, index: usize) {
         self.supervision.remove(index);
         self.register_at.remove(&index);
         self.suspended.remove(&index);
         self.waiting.remove(&index);
     }
-
-    /// Ends an agent's pause after crashes, and returns whether there was one.
-    pub(super) fn resume(&mut self, index: usize) -> bool {
-        self.suspended.remove(&index).is_some()
-    }
 }
 
-impl Agents {
+impl HostedAgents {
     pub(super) fn register(&mut self, cx: &mut Ctx<'_>, index: usize) {
         if self.node_incarnation.is_some()
-            && !self.hosted.is_registered(index)
-            && !self.replicas.is_stopping(index)
+            && !self.table.is_registered(index)
+            && !self.stopping.contains_key(&index)
             && self.may_start(cx, index)
             && self.has_prerequisites(cx, index)
         {
@@ -92,7 +95,7 @@ impl Agents {
         }
     }
 
-    pub(super) fn send_registration(&self, cx: &mut Ctx<'_>, index: usize) {
+    fn send_registration(&self, cx: &mut Ctx<'_>, index: usize) {
         let Some(node_incarnation) = self.node_incarnation else { return };
         let Some(local) = self.local(cx.config, index) else { return };
         let spec = AgentSpec {
@@ -155,7 +158,7 @@ impl Agents {
             return false;
         }
         lifecycle.suspended.remove(&index);
-        if lifecycle.supervision.predecessor(index).is_some_and(|at| !self.hosted.is_registered(at))
+        if lifecycle.supervision.predecessor(index).is_some_and(|at| !self.table.is_registered(at))
         {
             return false;
         }
@@ -205,7 +208,7 @@ impl Agents {
         Some(reason.to_owned())
     }
 
-    pub(super) fn on_registered(
+    pub(in crate::agents) fn on_registered(
         &mut self,
         cx: &mut Ctx<'_>,
         index: usize,
@@ -230,8 +233,8 @@ impl Agents {
             return cx.report(Request::Retire { agent, incarnation, reason });
         };
         // Replies to concurrent registrations may arrive in either order.
-        if self.hosted.registration(index).is_none_or(|known| known < (agent, incarnation)) {
-            self.hosted.register(index, agent, incarnation);
+        if self.table.registration(index).is_none_or(|known| known < (agent, incarnation)) {
+            self.table.register(index, agent, incarnation);
         }
         cx.post(ToCluster::PublishWeight(agent, weight));
         // The version may have changed while the registration was in flight.
@@ -267,13 +270,13 @@ impl Agents {
         };
         if let Some(delay) = delay {
             self.lifecycle.register_at.insert(index, cx.now.mono + delay);
-            self.plugin_reported.remove(&index);
+            self.lifecycle.plugin_reported.remove(&index);
         }
     }
 
     /// Follows the ledger's record of one registered agent.
     pub(super) fn sync_agent(&mut self, cx: &mut Ctx<'_>, index: usize) {
-        let Some((agent, known)) = self.hosted.registration(index) else { return };
+        let Some((agent, known)) = self.table.registration(index) else { return };
         let (Some(own), Some(record)) = (self.node_incarnation, cx.view.agent(agent)) else {
             return;
         };
@@ -284,14 +287,34 @@ impl Agents {
             // A resent registration can commit twice, with a new incarnation each time, and the
             // response that arrives may be the first.
             tracing::info!(%agent, %incarnation, "a hosted agent was registered more than once");
-            self.hosted.register(index, agent, incarnation);
+            self.table.register(index, agent, incarnation);
             self.start_leases_of(cx, index);
         } else if !is_live && incarnation >= known && index >= cx.config.agents.len() {
             // A replica that was deregistered returns, unless its placement has ended by then.
-            self.hosted.unregister(index);
+            self.table.unregister(index);
             self.lifecycle.register_at.insert(index, cx.now.mono + RETRY_DELAY);
         }
         self.sync_role(cx, index);
+    }
+
+    /// Brings a fenced primary back as the standby, and names the keys of an agent that registered
+    /// below the feature level.
+    fn sync_role(&mut self, cx: &mut Ctx<'_>, index: usize) {
+        let Some((agent, incarnation)) = self.table.registration(index) else { return };
+        let record = cx.view.agent(agent).filter(|record| record.incarnation == incarnation);
+        let Some(record) = record.filter(|_| cx.supports(FEATURE_LEVEL_FAILURE_HANDLING)) else {
+            return;
+        };
+        if record.retired.is_none() {
+            if record.plugin.is_none()
+                && self.lifecycle.plugin_reported.insert(index, incarnation) != Some(incarnation)
+            {
+                self.send_registration(cx, index);
+            }
+        } else if record.is_standby() && self.table.unregister(index).is_some() {
+            tracing::info!(%agent, "a hosted agent was replaced; registering it as the standby");
+            self.register(cx, index);
+        }
     }
 
     /// Switches each agent to the version in its slot, or starts to fetch that version.
@@ -333,7 +356,7 @@ impl Agents {
         result: &WorkResult,
     ) {
         // Results of a retired incarnation do not count against the next.
-        if !self.hosted.is_registered(index) {
+        if !self.table.is_registered(index) {
             return;
         }
         let supervision = &mut self.lifecycle.supervision;
@@ -361,7 +384,7 @@ impl Agents {
     }
 
     fn retire(&mut self, cx: &mut Ctx<'_>, index: usize, reason: String) {
-        let Some((agent, incarnation)) = self.hosted.unregister(index) else { return };
+        let Some((agent, incarnation)) = self.table.unregister(index) else { return };
         tracing::warn!(%agent, reason, "retiring a hosted agent");
         cx.report(Request::Retire { agent, incarnation, reason });
     }
@@ -375,7 +398,7 @@ impl Agents {
         logged: &CapabilitySet,
     ) {
         let capabilities = self.versions.capabilities(cx.config, index);
-        let Some((agent, incarnation)) = self.hosted.registration(index) else { return };
+        let Some((agent, incarnation)) = self.table.registration(index) else { return };
         if capabilities == *logged {
             return;
         }
@@ -386,7 +409,12 @@ impl Agents {
         self.retire(cx, index, format!("its next version can do {names}"));
     }
 
-    pub(super) fn on_reported(&mut self, cx: &Ctx<'_>, sent: Operation, result: OpResult) {
+    pub(in crate::agents) fn on_reported(
+        &mut self,
+        cx: &Ctx<'_>,
+        sent: Operation,
+        result: OpResult,
+    ) {
         // These requests are made again for as long as their cause lasts.
         if matches!(
             sent.as_request(),
@@ -408,7 +436,7 @@ impl Agents {
         else {
             return None;
         };
-        let index = self.hosted.index_of(*agent, *incarnation)?;
+        let index = self.table.index_of(*agent, *incarnation)?;
         let is_outdated = *capabilities != self.versions.capabilities(cx.config, index);
         is_outdated.then(|| (index, capabilities.clone()))
     }

@@ -1,0 +1,209 @@
+//! Runs calls on hosted agents.
+//!
+//! The hosting node does admission control: beyond an agent's slots and a short queue, a call is
+//! rejected as busy and the caller's router picks another agent. A call is cancelled at its
+//! deadline even if the caller stays silent. An agent can defer a call until before that deadline.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
+use quorate_types::deadlines::Deadlines;
+use quorate_types::{Incarnation, NodeId, Payload, Time};
+
+use super::supervision::CrashCause;
+use super::{HostedAgents, role_of};
+use crate::agents::REDELIVERY_DELAY_MIN;
+use crate::agents::calls::{Budget, CallAttempt, CallKey, QUEUED_PER_SLOT};
+use crate::context::Ctx;
+use crate::frame::CallUpdate;
+use crate::io::{Effect, WorkId, WorkOrder, WorkResult};
+
+#[derive(Debug)]
+struct HostedCall {
+    key: CallKey,
+    /// Kept for redelivery.
+    order: WorkOrder,
+    received_at: Time,
+    deadline: Time,
+    started_at: Option<Time>,
+    /// Set while a routed call waits for a slot.
+    queued: Option<Budget>,
+    /// Bytes of the reply that were streamed before the end.
+    sent_bytes: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct HostedCalls {
+    /// Boxed, because removing the oldest call moves the others in its tree node.
+    table: BTreeMap<WorkId, Box<HostedCall>>,
+    by_key: BTreeMap<CallKey, WorkId>,
+    deadlines: Deadlines<WorkId>,
+    redeliveries: Deadlines<WorkId>,
+}
+
+impl HostedCalls {
+    pub(super) fn poll_timeout(&self) -> Option<Time> {
+        self.deadlines.earliest().into_iter().chain(self.redeliveries.earliest()).min()
+    }
+
+    /// Returns false if the work is not a call.
+    pub(super) fn mark_started(&mut self, cx: &mut Ctx<'_>, work: WorkId) -> bool {
+        let Some(call) = self.table.get_mut(&work) else { return false };
+        (call.started_at, call.order.start_within) = (Some(cx.now.mono), None);
+        if let Some(budget) = call.queued.take() {
+            call.key.report_delay(cx, budget);
+        }
+        true
+    }
+
+    pub(super) fn send_chunk(&mut self, cx: &mut Ctx<'_>, work: WorkId, chunk: Bytes) {
+        let Some(call) = self.table.get_mut(&work) else { return };
+        call.sent_bytes += u64::try_from(chunk.len()).unwrap_or(u64::MAX);
+        call.key.send(cx, CallUpdate::Chunk(chunk));
+    }
+
+    /// Schedules a redelivery if the deadline allows, and no chunk would be sent twice.
+    fn defer(&mut self, work: WorkId, until: Time) -> bool {
+        let call = self.table.get(&work);
+        let may = call.is_some_and(|call| {
+            call.started_at.is_some() && call.sent_bytes == 0 && until < call.deadline
+        });
+        if may {
+            self.redeliveries.set(work, until);
+        }
+        may
+    }
+}
+
+impl HostedAgents {
+    pub(in crate::agents) fn start_call(
+        &mut self,
+        cx: &mut Ctx<'_>,
+        index: usize,
+        attempt: CallAttempt,
+    ) {
+        let CallAttempt { key, agent: (agent, incarnation), timeout, spec } = attempt;
+        // The network promises at-most-once delivery, but a duplicate must never run twice.
+        if self.calls.by_key.contains_key(&key) {
+            return;
+        }
+        let (now, budget) = (cx.now.mono, Budget::of(key, &spec, cx.now.mono, timeout));
+        if budget.is_some_and(|budget| !self.table.can_finish(index, now, budget)) {
+            return key.refuse_as_late(cx);
+        }
+        let start_within = budget.and_then(|budget| self.table.wait_max(index, now, budget));
+        if !self.table.admit_call(index, QUEUED_PER_SLOT) {
+            return key.send(cx, CallUpdate::Busy);
+        }
+        let CallKey { from, call, attempt } = key;
+        let caller = cx.view.node(from).map_or_else(Incarnation::default, |node| node.incarnation);
+        let order = WorkOrder {
+            agent: index,
+            version: self.versions.for_capability(cx.config, index, spec.capabilities.first()),
+            incarnation,
+            task: None,
+            // Call ids restart with each incarnation of the calling node.
+            id: format!("{from}-{caller}-{call}"),
+            attempt,
+            capability: spec.capabilities.first().cloned().unwrap_or_default(),
+            content_type: spec.content_type,
+            input: Payload::Inline(spec.body),
+            trace: spec.trace,
+            parent: spec.parent,
+            role: role_of(cx, agent),
+            start_within,
+        };
+        let (work, deadline, queued) =
+            (self.next_work_id(), now + timeout, start_within.and(budget));
+        cx.emit(Effect::StartWork(work, Box::new(order.clone())));
+        let call = HostedCall {
+            key,
+            order,
+            received_at: now,
+            deadline,
+            started_at: None,
+            queued,
+            sent_bytes: 0,
+        };
+        self.calls.table.insert(work, Box::new(call));
+        self.calls.by_key.insert(key, work);
+        self.calls.deadlines.set(work, deadline);
+    }
+
+    pub(in crate::agents) fn cancel_call(&mut self, cx: &mut Ctx<'_>, key: CallKey) {
+        if let Some(work) = self.calls.by_key.get(&key).copied() {
+            self.cancel_call_work(cx, work);
+        }
+    }
+
+    pub(in crate::agents) fn cancel_calls_from(&mut self, cx: &mut Ctx<'_>, peer: NodeId) {
+        let orphaned = self.calls.table.iter().filter(|(_work, call)| call.key.from == peer);
+        for work in orphaned.map(|(work, _call)| *work).collect::<Vec<_>>() {
+            self.cancel_call_work(cx, work);
+        }
+    }
+
+    /// Redelivers deferred calls and cancels expired ones. Callers need no notice of the latter,
+    /// because they enforce the same deadline with their own clocks.
+    pub(crate) fn tick_calls(&mut self, cx: &mut Ctx<'_>) {
+        while let Some(work) = self.calls.redeliveries.pop_expired(cx.now.mono) {
+            let Some(order) = self.calls.table.get(&work).map(|call| &call.order) else { continue };
+            let version =
+                self.versions.for_capability(cx.config, order.agent, Some(&order.capability));
+            cx.emit(Effect::StartWork(work, Box::new(WorkOrder { version, ..order.clone() })));
+        }
+        while let Some(work) = self.calls.deadlines.pop_expired(cx.now.mono) {
+            self.cancel_call_work(cx, work);
+        }
+    }
+
+    fn cancel_call_work(&mut self, cx: &mut Ctx<'_>, work: WorkId) {
+        if let Some(call) = self.remove_call(work)
+            && let Some((at, time)) = call.started_at.zip(self.table.call_time(call.order.agent))
+        {
+            time.record_unfinished(cx.now.mono.since(at));
+        }
+        cx.emit(Effect::CancelWork(work));
+    }
+
+    fn remove_call(&mut self, work: WorkId) -> Option<Box<HostedCall>> {
+        let call = self.calls.table.remove(&work)?;
+        self.calls.by_key.remove(&call.key);
+        self.calls.deadlines.cancel(work);
+        self.calls.redeliveries.cancel(work);
+        self.table.remove_call(call.order.agent);
+        Some(call)
+    }
+
+    pub(super) fn on_call_finished(&mut self, cx: &mut Ctx<'_>, work: WorkId, result: WorkResult) {
+        let now = cx.now.mono;
+        let delay = result.as_ref().err().and_then(|fault| fault.retry_after);
+        if delay.is_some_and(|delay| self.calls.defer(work, now + delay.max(REDELIVERY_DELAY_MIN)))
+        {
+            return;
+        }
+        let Some(call) = self.remove_call(work) else { return };
+        let HostedCall { key, order, received_at, started_at, sent_bytes, .. } = *call;
+        if started_at.is_none() && delay.is_some() {
+            // This node is overloaded, but another may not be.
+            return key.send(cx, CallUpdate::Busy);
+        }
+        if let Some((at, time)) = started_at.zip(self.table.call_time(order.agent)) {
+            time.record(now.since(at));
+        }
+        self.table.record(order.agent, now.since(received_at), result.is_ok());
+        self.supervise(cx, order.agent, CrashCause::Call(order.trace), &result);
+        let last = match result {
+            Ok(Payload::Inline(rest)) => return key.send_reply(cx, sent_bytes, rest),
+            Ok(Payload::Blob { digest, .. }) => CallUpdate::Failed(format!(
+                "a call's reply must be inline, but it is blob {digest}"
+            )),
+            Err(fault) if fault.retry && cx.supports(FEATURE_LEVEL_FAILURE_HANDLING) => {
+                CallUpdate::Faulted { message: fault.message, crashed: fault.crashed }
+            }
+            Err(fault) => CallUpdate::Failed(fault.message),
+        };
+        key.send(cx, last);
+    }
+}
