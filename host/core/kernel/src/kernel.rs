@@ -198,13 +198,19 @@ impl Kernel {
     }
 
     /// Runs due timers and flushes batches. Call it after the inputs of each step.
+    ///
+    /// A producer runs before its consumer, or its work would wait for the next step. The comments
+    /// name these pairs. Any other order is arbitrary, but is part of the run that a seed produces.
     pub fn tick(&mut self, now: Now) {
-        // On a worker node, a server's updates take the place of Raft's notifications.
+        // On a worker node, a server's updates take the place of Raft's notifications. They
+        // come first, because everything below reads the view.
         while let Some(input) = self.run(now, |s, cx| s.cluster.poll_input(cx)) {
             self.handle(now, input);
         }
+        // Before any timer proposes a command, which is stamped with the ledger's clock.
         self.update_clocks(now);
         self.step_clocks(now);
+        // Before routing and placement, which must see the ejections that have ended.
         self.failures.tick(now.mono);
         self.drain_failure_events(now);
         self.run(now, |s, cx| {
@@ -214,13 +220,17 @@ impl Kernel {
                 s.leader.tick_pools(cx);
             }
         });
+        // Retries and swarms queue reads, which then share one read index per group.
         while self.run(now, |s, cx| s.requests.handle_next_due(cx)) {}
         self.run(now, |s, cx| s.swarms.tick(cx, &s.cluster, &mut s.agents));
         self.run(now, |s, cx| s.requests.request_read_indexes(cx));
+        // Polls are answered before their free slots are offered. Offers and heartbeats precede
+        // `leader.tick`, so that a leader on this node has them when it assigns and expires leases.
         self.run(now, |s, cx| s.agents.tick(cx));
         self.run(now, |s, cx| s.agents.send_updates(cx));
         self.run(now, |s, cx| s.plugins.tick_fetch(cx, &s.agents));
         self.run(now, |s, cx| s.plugins.tick_rollout(cx, &s.routing));
+        // After the retries, whose KV writes join the batch.
         self.run(now, |s, cx| s.requests.flush_kv(cx));
         self.run(now, |s, cx| s.cluster.tick_bootstrap(cx));
         self.run(now, |s, cx| s.cluster.tick_vitals(cx));
@@ -228,17 +238,22 @@ impl Kernel {
         self.run(now, |s, cx| s.cluster.reconcile(cx));
         self.run(now, |s, cx| s.cluster.tick_autopilot(cx));
         self.run(now, |s, cx| s.cluster.tick_drain(cx, &s.requests));
+        // Assignments enter the log ahead of new submissions, which are paced by placement's load.
         self.run(now, |s, cx| s.leader.tick(cx, &s.cluster, &mut s.routing));
         self.run(now, |s, cx| s.requests.admit_submissions(cx, s.leader.take_load()));
         self.run(now, |s, cx| s.cluster.balance_leaders(cx));
         self.run(now, |s, cx| s.cluster.tick_gossip(cx));
+        // After gossip, because a suspected node's calls are routed again.
         while let Some(effect) = self.subsystems.routing.poll_effect() {
             self.run(now, |s, cx| on_call_effect(s, cx, effect));
         }
         self.run(now, |s, cx| s.agents.hosted.tick_calls(cx));
+        // After all calls on agents, so that a step's replies share one frame per node.
         self.run(now, |s, cx| s.swarms.flush(cx));
         self.run(now, |s, cx| s.routing.save_policy_state(cx));
+        // Routing, placement and gossip have consulted the failure policy since the first drain.
         self.drain_failure_events(now);
+        // Last, so that the task commands of a step share one entry per shard.
         self.run(now, |_s, cx| cx.flush_proposals());
     }
 
