@@ -2,7 +2,8 @@
 //! messages, and the [`Disk`], [`Network`] and [`NodeService`] traits that drivers implement.
 //!
 //! This crate depends on no other Quorate crate, and uses no clock, I/O or system entropy. Its
-//! folders are layers (`base`, `model`, `protocol`), whose modules are all exported at the root.
+//! folders are layers (`base`, `model`, `protocol`, `server`), whose modules are all exported at the
+//! root. Clients use the first three.
 
 #![forbid(unsafe_code)]
 
@@ -19,13 +20,14 @@ macro_rules! renamed {
 mod base;
 mod model;
 mod protocol;
+mod server;
 
 pub use base::{
-    address, cbor, deadlines, disk, error, faults, generation, id, limits, metrics, network, parse,
-    quorum, rng, span, suggest, text, time,
+    address, cbor, error, generation, id, limits, parse, rng, span, suggest, text, time,
 };
 pub use model::*;
 pub use protocol::*;
+pub use server::*;
 
 // Released module paths.
 #[doc(hidden)]
@@ -39,6 +41,7 @@ pub use self::{
 pub use agent::{AgentSpec, CapabilitySet, LoadSample, Requirements};
 pub use disk::{Disk, DiskFile, OpenMode};
 pub use error::RequestError;
+pub use event::{Event, EventKind};
 pub use faults::{ByzantineBehaviour, Faults};
 pub use generation::Generation;
 pub use id::{
@@ -47,7 +50,7 @@ pub use id::{
 };
 pub use network::{DisconnectReason, Inbox, Lane, Network, NetworkEvent, SendError};
 pub use revision::EventRevision;
-pub use service::{Event, EventKind, NodeService, Reply, Request};
+pub use service::{NodeService, Reply, Request};
 pub use sharding::{GroupRole, ShardLayout};
 pub use task::{Payload, Retry, Submission, TaskSpec, TaskState, Timeouts};
 pub use time::Time;

@@ -316,6 +316,18 @@ renamed! { BadPlan => ParsePlanError }
 #[doc(hidden)]
 pub use RolloutEvent as Turn;
 
+/// An operator's action on a rollout.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RolloutAction {
+    /// Activates the version and skips the remaining stages.
+    Promote,
+    /// Ends the soak period and keeps the version.
+    Keep,
+    /// Rolls the version back. If it is active, the previous version is restored.
+    RollBack,
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,7 +12,7 @@ use crate::agent_log::LogQuery;
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
 use crate::limits::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::plugin::Version;
-use crate::service::Consistency;
+use crate::query::Consistency;
 
 /// The most replicas of one deployment.
 pub const REPLICAS_MAX: u32 = 4096;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::GroupId;
 use crate::limits::FEATURE_LEVEL_QUEUES;
-use crate::service::{Consistency, TaskFilter};
+use crate::query::{Consistency, TaskFilter};
 use crate::task::{TaskSpec, TaskState};
 
 /// The name of a queue or a schedule, with its namespace.

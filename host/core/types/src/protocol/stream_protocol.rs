@@ -12,11 +12,12 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::cbor::{self, DecodeError};
+use crate::error::RequestError;
 use crate::http::{Exchange, Exchanged};
 use crate::id::{AgentId, PolicyEpoch};
 use crate::kv::{Changes, KvRead, KvReadResult, KvRequest, KvResponse, KvWatch, LeaseId};
 use crate::limits::FRAME_BYTES_MAX;
-use crate::service::{Consistency, RequestError};
+use crate::query::Consistency;
 use crate::task::TaskSpec;
 use crate::view::{CallSpec, Submitted};
 

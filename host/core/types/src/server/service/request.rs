@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::access::{AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo};
@@ -25,51 +24,17 @@ use crate::limits::{
 use crate::member::{MemberDetail, NewVoters, NodeRequest};
 use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use crate::progress::Progress;
+use crate::query::{AgentFilter, Consistency, TaskFilter};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
-use crate::rollout::{Plan, VersionStats};
+use crate::rollout::{Plan, RolloutAction, VersionStats};
 use crate::swarm::{SwarmChange, SwarmReply, SwarmRequest};
-use crate::task::{Payload, Submission, TaskState};
+use crate::task::{Payload, Submission};
 use crate::view::{
     AgentView, LeaseGrant, MemberView, NodeView, PolicyView, RoutingHistory, Submitted, TaskPage,
     TaskView,
 };
 use crate::worker::{OutputPart, Work, WorkerRequest};
-
-/// The consistency level of a read.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "lowercase")]
-pub enum Consistency {
-    /// Sees every write acknowledged before the read began (ReadIndex, Raft thesis 6.4).
-    #[default]
-    Linearizable,
-    /// Reads this node's applied state, which may lag. The reply is marked stale.
-    Stale,
-}
-
-/// A filter for listing tasks.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TaskFilter {
-    /// In this namespace.
-    pub namespace: String,
-    /// In this state.
-    pub state: Option<TaskState>,
-    /// In this queue.
-    pub queue: Option<String>,
-    /// After this cursor.
-    pub cursor: Option<String>,
-    /// Maximum tasks to return, 1–1,000.
-    pub limit: u32,
-}
-
-/// A filter for listing agents.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct AgentFilter {
-    /// In this namespace. `None` matches every namespace.
-    pub namespace: Option<String>,
-    /// With all of these capabilities.
-    pub capabilities: Vec<String>,
-}
 
 /// A request to the cluster. Nodes exchange these in CBOR; the HTTP API has its own JSON bodies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -363,18 +328,6 @@ impl Request {
                 | Self::Drain(..)
         )
     }
-}
-
-/// An operator's action on a rollout.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum RolloutAction {
-    /// Activates the version and skips the remaining stages.
-    Promote,
-    /// Ends the soak period and keeps the version.
-    Keep,
-    /// Rolls the version back. If it is active, the previous version is restored.
-    RollBack,
 }
 
 /// The reply to a [`Request`].

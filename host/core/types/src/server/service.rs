@@ -1,5 +1,5 @@
-//! [`NodeService`], the interface through which `api` and `sim` drive a node, with its requests,
-//! replies and events. The kernel answers the requests.
+//! [`NodeService`], the interface through which `api` and `sim` drive a node, with its requests
+//! and replies. The kernel answers the requests.
 //!
 //! Any node accepts any request and forwards it if needed; writes go to their group's leader.
 //! Writes are idempotent, so a node can retry them with a new leader.
@@ -7,104 +7,26 @@
 mod gossip;
 mod request;
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 
 pub use self::gossip::{GossipKeys, GossipResults};
-pub use self::request::{AgentFilter, Consistency, Reply, Request, RolloutAction, TaskFilter};
+pub use self::request::{Reply, Request};
 use crate::access::TokenInfo;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;
+pub use crate::event::{Event, EventKind};
 use crate::health::ClusterEvent;
-use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
+use crate::id::{Digest, TaskId};
 use crate::kv::{Changes, KvWatch};
+pub use crate::query::{AgentFilter, Consistency, TaskFilter};
 use crate::revision::EventRevision;
+pub use crate::rollout::RolloutAction;
 use crate::sharding::ShardLayout;
-use crate::task::{Payload, TaskState};
 use crate::view::{CallEvent, CallSpec};
-
-/// A cluster event, delivered in log order.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Event {
-    /// The position of this event and all earlier ones. A watch resumes from here.
-    pub revision: EventRevision,
-    /// The event's content.
-    pub kind: EventKind,
-}
-
-/// The kinds of events.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case", tag = "event")]
-pub enum EventKind {
-    /// A task entered a state.
-    Task {
-        /// The task.
-        task: TaskId,
-        /// The task's namespace.
-        namespace: String,
-        /// The state.
-        state: TaskState,
-        /// The lease holder, if the task is leased.
-        #[serde(skip_serializing_if = "Option::is_none", default)]
-        agent: Option<AgentId>,
-        /// The token of the lease that caused the change.
-        #[serde(skip_serializing_if = "Option::is_none", default)]
-        token: Option<Token>,
-        /// The attempt number, from 1; 0 before the first attempt.
-        attempt: u32,
-        /// Policy epoch of the assignment, when leased.
-        #[serde(skip_serializing_if = "Option::is_none", default)]
-        policy_epoch: Option<PolicyEpoch>,
-        /// The reason for the change, if any.
-        #[serde(skip_serializing_if = "Option::is_none", default)]
-        reason: Option<String>,
-        /// The result, on completion.
-        #[serde(skip_serializing_if = "Option::is_none", default)]
-        result: Option<Payload>,
-        /// The task's labels.
-        #[serde(skip_serializing_if = "BTreeMap::is_empty", default)]
-        labels: BTreeMap<String, String>,
-    },
-    /// An agent registered, started a new incarnation, or changed its capabilities.
-    AgentUp {
-        /// The agent.
-        agent: AgentId,
-        /// The agent's incarnation.
-        incarnation: Incarnation,
-        /// The agent's node.
-        node: NodeId,
-        /// The agent's name.
-        name: String,
-    },
-    /// An agent retired.
-    AgentDown {
-        /// The agent.
-        agent: AgentId,
-        /// The incarnation that ended.
-        incarnation: Incarnation,
-        /// The cause.
-        reason: String,
-    },
-    /// A slot was given a policy.
-    Policy {
-        /// The slot.
-        slot: String,
-        /// The policy.
-        name: String,
-        /// The policy's epoch.
-        epoch: PolicyEpoch,
-        /// `activated` by the system state machine, or `adopted` by a shard.
-        step: String,
-        /// The group that adopted.
-        group: GroupId,
-    },
-}
 
 /// A boxed future returned by a [`NodeService`].
 pub type ReplyFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
