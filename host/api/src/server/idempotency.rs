@@ -104,7 +104,7 @@ impl Input {
         request: Request,
         deadline_ms: u64,
     ) -> Result<Reply, ApiError> {
-        let is_audited = request.is_audited();
+        let is_audited = request.spec().audited;
         let mut request = match identity {
             Some(identity) => Request::Keyed(identity, Box::new(request)),
             None => request,

@@ -40,6 +40,13 @@ async fn every_route_admits_exactly_the_roles_of_its_row() {
         for route in routes(&server).await {
             let (line, body) = route.sample("");
             let response = server.send_as(&token, &line, &[], &body).await;
+            for (request, _deadline) in &server.toy.inside().asked {
+                let needed = request.spec().role;
+                assert!(
+                    needed.is_some_and(|needed| needed <= role),
+                    "{line} as {role}: {request:?}"
+                );
+            }
             let asked = seen(&server);
             match route.role.filter(|needed| role < *needed) {
                 Some(needed) => {

@@ -40,7 +40,7 @@ impl Requests {
         } else {
             (None, request)
         };
-        (actor.filter(|_actor| request.is_audited()), Operation::Api(request))
+        (actor.filter(|_actor| request.spec().audited), Operation::Api(request))
     }
 
     /// Proposes a join, after a read barrier. Any peer can ask to join, so a refusal must not reach

@@ -7,7 +7,7 @@
 
 use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::idempotency::{ANSWER_BYTES_MAX, Idempotency};
-use quorate_types::worker::WorkerRequest;
+use quorate_types::service::OpKind;
 use quorate_types::{GroupId, Reply, Request, cbor};
 
 use super::{Requests, into_reply, route};
@@ -24,28 +24,6 @@ pub(super) enum Step {
     Run,
     RunAndRecord,
     Record,
-}
-
-/// Whether a request is exactly one command, whose outcome is its reply.
-pub(super) const fn is_one_command(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Cancel(_)
-            | Request::Complete(..)
-            | Request::Attest(..)
-            | Request::Fail(..)
-            | Request::Worker(WorkerRequest::DeferTask(_))
-            | Request::Register(_)
-            | Request::RegisterAgent(_)
-            | Request::Deregister(..)
-            | Request::Deployment(_)
-            | Request::Promote(..)
-            | Request::ChangeSwarm(_)
-            | Request::ChangeAccess(_)
-            | Request::RetryTasks(_)
-            | Request::RemoveTasks(_)
-            | Request::Schedule(_)
-    )
 }
 
 impl Requests {
@@ -113,7 +91,7 @@ fn next_step(
     if !cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
         // Older binaries cannot record keys, and such a request worked without its key before.
         (Step::Run, target, inner)
-    } else if is_one_command(&inner) && (is_claimed || target == home) {
+    } else if inner.spec().kind == OpKind::Command && (is_claimed || target == home) {
         (Step::Run, target, Request::Keyed(key, Box::new(inner)))
     } else if is_claimed {
         (Step::RunAndRecord, target, inner)

@@ -3,17 +3,17 @@
 
 use quorate_ledger::{
     FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING,
-    FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUEUES,
+    FEATURE_LEVEL_IDEMPOTENCY,
 };
 use quorate_types::deployment::DeploymentRequest;
 use quorate_types::kv::{KvRequest, group_of_lease};
 use quorate_types::limits::KV_READS_MAX;
 use quorate_types::member::NodeRequest;
 use quorate_types::recovery::TaskSelector;
-use quorate_types::worker::FEATURE_LEVEL_HANDLERS;
+use quorate_types::service::OpKind;
 use quorate_types::{GroupId, Request, RequestError};
 
-use super::{keyed, queues};
+use super::queues;
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::Target;
 
@@ -27,7 +27,7 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
         return admit(cx, inner);
     }
     if matches!(request, Request::Join(..) | Request::Nodes(NodeRequest::Join(..)))
-        && !cx.supports(request.level())
+        && !cx.supports(request.spec().level)
     {
         // A cluster that has just been created raises its level in a moment, so the node may retry.
         return Err(RequestError::Unavailable(needs_upgrade("joining").to_string()));
@@ -48,40 +48,11 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
             *request = Request::Register(registration.spec.clone());
         }
     }
-    if request.level() > 1 && !cx.supports(request.level()) {
-        return Err(needs_upgrade(feature_of(request)));
+    let spec = request.spec();
+    if spec.level > 1 && !cx.supports(spec.level) {
+        return Err(needs_upgrade(spec.name));
     }
     target_of(cx, request)
-}
-
-#[expect(clippy::wildcard_enum_match_arm, reason = "most requests need no feature level")]
-const fn feature_of(request: &Request) -> &'static str {
-    match request {
-        Request::RetryTasks(selector) | Request::RemoveTasks(selector)
-            if selector.level() == FEATURE_LEVEL_QUEUES =>
-        {
-            "selecting tasks by label or capability"
-        }
-        Request::RetryTasks(_) => "retrying tasks",
-        Request::RemoveTasks(_) => "removing tasks",
-        Request::ChangeSwarm(_) => "a swarm",
-        Request::Submit(_) => "a task with a delay",
-        Request::Queue(_) => "pausing a queue",
-        Request::Schedule(_) => "a schedule",
-        Request::Worker(request) if request.level() == FEATURE_LEVEL_HANDLERS => {
-            "a worker's progress, output or deferral"
-        }
-        Request::Worker(_) => "a worker's exchange or reply",
-        Request::RegisterAgent(_) | Request::Promote(..) => "a standby agent",
-        Request::FailureStats | Request::FailureTrial => "a failure policy",
-        Request::ChangeAccess(_) => "a token or an invitation",
-        Request::AdmitMember(..) => "a member with a host name",
-        Request::Drain(..) => "draining a node",
-        Request::Nodes(_) => "a worker node or a label",
-        Request::Deployment(DeploymentRequest::Logs(..)) => "reading the logs of agents",
-        Request::Deployment(_) => "this deployment",
-        _ => "this request",
-    }
 }
 
 pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, RequestError> {
@@ -160,7 +131,9 @@ pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, Reque
             let across = || RequestError::Across("an agent's keys share one shard".to_owned());
             Target::Leader(request.group(layout).ok_or_else(across)?)
         }
-        Request::Keyed(_key, inner) if keyed::is_one_command(inner) => target_of(cx, inner)?,
+        Request::Keyed(_key, inner) if inner.spec().kind == OpKind::Command => {
+            target_of(cx, inner)?
+        }
         Request::Keyed(..) => local,
         Request::ClaimKey(key) | Request::RecordKey(key, _) => Target::Leader(key.home(layout)),
         Request::ApplyPolicy { config, .. }

@@ -7,7 +7,7 @@ use quorate_ledger::{ClusterCommand, ClusterMember, SystemCommand};
 use quorate_types::access::Joiner;
 use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, Op};
 use quorate_types::member::NodeRequest;
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, OpKind, WorkerNodeRead};
 use quorate_types::{GroupId, NodeId, Request, RequestError, TaskId};
 
 use super::pending::Origin;
@@ -17,15 +17,8 @@ use crate::message::{OutputRequest, PendingId, Target, ToAgents, ToLeader, ToWor
 
 /// Rejects what a starting worker would answer from an empty state.
 pub(super) fn check_caught_up(cx: &Ctx<'_>, request: &Request) -> Result<(), RequestError> {
-    let is_status = matches!(
-        request,
-        Request::Members
-            | Request::Cluster
-            | Request::NodeStatus
-            | Request::Examine(_)
-            | Request::Nodes(NodeRequest::List)
-    );
-    if !cx.is_worker() || cx.view.member_list().is_seeded() || is_status {
+    if !cx.is_worker() || cx.view.member_list().is_seeded() || request.spec().kind == OpKind::Status
+    {
         return Ok(());
     }
     Err(RequestError::Unavailable(
@@ -68,31 +61,11 @@ impl Requests {
     ) -> bool {
         let Some(pending) = self.pending.get_mut(id) else { return false };
         let Some(request) = pending.operation.as_request() else { return false };
-        if matches!(
-            request,
-            Request::ReadBarrier(_)
-                | Request::Registry(_)
-                | Request::Audit(..)
-                | Request::AuditLog(..)
-                | Request::Access(_)
-                | Request::Deployment(_)
-        ) {
-            return false;
-        }
-        // The other reads take only counts from the shards, and a stale answer can do without them.
-        let needs_shards = matches!(
-            request,
-            Request::Task(..)
-                | Request::Tasks(..)
-                | Request::RoutingHistory(..)
-                | Request::Explain(..)
-                | Request::KvRead(..)
-                | Request::Queue(_)
-                | Request::Schedule(_)
-        );
+        let OpKind::Read(source) = request.spec().kind else { return false };
         pending.target = match (consistency, self.upstream) {
+            _ if source == WorkerNodeRead::OwnCopy => return false,
             (Consistency::Stale, Some(server)) => Target::Node(server),
-            (Consistency::Stale, None) if !needs_shards => return false,
+            (Consistency::Stale, None) if source == WorkerNodeRead::ServerOrCopy => return false,
             (Consistency::Stale, None) | (Consistency::Linearizable, _) => Target::Leader(group),
         };
         pending.follows_upstream = consistency == Consistency::Stale;

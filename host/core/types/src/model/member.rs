@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::access::Joiner;
 use crate::id::{Digest, GroupId, NodeId};
-use crate::limits::FEATURE_LEVEL_WORKERS;
 use crate::view::MemberView;
 
 const LABELS_MAX: usize = 32;
@@ -134,11 +133,6 @@ impl NodeRequest {
     /// Whether the system group's leader executes the request, rather than the receiving node.
     pub const fn is_write(&self) -> bool {
         !matches!(self, Self::List | Self::Sync)
-    }
-
-    /// The feature level that the request needs.
-    pub const fn level(&self) -> u32 {
-        if self.is_write() { FEATURE_LEVEL_WORKERS } else { 1 }
     }
 }
 

@@ -13,7 +13,6 @@ use crate::id::{
     AgentId, Digest, Incarnation, NodeId, ParseIdError, TaskId, Token, TraceId,
     text_or_compact_serde,
 };
-use crate::limits::FEATURE_LEVEL_WORKERS;
 use crate::progress::Progress;
 use crate::task::Payload;
 use crate::view::LeaseGrant;
@@ -255,23 +254,6 @@ pub enum WorkerRequest {
         /// The cause, which the caller sees if the call cannot be repeated.
         reason: String,
     },
-}
-
-impl WorkerRequest {
-    /// The feature level from which every member can decode the request.
-    pub const fn level(&self) -> u32 {
-        match self {
-            Self::Poll(_) | Self::Finish { .. } | Self::Reply(_) | Self::EndWait(_) => {
-                FEATURE_LEVEL_WORKERS
-            }
-            Self::Progress(..)
-            | Self::TaskOutput(..)
-            | Self::ReadOutput(..)
-            | Self::DeferTask(_)
-            | Self::CallOutput { .. }
-            | Self::DeferCall { .. } => FEATURE_LEVEL_HANDLERS,
-        }
-    }
 }
 
 #[cfg(test)]

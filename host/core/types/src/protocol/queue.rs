@@ -8,7 +8,6 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::id::GroupId;
-use crate::limits::FEATURE_LEVEL_QUEUES;
 use crate::query::{Consistency, TaskFilter};
 use crate::task::{TaskSpec, TaskState};
 
@@ -154,16 +153,6 @@ pub enum QueueRequest {
     SetPaused(ScopedName, bool),
     /// The part of `SetPaused` for one shard.
     SetPausedIn(GroupId, ScopedName, bool),
-}
-
-impl QueueRequest {
-    /// The feature level that the request needs. A server answers reads itself, at any level.
-    pub const fn level(&self) -> u32 {
-        match self {
-            Self::Tasks(..) | Self::List(..) | Self::Get(..) => 1,
-            Self::SetPaused(..) | Self::SetPausedIn(..) => FEATURE_LEVEL_QUEUES,
-        }
-    }
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@
 
 mod gossip;
 mod request;
+mod spec;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -15,6 +16,7 @@ use bytes::Bytes;
 
 pub use self::gossip::{GossipKeys, GossipResults};
 pub use self::request::{Reply, Request};
+pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
 use crate::access::TokenInfo;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;

@@ -13,14 +13,11 @@ use crate::agent::{
 use crate::agent_log::LogLine;
 use crate::attestation::AttemptResult;
 use crate::deployment::{DeploymentRequest, DeploymentView};
-use crate::doctor::{FEATURE_LEVEL_DOCTOR, NodeFacts};
+use crate::doctor::NodeFacts;
 use crate::error::RequestError;
 use crate::id::{AgentId, Digest, GroupId, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
 use crate::idempotency::Idempotency;
 use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
-use crate::limits::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
-};
 use crate::member::{MemberDetail, NewVoters, NodeRequest};
 use crate::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use crate::progress::Progress;
@@ -267,67 +264,6 @@ pub enum Request {
     Queue(crate::queue::QueueRequest),
     /// Changes or reads schedules.
     Schedule(crate::schedule::ScheduleRequest),
-}
-
-impl Request {
-    /// The feature level from which every member can decode the request. Reads that the receiving
-    /// node serves itself have level 1.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests predate level 10")]
-    pub fn level(&self) -> u32 {
-        match self {
-            Self::Keyed(_key, inner) => inner.level().max(FEATURE_LEVEL_IDEMPOTENCY),
-            Self::ClaimKey(_) | Self::RecordKey(..) => FEATURE_LEVEL_IDEMPOTENCY,
-            Self::ChangeSwarm(_) => crate::limits::FEATURE_LEVEL_SWARMS,
-            Self::Submit(batch) if batch.iter().any(|one| one.delay_ms > 0) => {
-                crate::limits::FEATURE_LEVEL_QUEUES
-            }
-            Self::Schedule(_) => crate::limits::FEATURE_LEVEL_QUEUES,
-            Self::Examine(Some(_node)) => FEATURE_LEVEL_DOCTOR,
-            Self::Queue(request) => request.level(),
-            Self::Nodes(request) => request.level(),
-            Self::ChangeAccess(AccessChange::InviteWorkers(_)) => {
-                crate::limits::FEATURE_LEVEL_WORKERS
-            }
-            Self::Deployment(request) => request.level(),
-            Self::Worker(request) => request.level(),
-            Self::RegisterAgent(registration) => registration.level(),
-            Self::RetryTasks(selector) | Self::RemoveTasks(selector) => selector.level(),
-            Self::SetLiveness(_)
-            | Self::Promote(..)
-            | Self::AgentKv(..)
-            | Self::FailureStats
-            | Self::FailureTrial => FEATURE_LEVEL_FAILURE_HANDLING,
-            Self::As(..)
-            | Self::ChangeAccess(_)
-            | Self::Join(..)
-            | Self::AdmitMember(..)
-            | Self::SetAddress(..)
-            | Self::Drain(..)
-            | Self::GrowVoters(_)
-            | Self::ReserveChosen(_) => FEATURE_LEVEL_ACCESS,
-            _ => 1,
-        }
-    }
-
-    /// Whether the request can cause an audit entry, which then names its actor.
-    pub fn is_audited(&self) -> bool {
-        if let Self::Keyed(_, inner) | Self::As(_, inner) = self {
-            return inner.is_audited();
-        }
-        matches!(
-            self,
-            Self::Membership(_)
-                | Self::Nodes(NodeRequest::Admit(..))
-                | Self::ApplyPolicy { .. }
-                | Self::ControlRollout { .. }
-                | Self::ChangeRegistry(_)
-                | Self::Deployment(_)
-                | Self::Promote(..)
-                | Self::ChangeAccess(_)
-                | Self::AdmitMember(..)
-                | Self::Drain(..)
-        )
-    }
 }
 
 /// The reply to a [`Request`].

@@ -1,0 +1,249 @@
+//! The rules of every request, in one exhaustive table. A new request does not compile until it has
+//! a row.
+
+use super::Request;
+use crate::access::{AccessChange, Role};
+use crate::deployment::DeploymentRequest;
+use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
+use crate::limits::{
+    FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
+    FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
+    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,
+};
+use crate::member::{MemberRequest, NodeRequest};
+use crate::plugin::RegistryChange;
+use crate::queue::QueueRequest;
+use crate::schedule::ScheduleRequest;
+use crate::swarm::SwarmRequest;
+use crate::worker::{FEATURE_LEVEL_HANDLERS as HANDLERS, WorkerRequest};
+use OpKind::{Command, Other, Read, Status};
+use WorkerNodeRead::{OwnCopy, Server, ServerOrCopy};
+
+/// The rules of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct OpSpec {
+    /// The subject of the sentence "… requires a higher feature level".
+    pub name: &'static str,
+    /// The feature level below which a client's request is rejected, because some member could not
+    /// decode it. Reads that the receiving node serves itself have level 1.
+    pub level: u32,
+    /// The least role on whose behalf the API sends the request. `None` if only nodes send it.
+    pub role: Option<Role>,
+    /// Whether the request can cause an audit entry, which then names its actor.
+    pub audited: bool,
+    /// The way in which worker nodes and idempotency keys treat the request.
+    pub kind: OpKind,
+}
+
+/// The kinds of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OpKind {
+    /// Reports on nodes. A worker node answers even before it has received the cluster's state.
+    Status,
+    /// Reads the replicated state.
+    Read(WorkerNodeRead),
+    /// Is exactly one log command, which carries the idempotency key. A worker node forwards it.
+    Command,
+    /// Any other request. An idempotency key is claimed before it and recorded after it, and a
+    /// worker node routes it as a server does.
+    Other,
+}
+
+/// The source from which a worker node answers a read. It copies the system group, but no shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WorkerNodeRead {
+    /// Its own copy, which has everything.
+    OwnCopy,
+    /// A server. A stale read uses the copy while no server is reachable, and then lacks the counts
+    /// from the shards.
+    ServerOrCopy,
+    /// A server, because the answer is in the shards.
+    Server,
+}
+
+const VIEWER: Option<Role> = Some(Role::Viewer);
+const WORKER: Option<Role> = Some(Role::Worker);
+const OPERATOR: Option<Role> = Some(Role::Operator);
+const ADMIN: Option<Role> = Some(Role::Admin);
+const NODE: Option<Role> = None;
+
+const AUDITED: bool = true;
+const UNAUDITED: bool = false;
+
+const fn op(
+    name: &'static str,
+    level: u32,
+    role: Option<Role>,
+    audited: bool,
+    kind: OpKind,
+) -> OpSpec {
+    OpSpec { name, level, role, audited, kind }
+}
+
+const fn read(name: &'static str, source: WorkerNodeRead) -> OpSpec {
+    op(name, 1, VIEWER, UNAUDITED, Read(source))
+}
+
+impl Request {
+    /// The rules of this request.
+    #[rustfmt::skip]
+    pub fn spec(&self) -> OpSpec {
+        match self {
+            Self::Keyed(_key, inner) => {
+                let inner = inner.spec();
+                OpSpec { level: inner.level.max(IDEMPOTENCY), kind: Other, ..inner }
+            }
+            Self::As(_actor, inner) => OpSpec { level: ACCESS, kind: Other, ..inner.spec() },
+            Self::ClaimKey(_) | Self::RecordKey(..) =>
+                op("an idempotency key", IDEMPOTENCY, WORKER, UNAUDITED, Other),
+            Self::ReadBarrier(_) => read("a read barrier", OwnCopy),
+
+            // Tasks.
+            Self::Submit(batch) if batch.iter().any(|one| one.delay_ms > 0) =>
+                op("a task with a delay", QUEUES, WORKER, UNAUDITED, Other),
+            Self::Submit(_) => op("submitting tasks", 1, WORKER, UNAUDITED, Other),
+            Self::Task(..) | Self::Tasks(..) | Self::RoutingHistory(..) | Self::Explain(..) =>
+                read("reading tasks", Server),
+            Self::Progress(_) => op("reading progress", 1, VIEWER, UNAUDITED, Other),
+            Self::Cancel(_) => op("cancelling a task", 1, OPERATOR, UNAUDITED, Command),
+            Self::Renew(..) => op("renewing a lease", 1, WORKER, UNAUDITED, Other),
+            Self::Complete(..) | Self::Fail(..) => op("a result", 1, WORKER, UNAUDITED, Command),
+            Self::Attest(..) => op("a signed result", 1, NODE, UNAUDITED, Command),
+            Self::ReleaseTask(..) => op("returning a task", 1, NODE, UNAUDITED, Other),
+            Self::RetryTasks(selector) | Self::RemoveTasks(selector) if selector.level() == QUEUES =>
+                op("selecting tasks by label or capability", QUEUES, OPERATOR, UNAUDITED, Command),
+            Self::RetryTasks(_) => op("retrying tasks", FAILURES, OPERATOR, UNAUDITED, Command),
+            Self::RemoveTasks(_) => op("removing tasks", FAILURES, OPERATOR, UNAUDITED, Command),
+
+            // Queues and schedules.
+            Self::Queue(QueueRequest::Tasks(..) | QueueRequest::List(..) | QueueRequest::Get(..)) =>
+                read("reading queues", Server),
+            Self::Queue(QueueRequest::SetPaused(..)) =>
+                op("pausing a queue", QUEUES, OPERATOR, UNAUDITED, Other),
+            Self::Queue(QueueRequest::SetPausedIn(..)) =>
+                op("pausing a queue", QUEUES, NODE, UNAUDITED, Other),
+            Self::Schedule(ScheduleRequest::List(..) | ScheduleRequest::Get(..)) =>
+                op("a schedule", QUEUES, VIEWER, UNAUDITED, Read(Server)),
+            Self::Schedule(
+                ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_),
+            ) => op("a schedule", QUEUES, OPERATOR, UNAUDITED, Command),
+
+            // Agents.
+            Self::Agents(..) | Self::AgentDetails(..) | Self::FindAgents(..) | Self::Agent(..) =>
+                read("reading agents", ServerOrCopy),
+            Self::Register(_) | Self::Deregister(..) =>
+                op("a registration", 1, WORKER, UNAUDITED, Command),
+            Self::RegisterAgent(registration) =>
+                op("a standby agent", registration.level(), WORKER, UNAUDITED, Command),
+            Self::Promote(..) => op("a standby agent", FAILURES, OPERATOR, AUDITED, Command),
+            Self::Retire { .. } | Self::SetCapabilities { .. } | Self::AuditDenial { .. } =>
+                op("a report on a hosted agent", 1, NODE, UNAUDITED, Other),
+            Self::SetLiveness(_) => op("an agent's liveness", FAILURES, NODE, UNAUDITED, Other),
+            Self::Deployment(DeploymentRequest::List(..) | DeploymentRequest::Get(..)) =>
+                read("reading deployments", OwnCopy),
+            Self::Deployment(DeploymentRequest::Logs(..)) =>
+                op("reading the logs of agents", WORKERS, VIEWER, UNAUDITED, Other),
+            Self::Deployment(DeploymentRequest::Report(..)) =>
+                op("this deployment", WORKERS, NODE, AUDITED, Command),
+            Self::Deployment(
+                change @ (DeploymentRequest::Deploy(..)
+                | DeploymentRequest::Scale(..)
+                | DeploymentRequest::Undeploy(_)),
+            ) => op("this deployment", change.level(), OPERATOR, AUDITED, Command),
+            Self::ChangeSwarm(_) => op("a swarm", SWARMS, WORKER, UNAUDITED, Command),
+            Self::Swarm(SwarmRequest::Send(_), _) =>
+                op("a broadcast or a direct call", 1, WORKER, UNAUDITED, Other),
+            Self::Swarm(
+                SwarmRequest::List(_)
+                | SwarmRequest::Members(..)
+                | SwarmRequest::Leader(..)
+                | SwarmRequest::AwaitLeader(..),
+                _,
+            ) => read("reading swarms", OwnCopy),
+
+            // External workers.
+            Self::Heartbeat(..) | Self::Take { .. } =>
+                op("a heartbeat or a poll", 1, WORKER, UNAUDITED, Other),
+            Self::Worker(
+                WorkerRequest::Poll(_)
+                | WorkerRequest::Finish { .. }
+                | WorkerRequest::Reply(_)
+                | WorkerRequest::EndWait(_),
+            ) => op("a worker's exchange or reply", WORKERS, WORKER, UNAUDITED, Other),
+            Self::Worker(
+                WorkerRequest::Progress(..)
+                | WorkerRequest::TaskOutput(..)
+                | WorkerRequest::CallOutput { .. }
+                | WorkerRequest::DeferCall { .. },
+            ) => op("a worker's progress, output or deferral", HANDLERS, WORKER, UNAUDITED, Other),
+            Self::Worker(WorkerRequest::DeferTask(_)) =>
+                op("a worker's progress, output or deferral", HANDLERS, WORKER, UNAUDITED, Command),
+            Self::Worker(WorkerRequest::ReadOutput(..)) =>
+                op("a worker's progress, output or deferral", HANDLERS, VIEWER, UNAUDITED, Other),
+
+            // Keys.
+            Self::KvRead(..) => read("reading keys", Server),
+            Self::Kv(_) | Self::KeepAlive(_) => op("writing keys", 1, WORKER, UNAUDITED, Other),
+            Self::AgentKv(..) => op("an agent's durable keys", FAILURES, NODE, UNAUDITED, Other),
+
+            // Policies and plugins.
+            Self::Policies(_) => read("reading policies", ServerOrCopy),
+            Self::Registry(_) => read("reading the plugin registry", OwnCopy),
+            Self::Audit(..) | Self::AuditLog(..) => read("reading the audit log", OwnCopy),
+            Self::Decisions(_) | Self::FailureDecisions { .. } | Self::CanaryStats =>
+                op("a policy's statistics", 1, VIEWER, UNAUDITED, Other),
+            Self::FailureTrial => op("a failure policy", FAILURES, VIEWER, UNAUDITED, Other),
+            Self::FailureStats => op("a failure policy", FAILURES, NODE, UNAUDITED, Other),
+            Self::PolicyStats | Self::PreparePolicy { .. } =>
+                op("a rollout", 1, NODE, UNAUDITED, Other),
+            Self::ApplyPolicy { .. } | Self::ControlRollout { .. } =>
+                op("a rollout", 1, OPERATOR, AUDITED, Other),
+            Self::ChangeRegistry(RegistryChange::Trust(_) | RegistryChange::Distrust(_)) =>
+                op("a trusted publisher", 1, ADMIN, AUDITED, Other),
+            Self::ChangeRegistry(
+                RegistryChange::Add(_) | RegistryChange::Remove(..) | RegistryChange::Heed(_),
+            ) => op("the plugin registry", 1, OPERATOR, AUDITED, Other),
+
+            // Tokens and invitations.
+            Self::Access(_) => op("reading tokens", 1, ADMIN, UNAUDITED, Read(OwnCopy)),
+            Self::ChangeAccess(AccessChange::InviteWorkers(_)) =>
+                op("a token or an invitation", WORKERS, ADMIN, AUDITED, Command),
+            Self::ChangeAccess(
+                AccessChange::CreateToken(_)
+                | AccessChange::RevokeToken(_)
+                | AccessChange::Invite(_)
+                | AccessChange::RevokeInvitation(_),
+            ) => op("a token or an invitation", ACCESS, ADMIN, AUDITED, Command),
+            Self::Nodes(NodeRequest::Sync) => op("a read barrier", 1, ADMIN, UNAUDITED, Other),
+
+            // Members.
+            Self::Members
+            | Self::Cluster
+            | Self::NodeStatus
+            | Self::Examine(None)
+            | Self::Nodes(NodeRequest::List) => op("a node's status", 1, VIEWER, UNAUDITED, Status),
+            Self::Examine(Some(_)) => op("examining a member", DOCTOR, VIEWER, UNAUDITED, Status),
+            Self::Membership(
+                MemberRequest::Add(_)
+                | MemberRequest::Remove(_)
+                | MemberRequest::Voters(_)
+                | MemberRequest::Level(_),
+            ) => op("changing members", 1, ADMIN, AUDITED, Other),
+            Self::Membership(MemberRequest::Lead(_)) =>
+                op("a leader transfer", 1, OPERATOR, AUDITED, Other),
+            Self::Membership(MemberRequest::Reserve(_)) =>
+                op("reserving voters", 1, NODE, AUDITED, Other),
+            Self::GrowVoters(_) | Self::ReserveChosen(_) =>
+                op("choosing voters", ACCESS, NODE, UNAUDITED, Other),
+            Self::AdmitMember(..) => op("a member with a host name", ACCESS, ADMIN, AUDITED, Other),
+            Self::SetAddress(..) => op("a member's address", ACCESS, NODE, UNAUDITED, Other),
+            Self::Drain(..) => op("draining a node", ACCESS, OPERATOR, AUDITED, Other),
+            Self::Join(..) => op("joining", ACCESS, NODE, UNAUDITED, Other),
+            Self::Nodes(NodeRequest::Join(..)) => op("joining", WORKERS, NODE, UNAUDITED, Other),
+            Self::Nodes(NodeRequest::Admit(..)) =>
+                op("a worker node or a label", WORKERS, ADMIN, AUDITED, Other),
+            Self::Nodes(NodeRequest::SetLabels(..)) =>
+                op("a worker node or a label", WORKERS, NODE, UNAUDITED, Other),
+        }
+    }
+}
