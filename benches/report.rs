@@ -19,7 +19,7 @@ use crate::{Table, percentile};
 pub struct Case {
     /// The name within the group.
     pub name: String,
-    /// Operations in one iteration: picks in a batch, bytes in a corpus.
+    /// Operations in one iteration: for example, the picks in a batch.
     pub ops: u64,
     /// The cost of a bare WebAssembly call in nanoseconds, if it was timed with this case.
     pub bare_call_ns: Option<f64>,

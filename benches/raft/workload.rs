@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use quorate_ledger::{Command, Outcome, ShardCommand};
 use quorate_types::kv::{ClientId, KvOperation, KvRequest, Op, RequestId, Value};
-use quorate_types::{Payload, Submission, TaskId, TaskSpec, Time, Token};
+use quorate_types::{Submission, TaskSpec, Time};
 
 const VALUE_BYTES: usize = 256;
 /// Number of distinct keys, which are overwritten repeatedly.
@@ -17,15 +17,11 @@ pub(crate) enum Workload {
     Submit,
     /// Puts of 256 B, with request IDs like those of real clients.
     Put,
-    /// A command the size of a put that changes nothing: it completes a task that does not exist.
-    /// Only the path to the ledger and back is measured.
-    NoOp,
 }
 
 impl Workload {
     /// The `nth` command of this client.
     pub(crate) fn command(self, client: u32, nth: u64) -> Bytes {
-        let value = || Bytes::from_static(&[b'v'; VALUE_BYTES]);
         let command = match self {
             Self::Submit => {
                 let nonce = (0, client.into(), nth);
@@ -33,7 +29,8 @@ impl Workload {
             }
             Self::Put => {
                 let key = format!("bench/{:08}", (nth * 31 + u64::from(client) * 977) % KEYS);
-                let put = Op::Put { key, value: Value(value()), lease: None, expect: None };
+                let value = Value(Bytes::from_static(&[b'v'; VALUE_BYTES]));
+                let put = Op::Put { key, value, lease: None, expect: None };
                 let nonce =
                     RequestId { client: ClientId(client.into()), seq: nth, acked_below: nth };
                 ShardCommand::Kv(vec![KvRequest {
@@ -41,10 +38,6 @@ impl Workload {
                     request_id: Some(nonce),
                     operations: vec![KvOperation::Op(put)],
                 }])
-            }
-            Self::NoOp => {
-                let (task, token) = (TaskId(u64::MAX), Token::default());
-                ShardCommand::Complete { task, token, result: Payload::Inline(value()) }
             }
         };
         Command::from(command).encode(Time(nth))
@@ -55,7 +48,6 @@ impl Workload {
         let expected = match (self, outcome) {
             (Self::Submit, Outcome::Submitted(each)) => each.iter().all(Result::is_ok),
             (Self::Put, Outcome::Kv(results)) => results.iter().flatten().all(Result::is_ok),
-            (Self::NoOp, Outcome::Rejected(_not_found)) => true,
             (_, _other) => false,
         };
         assert!(expected, "unexpected outcome of {self:?}: {outcome:?}");

@@ -5,8 +5,6 @@
 //! Options: `--only simulated,merge,batches,processes,broadcast,leader`, `--nodes 60`,
 //! `--updates 200` whose spreading is timed, `--seconds 3` of each throughput measurement,
 //! `--merges 1000` batches and `--kills 15` of leaders.
-//!
-//! `benches/peers/chitchat/run` measures chitchat and then the part `processes`.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
