@@ -1,7 +1,7 @@
 //! Latency of locks and elections over the native stream, with every write fsynced: acquiring a
 //! free lock, winning an uncontested election, and taking over a lock whose holder is killed.
 //!
-//! `cargo bench -p quorate-cli --bench seats`
+//! `cargo bench -p quorate-cli --bench locks`
 //!
 //! Options: `--rounds 200`, `--nodes 1,3`.
 //!
@@ -42,7 +42,7 @@ fn main() {
     }
     let rounds = number("--rounds", if runs_once() { 2 } else { 200 });
     let headers = ["nodes", "operation", "rounds", "p50 ms", "p99 ms", "max ms"];
-    let table = Table::start("seats", &headers);
+    let table = Table::start("locks", &headers);
     for nodes in list("--nodes").unwrap_or_else(|| vec![1, 3]) {
         runtime.block_on(measure(nodes, rounds, &table));
     }
