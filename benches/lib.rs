@@ -1,5 +1,5 @@
-//! Code shared by the benchmarks: argument parsing, a load generator, result tables, a report of
-//! criterion's samples, and the comparison with etcd.
+//! Code shared by the benchmarks: argument parsing, result tables, a report of criterion's
+//! samples, and the comparison with etcd. The load generator is `quorate_cli::load`.
 //!
 //! The benchmarks of real processes are targets of `quorate-cli`, which builds the binary. They
 //! include these files by path (see `cluster/mod.rs`).
@@ -8,7 +8,6 @@
 
 pub mod args;
 pub mod etcd_comparison;
-pub mod load;
 pub mod percentile;
 pub mod report;
 pub mod table;

@@ -9,17 +9,18 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, reason = "a failed step fails the benchmark")]
 
+mod clients;
 #[path = "../cluster/mod.rs"]
 mod cluster;
-mod load;
 
 use std::time::Duration;
 
+use clients::Mode;
 use cluster::BenchCluster;
 use cluster::args::{list, number, runs_once, value};
 use cluster::etcd_comparison::{Row, compare};
 use cluster::table::{Table, note};
-use load::{Measurements, Mode};
+use quorate_cli::load::Report;
 use tokio::runtime::Builder;
 
 /// The cases to run.
@@ -74,13 +75,14 @@ async fn measure(nodes: u8, plan: &Plan, table: &Table) -> Vec<Row> {
     for mode in &plan.modes {
         for clients in &plan.clients {
             let token = cluster.local.token();
-            let measured = load::measure(&urls, token, *mode, *clients, plan.duration).await;
+            let measured =
+                clients::measure(&urls, token, *mode, *clients, plan.duration).await.unwrap();
             let row = row(*mode, *clients, &measured);
             table.row([
                 nodes.into(),
                 row.mode.as_str().into(),
                 row.clients.into(),
-                measured.puts.into(),
+                measured.succeeded.into(),
                 row.rate.into(),
                 row.p50.into(),
                 row.p99.into(),
@@ -93,12 +95,12 @@ async fn measure(nodes: u8, plan: &Plan, table: &Table) -> Vec<Row> {
     rows
 }
 
-fn row(mode: Mode, clients: u32, measured: &Measurements) -> Row {
+fn row(mode: Mode, clients: u32, measured: &Report) -> Row {
     Row {
         mode: mode.name().to_owned(),
         clients: clients.into(),
-        rate: measured.puts as f64 / measured.elapsed.as_secs_f64(),
-        p50: measured.ms(50),
-        p99: measured.ms(99),
+        rate: measured.rate(),
+        p50: measured.ms(50).unwrap_or_default(),
+        p99: measured.ms(99).unwrap_or_default(),
     }
 }

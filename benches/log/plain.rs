@@ -7,10 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::{Condvar, Mutex};
-use quorate_benches::load::Target;
 use tokio::sync::oneshot;
 
-use crate::ENTRY_BYTES;
+use crate::{Appender, ENTRY_BYTES};
 
 /// Writes wrap around within this size. The file is written once in advance, like a recycled log
 /// segment, because the first write to a block costs a file system journal entry.
@@ -38,8 +37,8 @@ impl Plain {
     }
 }
 
-impl Target for Plain {
-    async fn request(&self, _client: u32, _nth: u64) {
+impl Appender for Plain {
+    async fn append(&self) {
         let (sender, receiver) = oneshot::channel();
         let (waiting, arrived) = &*self.0;
         {

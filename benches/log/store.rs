@@ -6,14 +6,13 @@ use std::path::Path;
 use bytes::Bytes;
 use openraft_rt_tokio::TokioRuntime;
 use parking_lot::Mutex;
-use quorate_benches::load::Target;
 use quorate_node::FileDisk;
 use quorate_raft::Compaction;
 use quorate_storage::{DirectoryId, Log, LogOptions, Record};
 use quorate_types::{Faults, GroupId, Index, Term};
 use tokio::sync::oneshot;
 
-use crate::ENTRY_BYTES;
+use crate::{Appender, ENTRY_BYTES};
 
 const GROUP: GroupId = GroupId(0);
 const TERM: Term = Term(1);
@@ -32,8 +31,8 @@ impl Store {
     }
 }
 
-impl Target for Store {
-    async fn request(&self, _client: u32, _nth: u64) {
+impl Appender for Store {
+    async fn append(&self) {
         let (sender, receiver) = oneshot::channel();
         {
             // Indexes must be consecutive, so the append happens under the lock.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use openraft_rt_tokio::TokioRuntime;
-use quorate_benches::load::{Budget, Measurements, Target, load};
+use quorate_cli::load::{Outcome, Plan, Report, Run, STAMP_BYTES, Sender};
 use quorate_ledger::Ledger;
 use quorate_raft::{Compaction, LogSize, Observer, ProposeError, Raft, RaftOptions};
 use quorate_storage::{DirectoryId, Log, LogOptions, Snapshots};
@@ -55,7 +55,7 @@ struct Shared<D: Disk> {
     leaderless: AtomicU64,
 }
 
-impl<D: Disk> Target for Shared<D> {
+impl<D: Disk> Shared<D> {
     /// Retries the proposal until a leader has applied it.
     async fn request(&self, client: u32, nth: u64) {
         let command: Bytes = self.workload.command(client, nth);
@@ -73,6 +73,25 @@ impl<D: Disk> Target for Shared<D> {
             }
         }
     }
+}
+
+struct Client<D: Disk> {
+    shared: Arc<Shared<D>>,
+    id: u32,
+    sent: u64,
+}
+
+impl<D: Disk> Sender for Client<D> {
+    async fn send(&mut self, _body: &str, _count: usize) -> anyhow::Result<Outcome> {
+        self.sent += 1;
+        self.shared.request(self.id, self.sent).await;
+        Ok(Outcome::all(1))
+    }
+}
+
+/// A run of single proposals, which ends at the first of these limits.
+pub(crate) const fn proposals(operations_max: usize, duration: Duration) -> Plan {
+    Plan { duration, operations_max, batch: 1, body_bytes: STAMP_BYTES }
 }
 
 /// A running cluster.
@@ -116,11 +135,12 @@ impl<D: Disk> Cluster<D> {
 
     /// Runs closed-loop clients. Also returns how many attempts found no leader. Call this once per
     /// cluster, because commands are numbered from 1.
-    pub(crate) async fn measure(&self, clients: u32, budget: Budget) -> (Measurements, u64) {
+    pub(crate) async fn measure(&self, clients: u32, plan: Plan) -> (Report, u64) {
         // Wait for a leader, so that the election is not measured.
         self.serve(clients).await;
         self.shared.leaderless.store(0, Ordering::Relaxed);
-        let measured = load(&self.shared, clients, budget).await;
+        let client = |id| Client { shared: Arc::clone(&self.shared), id, sent: 0 };
+        let measured = Run::start(plan).requests((0..clients).map(client).collect()).await.unwrap();
         (measured, self.shared.leaderless.load(Ordering::Relaxed))
     }
 

@@ -18,8 +18,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_benches::load::{Budget, Measurements};
 use quorate_benches::{Table, note, runs_once};
+use quorate_cli::load::{self, Report};
 use quorate_node::FileDisk;
 use quorate_storage::MemoryDisk;
 use quorate_types::{Disk, DiskFile as _, OpenMode};
@@ -28,12 +28,8 @@ use tempfile::TempDir;
 use tokio::runtime::Builder;
 use tokio::task::JoinSet;
 
-use cluster::{Cluster, LogLimits};
+use cluster::{Cluster, LogLimits, proposals};
 use workload::Workload;
-
-/// The allocator of the `quorate` binary.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 const NODES: usize = 3;
 /// Size of a write in the fsync measurement: one page, about the size of a few submissions.
@@ -44,18 +40,18 @@ const PAGES: u64 = 1 << 10;
 /// The cases to run.
 struct Plan {
     clients: &'static [u32],
-    budget: Budget,
+    budget: load::Plan,
     fsync_duration: Duration,
 }
 
 impl Plan {
     fn new(once: bool) -> Self {
         if once {
-            let budget = Budget { requests_max: 64, duration: Duration::from_secs(20) };
+            let budget = proposals(64, Duration::from_secs(20));
             return Self { clients: &[1, 8], budget, fsync_duration: Duration::from_millis(50) };
         }
         // Stay below the ledger's limit on unfinished tasks.
-        let budget = Budget { requests_max: 80_000, duration: Duration::from_secs(5) };
+        let budget = proposals(80_000, Duration::from_secs(5));
         Self { clients: &[1, 64, 256], budget, fsync_duration: Duration::from_secs(2) }
     }
 }
@@ -97,7 +93,7 @@ fn files(folder: &Path) -> Vec<FileDisk> {
     (0..NODES).map(open).collect()
 }
 
-async fn measure<D: Disk>(disks: Vec<D>, clients: u32, budget: Budget) -> (Measurements, u64) {
+async fn measure<D: Disk>(disks: Vec<D>, clients: u32, budget: load::Plan) -> (Report, u64) {
     let cluster = Cluster::start(disks, Workload::Submit, LogLimits::default()).await;
     let measured = cluster.measure(clients, budget).await;
     cluster.stop().await;
@@ -113,14 +109,14 @@ async fn run(plan: Plan) {
     let headers = ["disk", "clients", "p50 µs", "p99 µs", "ops/s", "leaderless"];
     let limits = ["× fsyncs, 1 writer", "× fsyncs, 3 writers", "× memory"];
     let table = Table::start("raft", &[&headers[..], &limits].concat());
-    let print_row = |disk: &str,
-                     clients: u32,
-                     (measured, leaderless): &(Measurements, u64),
-                     limits: [Value; 3]| {
-        let (p50, p99, rate) = (measured.us(50), measured.us(99), measured.rate());
-        let cells: [Value; 5] = [disk.into(), clients.into(), p50.into(), p99.into(), rate.into()];
-        table.row(cells.into_iter().chain([(*leaderless).into()]).chain(limits));
-    };
+    let print_row =
+        |disk: &str, clients: u32, (measured, leaderless): &(Report, u64), limits: [Value; 3]| {
+            let [p50, p99] = [50, 99].map(|percent| measured.ms(percent).map(|ms| ms * 1e3));
+            let rate = measured.rate();
+            let cells: [Value; 5] =
+                [disk.into(), clients.into(), p50.into(), p99.into(), rate.into()];
+            table.row(cells.into_iter().chain([(*leaderless).into()]).chain(limits));
+        };
     for clients in plan.clients {
         let memory = (0..NODES).map(|_| MemoryDisk::new()).collect();
         let in_memory = measure(memory, *clients, plan.budget).await;

@@ -22,14 +22,13 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate_benches::args::{has, number, runs_once, value};
-use quorate_benches::load::Budget;
 use quorate_benches::usage::{Usage, mebibytes};
 use quorate_benches::{Table, note};
 use quorate_node::FileDisk;
 use quorate_raft::{Compaction, LogSize};
 use tokio::runtime::Builder;
 
-use cluster::{Cluster, LogLimits};
+use cluster::{Cluster, LogLimits, proposals};
 use workload::Workload;
 
 /// Internal flag: recover the given directory in this process.
@@ -84,17 +83,17 @@ fn main() {
     let mebibytes = number("--mebibytes", if runs_once() { 1 } else { 1_024 });
     let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let entry_bytes = u64::try_from(Workload::Put.command(0, 1).len()).unwrap() + HEADER_BYTES;
-    let requests_max = (mebibytes << 20) / entry_bytes;
+    let puts = usize::try_from((mebibytes << 20) / entry_bytes).unwrap();
     let wrote = runtime.block_on(async {
         let cluster = start(folder.path()).await;
-        let budget = Budget { requests_max, duration: Duration::from_secs(600) };
-        let (measured, _leaderless) = cluster.measure(CLIENTS, budget).await;
+        let plan = proposals(puts, Duration::from_secs(600));
+        let (measured, _leaderless) = cluster.measure(CLIENTS, plan).await;
         cluster.stop().await;
         measured
     });
     note(&format!(
         "The log holds {} puts of 256 B, written at {:.0} per second.",
-        wrote.latencies.len(),
+        wrote.succeeded,
         wrote.rate()
     ));
     drop(runtime);
