@@ -2,84 +2,69 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_cli::local::{LocalAgent, LocalCluster};
-use quorate_client::{CallRequest, Client};
+use quorate_cli::local::LocalAgent;
+use quorate_client::CallRequest;
 use quorate_node::builtin::testing::CLUSTER_PROBE;
 use quorate_types::gossip::GossipWrite;
 
-use crate::harness::{TIMEOUT, agent, client, create_cluster_with_workers, quorate, worker};
+use crate::harness::{TIMEOUT, TestCluster, agent, worker, write_file};
 
 /// The names of the probes on the three worker nodes.
 const PROBES: [&str; 3] = ["p1", "p2", "p3"];
 
-struct Probes {
-    cluster: LocalCluster,
-    client: Client,
+/// Gives a command to any probe of a namespace.
+async fn ask_in(probes: &TestCluster, namespace: &str, command: &str) -> Result<String, String> {
+    let mut call = CallRequest::new("cluster-probe", command.to_owned());
+    (call.namespace, call.deadline) = (namespace.to_owned(), TIMEOUT / 2);
+    let reply = probes.client.call(&call).await.map_err(|error| error.to_string())?;
+    Ok(String::from_utf8_lossy(&reply.body).into_owned())
 }
 
-impl Probes {
-    /// Gives a command to any probe of a namespace.
-    async fn run_in(&self, namespace: &str, command: &str) -> Result<String, String> {
-        let mut call = CallRequest::new("cluster-probe", command.to_owned());
-        (call.namespace, call.deadline) = (namespace.to_owned(), TIMEOUT / 2);
-        let reply = self.client.call(&call).await.map_err(|error| error.to_string())?;
-        Ok(String::from_utf8_lossy(&reply.body).into_owned())
-    }
+async fn ask(probes: &TestCluster, command: &str) -> String {
+    ask_in(probes, "default", command).await.expect(command)
+}
 
-    async fn run(&self, command: &str) -> String {
-        self.run_in("default", command).await.expect(command)
-    }
-
-    /// Repeats a command until it gives this reply.
-    async fn until(&self, command: &str, expected: &str) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
-            let reply = self.run_in("default", command).await;
-            if reply.as_deref() == Ok(expected) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "`{command}` gives {reply:?}, not `{expected}`");
-            tokio::time::sleep(Duration::from_millis(50)).await;
+/// Repeats a command until it gives this reply.
+async fn until_reply(probes: &TestCluster, command: &str, expected: &str) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let reply = ask_in(probes, "default", command).await;
+        if reply.as_deref() == Ok(expected) {
+            return;
         }
-    }
-
-    fn cli(&self, command: &str) -> (Option<i32>, String) {
-        quorate(command, &self.cluster.urls(), self.cluster.token())
+        assert!(Instant::now() < deadline, "`{command}` gives {reply:?}, not `{expected}`");
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agents_use_swarms_registry_and_gossip_within_their_namespace() {
     let dir = tempfile::tempdir().expect("a folder");
-    let file = dir.path().join("probe.wasm").display().to_string();
-    std::fs::write(&file, CLUSTER_PROBE).expect("writable");
+    let file = write_file(dir.path(), "probe.wasm", CLUSTER_PROBE);
     let [p1, p2, p3] =
         PROBES.map(|name| LocalAgent { swarms: vec!["team".to_owned()], ..agent(name, &file, 4) });
     let workers = [vec![p1], vec![p2], vec![p3]].map(|agents| worker(&[], agents));
-    let mut cluster = create_cluster_with_workers(dir.path(), 1, &workers);
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-    let client = client(cluster.urls().into_iter().take(1), cluster.token());
-    let mut probes = Probes { cluster, client };
+    let mut probes = TestCluster::with_workers(1, &workers).await;
+    probes.client = probes.at(0);
 
-    probes.until("find cluster-probe", "p1@n2,p2@n3,p3@n4").await;
-    assert_eq!(probes.run("find cluster-probe other").await, "");
-    assert_eq!(probes.run("members team").await, "p1,p2,p3");
+    until_reply(&probes, "find cluster-probe", "p1@n2,p2@n3,p3@n4").await;
+    assert_eq!(ask(&probes, "find cluster-probe other").await, "");
+    assert_eq!(ask(&probes, "members team").await, "p1,p2,p3");
     let all = "delivered=3 missing= replies=p1:hi,p2:hi,p3:hi unanswered=";
-    probes.until("gather team hi", all).await;
-    assert_eq!(probes.run("first team hi").await.matches(":hi").count(), 1);
-    assert_eq!(probes.run("call p2 hi").await, "p2:hi");
+    until_reply(&probes, "gather team hi", all).await;
+    assert_eq!(ask(&probes, "first team hi").await.matches(":hi").count(), 1);
+    assert_eq!(ask(&probes, "call p2 hi").await, "p2:hi");
 
     // Every member acts on a broadcast, and the concurrent values reach every node.
-    let report = probes.run("broadcast team put seen yes").await;
+    let report = ask(&probes, "broadcast team put seen yes").await;
     assert_eq!(report, "delivered=3 missing= replies= unanswered=");
     for name in PROBES {
-        probes.until(&format!("call {name} get seen"), "yes").await;
-        probes.run(&format!("call {name} add status/all {name}")).await;
+        until_reply(&probes, &format!("call {name} get seen"), "yes").await;
+        ask(&probes, &format!("call {name} add status/all {name}")).await;
     }
-    probes.until("call p1 get status/all", "p1,p2,p3").await;
-    assert_eq!(probes.run("call p1 resolve status/all done").await, "written");
-    probes.until("call p3 get status/all", "done").await;
+    until_reply(&probes, "call p1 get status/all", "p1,p2,p3").await;
+    assert_eq!(ask(&probes, "call p1 resolve status/all done").await, "written");
+    until_reply(&probes, "call p3 get status/all", "done").await;
     for key in ["status/b", "status/c"] {
         probes
             .client
@@ -87,22 +72,22 @@ async fn agents_use_swarms_registry_and_gossip_within_their_namespace() {
             .await
             .expect("written");
     }
-    probes.until("call p2 keys status/", "status/all,status/b,status/c").await;
-    probes.run("call p2 delete status/b").await;
-    probes.until("call p3 keys status/", "status/all,status/c").await;
+    until_reply(&probes, "call p2 keys status/", "status/all,status/b,status/c").await;
+    ask(&probes, "call p2 delete status/b").await;
+    until_reply(&probes, "call p3 keys status/", "status/all,status/c").await;
 
     // An agent of another namespace sees none of this, and a missing grant stops its deployment.
     let deploy = format!("agent deploy {file} --name stranger --replicas 1 --namespace other");
-    let (code, output) = probes.cli(&format!("{deploy} --grant swarms --grant registry"));
+    let (code, output) = probes.try_run(&format!("{deploy} --grant swarms --grant registry"));
     assert!(code != Some(0) && output.contains("grant `gossip`"), "{output}");
-    let (code, output) = probes.cli(&deploy);
+    let (code, output) = probes.try_run(&deploy);
     assert_eq!(code, Some(0), "{output}");
-    let found = probes.run_in("other", "find").await.expect("a list");
+    let found = ask_in(&probes, "other", "find").await.expect("a list");
     assert!(found.starts_with("stranger.1@") && !found.contains(','), "{found}");
-    let keys = probes.run_in("other", "get seen\nput own yes\nkeys ").await;
+    let keys = ask_in(&probes, "other", "get seen\nput own yes\nkeys ").await;
     assert_eq!(keys.as_deref(), Ok("none\nwritten\nown"));
     for command in ["broadcast team hi", "leader team", "members team", "call p1 hi"] {
-        let error = probes.run_in("other", command).await.expect_err(command);
+        let error = ask_in(&probes, "other", command).await.expect_err(command);
         assert!(error.contains("namespace `other`"), "{command}: {error}");
     }
 
@@ -112,13 +97,13 @@ async fn agents_use_swarms_registry_and_gossip_within_their_namespace() {
         Some((PROBES.iter().position(|probe| *probe == name)?, token.parse::<u64>().ok()?))
     };
     let (first, token) =
-        leader(&probes.run("call-leader team leader team").await).expect("a leader");
-    let follower = probes.run(&format!("call {} leader team", PROBES[(first + 1) % 3])).await;
+        leader(&ask(&probes, "call-leader team leader team").await).expect("a leader");
+    let follower = ask(&probes, &format!("call {} leader team", PROBES[(first + 1) % 3])).await;
     assert_eq!(follower, format!("{} {token} false", PROBES[first]));
-    probes.cluster.kill_node(1 + first).expect("a live node");
+    probes.kill_node(1 + first).expect("a live node");
     let deadline = Instant::now() + TIMEOUT;
     let (second, later) = loop {
-        let reply = probes.run_in("default", "call-leader team leader team").await;
+        let reply = ask_in(&probes, "default", "call-leader team leader team").await;
         if let Some(next) = reply.as_deref().ok().and_then(leader) {
             break next;
         }

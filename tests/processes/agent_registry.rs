@@ -8,17 +8,14 @@ use quorate_types::service::Consistency::Linearizable;
 use serde_json::Value;
 use tokio::task::JoinSet;
 
-use crate::harness::{TIMEOUT, agent, client, create_cluster_with_workers, quorate, worker};
+use crate::harness::{TIMEOUT, TestCluster, agent, client, quorate, worker};
 
 const AGENTS: usize = 1_100;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn agents_are_found_page_by_page_and_unservable_calls_fail_at_once() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
     let echo = agent("echo", "dev-echo", 1);
-    let mut cluster = create_cluster_with_workers(dir.path(), 1, &[worker(&[], vec![echo])]);
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    let cluster = TestCluster::with_workers(1, &[worker(&[], vec![echo])]).await;
     let (urls, token) = (cluster.urls()[1..].to_vec(), cluster.token().to_owned());
     let client = client(urls.clone(), &token);
     let patient =

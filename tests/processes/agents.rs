@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use crate::guests;
 use crate::harness::{
-    TIMEOUT, advances, agent, checks_timing, client, create_cluster, quorate, terms,
+    TIMEOUT, TestCluster, advances, agent, checks_timing, create_cluster, finished, terms,
+    write_file,
 };
-use quorate_cli::local::LocalCluster;
-use quorate_client::{CallRequest, Client, PolicyOptions, PolicySource};
+use quorate_client::{CallRequest, PolicyOptions, PolicySource};
 use quorate_types::service::Consistency;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState};
 
@@ -24,61 +24,37 @@ fn version(letter: u8, ms: u64) -> Vec<u8> {
     guests::agent(&["sleep", "progress"], &handle)
 }
 
-struct TestCluster {
-    client: Client,
-    cluster: LocalCluster,
-    dir: tempfile::TempDir,
-}
-
-impl TestCluster {
-    async fn open(nodes: u8, component: &[u8]) -> Self {
-        Self::with_others(nodes, component, &[]).await
-    }
-
-    /// Each node also hosts these built-in agents.
-    async fn with_others(nodes: u8, component: &[u8], others: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
-        let plugin = dir.path().join("digger.wasm");
-        std::fs::write(&plugin, component).expect("writable");
-        let plugin = plugin.display().to_string();
+/// Starts nodes that each host the component and these built-in agents.
+async fn start(nodes: u8, component: &[u8], others: &[&str]) -> TestCluster {
+    TestCluster::launch(|dir| {
+        let plugin = write_file(dir, "digger.wasm", component);
         let hosted = |node| {
             let others = others.iter().map(|name| agent(&format!("{name}-{node}"), name, 4));
             others.chain([agent(&format!("dig-{node}"), &plugin, 4)]).collect()
         };
-        let agents = (1..=nodes).map(hosted).collect();
-        let mut cluster = create_cluster(dir.path(), nodes, agents);
-        cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-        let client = client(cluster.urls(), cluster.token());
-        Self { client, cluster, dir }
-    }
+        create_cluster(dir, nodes, (1..=nodes).map(hosted).collect())
+    })
+    .await
+}
 
-    async fn submit(&self) -> TaskId {
-        let spec = TaskSpec { capabilities: vec!["dig".to_owned()], ..TaskSpec::default() };
-        self.client.submit(spec).await.expect("accepted").id
-    }
+async fn submit(env: &TestCluster) -> TaskId {
+    let spec = TaskSpec { capabilities: vec!["dig".to_owned()], ..TaskSpec::default() };
+    env.client.submit(spec).await.expect("accepted").id
+}
 
-    async fn result(&self, task: TaskId) -> Vec<u8> {
-        let ended = tokio::time::timeout(TIMEOUT, self.client.wait(task)).await;
-        let ended = ended.expect("no task is lost").expect("replies");
-        assert_eq!((ended.state, ended.attempts), (TaskState::Completed, 1), "{ended:?}");
-        let Some(Payload::Inline(result)) = ended.result else { panic!("a letter: {ended:?}") };
-        result.to_vec()
-    }
-
-    fn run(&self, command: &str) -> String {
-        let (code, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
-        assert_eq!(code, Some(0), "{command}: {output}");
-        output
-    }
+async fn result(env: &TestCluster, task: TaskId) -> Vec<u8> {
+    let ended = finished(&env.client, task).await;
+    assert_eq!((ended.state, ended.attempts), (TaskState::Completed, 1), "{ended:?}");
+    let Some(Payload::Inline(result)) = ended.result else { panic!("a letter: {ended:?}") };
+    result.to_vec()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn upgrade_lets_running_tasks_finish_on_old_version() {
-    let mut env = TestCluster::open(3, &version(b'a', 1_500)).await;
+    let mut env = start(3, &version(b'a', 1_500), &[]).await;
     let mut started = Vec::new();
     for _task in 0..6 {
-        let task = env.submit().await;
+        let task = submit(&env).await;
         let deadline = Instant::now() + TIMEOUT;
         while env.client.progress(task).await.expect("replies").is_none() {
             // On a stalled machine the task can finish between two polls.
@@ -90,42 +66,41 @@ async fn upgrade_lets_running_tasks_finish_on_old_version() {
         }
         started.push(task);
     }
-    let next = env.dir.path().join("next.wasm");
+    let next = env.dir().join("next.wasm");
     std::fs::write(&next, version(b'b', 1)).expect("writable");
     let output = env.run(&format!("agent apply {}", next.display()));
     assert!(output.contains("agent:digger"), "{output}");
     for _task in 0..6 {
-        let task = env.submit().await;
-        assert_eq!(env.result(task).await, b"b");
+        let task = submit(&env).await;
+        assert_eq!(result(&env, task).await, b"b");
     }
     let mut ends = Vec::new();
     for task in started {
-        ends.push(env.result(task).await);
+        ends.push(result(&env, task).await);
     }
     // Some tasks may finish before the upgrade, but the new version must rerun none.
     assert!(ends.iter().all(|end| end == b"a"), "{ends:?}");
 
     // A node that was down catches up from the log.
-    env.cluster.kill_node(2).expect("a live node");
-    env.cluster.start_node(2).expect("spawned");
-    env.cluster.wait_ready(2, TIMEOUT).await.expect("the node restarts");
+    env.kill_node(2).expect("a live node");
+    env.start_node(2).expect("spawned");
+    env.wait_ready(2, TIMEOUT).await.expect("the node restarts");
     for _call in 0..12 {
         let reply = env.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
         assert_eq!(reply.body, "b");
     }
     env.run("agent rollback digger");
-    let task = env.submit().await;
-    assert_eq!(env.result(task).await, b"a");
+    let task = submit(&env).await;
+    assert_eq!(result(&env, task).await, b"a");
 
     std::fs::write(&next, guests::agent(&["sleep"], "(unreachable)")).expect("writable");
     let other = format!("agent apply {} --plugin gravedigger", next.display());
-    let (code, output) = quorate(&other, &env.cluster.urls(), env.cluster.token());
-    assert!(code == Some(4) && output.contains("is named `digger`"), "{output}");
+    env.exits(&other, 4, &["is named `digger`"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn crashing_agent_is_restarted_and_reported() {
-    let env = TestCluster::open(1, &guests::agent(&[], "(unreachable)")).await;
+    let env = start(1, &guests::agent(&[], "(unreachable)"), &[]).await;
     let mut events = env.client.events(None).await.expect("replies");
     let caller = env.client.clone();
     let calls = tokio::spawn(async move {
@@ -200,7 +175,7 @@ const ATTACKS: [(&str, &str, &[&str], &str); 7] = [
 #[tokio::test(flavor = "multi_thread")]
 async fn hostile_agents_cost_no_requests_or_leadership() {
     let good = version(b'a', 1);
-    let env = TestCluster::with_others(3, &good, &["dev-echo"]).await;
+    let env = start(3, &good, &["dev-echo"]).await;
     let answered = Arc::new(AtomicU64::new(0));
     let (client, counted) = (env.client.clone(), Arc::clone(&answered));
     let others = tokio::spawn(async move {
@@ -236,7 +211,7 @@ async fn hostile_agents_cost_no_requests_or_leadership() {
         assert_eq!(terms(&env.client).await, before, "a leader missed its heartbeats");
     }
     apply(good).await;
-    let task = env.submit().await;
-    assert_eq!(env.result(task).await, b"a", "the next version is not penalised");
+    let task = submit(&env).await;
+    assert_eq!(result(&env, task).await, b"a", "the next version is not penalised");
     others.abort();
 }

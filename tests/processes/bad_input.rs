@@ -6,9 +6,11 @@ use std::process::Command;
 
 use crate::guests::corpus::LOOP;
 use crate::guests::{self, PolicyGuest};
-use crate::harness::{self, QUORATE, TIMEOUT, agent, client, create_cluster};
-use quorate_cli::local::{LocalAgent, LocalCluster};
-use quorate_client::{CallRequest, Client, ClientError, PolicyOptions, PolicySource};
+use crate::harness::{
+    self, QUORATE, TIMEOUT, TestCluster, agent, assert_mentions, create_cluster, finished, metric,
+    write_file,
+};
+use quorate_client::{CallRequest, ClientError, PolicyOptions, PolicySource};
 use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
@@ -36,13 +38,6 @@ fn refused(args: &[&str], code: i32) -> String {
     printed
 }
 
-#[track_caller]
-fn assert_mentions(output: &str, fragments: &[&str]) {
-    for fragment in fragments {
-        assert!(output.contains(fragment), "no `{fragment}` in: {output}");
-    }
-}
-
 fn config_file(dir: &Path) -> PathBuf {
     dir.join("node-1/node.toml")
 }
@@ -63,12 +58,6 @@ fn listen(dir: &Path, section: &str) -> String {
     let text = std::fs::read_to_string(config_file(dir)).expect("a config");
     let table: toml::Table = text.parse().expect("TOML");
     table[section]["listen"].as_str().expect("an address").to_owned()
-}
-
-fn write(dir: &Path, name: &str, component: &[u8]) -> String {
-    let path = dir.join(name);
-    std::fs::write(&path, component).expect("writable");
-    path.display().to_string()
 }
 
 #[test]
@@ -114,21 +103,18 @@ fn port_in_use_is_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_or_foreign_data_directory_is_rejected() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 1, Vec::new());
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
-    let (api, peers) = (listen(dir.path(), "api"), listen(dir.path(), "node"));
-    edit(dir.path(), &api, "127.0.0.1:0");
-    edit(dir.path(), &peers, "127.0.0.1:0");
-    assert_mentions(&node_run(dir.path()), &["in use by another process", "data_dir"]);
+    let mut cluster = TestCluster::of(1).await;
+    let (api, peers) = (listen(cluster.dir(), "api"), listen(cluster.dir(), "node"));
+    edit(cluster.dir(), &api, "127.0.0.1:0");
+    edit(cluster.dir(), &peers, "127.0.0.1:0");
+    assert_mentions(&node_run(cluster.dir()), &["in use by another process", "data_dir"]);
     cluster.stop(TIMEOUT);
 
-    edit(dir.path(), "id = 1\n", "id = 2\n");
-    assert_mentions(&node_run(dir.path()), &["belongs to node `n1`", "node `n2`", "data_dir"]);
-    edit(dir.path(), "id = 2\n", "id = 1\n");
-    edit(dir.path(), "id = \"local\"", "id = \"elsewhere\"");
-    assert_mentions(&node_run(dir.path()), &["cluster `local`", "cluster `elsewhere`"]);
+    edit(cluster.dir(), "id = 1\n", "id = 2\n");
+    assert_mentions(&node_run(cluster.dir()), &["belongs to node `n1`", "node `n2`", "data_dir"]);
+    edit(cluster.dir(), "id = 2\n", "id = 1\n");
+    edit(cluster.dir(), "id = \"local\"", "id = \"elsewhere\"");
+    assert_mentions(&node_run(cluster.dir()), &["cluster `local`", "cluster `elsewhere`"]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -164,7 +150,7 @@ fn unloadable_agent_is_reported_with_reason() {
         (imports, ["wasi:io/streams@0.2.3", "quorate:host"]),
     ] {
         let dir = tempfile::tempdir().expect("a folder");
-        let plugin = write(dir.path(), "bad.wasm", &component);
+        let plugin = write_file(dir.path(), "bad.wasm", &component);
         create_cluster(dir.path(), 1, vec![vec![agent("bad", &plugin, 1)]]);
         let output = node_run(dir.path());
         assert_mentions(&output, &["agent `bad` cannot be hosted"]);
@@ -186,73 +172,54 @@ fn demo_reports_missing_corpus() {
     assert_mentions(&output, &["is not a directory"]);
 }
 
-/// A running node with a good agent for `dig`, and the given bad agents.
-struct TestCluster {
-    client: Client,
-    cluster: LocalCluster,
-    dir: tempfile::TempDir,
-}
-
-impl TestCluster {
-    async fn open(bad: &[(&str, &str)]) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
-        let mut agents: Vec<LocalAgent> = Vec::new();
-        for (name, handle) in [("dig", ANSWERS)].iter().chain(bad) {
-            let component = guests::agent(&[], handle);
-            let plugin = write(dir.path(), &format!("{name}.wasm"), &component);
-            agents.push(agent(name, &plugin, 2));
-        }
-        let mut cluster = create_cluster(dir.path(), 1, vec![agents]);
+/// Starts a node with a good agent for `dig`, and the given bad agents.
+async fn start(bad: &[(&str, &str)]) -> TestCluster {
+    TestCluster::launch(|dir| {
+        let agents = [("dig", ANSWERS)].iter().chain(bad).map(|(name, handle)| {
+            agent(name, &write_file(dir, &format!("{name}.wasm"), &guests::agent(&[], handle)), 2)
+        });
+        let cluster = create_cluster(dir, 1, vec![agents.collect()]);
         for (name, _handle) in bad {
             // Every agent advertises `dig`, so use its name as its capability.
             let to = format!("[[agent]]\nname = \"{name}\"\ncapabilities = [\"{name}\"]");
-            edit(dir.path(), &format!("[[agent]]\nname = \"{name}\""), &to);
+            edit(dir, &format!("[[agent]]\nname = \"{name}\""), &to);
         }
-        cluster.start().expect("started");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready");
-        let client = client(cluster.urls(), cluster.token());
-        Self { client, cluster, dir }
-    }
+        cluster
+    })
+    .await
+}
 
-    /// Runs one attempt of a task. Only the looping agent gets a short run timeout.
-    async fn task(&self, capability: &str) -> TaskView {
-        let run_ms = if capability == "loop" { 500 } else { 30_000 };
-        let spec = TaskSpec {
-            capabilities: vec![capability.to_owned()],
-            timeouts: Timeouts { run_ms: Some(run_ms), ..Timeouts::default() },
-            retry: Retry { attempts_max: 1, ..Retry::default() },
-            ..TaskSpec::default()
-        };
-        let submitted = self.client.submit(spec).await.expect("a live node");
-        let ended = tokio::time::timeout(TIMEOUT, self.client.wait(submitted.id)).await;
-        ended.expect("no task is lost").expect("a live node")
-    }
+/// Runs one attempt of a task. Only the looping agent gets a short run timeout.
+async fn run_task(env: &TestCluster, capability: &str) -> TaskView {
+    let run_ms = if capability == "loop" { 500 } else { 30_000 };
+    let spec = TaskSpec {
+        capabilities: vec![capability.to_owned()],
+        timeouts: Timeouts { run_ms: Some(run_ms), ..Timeouts::default() },
+        retry: Retry { attempts_max: 1, ..Retry::default() },
+        ..TaskSpec::default()
+    };
+    let submitted = env.client.submit(spec).await.expect("a live node");
+    finished(&env.client, submitted.id).await
+}
 
-    async fn works(&self) {
-        let ended = self.task("dig").await;
-        assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
-        let pid = self.cluster.pid(0).expect("a live node");
-        assert!(Path::new(&format!("/proc/{pid}")).exists(), "the node did not restart");
-    }
-
-    async fn figure(&self, sample: &str) -> u64 {
-        let page = self.client.metrics().await.expect("a live node");
-        let line = page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' '));
-        line.and_then(|value| value.parse().ok()).unwrap_or(0)
-    }
+async fn assert_works(env: &TestCluster) {
+    let ended = run_task(env, "dig").await;
+    assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
+    let pid = env.pid(0).expect("a live node");
+    assert!(Path::new(&format!("/proc/{pid}")).exists(), "the node did not restart");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn hostile_agent_fails_only_its_own_task() {
     let attacks = [("loop", LOOP), ("grow", GROWS), ("trap", TRAPS), ("promise", PROMISES)];
-    let env = TestCluster::open(&attacks).await;
+    let env = start(&attacks).await;
     for (attack, fragments) in [
         ("loop", "run timeout"),
         ("grow", "the agent trapped"),
         ("trap", "unreachable"),
         ("promise", "its output could not be kept"),
     ] {
-        let (ended, ()) = tokio::join!(env.task(attack), env.works());
+        let (ended, ()) = tokio::join!(run_task(&env, attack), assert_works(&env));
         assert_eq!(ended.state, TaskState::DeadLetter, "{attack}");
         assert_mentions(ended.error.as_deref().unwrap_or_default(), &[fragments]);
         let mut call = CallRequest::new(attack, "x");
@@ -260,14 +227,14 @@ async fn hostile_agent_fails_only_its_own_task() {
         let refused = env.client.call(&call).await.expect_err("a terminal state");
         let typed = matches!(&refused, ClientError::Refused(_) | ClientError::Timeout { .. });
         assert!(typed, "{attack}: {refused}");
-        env.works().await;
+        assert_works(&env).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_policy_changes_nothing() {
-    let env = TestCluster::open(&[]).await;
-    let url = &env.cluster.urls()[0];
+    let env = start(&[]).await;
+    let url = &env.urls()[0];
     let imports = guests::text(r#"(component (import "quorate:host/clock@0.1.0" (instance)))"#);
     let at_first = PolicyGuest::named("round-robin").body("describe", TRAPS).component();
     let for_ever = PolicyGuest::named("round-robin").body("describe", LOOP).component();
@@ -279,19 +246,18 @@ async fn rejected_policy_changes_nothing() {
         ("traps", at_first, "describe"),
         ("loops", for_ever, "describe"),
     ] {
-        let file = write(env.dir.path(), &format!("{name}.wasm"), &component);
-        let output =
-            refused(&["policy", "apply", &file, "--url", url, "--token", env.cluster.token()], 4);
+        let file = write_file(env.dir(), &format!("{name}.wasm"), &component);
+        let output = refused(&["policy", "apply", &file, "--url", url, "--token", env.token()], 4);
         assert_mentions(&output, &["is not ready for the component", fragments]);
         let listed = env.client.policies(Consistency::Linearizable).await;
         assert_eq!(listed.expect("a live node").policies, []);
-        env.works().await;
+        assert_works(&env).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failing_policy_uses_native_fallback() {
-    let env = TestCluster::open(&[]).await;
+    let env = start(&[]).await;
     for (attack, body, kind) in
         [("traps", TRAPS, "trap"), ("loops", LOOP, "deadline"), ("grows", GROWS, "trap")]
     {
@@ -308,20 +274,20 @@ async fn failing_policy_uses_native_fallback() {
             .await
             .expect("the forced apply succeeds");
         for _ in 0..3 {
-            env.works().await;
+            assert_works(&env).await;
         }
         let labels = format!("policy=\"{attack}\",kind=\"{kind}\"");
         let failures = format!("quorate_policy_failures_total{{{labels}}}");
-        assert!(env.figure(&failures).await >= 1, "{failures}");
+        assert!(metric(&env.client, &failures).await >= Some(1), "{failures}");
         let fallbacks = format!("quorate_policy_fallbacks_total{{policy=\"{attack}\"}}");
-        assert!(env.figure(&fallbacks).await >= 3, "{fallbacks}");
+        assert!(metric(&env.client, &fallbacks).await >= Some(3), "{fallbacks}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn oversized_input_is_rejected_with_limit() {
-    let env = TestCluster::open(&[]).await;
-    let url = env.cluster.urls()[0].clone();
+    let env = start(&[]).await;
+    let url = env.urls()[0].clone();
     let http = harness::http();
     let inline = serde_json::json!({
         "capabilities": ["dig"], "input": { "text": "x".repeat(INLINE_BYTES_MAX + 1) },
@@ -351,7 +317,7 @@ async fn oversized_input_is_rejected_with_limit() {
     ] {
         let request = http
             .request(method.parse().expect("a method"), format!("{url}{path}"))
-            .bearer_auth(env.cluster.token())
+            .bearer_auth(env.token())
             .header(reqwest::header::CONTENT_TYPE, kind)
             .body(body);
         let answer = request.send().await.expect("an answer, not a broken connection");

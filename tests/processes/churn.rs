@@ -14,9 +14,7 @@ use quorate_types::swarm::Gather;
 use quorate_types::{Digest, LoadSample};
 
 use crate::guests;
-use crate::harness::{
-    TIMEOUT, client, create_cluster_with_workers, http, scale, until_async, worker,
-};
+use crate::harness::{TestCluster, client, http, scale, until_async, worker};
 
 const KIB: u64 = 1 << 10;
 const ENTRY_BYTES: u64 = KIB;
@@ -90,10 +88,7 @@ async fn round(node: &Client, (url, token): (&str, &str), component: Digest, num
 async fn memory_grows_only_by_the_bounded_tables() {
     let rounds = scale("QUORATE_CHURN_ROUNDS", 2_000) / SAMPLES;
     let pause = Duration::from_millis(scale("QUORATE_CHURN_PAUSE_MS", 0));
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster_with_workers(dir.path(), 3, &[worker(&[], Vec::new())]);
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
+    let cluster = TestCluster::with_workers(3, &[worker(&[], Vec::new())]).await;
     let (urls, token) = (cluster.urls(), cluster.token());
     let nodes: Vec<Client> = urls.iter().map(|url| client([url.clone()], token)).collect();
     let component = guests::agent(&[], "(call $inline (i32.const 400) (i32.const 0))");

@@ -5,7 +5,6 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use quorate_cli::Launch;
 use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::Client;
 use quorate_types::access::Role;
@@ -15,7 +14,9 @@ use quorate_types::service::Consistency::Linearizable;
 use quorate_types::view::TaskView;
 use quorate_types::{GroupId, NodeId, TaskSpec, TaskState, Time};
 
-use crate::harness::{QUORATE, TIMEOUT, agent, client, http, until_async};
+use crate::harness::{
+    QUORATE, TIMEOUT, agent, client, cluster_spec, create_cluster_of, http, start_all, until_async,
+};
 use crate::mounts::need;
 
 const HOUR: Duration = Duration::from_secs(3_600);
@@ -86,13 +87,9 @@ async fn start(dir: &Path, nodes: u8) -> Option<(FakeClock, LocalCluster)> {
     let clock = need("libfaketime", FakeClock::new(dir, QUORATE))?;
     (1..=nodes).for_each(|node| clock.set(node.into(), 0));
     let agents = vec![vec![agent("echo-1", "dev-echo", 4)]];
-    let dir = Some(dir.join("cluster"));
-    let spec =
-        LocalClusterSpec { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
-    let mut cluster =
-        LocalCluster::create(&spec, Launch::with_binary(&clock.program)).expect("a config");
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let spec = LocalClusterSpec { agents, ..cluster_spec(&dir.join("cluster"), nodes) };
+    let mut cluster = create_cluster_of(&clock.program, &spec);
+    start_all(&mut cluster).await;
     Some((clock, cluster))
 }
 

@@ -15,8 +15,8 @@ use quorate_types::plugin::RegistryChange;
 use quorate_types::{Digest, cbor};
 
 use crate::harness::{
-    Program, TIMEOUT, advances, checks_timing, client, client_with_timeout, create_cluster,
-    quorate, scale, until_async,
+    Program, TIMEOUT, TestCluster, advances, checks_timing, client, client_with_timeout,
+    create_cluster, quorate, scale, start_all, until_async,
 };
 
 pub(crate) const FAULTY: &str = env!("CARGO_BIN_EXE_quorate-faulty");
@@ -78,10 +78,7 @@ async fn seven_members_decide_although_one_is_byzantine_and_one_is_killed() {
 async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
     /// More heights than lie between two checkpoints, so that keys must come from the archive.
     const HEIGHTS: u64 = 260;
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 4, Vec::new());
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
+    let mut cluster = TestCluster::of(4).await;
     let connect = |url| client([url], cluster.token());
     let nodes: Vec<Client> = cluster.urls().into_iter().map(connect).collect();
     let keyed = |topic: &str, value: &str| Proposal {
@@ -109,8 +106,7 @@ async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
     for index in 0..nodes.len() {
         cluster.kill_node(index).expect("the node was running");
     }
-    cluster.start().expect("the nodes start again");
-    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
+    start_all(&mut cluster).await;
     for node in &nodes {
         assert_eq!(node.decide(&first.motion).await.expect("the recorded decision"), first);
         assert!(node.decide(&keyed("budget", "7")).await.is_err_and(is_conflict));
@@ -121,18 +117,15 @@ async fn key_decides_one_proposal_at_every_node_and_after_a_restart() {
 /// Every node verifies the council's certificate before it changes a slot's policy.
 #[tokio::test(flavor = "multi_thread")]
 async fn slot_accepts_council_decision_and_rejects_forgery() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 4, Vec::new());
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("replies");
-    let client = client(cluster.urls(), cluster.token());
+    let cluster = TestCluster::of(4).await;
+    let client = cluster.connect();
     let run = |command: &str| quorate(command, &cluster.urls(), cluster.token());
     let done = |command: &str| {
         let (code, output) = run(command);
         assert_eq!(code, Some(0), "{command}: {output}");
         output
     };
-    let folder = dir.path().display();
+    let folder = cluster.dir().display();
     let by = format!("--genesis {folder}/node-1/council/genesis.toml --operator {folder}/operator");
     // This long poll lasts for most of the client's timeout.
     let follower = client_with_timeout(cluster.urls(), cluster.token(), Duration::from_secs(10));

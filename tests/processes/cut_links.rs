@@ -10,7 +10,7 @@ use quorate_types::service::Consistency;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{TIMEOUT, agent, checks_timing, client, until_async, worker};
+use crate::harness::{TIMEOUT, agent, checks_timing, client, cluster_spec, until_async, worker};
 use crate::switched::SwitchedCluster;
 
 const POLL: Duration = Duration::from_millis(50);
@@ -146,14 +146,8 @@ async fn worker_nodes_cut_from_each_other_both_report_it_and_exchange_calls() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn server_that_cannot_hear_a_leader_serves_every_shard_also_after_a_restart() {
     let dir = tempfile::tempdir().expect("a folder");
-    let spec = LocalClusterSpec {
-        nodes: 3,
-        shards: 2,
-        dir: Some(dir.path().to_owned()),
-        first_api_port: None,
-        agents: vec![Vec::new(), vec![agent("echo", "dev-echo", 2)]],
-        signed: false,
-    };
+    let agents = vec![Vec::new(), vec![agent("echo", "dev-echo", 2)]];
+    let spec = LocalClusterSpec { shards: 2, agents, ..cluster_spec(dir.path(), 3) };
     let Some(mut switched) = SwitchedCluster::start_with(&spec, &[]).await else { return };
     // Each end of the link leads a shard that the other must follow.
     place_leaders(&switched, &[0, 0, 1]).await;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
+use std::path::Path;
 
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
-use quorate_client::{CallRequest, Client};
+use quorate_cli::local::LocalClusterSpec;
+use quorate_client::CallRequest;
 use quorate_types::deployment::{DeploymentName, DeploymentState, DeploymentView};
 use quorate_types::plugin::{Manifest, PublisherKey};
 use quorate_types::service::Consistency;
@@ -15,7 +15,8 @@ use serde_json::{Value, json};
 
 use crate::guests;
 use crate::harness::{
-    TIMEOUT, agent, client, create_cluster_with_workers, http, quorate, until_async, worker,
+    QUORATE, TIMEOUT, TestCluster, agent, cluster_spec, create_cluster, create_cluster_of,
+    finished, http, until_async, worker, write_file,
 };
 
 /// The agent `digger`, which logs its name and returns one letter.
@@ -42,92 +43,70 @@ fn fetcher() -> Vec<u8> {
     guests::agent(&["send"], &handle)
 }
 
-struct Env {
-    client: Client,
-    cluster: LocalCluster,
-    dir: tempfile::TempDir,
+async fn until_deployment(
+    env: &TestCluster,
+    name: &str,
+    is: impl Fn(&DeploymentView) -> bool,
+) -> DeploymentView {
+    let id = DeploymentName::new("default", name);
+    until_async(name, async || {
+        env.client.deployment(&id, Consistency::Linearizable).await.ok().filter(&is)
+    })
+    .await
 }
 
-impl Env {
-    async fn start(dir: tempfile::TempDir, mut cluster: LocalCluster) -> Self {
-        cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-        Self { client: client(cluster.urls(), cluster.token()), cluster, dir }
-    }
+/// Waits until a deployment runs on exactly these nodes.
+async fn runs_on(env: &TestCluster, name: &str, nodes: &[u64]) {
+    until_deployment(env, name, |view| {
+        let mut placed: Vec<u64> = view.replicas.iter().map(|replica| replica.node.0).collect();
+        placed.sort_unstable();
+        view.state == DeploymentState::Running && placed == nodes
+    })
+    .await;
+}
 
-    fn file(&self, name: &str, component: &[u8]) -> String {
-        let file = self.dir.path().join(name);
-        std::fs::write(&file, component).expect("writable");
-        file.display().to_string()
-    }
+async fn waits(env: &TestCluster, name: &str, fragment: &str) -> DeploymentView {
+    until_deployment(env, name, |view| {
+        view.state == DeploymentState::Waiting
+            && view.reason.as_ref().is_some_and(|reason| reason.contains(fragment))
+    })
+    .await
+}
 
-    #[track_caller]
-    fn run(&self, command: &str, code: i32, fragment: &str) -> String {
-        let (exit, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
-        assert!(exit == Some(code) && output.contains(fragment), "{command}: {exit:?} {output}");
-        output
-    }
-
-    async fn until(&self, name: &str, is: impl Fn(&DeploymentView) -> bool) -> DeploymentView {
-        let id = DeploymentName::new("default", name);
-        until_async(name, async || {
-            self.client.deployment(&id, Consistency::Linearizable).await.ok().filter(&is)
-        })
-        .await
-    }
-
-    /// Waits until a deployment runs on exactly these nodes.
-    async fn runs_on(&self, name: &str, nodes: &[u64]) {
-        self.until(name, |view| {
-            let mut placed: Vec<u64> = view.replicas.iter().map(|replica| replica.node.0).collect();
-            placed.sort_unstable();
-            view.state == DeploymentState::Running && placed == nodes
-        })
-        .await;
-    }
-
-    async fn waits(&self, name: &str, fragment: &str) -> DeploymentView {
-        self.until(name, |view| {
-            view.state == DeploymentState::Waiting
-                && view.reason.as_ref().is_some_and(|reason| reason.contains(fragment))
-        })
-        .await
-    }
-
-    async fn call(&self, capability: &str, input: &str) -> String {
-        let mut call = CallRequest::new(capability, input.to_owned());
-        call.deadline = TIMEOUT / 2;
-        let reply = self.client.call(&call).await.expect("a reply");
-        String::from_utf8_lossy(&reply.body).into_owned()
-    }
+async fn call(env: &TestCluster, capability: &str, input: &str) -> String {
+    let mut call = CallRequest::new(capability, input.to_owned());
+    call.deadline = TIMEOUT / 2;
+    let reply = env.client.call(&call).await.expect("a reply");
+    String::from_utf8_lossy(&reply.body).into_owned()
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
-    let dir = tempfile::tempdir().expect("a folder");
     let workers = [(); 2].map(|()| worker(&[("zone", "a")], Vec::new()));
-    let cluster = create_cluster_with_workers(dir.path(), 1, &workers);
-    let mut env = Env::start(dir, cluster).await;
-    let (first, second) = (env.file("a.wasm", &version(b'a')), env.file("b.wasm", &version(b'b')));
+    let mut env = TestCluster::with_workers(1, &workers).await;
+    let (first, second) = (
+        write_file(env.dir(), "a.wasm", &version(b'a')),
+        write_file(env.dir(), "b.wasm", &version(b'b')),
+    );
     let deploy =
         format!("agent deploy {first} --replicas 2 --on zone=a --concurrency 3 --grant log,clock");
-    env.run(&deploy, 0, "`digger` is running, with 2 of 2");
+    env.exits(&deploy, 0, &["`digger` is running, with 2 of 2"]);
     let agents = env.client.agents(&["dig".to_owned()], Consistency::Linearizable).await;
     let agents = agents.expect("replies").into_iter().map(|it| (it.spec.node.0, it.spec.slots));
     assert_eq!(agents.collect::<BTreeSet<_>>(), [(2, 3), (3, 3)].into());
-    assert_eq!(env.call("dig", "x").await, "a");
-    env.run("agent logs digger", 0, "info: digger");
-    env.run("agent logs nobody", 3, "no deployment or agent");
-    env.run("agent logs digger -n other", 3, "no deployment or agent");
+    assert_eq!(call(&env, "dig", "x").await, "a");
+    env.exits("agent logs digger", 0, &["info: digger"]);
+    env.exits("agent logs nobody", 3, &["no deployment or agent"]);
+    env.exits("agent logs digger -n other", 3, &["no deployment or agent"]);
 
-    let greedy = env.file("f.wasm", &fetcher());
-    env.run(&format!("agent apply {greedy}"), 4, "deployment `digger` in namespace `default`");
-    env.run(&format!("agent apply {second}"), 0, "agent:digger");
+    let greedy = write_file(env.dir(), "f.wasm", &fetcher());
+    env.exits(&format!("agent apply {greedy}"), 4, &["deployment `digger` in namespace `default`"]);
+    env.exits(&format!("agent apply {second}"), 0, &["agent:digger"]);
     for _call in 0..6 {
-        assert_eq!(env.call("dig", "x").await, "b");
+        assert_eq!(call(&env, "dig", "x").await, "b");
     }
-    env.run("agent rollback digger", 0, "");
-    assert_eq!(env.call("dig", "x").await, "a");
+    env.run("agent rollback digger");
+    assert_eq!(call(&env, "dig", "x").await, "a");
     assert!(
         env.client
             .agents(&[], Consistency::Linearizable)
@@ -143,33 +122,32 @@ async fn deployment_is_placed_upgraded_replaced_scaled_and_removed() {
     for _task in 0..30 {
         tasks.push(env.client.submit(spec.clone()).await.expect("accepted").id);
     }
-    env.cluster.kill_node(2).expect("a live node");
-    env.runs_on("digger", &[2, 2]).await;
+    env.kill_node(2).expect("a live node");
+    runs_on(&env, "digger", &[2, 2]).await;
     for task in tasks {
-        let ended = tokio::time::timeout(TIMEOUT, env.client.wait(task)).await.expect("in time");
-        assert_eq!(ended.expect("replies").state, TaskState::Completed);
+        assert_eq!(finished(&env.client, task).await.state, TaskState::Completed);
     }
-    env.run("agent logs digger", 0, "did not answer are missing: n3");
-    env.cluster.start_node(2).expect("spawned");
-    env.cluster.wait_ready(2, TIMEOUT).await.expect("the node restarts");
-    env.run("node drain 2", 0, "is drained");
-    env.runs_on("digger", &[3, 3]).await;
-    env.run("node drain 2 --undo", 0, "");
+    env.exits("agent logs digger", 0, &["did not answer are missing: n3"]);
+    env.start_node(2).expect("spawned");
+    env.wait_ready(2, TIMEOUT).await.expect("the node restarts");
+    env.exits("node drain 2", 0, &["is drained"]);
+    runs_on(&env, "digger", &[3, 3]).await;
+    env.run("node drain 2 --undo");
 
-    env.run("agent scale digger --every-node", 0, "2 of 2");
-    env.runs_on("digger", &[2, 3]).await;
-    env.run("agent scale digger 5", 0, "5 of 5");
-    env.run("agent deployments", 0, "5/5");
-    env.run("agent deploy dev-echo --every-node -n other", 0, "3 of 3");
-    env.run("agent undeploy digger", 0, "is removed");
-    env.run("agent undeploy digger", 3, "does not exist");
-    env.run("agent scale digger 1", 3, "`quorate agent deployments`");
+    env.exits("agent scale digger --every-node", 0, &["2 of 2"]);
+    runs_on(&env, "digger", &[2, 3]).await;
+    env.exits("agent scale digger 5", 0, &["5 of 5"]);
+    env.exits("agent deployments", 0, &["5/5"]);
+    env.exits("agent deploy dev-echo --every-node -n other", 0, &["3 of 3"]);
+    env.exits("agent undeploy digger", 0, &["is removed"]);
+    env.exits("agent undeploy digger", 3, &["does not exist"]);
+    env.exits("agent scale digger 1", 3, &["`quorate agent deployments`"]);
     let agents = env.client.agents(&[], Consistency::Linearizable).await.expect("replies");
     assert!(
         agents.len() == 3 && agents.iter().all(|it| it.spec.namespace == "other"),
         "{agents:?}"
     );
-    env.run("audit ls", 0, "undeploy agent");
+    env.exits("audit ls", 0, &["undeploy agent"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -181,37 +159,42 @@ async fn deployment_that_cannot_run_says_why() {
         assert!(stream.read(&mut [0; 4096]).expect("a request") > 0);
         stream.write_all(b"HTTP/1.1 204 No Content\r\n\r\n").expect("written");
     });
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster_with_workers(dir.path(), 1, &[]);
-    cluster.allow_http(std::slice::from_ref(&host)).expect("allowed on the server");
-    cluster.add_workers(&[worker(&[], Vec::new())]).expect("a worker that allows no host");
-    let env = Env::start(dir, cluster).await;
-    let (plain, fetcher) = (env.file("a.wasm", &version(b'a')), env.file("f.wasm", &fetcher()));
+    let env = TestCluster::launch(|dir| {
+        let mut cluster = create_cluster(dir, 1, Vec::new());
+        cluster.allow_http(std::slice::from_ref(&host)).expect("allowed on the server");
+        cluster.add_workers(&[worker(&[], Vec::new())]).expect("a worker that allows no host");
+        cluster
+    })
+    .await;
+    let (plain, fetcher) = (
+        write_file(env.dir(), "a.wasm", &version(b'a')),
+        write_file(env.dir(), "f.wasm", &fetcher()),
+    );
 
     let nowhere = format!("agent deploy {plain} --name lost --on zone=b");
-    let mut command = std::process::Command::new(crate::harness::QUORATE);
-    command.args(nowhere.split(' ')).env("QUORATE_URL", &env.cluster.urls()[0]);
-    let output = command.env("QUORATE_TOKEN", env.cluster.token()).output().expect("spawned");
+    let mut command = std::process::Command::new(QUORATE);
+    command.args(nowhere.split(' ')).env("QUORATE_URL", &env.urls()[0]);
+    let output = command.env("QUORATE_TOKEN", env.token()).output().expect("spawned");
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(
         output.status.code() == Some(6) && error.contains("no node has the label zone=b"),
         "{error}"
     );
-    env.run("agent deployments", 0, "no node has the label zone=b");
-    env.run("agent undeploy lost", 0, "is removed");
+    env.exits("agent deployments", 0, &["no node has the label zone=b"]);
+    env.exits("agent undeploy lost", 0, &["is removed"]);
 
     // The worker is tried first, and refuses.
-    env.run(&format!("agent deploy {fetcher} --name in -c in --http {host}"), 0, "1 of 1");
-    env.runs_on("in", &[1]).await;
-    assert_eq!(env.call("in", &format!("http://{host}/")).await, "0");
-    env.run(&format!("agent deploy {fetcher} --name in -c in"), 0, "1 of 1");
-    assert_eq!(env.call("in", &format!("http://{host}/")).await, "1", "the host is withdrawn");
-    env.run(&format!("agent deploy {fetcher} --name out --http a.test --no-wait"), 0, "");
-    env.waits("out", "node n2 refuses it (`a.test` is not in `http`").await;
+    env.exits(&format!("agent deploy {fetcher} --name in -c in --http {host}"), 0, &["1 of 1"]);
+    runs_on(&env, "in", &[1]).await;
+    assert_eq!(call(&env, "in", &format!("http://{host}/")).await, "0");
+    env.exits(&format!("agent deploy {fetcher} --name in -c in"), 0, &["1 of 1"]);
+    assert_eq!(call(&env, "in", &format!("http://{host}/")).await, "1", "the host is withdrawn");
+    env.run(&format!("agent deploy {fetcher} --name out --http a.test --no-wait"));
+    waits(&env, "out", "node n2 refuses it (`a.test` is not in `http`").await;
 
-    let crashing = env.file("c.wasm", &guests::agent_crashing_at_start());
-    env.run(&format!("agent deploy {crashing} --name crash --no-wait"), 0, "");
-    let placed = env.waits("crash", "backing off").await.replicas;
+    let crashing = write_file(env.dir(), "c.wasm", &guests::agent_crashing_at_start());
+    env.run(&format!("agent deploy {crashing} --name crash --no-wait"));
+    let placed = waits(&env, "crash", "backing off").await.replicas;
     let id = DeploymentName::new("default", "crash");
     until_async("the start is tried again", async || {
         let logs = env.client.deployment_logs(&id, Default::default(), 10).await.ok()?;
@@ -219,9 +202,9 @@ async fn deployment_that_cannot_run_says_why() {
         (logs.lines.len() > 1).then_some(())
     })
     .await;
-    assert_eq!(env.waits("crash", "backing off").await.replicas, placed);
+    assert_eq!(waits(&env, "crash", "backing off").await.replicas, placed);
 
-    let garbage = env.file("g.wasm", b"\0asm garbage");
+    let garbage = write_file(env.dir(), "g.wasm", b"\0asm garbage");
     for (flags, code, fragment) in [
         (format!("{plain} --name bad --grant clock"), 2, "not granted"),
         (format!("{plain} --name bad --grant everything"), 2, "unknown grant"),
@@ -231,31 +214,19 @@ async fn deployment_that_cannot_run_says_why() {
         ("dev-echo --name crash".to_owned(), 4, "runs plugin `digger`"),
         ("digger@1.0.0".to_owned(), 3, "digger"),
     ] {
-        env.run(&format!("agent deploy {flags}"), code, fragment);
+        env.exits(&format!("agent deploy {flags}"), code, &[fragment]);
     }
-    let refused = quorate(
-        &format!("agent deploy {garbage} --name bad"),
-        &env.cluster.urls(),
-        env.cluster.token(),
-    );
+    let refused = env.try_run(&format!("agent deploy {garbage} --name bad"));
     assert_ne!(refused.0, Some(0), "{refused:?}");
-    env.run("agent deployments bad", 3, "does not exist");
+    env.exits("agent deployments bad", 3, &["does not exist"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn signatures_are_enforced_and_releases_run_by_name() {
     const SEED: [u8; 32] = [5; 32];
-    let dir = tempfile::tempdir().expect("a folder");
-    let spec = LocalClusterSpec {
-        nodes: 1,
-        shards: 1,
-        dir: Some(dir.path().to_owned()),
-        first_api_port: None,
-        agents: vec![vec![agent("configured", "digger@1.0.0", 1)]],
-        signed: true,
-    };
-    let cluster = LocalCluster::create(&spec, Launch::with_binary(crate::harness::QUORATE));
-    let env = Env::start(dir, cluster.expect("a config")).await;
+    let agents = vec![vec![agent("configured", "digger@1.0.0", 1)]];
+    let spec = |dir: &Path| LocalClusterSpec { agents, signed: true, ..cluster_spec(dir, 1) };
+    let env = TestCluster::launch(|dir| create_cluster_of(QUORATE, &spec(dir))).await;
     let signed = |letter, number: &str| {
         let manifest = Manifest {
             name: "digger".to_owned(),
@@ -265,31 +236,35 @@ async fn signatures_are_enforced_and_releases_run_by_name() {
             publisher: PublisherKey::new([0; 32]),
         };
         let component = quorate_signing::sign_plugin(&version(letter), manifest, &SEED);
-        env.file(&format!("{number}.wasm"), &component)
+        write_file(env.dir(), &format!("{number}.wasm"), &component)
     };
     let (old, new) = (signed(b'a', "1.0.0"), signed(b'b', "2.0.0"));
     let trust = format!("plugin trust {} --name acme", quorate_signing::publisher_of(&SEED));
-    env.run(&format!("agent deploy {}", env.file("u.wasm", &version(b'u'))), 5, "is not signed");
-    env.run(&format!("agent deploy {old}"), 5, "does not trust");
-    env.run(&trust, 0, "");
-    env.run(&format!("agent deploy {old}"), 5, "not granted to publisher");
-    env.run(&format!("{trust} --grant log --grant clock"), 0, "");
-    env.run("audit ls", 0, "is not signed");
+    env.exits(
+        &format!("agent deploy {}", write_file(env.dir(), "u.wasm", &version(b'u'))),
+        5,
+        &["is not signed"],
+    );
+    env.exits(&format!("agent deploy {old}"), 5, &["does not trust"]);
+    env.run(&trust);
+    env.exits(&format!("agent deploy {old}"), 5, &["not granted to publisher"]);
+    env.run(&format!("{trust} --grant log --grant clock"));
+    env.exits("audit ls", 0, &["is not signed"]);
 
-    env.run(&format!("plugin push {old}"), 0, "");
-    assert_eq!(env.call("dig", "x").await, "a", "the configured agent starts");
-    env.run("agent logs configured", 0, "configured info: digger");
-    env.run("agent deploy digger@1.0.0 -c old", 0, "1 of 1");
+    env.run(&format!("plugin push {old}"));
+    assert_eq!(call(&env, "dig", "x").await, "a", "the configured agent starts");
+    env.exits("agent logs configured", 0, &["configured info: digger"]);
+    env.exits("agent deploy digger@1.0.0 -c old", 0, &["1 of 1"]);
 
-    env.run(&format!("plugin push {new}"), 0, "");
-    let url = format!("{}/v1/deployments/next", env.cluster.urls()[0]);
+    env.run(&format!("plugin push {new}"));
+    let url = format!("{}/v1/deployments/next", env.urls()[0]);
     let body =
         json!({ "plugin": "digger@2.0.0", "replicas": "every-node", "capabilities": ["new"] });
-    let request = http().put(url).bearer_auth(env.cluster.token()).body(body.to_string());
+    let request = http().put(url).bearer_auth(env.token()).body(body.to_string());
     let response = request.send().await.expect("a response").bytes().await.expect("a body");
     let view: Value = serde_json::from_slice(&response).expect("JSON");
     assert_eq!(view["version"], "2.0.0", "{view}");
-    assert_eq!([env.call("old", "x").await, env.call("new", "x").await], ["a", "b"]);
-    env.run("agent deploy digger@1.0.0 --name again", 5, "older than 2.0.0");
-    env.run("agent deploy digger@1.0.0 -c old --replicas 2", 0, "2 of 2");
+    assert_eq!([call(&env, "old", "x").await, call(&env, "new", "x").await], ["a", "b"]);
+    env.exits("agent deploy digger@1.0.0 --name again", 5, &["older than 2.0.0"]);
+    env.exits("agent deploy digger@1.0.0 -c old --replicas 2", 0, &["2 of 2"]);
 }

@@ -12,12 +12,11 @@ use parking_lot::Mutex;
 
 use crate::council::{decided, motion};
 use crate::harness::{
-    self, QUORATE, TIMEOUT, agent, create_cluster, create_sharded_cluster, log_lines, scale, until,
-    until_async,
+    self, QUORATE, TIMEOUT, TestCluster, agent, cluster_spec, create_cluster, create_cluster_of,
+    create_sharded_cluster, log_lines, scale, start_all, until, until_async,
 };
 use crate::mounts::{FaultyBinary, Mount, need, signal};
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use quorate_cli::local::LocalCluster;
 use quorate_client::{Client, ClientError, StreamSession};
 use quorate_types::council::Proposal;
 use quorate_types::kv::Value;
@@ -31,11 +30,7 @@ use tokio::task::JoinSet;
 const WRITERS: usize = 8;
 
 fn cluster(dir: &Path, nodes: u8, program: &Path) -> LocalCluster {
-    let dir = Some(dir.to_owned());
-    let agents = Vec::new();
-    let layout =
-        LocalClusterSpec { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::create(&layout, Launch::with_binary(program)).expect("a config")
+    create_cluster_of(program, &cluster_spec(dir, nodes))
 }
 
 fn client(cluster: &LocalCluster) -> Client {
@@ -147,8 +142,7 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() {
         let mut cluster = cluster(&mount.point, 3, Path::new(QUORATE));
         // Keys and config files are not under test.
         mount.sync();
-        cluster.start().expect("started");
-        ready(&mut cluster).await;
+        start_all(&mut cluster).await;
         let client = client(&cluster);
         assert_all_there(&client, &acked).await;
         assert_keys_survived(&client, &puts).await;
@@ -172,8 +166,7 @@ async fn acknowledged_writes_survive_power_cuts_of_all_nodes() {
         assert_ne!(marker, cut.to_string(), "unsynced data must be lost");
     }
     let mut cluster = cluster(&mount.point, 3, Path::new(QUORATE));
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     assert_all_there(&client(&cluster), &acked).await;
     assert_keys_survived(&client(&cluster), &puts).await;
     cluster.stop(TIMEOUT);
@@ -196,8 +189,7 @@ async fn failed_sync_stops_node_without_data_loss() {
     let mut cluster = cluster(dir.path(), 1, &tampered.program);
     // Late enough for the node to be serving.
     tampered.inject(1, "fsync,fdatasync:error=EIO:when=60+");
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     let client = short_timeout_client(cluster.urls(), cluster.token());
     let mut acked = Vec::new();
     until_async("the node's exit", async || {
@@ -211,8 +203,7 @@ async fn failed_sync_stops_node_without_data_loss() {
     tampered.clear(1);
     drop(cluster);
     let mut cluster = self::cluster(dir.path(), 1, Path::new(QUORATE));
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     assert_all_there(&self::client(&cluster), &acked).await;
 }
 
@@ -227,8 +218,7 @@ async fn peers_detect_node_whose_disk_faked_syncs() {
     let text = fs::read_to_string(&file).expect("a config");
     let data = format!("data_dir = \"{}\"", mount.point.join("data").display());
     fs::write(&file, text.replace("data_dir = \"data\"", &data)).expect("writable");
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
@@ -268,8 +258,7 @@ fn fill(mount: &Mount) -> PathBuf {
 async fn council_resumes_when_full_disks_are_freed() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(400)) else { return };
     let mut cluster = cluster(&mount.point, 4, Path::new(QUORATE));
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     let large =
         |number| Proposal { value: "x".repeat(50_000).as_str().into(), ..motion(1, number) };
     let members: Vec<Client> =
@@ -293,8 +282,7 @@ async fn council_resumes_when_full_disks_are_freed() {
 async fn full_disk_rejects_writes_until_freed() {
     let Some(mount) = need("a tmpfs", Mount::tmpfs(100)) else { return };
     let mut cluster = cluster(&mount.point, 1, Path::new(QUORATE));
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = vec![client.submit(spec(10)).await.expect("a reply").id];
     let ballast = fill(&mount);
@@ -353,8 +341,7 @@ async fn cluster_on_own_disks(dir: &Path) -> Option<(Vec<Mount>, LocalCluster)> 
         std::os::unix::fs::symlink(data, dir.join(format!("node-{node}/data"))).expect("a link");
         mounts.push(mount);
     }
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     Some((mounts, cluster))
 }
 
@@ -418,8 +405,7 @@ fn copy_tree(from: &Path, to: &Path) {
 async fn stale_directory_copy_is_rejected() {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = cluster(dir.path(), 3, Path::new(QUORATE));
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
@@ -454,11 +440,8 @@ async fn stale_directory_copy_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn corruption_is_detected_at_startup_and_by_verify() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 1, Vec::new());
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
-    let data = dir.path().join("node-1/data");
+    let mut cluster = TestCluster::of(1).await;
+    let data = cluster.dir().join("node-1/data");
     let (code, output) = storage("verify", &data);
     assert_eq!(code, Some(4), "a node has it open: {output}");
     assert!(output.contains("in use by another process"), "{output}");
@@ -489,7 +472,7 @@ async fn corruption_is_detected_at_startup_and_by_verify() {
     let log = cluster.log_file(0).to_owned();
     assert!(logged_error(&log, &["is corrupt at byte", "quorate cluster member replace"]));
     assert_eq!(fs::read(&segment).expect("present"), before, "the file is unchanged");
-    assert_eq!(storage("verify", &dir.path().join("nowhere")).0, Some(3));
+    assert_eq!(storage("verify", &cluster.dir().join("nowhere")).0, Some(3));
     assert!(!log_lines(&log).is_empty());
 }
 
@@ -506,8 +489,7 @@ async fn corrupt_multi_group_log_is_repaired_from_peers() {
 async fn rot_is_repaired(shards: u16) {
     let dir = tempfile::tempdir().expect("a folder");
     let mut cluster = create_sharded_cluster(dir.path(), 3, shards, Vec::new());
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    start_all(&mut cluster).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
@@ -547,10 +529,7 @@ async fn rot_is_repaired(shards: u16) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "soak suite: processes"]
 async fn corrupt_snapshot_is_replaced_from_one_peer() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 3, Vec::new());
-    cluster.start().expect("started");
-    ready(&mut cluster).await;
+    let mut cluster = TestCluster::of(3).await;
     let client = client(&cluster);
     let mut acked = Vec::new();
     submit(&client, BATCHES, &mut acked).await;
@@ -561,7 +540,7 @@ async fn corrupt_snapshot_is_replaced_from_one_peer() {
     for _ in 0..1_100 {
         link.put("default", "bulk/key", value.clone()).await.expect("acknowledged");
     }
-    let data = dir.path().join("node-2/data");
+    let data = cluster.dir().join("node-2/data");
     let snapshot = until("a snapshot", || {
         let mut files =
             fs::read_dir(data.join("snapshots")).ok()?.flatten().map(|file| file.path());

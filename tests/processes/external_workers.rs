@@ -10,9 +10,7 @@ use quorate_types::worker::WorkerCall;
 use quorate_types::{Payload, TaskSpec, TaskState};
 use tokio::task::JoinSet;
 
-use crate::harness::{
-    Program, QUORATE, TIMEOUT, client, create_cluster_with_workers, until_async, worker,
-};
+use crate::harness::{Program, QUORATE, TIMEOUT, TestCluster, client, until_async, worker};
 
 /// The first shell block under a heading.
 fn block<'a>(page: &'a str, heading: &str) -> &'a str {
@@ -87,10 +85,7 @@ async fn echo(session: StreamSession, agent: Registered) {
 /// Node 3 is a worker node, and the others are servers.
 #[tokio::test(flavor = "multi_thread")]
 async fn workers_register_poll_and_reply_at_any_node() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster_with_workers(dir.path(), 3, &[worker(&[], Vec::new())]);
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let cluster = TestCluster::with_workers(3, &[worker(&[], Vec::new())]).await;
     let at: Vec<_> = cluster.urls().into_iter().map(|url| client([url], cluster.token())).collect();
 
     // The worker node takes each of the four parts once.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, ClientError, PolicyOptions, PolicySource};
 use quorate_node::builtin::testing::{FAILING_AGENT, MISBEHAVING};
 use quorate_types::problem::ProblemKind;
@@ -21,7 +20,8 @@ use tokio::task::JoinHandle;
 
 use crate::guests;
 use crate::harness::{
-    QUORATE, TIMEOUT, advances, agent, client, create_cluster, quorate, until_async,
+    QUORATE, TestCluster, advances, agent, create_cluster, finished, metric, until_async,
+    write_file,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -29,23 +29,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const FAILS: &str = "(call $internal)";
 const ANSWERS: &str = "(call $inline (i32.const 64) (i32.const 6))";
 
-struct TestCluster {
-    /// A client of each node.
-    nodes: Vec<Client>,
-    cluster: LocalCluster,
-    dir: tempfile::TempDir,
-}
-
-impl TestCluster {
-    /// Starts nodes with a healthy `echo` agent each. The first node also hosts `broken`, an `echo`
-    /// agent that always fails, and one `dig` agent for each body. The balancer is round-robin,
-    /// which does not avoid failing agents by itself.
-    async fn open(nodes: u8, diggers: &[&str]) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
+/// Starts nodes with a healthy `echo` agent each. The first node also hosts `broken`, an `echo`
+/// agent that always fails, and one `dig` agent for each body. The balancer is round-robin, which
+/// does not avoid failing agents by itself. The cluster's client uses only the first node.
+async fn start(nodes: u8, diggers: &[&str]) -> TestCluster {
+    let mut env = TestCluster::launch(|dir| {
         let hosted = |name: &str, component: &[u8], slots| {
-            let file = dir.path().join(format!("{name}.wasm"));
-            fs::write(&file, component).expect("writable");
-            agent(name, &file.display().to_string(), slots)
+            agent(name, &write_file(dir, &format!("{name}.wasm"), component), slots)
         };
         let echo = |node| vec![agent(&format!("echo-{node}"), "dev-echo", 8)];
         let mut agents: Vec<_> = (1..=nodes).map(echo).collect();
@@ -53,73 +43,54 @@ impl TestCluster {
         for (number, body) in diggers.iter().enumerate() {
             agents[0].push(hosted(&format!("dig-{number}"), &guests::agent(&[], body), 1));
         }
-        let registered: usize = agents.iter().map(Vec::len).sum();
-        let mut cluster = create_cluster(dir.path(), nodes, agents);
-        cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-        let nodes = cluster.urls().into_iter().map(|url| client([url], cluster.token())).collect();
-        let env = Self { nodes, cluster, dir };
-        poll("all agents register", async || {
-            (env.run("agent ls -o jsonl").lines().count() == registered).then_some(())
+        create_cluster(dir, nodes, agents)
+    })
+    .await;
+    env.client = env.at(0);
+    let registered = usize::from(nodes) + 1 + diggers.len();
+    poll("all agents register", async || {
+        (env.run("agent ls -o jsonl").lines().count() == registered).then_some(())
+    })
+    .await;
+    env.run("policy apply round-robin --soak 0");
+    env
+}
+
+async fn apply(env: &TestCluster, source: PolicySource, config: &str, soak_ms: u64) -> PolicyEpoch {
+    let plan = Plan { soak_ms, ..Plan::default() };
+    let options = PolicyOptions { plan, config: config.to_owned(), ..PolicyOptions::default() };
+    env.client.apply_policy("failure", source, options).await.expect("applied").epoch
+}
+
+async fn failure_slot(env: &TestCluster) -> PolicyView {
+    let all = env.client.policies(Consistency::Linearizable).await.expect("replies");
+    all.policies.into_iter().find(|view| view.slot == "failure").expect("a failure policy")
+}
+
+/// The recorded decisions of one version on all nodes.
+async fn decisions_of(env: &TestCluster, epoch: PolicyEpoch) -> Vec<FailureDecision> {
+    let mut all = Vec::new();
+    for node in 0..env.servers() {
+        all.extend(env.at(node).failure_decisions(100).await.expect("replies"));
+    }
+    all.retain(|decision| decision.decided.epoch == epoch);
+    all
+}
+
+/// A metric of the first node.
+async fn sample(env: &TestCluster, name: &str) -> u64 {
+    metric(&env.client, name).await.expect(name)
+}
+
+/// Waits for events of these kinds, in this order, from the start of the first node's history.
+async fn expect_events(env: &TestCluster, names: &[&str]) {
+    let mut events = env.client.cluster_events(None).await.expect("a stream");
+    for name in names {
+        until_async(name, async || {
+            let event = events.next().await.expect("an open stream").expect("an event");
+            (event.kind.name() == *name).then_some(())
         })
         .await;
-        env.run("policy apply round-robin --soak 0");
-        env
-    }
-
-    fn try_run(&self, line: &str) -> (Option<i32>, String) {
-        tokio::task::block_in_place(|| quorate(line, &self.cluster.urls(), self.cluster.token()))
-    }
-
-    fn run(&self, line: &str) -> String {
-        let (code, output) = self.try_run(line);
-        assert_eq!(code, Some(0), "{line}: {output}");
-        output
-    }
-
-    async fn apply(&self, source: PolicySource, config: &str, soak_ms: u64) -> PolicyEpoch {
-        let plan = Plan { soak_ms, ..Plan::default() };
-        let options = PolicyOptions { plan, config: config.to_owned(), ..PolicyOptions::default() };
-        self.nodes[0].apply_policy("failure", source, options).await.expect("applied").epoch
-    }
-
-    async fn slot(&self) -> PolicyView {
-        let all = self.nodes[0].policies(Consistency::Linearizable).await.expect("replies");
-        all.policies.into_iter().find(|view| view.slot == "failure").expect("a failure policy")
-    }
-
-    /// The recorded decisions of one version on all nodes.
-    async fn decisions(&self, epoch: PolicyEpoch) -> Vec<FailureDecision> {
-        let mut all = Vec::new();
-        for node in &self.nodes {
-            all.extend(node.failure_decisions(100).await.expect("replies"));
-        }
-        all.retain(|decision| decision.decided.epoch == epoch);
-        all
-    }
-
-    /// A metric of the first node.
-    async fn metric(&self, name: &str) -> u64 {
-        let page = self.nodes[0].metrics().await.expect("replies");
-        let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
-        value.unwrap_or_else(|| panic!("no metric {name}"))
-    }
-
-    /// Calls the first node. Returns the number of attempts, or `None` if the agent failed.
-    async fn call(&self, capability: &str, idempotent: bool) -> Option<u32> {
-        call(&self.nodes[0], capability, idempotent).await
-    }
-
-    /// Waits for events of these kinds, in this order, from the start of the first node's history.
-    async fn expect_events(&self, names: &[&str]) {
-        let mut events = self.nodes[0].cluster_events(None).await.expect("a stream");
-        for name in names {
-            until_async(name, async || {
-                let event = events.next().await.expect("an open stream").expect("an event");
-                (event.kind.name() == *name).then_some(())
-            })
-            .await;
-        }
     }
 }
 
@@ -134,6 +105,7 @@ async fn poll<T>(what: &str, mut read: impl AsyncFnMut() -> Option<T>) -> T {
     .await
 }
 
+/// Returns the number of attempts, or `None` if the agent failed.
 async fn call(node: &Client, capability: &str, idempotent: bool) -> Option<u32> {
     let mut request = CallRequest::new(capability, "x");
     (request.idempotent, request.deadline) = (idempotent, Duration::from_secs(30));
@@ -164,8 +136,8 @@ struct Load {
 impl Load {
     fn start(env: &TestCluster) -> Self {
         let progress = Arc::new(Progress::default());
-        let start = |node: &Client| tokio::spawn(Self::run(node.clone(), Arc::clone(&progress)));
-        Self { clients: env.nodes.iter().map(start).collect(), progress }
+        let start = |node| tokio::spawn(Self::run(env.at(node), Arc::clone(&progress)));
+        Self { clients: (0..env.servers()).map(start).collect(), progress }
     }
 
     async fn run(node: Client, progress: Arc<Progress>) -> Vec<TaskId> {
@@ -188,8 +160,7 @@ impl Load {
         self.progress.over.store(true, Ordering::Relaxed);
         for client in self.clients {
             for task in client.await.expect("every request is served") {
-                let ended = tokio::time::timeout(TIMEOUT, env.nodes[0].wait(task)).await;
-                let ended = ended.expect("no task is lost").expect("replies");
+                let ended = finished(&env.client, task).await;
                 assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
             }
         }
@@ -199,18 +170,18 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn twenty_swaps_lose_nothing_and_each_policy_takes_effect() {
-    let env = TestCluster::open(3, &[]).await;
+    let env = start(3, &[]).await;
     let policies = [
         ("fixed-retry", r#"{"pause-ms": 7}"#),
         ("adaptive-retry", r#"{"pause-ms": 1, "failures-max": 1, "eject-ms": 10}"#),
     ];
-    env.apply(builtin("fixed-retry"), "", 0).await;
+    apply(&env, builtin("fixed-retry"), "", 0).await;
     let load = Load::start(&env);
     for (name, config) in policies.into_iter().cycle().take(20) {
-        let epoch = env.apply(builtin(name), config, 0).await;
+        let epoch = apply(&env, builtin(name), config, 0).await;
         advances("calls between swaps", &load.progress.succeeded, 10).await;
         let decisions = poll("a decision of the new policy", async || {
-            Some(env.decisions(epoch).await).filter(|decisions| !decisions.is_empty())
+            Some(decisions_of(&env, epoch).await).filter(|decisions| !decisions.is_empty())
         })
         .await;
         for FailureDecision { decided, .. } in decisions {
@@ -221,7 +192,7 @@ async fn twenty_swaps_lose_nothing_and_each_policy_takes_effect() {
         }
     }
     assert_eq!(load.finish(&env).await, 0, "no call fails");
-    env.expect_events(&["breaker-opened", "breaker-closed"]).await;
+    expect_events(&env, &["breaker-opened", "breaker-closed"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -230,12 +201,12 @@ async fn breaker_opens_and_closes() {
     let recovers = format!(
         "(if (result i32) (i32.le_u (global.get $calls) (i32.const 11)) (then {FAILS}) (else {ANSWERS}))"
     );
-    let env = TestCluster::open(1, &[&recovers, ANSWERS]).await;
+    let env = start(1, &[&recovers, ANSWERS]).await;
     assert!(!env.run("policy ls").contains("failure"), "the slot is listed once it is used");
     let mut failed = 0;
     poll("the breaker opens", async || {
-        failed += u32::from(env.call("echo", false).await.is_none());
-        (env.metric("quorate_breakers_open").await > 0).then_some(())
+        failed += u32::from(call(&env.client, "echo", false).await.is_none());
+        (sample(&env, "quorate_breakers_open").await > 0).then_some(())
     })
     .await;
     assert_eq!(failed, 10, "the default policy ejects the agent after ten failures");
@@ -249,15 +220,15 @@ async fn breaker_opens_and_closes() {
     );
 
     env.run(r#"policy apply standard --slot failure --config {"open-ms":50} --soak 0"#);
-    let opened = env.metric("quorate_breakers_opened_total").await;
+    let opened = sample(&env, "quorate_breakers_opened_total").await;
     poll("three successful probes", async || {
-        env.call("dig", false).await;
-        (env.metric("quorate_breaker_probes_total").await >= 4).then_some(())
+        call(&env.client, "dig", false).await;
+        (sample(&env, "quorate_breaker_probes_total").await >= 4).then_some(())
     })
     .await;
-    assert_eq!(env.metric("quorate_breakers_opened_total").await, opened + 2);
+    assert_eq!(sample(&env, "quorate_breakers_opened_total").await, opened + 2);
     let half_open = "breaker-half-open";
-    env.expect_events(&[half_open, "breaker-opened", half_open, "breaker-closed"]).await;
+    expect_events(&env, &[half_open, "breaker-opened", half_open, "breaker-closed"]).await;
 
     for (line, hint) in [
         ("policy apply fixed-retry", "--slot failure"),
@@ -272,18 +243,18 @@ async fn breaker_opens_and_closes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn shadow_is_compared_then_promoted_and_rolled_back() {
-    let env = TestCluster::open(1, &[]).await;
-    let active = env.apply(builtin("fixed-retry"), r#"{"pause-ms": 1}"#, 0).await;
+    let env = start(1, &[]).await;
+    let active = apply(&env, builtin("fixed-retry"), r#"{"pause-ms": 1}"#, 0).await;
     env.run("policy apply adaptive-retry --slot failure --shadow 1h");
     poll("the versions differ", async || {
-        assert!(env.call("echo", true).await.is_some());
-        let arms = env.nodes[0].canary_report("failure").await.expect("replies").arms;
+        assert!(call(&env.client, "echo", true).await.is_some());
+        let arms = env.client.canary_report("failure").await.expect("replies").arms;
         arms.iter()
             .any(|arm| arm.epoch != active && arm.choices > 3 && arm.differed > 0)
             .then_some(())
     })
     .await;
-    assert_eq!(env.metric("quorate_breakers_opened_total").await, 0, "a shadow has no effect");
+    assert_eq!(sample(&env, "quorate_breakers_opened_total").await, 0, "a shadow has no effect");
     assert!(env.run("policy diff --slot failure").contains("adaptive-retry"));
     assert!(!env.run("policy diff").contains("retry"), "the balancer's statistics are separate");
     let explained = env.run("policy explain --slot failure --last 100");
@@ -293,48 +264,49 @@ async fn shadow_is_compared_then_promoted_and_rolled_back() {
 
     env.run("policy promote --slot failure");
     poll("the promoted version ejects", async || {
-        env.call("echo", true).await;
-        (env.metric("quorate_breakers_opened_total").await > 0).then_some(())
+        call(&env.client, "echo", true).await;
+        (sample(&env, "quorate_breakers_opened_total").await > 0).then_some(())
     })
     .await;
     env.run("policy rollback --slot failure");
-    assert_eq!(env.slot().await.name, "fixed-retry");
+    assert_eq!(failure_slot(&env).await.name, "fixed-retry");
     assert!(env.run("policy history --slot failure").contains("withdrawn"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn misbehaving_policies_are_contained_reported_and_rolled_back() {
-    let env = TestCluster::open(3, &[FAILS, FAILS]).await;
+    let env = start(3, &[FAILS, FAILS]).await;
     let misbehaving = || PolicySource::Component(MISBEHAVING.into(), "misbehaving".to_owned());
-    env.apply(builtin("fixed-retry"), r#"{"pause-ms": 1}"#, 0).await;
+    apply(&env, builtin("fixed-retry"), r#"{"pause-ms": 1}"#, 0).await;
     let load = Load::start(&env);
     for fault in ["everyone-dead", "nobody-dead", "retry-forever", "eject-all"] {
-        let overruled = env.metric("quorate_failure_policy_overruled_total").await;
-        let epoch = env.apply(misbehaving(), &format!(r#"{{"{fault}": 1}}"#), 600_000).await;
+        let overruled = sample(&env, "quorate_failure_policy_overruled_total").await;
+        let epoch = apply(&env, misbehaving(), &format!(r#"{{"{fault}": 1}}"#), 600_000).await;
         advances(fault, &load.progress.succeeded, 30).await;
         poll("the first node switches", async || {
-            (env.metric("quorate_failure_policy_epoch").await == epoch.0).then_some(())
+            (sample(&env, "quorate_failure_policy_epoch").await == epoch.0).then_some(())
         })
         .await;
         // Both agents of this pool fail, and the call still ends with their error.
-        assert_eq!(env.call("dig", true).await, None, "{fault}");
+        assert_eq!(call(&env.client, "dig", true).await, None, "{fault}");
         if !fault.ends_with("dead") {
-            assert!(env.metric("quorate_failure_policy_overruled_total").await > overruled);
+            assert!(sample(&env, "quorate_failure_policy_overruled_total").await > overruled);
         }
     }
-    assert!(env.metric("quorate_breakers_open").await > 0);
+    assert!(sample(&env, "quorate_breakers_open").await > 0);
     env.run("policy rollback --slot failure");
     poll("the rollback ends the ejections", async || {
-        (env.metric("quorate_breakers_open").await == 0).then_some(())
+        (sample(&env, "quorate_breakers_open").await == 0).then_some(())
     })
     .await;
-    env.expect_events(&["policy-fault"]).await;
+    expect_events(&env, &["policy-fault"]).await;
 
     for fault in ["trap", "loop", "no-action"] {
         let config = format!(r#"{{"{fault}": 1, "after": 2}}"#);
-        let epoch = env.apply(misbehaving(), &config, 600_000).await;
+        let epoch = apply(&env, misbehaving(), &config, 600_000).await;
         let slot =
-            poll(fault, async || Some(env.slot().await).filter(|slot| slot.epoch > epoch)).await;
+            poll(fault, async || Some(failure_slot(&env).await).filter(|slot| slot.epoch > epoch))
+                .await;
         let last = slot.history.iter().rfind(|step| step.epoch == epoch).expect("a step");
         assert_eq!((slot.name.as_str(), last.turn), ("fixed-retry", RolloutEvent::RolledBack));
         assert!(last.note.contains("native fallback"), "{fault}: {last:?}");
@@ -345,7 +317,7 @@ async fn misbehaving_policies_are_contained_reported_and_rolled_back() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scaffolded_policy_edited_to_give_up_does_so() {
-    let env = TestCluster::open(1, &[]).await;
+    let env = start(1, &[]).await;
     let run = |dir: &Path, line: &str| {
         let mut command = Command::new(QUORATE);
         // The outer build's settings must not reach the plugin's build.
@@ -359,8 +331,8 @@ async fn scaffolded_policy_edited_to_give_up_does_so() {
         let output = tokio::task::block_in_place(|| command.output()).expect("spawned");
         assert!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
     };
-    run(env.dir.path(), "plugin new quitter --world failure");
-    let project = env.dir.path().join("quitter");
+    run(env.dir(), "plugin new quitter --world failure");
+    let project = env.dir().join("quitter");
     let fetch = Command::new("cargo").arg("fetch").current_dir(&project).output();
     if !fetch.is_ok_and(|output| output.status.success()) {
         assert!(std::env::var_os("QUORATE_CI").is_none(), "the scaffold's crates are needed here");
@@ -373,12 +345,12 @@ async fn scaffolded_policy_edited_to_give_up_does_so() {
     fs::write(project.join("src/lib.rs"), source).expect("writable");
     run(&project, "plugin build");
 
-    let retried = async || (env.call("echo", true).await == Some(2)).then_some(());
+    let retried = async || (call(&env.client, "echo", true).await == Some(2)).then_some(());
     poll("the default policy retries", retried).await;
     env.run(&format!("policy apply {} --slot failure", project.display()));
     let mut endings = BTreeSet::new();
     for _call in 0..20 {
-        endings.insert(env.call("echo", true).await);
+        endings.insert(call(&env.client, "echo", true).await);
     }
     assert_eq!(endings, [None, Some(1)].into(), "a call on the broken agent fails at once");
     let explained = env.run("policy explain --slot failure");

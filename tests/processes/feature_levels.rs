@@ -2,10 +2,12 @@
 
 use std::fs;
 
-use crate::harness::{Program, TIMEOUT, client, create_cluster, quorate, until};
+use crate::harness::{
+    Program, TIMEOUT, TestCluster, assert_mentions, assert_tasks_exist, client, create_cluster,
+    quorate, until,
+};
 use quorate_client::Client;
 use quorate_ledger::FEATURE_LEVEL_SUPPORTED as NEWEST;
-use quorate_types::service::Consistency;
 use quorate_types::{TaskId, TaskSpec};
 
 /// A binary that can be limited to the first feature level.
@@ -14,12 +16,6 @@ const OLDER: &str = env!("CARGO_BIN_EXE_quorate-faulty");
 async fn submit(client: &Client, count: usize, acked: &mut Vec<TaskId>) {
     for _ in 0..count {
         acked.push(client.submit(TaskSpec::default()).await.expect("a reply").id);
-    }
-}
-
-async fn assert_tasks_exist(client: &Client, acked: &[TaskId]) {
-    for task in acked {
-        client.task(*task, Consistency::Linearizable).await.expect("an acknowledged task exists");
     }
 }
 
@@ -83,9 +79,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
     assert_eq!(status.code(), Some(1), "{}", fs::read_to_string(&log).unwrap_or_default());
     let output = fs::read_to_string(&log).expect("a log");
     let level = format!("feature level {NEWEST}");
-    for fragments in ["error: ", &level, "this binary supports 1", "quorate --version"] {
-        assert!(output.contains(fragments), "no `{fragments}` in {output}");
-    }
+    assert_mentions(&output, &["error: ", &level, "this binary supports 1", "quorate --version"]);
     cluster.start_node(2).expect("spawned");
     cluster.wait_all_ready(TIMEOUT).await.expect("ready");
     assert_tasks_exist(&client, &acked).await;
@@ -94,10 +88,7 @@ async fn feature_level_needs_all_members_and_excludes_older_binaries() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn new_cluster_starts_at_highest_common_level() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 3, Vec::new());
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let cluster = TestCluster::of(3).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     until("all members apply the level", || {
         let (_code, output) = quorate("cluster feature-level show -o json", &urls, &token);

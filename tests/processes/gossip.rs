@@ -8,9 +8,7 @@ use quorate_types::http::GossipOutcome;
 use quorate_types::problem::ProblemKind;
 use serde_json::{Value, json};
 
-use crate::harness::{
-    Program, TIMEOUT, client, create_cluster_with_workers, http, quorate, until_async, worker,
-};
+use crate::harness::{Program, TIMEOUT, TestCluster, client, http, quorate, until_async, worker};
 
 const TEAM: &str = "team";
 const WORKERS: [usize; 2] = [3, 4];
@@ -162,18 +160,15 @@ fn commands(nodes: &Nodes, log: std::path::PathBuf) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn gossip_keys_work_on_every_node_with_and_without_a_quorum() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster_with_workers(dir.path(), 3, &vec![worker(&[], Vec::new()); 2]);
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
-    let admin = client(cluster.urls(), cluster.token());
+    let mut cluster = TestCluster::with_workers(3, &vec![worker(&[], Vec::new()); 2]).await;
+    let admin = cluster.connect();
     let issued = admin.create_token("app", Role::Worker, &[TEAM.to_owned()], None).await;
     let nodes = Nodes { urls: cluster.urls(), token: issued.expect("a token").token };
     nodes.converge(0..5, "cart/ada", &[]).await;
 
     siblings_and_clocks(&nodes).await;
     batches_and_limits(&nodes).await;
-    commands(&nodes, dir.path().join("watch.log"));
+    commands(&nodes, cluster.dir().join("watch.log"));
     assert_eq!(admin.gossip_get("default", "crowded").await.expect("an answer"), None);
 
     nodes.write(0, GossipWrite::put("k", "before")).await;

@@ -2,23 +2,19 @@
 
 use std::time::Duration;
 
-use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_types::health::{ClusterEvent, ClusterEventKind};
 use quorate_types::{NodeId, TaskSpec};
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::{Program, TIMEOUT, client, create_cluster, http, quorate, until_async};
+use crate::harness::{
+    Program, TIMEOUT, TestCluster, client, http, leader_index, quorate, until_async,
+};
 
 async fn readyz(url: &str) -> u16 {
     sleep(Duration::from_millis(10)).await;
     http().get(format!("{url}/readyz")).send().await.expect("a response").status().as_u16()
-}
-
-async fn leader(client: &Client) -> usize {
-    let leader = until_async("a leader", async || client.cluster().await.ok()?[0].groups[0].leader);
-    usize::try_from(leader.await.0).expect("a small id") - 1
 }
 
 /// The node's first event after an id that matches.
@@ -33,19 +29,11 @@ async fn event(client: &Client, after: Option<u64>, name: &str) -> ClusterEvent 
     }
 }
 
-async fn start(dir: &std::path::Path) -> LocalCluster {
-    let mut cluster = create_cluster(dir, 3, Vec::new());
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
-    cluster
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn survivor_of_lost_quorum_is_not_ready_and_names_the_repair() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = start(dir.path()).await;
+    let mut cluster = TestCluster::of(3).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
-    let leader = leader(&client(urls.clone(), &token)).await;
+    let leader = leader_index(&cluster.client).await;
     let (follower, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
     let (url, only) = (&urls[survivor], &urls[survivor..=survivor]);
     let client = client(only.to_vec(), &token);
@@ -70,7 +58,7 @@ async fn survivor_of_lost_quorum_is_not_ready_and_names_the_repair() {
     // A client that connects afterwards sees the same events.
     let variables = [("QUORATE_URL", url.as_str()), ("QUORATE_TOKEN", &token)];
     let arguments = ["cluster", "events", "-o", "json"];
-    let mut events = Program::start(&arguments, dir.path().join("events.log"), &variables);
+    let mut events = Program::start(&arguments, cluster.dir().join("events.log"), &variables);
     let mut next = events.json_lines();
     let earlier = std::iter::repeat_with(&mut next).take_while(|event| event["id"] != detected.id);
     let down: Vec<Value> = earlier.filter(|event| event["event"] == "node-down").collect();
@@ -86,14 +74,11 @@ async fn survivor_of_lost_quorum_is_not_ready_and_names_the_repair() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failure_policy_decides_when_a_frozen_node_is_suspected() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = start(dir.path()).await;
-    let (urls, token) = (cluster.urls(), cluster.token());
+    let cluster = TestCluster::of(3).await;
     let command = r#"policy apply fixed-retry --slot failure --config {"silence-ms":4000}"#;
-    let (code, output) = quorate(command, &urls, token);
-    assert_eq!(code, Some(0), "{output}");
-    let frozen = leader(&client(urls.clone(), token)).await;
-    let client = client([urls[(frozen + 1) % 3].clone()], token);
+    cluster.run(command);
+    let frozen = leader_index(&cluster.client).await;
+    let client = cluster.at((frozen + 1) % 3);
     let mut live = client.cluster_events(Some(u64::MAX)).await.expect("the stream opens");
     crate::mounts::signal(cluster.pid(frozen).expect("running"), "STOP");
 

@@ -11,7 +11,7 @@ use quorate_types::service::Consistency;
 use serde_json::{Value, json};
 
 use crate::guests;
-use crate::harness::{TIMEOUT, client, create_sharded_cluster, http, until_async, worker};
+use crate::harness::{client, create_sharded_cluster, http, start_all, until_async, worker};
 
 /// A request line and a body.
 type Request = (String, String);
@@ -453,8 +453,7 @@ async fn walk_every_route(at_worker: bool) {
     if at_worker {
         cluster.add_workers(&vec![worker(&[], Vec::new()); 2]).expect("the workers' configs");
     }
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    start_all(&mut cluster).await;
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let (mut urls, token) = (cluster.urls(), cluster.token().to_owned());
     if at_worker {

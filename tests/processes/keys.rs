@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use crate::harness::{
-    Program, QUORATE, TIMEOUT, advances, checks_timing, client, create_cluster, until, until_async,
+    Program, QUORATE, TIMEOUT, TestCluster, advances, checks_timing, leader_index, until,
 };
 use crate::history::caller::Caller;
 use crate::history::checker::{CheckResult, check_history};
@@ -14,29 +14,12 @@ use crate::history::meter::Meter;
 use crate::history::recorder::{Load, Recorder, Transport};
 use crate::mounts::signal;
 use quorate_cli::local::LocalCluster;
-use quorate_client::Client;
 use quorate_types::Time;
 use quorate_types::history::{Completion, History, Invocation};
 use quorate_types::service::Consistency;
 use serde_json::Value;
 
 const NAMESPACE: &str = "default";
-
-async fn started(dir: &std::path::Path) -> LocalCluster {
-    let mut cluster = create_cluster(dir, 3, Vec::new());
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
-    cluster
-}
-
-/// Waits until a node reports itself as leader, and returns its index in the cluster.
-async fn leader_index(client: &Client) -> usize {
-    let leader = until_async("a leader", async || {
-        let views = client.cluster().await.ok()?;
-        views.iter().find_map(|view| view.groups.first()?.leader.filter(|id| *id == view.node))
-    });
-    usize::try_from(leader.await.0).expect("a small id") - 1
-}
 
 /// Runs `quorate` against a cluster.
 fn quorate(cluster: &LocalCluster, arguments: &[&str]) -> Output {
@@ -65,8 +48,7 @@ fn has_one_waiter(cluster: &LocalCluster, noun: &str) -> Option<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_puts_gets_guards_and_lists_keys() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = started(dir.path()).await;
+    let cluster = TestCluster::of(3).await;
     let run = |arguments: &[&str]| quorate(&cluster, arguments);
     stdout_of(&run(&["kv", "put", "app/a", "one", "--if-absent"]));
     assert_eq!(stdout_of(&run(&["kv", "get", "app/a"])), "one");
@@ -77,7 +59,7 @@ async fn cli_puts_gets_guards_and_lists_keys() {
     let listed = stdout_of(&run(&["kv", "ls", "app/", "-o", "jsonl"]));
     let record: Value = serde_json::from_str(&listed).expect("one line of JSON");
     assert_eq!((&record["key"], &record["version"]), (&"app/a".into(), &1.into()));
-    let txn = dir.path().join("txn.json");
+    let txn = cluster.dir().join("txn.json");
     let text = r#"{"compare": [{"key": "app/a", "is": {"version": 1}}],
         "then": [{"put": {"key": "app/b", "value": {"text": "x"}}}]}"#;
     std::fs::write(&txn, text).expect("written");
@@ -89,8 +71,7 @@ async fn cli_puts_gets_guards_and_lists_keys() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn command_runs_under_lock_with_increasing_token() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = started(dir.path()).await;
+    let cluster = TestCluster::of(3).await;
     let under = |script: &str| quorate(&cluster, &["lock", "app/lock", "--", "sh", "-c", script]);
     let token = || -> u64 {
         stdout_of(&under("echo $QUORATE_FENCING_TOKEN")).trim().parse().expect("a number")
@@ -105,10 +86,10 @@ async fn command_runs_under_lock_with_increasing_token() {
     let arguments =
         ["--url", &url, "--token", cluster.token(), "lock", "app/lock", "--ttl", "600", "--"];
     let script = |script| [&arguments[..], &["sh", "-c", script]].concat();
-    let log = dir.path().join("holder");
+    let log = cluster.dir().join("holder");
     let mut holder = Program::start(&script("echo held; exec sleep 60"), log, &[]);
     assert_eq!(holder.first_line(), "held\n");
-    let log = dir.path().join("waiter");
+    let log = cluster.dir().join("waiter");
     let mut waiter = Program::start(&script("echo held"), log, &[]);
     until("the waiter waits", || has_one_waiter(&cluster, "lock"));
     let killed = Instant::now();
@@ -119,24 +100,19 @@ async fn command_runs_under_lock_with_increasing_token() {
 }
 
 /// Starts `quorate` against a cluster, and returns a reader of its JSON lines.
-fn follow(
-    cluster: &LocalCluster,
-    dir: &std::path::Path,
-    command: &str,
-) -> (Program, impl FnMut() -> Value + use<>) {
+fn follow(cluster: &LocalCluster, command: &str) -> (Program, impl FnMut() -> Value + use<>) {
     let (url, token) = (cluster.urls().join(","), cluster.token());
     let fragments = format!("--url {url} --token {token} -o jsonl {command}");
     let mut program =
-        Program::start(&fragments.split(' ').collect::<Vec<_>>(), dir.join("log"), &[]);
+        Program::start(&fragments.split(' ').collect::<Vec<_>>(), cluster.dir().join("log"), &[]);
     let lines = program.json_lines();
     (program, lines)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn cli_observes_elections_and_watches_keys() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = started(dir.path()).await;
-    let follow = |command: &str| follow(&cluster, dir.path(), command);
+    let cluster = TestCluster::of(3).await;
+    let follow = |command: &str| follow(&cluster, command);
     let (mut first, mut first_lines) = follow("elect app/leader --value a");
     let token = first_lines()["token"].as_u64().expect("a number");
     let (_observer, mut observed) = follow("elect observe app/leader");
@@ -162,9 +138,8 @@ async fn cli_observes_elections_and_watches_keys() {
 #[tokio::test(flavor = "multi_thread")]
 async fn puts_apply_once_across_leader_kill() {
     const PUTS: u64 = 300;
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = started(dir.path()).await;
-    let client = client(cluster.urls(), cluster.token());
+    let mut cluster = TestCluster::of(3).await;
+    let client = cluster.connect();
     let leader = leader_index(&client).await;
     let link = client.connect_stream().await.expect("connected");
     let mut putting = tokio::task::JoinSet::new();
@@ -212,9 +187,8 @@ enum LeaderFault {
 async fn check_history_under(fault: LeaderFault) {
     /// Acknowledged puts before, during and after each fault.
     const PUTS: u64 = 100;
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = started(dir.path()).await;
-    let client = client(cluster.urls(), cluster.token());
+    let mut cluster = TestCluster::of(3).await;
+    let client = cluster.connect();
     let recorder = Recorder::new(Arc::new(Meter::new(TIMEOUT)));
     let load =
         Load { clients: 8, keys: 4, rotation: Duration::from_secs(2), deletes: true, seed: 7 };

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use quorate_cli::local::LocalCluster;
 use quorate_client::{Client, ClientOptions};
 use quorate_types::http::Register;
 use quorate_types::rng::Rng;
@@ -15,7 +14,7 @@ use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 use tokio::sync::watch;
 
-use crate::harness::{TIMEOUT, until_async};
+use crate::harness::{TIMEOUT, TestCluster, until_async};
 
 const KILLS: usize = 10;
 const LEADER_KILLS_MIN: usize = 3;
@@ -109,19 +108,7 @@ async fn leader(client: &Client) -> Option<NodeId> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ten_kills_lose_nothing_and_complete_nothing_twice() {
-    let agents = Vec::new();
-    let layout = LocalClusterSpec {
-        nodes: 3,
-        shards: 1,
-        dir: None,
-        first_api_port: None,
-        agents,
-        signed: false,
-    };
-    let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let mut cluster = TestCluster::of(3).await;
     let client = client(&cluster);
     let shared = Shared::default();
     let (stop_submitting, stop_working) =

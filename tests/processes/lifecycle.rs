@@ -6,7 +6,9 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::harness::{Program, TIMEOUT, client, create_cluster, log_lines_with, until};
+use crate::harness::{
+    Program, TIMEOUT, TestCluster, client, create_cluster, log_lines_with, until,
+};
 use crate::mounts::signal;
 use quorate_types::TaskSpec;
 
@@ -72,13 +74,10 @@ fn second_signal_skips_in_flight_requests() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn voter_that_lost_its_directory_is_rejected() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = create_cluster(dir.path(), 3, Vec::new());
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let mut cluster = TestCluster::of(3).await;
     cluster.kill_node(1).expect("a live node");
-    let data = dir.path().join("node-2/data");
-    let stored = dir.path().join("node-2/kept");
+    let data = cluster.dir().join("node-2/data");
+    let stored = cluster.dir().join("node-2/kept");
     std::fs::rename(&data, &stored).expect("moved away");
 
     cluster.start_node(1).expect("spawned");

@@ -4,33 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use crate::guests::PolicyGuest;
-use crate::harness::{QUORATE, TIMEOUT, client, quorate};
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use crate::harness::{QUORATE, TestCluster, cluster_spec, create_cluster_of};
+use quorate_cli::local::LocalClusterSpec;
 use quorate_client::{Client, ClientError, PolicyOptions, PolicySource};
 use quorate_types::plugin::{Manifest, Publisher, PublisherKey, RegistryChange};
 use quorate_types::problem::ProblemKind;
 use quorate_types::rollout::Plan;
 
 const SEED: [u8; 32] = [5; 32];
-
-/// Three nodes that require signed plugins.
-async fn strict(dir: &Path) -> (LocalCluster, Client) {
-    let layout = LocalClusterSpec {
-        nodes: 3,
-        shards: 1,
-        dir: Some(dir.to_owned()),
-        first_api_port: None,
-        agents: Vec::new(),
-        signed: true,
-    };
-    let mut cluster =
-        LocalCluster::create(&layout, Launch::with_binary(QUORATE)).expect("a config");
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-    let client = client(cluster.urls(), cluster.token());
-    (cluster, client)
-}
 
 fn manifest(version: &str, grants: &[&str]) -> Manifest {
     Manifest {
@@ -59,8 +40,9 @@ async fn denied(client: &Client, component: Vec<u8>, reason: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn untrusted_plugins_are_denied_and_audited() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let (cluster, client) = strict(dir.path()).await;
+    let strict = |dir: &Path| LocalClusterSpec { signed: true, ..cluster_spec(dir, 3) };
+    let cluster = TestCluster::launch(|dir| create_cluster_of(QUORATE, &strict(dir))).await;
+    let client = cluster.connect();
     let shipped = PolicySource::Builtin("round-robin".to_owned());
     let applied = client.apply_policy("balancer", shipped, Plan::default()).await;
     applied.expect("built-in plugins need no signature");
@@ -88,9 +70,8 @@ async fn untrusted_plugins_are_denied_and_audited() {
     denied(&client, signed("1.2.0", &["blobs"]), "requests `blobs`").await;
 
     // Every node records the same denials.
-    for url in cluster.urls() {
-        let node = crate::harness::client([url], cluster.token());
-        let denied = node.audit(100).await.expect("the audit").into_iter();
+    for node in 0..3 {
+        let denied = cluster.at(node).audit(100).await.expect("the audit").into_iter();
         let denied: Vec<String> = denied.filter_map(|entry| entry.denied).collect();
         let fragments =
             ["not granted", "older than", "changed after", "does not trust", "is not signed"];
@@ -99,25 +80,25 @@ async fn untrusted_plugins_are_denied_and_audited() {
             assert!(reason.contains(fragment), "`{reason}` does not say `{fragment}`");
         }
     }
-    assert_registry_commands(&cluster, dir.path(), &component);
+    assert_registry_commands(&cluster, &component);
 }
 
 /// The same through the CLI: sign, push, apply by name and fetch.
-fn assert_registry_commands(cluster: &LocalCluster, dir: &Path, component: &[u8]) {
-    let run = |line: &str| quorate(line, &cluster.urls(), cluster.token());
-    let (file, key) = (dir.join("fewest.wasm"), dir.join("own.key"));
+fn assert_registry_commands(cluster: &TestCluster, component: &[u8]) {
+    let run = |line: &str| cluster.try_run(line);
+    let (file, key) = (cluster.path("fewest.wasm"), cluster.path("own.key"));
     std::fs::write(&file, component).expect("writable");
     let (file, key) = (file.display(), key.display());
-    let (code, output) = run(&format!("plugin push {file}"));
-    assert_eq!(code, Some(2), "it is not signed: {output}");
+    // The plugin is not signed.
+    cluster.exits(&format!("plugin push {file}"), 2, &[]);
     let (code, output) = run(&format!("plugin sign {file} --version 2.0.0 --key {key} -o json"));
     assert_eq!(code, Some(0), "{output}");
     let publisher = output.split("\"publisher\": \"").nth(1).and_then(|rest| rest.get(..64));
     let publisher = publisher.expect("its key is shown");
-    let (code, output) = run(&format!("plugin push {file}"));
-    assert_eq!(code, Some(5), "nobody trusts it yet: {output}");
-    let pulled = dir.join("again.wasm");
-    let impostor = dir.join("impostor.wasm");
+    // Its publisher is not trusted yet.
+    cluster.exits(&format!("plugin push {file}"), 5, &[]);
+    let pulled = cluster.path("again.wasm");
+    let impostor = cluster.path("impostor.wasm");
     std::fs::write(&impostor, PolicyGuest::named("other").component()).expect("writable");
     let other = impostor.display().to_string();
     let impostor = impostor.display();
@@ -141,7 +122,6 @@ fn assert_registry_commands(cluster: &LocalCluster, dir: &Path, component: &[u8]
         "plugin distrust myself".to_owned(),
         "audit ls".to_owned(),
     ] {
-        let (code, output) = run(&line);
         let (wanted, fragment) = match line.as_str() {
             // The version is ambiguous.
             "policy apply fewest" => (3, "next: quorate policy apply fewest@2.0.0"),
@@ -153,8 +133,7 @@ fn assert_registry_commands(cluster: &LocalCluster, dir: &Path, component: &[u8]
             "policy replay fewest@2.0.0" => (3, "no routing decisions were recorded"),
             _sound => (0, ""),
         };
-        assert_eq!(code, Some(wanted), "{line}: {output}");
-        assert!(output.contains(fragment), "{output}");
+        cluster.exits(&line, wanted, &[fragment]);
     }
     assert!(pulled.exists());
     assert_eq!(run("policy apply fewest@2.0.0").0, Some(3), "the plugin is removed");

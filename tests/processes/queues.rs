@@ -2,16 +2,13 @@
 
 use std::time::Duration;
 
-use quorate_cli::local::LocalCluster;
 use quorate_types::queue::{ScopedName, TaskQuery};
 use quorate_types::schedule::ScheduleSpec;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{TaskSpec, TaskState, parse};
 use serde_json::{Value, json};
 
-use crate::harness::{
-    TIMEOUT, agent, client, create_sharded_cluster, quorate, until_async, worker,
-};
+use crate::harness::{TIMEOUT, TestCluster, agent, create_sharded_cluster, until_async, worker};
 
 const READ: Consistency = Consistency::Linearizable;
 const POLL: Duration = Duration::from_millis(100);
@@ -19,13 +16,15 @@ const POLL: Duration = Duration::from_millis(100);
 const WORKER: usize = 3;
 
 /// Three servers with two shards, and a worker node that hosts an `echo` agent.
-async fn start(dir: &std::path::Path) -> LocalCluster {
-    let mut cluster = create_sharded_cluster(dir, 3, 2, vec![Vec::new(); 3]);
-    let workers = [worker(&[], vec![agent("echo", "dev-echo", 4)])];
-    cluster.add_workers(&workers).expect("the worker's config");
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-    let client = client([cluster.urls().remove(WORKER)], cluster.token());
+async fn start() -> TestCluster {
+    let cluster = TestCluster::launch(|dir| {
+        let mut cluster = create_sharded_cluster(dir, 3, 2, Vec::new());
+        let workers = [worker(&[], vec![agent("echo", "dev-echo", 4)])];
+        cluster.add_workers(&workers).expect("the worker's config");
+        cluster
+    })
+    .await;
+    let client = cluster.at(WORKER);
     until_async("the cluster is at the newest feature level", async || {
         client.queue(&ScopedName::new("default", "default"), READ).await.ok()
     })
@@ -35,14 +34,9 @@ async fn start(dir: &std::path::Path) -> LocalCluster {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_work_at_a_worker_node() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = start(dir.path()).await;
-    let (urls, token) = ([cluster.urls().remove(WORKER)], cluster.token());
-    let run = |command: &str, code: i32| {
-        let (got, output) = quorate(command, &urls, token);
-        assert_eq!(got, Some(code), "{command}: {output}");
-        output
-    };
+    let mut cluster = start().await;
+    cluster.targets.drain(..WORKER);
+    let run = |command: &str, code: i32| cluster.exits(command, code, &[]);
     let json = |command: &str| -> Value {
         let output = run(&format!("{command} -o json"), 0);
         let mut documents = serde_json::Deserializer::from_str(&output).into_iter();
@@ -89,7 +83,7 @@ async fn commands_work_at_a_worker_node() {
     run("schedule rm s", 0);
     run("schedule rm s", 3);
 
-    let (original, copy) = (dir.path().join("original"), dir.path().join("copy"));
+    let (original, copy) = (cluster.path("original"), cluster.path("copy"));
     let content: Vec<u8> = (0..=255).cycle().take(200_000).collect();
     std::fs::write(&original, &content).expect("written");
     let sha256 = json(&format!("blob put {}", original.display()))["sha256"].take();
@@ -100,9 +94,8 @@ async fn commands_work_at_a_worker_node() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schedules_fire_once_across_a_leader_kill() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = start(dir.path()).await;
-    let client = client(cluster.urls(), cluster.token());
+    let mut cluster = start().await;
+    let client = cluster.connect();
     let ids = ["a", "b", "c"].map(|name| ScopedName::new("default", name));
     for id in &ids {
         let task = TaskSpec { capabilities: vec!["none".to_owned()], ..TaskSpec::default() };

@@ -2,15 +2,16 @@
 //!
 //! `QUORATE_SWAPS` sets the number of swaps. Every tenth swap also kills a node.
 
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::guests::{self, PolicyGuest};
 use crate::harness::{
-    TIMEOUT, advances, agent, checks_timing, client, create_cluster, quorate, scale, terms,
+    TIMEOUT, TestCluster, advances, agent, checks_timing, create_cluster, finished, quorate, scale,
+    terms, write_file,
 };
-use quorate_cli::local::LocalCluster;
 use quorate_client::{CallRequest, Client, ClientError, PolicyOptions, PolicySource};
 use quorate_types::rollout::{Plan, RolloutEvent, Stage};
 use quorate_types::service::Consistency;
@@ -26,46 +27,29 @@ const TASKS_MIN: f64 = 200.0;
 /// The policies of odd and even epochs. Both export state, and neither can import the other's.
 const NAMES: [&str; 2] = ["peak-ewma", "round-robin"];
 
-struct TestCluster {
-    client: Client,
-    cluster: LocalCluster,
-    _dir: tempfile::TempDir,
+/// Starts three nodes whose agents wait this many milliseconds before responding.
+async fn start(pauses: [u64; 3]) -> TestCluster {
+    let hosted = |dir: &Path, node: u8, pause| {
+        let answer = "(call $inline (i32.const 64) (i32.const 6))";
+        let component = match pause {
+            0 => guests::agent(&[], answer),
+            pause => {
+                guests::agent(&["sleep"], &format!("(call $sleep (i64.const {pause})) {answer}"))
+            }
+        };
+        let plugin = write_file(dir, &format!("dig-{node}.wasm"), &component);
+        vec![agent(&format!("dig-{node}"), &plugin, 8)]
+    };
+    TestCluster::launch(|dir| {
+        let agents = (1..).zip(pauses).map(|(node, pause)| hosted(dir, node, pause));
+        create_cluster(dir, 3, agents.collect())
+    })
+    .await
 }
 
-impl TestCluster {
-    /// Three nodes, each with an agent that responds at once.
-    async fn open() -> Self {
-        Self::with_pauses([0; 3]).await
-    }
-
-    /// Three nodes whose agents wait this many milliseconds before responding.
-    async fn with_pauses(pauses: [u64; 3]) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
-        let mut agents = Vec::new();
-        for (node, pause) in (1..).zip(pauses) {
-            let answer = "(call $inline (i32.const 64) (i32.const 6))";
-            let component = match pause {
-                0 => guests::agent(&[], answer),
-                pause => guests::agent(
-                    &["sleep"],
-                    &format!("(call $sleep (i64.const {pause})) {answer}"),
-                ),
-            };
-            let plugin = dir.path().join(format!("dig-{node}.wasm"));
-            std::fs::write(&plugin, component).expect("writable");
-            agents.push(vec![agent(&format!("dig-{node}"), &plugin.display().to_string(), 8)]);
-        }
-        let mut cluster = create_cluster(dir.path(), 3, agents);
-        cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-        let client = client(cluster.urls(), cluster.token());
-        Self { client, cluster, _dir: dir }
-    }
-
-    async fn slot(&self) -> PolicyView {
-        let policies = self.client.policies(Consistency::Linearizable).await.expect("replies");
-        policies.policies.into_iter().next().expect("a policy was applied")
-    }
+async fn balancer_slot(env: &TestCluster) -> PolicyView {
+    let policies = env.client.policies(Consistency::Linearizable).await.expect("replies");
+    policies.policies.into_iter().next().expect("a policy was applied")
 }
 
 /// The observations of the callers and task submitters.
@@ -134,7 +118,7 @@ async fn submit(client: Client, seen: Arc<Seen>, owner: usize) -> Vec<TaskId> {
 #[tokio::test(flavor = "multi_thread")]
 async fn policies_swap_under_load_and_no_request_fails() {
     let swaps = scale("QUORATE_SWAPS", 10);
-    let mut env = TestCluster::open().await;
+    let mut env = start([0; 3]).await;
     let seen = Arc::new(Seen::default());
     let callers: Vec<_> =
         (0..CALLERS).map(|_| tokio::spawn(call(env.client.clone(), Arc::clone(&seen)))).collect();
@@ -154,14 +138,14 @@ async fn policies_swap_under_load_and_no_request_fails() {
         let applying = tokio::spawn(apply(env.client.clone(), name, plan.clone(), loses));
         if loses {
             // Kill a node while the swap is in flight.
-            env.cluster.kill_node(lost).expect("a live node");
+            env.kill_node(lost).expect("a live node");
         }
         let applied = applying.await.expect("applied");
         seen.applied.store(swap, Ordering::Relaxed);
         assert_eq!((applied.name.as_str(), applied.epoch), (name, PolicyEpoch(swap)));
         if loses {
-            env.cluster.start_node(lost).expect("spawned");
-            env.cluster.wait_ready(lost, TIMEOUT).await.expect("the node restarts");
+            env.start_node(lost).expect("spawned");
+            env.wait_ready(lost, TIMEOUT).await.expect("the node restarts");
         }
     }
     let took = started.elapsed().as_secs_f64();
@@ -174,8 +158,7 @@ async fn policies_swap_under_load_and_no_request_fails() {
         tasks.extend(owner.await.expect("no task is refused"));
     }
     for task in &tasks {
-        let ended = tokio::time::timeout(TIMEOUT, env.client.wait(*task)).await;
-        let ended = ended.expect("no task is lost").expect("replies");
+        let ended = finished(&env.client, *task).await;
         assert_eq!(ended.state, TaskState::Completed, "{ended:?}");
     }
     for task in tasks.iter().step_by(tasks.len() / 100 + 1) {
@@ -203,11 +186,8 @@ async fn policies_swap_under_load_and_no_request_fails() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rollout_is_controlled_manually() {
-    let env = TestCluster::open().await;
-    let run = |line: &str, word: &str| {
-        let (code, output) = quorate(line, &env.cluster.urls(), env.cluster.token());
-        assert!(code == Some(0) && output.contains(word), "{line}: {code:?}: {output}");
-    };
+    let env = start([0; 3]).await;
+    let run = |line: &str, word: &str| env.exits(line, 0, &[word]);
     run("policy apply round-robin --soak 0s --wait", "activated");
     run("policy promote", "round-robin");
     run("policy apply least-used --canary 5%,25% --soak 10m", "least-used canary at 5%");
@@ -216,18 +196,14 @@ async fn rollout_is_controlled_manually() {
     run("policy promote", "soaking");
     run("policy history", "activated");
     run("policy rollback", "round-robin");
-    assert_eq!(env.slot().await.name, "round-robin");
-    let (code, output) = quorate("policy promote", &env.cluster.urls(), env.cluster.token());
-    assert!(
-        code == Some(4) && output.contains("`least-used` was rolled back"),
-        "{code:?}: {output}"
-    );
+    assert_eq!(balancer_slot(&env).await.name, "round-robin");
+    env.exits("policy promote", 4, &["`least-used` was rolled back"]);
 
     // A command that waits for the soak period reports that another policy replaced its own.
-    let (urls, token) = (env.cluster.urls(), env.cluster.token().to_owned());
+    let (urls, token) = (env.urls(), env.token().to_owned());
     let line = "policy apply least-used --soak 10m --wait";
     let waits = tokio::task::spawn_blocking(move || quorate(line, &urls, &token));
-    let until_async = async { while env.slot().await.name != "least-used" {} };
+    let until_async = async { while balancer_slot(&env).await.name != "least-used" {} };
     tokio::time::timeout(TIMEOUT, until_async).await.expect("completion");
     run("policy apply peak-ewma --soak 0s", "peak-ewma");
     let (code, output) = waits.await.expect("an exit");
@@ -236,7 +212,7 @@ async fn rollout_is_controlled_manually() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn decisions_are_explained_and_replayed_with_another_policy() {
-    let env = TestCluster::open().await;
+    let env = start([0; 3]).await;
     let first = PolicySource::Builtin("round-robin".to_owned());
     env.client.apply_policy("balancer", first, Plan::default()).await.expect("applied");
     for _call in 0..90 {
@@ -244,17 +220,12 @@ async fn decisions_are_explained_and_replayed_with_another_policy() {
         request.idempotent = true;
         env.client.call(&request).await.expect("an answer");
     }
-    let run = |command: &str| {
-        let (code, output) = quorate(command, &env.cluster.urls(), env.cluster.token());
-        assert_eq!(code, Some(0), "{command}: {output}");
-        output
-    };
-    let explained = run("policy explain --last 2");
+    let explained = env.run("policy explain --last 2");
     assert!(explained.contains("Ok after") && explained.contains("[dig]"), "{explained}");
     // The calls that each agent would have received, in ascending order.
     let shares = |policy: &str| {
         let command = format!("policy replay --since 9m --candidate {policy} -o json");
-        let replayed: serde_json::Value = serde_json::from_str(&run(&command)).expect("JSON");
+        let replayed: serde_json::Value = serde_json::from_str(&env.run(&command)).expect("JSON");
         assert_eq!(replayed["decisions"], 90);
         let shares = replayed["shares"].as_object().expect("by agent").values();
         let mut shares: Vec<u64> = shares.filter_map(|pair| pair[1].as_u64()).collect();
@@ -264,14 +235,13 @@ async fn decisions_are_explained_and_replayed_with_another_policy() {
     let turns = shares("round-robin");
     assert!(turns.iter().all(|turn| (27..=33).contains(turn)), "{turns:?}");
     assert_eq!(shares("least-used"), [0, 0, 90], "one call at a time leaves nobody busy");
-    let (code, output) = quorate("policy replay no-such", &env.cluster.urls(), env.cluster.token());
-    assert_eq!(code, Some(3), "{output}");
+    env.exits("policy replay no-such", 3, &[]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "soak suite: processes"]
 async fn hostile_policies_cost_no_requests_or_leadership() {
-    let env = TestCluster::open().await;
+    let env = start([0; 3]).await;
     let seen = Arc::new(Seen::of_any_epoch());
     let callers: Vec<_> =
         (0..2).map(|_| tokio::spawn(call(env.client.clone(), Arc::clone(&seen)))).collect();
@@ -310,7 +280,7 @@ async fn hostile_policies_cost_no_requests_or_leadership() {
 #[ignore = "soak suite: processes"]
 async fn slower_policy_fails_its_canary() {
     // Round-robin sends a third of the calls to the slow agent.
-    let env = TestCluster::with_pauses([1, 1, 250]).await;
+    let env = start([1, 1, 250]).await;
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
     let first = PolicySource::Builtin("peak-ewma".to_owned());
     env.client.apply_policy("balancer", first, trusted).await.expect("applied");
@@ -324,7 +294,7 @@ async fn slower_policy_fails_its_canary() {
     env.client.apply_policy("balancer", slower, plan).await.expect("the policy is accepted");
     let deadline = Instant::now() + TIMEOUT;
     let slot = loop {
-        let slot = env.slot().await;
+        let slot = balancer_slot(&env).await;
         if slot.rollout.is_none() {
             break slot;
         }
@@ -343,7 +313,7 @@ async fn slower_policy_fails_its_canary() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn trapping_policy_is_rolled_back() {
-    let env = TestCluster::open().await;
+    let env = start([0; 3]).await;
     let first = PolicySource::Builtin("round-robin".to_owned());
     // A policy that is still soaking is not a rollback target.
     let trusted = Plan { soak_ms: 0, ..Plan::default() };
@@ -368,7 +338,7 @@ async fn trapping_policy_is_rolled_back() {
         applied.expect("the policy passes admission");
         let deadline = Instant::now() + TIMEOUT;
         let slot = loop {
-            let slot = env.slot().await;
+            let slot = balancer_slot(&env).await;
             if slot.rollout.is_none() {
                 break slot;
             }

@@ -13,7 +13,8 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
 use crate::harness::{
-    Program, TIMEOUT, agent, client, create_cluster, http, quorate, until, until_async, worker,
+    Program, TIMEOUT, TestCluster, agent, client, create_cluster, http, quorate, start_all, until,
+    until_async, worker,
 };
 
 const SWARM: &str = "team";
@@ -75,8 +76,7 @@ async fn swarm_spans_servers_workers_and_external_members() {
         vec![vec![member("on-1")], vec![member("on-2")], vec![agent("later", "dev-echo", 1)]];
     let mut cluster = create_cluster(dir.path(), 3, agents);
     cluster.add_workers(&[worker(&[], vec![member("on-worker")])]).expect("a config");
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    start_all(&mut cluster).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let nodes: Vec<Client> = urls.iter().map(|url| client([url.clone()], &token)).collect();
     let cli = |command: &str| quorate(command, &urls[..1], &token);
@@ -173,10 +173,7 @@ async fn swarm_spans_servers_workers_and_external_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn watches_wait_for_what_does_not_exist_yet() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = create_cluster(dir.path(), 1, Vec::new());
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    let cluster = TestCluster::of(1).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let node = client(urls.clone(), &token);
     for (path, status) in [
@@ -196,7 +193,7 @@ async fn watches_wait_for_what_does_not_exist_yet() {
     let mut leaders = node.watch_swarm_leader("default", SWARM).await.expect("a watch");
     let line = ["swarm", "leader", SWARM, "--watch", "-o", "jsonl"];
     let settings = [("QUORATE_URL", urls[0].as_str()), ("QUORATE_TOKEN", &token)];
-    let mut command = Program::start(&line, dir.path().join("watch.log"), &settings);
+    let mut command = Program::start(&line, cluster.dir().join("watch.log"), &settings);
     let mut printed = command.json_lines();
     assert_eq!(leaders.next().await.expect("an open stream").expect("no error").leader, None);
     assert_eq!(printed(), json!({ "swarm": SWARM, "leader": null }));

@@ -5,92 +5,48 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use quorate_cli::local::{LocalAgent, LocalCluster};
+use quorate_cli::local::LocalAgent;
 use quorate_client::Client;
 use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::http::{Register, Registered};
 use quorate_types::service::{Consistency, TaskFilter};
-use quorate_types::view::{LeaseView, TaskView};
+use quorate_types::view::LeaseView;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState, Timeouts, Token};
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::guests;
 use crate::harness::{
-    TIMEOUT, advances, agent, checks_timing, client, create_sharded_cluster, http, quorate,
-    until_async,
+    TIMEOUT, TestCluster, advances, agent, checks_timing, create_sharded_cluster, finished, http,
+    metric, read_task, send_signal, until_async, write_file,
 };
 
 const POLL: Duration = Duration::from_millis(50);
 
-struct Env {
-    client: Client,
-    cluster: LocalCluster,
-    _dir: tempfile::TempDir,
+async fn api(
+    env: &TestCluster,
+    node: usize,
+    method: Method,
+    path: &str,
+    body: Option<Value>,
+) -> (u16, Value) {
+    let request = http().request(method, format!("{}{path}", env.urls()[node]));
+    let request = request.bearer_auth(env.token());
+    let request = request.body(body.map(|body| body.to_string()).unwrap_or_default());
+    let response = request.send().await.expect("a response");
+    let status = response.status().as_u16();
+    (status, serde_json::from_slice(&response.bytes().await.expect("a body")).unwrap_or_default())
 }
 
-impl Env {
-    /// Three nodes at the highest feature level, without hosted agents.
-    async fn start(shards: u16) -> Self {
-        let dir = tempfile::tempdir().expect("a folder");
-        let cluster = create_sharded_cluster(dir.path(), 3, shards, vec![Vec::new(); 3]);
-        Self::launch(cluster, dir).await
-    }
-
-    async fn launch(mut cluster: LocalCluster, dir: tempfile::TempDir) -> Self {
-        cluster.start().expect("the nodes start");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-        Self { client: client(cluster.urls(), cluster.token()), cluster, _dir: dir }
-    }
-
-    fn at(&self, node: usize) -> Client {
-        client([self.cluster.urls().remove(node % 3)], self.cluster.token())
-    }
-
-    fn run(&self, command: &str) -> String {
-        let (code, output) = quorate(command, &self.cluster.urls(), self.cluster.token());
-        assert_eq!(code, Some(0), "{command}: {output}");
-        output
-    }
-
-    async fn api(
-        &self,
-        node: usize,
-        method: Method,
-        path: &str,
-        body: Option<Value>,
-    ) -> (u16, Value) {
-        let request = http().request(method, format!("{}{path}", self.cluster.urls()[node]));
-        let request = request.bearer_auth(self.cluster.token());
-        let request = request.body(body.map(|body| body.to_string()).unwrap_or_default());
-        let response = request.send().await.expect("a response");
-        let status = response.status().as_u16();
-        (
-            status,
-            serde_json::from_slice(&response.bytes().await.expect("a body")).unwrap_or_default(),
-        )
-    }
-
-    /// Makes the node with this index lead a group.
-    async fn transfer(&self, group: u32, node: usize) {
-        let body = json!({"group": group, "to": node + 1});
-        until_async("the transfer succeeds", async || {
-            let sent = self.api(node, Method::POST, "/v1/cluster/leader", Some(body.clone())).await;
-            assert!(sent.0 != 400, "{sent:?}");
-            (sent.0 < 300).then_some(())
-        })
-        .await;
-    }
-
-    async fn task(&self, id: TaskId) -> TaskView {
-        self.client.task(id, Consistency::Linearizable).await.expect("the task exists").task
-    }
-
-    async fn assignments_total(&self, node: usize) -> u64 {
-        let text = self.at(node).metrics().await.expect("metrics");
-        let value = text.lines().find_map(|line| line.strip_prefix("quorate_assignments_total "));
-        value.and_then(|value| value.parse().ok()).expect("the counter")
-    }
+/// Makes the node with this index lead a group.
+async fn transfer(env: &TestCluster, group: u32, node: usize) {
+    let body = json!({"group": group, "to": node + 1});
+    until_async("the transfer succeeds", async || {
+        let sent = api(env, node, Method::POST, "/v1/cluster/leader", Some(body.clone())).await;
+        assert!(sent.0 != 400, "{sent:?}");
+        (sent.0 < 300).then_some(())
+    })
+    .await;
 }
 
 fn spec(capability: &str) -> TaskSpec {
@@ -128,14 +84,14 @@ async fn has_status(client: &Client, name: &str, status: AgentStatus) -> AgentDe
 /// Submits 24 tasks of mixed priority, and takes up to `max` per poll. Returns the order in which
 /// they were leased, and the order by priority and arrival.
 async fn drain_mixed_backlog(
-    env: &Env,
+    env: &TestCluster,
     agent: &Registered,
     max: u32,
 ) -> (Vec<TaskId>, Vec<TaskId>) {
     let mut expected = Vec::new();
     for (nth, priority) in [0, 0, 5, 0, 9, 5].repeat(4).into_iter().enumerate() {
         let spec = TaskSpec { priority, ..spec(if priority == 9 { "urgent" } else { "bulk" }) };
-        expected.push((9 - priority, env.at(nth).submit(spec).await.expect("accepted").id));
+        expected.push((9 - priority, env.at(nth % 3).submit(spec).await.expect("accepted").id));
     }
     expected.sort_by_key(|(rank, _task)| *rank);
     let expected: Vec<_> = expected.into_iter().map(|(_rank, task)| task).collect();
@@ -154,9 +110,9 @@ async fn drain_mixed_backlog(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn priority_holds_across_shards_with_different_leaders() {
-    let env = Env::start(3).await;
+    let env = TestCluster::sharded(3, 3).await;
     for (group, node) in [(1, 0), (2, 1), (3, 2)] {
-        env.transfer(group, node).await;
+        transfer(&env, group, node).await;
     }
     let both = env.client.register(&worker("both", &["bulk", "urgent"], 4)).await.expect("new");
     // A leader that stalls for 250 ms loses its turn, so a busy machine gets several rounds.
@@ -173,11 +129,12 @@ async fn priority_holds_across_shards_with_different_leaders() {
         }
     }
 
-    let before = env.assignments_total(0).await;
-    env.transfer(1, 1).await;
-    assert!(before > 0 && env.assignments_total(0).await >= before);
+    let assignments = async || metric(&env.at(0), "quorate_assignments_total").await;
+    let before = assignments().await;
+    transfer(&env, 1, 1).await;
+    assert!(before > Some(0) && assignments().await >= before);
     let poll = Some(json!({"incarnation": 1, "wait_ms": 10_000}));
-    assert_eq!(env.api(1, Method::POST, "/v1/agents/999/leases", poll).await.0, 404);
+    assert_eq!(api(&env, 1, Method::POST, "/v1/agents/999/leases", poll).await.0, 404);
     let waiting = env.client.submit(spec(" bulk ")).await.expect("accepted").id;
     let why = env.run(&format!("task why {waiting}"));
     assert!(why.contains("\" bulk \""), "{why}");
@@ -191,27 +148,27 @@ struct Unrenewed {
 }
 
 impl Unrenewed {
-    async fn grant(env: &Env, name: &str, ttl_ms: u64) -> Self {
+    async fn grant(env: &TestCluster, name: &str, ttl_ms: u64) -> Self {
         let (client, granted_after) = (env.at(0), Instant::now());
         let timeouts = Timeouts { heartbeat_ms: Some(ttl_ms), ..Timeouts::default() };
         client.submit(TaskSpec { timeouts, ..spec(name) }).await.expect("accepted");
         let holder = client.register(&worker(name, &[name], 1)).await.expect("new");
         let task = take_one(&client, &holder).await.task;
         let body = Some(json!({"segment": "app", "ttl_ms": ttl_ms}));
-        let (_status, lease) = env.api(0, Method::POST, "/v1/leases", body).await;
+        let (_status, lease) = api(env, 0, Method::POST, "/v1/leases", body).await;
         let key = format!("/v1/leases/{}", lease["lease"].as_str().expect("an id"));
         Self { task, key, granted_after }
     }
 
-    async fn alive(&self, env: &Env) -> [bool; 2] {
-        let key = env.api(0, Method::GET, &self.key, None).await.0 != 404;
-        [env.task(self.task).await.state == TaskState::Leased, key]
+    async fn alive(&self, env: &TestCluster) -> [bool; 2] {
+        let key = api(env, 0, Method::GET, &self.key, None).await.0 != 404;
+        [read_task(&env.client, self.task).await.state == TaskState::Leased, key]
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn planned_transfers_and_shutdown_do_not_extend_leases() {
-    let env = Env::start(1).await;
+    let env = TestCluster::sharded(3, 1).await;
     let ttl = Duration::from_secs(6);
     let leases = Unrenewed::grant(&env, "transfers", 6_000).await;
     // If each transfer restarted the timers, these leases would never end.
@@ -219,7 +176,7 @@ async fn planned_transfers_and_shutdown_do_not_extend_leases() {
     until_async("the leases expire between transfers", async || {
         pace.tick().await;
         transfers += 1;
-        env.transfer(0, transfers % 3).await;
+        transfer(&env, 0, transfers % 3).await;
         let alive = leases.alive(&env).await;
         assert!(alive == [true; 2] || leases.granted_after.elapsed() >= ttl, "none ends early");
         (transfers >= 5 && alive == [false; 2]).then_some(())
@@ -227,11 +184,10 @@ async fn planned_transfers_and_shutdown_do_not_extend_leases() {
     .await;
     assert!(!checks_timing() || leases.granted_after.elapsed() < ttl * 4 / 3);
 
-    env.transfer(0, 2).await;
+    transfer(&env, 0, 2).await;
     let leases = Unrenewed::grant(&env, "shutdown", 6_000).await;
     tokio::time::sleep(ttl / 2).await;
-    let pid = env.cluster.pid(2).expect("a running node").to_string();
-    assert!(std::process::Command::new("kill").arg(pid).status().expect("`kill` runs").success());
+    send_signal(env.pid(2).expect("a running node"), "TERM");
     until_async("the leases expire", async || {
         tokio::time::sleep(POLL).await;
         (leases.alive(&env).await == [false; 2]).then_some(())
@@ -243,7 +199,7 @@ async fn planned_transfers_and_shutdown_do_not_extend_leases() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_worker_goes_down_on_every_node_and_its_standby_takes_over() {
-    let env = Env::start(1).await;
+    let env = TestCluster::sharded(3, 1).await;
     env.run(r#"policy apply standard --slot failure --config {"agent-down-ms":5000}"#);
     let (first, second) = (env.at(1), env.at(2));
     let lone = first.register(&worker("lone", &["sing"], 1)).await.expect("new");
@@ -296,34 +252,33 @@ fn key_writer(dir: &std::path::Path, name: &str) -> LocalAgent {
     let mut component = guests::agent(&["put"], handle);
     let at = component.windows(6).position(|part| part == b"digger").expect("the plugin's name");
     component[at..at + 6].copy_from_slice(name.as_bytes());
-    let file = dir.join(format!("{name}.wasm"));
-    std::fs::write(&file, component).expect("writable");
-    agent(name, &file.display().to_string(), 1)
+    agent(name, &write_file(dir, &format!("{name}.wasm"), &component), 1)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hosted_standby_takes_over_the_durable_keys_of_its_primary() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let agents = ["master", "backup"].map(|name| vec![key_writer(dir.path(), name)]);
-    let cluster = create_sharded_cluster(dir.path(), 3, 2, [&agents[..], &[Vec::new()]].concat());
-    let config = dir.path().join("node-2/node.toml");
-    let text = std::fs::read_to_string(&config).expect("readable");
-    std::fs::write(&config, text + "standby_for = \"master\"\n").expect("writable");
-    let mut env = Env::launch(cluster, dir).await;
-    let runs_on = async |env: &Env, name: &str| {
+    let mut env = TestCluster::launch(|dir| {
+        let agents = ["master", "backup"].map(|name| vec![key_writer(dir, name)]);
+        let cluster = create_sharded_cluster(dir, 3, 2, agents.into());
+        let config = dir.join("node-2/node.toml");
+        let text = std::fs::read_to_string(&config).expect("readable");
+        std::fs::write(&config, text + "standby_for = \"master\"\n").expect("writable");
+        cluster
+    })
+    .await;
+    let runs_on = async |env: &TestCluster, name: &str| {
         let task = env.client.submit(spec("dig")).await.expect("accepted").id;
-        let ended = tokio::time::timeout(TIMEOUT, env.client.wait(task)).await;
-        let ended = ended.expect("the task ends").expect("replies");
+        let ended = finished(&env.client, task).await;
         assert_eq!(ended.result, Some(Payload::Inline(name.to_owned().into())), "{ended:?}");
         assert_eq!(env.run("kv get agent.master/dig").lines().next(), Some(name));
     };
     has_status(&env.client, "backup", AgentStatus::Standby).await;
     runs_on(&env, "master").await;
 
-    env.cluster.kill_node(0).expect("a live node");
+    env.kill_node(0).expect("a live node");
     has_status(&env.client, "backup", AgentStatus::Up).await;
     runs_on(&env, "backup").await;
-    env.cluster.start_node(0).expect("spawned");
+    env.start_node(0).expect("spawned");
     has_status(&env.client, "master", AgentStatus::Standby).await;
     runs_on(&env, "backup").await;
 
@@ -331,17 +286,17 @@ async fn hosted_standby_takes_over_the_durable_keys_of_its_primary() {
     let fenced = has_status(&env.client, "backup", AgentStatus::Standby).await;
     assert!(fenced.agent.incarnation.0 > 1, "{fenced:?}");
     runs_on(&env, "master").await;
-    assert_eq!(env.api(1, Method::GET, "/v1/kv/agent.backup/dig", None).await.0, 404);
+    assert_eq!(api(&env, 1, Method::GET, "/v1/kv/agent.backup/dig", None).await.0, 404);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
-    let env = Env::start(2).await;
+    let env = TestCluster::sharded(3, 2).await;
     let retry = json!({"attempts_max": 3, "backoff_ms": 500, "jitter_ppm": 0});
     let one = |nth: u8| json!({"capabilities": ["work"], "retry": retry, "idempotency_key": nth.to_string()});
     let mut tasks = Vec::new();
     for nth in 0..6 {
-        let (_status, body) = env.api(0, Method::POST, "/v1/tasks", Some(one(nth))).await;
+        let (_status, body) = api(&env, 0, Method::POST, "/v1/tasks", Some(one(nth))).await;
         tasks.push(body["id"].as_str().expect("an id").parse::<TaskId>().expect("an id"));
     }
     let (client, poison) = (env.at(0), tasks.remove(0));
@@ -359,10 +314,10 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
         }
         let mut states = BTreeSet::new();
         for task in &tasks {
-            states.insert(env.task(*task).await.state);
+            states.insert(read_task(&env.client, *task).await.state);
         }
         assert!(!states.contains(&TaskState::DeadLetter), "healthy tasks survive");
-        let is_over = env.task(poison).await.state == TaskState::DeadLetter;
+        let is_over = read_task(&env.client, poison).await.state == TaskState::DeadLetter;
         (is_over && states == [TaskState::Completed].into()).then_some(())
     })
     .await;
@@ -380,19 +335,19 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
         client.fail(poison, lease.token, "still bad", false).await.expect("the lease is held");
     }
     env.run(&format!("task rm {poison}"));
-    assert_eq!(env.api(1, Method::GET, &format!("/v1/tasks/{poison}"), None).await.0, 404);
+    assert_eq!(api(&env, 1, Method::GET, &format!("/v1/tasks/{poison}"), None).await.0, 404);
     env.run("task rm --state completed");
-    assert_eq!(env.api(2, Method::GET, "/v1/tasks", None).await.1["tasks"], json!([]));
+    assert_eq!(api(&env, 2, Method::GET, "/v1/tasks", None).await.1["tasks"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restarted_worker_runs_a_retried_task_and_its_child_together() {
-    let env = Env::start(1).await;
+    let env = TestCluster::sharded(3, 1).await;
     let client = env.at(0);
     let start = async || client.register(&worker("big", &["work"], 100)).await.expect("new");
     let submit = async || {
         let task = json!({"capabilities": ["work"], "timeouts": {"heartbeat_ms": 600_000}});
-        let (_status, body) = env.api(0, Method::POST, "/v1/tasks", Some(task)).await;
+        let (_status, body) = api(&env, 0, Method::POST, "/v1/tasks", Some(task)).await;
         body["id"].as_str().expect("an id").parse::<TaskId>().expect("an id")
     };
     let parent = submit().await;
@@ -409,7 +364,7 @@ async fn restarted_worker_runs_a_retried_task_and_its_child_together() {
         grants.expect("the poll succeeds").pop()
     });
     assert_eq!(grant.await.lease.task, child);
-    assert_eq!(env.task(parent).await.attempts, 2);
+    assert_eq!(read_task(&env.client, parent).await.attempts, 2);
 }
 
 /// The completions that the cluster acknowledged, and their number.
@@ -443,10 +398,14 @@ async fn work(client: Client, name: String, acknowledged: Acknowledged) {
 #[tokio::test(flavor = "multi_thread")]
 async fn ten_thousand_tasks_complete_exactly_once_despite_worker_kills() {
     let count = 10_000;
-    let env = Env::start(2).await;
+    let env = TestCluster::sharded(3, 2).await;
     let acknowledged = Acknowledged::default();
     let start = |nth: usize| {
-        tokio::spawn(work(env.at(nth), format!("worker-{}", nth % 4), Arc::clone(&acknowledged)))
+        tokio::spawn(work(
+            env.at(nth % 3),
+            format!("worker-{}", nth % 4),
+            Arc::clone(&acknowledged),
+        ))
     };
     let mut workers: Vec<_> = (0..4).map(start).collect();
     let (mut tasks, mut pace) = (Vec::new(), tokio::time::interval(Duration::from_millis(200)));
@@ -465,7 +424,7 @@ async fn ten_thousand_tasks_complete_exactly_once_despite_worker_kills() {
     let (mut done, mut deadline) = (0, Instant::now() + TIMEOUT);
     while done < count {
         pace.tick().await;
-        let counts = env.api(0, Method::GET, "/v1/tasks?limit=1", None).await.1["counts"].take();
+        let counts = api(&env, 0, Method::GET, "/v1/tasks?limit=1", None).await.1["counts"].take();
         let now: usize = serde_json::from_value(counts["completed"].clone()).unwrap_or(0);
         assert!(counts["dead-letter"].is_null() && Instant::now() < deadline, "{counts}");
         if now > done {

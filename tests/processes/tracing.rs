@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 
 use crate::guests;
-use crate::harness::{self, Program, agent, client, create_cluster, log_lines, until};
-use quorate_client::Client;
-use quorate_types::NodeId;
+use crate::harness::{
+    self, Program, agent, client, create_cluster, leader_index, log_lines, until,
+};
 use reqwest::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
@@ -79,17 +79,11 @@ fn traces(line: &Value) -> Vec<&str> {
     places.filter_map(|index| index["trace"].as_str()).collect()
 }
 
-async fn leader(client: &Client) -> usize {
-    let nodes = client.cluster().await.expect("all are up");
-    let NodeId(leader) = nodes[0].groups[0].leader.expect("all are ready");
-    usize::try_from(leader - 1).expect("few nodes")
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn trace_id_propagates_from_api_to_plugin() {
     let cluster = Traced::start();
     let everyone = client(cluster.urls.clone(), &cluster.token);
-    let leads = leader(&everyone).await;
+    let leads = leader_index(&everyone).await;
     let (first, hosts) = (if leads == 0 { 1 } else { 0 }, 2);
 
     let spec = json!({ "capabilities": ["dig"], "idempotency_key": "one" });

@@ -16,7 +16,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::harness::{TIMEOUT, client, create_cluster_with_workers};
+use crate::harness::{TIMEOUT, TestCluster, client};
 
 /// A worker in this process. Its `hold` jobs run until they get a permit of `gate`.
 struct Running {
@@ -127,10 +127,7 @@ async fn check_trace(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_serves_cancels_drains_and_survives_its_node() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = create_cluster_with_workers(dir.path(), 3, &[]);
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    let mut cluster = TestCluster::of(3).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let connect = || client(urls.clone(), &token);
     let user = connect();

@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
-use crate::harness::{TIMEOUT, advances, client, create_cluster, until, until_async};
+use crate::harness::{TIMEOUT, TestCluster, advances, client, until, until_async};
 
 /// The lease outlasts a stalled machine.
 async fn submit(client: &Client, capability: &str) -> TaskId {
@@ -55,10 +55,7 @@ async fn drain_and_stop(cluster: &mut LocalCluster, client: &Client, node: NodeI
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rolling_restart_and_crash_under_load_repeat_no_task() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = create_cluster(dir.path(), 3, Vec::new());
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    let mut cluster = TestCluster::of(3).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let user = client(urls.clone(), &token);
     until_async("the newest feature level", async || user.raise_feature_level(None).await.ok())

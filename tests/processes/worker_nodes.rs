@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
 use quorate_cli::local::LocalCluster;
@@ -11,14 +10,13 @@ use quorate_client::{CallRequest, Client};
 use quorate_types::http::Register;
 use quorate_types::problem::ProblemKind;
 use quorate_types::service::{Consistency, TaskFilter};
-use quorate_types::view::TaskView;
 use quorate_types::{EventKind, NodeId, Payload, TaskId, TaskSpec, TaskState, Timeouts};
 use tokio::sync::watch;
 
 use crate::guests;
 use crate::harness::{
-    Program, TIMEOUT, agent, client, create_cluster_with_workers, quorate, until, until_async,
-    worker,
+    Program, TIMEOUT, TestCluster, agent, client, create_cluster_with_workers, finished, quorate,
+    read_task, send_signal, until, until_async, worker, write_file,
 };
 use crate::mounts::{run, text};
 
@@ -29,9 +27,7 @@ const FLEET_TIMEOUT: Duration = Duration::from_secs(300);
 /// Writes an agent for `dig` that runs `before` and then returns its input. Returns its path.
 fn echo_after(dir: &Path, before: &str) -> String {
     let handle = format!("{before} (call $inline (local.get 9) (local.get 10))");
-    let file = dir.join("digger.wasm");
-    std::fs::write(&file, guests::agent(&["sleep", "progress"], &handle)).expect("writable");
-    file.display().to_string()
+    write_file(dir, "digger.wasm", &guests::agent(&["sleep", "progress"], &handle))
 }
 
 fn spec(input: impl Into<String>) -> TaskSpec {
@@ -39,17 +35,8 @@ fn spec(input: impl Into<String>) -> TaskSpec {
     TaskSpec { capabilities: vec!["dig".to_owned()], input, ..TaskSpec::default() }
 }
 
-fn client_at(cluster: &LocalCluster, index: usize) -> Client {
-    client([cluster.urls().remove(index)], cluster.token())
-}
-
 fn signal(cluster: &LocalCluster, index: usize, name: &str) {
-    let pid = cluster.pid(index).expect("a running node").to_string();
-    assert!(Command::new("kill").args(["-s", name, &pid]).status().expect("spawned").success());
-}
-
-async fn read(client: &Client, task: TaskId) -> TaskView {
-    client.task(task, Consistency::Linearizable).await.expect("the task exists").task
+    send_signal(cluster.pid(index).expect("a running node"), name);
 }
 
 /// The attempts of each completion, by task.
@@ -74,7 +61,8 @@ async fn fleet_survives_the_loss_of_a_third(workers: usize, tasks: usize) -> usi
 
     // Everything goes through the first worker, which survives.
     let (first, token) = (cluster.servers(), cluster.token().to_owned());
-    let (client, url) = (client_at(&cluster, first), [cluster.urls().remove(first)]);
+    let url = [cluster.urls().remove(first)];
+    let client = client(url.clone(), &token);
     let run = |command: &str| {
         let (code, output) = tokio::task::block_in_place(|| quorate(command, &url, &token));
         assert_eq!(code, Some(0), "{command}: {output}");
@@ -141,7 +129,7 @@ async fn fleet_survives_the_loss_of_a_third(workers: usize, tasks: usize) -> usi
     assert_eq!(page.counts.values().sum::<u64>(), tasks as u64 + 1);
     let retried: Vec<_> = completions.iter().filter(|(_task, ends)| ends[0] > 1).collect();
     for task in retried.iter().map(|(task, _ends)| **task).chain([last]) {
-        let task = read(&client, task).await;
+        let task = read_task(&client, task).await;
         assert_eq!(task.result, Some(task.spec.input));
     }
     let why = client.why(last, Consistency::Linearizable).await.expect("a history");
@@ -166,17 +154,17 @@ async fn sixty_nodes_finish_every_task_once_although_workers_die() {
 }
 
 /// Starts a server, and a worker whose agent takes `ms` for the first attempt of a task.
-async fn server_and_slow_worker(dir: &Path, ms: u64) -> LocalCluster {
+async fn server_and_slow_worker(ms: u64) -> TestCluster {
     let before = format!(
         "(if (i32.and (i32.eqz (local.get 0)) (i32.eq (local.get 3) (i32.const 1))) (then
            (call $progress (i32.const 500000) (i32.const 64) (i32.const 6))
            (call $sleep (i64.const {ms}))))"
     );
-    let hosted = vec![agent("dig", &echo_after(dir, &before), 1)];
-    let mut cluster = create_cluster_with_workers(dir, 1, &[worker(&[], hosted)]);
-    cluster.start().expect("the server starts");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
-    cluster
+    TestCluster::launch(|dir| {
+        let hosted = vec![agent("dig", &echo_after(dir, &before), 1)];
+        create_cluster_with_workers(dir, 1, &[worker(&[], hosted)])
+    })
+    .await
 }
 
 /// Submits a task, and returns once its first attempt runs or is over.
@@ -185,16 +173,15 @@ async fn start_task(client: &Client, spec: TaskSpec) -> TaskId {
     until_async("the task starts", async || {
         tokio::time::sleep(POLL).await;
         let runs = client.progress(task).await.ok()?.is_some();
-        (runs || read(client, task).await.state == TaskState::Completed).then_some(task)
+        (runs || read_task(client, task).await.state == TaskState::Completed).then_some(task)
     })
     .await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn worker_without_a_server_stops_its_task_when_the_lease_runs_out() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = server_and_slow_worker(dir.path(), 600_000).await;
-    let (server, worker) = (client_at(&cluster, 0), client_at(&cluster, 1));
+    let cluster = server_and_slow_worker(600_000).await;
+    let (server, worker) = (cluster.at(0), cluster.at(1));
     let timeouts = Timeouts { heartbeat_ms: Some(3_000), ..Timeouts::default() };
     let task = start_task(&server, TaskSpec { timeouts, ..spec("x") }).await;
 
@@ -209,20 +196,18 @@ async fn worker_without_a_server_stops_its_task_when_the_lease_runs_out() {
     assert_eq!(reply.await.body, "free");
     signal(&cluster, 0, "CONT");
 
-    let ended = tokio::time::timeout(TIMEOUT, worker.wait(task)).await;
-    let ended = ended.expect("the task runs again").expect("an answer");
+    let ended = finished(&worker, task).await;
     assert!(ended.state == TaskState::Completed && ended.attempts > 1, "{ended:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn late_result_of_a_cut_off_worker_is_fenced() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let cluster = server_and_slow_worker(dir.path(), 3_000).await;
-    let (server, worker) = (client_at(&cluster, 0), client_at(&cluster, 1));
+    let cluster = server_and_slow_worker(3_000).await;
+    let (server, worker) = (cluster.at(0), cluster.at(1));
     let (task, old) = until_async("the worker is cut off during a task", async || {
         let task = start_task(&server, spec("late")).await;
         signal(&cluster, 1, "STOP");
-        let lease = read(&server, task).await.lease;
+        let lease = read_task(&server, task).await.lease;
         // On a stalled machine, the task can end first.
         if lease.is_none() {
             signal(&cluster, 1, "CONT");
@@ -253,18 +238,17 @@ async fn late_result_of_a_cut_off_worker_is_fenced() {
         next.await.expect("the worker is back").expect("an answer").state,
         TaskState::Completed
     );
-    assert_eq!(read(&server, task).await.result, Some(fresh));
+    assert_eq!(read_task(&server, task).await.result, Some(fresh));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn copy_of_a_running_worker_exits_and_leaves_the_original_alone() {
-    let dir = tempfile::tempdir().expect("a folder");
-    let mut cluster = server_and_slow_worker(dir.path(), 0).await;
-    let server = client_at(&cluster, 0);
+    let mut cluster = server_and_slow_worker(0).await;
+    let server = cluster.at(0);
     let incarnation = async || server.members().await.expect("the members")[1].incarnation;
     let before = incarnation().await;
 
-    let (original, copy) = (dir.path().join("node-2"), dir.path().join("copy"));
+    let (original, copy) = (cluster.path("node-2"), cluster.path("copy"));
     run("cp", &["-a", text(&original), text(&copy)]).expect("copied");
     let file = copy.join("node.toml");
     let elsewhere = [("QUORATE_NODE_LISTEN", "127.0.0.1:0"), ("QUORATE_API_LISTEN", "127.0.0.1:0")];

@@ -11,9 +11,7 @@ use quorate_types::view::LeaseView;
 use quorate_types::{GroupId, Payload, TaskSpec, TaskState, Timeouts};
 use tokio::time::timeout;
 
-use crate::harness::{
-    Program, TIMEOUT, client, create_cluster_with_workers, quorate, until, until_async, worker,
-};
+use crate::harness::{Program, TIMEOUT, TestCluster, client, quorate, until, until_async, worker};
 
 const FAILURE: &str = "KeyError: 'name'\n  File \"app.py\", line 7, in write\n    user['name']";
 
@@ -44,10 +42,7 @@ async fn next_chunk(output: &mut TaskOutput) -> (u32, u64, Bytes) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn output_is_followed_across_a_retry_and_a_change_of_leader() {
-    let dir = tempfile::tempdir().expect("a temporary directory");
-    let mut cluster = create_cluster_with_workers(dir.path(), 2, &[worker(&[], Vec::new())]);
-    cluster.start().expect("the nodes start");
-    cluster.wait_all_ready(TIMEOUT).await.expect("the nodes are ready");
+    let cluster = TestCluster::with_workers(2, &[worker(&[], Vec::new())]).await;
     let (urls, token) = (cluster.urls(), cluster.token().to_owned());
     let (server, edge) = (client(urls[..1].to_vec(), &token), client(urls[2..].to_vec(), &token));
     until_async("the newest level", async || server.raise_feature_level(None).await.ok()).await;
@@ -68,7 +63,7 @@ async fn output_is_followed_across_a_retry_and_a_change_of_leader() {
         assert_eq!(shown, (Some(0), "40 % chapter 2\n".to_owned()), "{url}");
     }
     let (log, variables) =
-        (dir.path().join("watch.log"), [("QUORATE_URL", &*urls[0]), ("QUORATE_TOKEN", &*token)]);
+        (cluster.dir().join("watch.log"), [("QUORATE_URL", &*urls[0]), ("QUORATE_TOKEN", &*token)]);
     let mut watch = Program::start(&["task", "watch", &id.to_string()], log.clone(), &variables);
     let shows_progress = |text: &String| text.contains(&format!("{id} 40 % chapter 2\n"));
     until("`task watch` shows it", || std::fs::read_to_string(&log).ok().filter(shows_progress));

@@ -7,14 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
+use quorate_cli::local::LocalCluster;
 use quorate_client::{Client, ClientOptions};
 use quorate_node::NodeConfig;
 use quorate_types::NodeId;
 use quorate_types::view::NodeView;
 
-use crate::harness::{QUORATE, TIMEOUT, quorate};
+use crate::harness::{QUORATE, TIMEOUT, cluster_spec, create_cluster_of, quorate, start_all};
 use crate::mounts::{Mount, text};
 use crate::netns::Netns;
 use crate::plan::Plan;
@@ -49,16 +48,8 @@ impl ChaosCluster {
         let nodes = plan.nodes;
         let network = Network::new(usize::from(nodes), plan.seed)?;
         let (image, small) = (Mount::ext4(IMAGE_MEBIBYTES)?, Mount::tmpfs(SMALL_MEBIBYTES)?);
-        let launch = Launch::with_binary(inside(dir, plan.fault.as_deref()));
-        let layout = LocalClusterSpec {
-            nodes,
-            shards: 1,
-            dir: Some(dir.to_owned()),
-            first_api_port: None,
-            agents: Vec::new(),
-            signed: false,
-        };
-        let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
+        let program = inside(dir, plan.fault.as_deref());
+        let mut cluster = create_cluster_of(program, &cluster_spec(dir, nodes));
         let nodes = usize::from(nodes);
         let files: Vec<PathBuf> =
             (1..=nodes).map(|id| dir.join(format!("node-{id}/node.toml"))).collect();
@@ -66,12 +57,11 @@ impl ChaosCluster {
         move_data(&files[nodes - 2], &image.point);
         move_data(&files[nodes - 1], &small.point);
         let proxies = Proxies::open(network.namespaces(), &served).expect("the ports are free");
-        cluster.start().expect("started");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+        start_all(&mut cluster).await;
         let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
         options.timeout = REQUEST_TIMEOUT;
         let client = Client::new(options).expect("a client");
-        let ids = (1..=layout.nodes).map(|id| NodeId(u64::from(id))).collect();
+        let ids = (1..).take(nodes).map(NodeId).collect();
         Ok(Self { cluster, _proxies: proxies, network, client, nodes, ids, files, image, small })
     }
 

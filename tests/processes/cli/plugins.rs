@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec};
+use quorate_cli::local::LocalAgent;
 use quorate_client::{CallRequest, Client, ClientOptions, PolicyOptions, PolicySource};
 use quorate_node::builtin::testing::FAILING_AGENT;
 use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
+
+use crate::harness::create_cluster;
 
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
@@ -224,17 +225,8 @@ async fn works(
     balancer: Vec<u8>,
     [retrying, giving_up]: [Vec<u8>; 2],
 ) {
-    let agents = vec![agents];
-    let layout = LocalClusterSpec {
-        nodes: 1,
-        shards: 1,
-        dir: None,
-        first_api_port: None,
-        agents,
-        signed: false,
-    };
-    let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
+    let dir = tempfile::tempdir().expect("a folder");
+    let mut cluster = create_cluster(dir.path(), 1, vec![agents]);
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
@@ -426,16 +418,7 @@ async fn answers(folder: &Path) {
     };
     let agents = vec![["fetch", "extract", "answer"].map(agent).into()];
     let dir = folder.join("cluster");
-    let layout = LocalClusterSpec {
-        nodes: 1,
-        shards: 1,
-        dir: Some(dir.clone()),
-        first_api_port: None,
-        agents,
-        signed: false,
-    };
-    let launch = Launch::with_binary(env!("CARGO_BIN_EXE_quorate"));
-    let mut cluster = LocalCluster::create(&layout, launch).expect("a config");
+    let mut cluster = create_cluster(&dir, 1, agents);
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
     let client = Client::new(ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned())));

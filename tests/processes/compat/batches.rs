@@ -2,7 +2,6 @@
 //! several commands and predicted assignments.
 
 use super::fixture::Fixture;
-use crate::harness::TIMEOUT;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn batched_entries_replay_to_the_recorded_tasks() {
@@ -12,8 +11,5 @@ async fn batched_entries_replay_to_the_recorded_tasks() {
     let routes: Vec<_> = responses.keys().map(String::as_str).collect();
     assert_eq!(routes.len(), 72, "the record and the history of 36 tasks");
     fixture.assert_routes(&routes).await;
-    fixture.cluster.stop(TIMEOUT);
-    for node in 1..=3 {
-        fixture.run(&format!("storage verify DIR/node-{node}/data"));
-    }
+    fixture.stop_and_verify();
 }

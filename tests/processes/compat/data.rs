@@ -222,10 +222,7 @@ async fn cluster_starts_from_released_data_directories() {
     let policies = client.policies(Linearizable).await.expect("the policies").policies;
     assert!(policies.iter().any(|policy| policy.name == "round-robin"), "{policies:?}");
 
-    fixture.cluster.stop(TIMEOUT);
-    for node in 1..=3 {
-        fixture.run(&format!("storage verify DIR/node-{node}/data"));
-    }
+    fixture.stop_and_verify();
 }
 
 #[tokio::test(flavor = "multi_thread")]

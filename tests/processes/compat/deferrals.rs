@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::fixture::Fixture;
-use crate::harness::{TIMEOUT, http};
+use crate::harness::http;
 
 /// The nodes wrote the fixture in 2112. They now step civil time back, and timestamps move with it.
 fn remove_times(value: &mut Value) {
@@ -33,8 +33,5 @@ async fn deferred_tasks_and_schedules_open_as_recorded() {
     for cron in ["@every 90m", "0 22-2 * * Friday-Monday"] {
         assert_eq!(schedules.matches(cron).count(), 2, "{schedules}");
     }
-    fixture.cluster.stop(TIMEOUT);
-    for node in 1..=3 {
-        fixture.run(&format!("storage verify DIR/node-{node}/data"));
-    }
+    fixture.stop_and_verify();
 }

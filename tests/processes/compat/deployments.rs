@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::data::{assert_keys, restore};
 use super::fixture::{Fixture, untar};
 use super::recovery::{PHASES, assert_stored_state};
-use crate::harness::{TIMEOUT, http, until};
+use crate::harness::{http, until};
 
 pub(super) async fn assert_additions(fixture: &Fixture) {
     fixture.assert_routes(&["/v1/tokens"]).await;
@@ -43,10 +43,7 @@ async fn cluster_starts_from_level_14_data_directories() {
     fixture.assert_routes(&["/v1/cluster/invitations"]).await;
     let members = fixture.run("member ls");
     assert_eq!([3, 4].map(|at| members["members"][at]["role"].clone()), ["worker"; 2]);
-    fixture.cluster.stop(TIMEOUT);
-    for node in 1..=3 {
-        fixture.run(&format!("storage verify DIR/node-{node}/data"));
-    }
+    fixture.stop_and_verify();
 }
 
 #[tokio::test(flavor = "multi_thread")]

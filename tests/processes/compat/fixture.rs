@@ -8,14 +8,15 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use quorate_cli::Launch;
 use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_client::Client;
 use quorate_node::NodeConfig;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{QUORATE, TIMEOUT, client, http, quorate, until_async};
+use crate::harness::{
+    QUORATE, TIMEOUT, client, cluster_spec, create_cluster_of, http, quorate, until_async,
+};
 
 /// Next to the peer port in the fixtures' config files.
 const LOCK_PORT: u16 = 17430;
@@ -54,16 +55,12 @@ impl Fixture {
             let text = fs::read_to_string(&file).expect("readable");
             fs::write(&file, text.replace(&recorded, &free)).expect("writable");
         }
-        let layout = LocalClusterSpec {
-            nodes,
+        let spec = LocalClusterSpec {
             shards: config.cluster.shards,
-            dir: Some(dir.path().to_owned()),
-            first_api_port: None,
-            agents: Vec::new(),
             signed: true,
+            ..cluster_spec(dir.path(), nodes)
         };
-        let cluster =
-            LocalCluster::create(&layout, Launch::with_binary(program)).expect("a cluster");
+        let cluster = create_cluster_of(program, &spec);
         Self { cluster, _addresses: addresses, dir }
     }
 
@@ -87,6 +84,14 @@ impl Fixture {
     pub(super) fn run(&self, command: &str) -> Value {
         let command = command.replace("DIR", &self.dir.path().display().to_string());
         run_json(&command, &self.cluster.urls(), self.cluster.token())
+    }
+
+    /// Stops the nodes, and verifies their data directories.
+    pub(super) fn stop_and_verify(&mut self) {
+        self.cluster.stop(TIMEOUT);
+        for node in 1..=self.cluster.servers() {
+            self.run(&format!("storage verify DIR/node-{node}/data"));
+        }
     }
 
     /// The released version's response to a `GET` of each route.

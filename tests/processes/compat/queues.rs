@@ -10,7 +10,7 @@ use super::data::{assert_keys, restore};
 use super::deployments::assert_additions;
 use super::fixture::{Fixture, untar};
 use super::recovery::{PHASES, assert_stored_state};
-use crate::harness::{TIMEOUT, http, until};
+use crate::harness::{http, until};
 
 async fn assert_queues(fixture: &Fixture, client: &Client) {
     fixture.assert_routes(&["/v1/schedules"]).await;
@@ -51,10 +51,7 @@ async fn cluster_starts_from_level_16_data_directories() {
     assert_keys(&client).await;
     assert_additions(&fixture).await;
     assert_queues(&fixture, &client).await;
-    fixture.cluster.stop(TIMEOUT);
-    for node in 1..=3 {
-        fixture.run(&format!("storage verify DIR/node-{node}/data"));
-    }
+    fixture.stop_and_verify();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::data::{assert_directory, assert_keys, restore};
 use super::fixture::{Fixture, untar};
-use crate::harness::{TIMEOUT, http};
+use crate::harness::http;
 
 pub(super) const PHASES: [&str; 2] = ["snapshot", "log"];
 
@@ -65,10 +65,7 @@ async fn cluster_starts_from_level_11_data_directories() {
     assert_keys(&client).await;
     fixture.assert_routes(&["/v1/leases", "/v1/locks", "/v1/elections", "/v1/audit"]).await;
     assert_eq!(fixture.run("task retry --state dead-letter")["count"], 8);
-    fixture.cluster.stop(TIMEOUT);
-    for node in 1..=3 {
-        fixture.run(&format!("storage verify DIR/node-{node}/data"));
-    }
+    fixture.stop_and_verify();
 }
 
 #[tokio::test(flavor = "multi_thread")]

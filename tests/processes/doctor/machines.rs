@@ -3,17 +3,14 @@
 use std::fs;
 use std::io::Read as _;
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _, symlink};
-use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalCluster, LocalClusterSpec};
 use quorate_types::{NodeId, Payload, TaskSpec, Time};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use super::Operator;
 use crate::clocks::FakeClock;
-use crate::harness::{QUORATE, create_cluster, https, until};
+use crate::harness::{QUORATE, cluster_spec, create_cluster, create_cluster_of, https, until};
 use crate::mounts::{FaultyBinary, Mount, need, signal};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -22,19 +19,13 @@ fn since_epoch() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970")
 }
 
-fn create_cluster_of(program: &Path, dir: &Path, nodes: u8) -> LocalCluster {
-    let (dir, agents) = (Some(dir.to_owned()), Vec::new());
-    let spec =
-        LocalClusterSpec { nodes, shards: 1, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::create(&spec, Launch::with_binary(program)).expect("a config")
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn wrong_clock_is_named_and_a_skew_of_all_nodes_is_seen_by_the_cli() {
     let dir = tempfile::tempdir().expect("a folder");
     let Some(clock) = need("libfaketime", FakeClock::new(dir.path(), QUORATE)) else { return };
     (1..=3).for_each(|node| clock.set(node, 0));
-    let mut cluster = create_cluster_of(&clock.program, &dir.path().join("cluster"), 3);
+    let mut cluster =
+        create_cluster_of(&clock.program, &cluster_spec(&dir.path().join("cluster"), 3));
     let operator = Operator::start(&mut cluster).await;
 
     clock.set(2, -3 * 3600);
@@ -106,7 +97,7 @@ async fn slow_disk_is_reported() {
     let dir = tempfile::tempdir().expect("a folder");
     let Some(binary) = need("strace", FaultyBinary::new(dir.path(), QUORATE)) else { return };
     binary.inject(1, "fdatasync:delay_enter=1500000");
-    let mut cluster = create_cluster_of(&binary.program, dir.path(), 1);
+    let mut cluster = create_cluster_of(&binary.program, &cluster_spec(dir.path(), 1));
     let operator = Operator::start(&mut cluster).await;
     let write = async || _ = operator.run("kv put key value");
     operator.is_alerted_after(&[], &["QuorateSlowFsync"], write).await;

@@ -13,7 +13,7 @@ use quorate_cli::local::LocalCluster;
 use quorate_client::Client;
 use quorate_types::doctor::{Diagnosis, Finding};
 
-use crate::harness::{QUORATE, TIMEOUT, client, http, quorate, until};
+use crate::harness::{QUORATE, client, http, quorate, start_all, until};
 
 /// An operator's view of a cluster: the CLI at one node, and Prometheus at all of them.
 struct Operator {
@@ -26,8 +26,7 @@ struct Operator {
 
 impl Operator {
     async fn start(cluster: &mut LocalCluster) -> Self {
-        cluster.start().expect("started");
-        cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+        start_all(cluster).await;
         Self::of(cluster)
     }
 

@@ -6,15 +6,10 @@ use quorate_types::doctor::FEATURE_LEVEL_DOCTOR;
 use super::Operator;
 use crate::council::FAULTY;
 use crate::harness::{
-    Program, TIMEOUT, create_cluster, create_cluster_with_workers, until, until_async, worker,
+    Program, TIMEOUT, create_cluster, create_cluster_with_workers, leader_index, until,
+    until_async, worker,
 };
 use crate::switched::SwitchedCluster;
-
-async fn leader(operator: &Operator) -> usize {
-    let client = operator.client();
-    let leader = until_async("a leader", async || client.cluster().await.ok()?[0].groups[0].leader);
-    usize::try_from(leader.await.0).expect("a small id") - 1
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn loss_of_the_leader_and_a_follower_fires_no_leader() {
@@ -22,7 +17,7 @@ async fn loss_of_the_leader_and_a_follower_fires_no_leader() {
     let mut cluster = create_cluster_with_workers(dir.path(), 3, &[worker(&[], Vec::new())]);
     let mut operator = Operator::start(&mut cluster).await;
     operator.is_alerted_of(&[]).await;
-    let leader = leader(&operator).await;
+    let leader = leader_index(&operator.client()).await;
     let (follower, survivor) = ((leader + 1) % 3, (leader + 2) % 3);
     for node in [follower, leader] {
         cluster.kill_node(node).expect("killed");

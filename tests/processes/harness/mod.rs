@@ -3,6 +3,8 @@
 
 #![allow(dead_code, reason = "each test uses its own part of the harness")]
 
+mod cluster;
+
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
@@ -11,11 +13,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
-use quorate_cli::Launch;
-use quorate_cli::local::{LocalAgent, LocalCluster, LocalClusterSpec, LocalWorker};
+use quorate_cli::local::{LocalAgent, LocalWorker};
 use quorate_client::{Client, ClientOptions};
-use quorate_types::Term;
+use quorate_types::service::Consistency;
+use quorate_types::view::TaskView;
+use quorate_types::{TaskId, Term};
 use serde_json::Value;
+
+#[allow(unused_imports, reason = "each test uses its own part of the harness")]
+pub(crate) use self::cluster::*;
 
 /// A generous timeout, which only a failing test reaches.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,35 +40,6 @@ pub(crate) fn scale(variable: &str, default: u64) -> u64 {
 
 pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 
-/// Writes keys, tokens and config files for a cluster, without starting it.
-pub(crate) fn create_cluster(dir: &Path, nodes: u8, agents: Vec<Vec<LocalAgent>>) -> LocalCluster {
-    create_sharded_cluster(dir, nodes, 1, agents)
-}
-
-/// Like `create_cluster`, with worker nodes, which `wait_all_ready` admits and starts.
-pub(crate) fn create_cluster_with_workers(
-    dir: &Path,
-    servers: u8,
-    workers: &[LocalWorker],
-) -> LocalCluster {
-    let mut cluster = create_cluster(dir, servers, Vec::new());
-    cluster.add_workers(workers).expect("the workers' configs");
-    cluster
-}
-
-/// Like `create_cluster`, with several shards.
-pub(crate) fn create_sharded_cluster(
-    dir: &Path,
-    nodes: u8,
-    shards: u16,
-    agents: Vec<Vec<LocalAgent>>,
-) -> LocalCluster {
-    let dir = Some(dir.to_owned());
-    let layout =
-        LocalClusterSpec { nodes, shards, dir, first_api_port: None, agents, signed: false };
-    LocalCluster::create(&layout, Launch::with_binary(QUORATE)).expect("a config")
-}
-
 /// Runs a CLI command against these nodes. Returns its exit code and combined output.
 pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i32>, String) {
     let output = Command::new(QUORATE)
@@ -74,6 +51,26 @@ pub(crate) fn quorate(command: &str, urls: &[String], token: &str) -> (Option<i3
         .expect("spawned");
     let printed = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8_lossy(&printed).into_owned())
+}
+
+#[track_caller]
+pub(crate) fn assert_mentions(output: &str, fragments: &[&str]) {
+    for fragment in fragments {
+        assert!(output.contains(fragment), "no `{fragment}` in: {output}");
+    }
+}
+
+/// Writes a file, and returns its path for a command line or a config.
+pub(crate) fn write_file(dir: &Path, name: &str, content: &[u8]) -> String {
+    let file = dir.join(name);
+    std::fs::write(&file, content).expect("writable");
+    file.display().to_string()
+}
+
+/// Sends a signal, by its name without `SIG`.
+pub(crate) fn send_signal(pid: u32, name: &str) {
+    let sent = Command::new("kill").args(["-s", name, &pid.to_string()]).status();
+    assert!(sent.expect("`kill` is installed").success(), "SIG{name} to {pid}");
 }
 
 pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
@@ -122,6 +119,38 @@ pub(crate) fn https(ca_pem: Option<&[u8]>) -> reqwest::Client {
 pub(crate) async fn terms(client: &Client) -> Vec<Term> {
     let nodes = client.cluster().await.expect("replies");
     nodes.iter().flat_map(|node| &node.groups).map(|group| group.term).collect()
+}
+
+/// Waits until a node says that it leads the first group, and returns that node's index.
+pub(crate) async fn leader_index(client: &Client) -> usize {
+    let leader = until_async("a leader", async || {
+        let views = client.cluster().await.ok()?;
+        views.iter().find_map(|view| view.groups.first()?.leader.filter(|id| *id == view.node))
+    });
+    usize::try_from(leader.await.0).expect("a small id") - 1
+}
+
+/// The value of a sample on a node's metrics page, if the page has it.
+pub(crate) async fn metric(client: &Client, sample: &str) -> Option<u64> {
+    let page = client.metrics().await.expect("a metrics page");
+    page.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')?.parse().ok())
+}
+
+pub(crate) async fn read_task(client: &Client, task: TaskId) -> TaskView {
+    let read = client.task(task, Consistency::Linearizable).await;
+    read.unwrap_or_else(|error| panic!("cannot read {task}: {error}")).task
+}
+
+pub(crate) async fn assert_tasks_exist(client: &Client, acknowledged: &[TaskId]) {
+    for task in acknowledged {
+        read_task(client, *task).await;
+    }
+}
+
+/// Waits until a task is in a final state.
+pub(crate) async fn finished(client: &Client, task: TaskId) -> TaskView {
+    let ended = tokio::time::timeout(TIMEOUT, client.wait(task)).await;
+    ended.unwrap_or_else(|_late| panic!("{task} does not finish")).expect("a reply")
 }
 
 /// Parses a JSON line, or panics with the log if the line is missing or invalid.
@@ -191,10 +220,7 @@ impl Program {
 
     /// Sends a signal, by its name without `SIG`.
     pub(crate) fn signal(&self, name: &str) {
-        let pid = self.child.id().to_string();
-        let sent =
-            Command::new("kill").args(["-s", name, &pid]).status().expect("`kill` is installed");
-        assert!(sent.success(), "SIG{name} to {pid}");
+        send_signal(self.pid(), name);
     }
 
     pub(crate) fn end(&mut self) -> ExitStatus {

@@ -9,7 +9,9 @@ use quorate_client::CallRequest;
 use quorate_types::{TaskSpec, TaskState};
 use serde_json::{Value, json};
 
-use crate::harness::{self, TIMEOUT, agent, client, create_sharded_cluster, until_async};
+use crate::harness::{
+    self, TIMEOUT, agent, client, create_sharded_cluster, start_all, until_async,
+};
 use crate::{guests, mounts};
 
 const DASHBOARD: &str = include_str!("../../../host/deploy/monitoring/grafana-dashboard.json");
@@ -80,8 +82,7 @@ async fn every_server_reports_the_cluster_in_a_bounded_number_of_series() {
     let digger = agent("digger", plugin.to_str().expect("UTF-8"), 4);
     let agents = vec![Vec::new(), Vec::new(), vec![digger]];
     let mut cluster = create_sharded_cluster(dir.path(), 3, 2, agents);
-    cluster.start().expect("started");
-    cluster.wait_all_ready(TIMEOUT).await.expect("ready");
+    start_all(&mut cluster).await;
     let (urls, token) = (cluster.urls(), cluster.token());
     let client = client(urls.clone(), token);
 

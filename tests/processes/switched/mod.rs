@@ -23,7 +23,7 @@ use quorate_node::NodeConfig;
 use self::netns::Netns;
 use self::proxy::Proxies;
 use self::switch::{LinkState, Network, address};
-use crate::harness::{QUORATE, TIMEOUT};
+use crate::harness::{QUORATE, cluster_spec, start_all};
 use crate::mounts::need;
 
 /// Nodes are named by their zero-based index: the servers, and then the workers.
@@ -37,10 +37,7 @@ impl SwitchedCluster {
     /// Starts a cluster of three servers without agents, and waits until every node is ready.
     /// Returns `None` to skip the test on a machine that cannot create namespaces.
     pub(crate) async fn start(dir: &Path, shards: u16, workers: &[LocalWorker]) -> Option<Self> {
-        let (dir, agents) = (Some(dir.to_owned()), Vec::new());
-        let spec =
-            LocalClusterSpec { nodes: 3, shards, dir, first_api_port: None, agents, signed: false };
-        Self::start_with(&spec, workers).await
+        Self::start_with(&LocalClusterSpec { shards, ..cluster_spec(dir, 3) }, workers).await
     }
 
     /// Like `start`, with any servers. `spec.dir` must be set.
@@ -64,8 +61,7 @@ impl SwitchedCluster {
         let served = assign_addresses(dir, nodes);
         let proxies = Proxies::open(network.namespaces(), &served).expect("the ports are free");
         let mut switched = Self { cluster: create(), _proxies: proxies, network };
-        switched.cluster.start().expect("the servers start");
-        switched.cluster.wait_all_ready(TIMEOUT).await.expect("ready nodes");
+        start_all(&mut switched.cluster).await;
         Some(switched)
     }
 
