@@ -81,13 +81,13 @@ async fn has_status(client: &Client, name: &str, status: AgentStatus) -> AgentDe
     .await
 }
 
-/// Submits 24 tasks of mixed priority, and takes up to `max` per poll. Returns the order in which
-/// they were leased, and the order by priority and arrival.
+/// Submits 24 tasks of mixed priority, and takes up to `max` per poll. Returns the leases in the
+/// order of delivery, and the tasks by priority and arrival.
 async fn drain_mixed_backlog(
     env: &TestCluster,
     agent: &Registered,
     max: u32,
-) -> (Vec<TaskId>, Vec<TaskId>) {
+) -> (Vec<LeaseView>, Vec<TaskId>) {
     let mut expected = Vec::new();
     for (nth, priority) in [0, 0, 5, 0, 9, 5].repeat(4).into_iter().enumerate() {
         let spec = TaskSpec { priority, ..spec(if priority == 9 { "urgent" } else { "bulk" }) };
@@ -99,8 +99,8 @@ async fn drain_mixed_backlog(
     let (client, mut order) = (env.at(0), Vec::new());
     until_async("all tasks run", async || {
         for lease in take(&client, agent, max, Duration::ZERO).await {
-            order.push(lease.task);
             complete(&client, &lease).await;
+            order.push(lease);
         }
         (order.len() == expected.len()).then_some(())
     })
@@ -108,6 +108,8 @@ async fn drain_mixed_backlog(
     (order, expected)
 }
 
+/// A leader waits only 250 ms for the more urgent tasks of another leader, so the order between
+/// shards needs an idle machine. The kernel's tests and the simulator check it in simulated time.
 #[tokio::test(flavor = "multi_thread")]
 async fn priority_holds_across_shards_with_different_leaders() {
     let env = TestCluster::sharded(3, 3).await;
@@ -115,18 +117,16 @@ async fn priority_holds_across_shards_with_different_leaders() {
         transfer(&env, group, node).await;
     }
     let both = env.client.register(&worker("both", &["bulk", "urgent"], 4)).await.expect("new");
-    // A leader that stalls for 250 ms loses its turn, so a busy machine gets several rounds.
-    let rounds = if checks_timing() { 1 } else { 10 };
     for max in [1, 4] {
-        for round in 1..=rounds {
-            let (order, expected) = drain_mixed_backlog(&env, &both, max).await;
-            assert!(!checks_timing() || order == expected, "{order:?} is not {expected:?}");
-            let urgent = |tasks: &[TaskId]| tasks[..4].iter().copied().collect::<BTreeSet<_>>();
-            if urgent(&order) == urgent(&expected) {
-                break;
-            }
-            assert!(round < rounds, "{max} per poll: {order:?} does not start like {expected:?}");
+        let (mut leases, mut expected) = drain_mixed_backlog(&env, &both, max).await;
+        let tasks = |leases: &[LeaseView]| leases.iter().map(|it| it.task).collect::<Vec<_>>();
+        if checks_timing() {
+            assert_eq!(tasks(&leases), expected, "{max} per poll");
         }
+        // A shard's fencing tokens increase in the order in which it grants leases.
+        leases.sort_by_key(|lease| (lease.task.shard(), lease.token));
+        expected.sort_by_key(|task| task.shard());
+        assert_eq!(tasks(&leases), expected, "{max} per poll, shard by shard");
     }
 
     let assignments = async || metric(&env.at(0), "quorate_assignments_total").await;
