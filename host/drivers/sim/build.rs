@@ -1,11 +1,12 @@
 //! Embeds the commit hash, so that the report of a failing seed names the code that failed.
 //!
-//! Rerunning this script rebuilds the crate and its dependents, so a new commit alone triggers it
-//! only in release builds. Otherwise it reruns when the source of a simulated node changes, which
-//! rebuilds the crate anyway. A build of uncommitted changes gets the suffix `-dirty`.
+//! Rerunning this script rebuilds the crate and its dependents, so a new commit alone does not
+//! trigger it. It reruns when the source of a simulated node changes, which rebuilds the crate
+//! anyway, or when `QUORATE_BUILD_ID` changes. `.ci/package` sets that variable, so that a package
+//! always names its own commit. A build of uncommitted changes gets the suffix `-dirty`.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 /// The paths that a run depends on, relative to this crate.
@@ -22,12 +23,7 @@ fn main() {
     for part in PARTS {
         watch(Path::new(part));
     }
-    let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    // The reflog grows with every commit. Git prints its path relative to this crate.
-    let log = git(&["rev-parse", "--git-path", "logs/HEAD"]).map(PathBuf::from);
-    if let Some(log) = log.filter(|log| is_release && log.exists()) {
-        println!("cargo::rerun-if-changed={}", log.display());
-    }
+    println!("cargo::rerun-if-env-changed=QUORATE_BUILD_ID");
     let commit = git(&["describe", "--always", "--dirty", "--exclude=*"]);
     println!("cargo::rustc-env=QUORATE_COMMIT={}", commit.as_deref().unwrap_or("unknown"));
 }
