@@ -11,7 +11,7 @@ use quorate_types::{TaskId, TaskState};
 use tempfile::TempDir;
 
 use super::fixture::Fixture;
-use crate::clocks::{FakeClock, assert_appointments, is_near, now};
+use crate::faults::clocks::{FakeClock, assert_appointments, is_near, now};
 use crate::harness::{QUORATE, until_async};
 use crate::mounts::need;
 

@@ -12,13 +12,13 @@ use quorate_types::http::Register;
 use quorate_types::service::Consistency::Linearizable;
 use quorate_types::{GroupId, NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 
+use crate::cluster::tls::{self, ENVOY, START, assert_p256, handshake};
 use crate::harness::{
     Program, QUORATE, TIMEOUT, advances, agent, client, create_sharded_cluster, scale, until,
     until_async,
 };
 use crate::lan::Lan;
 use crate::manual::{Host, Running};
-use crate::tls::{self, ENVOY, START, assert_p256, handshake};
 
 const NAMESPACE: &str = "default";
 /// The pause after a failed request.

@@ -6,7 +6,7 @@ use quorate_client::CallRequest;
 use quorate_node::builtin::testing::FAILING_AGENT;
 
 use super::Operator;
-use crate::council::motion;
+use crate::council::decisions::motion;
 use crate::guests::PolicyGuest;
 use crate::harness::{TIMEOUT, agent, create_cluster};
 use crate::mounts::{need, run, text};

@@ -9,7 +9,7 @@ use quorate_types::{NodeId, Payload, TaskSpec, Time};
 use rcgen::{CertificateParams, KeyPair, date_time_ymd};
 
 use super::Operator;
-use crate::clocks::FakeClock;
+use crate::faults::clocks::FakeClock;
 use crate::harness::{QUORATE, cluster_spec, create_cluster, create_cluster_of, https, until};
 use crate::mounts::{FaultyBinary, Mount, need, signal};
 

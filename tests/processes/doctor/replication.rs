@@ -4,7 +4,7 @@ use quorate_types::NodeId;
 use quorate_types::doctor::FEATURE_LEVEL_DOCTOR;
 
 use super::Operator;
-use crate::council::FAULTY;
+use crate::council::decisions::FAULTY;
 use crate::harness::{
     Program, TIMEOUT, create_cluster, create_cluster_with_workers, leader_index, until,
     until_async, worker,

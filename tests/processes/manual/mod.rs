@@ -13,8 +13,11 @@ pub(crate) use self::page::DEPLOYMENT;
 use self::page::{OPERATIONS, WORKERS};
 
 /// The tests that take commands from the pages.
-const TESTS: [&str; 3] =
-    [include_str!("operations.rs"), include_str!("workers.rs"), include_str!("../deploy.rs")];
+const TESTS: [&str; 3] = [
+    include_str!("operations.rs"),
+    include_str!("workers.rs"),
+    include_str!("../cluster/deploy.rs"),
+];
 
 /// A test that opens a section must then run or skip each of its commands.
 #[test]

@@ -12,9 +12,9 @@ use crate::harness::{TIMEOUT, until};
 use crate::lan::{Lan, Process};
 use crate::manual::{DEPLOYMENT, Host, relocate};
 
-const MANIFEST: &str = include_str!("../../host/deploy/kubernetes.yaml");
-const UNIT: &str = include_str!("../../host/deploy/quorate.service");
-const DOCKERFILE: &str = include_str!("../../host/deploy/Dockerfile");
+const MANIFEST: &str = include_str!("../../../host/deploy/kubernetes.yaml");
+const UNIT: &str = include_str!("../../../host/deploy/quorate.service");
+const DOCKERFILE: &str = include_str!("../../../host/deploy/Dockerfile");
 
 const PODS: [usize; 3] = [0, 1, 2];
 const CLIENT: usize = 3;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::council::{decided, motion};
+use crate::council::decisions::{decided, motion};
 use crate::harness::{
     self, QUORATE, TIMEOUT, TestCluster, agent, cluster_spec, create_cluster, create_cluster_of,
     create_sharded_cluster, log_lines, scale, start_all, until, until_async,

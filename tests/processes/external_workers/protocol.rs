@@ -35,7 +35,7 @@ fn curl_worker_of_the_manual_answers_a_call_made_at_another_node() {
     let mut dev = Program::start(&["dev", "-o", "json"], home.path().join("dev.log"), &environment);
     dev.first_json();
     let run = |page, heading, check| {
-        let login = block(include_str!("../../docs/reference/api.md"), "Authentication");
+        let login = block(include_str!("../../../docs/reference/api.md"), "Authentication");
         let script = format!("{{\n{login}}} >/dev/null\n{}{check}", block(page, heading));
         let mut shell = Command::new("sh");
         let output = shell.args(["-ec", &script]).env_clear().envs(environment).output();
@@ -43,11 +43,11 @@ fn curl_worker_of_the_manual_answers_a_call_made_at_another_node() {
         assert!(output.status.success(), "{script}: {output:?}");
         String::from_utf8(output.stdout).expect("UTF-8 output")
     };
-    let calls = include_str!("../../docs/guides/calls.md");
+    let calls = include_str!("../../../docs/guides/calls.md");
     assert_eq!(run(calls, "External workers", r#"test "$URL" != "$OTHER""#), "hello world");
-    let receipts = run(include_str!("../../docs/reference/worker-protocol.md"), "Exchange", "");
+    let receipts = run(include_str!("../../../docs/reference/worker-protocol.md"), "Exchange", "");
     assert_eq!(receipts.trim(), r#"[{"accepted":true},{"accepted":true}]"#);
-    let streamed = run(include_str!("../../docs/guides/attempts.md"), "An example", "");
+    let streamed = run(include_str!("../../../docs/guides/attempts.md"), "An example", "");
     assert_eq!(streamed, "50 % page 1 of 2\npage 1\npage 2\n");
     dev.signal("INT");
     assert!(dev.end().success());

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_types::ByzantineBehaviour;
 
-use crate::council::{FAULTY, decided, motion, sorted};
+use crate::council::decisions::{FAULTY, decided, motion, sorted};
 use crate::harness::{Program, QUORATE, TIMEOUT, client, create_cluster, quorate, until_async};
 
 const MEMBERS: usize = 4;

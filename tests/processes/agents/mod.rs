@@ -1,0 +1,7 @@
+//! Hosted agents, their deployments, the registry and swarms.
+
+mod deployments;
+mod hosted;
+mod interfaces;
+mod registry;
+mod swarms;

@@ -1,0 +1,4 @@
+//! The HTTP API as a whole, and bad input to it and to the binary.
+
+mod bad_input;
+mod routes;

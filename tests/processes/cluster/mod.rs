@@ -1,0 +1,10 @@
+//! Forming, changing, deploying and restoring a cluster.
+
+mod backups;
+mod deploy;
+mod discovery;
+mod feature_levels;
+mod joining;
+mod membership;
+pub(crate) mod tls;
+mod worker_nodes;

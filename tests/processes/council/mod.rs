@@ -1,0 +1,4 @@
+//! The BFT council on real nodes.
+
+mod byzantine;
+pub(crate) mod decisions;

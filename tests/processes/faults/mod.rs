@@ -1,0 +1,6 @@
+//! Wrong clocks, cut links, failing disks and killed nodes.
+
+pub(crate) mod clocks;
+mod cut_links;
+mod disks;
+mod kills;

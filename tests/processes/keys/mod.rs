@@ -1,0 +1,4 @@
+//! Linearizable keys with their locks and elections, and gossip keys.
+
+mod gossip;
+mod linearizable;

@@ -1,4 +1,0 @@
-//! Metrics and traces, as Prometheus and an OpenTelemetry collector see them.
-
-mod prometheus;
-mod traces;

@@ -1,0 +1,5 @@
+//! Policy plugins on a live cluster, and plugin trust.
+
+mod failure_policies;
+mod swaps;
+mod trust;

@@ -1,0 +1,4 @@
+//! Tasks, queues and schedules.
+
+mod delivery;
+mod queues;
