@@ -1,5 +1,10 @@
 //! Client methods for the status of agents, and for standbys.
 
+pub(crate) mod calls;
+mod deployments;
+mod search;
+pub(crate) mod swarms;
+
 use quorate_types::AgentId;
 use quorate_types::agent::{AgentDetail, AgentStatus, Promoted};
 use quorate_types::http::{AgentResponse, Register, Registered};
@@ -10,7 +15,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 /// An entry of the agent list. Older nodes report no status, and list an agent as if it were up.

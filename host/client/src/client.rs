@@ -9,7 +9,7 @@ use quorate_types::{TraceId, parse};
 use reqwest::Url;
 
 use crate::error::ClientError;
-use crate::tls;
+use crate::http::tls;
 
 /// Nodes close a connection after 30 idle seconds, so the pool drops it well before that.
 const IDLE_MAX: Duration = Duration::from_secs(15);

@@ -1,5 +1,13 @@
 //! Client methods for blobs, cluster status, policies, readiness and metrics.
 
+mod access;
+pub(crate) mod backup;
+mod council;
+mod doctor;
+pub(crate) mod events;
+mod membership;
+mod plugins;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -18,7 +26,7 @@ use serde::Deserialize;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 /// Minimum timeout of a blob transfer. A blob is fsynced on two nodes.
@@ -141,7 +149,7 @@ impl Client {
         let PolicyOptions { force, allow_slow, plan, config } = options.into();
         let request = HttpRequest::post(&["v1", "policies", slot])
             .timeout(Duration::from_millis(DEADLINE_MS_MAX))
-            .retry(crate::retry::RetryMode::IfNotAccepted);
+            .retry(crate::http::retry::RetryMode::IfNotAccepted);
         let plan_json =
             serde_json::to_string(&plan).map_err(|error| ClientError::Setup(error.into()))?;
         let body = |builtin, digest, name| ApplyPolicy {

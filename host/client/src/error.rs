@@ -73,7 +73,7 @@ impl ClientError {
     /// Whether a node's certificate was rejected, or only one side speaks TLS. A retry cannot help.
     pub fn is_tls(&self) -> bool {
         let Self::Broken { source, .. } = self else { return false };
-        source.get_ref().is_some_and(|cause| cause.is::<crate::tls::TlsFailure>())
+        source.get_ref().is_some_and(|cause| cause.is::<crate::http::tls::TlsFailure>())
     }
 
     /// Whether a proxy in front of the node refused the request for its size.

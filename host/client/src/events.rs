@@ -4,8 +4,8 @@ use quorate_types::EventKind;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reconnect::ReconnectingReader;
-use crate::retry::HttpRequest;
+use crate::http::reconnect::ReconnectingReader;
+use crate::http::retry::HttpRequest;
 
 /// An event with its revision.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -8,8 +8,8 @@ use reqwest::Method;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reconnect::ReconnectingReader;
-use crate::retry::HttpRequest;
+use crate::http::reconnect::ReconnectingReader;
+use crate::http::retry::HttpRequest;
 
 /// The changes of gossip keys at one node. Gossip keys have no history, so a lost connection ends
 /// the stream with [`ClientError::Gap`].

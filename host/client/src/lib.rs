@@ -10,58 +10,35 @@
 
 #![forbid(unsafe_code)]
 
-mod access;
-mod agent_search;
 mod agents;
-mod attempts;
-mod backup;
-mod calls;
 mod client;
 mod cluster;
-mod cluster_events;
-mod council;
-mod deployments;
 mod deprecated;
-mod doctor;
 mod error;
 mod events;
-mod exchange;
 mod gossip;
+mod http;
 mod mcp;
-mod membership;
-mod output;
-mod plugins;
-mod queues;
-mod reconnect;
-mod response;
-mod retry;
-mod schedules;
-mod sse;
 mod stream;
-mod swarms;
 mod tasks;
-mod tls;
-mod trace;
-mod upload;
-mod watch;
 mod worker;
 mod worker_loop;
 
-pub use backup::BackupStream;
-pub use calls::{CallReply, CallRequest, CallStream};
+pub use agents::calls::{CallReply, CallRequest, CallStream};
+pub use agents::swarms::{LeaderStream, Message};
 pub use client::{Client, ClientOptions};
+pub use cluster::backup::BackupStream;
+pub use cluster::events::ClusterEventStream;
 pub use cluster::{PolicyOptions, PolicySource};
-pub use cluster_events::ClusterEventStream;
 pub use deprecated::*;
 pub use error::ClientError;
 pub use events::{EventStream, StreamEvent};
 pub use gossip::GossipStream;
-pub use output::{OutputEvent, TaskOutput};
+pub use http::tls::tls_config;
+pub use http::trace::with_traceparent;
 pub use stream::{
     Campaign, HolderStream, KvStream, LeaseOptions, LockGuard, SessionLease, StreamSession,
 };
-pub use swarms::{LeaderStream, Message};
-pub use tls::tls_config;
-pub use trace::with_traceparent;
-pub use watch::TaskStream;
+pub use tasks::output::{OutputEvent, TaskOutput};
+pub use tasks::watch::TaskStream;
 pub use worker_loop::{Job, JobError, Worker};

@@ -7,9 +7,9 @@ use serde_json::Value;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::response::OpenResponse;
-use crate::retry::{HttpRequest, RetryMode};
-use crate::trace::with_traceparent;
+use crate::http::response::OpenResponse;
+use crate::http::retry::{HttpRequest, RetryMode};
+use crate::http::trace::with_traceparent;
 
 /// The longest wait that a tool accepts, plus the time for its requests before and after.
 const TOOL_TIMEOUT: Duration = Duration::from_millis(DEADLINE_MS_MAX + 30_000);

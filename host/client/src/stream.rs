@@ -33,7 +33,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::GRACE;
+use crate::http::retry::GRACE;
 
 pub use lease::{Campaign, HolderStream, LeaseOptions, LockGuard, SessionLease};
 use session::{Command, SessionTask};

@@ -1,5 +1,10 @@
 //! Client methods to submit, read, cancel, retry and remove tasks.
 
+pub(crate) mod output;
+mod queues;
+mod schedules;
+pub(crate) mod watch;
+
 use std::time::{Duration, Instant};
 
 use quorate_types::http::{
@@ -18,8 +23,8 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::queues::with_conditions;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
+use crate::tasks::queues::with_conditions;
 
 /// Minimum timeout of a change by filter, which takes one log entry per thousand tasks.
 const BULK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,5 +1,8 @@
 //! Client methods for external workers: register, send heartbeats, take tasks and report results.
 
+mod attempts;
+pub(crate) mod exchange;
+
 use std::time::Duration;
 
 use quorate_types::http::{
@@ -12,7 +15,7 @@ use reqwest::Method;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Registers an agent, or a new incarnation of it. Use the latest response, because each

@@ -13,8 +13,8 @@ use reqwest::{RequestBuilder, Response, StatusCode, Upgraded};
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::response::{Answer, OpenResponse};
-use crate::retry::HttpRequest;
+use crate::http::response::{Answer, OpenResponse};
+use crate::http::retry::HttpRequest;
 
 /// Connecting takes milliseconds on a LAN.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -93,7 +93,7 @@ impl Client {
         let url = || self.0.nodes[node].to_string();
         match tokio::time::timeout(DIAL_TIMEOUT, dialling).await {
             Ok(Ok(outcome)) => outcome,
-            Ok(Err(error)) => match crate::tls::failure(&error) {
+            Ok(Err(error)) => match crate::http::tls::failure(&error) {
                 Some(failure) => DialOutcome::Rejected(failure),
                 None => DialOutcome::Retryable(ClientError::Broken {
                     url: url(),

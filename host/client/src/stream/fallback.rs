@@ -32,7 +32,7 @@ use super::session::{Command, MISSED_HEARTBEATS_MAX};
 use super::work::{call_in_doubt, is_repeatable};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::response::OpenResponse;
+use crate::http::response::OpenResponse;
 
 /// Bytes in each direction of the pipe. A writer waits when they are unread.
 const PIPE_BYTES: usize = 256 << 10;

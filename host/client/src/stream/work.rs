@@ -11,9 +11,9 @@ use quorate_types::{AgentId, RequestError};
 
 use super::StreamSession;
 use super::session::Command;
-use crate::calls::{CallReply, CallRequest};
+use crate::agents::calls::{CallReply, CallRequest};
 use crate::error::ClientError;
-use crate::exchange::wait_of;
+use crate::worker::exchange::wait_of;
 
 /// Cancels the request with this number, unless it has been answered.
 struct CancelOnDrop<'a>(&'a StreamSession, Option<u64>);

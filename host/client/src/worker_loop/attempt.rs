@@ -26,8 +26,8 @@ use super::persist::{has_ended, is_transient, persist, persist_upload};
 use super::slots::{Slot, Slots};
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
-use crate::trace::no_parent;
+use crate::http::retry::HttpRequest;
+use crate::http::trace::no_parent;
 
 /// The time between heartbeats, and at most between renewals, which also reveal a cancellation.
 const BEAT: Duration = Duration::from_secs(1);

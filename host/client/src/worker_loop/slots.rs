@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::failure::JobError;
 use super::job::Job;
 use super::{Function, threads};
-use crate::trace::with_traceparent;
+use crate::http::trace::with_traceparent;
 
 /// A cancelled function that has not stopped after this long counts as stuck.
 const STOP_GRACE: Duration = Duration::from_millis(500);

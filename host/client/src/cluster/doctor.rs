@@ -5,7 +5,7 @@ use quorate_types::problem::ProblemKind;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Examines the cluster. This needs no quorum, and changes nothing.

@@ -14,8 +14,8 @@ use quorate_types::task::NAMESPACE_DEFAULT;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reconnect::ReconnectingReader;
-use crate::retry::{HttpRequest, RetryMode};
+use crate::http::reconnect::ReconnectingReader;
+use crate::http::retry::{HttpRequest, RetryMode};
 use crate::tasks::consistency_name;
 
 /// A message for a swarm, its leader or one agent. It is delivered at most once.

@@ -14,7 +14,7 @@ use quorate_types::{Payload, TaskId, Token};
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Reports the progress of a leased task.

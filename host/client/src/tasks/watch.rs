@@ -6,8 +6,8 @@ use quorate_types::view::TaskView;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reconnect::ReconnectingReader;
-use crate::retry::HttpRequest;
+use crate::http::reconnect::ReconnectingReader;
+use crate::http::retry::HttpRequest;
 
 /// A task's current state, then its state after each change until it finishes. The stream
 /// reconnects by itself, and each connection starts with the current state.

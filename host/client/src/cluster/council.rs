@@ -5,7 +5,7 @@ use quorate_types::council::{CouncilStatus, Decided, Decisions, Proposal, Reconf
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Submits a proposal and waits for its decision. A proposal with a key is decided once, and

@@ -7,8 +7,8 @@ use quorate_types::{Payload, TaskId};
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reconnect::ReconnectingReader;
-use crate::retry::HttpRequest;
+use crate::http::reconnect::ReconnectingReader;
+use crate::http::retry::HttpRequest;
 
 /// An item of [`TaskOutput`].
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -144,7 +144,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::retry::{HttpRequest, RetryMode};
+    use crate::http::retry::{HttpRequest, RetryMode};
     use crate::{CallRequest, Client, ClientOptions};
 
     /// Starts a server that sends `response` to every request, and then closes or stalls.

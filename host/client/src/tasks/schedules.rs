@@ -8,8 +8,8 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::queues::{list, named};
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
+use crate::tasks::queues::{list, named};
 use crate::tasks::{consistency_name, task_body};
 
 impl Client {

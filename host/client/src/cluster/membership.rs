@@ -16,7 +16,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 /// Minimum timeout of a voter change, in which new voters must first catch up.
 const VOTER_CHANGE_TIMEOUT: Duration = Duration::from_secs(40);

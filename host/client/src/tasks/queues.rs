@@ -7,7 +7,7 @@ use reqwest::Method;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 /// A request for the queue or schedule `id`.

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 /// The time that an attempt to deploy gets before another node is tried, since it may compile.

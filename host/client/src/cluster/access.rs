@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Creates a token, limited to `namespaces` unless that is empty. The cluster stores only the

@@ -4,8 +4,8 @@ use quorate_types::health::ClusterEvent;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::reconnect::ReconnectingReader;
-use crate::retry::HttpRequest;
+use crate::http::reconnect::ReconnectingReader;
+use crate::http::retry::HttpRequest;
 
 /// One node's cluster events. After a lost connection, the stream resumes on any node, with that
 /// node's view of the cluster.

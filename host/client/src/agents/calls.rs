@@ -17,9 +17,9 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::response::OpenResponse;
-use crate::retry::{GRACE, HttpRequest, RetryMode};
-use crate::sse::{Frame, Parser, SseError};
+use crate::http::response::OpenResponse;
+use crate::http::retry::{GRACE, HttpRequest, RetryMode};
+use crate::http::sse::{Frame, Parser, SseError};
 
 /// A call to an agent.
 #[derive(Clone, Debug, PartialEq, Eq)]

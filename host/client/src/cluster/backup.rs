@@ -8,7 +8,7 @@ use reqwest::Response;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 /// Timeout for one chunk. The node may serialise a group's whole state between two chunks.
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);

@@ -16,7 +16,7 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::response::{Answer, BodyTimeouts, OpenResponse};
+use crate::http::response::{Answer, BodyTimeouts, OpenResponse};
 
 /// Extra time after a deadline for the node's own timeout error to arrive.
 pub(crate) const GRACE: Duration = Duration::from_millis(500);
@@ -353,7 +353,7 @@ impl Client {
                 Attempt::Fatal(Problem::from(RequestError::Invalid(what)).into())
             }
             Err(source) => {
-                if let Some(error) = crate::tls::failure(&source) {
+                if let Some(error) = crate::http::tls::failure(&source) {
                     return retry_if(
                         source.is_connect() || request.retry == RetryMode::Always,
                         error,
@@ -375,9 +375,9 @@ impl Client {
         attempt_timeout: Duration,
         trace: TraceId,
     ) -> reqwest::RequestBuilder {
-        let parent = crate::trace::current().filter(|parent| parent.trace == trace);
+        let parent = crate::http::trace::current().filter(|parent| parent.trace == trace);
         let parent = parent.map_or_else(
-            || traceparent(trace, crate::trace::no_parent(trace)),
+            || traceparent(trace, crate::http::trace::no_parent(trace)),
             |one| one.to_string(),
         );
         let mut builder =
@@ -394,7 +394,7 @@ impl Client {
         }
         if let Some((content_type, body)) = &request.body {
             builder = builder.header(CONTENT_TYPE, content_type);
-            builder = crate::upload::with_body(builder, body.clone(), request.sent.clone());
+            builder = crate::http::upload::with_body(builder, body.clone(), request.sent.clone());
         }
         builder
     }

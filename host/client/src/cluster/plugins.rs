@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 use crate::tasks::consistency_name;
 
 impl Client {

@@ -5,8 +5,8 @@ use serde::de::DeserializeOwned;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
-use crate::sse::{Frame, Frames, SseError};
+use crate::http::retry::HttpRequest;
+use crate::http::sse::{Frame, Frames, SseError};
 
 #[derive(Debug)]
 pub(crate) struct ReconnectingReader {

@@ -9,7 +9,7 @@ use quorate_types::worker::WorkerCallId;
 
 use crate::client::Client;
 use crate::error::ClientError;
-use crate::retry::HttpRequest;
+use crate::http::retry::HttpRequest;
 
 impl Client {
     /// Like [`Self::register`], with the options to take calls, name queues and join swarms.

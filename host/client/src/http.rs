@@ -1,0 +1,9 @@
+//! The HTTP transport under the client's methods: failover, responses, event streams and TLS.
+
+pub(crate) mod reconnect;
+pub(crate) mod response;
+pub(crate) mod retry;
+pub(crate) mod sse;
+pub(crate) mod tls;
+pub(crate) mod trace;
+mod upload;
