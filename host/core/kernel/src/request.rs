@@ -4,6 +4,7 @@
 //! disconnects, the request goes to the next one. That is safe because every request is idempotent.
 
 mod access;
+mod agents;
 mod blob_gc;
 mod execute;
 mod fan_out;
@@ -11,11 +12,13 @@ mod intake;
 mod keyed;
 mod kv;
 mod pending;
+mod plan;
+mod plans;
 mod poll;
 mod queues;
-mod read;
 mod read_index;
 mod route;
+mod tasks;
 mod worker;
 mod worker_nodes;
 

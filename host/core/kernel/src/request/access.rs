@@ -1,14 +1,15 @@
 //! The actor of a request, and requests to join the cluster.
 
-use quorate_ledger::{FEATURE_LEVEL_ACCESS, Ledger, SystemCommand};
+use quorate_ledger::{ClusterCommand, FEATURE_LEVEL_ACCESS, Ledger, SystemCommand};
 use quorate_types::access::Joiner;
-use quorate_types::{Digest, GroupId, Request};
+use quorate_types::service::Consistency;
+use quorate_types::{Digest, GroupId, Request, RequestError, Time};
 
 use super::Requests;
 use super::pending::{Origin, Pending};
+use super::plan::Plan;
 use crate::context::Ctx;
-use crate::frame::{Operation, reject};
-use crate::message::PendingId;
+use crate::frame::Operation;
 
 impl Pending {
     /// The actor, from the feature level at which every node can decode it.
@@ -42,21 +43,17 @@ impl Requests {
         };
         (actor.filter(|_actor| request.spec().audited), Operation::Api(request))
     }
+}
 
-    /// Proposes a join, after a read barrier. Any peer can ask to join, so a refusal must not reach
-    /// the log.
-    pub(super) fn propose_join(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        (invitation, joiner): (Option<Digest>, Joiner),
-        as_worker: bool,
-    ) {
-        let group = GroupId::SYSTEM;
-        let join = if as_worker { Ledger::join_worker } else { Ledger::join };
-        match join(cx.view.system(), cx.civil_time(group), invitation, joiner) {
-            Ok(command) => self.propose(cx, id, group, SystemCommand::Cluster(command)),
-            Err(error) => self.finish(cx, id, reject(error)),
-        }
-    }
+type Admit = fn(&Ledger, Time, Option<Digest>, Joiner) -> Result<ClusterCommand, RequestError>;
+
+/// Proposes a join, after a read barrier. Any peer can ask to join, so a refusal must not reach the
+/// log.
+pub(super) fn join(admit: Admit, invitation: Option<Digest>, joiner: Joiner) -> Plan {
+    let group = GroupId::SYSTEM;
+    let plan = Plan::propose_with(group, move |cx| {
+        let command = admit(cx.view.system(), cx.civil_time(group), invitation, joiner)?;
+        Ok(SystemCommand::Cluster(command).into())
+    });
+    plan.after(Consistency::Linearizable, [group])
 }

@@ -9,6 +9,7 @@ use quorate_types::Digest;
 
 use super::Requests;
 use super::pending::Origin;
+use super::plan::Action;
 use crate::context::Ctx;
 use crate::frame::{OpResult, Operation, Response};
 use crate::io::Effect;
@@ -24,8 +25,12 @@ impl Requests {
     }
 }
 
-pub(super) fn unused(cx: &Ctx<'_>, blobs: &[Digest]) -> Response {
-    Response::Unused(blobs.iter().filter(|blob| !cx.view.refers_to(blob)).copied().collect())
+/// Keeps those of the blobs that no record refers to.
+pub(super) fn confirm(mut blobs: Vec<Digest>) -> Action {
+    Action::Run(Box::new(move |requests, cx, id| {
+        blobs.retain(|blob| !cx.view.refers_to(blob));
+        requests.finish(cx, id, Ok(Response::Unused(blobs)));
+    }))
 }
 
 pub(super) fn on_checked(cx: &mut Ctx<'_>, result: OpResult) {

@@ -1,35 +1,25 @@
-//! Executes a request on its target node: proposes a command, reads the view, or hands the request
-//! to the subsystem that owns the state it needs.
+//! Executes an operation on its target node. For a request, this interprets its plan.
 
-use std::iter::once;
-
-use quorate_ledger::{
-    ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, NodeUp, Outcome,
-    Reservation, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
-};
-use quorate_types::access::Joiner;
-use quorate_types::deployment::DeploymentRequest::{Get, List};
+use quorate_ledger::{Command, NodeUp, Outcome, SystemCommand};
 use quorate_types::idempotency::Idempotency;
-use quorate_types::member::{NewVoters, NodeRequest};
+use quorate_types::member::NodeRequest;
 use quorate_types::service::Consistency;
-use quorate_types::{AgentSpec, GroupId, NodeId, Reply, Request, RequestError};
+use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
 
 use super::pending::Origin;
-use super::read::task_not_found;
-use super::{Requests, kv, route, worker_nodes};
-use crate::context::{Ctx, needs_upgrade};
-use crate::frame::{ControlFrame, Operation, OperationError, Response, reject, reply};
+use super::plan::{Action, Plan};
+use super::plans::plan;
+use super::{Requests, blob_gc, kv, worker_nodes};
+use crate::context::Ctx;
+use crate::frame::{Operation, OperationError, Response, reject, reply};
 use crate::io::{Effect, GroupChange};
-use crate::message::{
-    ApplySpec, AttemptReport, Message, PendingId, PolicySlot, ToAgents, ToCluster, ToLeader,
-    ToPlugins, ToWorkers,
-};
+use crate::message::{AttemptReport, PendingId, Target, ToCluster, ToLeader, ToPlugins, ToWorkers};
 
 impl Requests {
     pub(super) fn execute(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
         let Some(pending) = self.pending.get(id) else { return };
         let group = pending.target.group();
-        let from = if let Origin::Peer(peer, _) = pending.origin { peer } else { cx.config.node };
+        let from = self.sender_of(cx, id);
         if let (Some(request), Some(group)) = (pending.operation.as_request(), group)
             && cx.view.member_list().is_worker(from)
             && let Err(error) = worker_nodes::check_quota(cx, group, request)
@@ -59,14 +49,12 @@ impl Requests {
                 self.tickets.insert(cx.emit_ticketed(|ticket| Effect::Barrier(ticket, group)), id);
             }
             (Operation::Barrier, None) if cx.is_worker() => cx.post(ToWorkers::CatchUp(id)),
-            (Operation::Unused(_), _) => self.reads.enqueue(id, cx.config.layout.groups()),
-            (Operation::Api(request), None) => self.execute_api(cx, id, from, None, *request),
-            (Operation::Api(request), Some(group)) if route::belongs_to(cx, &request, group) => {
-                self.execute_api(cx, id, from, Some(group), *request);
+            (Operation::Unused(blobs), _) => {
+                self.reads.enqueue(id, cx.config.layout.groups(), blob_gc::confirm(blobs));
             }
-            (Operation::Api(_) | Operation::NodeUp { .. }, Some(group)) => {
-                let reason = format!("the request does not belong to group {group}");
-                self.finish(cx, id, reject(RequestError::Invalid(reason)));
+            (Operation::Api(request), group) => self.execute_request(cx, id, group, *request),
+            (Operation::NodeUp { .. }, Some(group)) => {
+                self.finish(cx, id, reject(misrouted(group)))
             }
             (Operation::Abort { task, token, reason, cause }, Some(group)) => {
                 let (lease, retry, abort) = ((group, task, token), Some(true), Some(cause));
@@ -94,9 +82,10 @@ impl Requests {
         self.tickets.insert(cx.propose(group, command), id);
     }
 
-    fn register(&self, cx: &mut Ctx<'_>, id: PendingId, spec: AgentSpec, command: SystemCommand) {
-        let command = Command::from(command).keyed(self.key_of(id));
-        cx.post(ToLeader::Register(id, Box::new((spec, command))));
+    /// The node that sent a request here, or this node.
+    pub(super) fn sender_of(&self, cx: &Ctx<'_>, id: PendingId) -> NodeId {
+        let origin = self.pending.get(id).map(|pending| pending.origin);
+        if let Some(Origin::Peer(peer, _id)) = origin { peer } else { cx.config.node }
     }
 
     pub(super) fn key_of(&self, id: PendingId) -> Option<Idempotency> {
@@ -104,236 +93,57 @@ impl Requests {
         if let Request::Keyed(key, _inner) = request { Some(*key) } else { None }
     }
 
-    /// Executes a request that node `from` received, as the leader of `group` if one is given.
-    fn execute_api(
+    /// Executes a request, as the leader of `group` if one is given.
+    fn execute_request(
         &mut self,
         cx: &mut Ctx<'_>,
         id: PendingId,
-        from: NodeId,
         group: Option<GroupId>,
         request: Request,
     ) {
-        let layout = cx.config.layout;
-        match (request, group) {
-            (Request::As(..), _) => {
-                cx.reject(id, RequestError::Invalid("an actor must be outermost".to_owned()));
-            }
-            (Request::Swarm(..), _) => {
-                let reason = "only the receiving node serves a swarm's messages".to_owned();
-                cx.reject(id, RequestError::Invalid(reason));
-            }
-            (Request::Keyed(..), None) => self.start_keyed(cx, id),
-            (Request::Keyed(_key, inner), group) => self.execute_api(cx, id, from, group, *inner),
+        match (&request, group) {
+            (Request::Keyed(..), None) => return self.start_keyed(cx, id),
             // Below their feature level, these requests stay on the receiving node.
             (Request::ClaimKey(_) | Request::RecordKey(..), None) => {
-                self.finish(cx, id, reply(Reply::Recorded(None)));
+                return self.finish(cx, id, reply(Reply::Recorded(None)));
             }
+            // The holder of the lease may have changed since the request was routed.
+            (&Request::Progress(task), _) => return self.read_progress(cx, id, task),
+            _ => {}
+        }
+        let Plan { barrier, action, .. } = match (plan(cx, request), group) {
+            (Ok(plan), Some(group)) if belongs_to(&plan, group) => plan,
+            (_, Some(group)) => return self.finish(cx, id, reject(misrouted(group))),
+            (Ok(Plan { target: Some(Target::Leader(_)), .. }), None) => {
+                return self.finish(cx, id, Err(OperationError::NotLeader(None)));
+            }
+            (Ok(plan), None) => plan,
+            (Err(error), None) => return self.finish(cx, id, reject(error)),
+        };
+        let Some((consistency, groups)) = barrier else { return self.act(cx, id, action, false) };
+        let first = groups.first().copied().unwrap_or(GroupId::SYSTEM);
+        if cx.is_worker() && self.forward_read(cx, id, consistency, first) {
+            return;
+        }
+        match consistency {
+            Consistency::Linearizable if !groups.is_empty() => {
+                self.reads.enqueue(id, groups, action)
+            }
+            Consistency::Linearizable => self.act(cx, id, action, false),
+            Consistency::Stale => self.act(cx, id, action, true),
+        }
+    }
 
-            // Requests that are split by group first.
-            (Request::Submit(batch), None) => self.fan_out_tasks(cx, id, batch),
-            (Request::Kv(requests), None) => self.fan_out_kv(cx, id, requests),
-            (Request::Heartbeat(agent, incarnation, load), None) => {
-                self.heartbeat(cx, id, (agent, incarnation), load, false);
-            }
-
-            // Requests that any node serves.
-            (Request::KvRead(reads, consistency), _) => {
-                self.read(cx, id, consistency, reads.iter().flat_map(|read| read.groups(layout)));
-            }
-            (
-                Request::Task(task, consistency)
-                | Request::RoutingHistory(task, consistency)
-                | Request::Explain(task, consistency),
-                _,
-            ) => match layout.group_of_task(task) {
-                Some(group) => self.read(cx, id, consistency, once(group)),
-                None => self.finish(cx, id, task_not_found(task)),
+    pub(super) fn act(&mut self, cx: &mut Ctx<'_>, id: PendingId, action: Action, stale: bool) {
+        match action {
+            Action::Read(read) => self.finish(cx, id, read(cx, stale).map_or_else(reject, reply)),
+            Action::Propose(group, build) => match build(cx) {
+                Ok(command) => self.propose(cx, id, group, command),
+                Err(error) => self.finish(cx, id, reject(error)),
             },
-            (Request::Tasks(_, consistency), _) => self.read(cx, id, consistency, layout.shards()),
-            (
-                Request::Agents(_, consistency)
-                | Request::AgentDetails(_, consistency)
-                | Request::FindAgents(_, consistency)
-                | Request::Agent(_, consistency)
-                | Request::Policies(consistency),
-                _,
-            ) => {
-                self.read(cx, id, consistency, layout.groups());
-            }
-            (
-                Request::Registry(consistency)
-                | Request::Deployment(List(_, consistency) | Get(_, consistency))
-                | Request::Audit(_, consistency)
-                | Request::AuditLog(_, consistency)
-                | Request::Access(consistency),
-                _,
-            ) => {
-                self.read(cx, id, consistency, once(GroupId::SYSTEM));
-            }
-            (Request::ReadBarrier(groups), _) => {
-                match groups.iter().find(|group| layout.groups().all(|known| known != **group)) {
-                    None => self.read(cx, id, Consistency::Linearizable, groups.into_iter()),
-                    Some(group) => cx.reject(id, RequestError::NotFound(format!("group {group}"))),
-                }
-            }
-            (Request::Queue(request), group) => self.execute_queue(cx, id, group, request),
-            (Request::Schedule(request), group) => self.execute_schedule(cx, id, group, request),
-            (Request::Take { .. }, _) => self.prepare_poll(cx, id, None),
-            (Request::Worker(request), group) => self.execute_worker(cx, id, group, request),
-            (Request::Deployment(request), group) if group.is_some() || !request.is_write() => {
-                cx.post(ToAgents::Deployment(id, request));
-            }
-            (Request::Progress(task), _) => self.read_progress(cx, id, task),
-            (Request::Nodes(request), None) if !request.is_write() => {
-                self.execute_node_request(cx, id, request)
-            }
-            (Request::Members, _) => cx.post(ToCluster::ListMembers(id)),
-            (Request::NodeStatus, _) => cx.post(Message::NodeStatus(id)),
-            (Request::Examine(_), _) => cx.post(Message::Examine(id)),
-            (Request::Cluster, _) => cx.post(Message::ClusterStatus(id)),
-            (Request::PolicyStats, _) => cx.post(ToPlugins::LocalStats(id, PolicySlot::Balancer)),
-            (Request::FailureStats, _) => cx.post(ToPlugins::LocalStats(id, PolicySlot::Failure)),
-            (Request::FailureDecisions { limit }, _) => {
-                cx.post(Message::ListFailureDecisions(id, limit));
-            }
-            (Request::Decisions(limit), _) => {
-                cx.post(Message::ListDecisions(id, usize::try_from(limit).unwrap_or(usize::MAX)));
-            }
-            (Request::PreparePolicy { slot, digest, allow_slow, config }, _) => {
-                cx.post(ToPlugins::Prepare { id, slot, digest, allow_slow, config });
-            }
-
-            // Requests that only a leader serves.
-            (_, None) => self.finish(cx, id, Err(OperationError::NotLeader(None))),
-            (Request::Submit(batch), Some(group)) => {
-                for submission in &batch {
-                    let (node, trace) = (cx.config.node, submission.spec.trace);
-                    tracing::debug!(%node, %group, %trace, "submission proposed");
-                }
-                self.propose(cx, id, group, ShardCommand::Submit(batch));
-            }
-            (Request::Cancel(task), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::Cancel(task));
-            }
-            (Request::Complete(task, token, result), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::Complete { task, token, result });
-            }
-            (Request::Attest(task, token, found, signature), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::Attest { task, token, found, signature });
-            }
-            (Request::Fail(task, token, reason, retry), Some(group)) => {
-                let (key, lease, retry) = (self.key_of(id), (group, task, token), Some(retry));
-                let report = AttemptReport { id, key, lease, reason, retry, abort: None };
-                cx.post(ToLeader::EndAttempt(report));
-            }
-            (Request::ReleaseTask(task, token, reason), Some(group)) => {
-                let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
-                if agent.is_some_and(|agent| agent.spec.node != from) {
-                    let reason = format!("task {task} is leased to an agent of another node");
-                    return self.finish(cx, id, reject(RequestError::Conflict(reason)));
-                }
-                let (key, lease, retry) = (None, (group, task, token), None);
-                let report = AttemptReport { id, key, lease, reason, retry, abort: None };
-                cx.post(ToLeader::EndAttempt(report));
-            }
-            (Request::RetryTasks(selector), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::RetryTasks(selector));
-            }
-            (Request::RemoveTasks(selector), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::RemoveTasks(selector));
-            }
-            (Request::ClaimKey(key), Some(group)) => {
-                self.propose(cx, id, group, Command::ClaimKey(key));
-            }
-            (Request::RecordKey(key, answer), Some(group)) => {
-                self.propose(cx, id, group, Command::RecordKey(key, answer));
-            }
-            (Request::AgentKv(agent, incarnation, request), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::AgentKv { agent, incarnation, request });
-            }
-            (Request::RegisterAgent(registration), Some(_group)) => {
-                let spec = registration.spec.clone();
-                self.register(cx, id, spec, SystemCommand::Register(registration));
-            }
-            (Request::ChangeSwarm(change), _) => cx.propose_for(id, SystemCommand::Swarm(change)),
-            (Request::SetLiveness(changes), Some(group)) => {
-                self.propose(cx, id, group, SystemCommand::SetLiveness(changes));
-            }
-            (Request::Promote(promote, reason), Some(group)) => {
-                self.propose(cx, id, group, SystemCommand::Promote(promote, reason));
-            }
-            (Request::Register(spec), Some(_group)) => {
-                self.register(cx, id, spec.clone(), SystemCommand::RegisterAgent(spec));
-            }
-            (Request::Deregister(agent, incarnation), Some(group)) => {
-                let retire = RetireAgent { agent, incarnation, reason: "deregistered".to_owned() };
-                self.propose(cx, id, group, SystemCommand::RetireAgent(retire));
-            }
-            (Request::Retire { agent, incarnation, reason }, Some(group)) => {
-                let retire = RetireAgent { agent, incarnation, reason };
-                self.propose(cx, id, group, SystemCommand::RetireAgent(retire));
-            }
-            (Request::SetCapabilities { agent, incarnation, capabilities }, Some(group)) => {
-                if !cx.supports(FEATURE_LEVEL_CAPABILITIES) {
-                    return cx.reject(id, needs_upgrade("changing an agent's capabilities"));
-                }
-                let change = SetCapabilities { agent, incarnation, capabilities };
-                self.propose(cx, id, group, SystemCommand::SetCapabilities(change));
-            }
-            (Request::AuditDenial { subject, reason }, _) => {
-                cx.post(ToPlugins::AuditDenial { id, subject, reason });
-            }
-            (Request::Kv(_), Some(group)) => self.kv.enqueue(group, id),
-            (Request::KeepAlive(lease), Some(group)) => {
-                // Also renew before the barrier, which can be slow because it waits for all earlier
-                // entries. The client was in time, and a later expiry is harmless.
-                cx.post(ToLeader::RenewKvLease(None, lease));
-                self.reads.enqueue(id, once(group));
-            }
-            (Request::Renew(task, token), Some(group)) => {
-                cx.post(ToLeader::RenewTask(id, group, task, token));
-            }
-            (Request::Heartbeat(agent, incarnation, _load), _) => {
-                cx.post(Message::Control(ControlFrame::Alive(vec![(agent, incarnation)])));
-                self.finish(cx, id, reply(Reply::Done));
-            }
-            (Request::ChangeAccess(change), _) => {
-                cx.propose_for(id, SystemCommand::Cluster(ClusterCommand::ChangeAccess(change)));
-            }
-            (Request::Join(..), Some(group)) => self.reads.enqueue(id, once(group)),
-            (Request::AdmitMember(node, Joiner { name, peer, address }), _) => {
-                cx.propose_for(
-                    id,
-                    SystemCommand::AdmitMember(ClusterMember { id: node, name, peer, address }),
-                );
-            }
-            (Request::SetAddress(node, address), _) => {
-                cx.propose_for(
-                    id,
-                    SystemCommand::Cluster(ClusterCommand::SetAddress(node, address)),
-                );
-            }
-            (Request::ReserveChosen(NewVoters { group, voters }), _) => {
-                let command = ClusterCommand::ReserveChosen(Reservation { group, voters });
-                cx.propose_for(id, SystemCommand::Cluster(command));
-            }
-            (Request::Nodes(request), _) => self.execute_node_request(cx, id, request),
-            (Request::Drain(node, drain), _) => cx.post(ToCluster::Drain(id, node, drain)),
-            (Request::GrowVoters(group), _) => cx.post(ToCluster::GrowVoters(id, group)),
-            (Request::Membership(request), Some(group)) => {
-                cx.post(ToCluster::Change(id, group, request));
-            }
-            (Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config }, _) => {
-                let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config };
-                cx.post(ToPlugins::Apply(id, Box::new(spec)));
-            }
-            (Request::ControlRollout { slot, epoch, action }, _) => {
-                cx.post(ToPlugins::ControlRollout(id, slot, epoch, action));
-            }
-            (Request::CanaryStats, _) => cx.post(ToPlugins::ClusterStats(id, PolicySlot::Balancer)),
-            (Request::FailureTrial, _) => cx.post(ToPlugins::ClusterStats(id, PolicySlot::Failure)),
-            (Request::Deployment(request), _) => cx.post(ToAgents::Deployment(id, request)),
-            (Request::ChangeRegistry(change), _) => cx.post(ToPlugins::ChangeRegistry(id, change)),
+            Action::EachShard(part) => self.fan_out_to_shards(cx, id, part),
+            Action::Deliver(message) => cx.post(message(id)),
+            Action::Run(steps) | Action::Split(steps) => steps(self, cx, id),
         }
     }
 
@@ -382,4 +192,17 @@ impl Requests {
         };
         self.finish(cx, id, result);
     }
+}
+
+/// Whether the leader of `group` may execute a plan. A command in the wrong group's log would halt
+/// all of that group's replicas. Reads and the parts of a heartbeat may go to any leader.
+fn belongs_to(plan: &Plan, group: GroupId) -> bool {
+    match plan.target {
+        Some(Target::Leader(leader)) => leader == group,
+        Some(Target::Node(_)) | None => !matches!(plan.action, Action::Split(_)),
+    }
+}
+
+fn misrouted(group: GroupId) -> RequestError {
+    RequestError::Invalid(format!("the request does not belong to group {group}"))
 }

@@ -4,15 +4,17 @@
 use std::collections::BTreeMap;
 
 use quorate_ledger::{Command, Outcome, ShardCommand};
-use quorate_types::kv::{self, KvRead, KvRequest, KvResponse, OpResult};
-use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::{GroupId, Reply, Request, cbor};
+use quorate_types::kv::{self, KvRead, KvRequest, KvResponse, LeaseId, OpResult};
+use quorate_types::limits::{FRAME_BYTES_MAX, KV_READS_MAX};
+use quorate_types::service::Consistency;
+use quorate_types::{GroupId, Reply, Request, RequestError, cbor};
 
+use super::plan::{Plan, Planned};
 use super::{Requests, too_large};
 use crate::context::Ctx;
 use crate::frame::{Operation, reply};
 use crate::io::{Effect, LogFailure, Ticket};
-use crate::message::PendingId;
+use crate::message::{PendingId, Target, ToLeader};
 
 /// KV requests per entry. With `ENTRY_BYTES`, this keeps applying one below a few milliseconds.
 const ENTRY_REQUESTS: usize = 1024;
@@ -127,8 +129,46 @@ impl Requests {
     }
 }
 
+/// Validates writes, and returns their group if they all have the same one.
+pub(super) fn only_group(
+    cx: &Ctx<'_>,
+    requests: &[KvRequest],
+) -> Result<Option<GroupId>, RequestError> {
+    requests.iter().try_for_each(KvRequest::check)?;
+    let mut groups = requests.iter().map(|request| request.group(cx.config.layout));
+    Ok(groups.next().flatten().filter(|first| groups.all(|group| group == Some(*first))))
+}
+
+pub(super) fn write(group: Option<GroupId>, writes: Vec<KvRequest>) -> Plan {
+    let Some(group) = group else {
+        return Plan::split(|requests, cx, id| requests.fan_out_kv(cx, id, writes));
+    };
+    Plan::run(move |requests, _cx, id| requests.kv.enqueue(group, id)).at(Target::Leader(group))
+}
+
+pub(super) fn keep_alive(cx: &Ctx<'_>, lease: LeaseId) -> Plan {
+    let group = kv::group_of_lease(cx.config.layout, lease);
+    let plan = Plan::run(move |requests, cx, id| {
+        // Also renew before the barrier, which can be slow because it waits for all earlier
+        // entries. The client was in time, and a later expiry is harmless.
+        cx.post(ToLeader::RenewKvLease(None, lease));
+        let renew = Plan::deliver(move |id| ToLeader::RenewKvLease(Some(id), lease));
+        requests.reads.enqueue(id, [group], renew.action);
+    });
+    plan.at(Target::Leader(group))
+}
+
+pub(super) fn read(cx: &Ctx<'_>, reads: Vec<KvRead>, consistency: Consistency) -> Planned {
+    if reads.len() > KV_READS_MAX {
+        let reason = format!("{} reads in one request; the limit is {KV_READS_MAX}", reads.len());
+        return Err(RequestError::Invalid(reason));
+    }
+    let groups: Vec<_> = reads.iter().flat_map(|read| read.groups(cx.config.layout)).collect();
+    Ok(Plan::read(consistency, groups, move |cx, stale| Ok(answer(cx, &reads, stale))))
+}
+
 /// Serves reads from the view, up to [`READ_REPLY_BYTES`].
-pub(super) fn read(cx: &Ctx<'_>, reads: &[KvRead], stale: bool) -> Reply {
+fn answer(cx: &Ctx<'_>, reads: &[KvRead], stale: bool) -> Reply {
     let mut bytes = 0;
     let read = |read| {
         if bytes > READ_REPLY_BYTES {

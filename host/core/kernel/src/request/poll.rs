@@ -47,15 +47,9 @@ impl Requests {
             return self.finish(cx, id, reject(disk_blocked()));
         }
         let Some(pending) = self.pending.get(id) else { return };
-        let take;
-        let poll = match pending.operation.as_request() {
-            Some(&Request::Take { agent, incarnation, max, wait_ms, ref holding }) => {
-                let holding = holding.clone();
-                take = WorkPoll { holding, ..WorkPoll::new(agent, incarnation, max, wait_ms) };
-                &take
-            }
-            Some(Request::Worker(WorkerRequest::Poll(poll))) => poll,
-            Some(_) | None => unreachable!("request {id} is not a poll"),
+        let Some(Request::Worker(WorkerRequest::Poll(poll))) = pending.operation.as_request()
+        else {
+            unreachable!("request {id} is not a poll")
         };
         let &WorkPoll { agent, incarnation, max, wait_ms, .. } = poll;
         let (wait, left) = (Duration::from_millis(wait_ms), pending.deadline.since(cx.now.mono));

@@ -3,8 +3,6 @@
 //! Every shard holds a part of each queue, so the receiving node sends a pause to all of them. A
 //! schedule is in one shard.
 
-use std::iter::once;
-
 use quorate_ledger::{FEATURE_LEVEL_QUEUES, Schedule, ScheduleCommand, ShardCommand};
 use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::queue::{Listing, QueuePage, QueueRequest};
@@ -12,102 +10,80 @@ use quorate_types::schedule::{
     SchedulePage, ScheduleRequest, ScheduleView, group_of_schedule, schedule_not_found,
 };
 use quorate_types::view::TaskPage;
-use quorate_types::{GroupId, Reply, Request, RequestError, cbor};
+use quorate_types::{Reply, Request, RequestError, cbor};
 
-use super::Requests;
+use super::plan::{Plan, Planned};
 use crate::calendar::Calendar;
 use crate::context::{Ctx, needs_upgrade};
-use crate::frame::{OpResult, OperationError, reject, reply};
-use crate::message::{PendingId, Target};
 
 const PAGE_MAX: usize = 1000;
 /// A page of schedules ends once it has this encoded size, so that it fits a frame.
 const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
-pub(super) fn queue_target(cx: &Ctx<'_>, request: &QueueRequest) -> Result<Target, RequestError> {
-    let QueueRequest::SetPausedIn(group, ..) = *request else {
-        return Ok(Target::Node(cx.config.node));
-    };
-    if cx.config.layout.shards().all(|shard| shard != group) {
-        return Err(RequestError::NotFound(format!("shard {group}")));
+pub(super) fn plan_queue(cx: &Ctx<'_>, request: QueueRequest) -> Planned {
+    // A worker node forwards its reads, which an older server could not decode.
+    if cx.is_worker() && !cx.supports(FEATURE_LEVEL_QUEUES) {
+        return Err(needs_upgrade("this query at a worker node"));
     }
-    Ok(Target::Leader(group))
+    let mut shards = cx.config.layout.shards();
+    Ok(match request {
+        QueueRequest::Tasks(query, consistency) => {
+            Plan::read(consistency, shards, move |cx, stale| {
+                Ok(Reply::Tasks(TaskPage { stale, ..cx.view.find_tasks(&query)? }))
+            })
+        }
+        QueueRequest::List(listing, consistency) => {
+            Plan::read(consistency, shards, move |cx, stale| Ok(list_queues(cx, &listing, stale)))
+        }
+        QueueRequest::Get(id, consistency) => Plan::read(consistency, shards, move |cx, stale| {
+            let queues = vec![cx.view.queue(&id.namespace, &id.name, cx.cluster_time())];
+            Ok(Reply::Queues(QueuePage { queues, cursor: None, stale }))
+        }),
+        QueueRequest::SetPaused(queue, paused) => Plan::each_shard(move |shard| {
+            Request::Queue(QueueRequest::SetPausedIn(shard, queue.clone(), paused))
+        }),
+        QueueRequest::SetPausedIn(group, queue, paused) => {
+            if shards.all(|shard| shard != group) {
+                return Err(RequestError::NotFound(format!("shard {group}")));
+            }
+            Plan::propose(group, ShardCommand::PauseQueue(queue, paused))
+        }
+    })
 }
 
-pub(super) fn schedule_target(cx: &Ctx<'_>, request: &ScheduleRequest) -> Target {
+pub(super) fn plan_schedule(cx: &Ctx<'_>, request: ScheduleRequest) -> Plan {
     let layout = cx.config.layout;
     match request {
-        ScheduleRequest::Add(spec) => Target::Leader(group_of_schedule(layout, &spec.id())),
-        ScheduleRequest::SetPaused(id, _) | ScheduleRequest::Remove(id) => {
-            Target::Leader(group_of_schedule(layout, id))
+        ScheduleRequest::List(listing, consistency) => {
+            Plan::read(consistency, layout.shards(), move |cx, stale| {
+                Ok(list_schedules(cx, &listing, stale))
+            })
         }
-        ScheduleRequest::List(..) | ScheduleRequest::Get(..) => Target::Node(cx.config.node),
-    }
-}
-
-impl Requests {
-    pub(super) fn execute_queue(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        group: Option<GroupId>,
-        request: QueueRequest,
-    ) {
-        let layout = cx.config.layout;
-        match (request, group) {
-            // A worker forwards its reads, which an older server could not decode.
-            _ if cx.is_worker() && !cx.supports(FEATURE_LEVEL_QUEUES) => {
-                cx.reject(id, needs_upgrade("this query at a worker node"));
-            }
-            (
-                QueueRequest::Tasks(_, consistency)
-                | QueueRequest::List(_, consistency)
-                | QueueRequest::Get(_, consistency),
-                _,
-            ) => self.read(cx, id, consistency, layout.shards()),
-            (QueueRequest::SetPaused(queue, paused), _) => {
-                let part =
-                    |shard| Request::Queue(QueueRequest::SetPausedIn(shard, queue.clone(), paused));
-                self.fan_out_to_shards(cx, id, part);
-            }
-            (QueueRequest::SetPausedIn(_shard, queue, paused), Some(group)) => {
-                self.propose(cx, id, group, ShardCommand::PauseQueue(queue, paused));
-            }
-            (QueueRequest::SetPausedIn(..), None) => {
-                self.finish(cx, id, Err(OperationError::NotLeader(None)));
-            }
+        ScheduleRequest::Get(id, consistency) => {
+            Plan::read(consistency, [group_of_schedule(layout, &id)], move |cx, stale| {
+                let schedule = cx.view.schedule(&id).ok_or_else(|| schedule_not_found(&id))?;
+                Ok(Reply::Schedules(SchedulePage {
+                    schedules: vec![view(schedule)],
+                    cursor: None,
+                    stale,
+                }))
+            })
         }
-    }
-
-    pub(super) fn execute_schedule(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        group: Option<GroupId>,
-        request: ScheduleRequest,
-    ) {
-        let layout = cx.config.layout;
-        let (command, group) = match (request, group) {
-            (ScheduleRequest::List(_, consistency), _) => {
-                return self.read(cx, id, consistency, layout.shards());
-            }
-            (ScheduleRequest::Get(name, consistency), _) => {
-                return self.read(cx, id, consistency, once(group_of_schedule(layout, &name)));
-            }
-            (_, None) => return self.finish(cx, id, Err(OperationError::NotLeader(None))),
-            (ScheduleRequest::Add(spec), Some(group)) => {
-                let level = cx.view.system().feature_level();
-                if let Err(error) = Calendar::check(&spec, cx.civil_time(group), level) {
-                    return self.finish(cx, id, reject(error));
-                }
-                (ScheduleCommand::Add(spec), group)
-            }
-            (ScheduleRequest::SetPaused(name, paused), Some(group)) => {
-                (ScheduleCommand::SetPaused(name, paused), group)
-            }
-            (ScheduleRequest::Remove(name), Some(group)) => (ScheduleCommand::Remove(name), group),
-        };
-        self.propose(cx, id, group, ShardCommand::Schedule(command));
+        ScheduleRequest::Add(spec) => {
+            let group = group_of_schedule(layout, &spec.id());
+            Plan::propose_with(group, move |cx| {
+                Calendar::check(&spec, cx.civil_time(group), cx.view.system().feature_level())?;
+                Ok(ShardCommand::Schedule(ScheduleCommand::Add(spec)).into())
+            })
+        }
+        ScheduleRequest::SetPaused(id, paused) => {
+            let group = group_of_schedule(layout, &id);
+            Plan::propose(group, ShardCommand::Schedule(ScheduleCommand::SetPaused(id, paused)))
+        }
+        ScheduleRequest::Remove(id) => {
+            let group = group_of_schedule(layout, &id);
+            Plan::propose(group, ShardCommand::Schedule(ScheduleCommand::Remove(id)))
+        }
     }
 }
 
@@ -115,54 +91,25 @@ fn page_size(listing: &Listing) -> usize {
     usize::try_from(listing.limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX)
 }
 
-pub(super) fn read_queues(cx: &Ctx<'_>, request: &QueueRequest, stale: bool) -> OpResult {
-    let (queues, cursor) = match request {
-        QueueRequest::Tasks(query, _) => {
-            let page = cx.view.find_tasks(query);
-            return page
-                .map_or_else(reject, |page| reply(Reply::Tasks(TaskPage { stale, ..page })));
-        }
-        QueueRequest::Get(id, _) => {
-            (vec![cx.view.queue(&id.namespace, &id.name, cx.cluster_time())], None)
-        }
-        QueueRequest::List(listing, _) => {
-            let mut all =
-                cx.view.queues(&listing.namespace, listing.cursor.as_deref(), cx.cluster_time());
-            let queues: Vec<_> = all.by_ref().take(page_size(listing)).collect();
-            let cursor = all.next().and(queues.last()).map(|last| last.name.clone());
-            (queues, cursor)
-        }
-        QueueRequest::SetPaused(..) | QueueRequest::SetPausedIn(..) => {
-            unreachable!("a pause is not a read")
-        }
-    };
-    reply(Reply::Queues(QueuePage { queues, cursor, stale }))
+fn list_queues(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
+    let mut all = cx.view.queues(&listing.namespace, listing.cursor.as_deref(), cx.cluster_time());
+    let queues: Vec<_> = all.by_ref().take(page_size(listing)).collect();
+    let cursor = all.next().and(queues.last()).map(|last| last.name.clone());
+    Reply::Queues(QueuePage { queues, cursor, stale })
 }
 
-pub(super) fn read_schedules(cx: &Ctx<'_>, request: &ScheduleRequest, stale: bool) -> OpResult {
+fn list_schedules(cx: &Ctx<'_>, listing: &Listing, stale: bool) -> Reply {
     let mut page = SchedulePage { stale, ..SchedulePage::default() };
-    match request {
-        ScheduleRequest::Get(id, _) => match cx.view.schedule(id) {
-            Some(schedule) => page.schedules.push(view(schedule)),
-            None => return reject(schedule_not_found(id)),
-        },
-        ScheduleRequest::List(listing, _) => {
-            let (limit, mut bytes) = (page_size(listing), 0);
-            let after = listing.cursor.as_deref();
-            for schedule in cx.view.schedules(&listing.namespace, after, limit + 1) {
-                if page.schedules.len() == limit || bytes >= PAGE_BYTES_MAX {
-                    page.cursor = page.schedules.last().map(|last| last.name.clone());
-                    break;
-                }
-                bytes += cbor::encode(&schedule.spec).len();
-                page.schedules.push(view(schedule));
-            }
+    let (limit, mut bytes) = (page_size(listing), 0);
+    for schedule in cx.view.schedules(&listing.namespace, listing.cursor.as_deref(), limit + 1) {
+        if page.schedules.len() == limit || bytes >= PAGE_BYTES_MAX {
+            page.cursor = page.schedules.last().map(|last| last.name.clone());
+            break;
         }
-        ScheduleRequest::Add(_) | ScheduleRequest::SetPaused(..) | ScheduleRequest::Remove(_) => {
-            unreachable!("a change to a schedule is not a read")
-        }
+        bytes += cbor::encode(&schedule.spec).len();
+        page.schedules.push(view(schedule));
     }
-    reply(Reply::Schedules(page))
+    Reply::Schedules(page)
 }
 
 /// A schedule's view, with its first firing even if the leader has not recorded that yet.

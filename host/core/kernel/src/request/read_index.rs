@@ -11,6 +11,7 @@ use quorate_types::{GroupId, Index, RequestError, Time};
 
 use super::Requests;
 use super::pending::Origin;
+use super::plan::Action;
 use crate::context::{Ctx, disk_blocked};
 use crate::frame::{OpResult, Operation, OperationError, Response, reject};
 use crate::message::{PendingId, Target};
@@ -31,8 +32,8 @@ struct Queue {
 
 #[derive(Debug, Default)]
 pub(super) struct Reads {
-    /// The groups that each read still waits for.
-    waiting: BTreeMap<PendingId, BTreeSet<GroupId>>,
+    /// The groups that each read still waits for, and its action.
+    waiting: BTreeMap<PendingId, (BTreeSet<GroupId>, Action)>,
     queues: BTreeMap<GroupId, Queue>,
 }
 
@@ -41,13 +42,18 @@ impl Reads {
         self.queues.values().filter_map(|queue| queue.retry_at).min()
     }
 
-    /// Queues a request for `answer_read`, to run once the view of these groups is current.
-    pub(super) fn enqueue(&mut self, id: PendingId, groups: impl Iterator<Item = GroupId>) {
-        let groups: BTreeSet<GroupId> = groups.collect();
+    /// Queues a request's action, to run once the view of these groups is current.
+    pub(super) fn enqueue(
+        &mut self,
+        id: PendingId,
+        groups: impl IntoIterator<Item = GroupId>,
+        action: Action,
+    ) {
+        let groups: BTreeSet<GroupId> = groups.into_iter().collect();
         for group in &groups {
             self.queues.entry(*group).or_default().next.push(id);
         }
-        self.waiting.insert(id, groups);
+        self.waiting.insert(id, (groups, action));
     }
 
     pub(super) fn remove(&mut self, id: PendingId) {
@@ -55,14 +61,19 @@ impl Reads {
     }
 
     pub(super) fn lacks_leader(&self, cx: &Ctx<'_>, id: PendingId) -> bool {
-        self.waiting.get(&id).into_iter().flatten().any(|group| cx.state.leader(*group).is_none())
+        let mut groups = self.waiting.get(&id).into_iter().flat_map(|(groups, _action)| groups);
+        groups.any(|group| cx.state.leader(*group).is_none())
     }
 
-    /// Marks one group as current for a read, and returns whether it was the last.
-    fn mark_current(&mut self, id: PendingId, group: GroupId) -> bool {
-        let Some(groups) = self.waiting.get_mut(&id) else { return false };
+    /// Marks one group as current for a read, and returns the read's action if it was the last.
+    fn mark_current(&mut self, id: PendingId, group: GroupId) -> Option<Action> {
+        let (groups, _action) = self.waiting.get_mut(&id)?;
         groups.remove(&group);
-        groups.is_empty() && self.waiting.remove(&id).is_some()
+        if groups.is_empty() {
+            self.waiting.remove(&id).map(|(_groups, action)| action)
+        } else {
+            None
+        }
     }
 }
 
@@ -112,8 +123,8 @@ impl Requests {
             && queue.awaiting_apply.first().is_some_and(|(index, _id)| *index <= applied)
             && let Some((_index, id)) = queue.awaiting_apply.pop_first()
         {
-            if self.reads.mark_current(id, group) {
-                self.answer_read(cx, id, false);
+            if let Some(action) = self.reads.mark_current(id, group) {
+                self.act(cx, id, action, false);
             }
         }
     }

@@ -3,7 +3,7 @@
 //!
 //! Writes need nothing special, because every node sends them to their group's leader.
 
-use quorate_ledger::{ClusterCommand, ClusterMember, SystemCommand};
+use quorate_ledger::{ClusterCommand, ClusterMember, Ledger, SystemCommand};
 use quorate_types::access::Joiner;
 use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, Op};
 use quorate_types::member::NodeRequest;
@@ -11,7 +11,8 @@ use quorate_types::service::{Consistency, OpKind, WorkerNodeRead};
 use quorate_types::{GroupId, NodeId, Request, RequestError, TaskId};
 
 use super::pending::Origin;
-use super::{Requests, keyed};
+use super::plan::Plan;
+use super::{Requests, access, keyed};
 use crate::context::Ctx;
 use crate::message::{OutputRequest, PendingId, Target, ToAgents, ToLeader, ToWorkers};
 
@@ -111,24 +112,19 @@ impl Requests {
             _ => cx.post(ToAgents::Progress(id, task)),
         }
     }
+}
 
-    pub(super) fn execute_node_request(
-        &mut self,
-        cx: &mut Ctx<'_>,
-        id: PendingId,
-        request: NodeRequest,
-    ) {
-        let command = match request {
-            NodeRequest::List => return cx.post(ToWorkers::List(id)),
-            NodeRequest::Sync => return cx.post(ToWorkers::Sync(id)),
-            NodeRequest::Join(..) => {
-                return self.reads.enqueue(id, std::iter::once(GroupId::SYSTEM));
-            }
-            NodeRequest::Admit(node, Joiner { name, peer, address }) => {
-                ClusterCommand::AdmitWorker(ClusterMember { id: node, name, peer, address })
-            }
-            NodeRequest::SetLabels(node, labels) => ClusterCommand::SetLabels(node, labels),
-        };
-        cx.propose_for(id, SystemCommand::Cluster(command));
-    }
+pub(super) fn plan(request: NodeRequest) -> Plan {
+    let command = match request {
+        NodeRequest::List => return Plan::deliver(ToWorkers::List),
+        NodeRequest::Sync => return Plan::deliver(ToWorkers::Sync),
+        NodeRequest::Join(invitation, joiner) => {
+            return access::join(Ledger::join_worker, invitation, joiner);
+        }
+        NodeRequest::Admit(id, Joiner { name, peer, address }) => {
+            ClusterCommand::AdmitWorker(ClusterMember { id, name, peer, address })
+        }
+        NodeRequest::SetLabels(node, labels) => ClusterCommand::SetLabels(node, labels),
+    };
+    Plan::propose(GroupId::SYSTEM, SystemCommand::Cluster(command))
 }

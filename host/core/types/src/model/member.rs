@@ -129,13 +129,6 @@ pub enum NodeRequest {
     Sync,
 }
 
-impl NodeRequest {
-    /// Whether the system group's leader executes the request, rather than the receiving node.
-    pub const fn is_write(&self) -> bool {
-        !matches!(self, Self::List | Self::Sync)
-    }
-}
-
 /// A node to add to the cluster, or a member's new address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -225,11 +225,6 @@ impl DeploymentRequest {
             Self::List(..) | Self::Get(..) => 1,
         }
     }
-
-    /// Whether the request is a command for the system group.
-    pub const fn is_write(&self) -> bool {
-        matches!(self, Self::Deploy(..) | Self::Scale(..) | Self::Undeploy(_) | Self::Report(..))
-    }
 }
 
 /// The progress of a deployment or of one replica.

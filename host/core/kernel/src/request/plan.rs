@@ -1,0 +1,110 @@
+//! A plan says where a request runs, what it waits for, and what it then does. Making a plan has no
+//! effect, so the same plan routes a request and executes it. `execute` is the interpreter.
+
+use std::fmt;
+
+use quorate_ledger::Command;
+use quorate_types::service::Consistency;
+use quorate_types::{GroupId, Reply, Request, RequestError};
+
+use super::Requests;
+use crate::context::Ctx;
+use crate::message::{Message, PendingId, Target};
+
+/// A plan, or the reason why the request cannot run anywhere.
+pub(super) type Planned = Result<Plan, RequestError>;
+pub(super) type Answer = Result<Reply, RequestError>;
+
+type Read = Box<dyn FnOnce(&Ctx<'_>, bool) -> Answer + Send>;
+type Build = Box<dyn FnOnce(&Ctx<'_>) -> Result<Command, RequestError> + Send>;
+type Steps = Box<dyn FnOnce(&mut Requests, &mut Ctx<'_>, PendingId) + Send>;
+
+pub(super) struct Plan {
+    /// `None` is the node that has the request.
+    pub(super) target: Option<Target>,
+    /// The groups whose view must be this current before the action.
+    pub(super) barrier: Option<(Consistency, Vec<GroupId>)>,
+    pub(super) action: Action,
+}
+
+pub(super) enum Action {
+    /// Replies from the view. The flag says whether the view may be stale.
+    Read(Read),
+    /// Proposes a command with the request's key and actor, and replies with its outcome.
+    Propose(GroupId, Build),
+    /// Sends a request to every shard's leader, and replies once all have succeeded.
+    EachShard(Box<dyn Fn(GroupId) -> Request + Send>),
+    /// Hands the request to the subsystem that owns the state it needs.
+    Deliver(Box<dyn FnOnce(PendingId) -> Message + Send>),
+    /// Runs steps that need the table of pending requests.
+    Run(Steps),
+    /// Splits the request into requests for several groups, so no leader accepts it whole.
+    Split(Steps),
+}
+
+impl fmt::Debug for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Action")
+    }
+}
+
+impl Plan {
+    const fn here(action: Action) -> Self {
+        Self { target: None, barrier: None, action }
+    }
+
+    pub(super) fn read(
+        consistency: Consistency,
+        groups: impl IntoIterator<Item = GroupId>,
+        read: impl FnOnce(&Ctx<'_>, bool) -> Answer + Send + 'static,
+    ) -> Self {
+        Self::here(Action::Read(Box::new(read))).after(consistency, groups)
+    }
+
+    pub(super) fn propose(group: GroupId, command: impl Into<Command>) -> Self {
+        let command = command.into();
+        Self::propose_with(group, |_cx| Ok(command))
+    }
+
+    /// Proposes a command that the group's leader builds or refuses.
+    pub(super) fn propose_with(
+        group: GroupId,
+        build: impl FnOnce(&Ctx<'_>) -> Result<Command, RequestError> + Send + 'static,
+    ) -> Self {
+        Self::here(Action::Propose(group, Box::new(build))).at(Target::Leader(group))
+    }
+
+    pub(super) fn each_shard(part: impl Fn(GroupId) -> Request + Send + 'static) -> Self {
+        Self::here(Action::EachShard(Box::new(part)))
+    }
+
+    pub(super) fn deliver<M: Into<Message>>(
+        message: impl FnOnce(PendingId) -> M + Send + 'static,
+    ) -> Self {
+        Self::here(Action::Deliver(Box::new(|id| message(id).into())))
+    }
+
+    pub(super) fn run(
+        steps: impl FnOnce(&mut Requests, &mut Ctx<'_>, PendingId) + Send + 'static,
+    ) -> Self {
+        Self::here(Action::Run(Box::new(steps)))
+    }
+
+    pub(super) fn split(
+        steps: impl FnOnce(&mut Requests, &mut Ctx<'_>, PendingId) + Send + 'static,
+    ) -> Self {
+        Self::here(Action::Split(Box::new(steps)))
+    }
+
+    pub(super) fn at(self, target: Target) -> Self {
+        Self { target: Some(target), ..self }
+    }
+
+    pub(super) fn after(
+        self,
+        consistency: Consistency,
+        groups: impl IntoIterator<Item = GroupId>,
+    ) -> Self {
+        Self { barrier: Some((consistency, groups.into_iter().collect())), ..self }
+    }
+}

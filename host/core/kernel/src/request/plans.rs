@@ -1,0 +1,267 @@
+//! The plan of every request. A family with an enum of its own plans its requests in its own file.
+
+use quorate_ledger::{
+    ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES,
+    Ledger, Reservation, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
+};
+use quorate_types::access::Joiner;
+use quorate_types::deployment::DeploymentRequest;
+use quorate_types::member::NewVoters;
+use quorate_types::service::{Consistency, OpKind};
+use quorate_types::view::TaskPage;
+use quorate_types::{GroupId, Reply, Request, RequestError};
+
+use super::plan::{Plan, Planned};
+use super::{access, agents, kv, queues, tasks, worker, worker_nodes};
+use crate::context::{Ctx, needs_upgrade};
+use crate::message::{
+    ApplySpec, Message, PolicySlot, Target, ToAgents, ToCluster, ToLeader, ToPlugins,
+};
+
+const SYSTEM: GroupId = GroupId::SYSTEM;
+
+#[expect(clippy::too_many_lines, reason = "one arm per request")]
+pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
+    let layout = cx.config.layout;
+    let known = |group| match layout.groups().find(|known| *known == group) {
+        Some(group) => Ok(Target::Leader(group)),
+        None => Err(RequestError::NotFound(format!("group {group}"))),
+    };
+    let shard_of = |task| tasks::shard_of(cx, task);
+    let cluster = |command| Plan::propose(SYSTEM, SystemCommand::Cluster(command));
+    Ok(match request {
+        Request::As(..) => return Err(invalid("an actor must be outermost")),
+        Request::Swarm(..) => {
+            return Err(invalid("only the receiving node serves a swarm's messages"));
+        }
+        Request::Keyed(_key, inner) if inner.spec().kind == OpKind::Command => plan(cx, *inner)?,
+        Request::Keyed(..) => Plan::split(|requests, cx, id| requests.start_keyed(cx, id)),
+        Request::ClaimKey(key) => Plan::propose(key.home(layout), Command::ClaimKey(key)),
+        Request::RecordKey(key, answer) => {
+            Plan::propose(key.home(layout), Command::RecordKey(key, answer))
+        }
+        Request::ReadBarrier(groups) => {
+            groups.iter().try_for_each(|group| known(*group).map(drop))?;
+            Plan::read(Consistency::Linearizable, groups, |_cx, _stale| Ok(Reply::Done))
+        }
+
+        // Tasks.
+        Request::Submit(batch) => {
+            if batch.iter().any(|one| one.spec.is_compared())
+                && !cx.supports(FEATURE_LEVEL_ATTESTATION)
+            {
+                return Err(needs_upgrade("comparing results"));
+            }
+            tasks::submit(cx, batch)
+        }
+        Request::Task(task, consistency) => {
+            Plan::read(consistency, [shard_of(task)?], move |cx, stale| {
+                tasks::read(cx, task, stale)
+            })
+        }
+        Request::Tasks(filter, consistency) => {
+            Plan::read(consistency, layout.shards(), move |cx, stale| {
+                Ok(Reply::Tasks(TaskPage { stale, ..cx.view.tasks(&filter)? }))
+            })
+        }
+        Request::RoutingHistory(task, consistency) => {
+            Plan::read(consistency, [shard_of(task)?], move |cx, _stale| {
+                cx.view.explain(task).map(Reply::RoutingHistory).ok_or_else(|| tasks::absent(task))
+            })
+        }
+        Request::Explain(task, consistency) => {
+            Plan::read(consistency, [shard_of(task)?], move |cx, _stale| tasks::explain(cx, task))
+        }
+        Request::Progress(task) => tasks::progress(cx, task),
+        Request::Cancel(task) => Plan::propose(shard_of(task)?, ShardCommand::Cancel(task)),
+        Request::Renew(task, token) => {
+            let group = shard_of(task)?;
+            Plan::deliver(move |id| ToLeader::RenewTask(id, group, task, token))
+                .at(Target::Leader(group))
+        }
+        Request::Complete(task, token, result) => {
+            Plan::propose(shard_of(task)?, ShardCommand::Complete { task, token, result })
+        }
+        Request::Attest(task, token, found, signature) => {
+            Plan::propose(shard_of(task)?, ShardCommand::Attest { task, token, found, signature })
+        }
+        Request::Fail(task, token, reason, retry) => tasks::fail(cx, task, token, reason, retry)?,
+        Request::ReleaseTask(task, token, reason) => tasks::release(cx, task, token, reason)?,
+        Request::RetryTasks(selector) => {
+            Plan::propose(tasks::selected(cx, &selector)?, ShardCommand::RetryTasks(selector))
+        }
+        Request::RemoveTasks(selector) => {
+            Plan::propose(tasks::selected(cx, &selector)?, ShardCommand::RemoveTasks(selector))
+        }
+        Request::Queue(request) => queues::plan_queue(cx, request)?,
+        Request::Schedule(request) => queues::plan_schedule(cx, request),
+
+        // Agents.
+        Request::Agents(filter, consistency) => {
+            Plan::deliver(|id| ToCluster::ListAgents(id, filter))
+                .after(consistency, layout.groups())
+        }
+        Request::AgentDetails(filter, consistency) => {
+            Plan::deliver(|id| ToAgents::List(id, filter)).after(consistency, layout.groups())
+        }
+        Request::FindAgents(query, consistency) => {
+            Plan::deliver(|id| ToAgents::Find(id, query)).after(consistency, layout.groups())
+        }
+        Request::Agent(agent, consistency) => {
+            Plan::deliver(move |id| ToAgents::Describe(id, agent))
+                .after(consistency, layout.groups())
+        }
+        Request::Register(spec) => {
+            agents::register(spec.clone(), SystemCommand::RegisterAgent(spec))
+        }
+        Request::RegisterAgent(registration) => {
+            agents::register(registration.spec.clone(), SystemCommand::Register(registration))
+        }
+        Request::Deregister(agent, incarnation) => {
+            let retire = RetireAgent { agent, incarnation, reason: "deregistered".to_owned() };
+            Plan::propose(SYSTEM, SystemCommand::RetireAgent(retire))
+        }
+        Request::Retire { agent, incarnation, reason } => {
+            let retire = RetireAgent { agent, incarnation, reason };
+            Plan::propose(SYSTEM, SystemCommand::RetireAgent(retire))
+        }
+        // Nodes send this, so no admission has checked its level.
+        Request::SetCapabilities { agent, incarnation, capabilities } => {
+            Plan::propose_with(SYSTEM, move |cx| {
+                if !cx.supports(FEATURE_LEVEL_CAPABILITIES) {
+                    return Err(needs_upgrade("changing an agent's capabilities"));
+                }
+                let change = SetCapabilities { agent, incarnation, capabilities };
+                Ok(SystemCommand::SetCapabilities(change).into())
+            })
+        }
+        Request::SetLiveness(changes) => Plan::propose(SYSTEM, SystemCommand::SetLiveness(changes)),
+        Request::Promote(promote, reason) => {
+            Plan::propose(SYSTEM, SystemCommand::Promote(promote, reason))
+        }
+        Request::ChangeSwarm(change) => Plan::propose(SYSTEM, SystemCommand::Swarm(change)),
+        Request::Deployment(request) => {
+            let deliver = |request| Plan::deliver(|id| ToAgents::Deployment(id, request));
+            match request {
+                DeploymentRequest::List(_, consistency)
+                | DeploymentRequest::Get(_, consistency) => {
+                    deliver(request).after(consistency, [SYSTEM])
+                }
+                DeploymentRequest::Logs(node, _) => deliver(request).at(Target::Node(node)),
+                DeploymentRequest::Deploy(..)
+                | DeploymentRequest::Scale(..)
+                | DeploymentRequest::Undeploy(_)
+                | DeploymentRequest::Report(..) => deliver(request).at(Target::SYSTEM),
+            }
+        }
+        Request::Heartbeat(agent, incarnation, load) => agents::heartbeat(agent, incarnation, load),
+        Request::Take { .. } => return Err(invalid("only the receiving node serves a poll")),
+        Request::Worker(request) => worker::plan(cx, request)?,
+
+        // Keys.
+        Request::Kv(requests) => kv::write(kv::only_group(cx, &requests)?, requests),
+        Request::KvRead(reads, consistency) => kv::read(cx, reads, consistency)?,
+        Request::KeepAlive(lease) => kv::keep_alive(cx, lease),
+        Request::AgentKv(agent, incarnation, request) => {
+            request.check()?;
+            let across = || RequestError::Across("an agent's keys share one shard".to_owned());
+            let group = request.group(layout).ok_or_else(across)?;
+            Plan::propose(group, ShardCommand::AgentKv { agent, incarnation, request })
+        }
+
+        // Policies and plugins.
+        Request::Policies(consistency) => {
+            Plan::deliver(ToPlugins::ListPolicies).after(consistency, layout.groups())
+        }
+        Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config } => {
+            if !config.is_empty() && !cx.supports(FEATURE_LEVEL_CAPABILITIES) {
+                return Err(needs_upgrade("a policy configuration"));
+            }
+            let spec = ApplySpec { slot, name, digest, force, allow_slow, plan, config };
+            Plan::deliver(|id| ToPlugins::Apply(id, Box::new(spec))).at(Target::SYSTEM)
+        }
+        Request::PreparePolicy { slot, digest, allow_slow, config } => {
+            Plan::deliver(move |id| ToPlugins::Prepare { id, slot, digest, allow_slow, config })
+        }
+        Request::ControlRollout { slot, epoch, action } => {
+            Plan::deliver(move |id| ToPlugins::ControlRollout(id, slot, epoch, action))
+                .at(Target::SYSTEM)
+        }
+        Request::PolicyStats => Plan::deliver(|id| ToPlugins::LocalStats(id, PolicySlot::Balancer)),
+        Request::FailureStats => Plan::deliver(|id| ToPlugins::LocalStats(id, PolicySlot::Failure)),
+        Request::CanaryStats => {
+            Plan::deliver(|id| ToPlugins::ClusterStats(id, PolicySlot::Balancer)).at(Target::SYSTEM)
+        }
+        Request::FailureTrial => {
+            Plan::deliver(|id| ToPlugins::ClusterStats(id, PolicySlot::Failure)).at(Target::SYSTEM)
+        }
+        Request::Decisions(limit) => {
+            Plan::deliver(move |id| Message::ListDecisions(id, size(limit)))
+        }
+        Request::FailureDecisions { limit } => {
+            Plan::deliver(move |id| Message::ListFailureDecisions(id, limit))
+        }
+        Request::ChangeRegistry(change) => {
+            Plan::deliver(|id| ToPlugins::ChangeRegistry(id, change)).at(Target::SYSTEM)
+        }
+        Request::Registry(consistency) => {
+            read_system(consistency, |system| Reply::Registry(system.plugin_registry()))
+        }
+        Request::AuditDenial { subject, reason } => {
+            Plan::deliver(|id| ToPlugins::AuditDenial { id, subject, reason }).at(Target::SYSTEM)
+        }
+        Request::Audit(limit, consistency) => {
+            read_system(consistency, move |system| Reply::Audit(system.audit(size(limit))))
+        }
+        Request::AuditLog(limit, consistency) => read_system(consistency, move |system| {
+            Reply::AuditLog(system.audit_records(size(limit)))
+        }),
+
+        // Members and access.
+        Request::Members => Plan::deliver(ToCluster::ListMembers),
+        Request::NodeStatus => Plan::deliver(Message::NodeStatus),
+        Request::Cluster => Plan::deliver(Message::ClusterStatus),
+        Request::Examine(node) => {
+            Plan::deliver(Message::Examine).at(Target::Node(node.unwrap_or(cx.config.node)))
+        }
+        Request::Membership(request) => {
+            let group = request.group();
+            Plan::deliver(move |id| ToCluster::Change(id, group, request)).at(known(group)?)
+        }
+        Request::GrowVoters(group) => {
+            Plan::deliver(move |id| ToCluster::GrowVoters(id, group)).at(known(group)?)
+        }
+        Request::ReserveChosen(NewVoters { group, voters }) => {
+            cluster(ClusterCommand::ReserveChosen(Reservation { group, voters }))
+        }
+        Request::Drain(node, drain) => {
+            Plan::deliver(move |id| ToCluster::Drain(id, node, drain)).at(Target::SYSTEM)
+        }
+        Request::Join(invitation, joiner) => access::join(Ledger::join, invitation, joiner),
+        Request::AdmitMember(id, Joiner { name, peer, address }) => {
+            let member = ClusterMember { id, name, peer, address };
+            Plan::propose(SYSTEM, SystemCommand::AdmitMember(member))
+        }
+        Request::SetAddress(node, address) => cluster(ClusterCommand::SetAddress(node, address)),
+        Request::Nodes(request) => worker_nodes::plan(request),
+        Request::ChangeAccess(change) => cluster(ClusterCommand::ChangeAccess(change)),
+        Request::Access(consistency) => {
+            read_system(consistency, |system| Reply::Access(system.access_list()))
+        }
+    })
+}
+
+fn read_system(
+    consistency: Consistency,
+    read: impl FnOnce(&Ledger) -> Reply + Send + 'static,
+) -> Plan {
+    Plan::read(consistency, [SYSTEM], |cx, _stale| Ok(read(cx.view.system())))
+}
+
+fn invalid(reason: &str) -> RequestError {
+    RequestError::Invalid(reason.to_owned())
+}
+
+fn size(limit: u32) -> usize {
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}

@@ -1,0 +1,98 @@
+//! The plans of requests about tasks.
+
+use quorate_ledger::{Ledger, ShardCommand};
+use quorate_types::recovery::TaskSelector;
+use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
+
+use super::plan::{Answer, Plan, Planned};
+use crate::context::Ctx;
+use crate::frame::reject;
+use crate::message::{AttemptReport, Target, ToLeader};
+
+pub(super) fn absent(task: TaskId) -> RequestError {
+    RequestError::NotFound(format!("task {task}"))
+}
+
+pub(super) fn shard_of(cx: &Ctx<'_>, task: TaskId) -> Result<GroupId, RequestError> {
+    cx.config.layout.group_of_task(task).ok_or_else(|| absent(task))
+}
+
+pub(super) fn selected(cx: &Ctx<'_>, selector: &TaskSelector) -> Result<GroupId, RequestError> {
+    selector.group(cx.config.layout).ok_or_else(|| match selector {
+        TaskSelector::Id(task) => absent(*task),
+        TaskSelector::Matching { .. } => {
+            RequestError::Invalid("the cursor names no shard".to_owned())
+        }
+    })
+}
+
+pub(super) fn submit(cx: &Ctx<'_>, batch: Vec<Submission>) -> Plan {
+    let mut groups = batch.iter().map(|one| cx.config.layout.group_of_submission(one));
+    let Some(group) = groups.next().filter(|first| groups.all(|group| group == *first)) else {
+        return Plan::split(|requests, cx, id| requests.fan_out_tasks(cx, id, batch));
+    };
+    Plan::propose_with(group, move |cx| {
+        for submission in &batch {
+            let (node, trace) = (cx.config.node, submission.spec.trace);
+            tracing::debug!(%node, %group, %trace, "submission proposed");
+        }
+        Ok(ShardCommand::Submit(batch).into())
+    })
+}
+
+pub(super) fn read(cx: &Ctx<'_>, task: TaskId, stale: bool) -> Answer {
+    match cx.view.task(task) {
+        Some(view) => Ok(Reply::Task(Box::new(view), stale)),
+        None if cx.view.was_purged(task) => {
+            Err(RequestError::NotFound(format!("task {task} (finished, record expired)")))
+        }
+        None => Err(absent(task)),
+    }
+}
+
+pub(super) fn explain(cx: &Ctx<'_>, task: TaskId) -> Answer {
+    let now = |shard: &Ledger| shard.time().max(cx.ledger_time(shard.group()));
+    let explanation = cx.view.explanation(task, &now).ok_or_else(|| absent(task))?;
+    Ok(Reply::Explanation(Box::new(explanation)))
+}
+
+/// A hosted agent's node knows the task's progress, and the leader knows an external worker's.
+pub(super) fn progress(cx: &Ctx<'_>, task: TaskId) -> Plan {
+    let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+    let plan = Plan::run(move |requests, cx, id| requests.read_progress(cx, id, task));
+    match (agent, cx.config.layout.group_of_task(task)) {
+        (Some(agent), _) if agent.spec.hosted => plan.at(Target::Node(agent.spec.node)),
+        (Some(_external), Some(group)) => plan.at(Target::Leader(group)),
+        (Some(_), None) | (None, _) => plan,
+    }
+}
+
+pub(super) fn fail(
+    cx: &Ctx<'_>,
+    task: TaskId,
+    token: Token,
+    reason: String,
+    retry: bool,
+) -> Planned {
+    let group = shard_of(cx, task)?;
+    let plan = Plan::run(move |requests, cx, id| {
+        let (key, lease, retry) = (requests.key_of(id), (group, task, token), Some(retry));
+        cx.post(ToLeader::EndAttempt(AttemptReport { id, key, lease, reason, retry, abort: None }));
+    });
+    Ok(plan.at(Target::Leader(group)))
+}
+
+/// Returns a task. Only the node of the agent that holds the lease may do so.
+pub(super) fn release(cx: &Ctx<'_>, task: TaskId, token: Token, reason: String) -> Planned {
+    let group = shard_of(cx, task)?;
+    let plan = Plan::run(move |requests, cx, id| {
+        let agent = cx.view.lease(task).and_then(|lease| cx.view.agent(lease.agent));
+        if agent.is_some_and(|agent| agent.spec.node != requests.sender_of(cx, id)) {
+            let reason = format!("task {task} is leased to an agent of another node");
+            return requests.finish(cx, id, reject(RequestError::Conflict(reason)));
+        }
+        let (key, lease, retry) = (None, (group, task, token), None);
+        cx.post(ToLeader::EndAttempt(AttemptReport { id, key, lease, reason, retry, abort: None }));
+    });
+    Ok(plan.at(Target::Leader(group)))
+}
