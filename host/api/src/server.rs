@@ -26,5 +26,5 @@ pub(crate) mod sse;
 pub(crate) mod state;
 
 pub(crate) use error::{ApiError, ApiResult};
-pub(crate) use input::{Input, only, reply};
+pub(crate) use input::{Input, only};
 pub(crate) use state::{Api, Closing, DEADLINE_MS_DEFAULT, Shared};

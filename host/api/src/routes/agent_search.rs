@@ -1,15 +1,14 @@
 //! Searches of the agent registry: `GET /v1/agents`, and the check behind a call's `?wait=false`.
 
-use quorate_types::Request;
 use quorate_types::agent::AgentQuery;
 use quorate_types::http::AgentDetails;
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 use quorate_types::view::CallSpec;
 
 use crate::server::answer::Json;
 use crate::server::input::Warned;
-use crate::server::{ApiError, ApiResult, Input, reply};
+use crate::server::{ApiError, ApiResult, Input};
 
 /// Agents that the API asks the node for at a time, so that no reply exceeds a frame.
 const BATCH: u32 = 1000;
@@ -35,8 +34,8 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<Warned<AgentDetails>>>
     };
     let (mut agents, limit) = (Vec::new(), limit.map_or(usize::MAX, |limit| limit as usize));
     loop {
-        let request = Request::FindAgents(query.clone(), consistency);
-        let page = reply!(AgentPage, input.request(request));
+        let request = op::find_agents(query.clone(), consistency);
+        let page = input.request(request).await?;
         let found = page.agents.into_iter();
         agents.extend(found.filter(|one| input.access.allows(&one.agent.spec.namespace)));
         query.after = page.cursor;
@@ -87,8 +86,8 @@ async fn has_agent(
         after: None,
         limit: Some(1),
     };
-    let request = Request::FindAgents(query, consistency);
+    let request = op::find_agents(query, consistency);
     let deadline_ms = call.deadline_ms.clamp(CONFIRM_MS_MIN, CONFIRM_MS);
-    let page = reply!(AgentPage, input.api.request(request, deadline_ms));
+    let page = input.api.request(request, deadline_ms).await?;
     Ok(!page.agents.is_empty())
 }

@@ -5,14 +5,13 @@ use quorate_types::http::{
     AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration, Take,
     agreed_namespace,
 };
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 use quorate_types::worker::Work;
 use quorate_types::{AgentSpec, Incarnation, NodeId, Reply, Request};
 
-use super::tasks::done;
 use crate::server::answer::{Created, Either, Json, NoContent};
 use crate::server::input::Warned;
-use crate::server::{ApiError, ApiResult, Input, reply};
+use crate::server::{ApiError, ApiResult, Input};
 
 pub(crate) async fn register(
     input: &Input,
@@ -41,22 +40,19 @@ pub(crate) async fn register(
     };
     let options = AgentOptions { calls, queues, swarms, ..AgentOptions::default() };
     let request = if standby_for.is_none() && options == AgentOptions::default() {
-        Request::Register(spec)
+        op::register(spec)
     } else {
-        Request::RegisterAgent(agent::Registration { spec, standby_for, plugin: None, options })
+        op::register_with_options(agent::Registration { spec, standby_for, plugin: None, options })
     };
-    let identity = input.identity(&namespace, &request);
-    let reply = input.write_as(identity, request, input.deadline()).await?;
-    let Reply::Registered(id, incarnation) = reply else {
-        return Err(ApiError::unexpected("Registered"));
-    };
+    let identity = input.identity(&namespace, &request.request);
+    let (id, incarnation) = input.write_as(identity, request, input.deadline()).await?;
     let Json(body) = input.with_warnings(Registered { id, incarnation });
     Ok(Created { location: format!("/v1/agents/{id}"), body })
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<AgentResponse>> {
     let consistency = input.params.consistency()?;
-    let agent = *reply!(Agent, input.request(Request::Agent(input.id()?, consistency)));
+    let agent = input.request(op::agent(input.id()?, consistency)).await?;
     let stale = consistency == Consistency::Stale;
     Ok(Json(AgentResponse { agent, stale }))
 }
@@ -64,19 +60,19 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<AgentResponse>> {
 pub(crate) async fn deregister(input: &Input) -> ApiResult<NoContent> {
     let next = "pass ?incarnation= from the registration response or from GET /v1/agents";
     let request = Request::Deregister(input.id()?, input.params.required("incarnation", next)?);
-    done(input.write(request, input.deadline()).await?)
+    input.commit(request).await
 }
 
 pub(crate) async fn promote(input: &Input) -> ApiResult<Json<Promoted>> {
     let reason = "promoted by an operator".to_owned();
-    let request = Request::Promote(Promote::Standby(input.id()?), reason);
-    Ok(Json(reply!(Promoted, input.write(request, input.deadline()))))
+    let request = op::promote(Promote::Standby(input.id()?), reason);
+    Ok(Json(input.write(request, input.deadline()).await?))
 }
 
 pub(crate) async fn heartbeat(input: &Input, body: Heartbeat) -> ApiResult<NoContent> {
     let id = input.id()?;
     let Heartbeat { incarnation, reading } = body;
-    done(input.request(Request::Heartbeat(id, incarnation, reading)).await?)
+    input.request(Request::Heartbeat(id, incarnation, reading)).await.map(|()| NoContent)
 }
 
 pub(crate) async fn take(input: &Input, body: Take) -> ApiResult<Either<Json<Work>, Json<Leases>>> {
@@ -88,7 +84,7 @@ pub(crate) async fn take(input: &Input, body: Take) -> ApiResult<Either<Json<Wor
             format!("set max to at least 1 and wait_ms to at most {DEADLINE_MS_MAX}"),
         ));
     }
-    let request = Request::Take { agent, incarnation, max, wait_ms, holding };
+    let request = op::poll(Request::Take { agent, incarnation, max, wait_ms, holding });
     // The request deadline starts after the long poll's wait.
     let deadline_ms = wait_ms + input.deadline();
     let mut closing = input.api.closing();

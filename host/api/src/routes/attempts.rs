@@ -10,14 +10,13 @@ use quorate_types::text::clipped;
 use quorate_types::worker::{Deferral, OutputPart, WorkerRequest};
 use quorate_types::{Payload, Request, RequestError};
 
-use super::tasks::done;
 use crate::server::answer::NoContent;
 use crate::server::{ApiError, ApiResult, Input};
 
 const ALL_PPM: u32 = 1_000_000;
 
 async fn send(input: &Input, request: WorkerRequest) -> ApiResult<NoContent> {
-    done(input.request(Request::Worker(request)).await?)
+    input.request(Request::Worker(request)).await.map(|()| NoContent)
 }
 
 pub(crate) async fn progress(input: &Input, body: ReportProgress) -> ApiResult<NoContent> {
@@ -54,7 +53,7 @@ pub(crate) async fn defer_task(input: &Input, body: DeferTask) -> ApiResult<NoCo
     check_delay(delay_ms)?;
     let reason = clipped(reason, REASON_BYTES_MAX);
     let defer = WorkerRequest::DeferTask(Deferral { task: input.id()?, token, delay_ms, reason });
-    done(input.write(Request::Worker(defer), input.deadline()).await?)
+    input.commit(Request::Worker(defer)).await
 }
 
 pub(crate) async fn defer_call(input: &Input, body: DeferCall) -> ApiResult<NoContent> {

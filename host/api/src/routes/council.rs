@@ -11,14 +11,15 @@ use quorate_types::council::{
 };
 use quorate_types::kv::Value;
 use quorate_types::limits::{DEADLINE_MS_MAX, FRAME_BYTES_MAX};
-use quorate_types::{Request, RequestError, cbor};
+use quorate_types::service::op;
+use quorate_types::{RequestError, cbor};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::server::answer::{Json, raw_answer};
 use crate::server::idempotency::agreed_key;
 use crate::server::sse::{EventData, Events, Item, sse};
-use crate::server::{ApiError, ApiResult, Closing, DEADLINE_MS_DEFAULT, Input, Shared, reply};
+use crate::server::{ApiError, ApiResult, Closing, DEADLINE_MS_DEFAULT, Input, Shared};
 
 const LIMIT_DEFAULT: u32 = 100;
 /// Long-poll interval of a watch, short enough that a waiting request does not look stuck.
@@ -93,7 +94,7 @@ pub(crate) async fn reconfigure(
 ) -> ApiResult<Json<CouncilStatus>> {
     let change = cbor::decode_input::<Reconfiguration>(&amend.amendment.0, FRAME_BYTES_MAX);
     let is_new = change.is_ok_and(|decoded| matches!(decoded.change, Change::Pin(_)));
-    if is_new && reply!(Node, input.request(Request::NodeStatus)).feature_level < FEATURE_LEVEL {
+    if is_new && input.request(op::node_status()).await?.feature_level < FEATURE_LEVEL {
         let why = "feature level too low: older members could not follow this decision; upgrade all \
          nodes, then run: quorate cluster feature-level raise";
         return Err(RequestError::Conflict(why.to_owned()).into());

@@ -1,27 +1,27 @@
 //! Retries and removes tasks, by id or by filter.
 
-use quorate_types::Request;
 use quorate_types::http::TaskCounts;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
+use quorate_types::service::{TypedRequest, op};
 
 use super::tasks;
 use crate::server::answer::{Json, NoContent};
-use crate::server::{ApiError, ApiResult, Input, idempotency, reply};
+use crate::server::{ApiError, ApiResult, Input, idempotency};
 
-type Change = fn(TaskSelector) -> Request;
+type Change = fn(TaskSelector) -> TypedRequest<TasksChanged>;
 
 pub(crate) async fn retry(input: &Input) -> ApiResult<NoContent> {
-    by_id(input, Request::RetryTasks).await
+    by_id(input, op::retry_tasks).await
 }
 
 pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {
-    by_id(input, Request::RemoveTasks).await
+    by_id(input, op::remove_tasks).await
 }
 
 pub(crate) async fn retry_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
-    by_filter(input, Request::RetryTasks).await
+    by_filter(input, op::retry_tasks).await
 }
 
 pub(crate) async fn remove_matching(input: &Input) -> ApiResult<Json<TaskCounts>> {
@@ -32,27 +32,19 @@ pub(crate) async fn remove_matching(input: &Input) -> ApiResult<Json<TaskCounts>
             "pass state, queue, label or capability, or all=true to remove every finished task";
         return Err(ApiError::invalid("the request selects no tasks", next));
     }
-    by_filter(input, Request::RemoveTasks).await
+    by_filter(input, op::remove_tasks).await
 }
 
 /// Neither change is idempotent, and a node proposes it again after a failover. So a request
 /// without a key gets a random one.
-fn identity(input: &Input, request: &Request) -> Idempotency {
+fn identity(input: &Input, request: &TypedRequest<TasksChanged>) -> Idempotency {
     let key = input.key.clone().unwrap_or_else(|| input.api.ids.key());
-    idempotency::identity(&input.key_scope(), &key, request)
-}
-
-async fn send(
-    input: &Input,
-    identity: Idempotency,
-    request: Request,
-) -> Result<TasksChanged, ApiError> {
-    Ok(reply!(TasksChanged, input.write_as(Some(identity), request, input.deadline())))
+    idempotency::identity(&input.key_scope(), &key, &request.request)
 }
 
 async fn by_id(input: &Input, change: Change) -> ApiResult<NoContent> {
     let request = change(TaskSelector::Id(input.id()?));
-    send(input, identity(input, &request), request).await?;
+    input.write_as(Some(identity(input, &request)), request, input.deadline()).await?;
     Ok(NoContent)
 }
 
@@ -69,7 +61,7 @@ async fn by_filter(input: &Input, change: Change) -> ApiResult<Json<TaskCounts>>
     let (mut counts, mut from) = (TaskCounts::default(), None);
     for step in 0.. {
         let identity = if step == 0 { first } else { first.step(step) };
-        let sent = send(input, identity, request(from)).await;
+        let sent = input.write_as(Some(identity), request(from), input.deadline()).await;
         let changed = sent.map_err(|error| interrupted(error, counts.count))?;
         counts.count += u64::try_from(changed.tasks.len()).unwrap_or(u64::MAX);
         counts.skipped += changed.skipped;

@@ -9,15 +9,14 @@ use quorate_types::deployment::{
 };
 use quorate_types::http::agreed_namespace;
 use quorate_types::plugin::Version;
-use quorate_types::service::Consistency;
-use quorate_types::{Digest, Reply, Request, RequestError, Time};
+use quorate_types::service::{Consistency, op};
+use quorate_types::{Digest, Request, RequestError, Time};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::tasks::done;
 use crate::server::answer::{Json, NoContent};
 use crate::server::input::only;
-use crate::server::{ApiError, ApiResult, Input, body, reply};
+use crate::server::{ApiError, ApiResult, Input, body};
 
 /// The maximum deadline, because the leader compiles the component first.
 const DEPLOY_MS_DEFAULT: u64 = quorate_types::http::DEADLINE_MS_MAX;
@@ -68,8 +67,8 @@ fn name_of(input: &Input) -> DeploymentName {
 }
 
 async fn read(input: &Input, consistency: Consistency) -> Result<DeploymentView, ApiError> {
-    let request = Request::Deployment(DeploymentRequest::Get(name_of(input), consistency));
-    only(reply!(Deployments, input.request(request)))
+    let request = op::deployment(name_of(input), consistency);
+    only(input.request(request).await?)
 }
 
 /// Commits a change, and answers with the deployment as it is afterwards.
@@ -78,14 +77,14 @@ async fn change(
     request: DeploymentRequest,
     deadline_ms: u64,
 ) -> ApiResult<Json<DeploymentView>> {
-    done(input.write(Request::Deployment(request), deadline_ms).await?)?;
+    input.write(Request::Deployment(request), deadline_ms).await?;
     Ok(Json(read(input, Consistency::Linearizable).await?))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Deployments>> {
     let (namespace, consistency) = (input.named_namespace(), input.params.consistency()?);
-    let request = DeploymentRequest::List(namespace.map(str::to_owned), consistency);
-    let mut deployments = reply!(Deployments, input.request(Request::Deployment(request)));
+    let request = op::deployments(namespace.map(str::to_owned), consistency);
+    let mut deployments = input.request(request).await?;
     deployments.retain(|deployment| input.access.allows(&deployment.namespace));
     Ok(Json(Deployments { deployments, stale: consistency == Consistency::Stale }))
 }
@@ -121,7 +120,7 @@ async fn release(input: &Input, plugin: &str) -> Result<Digest, ApiError> {
         let next = "name a stored plugin as NAME@VERSION, such as crier@1.2.0";
         return Err(ApiError::invalid(format!("invalid plugin `{plugin}`"), next));
     };
-    let registry = reply!(Registry, input.request(Request::Registry(Consistency::Linearizable)));
+    let registry = input.request(op::plugin_registry(Consistency::Linearizable)).await?;
     let found = registry.releases.iter().find(|it| it.name == name && it.version == version);
     let absent = || RequestError::NotFound(format!("plugin `{name}` {version}")).into();
     found.map(|release| release.digest).ok_or_else(absent)
@@ -136,7 +135,7 @@ pub(crate) async fn scale(
 
 pub(crate) async fn undeploy(input: &Input) -> ApiResult<NoContent> {
     let request = Request::Deployment(DeploymentRequest::Undeploy(name_of(input)));
-    done(input.write(request, input.deadline()).await?)
+    input.commit(request).await
 }
 
 pub(crate) async fn logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
@@ -150,8 +149,7 @@ pub(crate) async fn logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
 
 pub(crate) async fn agent_logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
     let (id, window) = (input.id()?, window(input)?);
-    let spec =
-        reply!(Agent, input.request(Request::Agent(id, Consistency::Linearizable))).agent.spec;
+    let spec = input.request(op::agent(id, Consistency::Linearizable)).await?.agent.spec;
     if !spec.hosted {
         let detail =
             format!("agent {id} is an external worker, whose log the cluster does not have");
@@ -174,19 +172,19 @@ async fn gather(
     name: String,
 ) -> Result<AgentLogs, ApiError> {
     let query = LogQuery { namespace, name, after, limit };
-    let members = reply!(Members, input.request(Request::Members));
+    let members = input.request(op::members()).await?;
     let deadline_ms = input.deadline().min(LOGS_TIMEOUT_MS);
     let answers = members.iter().map(|member| {
-        let request = Request::Deployment(DeploymentRequest::Logs(member.node, query.clone()));
+        let request = op::agent_logs(member.node, query.clone());
         input.api.request_raw(request, deadline_ms)
     });
     let mut logs = AgentLogs { lines: Vec::new(), missing: Vec::new() };
     for (member, answer) in members.iter().zip(join_all(answers).await) {
         match answer {
-            Ok(Reply::AgentLogs(lines)) => logs.lines.extend(lines),
+            Ok(lines) => logs.lines.extend(lines),
             // The cluster's feature level is too low.
             Err(error @ RequestError::Conflict(_)) => return Err(error.into()),
-            Ok(_) | Err(_) => logs.missing.push(member.node),
+            Err(_) => logs.missing.push(member.node),
         }
     }
     logs.lines.sort_by_key(|line| line.at);

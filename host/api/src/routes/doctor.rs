@@ -1,6 +1,6 @@
 //! `/v1/cluster/diagnosis`: gathers facts from every node, and derives findings from them.
 //!
-//! No request here needs a quorum. Below the feature level that adds [`Request::Examine`], the
+//! No request here needs a quorum. Below the feature level that adds [`op::examine`], the
 //! kernel refuses to send it to other nodes, and the checks use the facts of this node alone.
 
 mod checks;
@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use futures::future::{join, join_all};
 use quorate_types::doctor::Diagnosis;
-use quorate_types::member::NodeRequest;
-use quorate_types::{Reply, Request};
+use quorate_types::service::op;
 use tokio::time::{Instant, sleep};
 
 use self::checks::Facts;
 use crate::server::answer::Json;
 use crate::server::route::Param;
-use crate::server::{ApiResult, Input, reply};
+use crate::server::{ApiResult, Input};
 
 /// A node that does not report within this time is left out, as it is from `GET /v1/cluster`.
 const EXAMINE_MS: u64 = 1000;
@@ -53,14 +52,11 @@ pub(crate) async fn diagnosis(input: &Input) -> ApiResult<Json<Diagnosis>> {
 }
 
 async fn gather(input: &Input) -> ApiResult<Facts> {
-    let own = *reply!(NodeFacts, input.request(Request::Examine(None)));
-    let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
+    let own = input.request(op::examine(None)).await?;
+    let members = input.request(op::member_details()).await?;
     let peers = members.iter().map(|it| it.member.node).filter(|node| *node != own.node);
-    let examine = |node| input.api.request_raw(Request::Examine(Some(node)), EXAMINE_MS);
-    let views = async { ApiResult::Ok(reply!(Cluster, input.request(Request::Cluster))) };
-    let (views, replies) = join(views, join_all(peers.map(examine))).await;
-    let peers = replies.into_iter().filter_map(|reply| {
-        if let Ok(Reply::NodeFacts(facts)) = reply { Some(*facts) } else { None }
-    });
+    let examine = |node| input.api.request_raw(op::examine(Some(node)), EXAMINE_MS);
+    let (views, peers) = join(input.request(op::cluster()), join_all(peers.map(examine))).await;
+    let peers = peers.into_iter().flatten();
     Ok(Facts { own, peers: peers.collect(), members, views: views?, expected: BTreeMap::new() })
 }

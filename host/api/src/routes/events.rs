@@ -12,12 +12,12 @@ use std::sync::Arc;
 
 use quorate_types::agent::AgentQuery;
 use quorate_types::health::ClusterEvent;
-use quorate_types::service::Consistency;
-use quorate_types::{AgentId, Event, EventKind, EventRevision, Request};
+use quorate_types::service::{Consistency, op};
+use quorate_types::{AgentId, Event, EventKind, EventRevision};
 
 use crate::server::access::Access;
 use crate::server::sse::{EventData, Events, Item, SseSource, sse};
-use crate::server::{ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared, reply};
+use crate::server::{ApiError, ApiResult, DEADLINE_MS_DEFAULT, Input, Shared};
 
 type Step<E, S> = Option<(Item<E>, Option<S>)>;
 
@@ -120,8 +120,8 @@ impl Filter {
         limit: u32,
     ) -> Result<Option<AgentId>, ApiError> {
         let query = AgentQuery { after, limit: Some(limit), ..AgentQuery::default() };
-        let request = Request::FindAgents(query, Consistency::Stale);
-        let page = reply!(AgentPage, self.api.request(request, DEADLINE_MS_DEFAULT));
+        let request = op::find_agents(query, Consistency::Stale);
+        let page = self.api.request(request, DEADLINE_MS_DEFAULT).await?;
         for found in page.agents {
             let shown = self.shows(&found.agent.spec.namespace);
             self.agents.insert(found.agent.id, shown);

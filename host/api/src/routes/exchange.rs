@@ -15,7 +15,7 @@ use quorate_types::http::{
 };
 use quorate_types::limits::{CALL_BYTES_MAX, REASON_BYTES_MAX};
 use quorate_types::problem::Problem;
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 use quorate_types::text::clipped;
 use quorate_types::worker::{
     AttemptEnd, EXCHANGE_ITEMS_MAX, Work, WorkPoll, WorkerCallId, WorkerRequest,
@@ -23,11 +23,10 @@ use quorate_types::worker::{
 use quorate_types::{AgentId, Payload, Reply, Request, RequestError, ShardLayout};
 
 use super::blobs::check_payload_within;
-use super::stream::error_of;
 use crate::server::access::Access;
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::Resource;
-use crate::server::{Api, ApiResult, Input, only, reply};
+use crate::server::{Api, ApiResult, Input, only};
 
 /// The content of one request to the node: half a log command, which leaves space for the rest.
 const BATCH_BYTES: usize = 1 << 20;
@@ -39,8 +38,8 @@ pub(crate) async fn reply(input: &Input, body: CallAnswer) -> ApiResult<NoConten
         return super::attempts::finish_reply(input, offset, rest.clone()).await;
     }
     let replies = vec![checked_reply(CallReport { id, result, error, retry })?];
-    let request = Request::Worker(WorkerRequest::Reply(replies));
-    only(reply!(Reported, input.request(request)))??;
+    let request = op::report(WorkerRequest::Reply(replies));
+    only(input.request(request).await?)??;
     Ok(NoContent)
 }
 
@@ -130,7 +129,7 @@ pub(super) async fn run(
 async fn take_work(api: &Api, poll: WorkPoll, deadline_ms: u64) -> Result<Work, RequestError> {
     let (deadline_ms, mut closing) = (poll.wait_ms + deadline_ms, api.closing());
     let reply = tokio::select! {
-        reply = api.request_raw(Request::Worker(WorkerRequest::Poll(poll)), deadline_ms) => reply?,
+        reply = api.request_raw(op::poll(Request::Worker(WorkerRequest::Poll(poll))), deadline_ms) => reply?,
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     if let Reply::Leases(leases) = reply {
@@ -138,7 +137,7 @@ async fn take_work(api: &Api, poll: WorkPoll, deadline_ms: u64) -> Result<Work, 
     } else if let Reply::Work(work) = reply {
         Ok(work)
     } else {
-        Err(error_of(Ok(reply)))
+        Err(op::unexpected_reply())
     }
 }
 
@@ -315,12 +314,12 @@ impl<T> Batches<T> {
         let (mut indexes, mut requests) = (Vec::new(), Vec::new());
         for (at, reports) in batches {
             indexes.push(at);
-            requests.push(api.request_raw(Request::Worker(request(reports)), deadline_ms));
+            requests.push(api.request_raw(op::report(request(reports)), deadline_ms));
         }
         for (indexes, answer) in indexes.into_iter().zip(join_all(requests).await) {
             let each = match answer {
-                Ok(Reply::Reported(each)) if each.len() == indexes.len() => each,
-                other => vec![Err(error_of(other)); indexes.len()],
+                Ok(each) if each.len() == indexes.len() => each,
+                other => vec![Err(other.err().unwrap_or_else(op::unexpected_reply)); indexes.len()],
             };
             for (at, result) in indexes.into_iter().zip(each) {
                 receipts[at] = result.map_err(Problem::from).into();

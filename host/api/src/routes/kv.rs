@@ -8,13 +8,14 @@ use quorate_types::kv::{
     RequestId, Txn, Value,
 };
 use quorate_types::limits::{KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX};
-use quorate_types::{Request, RequestError, ShardLayout};
+use quorate_types::service::op;
+use quorate_types::{RequestError, ShardLayout};
 
 use super::kv_conditions::{self, query_condition};
 use crate::server::answer::{Json, Tagged};
 use crate::server::preconditions::Conditional;
 use crate::server::request_id::RequestIdGuard;
-use crate::server::{Api, ApiError, ApiResult, Input, only, reply};
+use crate::server::{Api, ApiError, ApiResult, Input, only};
 
 type Changed = Tagged<Json<OpResult>>;
 
@@ -30,7 +31,7 @@ pub(crate) async fn execute(
     let request_id = keyed.or(id_guard.as_ref().map(RequestIdGuard::nonce));
     let request = KvRequest { namespace, request_id, operations };
     request.check()?;
-    only(reply!(Kv, api.request(Request::Kv(vec![request]), deadline_ms)))
+    only(api.request(op::kv(vec![request]), deadline_ms).await?)
 }
 
 /// Executes operations at most once per idempotency key.

@@ -1,14 +1,13 @@
 //! `/v1/leases`: grant, renew and revoke leases. Attached keys and locks expire with their lease.
 
-use quorate_types::Request;
 use quorate_types::http::{Grant, KvLeases, Renewed};
 use quorate_types::kv::{KvOperation, KvRead, KvReadResult, LeaseInfo, OperationResult};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 
 use super::kv::{write, write_all};
 use crate::server::answer::{Created, Json, NoContent};
 use crate::server::ownership::Resource;
-use crate::server::{ApiError, ApiResult, Input, only, reply};
+use crate::server::{ApiError, ApiResult, Input, only};
 
 pub(crate) async fn grant(input: &Input, body: Grant) -> ApiResult<Created<LeaseInfo>> {
     let Grant { segment, ttl_ms } = body;
@@ -33,7 +32,7 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<LeaseInfo>> {
 }
 
 pub(crate) async fn keep_alive(input: &Input) -> ApiResult<Json<Renewed>> {
-    let term_ms = reply!(Renewed, input.request(Request::KeepAlive(input.id()?)));
+    let term_ms = input.request(op::keep_alive(input.id()?)).await?;
     Ok(Json(Renewed { term_ms }))
 }
 

@@ -7,13 +7,13 @@ use quorate_types::member::{
     MemberDetails, MemberRequest, NewLeader, NewLevel, NewMember, NewVoters, NodeRequest, NodeRole,
     check_peer_id,
 };
+use quorate_types::service::op;
 use quorate_types::{NodeId, Request};
 use schemars::JsonSchema;
 use serde::Deserialize;
 
-use super::tasks::done;
 use crate::server::answer::{Json, NoContent};
-use crate::server::{ApiError, ApiResult, Input, reply};
+use crate::server::{ApiError, ApiResult, Input};
 
 /// New voters may take ten seconds to catch up, and a quorum may take as long again.
 const CHANGE_MS_DEFAULT: u64 = 30_000;
@@ -33,17 +33,20 @@ pub(crate) struct MemberBody {
 }
 
 pub(crate) async fn members(input: &Input) -> ApiResult<Json<MemberDetails>> {
-    let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
+    let members = input.request(op::member_details()).await?;
     Ok(Json(MemberDetails { members }))
 }
 
 pub(crate) async fn cluster(input: &Input) -> ApiResult<Json<Cluster>> {
-    let nodes = reply!(Cluster, input.request(Request::Cluster));
+    let nodes = input.request(op::cluster()).await?;
     Ok(Json(Cluster { nodes }))
 }
 
 async fn change(input: &Input, request: MemberRequest) -> ApiResult<NoContent> {
-    done(input.write(Request::Membership(request), input.deadline_or(CHANGE_MS_DEFAULT)).await?)
+    input
+        .write(Request::Membership(request), input.deadline_or(CHANGE_MS_DEFAULT))
+        .await
+        .map(|()| NoContent)
 }
 
 pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoContent> {
@@ -65,12 +68,12 @@ pub(crate) async fn add(input: &Input, member: MemberBody) -> ApiResult<NoConten
         }
         None => Request::AdmitMember(id, Joiner { name, peer, address: address.to_string() }),
     };
-    done(input.write(request, input.deadline_or(CHANGE_MS_DEFAULT)).await?)
+    input.write(request, input.deadline_or(CHANGE_MS_DEFAULT)).await.map(|()| NoContent)
 }
 
 pub(crate) async fn drain(input: &Input, drained: bool) -> ApiResult<NoContent> {
     let request = Request::Drain(input.id()?, drained);
-    done(input.write(request, input.deadline_or(DRAIN_MS_DEFAULT)).await?)
+    input.write(request, input.deadline_or(DRAIN_MS_DEFAULT)).await.map(|()| NoContent)
 }
 
 pub(crate) async fn remove(input: &Input) -> ApiResult<NoContent> {

@@ -2,20 +2,20 @@
 
 use quorate_types::access::{ADMIN_ACTOR, AuditRecord, Role};
 use quorate_types::plugin::{Manifest, PluginRegistry, RegistryChange, Release};
+use quorate_types::service::op;
 use quorate_types::{Request, RequestError};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::council;
-use super::tasks::done;
 use crate::server::answer::{Json, NoContent};
-use crate::server::{ApiResult, Input, reply};
+use crate::server::{ApiResult, Input};
 
 const AUDIT_DEFAULT: u32 = 100;
 
 pub(crate) async fn registry(input: &Input) -> ApiResult<Json<PluginRegistry>> {
-    let request = Request::Registry(input.params.consistency()?);
-    Ok(Json(reply!(Registry, input.request(request))))
+    let request = op::plugin_registry(input.params.consistency()?);
+    Ok(Json(input.request(request).await?))
 }
 
 pub(crate) async fn change(input: &Input, change: RegistryChange) -> ApiResult<NoContent> {
@@ -28,7 +28,7 @@ pub(crate) async fn change(input: &Input, change: RegistryChange) -> ApiResult<N
     if let RegistryChange::Heed(decision) = &change {
         council::check_own(input, decision).await?;
     }
-    done(input.write(Request::ChangeRegistry(change), input.deadline()).await?)
+    input.commit(Request::ChangeRegistry(change)).await
 }
 
 /// Checks that the release metadata matches the manifest that the publisher signed.
@@ -60,8 +60,8 @@ pub(crate) struct Audit {
 pub(crate) async fn audit(input: &Input) -> ApiResult<Json<Audit>> {
     let limit = input.params.one("limit")?.unwrap_or(AUDIT_DEFAULT);
     let all_actors = input.params.flag("actors")? == Some(true);
-    let request = Request::AuditLog(limit, input.params.consistency()?);
-    let mut entries = reply!(AuditLog, input.request(request));
+    let request = op::audit_log(limit, input.params.consistency()?);
+    let mut entries = input.request(request).await?;
     // Clients from before tokens reject the field, and must work until a token has been used.
     for entry in &mut entries {
         entry.actor.take_if(|actor| !all_actors && actor == ADMIN_ACTOR);

@@ -6,17 +6,16 @@ use quorate_types::http::{
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::replay::FailureDecision;
-use quorate_types::service::{Consistency, RolloutAction};
+use quorate_types::service::{Consistency, RolloutAction, op};
 use quorate_types::view::{NodeView, PolicyView};
 use quorate_types::{Digest, Request};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::blobs;
-use super::tasks::done;
 use crate::server::answer::{Either, Json, NoContent};
 use crate::server::params::unknown;
-use crate::server::{ApiError, ApiResult, Input, body, reply};
+use crate::server::{ApiError, ApiResult, Input, body};
 
 /// The maximum deadline, because every member compiles a component before it is applied.
 const APPLY_MS_DEFAULT: u64 = DEADLINE_MS_MAX;
@@ -25,10 +24,10 @@ const DECISIONS_DEFAULT: u32 = 100;
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Policies>> {
     let consistency = input.params.consistency()?;
-    let mut policies = reply!(Policies, input.request(Request::Policies(consistency)));
+    let mut policies = input.request(op::policies(consistency)).await?;
     let stale = consistency == Consistency::Stale;
     if !stale {
-        let nodes = reply!(Cluster, input.request(Request::Cluster));
+        let nodes = input.request(op::cluster()).await?;
         policies.iter_mut().for_each(|policy| refresh_statuses(policy, &nodes));
     }
     Ok(Json(Policies { policies, stale }))
@@ -60,16 +59,16 @@ pub(crate) async fn apply(input: &Input) -> ApiResult<Json<PolicyView>> {
     };
     let ((name, digest), ApplyPolicy { force, allow_slow, plan, config, .. }) = chosen;
     let slot = input.segment.clone();
-    let request = Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config };
-    let policy = reply!(Applied, input.write(request, input.deadline_or(APPLY_MS_DEFAULT)));
-    Ok(Json(*policy))
+    let request = op::apply_policy(slot, name, digest, force, allow_slow, plan, config);
+    let policy = input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await?;
+    Ok(Json(policy))
 }
 
 pub(crate) async fn control(input: &Input, action: RolloutAction) -> ApiResult<NoContent> {
     let next = "pass ?epoch= with the version's epoch from GET /v1/policies";
     let (slot, epoch) = (input.segment.clone(), input.params.required("epoch", next)?);
     let request = Request::ControlRollout { slot, epoch, action };
-    done(input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await?)
+    input.write(request, input.deadline_or(APPLY_MS_DEFAULT)).await.map(|()| NoContent)
 }
 
 /// The slots whose plugins make decisions.
@@ -105,13 +104,13 @@ pub(crate) async fn decisions(
     let limit = input.params.one("limit")?.unwrap_or(DECISIONS_DEFAULT);
     Ok(match slot(input)? {
         Slot::Balancer => {
-            let decisions = reply!(Decisions, input.request(Request::Decisions(limit)));
+            let decisions = input.request(op::decisions(limit)).await?;
             Either::Left(Json(PolicyDecisions { decisions }))
         }
         Slot::Failure => {
             let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-            let request = Request::FailureDecisions { limit };
-            let decisions = reply!(FailureDecisions, input.request(request));
+            let request = op::failure_decisions(limit);
+            let decisions = input.request(request).await?;
             Either::Right(Json(FailureDecisions { decisions }))
         }
     })
@@ -119,10 +118,10 @@ pub(crate) async fn decisions(
 
 pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {
     let request = match slot(input)? {
-        Slot::Balancer => Request::CanaryStats,
-        Slot::Failure => Request::FailureTrial,
+        Slot::Balancer => op::canary_stats(),
+        Slot::Failure => op::failure_canary_stats(),
     };
-    let arms = reply!(PolicyStats, input.request(request));
+    let arms = input.request(request).await?;
     let arms = arms.into_iter().map(|(epoch, arm)| VersionStatsView::new(epoch, &arm)).collect();
     Ok(Json(CanaryReport { arms }))
 }

@@ -2,10 +2,10 @@
 
 use quorate_types::Request;
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, ScopedName};
+use quorate_types::service::op;
 
-use super::tasks::done;
 use crate::server::answer::{Json, NoContent};
-use crate::server::{ApiError, ApiResult, Input, only, reply};
+use crate::server::{ApiError, ApiResult, Input, only};
 
 /// The queue or schedule in the path.
 pub(super) fn named(input: &Input) -> ScopedName {
@@ -18,16 +18,16 @@ pub(super) fn listing(input: &Input) -> Result<Listing, ApiError> {
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<QueuePage>> {
-    let request = QueueRequest::List(listing(input)?, input.params.consistency()?);
-    Ok(Json(reply!(Queues, input.request(Request::Queue(request)))))
+    let request = op::queues(listing(input)?, input.params.consistency()?);
+    Ok(Json(input.request(request).await?))
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<QueueView>> {
-    let request = QueueRequest::Get(named(input), input.params.consistency()?);
-    Ok(Json(only(reply!(Queues, input.request(Request::Queue(request))).queues)?))
+    let request = op::queue(named(input), input.params.consistency()?);
+    Ok(Json(only(input.request(request).await?.queues)?))
 }
 
 pub(crate) async fn pause(input: &Input, paused: bool) -> ApiResult<NoContent> {
     let request = Request::Queue(QueueRequest::SetPaused(named(input), paused));
-    done(input.write(request, input.deadline()).await?)
+    input.commit(request).await
 }

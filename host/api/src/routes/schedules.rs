@@ -3,21 +3,20 @@
 use quorate_types::Request;
 use quorate_types::queue::ScopedName;
 use quorate_types::schedule::{NewSchedule, SchedulePage, ScheduleRequest, ScheduleView};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 
 use super::blobs::check_payload;
 use super::queues::{listing, named};
-use super::tasks::done;
 use crate::server::answer::{Created, Json, NoContent};
-use crate::server::{ApiResult, Input, only, reply};
+use crate::server::{ApiResult, Input, only};
 
 async fn read(input: &Input, id: ScopedName, consistency: Consistency) -> ApiResult<ScheduleView> {
-    let request = Request::Schedule(ScheduleRequest::Get(id, consistency));
-    only(reply!(Schedules, input.request(request)).schedules)
+    let request = op::schedule(id, consistency);
+    only(input.request(request).await?.schedules)
 }
 
 async fn change(input: &Input, request: ScheduleRequest) -> ApiResult<NoContent> {
-    done(input.write(Request::Schedule(request), input.deadline()).await?)
+    input.commit(Request::Schedule(request)).await
 }
 
 pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<ScheduleView>> {
@@ -34,8 +33,8 @@ pub(crate) async fn add(input: &Input, body: NewSchedule) -> ApiResult<Created<S
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<SchedulePage>> {
-    let request = ScheduleRequest::List(listing(input)?, input.params.consistency()?);
-    Ok(Json(reply!(Schedules, input.request(Request::Schedule(request)))))
+    let request = op::schedules(listing(input)?, input.params.consistency()?);
+    Ok(Json(input.request(request).await?))
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<ScheduleView>> {

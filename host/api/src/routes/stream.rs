@@ -19,12 +19,12 @@ use parking_lot::{Mutex, MutexGuard};
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::kv::{KvOperation, KvRead, KvRequest, KvWatch, LeaseId};
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 use quorate_types::stream_protocol::{
     ClientFrame, FrameError, HEARTBEAT, HEARTBEAT_INTERVAL, PROTOCOL, ServerFrame, permits_for,
     read_frame, take_frame,
 };
-use quorate_types::{GroupId, Reply, Request, RequestError, Retry, Submission, TaskSpec, TraceId};
+use quorate_types::{GroupId, RequestError, Retry, Submission, TaskSpec, TraceId};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
@@ -272,19 +272,19 @@ impl Session {
         let Batch { ids, requests, timeout_ms, request_bytes, permits, .. } = batch;
         let result = if is_gated {
             let work = (NewWork::KeyWrite, request_bytes);
-            self.api.request_admitted(work, Request::Kv(requests), timeout_ms).await
+            self.api.request_admitted(work, op::kv(requests), timeout_ms).await
         } else {
-            self.api.request_raw(Request::Kv(requests), timeout_ms).await
+            self.api.request_raw(op::kv(requests), timeout_ms).await
         };
         self.outbox
             .put(|out| match result {
-                Ok(Reply::Kv(replies)) if replies.len() == ids.len() => {
+                Ok(replies) if replies.len() == ids.len() => {
                     for (id, answer) in ids.into_iter().zip(replies) {
                         put(out, &ServerFrame::Kv(id, Ok(answer)));
                     }
                 }
                 other => {
-                    let err = error_of(other);
+                    let err = other.err().unwrap_or_else(op::unexpected_reply);
                     for id in ids {
                         put(out, &ServerFrame::Kv(id, Err(err.clone())));
                     }
@@ -368,14 +368,12 @@ impl Session {
         reads: Vec<KvRead>,
         consistency: Consistency,
     ) -> ServerFrame {
-        let request = Request::KvRead(reads, consistency);
-        let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
-            Ok(Reply::KvRead(found, stale)) => {
-                let visible = |one| stream_access::visible(&self.access, one);
-                Ok((found.into_iter().map(|one| one.and_then(visible)).collect(), stale))
-            }
-            other => Err(error_of(other)),
-        };
+        let request = op::kv_read(reads, consistency);
+        let visible = |one| stream_access::visible(&self.access, one);
+        let result = self.api.request_raw(request, bounded(timeout_ms)).await;
+        let result = result.map(|(found, stale)| {
+            (found.into_iter().map(|one| one.and_then(visible)).collect(), stale)
+        });
         ServerFrame::Read(id, result)
     }
 
@@ -389,12 +387,10 @@ impl Session {
         if let Err(error) = allowed.await {
             return ServerFrame::Renewed(id, Err(error));
         }
-        let request = Request::KeepAlive(lease);
-        let result = match self.api.request_raw(request, bounded(timeout_ms)).await {
-            Ok(Reply::Renewed(term_ms)) => Ok(term_ms),
-            other => Err(error_of(other)),
-        };
-        ServerFrame::Renewed(id, result)
+        ServerFrame::Renewed(
+            id,
+            self.api.request_raw(op::keep_alive(lease), bounded(timeout_ms)).await,
+        )
     }
 
     async fn submit(
@@ -414,12 +410,11 @@ impl Session {
             Submission { spec, nonce: self.api.ids.nonce(), counts_lost, delay_ms: 0 }
         };
         let submissions = specs.into_iter().map(submission).collect();
-        let (work, request) = ((NewWork::Submission, bytes), Request::Submit(submissions));
-        let result = match self.api.request_admitted(work, request, bounded(timeout_ms)).await {
-            Ok(Reply::Submitted(each)) => Ok(each),
-            other => Err(error_of(other)),
-        };
-        ServerFrame::Submitted(id, result)
+        let (work, request) = ((NewWork::Submission, bytes), op::submit(submissions));
+        ServerFrame::Submitted(
+            id,
+            self.api.request_admitted(work, request, bounded(timeout_ms)).await,
+        )
     }
 
     async fn watch(self: Arc<Self>, id: u64, watch: KvWatch) {
@@ -451,8 +446,7 @@ impl Session {
         }
         let batch = groups.values().flat_map(|requests| requests.chunks(REVOKE_BATCH));
         for requests in batch {
-            let message =
-                self.api.request_raw(Request::Kv(requests.to_vec()), REVOKE_TIMEOUT_MS).await;
+            let message = self.api.request_raw(op::kv(requests.to_vec()), REVOKE_TIMEOUT_MS).await;
             if let Err(error) = message {
                 tracing::info!(%error, "cannot revoke a closed stream's leases; they will expire");
             }
@@ -486,16 +480,6 @@ fn weight(bytes: usize) -> u32 {
 
 pub(super) fn bounded(timeout_ms: u64) -> u64 {
     timeout_ms.clamp(1, DEADLINE_MS_MAX)
-}
-
-pub(super) fn error_of(result: Result<Reply, RequestError>) -> RequestError {
-    match result {
-        Ok(reply) => {
-            tracing::error!(?reply, "unexpected reply type from the node");
-            RequestError::Unavailable("unexpected reply type from the node".to_owned())
-        }
-        Err(err) => err,
-    }
 }
 
 #[cfg(test)]

@@ -2,8 +2,9 @@
 
 use quorate_types::http::{SubmitOutcome, SubmittedMany, TaskInput};
 use quorate_types::limits::SUBMIT_BATCH_MAX;
+use quorate_types::service::op;
 use quorate_types::view::Submitted;
-use quorate_types::{Digest, Request, Submission, TraceId};
+use quorate_types::{Digest, Submission, TraceId};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -12,7 +13,7 @@ use super::blobs::check_payload;
 use crate::server::answer::{Created, CreatedOrFound, Either, Json};
 use crate::server::idempotency::agreed_key;
 use crate::server::input::Warned;
-use crate::server::{ApiError, ApiResult, Input, body, only, reply};
+use crate::server::{ApiError, ApiResult, Input, body, only};
 
 /// The longest key of a task, bytes.
 const TASK_KEY_BYTES_MAX: usize = 256;
@@ -76,7 +77,7 @@ async fn submit_one(input: &Input, task: TaskInput) -> ApiResult<One> {
     input.count_tasks(1);
     let submission = submission(input, task)?;
     let submission = checked(input, submission, input.key.as_deref()).await?;
-    let submitted = only(reply!(Submitted, input.request(Request::Submit(vec![submission]))))??;
+    let submitted = only(input.request(op::submit(vec![submission])).await?)??;
     let (existed, location) = (submitted.existed, format!("/v1/tasks/{}", submitted.id));
     let Json(body) = input.with_warnings(submitted);
     Ok(CreatedOrFound { existed, created: Created { location, body } })
@@ -105,7 +106,7 @@ async fn submit_many(input: &Input, tasks: Vec<TaskInput>) -> ApiResult<Many> {
     let expected = valid.len();
     let replies = match expected {
         0 => Vec::new(),
-        _ => reply!(Submitted, input.request(Request::Submit(valid))),
+        _ => input.request(op::submit(valid)).await?,
     };
     if replies.len() != expected {
         return Err(ApiError::unexpected("Submitted"));

@@ -7,50 +7,35 @@ use axum::response::IntoResponse as _;
 use quorate_types::http::HEADER_AGENT;
 use quorate_types::limits::CALL_BYTES_MAX;
 use quorate_types::problem::{INPUT_REFUSED, ProblemKind};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 use quorate_types::swarm::{
     AgentAnswer, BroadcastReport, Envelope, Gather, HEADER_FENCING_TOKEN, Recipients, SwarmAgents,
-    SwarmChange, SwarmDetail, SwarmLeader, SwarmLeadership, SwarmList, SwarmReply, SwarmRequest,
+    SwarmChange, SwarmDetail, SwarmLeader, SwarmLeadership, SwarmList, SwarmReply,
     check_swarm_name,
 };
 use quorate_types::{Request, RequestError, Token};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::agent_search::CONFIRM_MS_MIN;
-use super::tasks::done;
 use crate::server::answer::{Either, Json, NoContent, raw_answer};
 use crate::server::input::deadline;
 use crate::server::operation::OCTET_STREAM;
 use crate::server::sse::{EventData, Events, sse};
-use crate::server::{ApiError, ApiResult, Input, Shared, reply};
+use crate::server::{ApiError, ApiResult, Input, Shared};
 
 /// The time for which a watch waits in the node, before it asks again.
 const WATCH_WAIT_MS: u64 = 60_000;
 
-async fn ask(
-    input: &Input,
-    request: SwarmRequest,
-    deadline_ms: u64,
-) -> Result<SwarmReply, ApiError> {
-    let request = Request::Swarm(request, input.params.consistency()?);
-    Ok(reply!(Swarm, input.api.request(request, deadline_ms)))
-}
-
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<SwarmList>> {
-    let request = SwarmRequest::List(input.named_namespace().map(str::to_owned));
-    let SwarmReply::List(mut swarms) = ask(input, request, input.deadline()).await? else {
-        return Err(ApiError::unexpected("List"));
-    };
+    let namespace = input.named_namespace().map(str::to_owned);
+    let mut swarms = input.request(op::swarms(namespace, input.params.consistency()?)).await?;
     swarms.retain(|swarm| input.access.allows(&swarm.namespace));
     Ok(Json(SwarmList { swarms }))
 }
 
 pub(crate) async fn members(input: &Input) -> ApiResult<Json<SwarmDetail>> {
-    let request = SwarmRequest::Members(input.namespace(), input.segment.clone());
-    let SwarmReply::Detail(swarm) = ask(input, request, input.deadline()).await? else {
-        return Err(ApiError::unexpected("Detail"));
-    };
-    Ok(Json(*swarm))
+    let request = op::swarm(input.namespace(), input.segment.clone(), input.params.consistency()?);
+    Ok(Json(input.request(request).await?))
 }
 
 /// Adds agents to a swarm, or with `false` removes them.
@@ -66,7 +51,7 @@ pub(crate) async fn change(input: &Input, body: SwarmAgents, joins: bool) -> Api
         true => SwarmChange::Join { namespace, swarm, agents },
         false => SwarmChange::Leave { namespace, swarm, agents },
     };
-    done(input.write(Request::ChangeSwarm(change), input.deadline()).await?)
+    input.commit(Request::ChangeSwarm(change)).await
 }
 
 pub(crate) async fn leader(
@@ -78,10 +63,9 @@ pub(crate) async fn leader(
         return Err(ApiError::invalid(detail, "remove the header; the current leader comes first"));
     }
     let (namespace, swarm) = (input.namespace(), input.segment.clone());
-    let request = SwarmRequest::Leader(namespace.clone(), swarm.clone());
-    let leader = match ask(input, request, input.deadline()).await {
-        Ok(SwarmReply::Leader(leader)) => leader,
-        Ok(_other) => return Err(ApiError::unexpected("Leader")),
+    let request = op::swarm_leader(namespace.clone(), swarm.clone(), input.params.consistency()?);
+    let leader = match input.request(request).await {
+        Ok(leader) => leader,
         // A swarm exists only while it has members, and a watch may start before the first joins.
         Err(error) if is_watch && error.problem().kind == ProblemKind::NotFound => {
             check_swarm_name(&swarm)?;
@@ -139,13 +123,8 @@ impl LeaderWatch {
     async fn changed(&self) -> Result<Option<SwarmLeader>, ApiError> {
         loop {
             let (namespace, swarm) = (self.namespace.clone(), self.swarm.clone());
-            let request = SwarmRequest::AwaitLeader(namespace, swarm, self.known);
-            let request = Request::Swarm(request, Consistency::Stale);
-            let SwarmReply::Leader(leader) =
-                reply!(Swarm, self.api.request(request, WATCH_WAIT_MS))
-            else {
-                return Err(ApiError::unexpected("Leader"));
-            };
+            let request = op::next_swarm_leader(namespace, swarm, self.known);
+            let leader = self.api.request(request, WATCH_WAIT_MS).await?;
             if leader.as_ref().map(|leader| leader.token) != self.known {
                 return Ok(leader);
             }
@@ -157,8 +136,8 @@ impl LeaderWatch {
 /// would then report a lost quorum instead.
 async fn check_exists(input: &Input) -> Result<(), RequestError> {
     let missing = |consistency| async move {
-        let request = SwarmRequest::Leader(input.namespace(), input.segment.clone());
-        let found = input.api.request_raw(Request::Swarm(request, consistency), CONFIRM_MS_MIN);
+        let request = op::swarm_leader(input.namespace(), input.segment.clone(), consistency);
+        let found = input.api.request_raw(request, CONFIRM_MS_MIN);
         found.await.err().filter(|error| matches!(error, RequestError::NotFound(_)))
     };
     match missing(Consistency::Stale).await {
@@ -184,7 +163,7 @@ async fn send(input: &Input, to: Recipients) -> Result<SwarmReply, ApiError> {
     if matches!(envelope.to, Recipients::Leader(_)) && deadline_ms < CONFIRM_MS_MIN {
         check_exists(input).await?;
     }
-    ask(input, SwarmRequest::Send(Box::new(envelope)), deadline_ms).await
+    input.api.request(op::send(envelope, input.params.consistency()?), deadline_ms).await
 }
 
 pub(crate) async fn broadcast(input: &Input) -> ApiResult<Json<BroadcastReport>> {

@@ -12,8 +12,9 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use quorate_types::http::{OutputChunk, TaskResponse};
 use quorate_types::limits::INLINE_BYTES_MAX;
-use quorate_types::worker::{OutputPart, OutputPosition, WorkerRequest};
-use quorate_types::{Payload, Reply, Request, TaskId, TaskState};
+use quorate_types::service::op;
+use quorate_types::worker::{OutputPart, OutputPosition};
+use quorate_types::{Payload, TaskId, TaskState};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -139,11 +140,11 @@ pub(super) fn split_event(bytes: &mut Bytes) -> Bytes {
 /// Waits for the output after `position`. The result makes up for failed reads.
 async fn read(api: &Api, id: TaskId, position: OutputPosition) -> (u32, OutputPart) {
     loop {
-        let request = Request::Worker(WorkerRequest::ReadOutput(id, position));
+        let request = op::read_output(id, position);
         match api.request_raw(request, READ_DEADLINE_MS).await {
             // A deposed leader may still have an earlier attempt.
-            Ok(Reply::Output(Some(found))) if found.0 >= position.attempt => return found,
-            Ok(Reply::Output(None)) => {}
+            Ok(Some(found)) if found.0 >= position.attempt => return found,
+            Ok(None) => {}
             Ok(_) | Err(_) => tokio::time::sleep(READ_PAUSE).await,
         }
     }

@@ -4,21 +4,16 @@ use quorate_types::http::{
     Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, TaskResponse,
     label_warning,
 };
-use quorate_types::queue::{LabelFilter, QueueRequest, TaskQuery};
-use quorate_types::service::{Consistency, TaskFilter};
+use quorate_types::queue::{LabelFilter, TaskQuery};
+use quorate_types::service::{Consistency, TaskFilter, op};
 use quorate_types::suggest::closest_match;
 use quorate_types::view::TaskPage;
-use quorate_types::{Reply, Request, TaskId, TaskState};
+use quorate_types::{Request, TaskId, TaskState};
 
 use super::blobs::check_payload;
 use crate::server::answer::{Json, NoContent};
 use crate::server::params::parsed;
-use crate::server::{Api, ApiError, ApiResult, Input, reply};
-
-pub(crate) fn done(reply: Reply) -> ApiResult<NoContent> {
-    let Reply::Done = reply else { return Err(ApiError::unexpected("Done")) };
-    Ok(NoContent)
-}
+use crate::server::{Api, ApiError, ApiResult, Input};
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<TaskPage>> {
     let params = &input.params;
@@ -41,11 +36,11 @@ pub(crate) async fn list(input: &Input) -> ApiResult<Json<TaskPage>> {
     let query = TaskQuery { filter, labels, capabilities, newest_first };
     // A worker node forwards the request, and an older server decodes only the plain form.
     let request = if query.is_plain() {
-        Request::Tasks(query.filter, params.consistency()?)
+        op::tasks(query.filter, params.consistency()?)
     } else {
-        Request::Queue(QueueRequest::Tasks(query, params.consistency()?))
+        op::find_tasks(query, params.consistency()?)
     };
-    Ok(Json(reply!(Tasks, input.request(request))))
+    Ok(Json(input.request(request).await?))
 }
 
 /// The query parameters `label`.
@@ -77,11 +72,8 @@ pub(crate) async fn read(
     consistency: Consistency,
     deadline_ms: u64,
 ) -> Result<TaskResponse, ApiError> {
-    let Reply::Task(task, stale) = api.request(Request::Task(id, consistency), deadline_ms).await?
-    else {
-        return Err(ApiError::unexpected("Task"));
-    };
-    Ok(TaskResponse { task: *task, stale })
+    let (task, stale) = api.request(op::task(id, consistency), deadline_ms).await?;
+    Ok(TaskResponse { task, stale })
 }
 
 pub(crate) async fn one(input: &Input) -> ApiResult<Json<TaskResponse>> {
@@ -91,22 +83,22 @@ pub(crate) async fn one(input: &Input) -> ApiResult<Json<TaskResponse>> {
 
 pub(crate) async fn why(input: &Input) -> ApiResult<Json<ExplanationResponse>> {
     let consistency = input.params.consistency()?;
-    let why = *reply!(Explanation, input.request(Request::Explain(input.id()?, consistency)));
+    let why = input.request(op::explain(input.id()?, consistency)).await?;
     let stale = consistency == Consistency::Stale;
     Ok(Json(ExplanationResponse { why, stale }))
 }
 
 pub(crate) async fn progress(input: &Input) -> ApiResult<Json<ProgressResponse>> {
-    let progress = reply!(Progress, input.request(Request::Progress(input.id()?)));
+    let progress = input.request(op::progress(input.id()?)).await?;
     Ok(Json(ProgressResponse { progress }))
 }
 
 pub(crate) async fn cancel(input: &Input) -> ApiResult<NoContent> {
-    done(input.write(Request::Cancel(input.id()?), input.deadline()).await?)
+    input.commit(Request::Cancel(input.id()?)).await
 }
 
 pub(crate) async fn renew(input: &Input, Renew { token }: Renew) -> ApiResult<Json<Renewed>> {
-    let term_ms = reply!(Renewed, input.request(Request::Renew(input.id()?, token)));
+    let term_ms = input.request(op::renew(input.id()?, token)).await?;
     Ok(Json(Renewed { term_ms }))
 }
 
@@ -114,11 +106,11 @@ pub(crate) async fn complete(input: &Input, body: Complete) -> ApiResult<NoConte
     let id = input.id()?;
     let Complete { token, result } = body;
     check_payload(input, "the result", &result).await?;
-    done(input.write(Request::Complete(id, token, result), input.deadline()).await?)
+    input.commit(Request::Complete(id, token, result)).await
 }
 
 pub(crate) async fn fail(input: &Input, body: Fail) -> ApiResult<NoContent> {
     let id = input.id()?;
     let Fail { token, reason, retry } = body;
-    done(input.write(Request::Fail(id, token, reason, retry), input.deadline()).await?)
+    input.commit(Request::Fail(id, token, reason, retry)).await
 }

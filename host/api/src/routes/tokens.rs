@@ -11,16 +11,16 @@ use quorate_types::http::{Invitations, Issued, NewInvitation, NewToken, Tokens};
 use quorate_types::join::{JoinToken, TokenError};
 use quorate_types::member::{NodeRequest, NodeRole};
 use quorate_types::problem::{Problem, ProblemKind};
+use quorate_types::service::op;
 use quorate_types::view::NodeView;
 use quorate_types::{Digest, GroupId, Request};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::tasks::done;
 use crate::server::access::{TOKEN_PREFIX, bearer};
 use crate::server::answer::{Answer, Json, NoContent};
 use crate::server::operation::Operation;
-use crate::server::{ApiError, ApiResult, Input, reply};
+use crate::server::{ApiError, ApiResult, Input};
 
 const INVITATION_MS_DEFAULT: u64 = 3_600_000;
 
@@ -79,21 +79,20 @@ pub(crate) async fn create(input: &Input, body: NewToken) -> ApiResult<NewSecret
     let token = format!("{TOKEN_PREFIX}{}", secret(input, &body).await?);
     let NewToken { name, role, namespaces, ttl_ms } = body;
     let (namespaces, hash) = (namespaces.into_iter().collect(), hash_secret(token.as_bytes()));
-    let change =
-        AccessChange::CreateToken(access::NewToken { name, role, namespaces, ttl_ms, hash });
-    let info = reply!(Token, input.write(Request::ChangeAccess(change), input.deadline()));
+    let request = op::create_token(access::NewToken { name, role, namespaces, ttl_ms, hash });
+    let info = input.write(request, input.deadline()).await?;
     Ok(NewSecret(Issued { token, info }))
 }
 
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Tokens>> {
-    let all = reply!(Access, input.request(Request::Access(input.params.consistency()?)));
+    let all = input.request(op::access(input.params.consistency()?)).await?;
     Ok(Json(Tokens { tokens: all.tokens }))
 }
 
 pub(crate) async fn revoke(input: &Input) -> ApiResult<NoContent> {
     check_not_secret(&input.segment, "a token's name", "find the name with `quorate token ls`")?;
     let change = AccessChange::RevokeToken(input.segment.clone());
-    let response = done(input.write(Request::ChangeAccess(change), input.deadline()).await?)?;
+    let response = input.commit(Request::ChangeAccess(change)).await?;
     let spread = tokio::time::timeout(SPREAD_TIMEOUT, await_other_nodes(input)).await;
     if !matches!(spread, Ok(Ok(()))) {
         input.warn("a node that is cut off accepts the token until it has caught up".to_owned());
@@ -109,7 +108,7 @@ async fn await_other_nodes(input: &Input) -> Result<(), ApiError> {
     };
     let mut target = None;
     loop {
-        let nodes = reply!(Cluster, input.request(Request::Cluster));
+        let nodes = input.request(op::cluster()).await?;
         let target = *target.get_or_insert_with(|| nodes.iter().filter_map(applied).max());
         if nodes.iter().filter_map(applied).all(|index| Some(index) >= target) {
             // A worker reports no group.
@@ -126,7 +125,7 @@ pub(crate) async fn invite(
     input: &Input,
     body: NewInvitation,
 ) -> ApiResult<NewSecret<InvitationInfo>> {
-    let members = reply!(MemberDetails, input.request(Request::Nodes(NodeRequest::List)));
+    let members = input.request(op::member_details()).await?;
     // Only servers admit new nodes.
     let servers = members.into_iter().filter(|it| it.role.is_server()).map(|it| it.member);
     let members: Vec<_> = servers.collect();
@@ -136,17 +135,17 @@ pub(crate) async fn invite(
         uses: body.uses.unwrap_or(1),
         ttl_ms: body.ttl_ms.unwrap_or(INVITATION_MS_DEFAULT),
     };
-    let change = match body.role.unwrap_or_default() {
-        NodeRole::Server => AccessChange::Invite(invitation),
-        NodeRole::Worker => AccessChange::InviteWorkers(invitation),
+    let request = match body.role.unwrap_or_default() {
+        NodeRole::Server => op::invite_servers(invitation),
+        NodeRole::Worker => op::invite_workers(invitation),
     };
-    let info = reply!(Invitation, input.write(Request::ChangeAccess(change), input.deadline()));
+    let info = input.write(request, input.deadline()).await?;
     let token = JoinToken::new(input.api.options.cluster.clone(), secret, &members).encode();
     Ok(NewSecret(Issued { token, info }))
 }
 
 pub(crate) async fn invitations(input: &Input) -> ApiResult<Json<Invitations>> {
-    let all = reply!(Access, input.request(Request::Access(input.params.consistency()?)));
+    let all = input.request(op::access(input.params.consistency()?)).await?;
     Ok(Json(Invitations { invitations: all.invitations }))
 }
 
@@ -154,5 +153,5 @@ pub(crate) async fn revoke_invitation(input: &Input) -> ApiResult<NoContent> {
     let next = "find the id with `quorate cluster invite ls`";
     check_not_secret(&input.segment, "an invitation's id", next)?;
     let change = AccessChange::RevokeInvitation(input.segment.clone());
-    done(input.write(Request::ChangeAccess(change), input.deadline()).await?)
+    input.commit(Request::ChangeAccess(change)).await
 }

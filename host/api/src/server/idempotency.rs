@@ -8,12 +8,14 @@ use bytes::Bytes;
 use quorate_types::error::check_size;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::limits::{FRAME_BYTES_MAX, KEY_BYTES_MAX};
-use quorate_types::{Digest, Reply, Request, cbor};
+use quorate_types::service::{TypedRequest, op};
+use quorate_types::{Digest, Request, cbor};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::server::answer::NoContent;
 use crate::server::route::{Effect, Route};
-use crate::server::{ApiError, Input, headers, reply};
+use crate::server::{ApiError, Input, headers};
 
 pub(crate) fn key_of(route: &Route, headers: &HeaderMap) -> Result<Option<String>, ApiError> {
     if route.effect == Effect::Read {
@@ -89,28 +91,33 @@ impl Input {
     }
 
     /// Sends a request that writes, at most once per key and in the caller's name.
-    pub(crate) async fn write(
+    pub(crate) async fn write<T>(
         &self,
-        request: Request,
+        request: impl Into<TypedRequest<T>>,
         deadline_ms: u64,
-    ) -> Result<Reply, ApiError> {
-        let identity = self.identity(&self.key_scope(), &request);
+    ) -> Result<T, ApiError> {
+        let request = request.into();
+        let identity = self.identity(&self.key_scope(), &request.request);
         self.write_as(identity, request, deadline_ms).await
     }
 
-    pub(crate) async fn write_as(
+    /// Like [`Self::write`], for a request that only succeeds or fails.
+    pub(crate) async fn commit(&self, request: Request) -> Result<NoContent, ApiError> {
+        self.write(request, self.deadline()).await.map(|()| NoContent)
+    }
+
+    pub(crate) async fn write_as<T>(
         &self,
         identity: Option<Idempotency>,
-        request: Request,
+        mut request: TypedRequest<T>,
         deadline_ms: u64,
-    ) -> Result<Reply, ApiError> {
-        let is_audited = request.spec().audited;
-        let mut request = match identity {
-            Some(identity) => Request::Keyed(identity, Box::new(request)),
-            None => request,
-        };
+    ) -> Result<T, ApiError> {
+        let is_audited = request.request.spec().audited;
+        if let Some(identity) = identity {
+            request = request.wrap(|inner| Request::Keyed(identity, inner));
+        }
         if is_audited {
-            request = Request::As(self.access.actor().to_owned(), Box::new(request));
+            request = request.wrap(|inner| Request::As(self.access.actor().to_owned(), inner));
         }
         self.api.request(request, deadline_ms).await
     }
@@ -118,7 +125,7 @@ impl Input {
     /// Reserves a key for its request, and returns the recorded answer, if any. Fails with
     /// `Conflict` if the key belongs to another request.
     pub(crate) async fn claim(&self, identity: Idempotency) -> Result<Option<Bytes>, ApiError> {
-        Ok(reply!(Recorded, self.request(Request::ClaimKey(identity))))
+        self.request(op::claim_key(identity)).await
     }
 
     /// Runs a write that is not a single request, unless its key has an answer. Only success is
@@ -133,8 +140,8 @@ impl Input {
             Some(recorded) => recorded,
             None => {
                 let answer = run.await?;
-                let record = Request::RecordKey(identity, cbor::encode(&answer).into());
-                match reply!(Recorded, self.request(record)) {
+                let record = op::record_key(identity, cbor::encode(&answer).into());
+                match self.request(record).await? {
                     Some(first) => first,
                     None => return Ok(answer),
                 }

@@ -9,15 +9,15 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use http_body::Body as _;
 use parking_lot::Mutex;
+use quorate_types::TraceId;
 use quorate_types::http::{
     DEADLINE_MS_MAX, HEADER_DEADLINE_MS, HEADER_WARNING, capability_warning, name_of_segment,
 };
 use quorate_types::kv::key::check_namespace;
 use quorate_types::kv::{KvRead, KvReadResult};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, TypedRequest, op};
 use quorate_types::task::NAMESPACE_DEFAULT;
 use quorate_types::text::clipped;
-use quorate_types::{Reply, Request, TraceId};
 use serde::de::DeserializeOwned;
 
 use crate::server::access::Access;
@@ -191,7 +191,7 @@ impl Input {
     }
 
     /// Sends a request that reads, or only renews, within the client's deadline.
-    pub(crate) async fn request(&self, request: Request) -> Result<Reply, ApiError> {
+    pub(crate) async fn request<T>(&self, request: impl Into<TypedRequest<T>>) -> ApiResult<T> {
         self.api.request(request, self.deadline()).await
     }
 
@@ -201,8 +201,7 @@ impl Input {
         read: KvRead,
         consistency: Consistency,
     ) -> Result<(KvReadResult, bool), ApiError> {
-        let reply = self.request(Request::KvRead(vec![read], consistency)).await?;
-        let Reply::KvRead(found, stale) = reply else { return Err(ApiError::unexpected("KvRead")) };
+        let (found, stale) = self.request(op::kv_read(vec![read], consistency)).await?;
         Ok((only(found)??, stale))
     }
 
@@ -287,14 +286,3 @@ pub(crate) fn only<T>(results: Vec<T>) -> Result<T, ApiError> {
         <[T; 1]>::try_from(results).map_err(|_others| ApiError::unexpected("one result"))?;
     Ok(one)
 }
-
-/// Awaits a reply and unwraps its variant `$kind`.
-macro_rules! reply {
-    ($kind:ident, $reply:expr) => {{
-        let quorate_types::Reply::$kind(answer) = $reply.await? else {
-            return Err($crate::server::ApiError::unexpected(stringify!($kind)));
-        };
-        answer
-    }};
-}
-pub(crate) use reply;

@@ -3,9 +3,9 @@
 
 use quorate_types::kv::{KvRead, KvReadResult, LeaseId};
 use quorate_types::problem::{Problem, ProblemKind};
-use quorate_types::service::Consistency;
+use quorate_types::service::{Consistency, op};
 use quorate_types::worker::WorkerCallId;
-use quorate_types::{AgentId, Reply, Request, RequestError, TaskId};
+use quorate_types::{AgentId, RequestError, TaskId};
 
 use crate::server::route::Scope;
 use crate::server::{Api, ApiError, Input};
@@ -70,29 +70,32 @@ impl Resource {
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "every other reply is unexpected")]
     async fn read(
         self,
         api: &Api,
         consistency: Consistency,
         deadline_ms: u64,
     ) -> Result<Option<String>, RequestError> {
-        let request = match self {
-            Self::Task(id) => Request::Task(id, consistency),
-            Self::Agent(id) => Request::Agent(id, consistency),
-            Self::Lease(id) => Request::KvRead(vec![KvRead::Lease(id)], consistency),
+        let found = match self {
+            Self::Task(id) => {
+                let task = api.request_raw(op::task(id, consistency), deadline_ms).await;
+                task.map(|(task, _stale)| task.spec.namespace)
+            }
+            Self::Agent(id) => {
+                let agent = api.request_raw(op::agent(id, consistency), deadline_ms).await;
+                agent.map(|agent| agent.agent.spec.namespace)
+            }
+            Self::Lease(id) => {
+                let read = op::kv_read(vec![KvRead::Lease(id)], consistency);
+                api.request_raw(read, deadline_ms).await.and_then(|(mut found, _stale)| match found
+                    .pop()
+                    .transpose()?
+                {
+                    Some(KvReadResult::Lease(lease)) => Ok(lease.namespace),
+                    Some(_) | None => Err(op::unexpected_reply()),
+                })
+            }
         };
-        let unexpected =
-            || RequestError::Unavailable("unexpected reply type from the node".to_owned());
-        let found = api.request_raw(request, deadline_ms).await.and_then(|reply| match reply {
-            Reply::Task(task, _stale) => Ok(task.spec.namespace),
-            Reply::Agent(agent) => Ok(agent.agent.spec.namespace),
-            Reply::KvRead(mut found, _stale) => match found.pop().ok_or_else(unexpected)?? {
-                KvReadResult::Lease(lease) => Ok(lease.namespace),
-                _other => Err(unexpected()),
-            },
-            _other => Err(unexpected()),
-        });
         match found {
             Err(RequestError::NotFound(_)) => Ok(None),
             found => found.map(Some),

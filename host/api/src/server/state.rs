@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::{NodeService, Reply, Request, RequestError};
+use quorate_types::service::TypedRequest;
+use quorate_types::{NodeService, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 use crate::server::admission::{Admission, NewWork};
@@ -65,34 +66,35 @@ impl Api {
     }
 
     /// Sends a request to the node, which enforces the deadline. Times out even if it is stuck.
-    pub(crate) async fn request(
+    pub(crate) async fn request<T>(
         &self,
-        request: Request,
+        request: impl Into<TypedRequest<T>>,
         deadline_ms: u64,
-    ) -> Result<Reply, ApiError> {
+    ) -> Result<T, ApiError> {
         Ok(self.request_raw(request, deadline_ms).await?)
     }
 
     /// Like [`Self::request`], but returns the node's error unconverted.
-    pub(crate) async fn request_raw(
+    pub(crate) async fn request_raw<T>(
         &self,
-        request: Request,
+        request: impl Into<TypedRequest<T>>,
         deadline_ms: u64,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<T, RequestError> {
         let timeout = Duration::from_millis(deadline_ms) + GRACE;
-        let reply = tokio::time::timeout(timeout, self.node.request(request, deadline_ms)).await;
+        let reply =
+            tokio::time::timeout(timeout, self.node.send(request.into(), deadline_ms)).await;
         reply.map_err(|_elapsed| deadline_error())?
     }
 
     /// Like [`Self::request_raw`], for new work of this size, which first waits for admission.
-    pub(crate) async fn request_admitted(
+    pub(crate) async fn request_admitted<T>(
         &self,
         (work, bytes): (NewWork, usize),
-        request: Request,
+        request: TypedRequest<T>,
         deadline_ms: u64,
-    ) -> Result<Reply, RequestError> {
+    ) -> Result<T, RequestError> {
         let mut permit = self.admission.admit(work, bytes, deadline_ms).await?;
-        if let Request::Submit(batch) = &request {
+        if let Request::Submit(batch) = &request.request {
             permit.count_tasks(batch.len());
         }
         self.request_raw(request, permit.time_left_ms(deadline_ms)).await

@@ -5,6 +5,7 @@
 //! Writes are idempotent, so a node can retry them with a new leader.
 
 mod gossip;
+pub mod op;
 mod request;
 mod spec;
 
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::gossip::{GossipKeys, GossipResults};
+pub use self::op::TypedRequest;
 pub use self::request::{Reply, Request};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
 use crate::access::TokenInfo;
@@ -155,6 +157,19 @@ pub trait NodeService: Send + Sync + 'static {
     /// The exporter of trace spans, if one is configured.
     fn tracer(&self) -> Option<&Arc<dyn crate::span::Tracer>> {
         None
+    }
+}
+
+impl dyn NodeService + '_ {
+    /// Like [`NodeService::request`], with the reply unwrapped.
+    pub fn send<T>(
+        &self,
+        request: TypedRequest<T>,
+        deadline_ms: u64,
+    ) -> impl Future<Output = Result<T, RequestError>> + Send + use<T> {
+        let TypedRequest { request, unwrap_reply } = request;
+        let reply = self.request(request, deadline_ms);
+        async move { reply.await.and_then(unwrap_reply) }
     }
 }
 

@@ -11,9 +11,10 @@ use std::time::{Duration, SystemTime};
 use quorate_transport::{JoinConnection, resolve};
 use quorate_types::address::Address;
 use quorate_types::join::JoinToken;
-use quorate_types::member::{MemberDetail, NodeRequest, NodeRole, peer_of_key};
+use quorate_types::member::{MemberDetail, NodeRole, peer_of_key};
 use quorate_types::service::BorrowedFuture;
-use quorate_types::{GroupId, NodeId, NodeService, Reply, Request, RequestError, cbor};
+use quorate_types::service::op;
+use quorate_types::{GroupId, NodeId, NodeService, Request, RequestError, cbor};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -90,11 +91,7 @@ pub(super) async fn current_members(
     service: &dyn NodeService,
 ) -> Result<Vec<MemberDetail>, RequestError> {
     service.request(Request::ReadBarrier(vec![GroupId::SYSTEM]), BARRIER_TIMEOUT_MS).await?;
-    let reply = service.request(Request::Nodes(NodeRequest::List), BARRIER_TIMEOUT_MS).await?;
-    let Reply::MemberDetails(members) = reply else {
-        return Err(RequestError::Unavailable("the node did not list its members".to_owned()));
-    };
-    Ok(members)
+    service.send(op::member_details(), BARRIER_TIMEOUT_MS).await
 }
 
 impl CheckIn {

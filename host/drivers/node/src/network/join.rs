@@ -15,7 +15,8 @@ use quorate_types::access::{Joiner, hash_secret};
 use quorate_types::address::Address;
 use quorate_types::join::JoinToken;
 use quorate_types::member::{NodeRole, peer_of_key};
-use quorate_types::{Digest, Generation, NodeId, NodeService, Reply, Request, RequestError, cbor};
+use quorate_types::service::op;
+use quorate_types::{Digest, Generation, NodeId, NodeService, RequestError, cbor};
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -394,12 +395,10 @@ impl Sponsor {
         invitation: Option<Digest>,
         joiner: Joiner,
     ) -> Result<Welcome, RequestError> {
-        let request = |request| self.service.request(request, COMMIT_TIMEOUT_MS);
         let behind = || RequestError::Unavailable("the member has not caught up".to_owned());
-        let Reply::Joined(node) = request(Request::Join(invitation, joiner.clone())).await? else {
-            return Err(behind());
-        };
-        let Reply::Node(status) = request(Request::NodeStatus).await? else { return Err(behind()) };
+        let node =
+            self.service.send(op::join(invitation, joiner.clone()), COMMIT_TIMEOUT_MS).await?;
+        let status = self.service.send(op::node_status(), COMMIT_TIMEOUT_MS).await?;
         let all = current_members(&*self.service).await?;
         let role = all.iter().find(|it| it.member.node == node).ok_or_else(behind)?.role;
         let all = all.into_iter().map(|it| it.member);

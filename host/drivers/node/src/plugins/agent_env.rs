@@ -10,12 +10,14 @@ use parking_lot::Mutex;
 use quorate_http_egress::HttpEgress;
 use quorate_types::http_egress::{EGRESS_BYTES_MAX, EgressRequest, EgressResponse};
 use quorate_types::kv::{
-    AGENT_KEY_PREFIX, ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, Op, OpResult,
-    OperationResult, RequestId, RequestIdAllocator, Revision, Value, is_unmet_expectation,
+    AGENT_KEY_PREFIX, ClientId, Expect, KvOperation, KvRead, KvReadResult, KvRequest, KvResponse,
+    Op, OpResult, OperationResult, RequestId, RequestIdAllocator, Revision, Value,
+    is_unmet_expectation,
 };
+use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::service::{Consistency, ReplyFuture};
 use quorate_types::view::{CallEvent, CallSpec};
-use quorate_types::{AgentId, Digest, Incarnation, NodeService, Reply, Request, RequestError};
+use quorate_types::{AgentId, Digest, Incarnation, NodeService, RequestError};
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 
 use crate::secrets::entropy;
@@ -66,9 +68,8 @@ impl SharedEnv {
     }
 
     async fn read(&self, read: KvRead) -> Result<KvReadResult, RequestError> {
-        let request = Request::KvRead(vec![read], Consistency::Linearizable);
-        let reply = self.service()?.request(request, KV_TIMEOUT_MS).await?;
-        let Reply::KvRead(mut found, _stale) = reply else { return Err(unexpected_reply()) };
+        let request = op::kv_read(vec![read], Consistency::Linearizable);
+        let (mut found, _stale) = self.service()?.send(request, KV_TIMEOUT_MS).await?;
         found.pop().unwrap_or_else(|| Err(unexpected_reply()))
     }
 
@@ -88,11 +89,10 @@ impl SharedEnv {
             request_id: Some(guard.request_id),
             operations: vec![KvOperation::Op(op)],
         };
-        let reply = match writer {
+        let mut answers = match writer {
             Some(writer) => write_fenced(&*service, writer, request).await?,
-            None => service.request(Request::Kv(vec![request]), KV_TIMEOUT_MS).await?,
+            None => service.send(op::kv(vec![request]), KV_TIMEOUT_MS).await?,
         };
-        let Reply::Kv(mut answers) = reply else { return Err(unexpected_reply()) };
         match answers.pop().and_then(|mut each| each.pop()) {
             Some(Ok(OperationResult::Op(done))) => Ok(done),
             Some(Err(error)) => Err(error),
@@ -106,21 +106,17 @@ async fn write_fenced(
     service: &dyn NodeService,
     (agent, incarnation): (AgentId, Incarnation),
     request: KvRequest,
-) -> Result<Reply, RequestError> {
+) -> Result<Vec<KvResponse>, RequestError> {
     let deadline = tokio::time::Instant::now() + Duration::from_millis(KV_TIMEOUT_MS);
     loop {
-        let write = Request::AgentKv(agent, incarnation, request.clone());
-        match service.request(write, KV_TIMEOUT_MS).await {
+        let write = op::agent_kv(agent, incarnation, request.clone());
+        match service.send(write, KV_TIMEOUT_MS).await {
             Err(RequestError::Busy { .. }) if tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(ADOPTION_PAUSE).await;
             }
             result => return result,
         }
     }
-}
-
-fn unexpected_reply() -> RequestError {
-    RequestError::Unavailable("unexpected reply from the node".to_owned())
 }
 
 /// A request id that is released on drop, so that the log can forget it.

@@ -1,31 +1,31 @@
 //! An agent's access to swarms, the registry and gossip keys. Every request names the agent's own
 //! namespace, which the agent cannot choose.
 
+use std::convert::identity;
+
 use quorate_types::agent::{AgentDetail, AgentQuery};
 use quorate_types::gossip::{GossipEntry, GossipPage, GossipWrite, GossipWritten};
 use quorate_types::service::{Consistency, ReplyFuture};
-use quorate_types::swarm::{Envelope, SwarmLeader, SwarmMember, SwarmReply, SwarmRequest};
-use quorate_types::{AgentId, Incarnation, Reply, Request, RequestError};
+use quorate_types::service::{TypedRequest, op};
+use quorate_types::swarm::{Envelope, SwarmLeader, SwarmMember, SwarmReply};
+use quorate_types::{AgentId, Incarnation, RequestError};
 use quorate_wasm::{AgentMessage, ClusterEnv};
 
-use super::{AgentEnvironment, unexpected_reply};
+use super::AgentEnvironment;
 
 /// Timeout of linearizable reads, which outlasts an election.
 const READ_TIMEOUT_MS: u64 = 10_000;
 
 impl AgentEnvironment {
-    fn swarm_request(
+    /// Sends a request, and maps its reply.
+    fn ask<T: 'static, U: 'static>(
         &self,
-        request: SwarmRequest,
+        request: TypedRequest<T>,
         timeout_ms: u64,
-    ) -> ReplyFuture<Result<SwarmReply, RequestError>> {
+        map: fn(T) -> U,
+    ) -> ReplyFuture<Result<U, RequestError>> {
         let service = self.shared_env.service();
-        Box::pin(async move {
-            let request = Request::Swarm(request, Consistency::Linearizable);
-            let reply = service?.request(request, timeout_ms);
-            let Reply::Swarm(reply) = reply.await? else { return Err(unexpected_reply()) };
-            Ok(reply)
-        })
+        Box::pin(async move { service?.send(request, timeout_ms).await.map(map) })
     }
 }
 
@@ -39,28 +39,20 @@ impl ClusterEnv for AgentEnvironment {
         let namespace = self.namespace.clone();
         let envelope =
             Envelope { namespace, to, capability, content_type, body, trace, parent: None };
-        self.swarm_request(SwarmRequest::Send(Box::new(envelope)), timeout_ms)
+        self.ask(op::send(envelope, Consistency::Linearizable), timeout_ms, identity)
     }
 
     fn swarm_members(&self, swarm: String) -> ReplyFuture<Result<Vec<SwarmMember>, RequestError>> {
-        let request = SwarmRequest::Members(self.namespace.clone(), swarm);
-        let reply = self.swarm_request(request, READ_TIMEOUT_MS);
-        Box::pin(async move {
-            let SwarmReply::Detail(swarm) = reply.await? else { return Err(unexpected_reply()) };
-            Ok(swarm.members)
-        })
+        let request = op::swarm(self.namespace.clone(), swarm, Consistency::Linearizable);
+        self.ask(request, READ_TIMEOUT_MS, |swarm| swarm.members)
     }
 
     fn swarm_leader(
         &self,
         swarm: String,
     ) -> ReplyFuture<Result<Option<SwarmLeader>, RequestError>> {
-        let request = SwarmRequest::Leader(self.namespace.clone(), swarm);
-        let reply = self.swarm_request(request, READ_TIMEOUT_MS);
-        Box::pin(async move {
-            let SwarmReply::Leader(leader) = reply.await? else { return Err(unexpected_reply()) };
-            Ok(leader)
-        })
+        let request = op::swarm_leader(self.namespace.clone(), swarm, Consistency::Linearizable);
+        self.ask(request, READ_TIMEOUT_MS, identity)
     }
 
     fn find_agents(
@@ -76,12 +68,8 @@ impl ClusterEnv for AgentEnvironment {
             after,
             limit: Some(limit),
         };
-        let service = self.shared_env.service();
-        Box::pin(async move {
-            let request = Request::FindAgents(query, Consistency::Linearizable);
-            let reply = service?.request(request, READ_TIMEOUT_MS);
-            let Reply::AgentPage(page) = reply.await? else { return Err(unexpected_reply()) };
-            Ok(page.agents)
+        self.ask(op::find_agents(query, Consistency::Linearizable), READ_TIMEOUT_MS, |page| {
+            page.agents
         })
     }
 

@@ -1,0 +1,182 @@
+//! Requests with the types of their replies. On the wire, every reply is a [`Reply`]; this table is
+//! the only place that says which variant answers which request.
+//!
+//! A request that only succeeds or fails needs no row: it converts into `TypedRequest<()>`.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{Reply, Request};
+use crate::access::{
+    self, AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo,
+};
+use crate::agent::{
+    AgentDetail, AgentPage, AgentQuery, AgentSpec, Promote, Promoted, Registration,
+};
+use crate::agent_log::{LogLine, LogQuery};
+use crate::deployment::{DeploymentRequest, DeploymentView};
+use crate::doctor::NodeFacts;
+use crate::error::RequestError;
+use crate::id::{AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
+use crate::idempotency::Idempotency;
+use crate::kv::{KvRead, KvReadResult, KvRequest, KvResponse, LeaseId};
+use crate::member::{MemberDetail, NodeRequest};
+use crate::plugin::PluginRegistry;
+use crate::progress::Progress;
+use crate::query::{Consistency, TaskFilter};
+use crate::queue::{Listing, QueuePage, QueueRequest, ScopedName, TaskQuery};
+use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
+use crate::replay::{FailureDecision, RecordedDecision};
+use crate::rollout::{Plan, VersionStats};
+use crate::schedule::{SchedulePage, ScheduleRequest};
+use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
+use crate::task::Submission;
+use crate::view::{MemberView, NodeView, PolicyView, Submitted, TaskPage, TaskView};
+use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
+
+/// A request whose reply has the type `T`.
+#[derive(Debug)]
+pub struct TypedRequest<T> {
+    /// The request, as the kernel takes it.
+    pub request: Request,
+    /// Unwraps the reply. Only a bug makes this fail.
+    pub unwrap_reply: fn(Reply) -> Result<T, RequestError>,
+}
+
+/// The error for a reply that does not fit its request.
+pub fn unexpected_reply() -> RequestError {
+    RequestError::Unavailable("unexpected reply type from the node".to_owned())
+}
+
+impl From<Request> for TypedRequest<()> {
+    fn from(request: Request) -> Self {
+        Self {
+            request,
+            unwrap_reply: |reply| {
+                matches!(reply, Reply::Done).then_some(()).ok_or_else(unexpected_reply)
+            },
+        }
+    }
+}
+
+impl<T> TypedRequest<T> {
+    /// Wraps the request in one that has the same reply, such as [`Request::Keyed`].
+    #[must_use]
+    pub fn wrap(self, wrap: impl FnOnce(Box<Request>) -> Request) -> Self {
+        Self { request: wrap(Box::new(self.request)), ..self }
+    }
+}
+
+/// Declares a constructor per row: `NAME(ARGUMENTS) -> TYPE = REQUEST, REPLY => VALUE;`.
+macro_rules! table {
+    ($($name:ident($($argument:ident: $type:ty),*) -> $answer:ty =
+        $request:expr, $reply:pat => $value:expr;)*) => {$(
+        #[doc = concat!("`", stringify!($request), "`")]
+        pub fn $name($($argument: $type),*) -> TypedRequest<$answer> {
+            let unwrap_reply = |reply| if let $reply = reply { Ok($value) } else { Err(unexpected_reply()) };
+            TypedRequest { request: $request, unwrap_reply }
+        }
+    )*};
+}
+
+/// One result per item of the request, in order.
+type Each<T> = Vec<Result<T, RequestError>>;
+
+table! {
+    claim_key(key: Idempotency) -> Option<Bytes> = Request::ClaimKey(key), Reply::Recorded(it) => it;
+    record_key(key: Idempotency, answer: Bytes) -> Option<Bytes> =
+        Request::RecordKey(key, answer), Reply::Recorded(it) => it;
+
+    // Tasks, queues and schedules. The flag of a read says whether it may be stale.
+    submit(batch: Vec<Submission>) -> Each<Submitted> = Request::Submit(batch), Reply::Submitted(it) => it;
+    task(id: TaskId, read: Consistency) -> (TaskView, bool) =
+        Request::Task(id, read), Reply::Task(task, stale) => (*task, stale);
+    tasks(filter: TaskFilter, read: Consistency) -> TaskPage = Request::Tasks(filter, read), Reply::Tasks(it) => it;
+    find_tasks(query: TaskQuery, read: Consistency) -> TaskPage =
+        Request::Queue(QueueRequest::Tasks(query, read)), Reply::Tasks(it) => it;
+    explain(id: TaskId, read: Consistency) -> TaskExplanation =
+        Request::Explain(id, read), Reply::Explanation(it) => *it;
+    progress(id: TaskId) -> Option<Progress> = Request::Progress(id), Reply::Progress(it) => it;
+    read_output(id: TaskId, after: OutputPosition) -> Option<(u32, OutputPart)> =
+        Request::Worker(WorkerRequest::ReadOutput(id, after)), Reply::Output(it) => it;
+    renew(id: TaskId, token: Token) -> u64 = Request::Renew(id, token), Reply::Renewed(ms) => ms;
+    report(results: WorkerRequest) -> Each<()> = Request::Worker(results), Reply::Reported(it) => it;
+    retry_tasks(selector: TaskSelector) -> TasksChanged = Request::RetryTasks(selector), Reply::TasksChanged(it) => it;
+    remove_tasks(selector: TaskSelector) -> TasksChanged = Request::RemoveTasks(selector), Reply::TasksChanged(it) => it;
+    queues(listing: Listing, read: Consistency) -> QueuePage =
+        Request::Queue(QueueRequest::List(listing, read)), Reply::Queues(it) => it;
+    queue(name: ScopedName, read: Consistency) -> QueuePage =
+        Request::Queue(QueueRequest::Get(name, read)), Reply::Queues(it) => it;
+    schedules(listing: Listing, read: Consistency) -> SchedulePage =
+        Request::Schedule(ScheduleRequest::List(listing, read)), Reply::Schedules(it) => it;
+    schedule(name: ScopedName, read: Consistency) -> SchedulePage =
+        Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
+
+    // Agents and swarms.
+    register(spec: AgentSpec) -> (AgentId, Incarnation) =
+        Request::Register(spec), Reply::Registered(id, incarnation) => (id, incarnation);
+    register_with_options(registration: Registration) -> (AgentId, Incarnation) =
+        Request::RegisterAgent(registration), Reply::Registered(id, incarnation) => (id, incarnation);
+    agent(id: AgentId, read: Consistency) -> AgentDetail = Request::Agent(id, read), Reply::Agent(it) => *it;
+    find_agents(query: AgentQuery, read: Consistency) -> AgentPage =
+        Request::FindAgents(query, read), Reply::AgentPage(it) => it;
+    promote(standby: Promote, reason: String) -> Promoted = Request::Promote(standby, reason), Reply::Promoted(it) => it;
+    deployments(namespace: Option<String>, read: Consistency) -> Vec<DeploymentView> =
+        Request::Deployment(DeploymentRequest::List(namespace, read)), Reply::Deployments(it) => it;
+    deployment(name: crate::deployment::DeploymentName, read: Consistency) -> Vec<DeploymentView> =
+        Request::Deployment(DeploymentRequest::Get(name, read)), Reply::Deployments(it) => it;
+    agent_logs(node: NodeId, query: LogQuery) -> Vec<LogLine> =
+        Request::Deployment(DeploymentRequest::Logs(node, query)), Reply::AgentLogs(it) => it;
+    swarms(namespace: Option<String>, read: Consistency) -> Vec<SwarmSummary> =
+        Request::Swarm(SwarmRequest::List(namespace), read), Reply::Swarm(SwarmReply::List(it)) => it;
+    swarm(namespace: String, name: String, read: Consistency) -> SwarmDetail =
+        Request::Swarm(SwarmRequest::Members(namespace, name), read), Reply::Swarm(SwarmReply::Detail(it)) => *it;
+    swarm_leader(namespace: String, name: String, read: Consistency) -> Option<SwarmLeader> =
+        Request::Swarm(SwarmRequest::Leader(namespace, name), read), Reply::Swarm(SwarmReply::Leader(it)) => it;
+    next_swarm_leader(namespace: String, name: String, known: Option<Token>) -> Option<SwarmLeader> =
+        Request::Swarm(SwarmRequest::AwaitLeader(namespace, name, known), Consistency::Stale),
+        Reply::Swarm(SwarmReply::Leader(it)) => it;
+    send(message: Envelope, read: Consistency) -> SwarmReply =
+        Request::Swarm(SwarmRequest::Send(Box::new(message)), read), Reply::Swarm(it) => it;
+
+    // Keys.
+    kv(writes: Vec<KvRequest>) -> Vec<KvResponse> = Request::Kv(writes), Reply::Kv(it) => it;
+    agent_kv(agent: AgentId, incarnation: Incarnation, write: KvRequest) -> Vec<KvResponse> =
+        Request::AgentKv(agent, incarnation, write), Reply::Kv(it) => it;
+    kv_read(reads: Vec<KvRead>, read: Consistency) -> (Each<KvReadResult>, bool) =
+        Request::KvRead(reads, read), Reply::KvRead(found, stale) => (found, stale);
+    keep_alive(lease: LeaseId) -> u64 = Request::KeepAlive(lease), Reply::Renewed(ms) => ms;
+
+    // Policies and plugins.
+    policies(read: Consistency) -> Vec<PolicyView> = Request::Policies(read), Reply::Policies(it) => it;
+    apply_policy(slot: String, name: String, digest: Digest, force: bool, allow_slow: bool, plan: Plan, config: String) -> PolicyView =
+        Request::ApplyPolicy { slot, name, digest, force, allow_slow, plan, config }, Reply::Applied(it) => *it;
+    decisions(limit: u32) -> Vec<RecordedDecision> = Request::Decisions(limit), Reply::Decisions(it) => it;
+    failure_decisions(limit: usize) -> Vec<FailureDecision> =
+        Request::FailureDecisions { limit }, Reply::FailureDecisions(it) => it;
+    canary_stats() -> BTreeMap<PolicyEpoch, VersionStats> = Request::CanaryStats, Reply::PolicyStats(it) => it;
+    failure_canary_stats() -> BTreeMap<PolicyEpoch, VersionStats> = Request::FailureTrial, Reply::PolicyStats(it) => it;
+    plugin_registry(read: Consistency) -> PluginRegistry = Request::Registry(read), Reply::Registry(it) => it;
+    audit_log(limit: u32, read: Consistency) -> Vec<AuditRecord> = Request::AuditLog(limit, read), Reply::AuditLog(it) => it;
+
+    // Members and access.
+    members() -> Vec<MemberView> = Request::Members, Reply::Members(it) => it;
+    member_details() -> Vec<MemberDetail> = Request::Nodes(NodeRequest::List), Reply::MemberDetails(it) => it;
+    cluster() -> Vec<NodeView> = Request::Cluster, Reply::Cluster(it) => it;
+    node_status() -> NodeView = Request::NodeStatus, Reply::Node(it) => it;
+    examine(node: Option<NodeId>) -> NodeFacts = Request::Examine(node), Reply::NodeFacts(it) => *it;
+    join(invitation: Option<Digest>, joiner: Joiner) -> NodeId = Request::Join(invitation, joiner), Reply::Joined(it) => it;
+    access(read: Consistency) -> AccessList = Request::Access(read), Reply::Access(it) => it;
+    create_token(token: access::NewToken) -> TokenInfo =
+        Request::ChangeAccess(AccessChange::CreateToken(token)), Reply::Token(it) => it;
+    invite_servers(invitation: access::NewInvitation) -> InvitationInfo =
+        Request::ChangeAccess(AccessChange::Invite(invitation)), Reply::Invitation(it) => it;
+    invite_workers(invitation: access::NewInvitation) -> InvitationInfo =
+        Request::ChangeAccess(AccessChange::InviteWorkers(invitation)), Reply::Invitation(it) => it;
+}
+
+/// A long poll, whose reply is `Leases` or `Work`, depending on whether the worker takes calls.
+pub fn poll(request: Request) -> TypedRequest<Reply> {
+    TypedRequest { request, unwrap_reply: Ok }
+}
