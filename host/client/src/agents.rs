@@ -8,7 +8,7 @@ pub(crate) mod swarms;
 use quorate_types::AgentId;
 use quorate_types::agent::{AgentDetail, AgentStatus, Promoted};
 use quorate_types::http::{AgentResponse, Register, Registered};
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 use quorate_types::view::AgentView;
 use serde::Deserialize;
 use serde_json::json;

@@ -16,9 +16,10 @@ use bytes::Bytes;
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
+use quorate_types::query::Consistency;
 use quorate_types::replay::{FailureDecision, RecordedDecision};
 use quorate_types::rollout::Plan;
-use quorate_types::service::{Consistency, RolloutAction};
+use quorate_types::rollout::RolloutAction;
 use quorate_types::view::{MemberView, NodeView, PolicyView};
 use quorate_types::{Digest, PolicyEpoch};
 use reqwest::Method;

@@ -13,8 +13,8 @@ use quorate_types::http::{
 };
 use quorate_types::problem::{Problem, ProblemKind};
 use quorate_types::progress::Progress;
+use quorate_types::query::{Consistency, TaskFilter};
 use quorate_types::queue::TaskQuery;
-use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::task::Retry;
 use quorate_types::view::{Submitted, TaskPage};
 use quorate_types::{TaskId, TaskSpec, TaskState, Time, TraceId, parse};

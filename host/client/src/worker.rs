@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate_types::http::{
     Agents, Complete, Fail, Heartbeat, Leases, Register, Registered, Renew, Renewed, Take,
 };
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 use quorate_types::view::{AgentView, LeaseGrant};
 use quorate_types::{AgentId, Incarnation, LoadSample, Payload, TaskId, Token};
 use reqwest::Method;

@@ -8,7 +8,7 @@ use quorate_types::deployment::{
 };
 use quorate_types::http::DEADLINE_MS_MAX;
 use quorate_types::plugin::Version;
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 use quorate_types::{AgentId, Digest, Time};
 use reqwest::Method;
 use serde_json::json;

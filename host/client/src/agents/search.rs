@@ -2,7 +2,7 @@
 
 use quorate_types::agent::{AgentPage, AgentQuery};
 use quorate_types::http::AgentDetails;
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 
 use crate::agents::list_request;
 use crate::client::Client;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_types::Token;
 use quorate_types::http::HEADER_AGENT;
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 use quorate_types::swarm::{
     AgentAnswer, AgentRef, BroadcastReport, Gather, HEADER_FENCING_TOKEN, SwarmAgents, SwarmDetail,
     SwarmLeader, SwarmLeadership, SwarmList, SwarmSummary,

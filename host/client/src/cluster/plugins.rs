@@ -3,7 +3,7 @@
 use quorate_types::access::AuditRecord;
 use quorate_types::plugin::{AuditEntry, PluginRegistry, RegistryChange};
 use quorate_types::problem::ProblemKind;
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 use serde::Deserialize;
 
 use crate::client::Client;

@@ -14,7 +14,7 @@ use quorate_types::kv::{
 };
 use quorate_types::limits::{COMMAND_BYTES_MAX, SUBMIT_BATCH_MAX};
 use quorate_types::problem::Problem;
-use quorate_types::service::Consistency;
+use quorate_types::query::Consistency;
 use quorate_types::stream_protocol::{ClientFrame, ServerFrame};
 use quorate_types::view::Submitted;
 use quorate_types::{Payload, RequestError, TaskSpec, cbor};

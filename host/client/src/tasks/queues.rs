@@ -1,7 +1,7 @@
 //! Client methods to search for tasks, and to read and pause queues.
 
+use quorate_types::query::Consistency;
 use quorate_types::queue::{Listing, QueuePage, QueueView, ScopedName, TaskQuery};
-use quorate_types::service::Consistency;
 use quorate_types::view::TaskPage;
 use reqwest::Method;
 
@@ -44,7 +44,7 @@ impl Client {
     /// ```no_run
     /// # async fn run(client: quorate_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// use quorate_types::queue::TaskQuery;
-    /// use quorate_types::service::{Consistency, TaskFilter};
+    /// use quorate_types::query::{Consistency, TaskFilter};
     /// let filter = TaskFilter { namespace: "default".into(), limit: 50, ..TaskFilter::default() };
     /// let query = TaskQuery { labels: vec!["customer=42".parse()?], ..TaskQuery::from(filter) };
     /// println!("{:?}", client.find_tasks(&query, Consistency::Linearizable).await?.tasks);

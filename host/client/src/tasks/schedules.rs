@@ -1,8 +1,8 @@
 //! Client methods for schedules.
 
+use quorate_types::query::Consistency;
 use quorate_types::queue::{Listing, ScopedName};
 use quorate_types::schedule::{SchedulePage, ScheduleSpec, ScheduleView};
-use quorate_types::service::Consistency;
 use reqwest::Method;
 use serde_json::json;
 
