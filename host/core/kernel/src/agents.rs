@@ -127,11 +127,6 @@ impl Agents {
                 page.agents.iter_mut().for_each(|agent| external.describe(cx, cluster, agent));
                 cx.reply(id, Reply::AgentPage(page));
             }
-            ToAgents::List(id, filter) => {
-                let mut agents = cx.view.agent_details(&filter);
-                agents.iter_mut().for_each(|agent| external.describe(cx, cluster, agent));
-                cx.reply(id, Reply::AgentDetails(agents));
-            }
             ToAgents::Describe(id, agent) => match cx.view.agent_detail(agent) {
                 Some(mut detail) => {
                     external.describe(cx, cluster, &mut detail);

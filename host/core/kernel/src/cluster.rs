@@ -113,11 +113,6 @@ impl Cluster {
         match message {
             ToCluster::Change(id, group, request) => self.execute(cx, requests, id, group, request),
             ToCluster::ListMembers(id) => cx.reply(id, Reply::Members(self.member_views(cx))),
-            ToCluster::ListAgents(id, filter) => {
-                let mut agents = cx.view.agent_views(&filter);
-                agents.iter_mut().for_each(|agent| agent.reading = self.load(agent.id));
-                cx.reply(id, Reply::Agents(agents));
-            }
             ToCluster::Workers(message) => self.on_worker_message(cx, message),
             ToCluster::PublishLoad(agent, load) => self.gossip.publish_reading(agent, load),
             ToCluster::PublishWeight(agent, weight) => self.publish_weight(cx, agent, weight),

@@ -15,7 +15,7 @@ use quorate_types::member::MemberRequest;
 use quorate_types::plugin::RegistryChange;
 use quorate_types::progress::Progress;
 use quorate_types::rollout::Plan;
-use quorate_types::service::{AgentFilter, RolloutAction};
+use quorate_types::service::RolloutAction;
 use quorate_types::worker::{AttemptEnd, OutputPart, OutputPosition, WorkerCallId};
 use quorate_types::{
     AgentId, AgentSpec, CapabilitySet, Digest, GroupId, Incarnation, LoadSample, NodeId,
@@ -174,7 +174,6 @@ pub(crate) enum ToAgents {
     CallReport(PendingId, WorkerCallId, CallReport),
     PublishWorkerLoads,
     Progress(PendingId, TaskId),
-    List(PendingId, AgentFilter),
     Find(PendingId, AgentQuery),
     Describe(PendingId, AgentId),
     /// The failure policy asks to replace this primary by its standby, for this reason.
@@ -280,7 +279,6 @@ pub(crate) enum ToCluster {
     Change(PendingId, GroupId, MemberRequest),
     ListMembers(PendingId),
     Workers(ToWorkers),
-    ListAgents(PendingId, AgentFilter),
     PublishLoad(AgentId, LoadSample),
     PublishWeight(AgentId, u32),
     LeaveChecked(PendingId, NodeId, OpResult),

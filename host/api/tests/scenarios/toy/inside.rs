@@ -108,7 +108,6 @@ impl FakeState {
                 self.agents.remove(&agent);
                 Ok(Reply::Done)
             }
-            Request::Agents(filter, _) => Ok(Reply::Agents(self.agents_of(filter))),
             Request::Renew(id, token) => {
                 self.held(id, token)?;
                 Ok(Reply::Renewed(TERM_MS))

@@ -61,6 +61,7 @@ use quorate_types::recovery::TaskExplanation;
 use quorate_types::replay::{AttemptOutcome, FinishedAttempt, WorkKind};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
+use quorate_types::service::{TypedRequest, op};
 use quorate_types::view::{CallEvent, CallSpec, LeaseGrant};
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
@@ -391,6 +392,10 @@ impl Harness {
         self.response(id).expect("answered at once").expect("not refused")
     }
 
+    fn ask<T>(&mut self, request: TypedRequest<T>) -> T {
+        (request.unwrap_reply)(self.reply(request.request)).expect("the reply that the table names")
+    }
+
     fn error(&mut self, request: Request) -> RequestError {
         let id = self.request(request);
         self.response(id).expect("answered at once").expect_err("refused")
@@ -402,9 +407,7 @@ impl Harness {
     }
 
     fn explain(&mut self, task: TaskId) -> TaskExplanation {
-        let reply = self.reply(Request::Explain(task, Consistency::Linearizable));
-        let Reply::Explanation(explanation) = reply else { panic!("{reply:?}") };
-        *explanation
+        self.ask(op::explain(task, Consistency::Linearizable))
     }
 
     fn submit(&mut self, capability: &str) -> TaskId {
@@ -413,11 +416,7 @@ impl Harness {
 
     fn submit_spec(&mut self, spec: TaskSpec) -> TaskId {
         let nonce = (1, 1, self.last_id);
-        let Reply::Submitted(each) =
-            self.reply(Request::Submit(vec![Submission::new(spec, nonce)]))
-        else {
-            panic!("a submission is answered with its tasks");
-        };
+        let each = self.ask(op::submit(vec![Submission::new(spec, nonce)]));
         each[0].as_ref().expect("accepted").id
     }
 
@@ -438,9 +437,7 @@ impl Harness {
         standby_for: Option<&str>,
     ) -> (AgentId, Incarnation) {
         let (spec, standby_for) = (worker_spec(name, capabilities), standby_for.map(str::to_owned));
-        let reply = self.reply(Request::RegisterAgent(Registration { standby_for, ..spec.into() }));
-        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-        (agent, incarnation)
+        self.ask(op::register_with_options(Registration { standby_for, ..spec.into() }))
     }
 
     fn take(&mut self, (agent, incarnation): (AgentId, Incarnation), wait_ms: u64) -> ApiRequestId {
@@ -497,9 +494,7 @@ fn placement_is_recorded_with_its_outcome() {
     let mut env = Harness::with_agents(&["echo"]);
     env.submit("echo");
     let last = |env: &mut Harness| {
-        let Reply::Decisions(last) = env.reply(Request::Decisions(1)) else {
-            panic!("expected decisions")
-        };
+        let last = env.ask(op::decisions(1));
         last.into_iter().next().expect("one decision")
     };
     let found = last(&mut env);
@@ -524,11 +519,7 @@ fn work_stays_in_its_namespace() {
     env.advance(LEASE_TTL);
     assert_eq!(env.state(ours), TaskState::Queued, "the capable agent stays idle");
     assert!(env.work.is_empty());
-    let Reply::RoutingHistory(why) =
-        env.reply(Request::RoutingHistory(ours, Consistency::Linearizable))
-    else {
-        panic!("expected an explanation")
-    };
+    let why = env.explain(ours).history;
     let waits = why.waits.expect("still waiting");
     assert!(waits.contains("namespace `ours`") && waits.contains("other namespaces"), "{waits}");
 
@@ -569,10 +560,7 @@ fn silent_worker_loses_lease_and_late_result_is_rejected() {
     assert!(second.lease.token > first.lease.token, "a newer token fences the older one");
     let late = env.request(Request::Complete(task, first.lease.token, Payload::default()));
     assert!(matches!(env.response(late), Some(Err(RequestError::Conflict(_)))));
-    let Reply::Done = env.reply(Request::Complete(task, second.lease.token, Payload::default()))
-    else {
-        panic!("the holder completes");
-    };
+    env.ask(Request::Complete(task, second.lease.token, Payload::default()).into());
     assert_eq!(env.state(task), TaskState::Completed);
 }
 
@@ -586,9 +574,7 @@ fn heartbeats_renew_lease_without_log_entries() {
     let before = env.index(GroupId::SYSTEM);
     for _ in 0..5 {
         env.advance(LEASE_TTL / 2);
-        let Reply::Done = env.reply(Request::Heartbeat(worker.0, worker.1, None)) else {
-            panic!("the heartbeat is accepted");
-        };
+        env.ask(Request::Heartbeat(worker.0, worker.1, None).into());
     }
     assert_eq!(env.index(GroupId::SYSTEM), before);
     assert_eq!(env.state(task), TaskState::Leased);
@@ -612,19 +598,13 @@ fn start_timeout_requeues_task_as_lost_attempt() {
     assert_eq!(env.state(task), TaskState::Leased);
 
     for _ in 0..3 {
-        let Reply::Done = env.reply(Request::Heartbeat(worker.0, worker.1, None)) else {
-            panic!("the heartbeat is accepted");
-        };
+        env.ask(Request::Heartbeat(worker.0, worker.1, None).into());
         env.advance(Duration::from_millis(120));
     }
     assert_eq!(env.state(task), TaskState::Queued, "heartbeats do not count as a start");
     let view = env.ledger().task(task).expect("a record");
     assert_eq!((view.attempts, view.failures), (1, 0), "the attempt is lost, and no failure");
-    let Reply::RoutingHistory(why) =
-        env.reply(Request::RoutingHistory(task, Consistency::Linearizable))
-    else {
-        panic!("expected an explanation")
-    };
+    let why = env.explain(task).history;
     let ended = why.decisions[0].ended.as_deref();
     assert!(ended.is_some_and(|how| how.contains("did not start it")), "{ended:?}");
 }
@@ -678,7 +658,7 @@ fn snapshot_starts_new_leases_and_drops_ended_ones() {
     let (hosted, taken) = (env.submit("echo"), env.submit("sing"));
     assert_eq!(env.work.len(), 1, "the hosted agent has its work");
     assert_eq!(env.leases(poll)[0].lease.task, taken);
-    let Reply::Done = env.reply(Request::Cancel(hosted)) else { panic!("cancelled") };
+    env.ask(Request::Cancel(hosted).into());
     assert!(env.work.is_empty(), "the work is cancelled");
 }
 

@@ -34,6 +34,12 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::Swarm(..) => {
             return Err(invalid("only the receiving node serves a swarm's messages"));
         }
+        Request::RoutingHistory(..)
+        | Request::Agents(..)
+        | Request::AgentDetails(..)
+        | Request::Audit(..) => {
+            return Err(invalid("this request has been replaced"));
+        }
         Request::Keyed(_key, inner) if inner.spec().kind == OpKind::Command => plan(cx, *inner)?,
         Request::Keyed(..) => Plan::split(|requests, cx, id| requests.start_keyed(cx, id)),
         Request::ClaimKey(key) => Plan::propose(key.home(layout), Command::ClaimKey(key)),
@@ -64,11 +70,6 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
                 Ok(Reply::Tasks(TaskPage { stale, ..cx.view.tasks(&filter)? }))
             })
         }
-        Request::RoutingHistory(task, consistency) => {
-            Plan::read(consistency, [shard_of(task)?], move |cx, _stale| {
-                cx.view.explain(task).map(Reply::RoutingHistory).ok_or_else(|| tasks::absent(task))
-            })
-        }
         Request::Explain(task, consistency) => {
             Plan::read(consistency, [shard_of(task)?], move |cx, _stale| tasks::explain(cx, task))
         }
@@ -97,13 +98,6 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         Request::Schedule(request) => queues::plan_schedule(cx, request),
 
         // Agents.
-        Request::Agents(filter, consistency) => {
-            Plan::deliver(|id| ToCluster::ListAgents(id, filter))
-                .after(consistency, layout.groups())
-        }
-        Request::AgentDetails(filter, consistency) => {
-            Plan::deliver(|id| ToAgents::List(id, filter)).after(consistency, layout.groups())
-        }
         Request::FindAgents(query, consistency) => {
             Plan::deliver(|id| ToAgents::Find(id, query)).after(consistency, layout.groups())
         }
@@ -209,9 +203,6 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         }
         Request::AuditDenial { subject, reason } => {
             Plan::deliver(|id| ToPlugins::AuditDenial { id, subject, reason }).at(Target::SYSTEM)
-        }
-        Request::Audit(limit, consistency) => {
-            read_system(consistency, move |system| Reply::Audit(system.audit(size(limit))))
         }
         Request::AuditLog(limit, consistency) => read_system(consistency, move |system| {
             Reply::AuditLog(system.audit_records(size(limit)))

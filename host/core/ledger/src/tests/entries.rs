@@ -1,9 +1,9 @@
 //! Encoding of entries and snapshots: round trips, and errors for unknown or corrupt data.
 
+use quorate_types::agent::AgentQuery;
 use quorate_types::kv::{
     ClientId, Compare, Expect, KvOperation, KvRequest, LeaseId, Op, RequestId, Txn,
 };
-use quorate_types::service::AgentFilter;
 use quorate_types::{
     AgentId, Faults, GroupId, Incarnation, Index, NodeId, PolicyEpoch, ShardLayout, Submission,
     TaskId, Time, Token,
@@ -166,11 +166,10 @@ fn restored_ledger_equals_original() {
     assert_eq!(restored.shard.indexes, world.ledger.shard.indexes);
     assert_eq!(Ledger::adoptions(&restored, &restored), world.pending_adoptions());
     assert_eq!(world.pending_adoptions().len(), 1);
-    let everything = AgentFilter::default();
     let mut views = world.views();
-    let before = views.agent_views(&everything);
+    let before = views.agent_page(&AgentQuery::default());
     views.set(GroupId::SYSTEM, std::sync::Arc::new(restored));
-    assert_eq!(views.agent_views(&everything), before);
+    assert_eq!(views.agent_page(&AgentQuery::default()), before);
 }
 
 #[test]

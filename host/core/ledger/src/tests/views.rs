@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use quorate_types::agent::AgentQuery;
 use quorate_types::kv::{
     KvOperation, KvRead, KvReadResult, KvRequest, LeaseId, LockKind, LockOp, LockStatus,
     OperationResult,
 };
-use quorate_types::service::{AgentFilter, TaskFilter};
+use quorate_types::service::TaskFilter;
 use quorate_types::{
     AgentId, Digest, Faults, GroupId, Incarnation, Index, Payload, PolicyEpoch, ShardLayout,
     Submission, TaskId, TaskSpec, TaskState, Time, Timeouts, Token, TraceId,
@@ -131,8 +132,8 @@ fn task_is_found_by_id_in_any_shard() {
     assert_eq!(held, [first, second]);
     assert_eq!((views.leases_count(worker.0), views.leases_granted(worker.0)), (2, 2));
     assert_eq!(views.leases_count(AgentId(99)), 0);
-    let [shown] = views.agent_views(&AgentFilter::default()).try_into().expect("one agent");
-    assert_eq!((shown.id, shown.leases), (worker.0, 2));
+    let [shown] = views.agent_page(&AgentQuery::default()).agents.try_into().expect("one agent");
+    assert_eq!((shown.agent.id, shown.agent.leases), (worker.0, 2));
     let counts = [(TaskState::Queued, 1), (TaskState::Leased, 2)].into();
     assert_eq!(views.counts("default"), counts);
     assert_eq!(

@@ -2,9 +2,8 @@
 
 use quorate_types::agent::{AgentDetail, AgentPage, AgentQuery, AgentStatus};
 use quorate_types::kv::AGENT_KEY_PREFIX;
-use quorate_types::service::AgentFilter;
 use quorate_types::view::AgentView;
-use quorate_types::{AgentId, CapabilitySet, cbor};
+use quorate_types::{AgentId, cbor};
 
 use super::Views;
 use super::search::PAGE_BYTES_MAX;
@@ -13,22 +12,8 @@ use crate::system::Agent;
 use crate::system::agent_index::Tag;
 
 impl Views {
-    /// The agents that match the filter and are not retired, without their load.
-    pub fn agent_views(&self, filter: &AgentFilter) -> Vec<AgentView> {
-        let capabilities = CapabilitySet::from(filter.capabilities.clone());
-        let tags = Tag::all_of(filter.namespace.as_deref(), &capabilities);
-        self.find_agents(&tags).map(|agent| self.agent_view(agent)).collect()
-    }
-
-    /// The same agents and the primaries that a promotion has fenced, each with its replicated
-    /// status: up, down or standby.
-    pub fn agent_details(&self, filter: &AgentFilter) -> Vec<AgentDetail> {
-        let AgentFilter { namespace, capabilities } = filter.clone();
-        let capabilities = capabilities.into();
-        self.agent_page(&AgentQuery { namespace, capabilities, ..AgentQuery::default() }).agents
-    }
-
-    /// One page of those agents, ordered by id. A page of large records may be short.
+    /// One page of the matching agents, ordered by id: those that are not retired, and the primaries
+    /// that a promotion has fenced. A page of large records may be short.
     pub fn agent_page(&self, query: &AgentQuery) -> AgentPage {
         let AgentQuery { namespace, capabilities, callable, after, limit } = query;
         let limit = limit.map_or(usize::MAX, |limit| (limit as usize).max(1));

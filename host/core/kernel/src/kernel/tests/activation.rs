@@ -72,9 +72,7 @@ fn untrusted_component_is_denied_and_audited_despite_force() {
     let refused = env.response(apply);
     let Some(Err(RequestError::Denied(why))) = &refused else { panic!("{refused:?}") };
     assert!(why.contains("node n1: nobody has signed it"), "{why}");
-    let Reply::Audit(entries) = env.reply(Request::Audit(10, Consistency::Linearizable)) else {
-        panic!("expected the audit log")
-    };
+    let entries = env.ledger().audit(10);
     assert!(entries[0].subject.starts_with("stranger ("), "{entries:?}");
     assert_eq!(entries[0].denied.as_ref(), Some(why));
     assert_eq!(entries[1].act, "raise feature level");

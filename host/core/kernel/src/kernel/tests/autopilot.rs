@@ -65,9 +65,7 @@ fn bad_invitation_is_refused_without_a_log_entry_and_a_good_one_names_its_actor(
     assert!(matches!(env.reply(by("one", Request::ChangeAccess(invite))), Reply::Invitation(_)));
     assert_eq!(env.reply(Request::Join(Some(hash), joiner(2))), Reply::Joined(NodeId(2)));
     env.reply(by("several", Request::Membership(MemberRequest::Remove(NodeId(2)))));
-    let Reply::AuditLog(log) = env.reply(Request::AuditLog(3, Consistency::Linearizable)) else {
-        panic!("no audit log")
-    };
+    let log = env.ask(op::audit_log(3, Consistency::Linearizable));
     let actors: Vec<_> = log.iter().map(|one| (&*one.entry.act, one.actor.as_deref())).collect();
     assert_eq!(
         actors,

@@ -246,9 +246,7 @@ fn refused_result_ends_only_the_wait_of_its_exchange() {
 fn one_step_assigns_more_than_one_command_holds() {
     let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
     let spec = AgentSpec { slots: 600, ..worker_spec("wide", &["echo"]) };
-    let Reply::Registered(agent, incarnation) = env.reply(Request::Register(spec)) else {
-        panic!("expected an agent")
-    };
+    let (agent, incarnation) = env.ask(op::register(spec));
     let batch = (0..600).map(|number| Submission::new(task("echo"), (2, 1, number)));
     env.reply(Request::Submit(batch.collect()));
     let take = Request::Take { agent, incarnation, max: 600, wait_ms: 0, holding: None };

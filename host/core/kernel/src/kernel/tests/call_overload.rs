@@ -51,8 +51,8 @@ impl Pool {
         let register = |(nth, ms): (usize, &u64)| {
             let options = AgentOptions { calls: true, ..AgentOptions::default() };
             let spec = worker_spec(&format!("w{nth}"), &["echo"]);
-            let reply = env.reply(Request::RegisterAgent(Registration { options, ..spec.into() }));
-            let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+            let (agent, incarnation) =
+                env.ask(op::register_with_options(Registration { options, ..spec.into() }));
             let (agent, call_time) = ((agent, incarnation), Duration::from_millis(*ms));
             Worker { agent, call_time, poll: None, running: Vec::new() }
         };

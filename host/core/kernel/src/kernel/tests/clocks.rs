@@ -30,8 +30,7 @@ fn run_at(env: &mut Harness, minute: u32, minutes: u32) {
 /// The minutes for which tasks were submitted, in the order of submission.
 fn firings(env: &mut Harness) -> Vec<u64> {
     let filter = TaskFilter { limit: 100, ..TaskFilter::default() };
-    let reply = env.reply(Request::Tasks(filter, Consistency::Linearizable));
-    let Reply::Tasks(page) = reply else { panic!("{reply:?}") };
+    let page = env.ask(op::tasks(filter, Consistency::Linearizable));
     let times = page.tasks.iter().map(|task| &task.spec.labels[LABEL_SCHEDULED_FOR]);
     times
         .map(|time| quorate_types::parse::time(time).expect("a time").as_millis() / 60_000)

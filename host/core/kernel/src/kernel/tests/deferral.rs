@@ -40,9 +40,7 @@ fn deferrals_use_no_attempt_and_do_not_eject_the_worker() {
         assert_eq!(env.state(id), TaskState::Retrying);
         env.advance(SECOND / 10);
     }
-    let Reply::Agent(agent) = env.reply(Request::Agent(worker.0, Consistency::Stale)) else {
-        panic!("no agent")
-    };
+    let agent = env.ask(op::agent(worker.0, Consistency::Stale));
     assert_eq!(agent.status, AgentStatus::Up);
     let why = env.explain(id);
     assert_eq!(
@@ -52,9 +50,7 @@ fn deferrals_use_no_attempt_and_do_not_eject_the_worker() {
     assert_eq!(why.recoveries, [], "the failure policy was not asked");
     let token = lease(&mut env, worker).token;
     env.reply(Request::Complete(id, token, Payload::default()));
-    let Reply::Task(done, _) = env.reply(Request::Task(id, Consistency::Stale)) else {
-        panic!("no task")
-    };
+    let (done, _) = env.ask(op::task(id, Consistency::Stale));
     assert_eq!((done.state, done.failures, done.error), (TaskState::Completed, 0, None));
 }
 

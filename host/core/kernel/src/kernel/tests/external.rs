@@ -1,7 +1,7 @@
 //! External workers: lost responses, run timeouts and size limits.
 
+use quorate_types::agent::AgentQuery;
 use quorate_types::limits::FRAME_BYTES_MAX;
-use quorate_types::service::AgentFilter;
 use quorate_types::{Lane, NetworkEvent, Token};
 
 use super::*;
@@ -122,9 +122,9 @@ fn oversized_response_becomes_an_error() {
         let reply = env.reply(Request::Register(spec));
         assert!(matches!(reply, Reply::Registered(..)), "{reply:?}");
     }
-    let filter = AgentFilter { namespace: Some("default".to_owned()), ..AgentFilter::default() };
-    let request = Request::Agents(filter, Consistency::Stale);
-    let Reply::Agents(here) = env.reply(request.clone()) else { panic!("expected agents") };
+    let query = AgentQuery { namespace: Some("default".to_owned()), ..AgentQuery::default() };
+    let request = Request::FindAgents(query.clone(), Consistency::Stale);
+    let here = env.ask(op::find_agents(query, Consistency::Stale)).agents;
     assert!(here.len() > 500, "a local client gets the full reply");
 
     let operation = Operation::Api(Box::new(request));

@@ -73,8 +73,7 @@ fn staged(share_ppm: u32) -> Plan {
 }
 
 fn slot(env: &mut Harness) -> PolicyView {
-    let reply = env.reply(Request::Policies(Consistency::Linearizable));
-    let Reply::Policies(views) = reply else { panic!("{reply:?}") };
+    let views = env.ask(op::policies(Consistency::Linearizable));
     views.into_iter().find(|view| view.slot == "failure").expect("the slot is in use")
 }
 

@@ -28,7 +28,7 @@ impl Leases {
         env.take(worker, 0);
         let operations = vec![KvOperation::Grant { segment: "app".to_owned(), ttl_ms: 10_000 }];
         let grant = KvRequest { namespace: "default".to_owned(), request_id: None, operations };
-        let Reply::Kv(done) = env.reply(Request::Kv(vec![grant])) else { panic!("a KV reply") };
+        let done = env.ask(op::kv(vec![grant]));
         let Ok(OperationResult::Granted(info)) = &done[0][0] else { panic!("{done:?}") };
         env.advance(7 * SECOND);
         Self { env, worker, task, key: info.lease }

@@ -49,7 +49,7 @@ impl Harness {
     }
 
     fn reported_leader(&mut self) -> Option<u64> {
-        let Reply::Node(view) = self.reply(Request::NodeStatus) else { panic!("a status") };
+        let view = self.ask(op::node_status());
         view.groups[0].leader.map(|leader| leader.0)
     }
 

@@ -50,8 +50,7 @@ impl Shard {
         env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
         let register = |name: &&str| {
             let spec = AgentSpec { slots: 32, ..worker_spec(name, &["kind-0"]) };
-            let reply = env.reply(Request::RegisterAgent(spec.into()));
-            let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+            let (agent, incarnation) = env.ask(op::register_with_options(spec.into()));
             ((agent, incarnation), poll(&mut env, (agent, incarnation)))
         };
         let names: &[&str] = if matches!(agents, Agents::External) { &["a", "b"] } else { &[] };

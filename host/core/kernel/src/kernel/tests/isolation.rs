@@ -17,9 +17,7 @@ fn cluster() -> Harness {
 /// Registers a worker with 100 slots. A second registration counts as a crash.
 fn start(env: &mut Harness) -> Worker {
     let spec = AgentSpec { slots: 100, ..worker_spec("big", &["echo"]) };
-    let reply = env.reply(Request::RegisterAgent(spec.into()));
-    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-    (agent, incarnation)
+    env.ask(op::register_with_options(spec.into()))
 }
 
 /// Sends a heartbeat, and polls for a second.

@@ -33,9 +33,7 @@ fn crash() -> Result<Payload, WorkFailure> {
 
 impl Harness {
     fn slot_status(&mut self) -> String {
-        let Reply::Node(node) = self.reply(Request::NodeStatus) else {
-            panic!("expected a node status")
-        };
+        let node = self.ask(op::node_status());
         node.policies["agent:echo"].clone()
     }
 

@@ -8,9 +8,7 @@ use crate::frame::Sighting;
 const PEER: NodeId = NodeId(2);
 
 fn detail(env: &mut Harness, agent: AgentId) -> AgentDetail {
-    let reply = env.reply(Request::Agent(agent, Consistency::Linearizable));
-    let Reply::Agent(detail) = reply else { panic!("{reply:?}") };
-    *detail
+    env.ask(op::agent(agent, Consistency::Linearizable))
 }
 
 fn status_after(env: &mut Harness, seconds: u32, agent: AgentId) -> AgentStatus {

@@ -17,9 +17,7 @@ fn worker(env: &mut Harness, name: &str, queues: &[&str]) -> (AgentId, Incarnati
     let queues = queues.iter().map(|name| (*name).to_owned()).collect();
     let options = AgentOptions { queues, ..AgentOptions::default() };
     let registration = Registration { options, ..worker_spec(name, &["work"]).into() };
-    let reply = env.reply(Request::RegisterAgent(registration));
-    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-    (agent, incarnation)
+    env.ask(op::register_with_options(registration))
 }
 
 /// Submits tasks of these queues and priorities in one request.

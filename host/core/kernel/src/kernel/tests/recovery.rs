@@ -102,8 +102,7 @@ fn fail_new(env: &mut Harness, worker: Worker, retry: Retry) -> TaskId {
 }
 
 fn status(env: &mut Harness, (agent, _incarnation): Worker) -> AgentStatus {
-    let reply = env.reply(Request::Agent(agent, Consistency::Stale));
-    let Reply::Agent(detail) = reply else { panic!("{reply:?}") };
+    let detail = env.ask(op::agent(agent, Consistency::Stale));
     detail.status
 }
 
@@ -213,10 +212,7 @@ fn poison_task_backs_off_runs_alone_and_spares_its_neighbours() {
         counts_lost: true,
         ..Submission::new(TaskSpec { retry: retry.clone(), ..task("echo") }, (1, 1, nth))
     };
-    let Reply::Submitted(each) = env.reply(Request::Submit((0..4).map(submission).collect()))
-    else {
-        panic!("a submission is answered with its tasks")
-    };
+    let each = env.ask(op::submit((0..4).map(submission).collect()));
     let mut tasks: Vec<_> = each.into_iter().map(|one| one.expect("accepted").id).collect();
     let (poison, started) = (tasks.remove(1), env.now);
     let (mut worker, mut deliveries) = (env.register("echo"), Vec::new());
@@ -294,9 +290,7 @@ fn worker_that_leaves_an_unreachable_node_has_not_crashed() {
     };
     let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
-    let Reply::Submitted(each) = env.reply(Request::Submit(vec![submission])) else {
-        panic!("a submission is answered with its tasks")
-    };
+    let each = env.ask(op::submit(vec![submission]));
     let task = each[0].as_ref().expect("accepted").id;
     env.apply(ShardCommand::Assign(vec![Assignment {
         task,

@@ -79,9 +79,7 @@ impl Harness {
 
     fn submit_many(&mut self, count: u64) -> Vec<TaskId> {
         let batch = (0..count).map(|nth| Submission::new(task("work"), (2, self.last_id, nth)));
-        let Reply::Submitted(each) = self.reply(Request::Submit(batch.collect())) else {
-            panic!("a submission is answered with its tasks")
-        };
+        let each = self.ask(op::submit(batch.collect()));
         each.into_iter().map(|result| result.expect("accepted").id).collect()
     }
 

@@ -112,8 +112,7 @@ impl Harness {
     }
 
     fn slot(&mut self) -> PolicyView {
-        let reply = self.reply(Request::Policies(Consistency::Linearizable));
-        let Reply::Policies(mut views) = reply else { panic!("{reply:?}") };
+        let mut views = self.ask(op::policies(Consistency::Linearizable));
         views.remove(0)
     }
 }
@@ -211,9 +210,7 @@ fn policy_that_runs_nowhere_is_rolled_back() {
         let applied = env.try_force("absent", shares, true);
         let Ok(Reply::Applied(view)) = applied else { panic!("{applied:?}") };
         assert_eq!(view.nodes[&NODE], "it does not compile here");
-        let Reply::Node(node) = env.reply(Request::NodeStatus) else {
-            panic!("expected a node status")
-        };
+        let node = env.ask(op::node_status());
         let is_shadow = !shares.is_empty();
         assert_eq!(node.policies["balancer"] == "ready", is_shadow, "{:?}", node.policies);
         env.advance(Duration::from_secs(62));
@@ -317,8 +314,7 @@ fn promote_and_rollback_are_idempotent_per_epoch() {
     assert_eq!(env.state(task), TaskState::Leased, "tasks go on under the new epoch");
     env.put("least-used", &[0]);
     env.call_for(1, |_| false);
-    let reply = env.reply(Request::CanaryStats);
-    let Reply::PolicyStats(arms) = reply else { panic!("{reply:?}") };
+    let arms = env.ask(op::canary_stats());
     let calls = arms[&PolicyEpoch(3)].calls;
     assert!(calls > 10 && arms.contains_key(&PolicyEpoch(4)), "{arms:?}");
     env.reply(control_rollout(4, RolloutAction::RollBack));

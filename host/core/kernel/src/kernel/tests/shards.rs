@@ -1,8 +1,9 @@
 //! One kernel with several groups: routing requests to a group, and fanning them out to several.
 
+use quorate_types::agent::AgentQuery;
 use std::collections::BTreeSet;
 
-use quorate_types::service::{AgentFilter, TaskFilter};
+use quorate_types::service::TaskFilter;
 
 use super::*;
 use crate::frame::{Operation, OperationError, Response};
@@ -43,9 +44,7 @@ impl Harness {
             Submission::new(spec, (0, 0, 0))
         };
         let batch: Vec<_> = keys.iter().map(submission).collect();
-        let Reply::Submitted(each) = self.reply(Request::Submit(batch)) else {
-            panic!("a submission is answered with its tasks")
-        };
+        let each = self.ask(op::submit(batch));
         each.into_iter().map(|result| result.expect("accepted").id).collect()
     }
 }
@@ -89,10 +88,7 @@ fn batch_is_split_by_shard_and_answered_in_order() {
     let (mut seen, mut cursor) = (Vec::new(), None);
     loop {
         let filter = TaskFilter { cursor, ..filter.clone() };
-        let Reply::Tasks(page) = env.reply(Request::Tasks(filter, Consistency::Linearizable))
-        else {
-            panic!("expected tasks")
-        };
+        let page = env.ask(op::tasks(filter, Consistency::Linearizable));
         assert_eq!(page.counts[&TaskState::Queued], 8, "counted over both shards");
         seen.extend(page.tasks.iter().map(|task| task.id));
         cursor = page.cursor;
@@ -134,12 +130,8 @@ fn retired_agent_is_fenced_in_every_shard() {
     tasks.extend(env.submit_keyed("echo", &["e", "f", "g", "h"]));
     let held = env.take_four((agent, incarnation));
     assert_eq!(groups_of(&held).len(), 2, "of both shards");
-    let Reply::Agents(agents) =
-        env.reply(Request::Agents(AgentFilter::default(), Consistency::Linearizable))
-    else {
-        panic!("expected agents")
-    };
-    assert_eq!(agents[0].leases, 4, "as many as it has slots, over both shards");
+    let agents = env.ask(op::find_agents(AgentQuery::default(), Consistency::Linearizable)).agents;
+    assert_eq!(agents[0].agent.leases, 4, "as many as it has slots, over both shards");
 
     assert_eq!(env.reply(Request::Deregister(agent, incarnation)), Reply::Done);
     for task in tasks {

@@ -44,9 +44,7 @@ fn member(spec: AgentSpec) -> Registration {
 }
 
 fn register_member(env: &mut Harness, name: &str) -> Id {
-    let reply = env.reply(Request::RegisterAgent(member(worker_spec(name, &["echo"]))));
-    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-    (agent, incarnation)
+    env.ask(op::register_with_options(member(worker_spec(name, &["echo"]))))
 }
 
 /// The inputs of the calls with which a poll was answered.
@@ -334,8 +332,8 @@ fn external_leader_steps_down_when_its_poll_is_cut_off() {
 #[test]
 fn external_worker_that_joins_by_command_gets_broadcasts_on_its_open_poll() {
     let mut env = cluster(&[], &[NODE]);
-    let reply = env.reply(Request::RegisterAgent(worker_spec("late", &["echo"]).into()));
-    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
+    let (agent, incarnation) =
+        env.ask(op::register_with_options(worker_spec("late", &["echo"]).into()));
     let poll = env.take((agent, incarnation), 3_000);
     env.reply(change(true, "late"));
     assert_eq!(notify(&mut env, "joined").delivered, 1);

@@ -24,9 +24,7 @@ fn cluster() -> Harness {
 fn register(env: &mut Harness, name: &str, slots: u32) -> Worker {
     let spec = AgentSpec { slots, ..worker_spec(name, &["echo"]) };
     let options = AgentOptions { calls: true, ..AgentOptions::default() };
-    let reply = env.reply(Request::RegisterAgent(Registration { options, ..spec.into() }));
-    let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-    (agent, incarnation)
+    env.ask(op::register_with_options(Registration { options, ..spec.into() }))
 }
 
 fn start(env: &mut Harness, id: u64, idempotent: bool) {
@@ -251,8 +249,7 @@ fn load_is_measured_unless_the_worker_reports_it() {
     let load_after_call = |env: &mut Harness, id| {
         start(env, id, false);
         env.advance(Duration::from_millis(300));
-        let reply = env.reply(Request::Agent(worker.0, Consistency::Stale));
-        let Reply::Agent(detail) = reply else { panic!("{reply:?}") };
+        let detail = env.ask(op::agent(worker.0, Consistency::Stale));
         detail.agent.reading.expect("a load sample").load
     };
     assert_eq!(load_after_call(&mut env, 1), 5);

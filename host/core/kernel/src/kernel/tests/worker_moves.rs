@@ -29,9 +29,7 @@ fn with_lease() -> (Harness, Worker, TaskId) {
     let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
     let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
-    let Reply::Submitted(each) = env.reply(Request::Submit(vec![submission])) else {
-        panic!("a submission is answered with its tasks")
-    };
+    let each = env.ask(op::submit(vec![submission]));
     let task = each[0].as_ref().expect("accepted").id;
     env.apply(ShardCommand::Assign(vec![Assignment {
         task,
@@ -62,8 +60,7 @@ fn node_of(env: &Harness, (agent, incarnation): Worker) -> Option<NodeId> {
 }
 
 fn status(env: &mut Harness, agent: AgentId) -> AgentStatus {
-    let reply = env.reply(Request::Agent(agent, Consistency::Linearizable));
-    let Reply::Agent(detail) = reply else { panic!("{reply:?}") };
+    let detail = env.ask(op::agent(agent, Consistency::Linearizable));
     detail.status
 }
 

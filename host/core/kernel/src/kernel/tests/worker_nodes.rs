@@ -1,5 +1,6 @@
 //! Worker nodes: the kernels of two servers and several workers, over a log that commits at once.
 
+use quorate_types::agent::AgentQuery;
 use std::collections::{BTreeSet, VecDeque};
 
 use quorate_ledger::{FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_WORKERS};
@@ -9,7 +10,6 @@ use quorate_types::kv::{AGENT_KEY_PREFIX, KvOperation, KvRequest, Op, Value};
 use quorate_types::limits::KV_VALUE_BYTES_MAX;
 use quorate_types::member::{MemberRequest, NewLevel, NewVoters, NodeRequest, NodeRole};
 use quorate_types::progress::Progress;
-use quorate_types::service::AgentFilter;
 
 use super::*;
 use crate::MemberConfig;
@@ -334,7 +334,7 @@ fn worker_serves_nothing_before_it_has_caught_up() {
     let late = NodeId(5);
     nodes.cut.insert(late);
     nodes.add_worker(late);
-    let early = nodes.result(late, Request::Agents(AgentFilter::default(), Consistency::Stale));
+    let early = nodes.result(late, Request::FindAgents(AgentQuery::default(), Consistency::Stale));
     assert!(matches!(early, Err(RequestError::Unavailable(_))), "{early:?}");
     assert!(nodes.kernels[&late].ready().is_err());
     nodes.cut.clear();
@@ -388,8 +388,8 @@ fn cut_off_worker_stops_its_work_when_the_lease_runs_out_and_recovers() {
     assert!(nodes.kernels[&HOST].ready().is_err());
     nodes.advance(SECOND + SECOND / 5);
     assert_eq!(nodes.work.len(), 0);
-    let agents = nodes.result(HOST, Request::Agents(AgentFilter::default(), Consistency::Stale));
-    assert!(matches!(agents, Ok(Reply::Agents(_))), "{agents:?}");
+    let agents = nodes.result(HOST, Request::FindAgents(AgentQuery::default(), Consistency::Stale));
+    assert!(matches!(agents, Ok(Reply::AgentPage(_))), "{agents:?}");
 
     nodes.advance(LEASE_TTL);
     nodes.cut.clear();

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_types::service::AgentFilter;
+use quorate_types::agent::AgentQuery;
 use quorate_types::{
     Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, RequestError, TaskState,
 };
@@ -239,14 +239,14 @@ fn agents_are_matched_on_all_capabilities() {
     let one = world.register(agent("b", N1, up, &["index"]));
     let find = |world: &World, wanted: &[&str]| -> Vec<_> {
         let capabilities = wanted.iter().map(|name| (*name).to_owned()).collect();
-        let filter = AgentFilter { namespace: None, capabilities };
-        world.views().agent_views(&filter).into_iter().map(|agent| agent.id).collect()
+        let filter = AgentQuery { capabilities, ..AgentQuery::default() };
+        world.views().agent_page(&filter).agents.into_iter().map(|one| one.agent.id).collect()
     };
     assert_eq!(find(&world, &["index"]), [both.0, one.0]);
     assert_eq!(find(&world, &["index", "rust"]), [both.0]);
     assert_eq!(find(&world, &[]), [both.0, one.0]);
-    let elsewhere = AgentFilter { namespace: Some("other".to_owned()), capabilities: Vec::new() };
-    assert_eq!(world.views().agent_views(&elsewhere), []);
+    let elsewhere = AgentQuery { namespace: Some("other".to_owned()), ..AgentQuery::default() };
+    assert_eq!(world.views().agent_page(&elsewhere).agents, []);
     assert_eq!(world.ledger.agent_named("default", "b").map(|agent| agent.id), Some(one.0));
     let id = world.submit(task(&["absent"]));
     let waits = world.views().explain(id).and_then(|why| why.waits).expect("a waiting task");

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_types::agent::AgentQuery;
 use quorate_types::agent::{
     AGENT_RETENTION_MS, AgentStatus, LivenessChange, Promote, Registration,
 };
@@ -152,7 +153,7 @@ fn entry_that_loses_the_primary_promotes_a_standby() {
     world.apply(liveness(second, None));
     assert_eq!(statuses(&mut world, all), [Down, Down, Up], "a fenced primary is not revived");
     let listed = |world: &World| {
-        let details = world.views().agent_details(&quorate_types::service::AgentFilter::default());
+        let details = world.views().agent_page(&AgentQuery::default()).agents;
         details.into_iter().map(|one| (one.agent.id, one.status)).collect::<Vec<_>>()
     };
     assert_eq!(listed(&world), [(second.0, Down), (third.0, Up)]);

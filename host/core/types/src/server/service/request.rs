@@ -42,7 +42,7 @@ pub enum Request {
     Task(TaskId, Consistency),
     /// Lists tasks.
     Tasks(TaskFilter, Consistency),
-    /// Reads a task's routing history.
+    /// Replaced by `Explain`, and refused. No release sends it to another node.
     #[serde(rename = "Why")]
     RoutingHistory(TaskId, Consistency),
     /// Cancels a task.
@@ -84,7 +84,7 @@ pub enum Request {
     },
     /// Reads the progress that a task's agent last reported.
     Progress(TaskId),
-    /// Lists registered agents.
+    /// Replaced by `FindAgents`, and refused. No release sends it to another node.
     Agents(AgentFilter, Consistency),
     /// Long-polls for task leases on behalf of an external worker.
     Take {
@@ -181,7 +181,7 @@ pub enum Request {
     /// Reads the plugin registry.
     #[serde(rename = "Library")]
     Registry(Consistency),
-    /// Lists up to this many of the latest audit entries.
+    /// Replaced by `AuditLog`, and refused. No release sends it to another node.
     Audit(u32, Consistency),
     /// Compiles a component and reports whether it can run. The leader sends this to each member.
     PreparePolicy {
@@ -218,7 +218,7 @@ pub enum Request {
     SetLiveness(Vec<LivenessChange>),
     /// Promotes a standby, with a reason.
     Promote(Promote, String),
-    /// Lists registered agents with their status.
+    /// Replaced by `FindAgents`, and refused. No release sends it to another node.
     AgentDetails(AgentFilter, Consistency),
     /// Lists one page of the agents that match a query, with their status.
     FindAgents(crate::agent::AgentQuery, Consistency),
