@@ -171,7 +171,7 @@ impl Target {
 #[tokio::main]
 async fn main() {
     let size = |flag, full| number(flag, if runs_once() { 1 } else { full });
-    let table = Table::start("network", &["measurement", "value", "plain", "× plain", "target"]);
+    let table = Table::start("network", &["measurement", "value", "plain", "× plain"]);
     let mut joins = Vec::new();
     for _cluster in 1..size("--clusters", 5) {
         drop(Started::new(&mut joins).await);
@@ -181,7 +181,7 @@ async fn main() {
     for (name, percent) in [("median", 50), ("slowest", 100)] {
         let ms = percentile(&joins, percent).unwrap().as_secs_f64() * 1e3;
         let name = format!("join until first write, {name} of {}, ms", joins.len());
-        table.row([name.into(), ms.into(), Value::Null, Value::Null, "< 3,000".into()]);
+        table.row([name.into(), ms.into(), Value::Null, Value::Null]);
     }
 
     secure.wait_for_voters().await;
@@ -203,7 +203,7 @@ async fn main() {
             }
         }
         let ([tls, plain], name) = (rates, format!("{name}/s with TLS and roles"));
-        table.row([name.into(), tls.into(), plain.into(), (tls / plain).into(), "≥ 0.85".into()]);
+        table.row([name.into(), tls.into(), plain.into(), (tls / plain).into()]);
     }
     plain.stop();
 }

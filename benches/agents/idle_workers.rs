@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::args::{number, runs_once};
-use crate::cluster::table::{Table, note};
+use crate::cluster::table::Table;
 use crate::cluster::usage::{Usage, mebibytes};
 use crate::cluster::{BenchCluster, TIMEOUT};
 
@@ -56,7 +56,6 @@ pub(crate) async fn run() {
     let headers = ["workers", "puts/s alone", "puts/s", "ratio", "CPU % each", "RSS MiB each"];
     let cells = [alone, attached, attached / alone, 100.0 * share, rss].map(Into::into);
     Table::start("idle-workers", &headers).row([workers.into()].into_iter().chain(cells));
-    note("\nTargets: a ratio of at least 0.8, and under 0.5 % of a core for each idle worker.");
 }
 
 /// Durable puts from closed-loop clients on one native stream to the leader.

@@ -46,16 +46,16 @@ pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
 
     let started = Instant::now();
     fill(&large, tasks).await?;
-    results.row("tasks accepted", large.unfinished(), "1,000,000");
-    results.row("tasks accepted per second", tasks as f64 / started.elapsed().as_secs_f64(), "-");
+    results.row("tasks accepted", large.unfinished());
+    results.row("tasks accepted per second", tasks as f64 / started.elapsed().as_secs_f64());
     let rss = settled_rss(&large).await;
-    results.row(&format!("{queued}: RSS after filling, MiB"), mebibytes(rss), "-");
+    results.row(&format!("{queued}: RSS after filling, MiB"), mebibytes(rss));
     // A quiet shard takes a snapshot, which frees its log.
     tokio::time::sleep(4 * settle_time()).await;
     let rss = settled_rss(&large).await;
-    results.row(&format!("{queued}: RSS at rest, MiB"), mebibytes(rss), "-");
+    results.row(&format!("{queued}: RSS at rest, MiB"), mebibytes(rss));
     let per_task = rss.saturating_sub(idle) as f64 / tasks as f64;
-    results.row(&format!("{queued}: memory per task, B"), per_task, "≤ 700");
+    results.row(&format!("{queued}: memory per task, B"), per_task);
 
     compare(&large, &queued, results).await?;
     fill(&large, tasks).await?;
@@ -64,9 +64,9 @@ pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
         let values = histories.iter().map(|history| history.lock()[metric].len());
         values.max().unwrap() - 1
     };
-    results.row("snapshots by one node", changes(WATCHED[1]), "-");
-    results.row("elections", changes(WATCHED[0]), "0");
-    results.row("peak RSS, MiB", peak_mib(&large), "-");
+    results.row("snapshots by one node", changes(WATCHED[1]));
+    results.row("elections", changes(WATCHED[0]));
+    results.row("peak RSS, MiB", peak_mib(&large));
 
     for node in 0..NODES {
         large.cluster.local.kill_node(node)?;
@@ -74,15 +74,15 @@ pub(crate) async fn run(results: &Results) -> anyhow::Result<()> {
     let started = Instant::now();
     large.cluster.local.start()?;
     large.cluster.local.wait_all_ready(RESTART_TIMEOUT).await?;
-    results.row("restart after killing all nodes, s", started.elapsed().as_secs_f64(), "-");
-    results.row("RSS after the restart, MiB", mebibytes(settled_rss(&large).await), "-");
+    results.row("restart after killing all nodes, s", started.elapsed().as_secs_f64());
+    results.row("RSS after the restart, MiB", mebibytes(settled_rss(&large).await));
 
     let (started, backlog) = (Instant::now(), large.unfinished());
     while let left @ 1.. = large.unfinished() {
         drain(&large, left).await?;
     }
-    results.row("tasks drained", backlog, "1,000,000");
-    results.row("tasks drained per second", backlog as f64 / started.elapsed().as_secs_f64(), "-");
+    results.row("tasks drained", backlog);
+    results.row("tasks drained per second", backlog as f64 / started.elapsed().as_secs_f64());
     check_empty(&large).await
 }
 
@@ -138,9 +138,9 @@ async fn compare(large: &Quorate, queued: &str, results: &Results) -> anyhow::Re
         rates.extend((round > 0).then_some(pair));
     }
     let of = |figure: fn(&[f64; 2]) -> f64| median(rates.iter().map(figure));
-    results.row("tasks/s with 1,000 queued", of(|[small, _large]| *small), "-");
-    results.row(&format!("tasks/s with {queued}"), of(|[_small, large]| *large), "-");
-    results.row("× 1,000 queued", of(|[small, large]| large / small), "≥ 0.8");
+    results.row("tasks/s with 1,000 queued", of(|[small, _large]| *small));
+    results.row(&format!("tasks/s with {queued}"), of(|[_small, large]| *large));
+    results.row("× 1,000 queued", of(|[small, large]| large / small));
     Ok(())
 }
 

@@ -38,13 +38,13 @@ const CLIENTS: usize = 64;
 struct Results(Table);
 
 impl Results {
-    fn row(&self, name: &str, value: impl Into<Value>, target: &str) {
-        self.0.row([name.into(), value.into(), target.into()]);
+    fn row(&self, name: &str, value: impl Into<Value>) {
+        self.0.row([name.into(), value.into()]);
     }
 }
 
 fn main() -> anyhow::Result<()> {
-    let results = Results(Table::start("backlog", &["measurement", "value", "target"]));
+    let results = Results(Table::start("backlog", &["measurement", "value"]));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;
     for part in list("--only").unwrap_or_else(|| PARTS.map(str::to_owned).to_vec()) {
         match part.as_str() {
@@ -67,8 +67,8 @@ async fn idle(results: &Results) {
         let before = cpu();
         let rss = settled_rss(&quorate).await;
         let share = (cpu() - before).as_secs_f64() / settle_time().as_secs_f64() / NODES as f64;
-        results.row(&format!("idle node with {name}: RSS, MiB"), mebibytes(rss), "≤ 50");
-        results.row(&format!("idle node with {name}: CPU, %"), 100.0 * share, "-");
+        results.row(&format!("idle node with {name}: RSS, MiB"), mebibytes(rss));
+        results.row(&format!("idle node with {name}: CPU, %"), 100.0 * share);
     }
 }
 

@@ -104,8 +104,8 @@ async fn bursts(results: &Results) -> anyhow::Result<()> {
             let submitters = quorate.submitters(CLIENTS).await?;
             burst = Run::start(timed(seconds, TASK_BATCH)).requests(submitters).await?;
         }
-        results.row(&format!("burst for {name}: tasks accepted per second"), burst.rate(), "-");
-        results.row(&format!("burst for {name}: tasks refused"), burst.failed, "0");
+        results.row(&format!("burst for {name}: tasks accepted per second"), burst.rate());
+        results.row(&format!("burst for {name}: tasks refused"), burst.failed);
     }
     Ok(())
 }
@@ -225,16 +225,16 @@ fn print(
     let Answers { accepted, retry_after, bare, other, unanswered } = answers;
     let sent = (accepted + retry_after + bare + other + unanswered) as f64;
     let share = |count: usize| 100.0 * count as f64 / sent;
-    for (name, value, target) in [
-        ("closed-loop peak per second", peak.rate(), "-"),
-        ("sent, × peak", sent / plan.duration.as_secs_f64() / peak.rate(), "5"),
-        ("goodput, × peak", goodput / peak.rate(), "≥ 0.7"),
-        ("429 with a time to wait, %", share(retry_after), "-"),
-        ("429 without one, %", share(bare), "0"),
-        ("other errors, %", share(other), "0"),
-        ("broken connections, %", share(unanswered), "0"),
-        ("peak RSS, MiB", peak_mib(quorate), "-"),
+    for (name, value) in [
+        ("closed-loop peak per second", peak.rate()),
+        ("sent, × peak", sent / plan.duration.as_secs_f64() / peak.rate()),
+        ("goodput, × peak", goodput / peak.rate()),
+        ("429 with a time to wait, %", share(retry_after)),
+        ("429 without one, %", share(bare)),
+        ("other errors, %", share(other)),
+        ("broken connections, %", share(unanswered)),
+        ("peak RSS, MiB", peak_mib(quorate)),
     ] {
-        results.row(&format!("overload of {workload}: {name}"), value, target);
+        results.row(&format!("overload of {workload}: {name}"), value);
     }
 }

@@ -77,10 +77,10 @@ pub(crate) async fn throughput(seconds: u64, results: &Results) {
     let rates =
         clusters.iter().map(|(_, calls, time)| (*calls, *calls as f64 / time.as_secs_f64()));
     let rates: Vec<(u64, f64)> = rates.collect();
-    results.figure("healthy calls/s", rates[0].0, rates[0].1, "-");
+    results.figure("healthy calls/s", rates[0].0, rates[0].1);
     if let [(calls, rate), (released_calls, released)] = rates[..] {
-        results.figure("healthy calls/s, released binary", released_calls, released, "-");
-        results.figure("× released binary", calls, rate / released, "≥ 0.95");
+        results.figure("healthy calls/s, released binary", released_calls, released);
+        results.figure("× released binary", calls, rate / released);
     } else {
         note("\nSet QUORATE_RELEASED_BINARY to compare call throughput with a release.\n");
     }
@@ -104,7 +104,7 @@ pub(crate) async fn one_failing(calls: u64, results: &Results) {
         let (_succeeded, failed) = load(&cluster, move |call| call < calls).await;
         let name = balancer.unwrap_or("default balancer");
         let name = format!("failed calls with one of ten agents failing, {name}, %");
-        results.figure(&name, calls, 100.0 * failed as f64 / calls as f64, "< 1");
+        results.figure(&name, calls, 100.0 * failed as f64 / calls as f64);
         cluster.stop();
     }
 }

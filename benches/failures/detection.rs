@@ -117,9 +117,9 @@ pub(crate) async fn kills(rounds: u64, results: &Results) {
             at_leader.undeploy(name).await.unwrap();
         }
     }
-    results.latencies("killed node detected", detected, "-");
-    results.latencies("task requeued after detection", requeued, "p99 < 100");
-    results.latencies("standby promoted after detection", promoted, "p99 < 100");
+    results.latencies("killed node detected", detected);
+    results.latencies("task requeued after detection", requeued);
+    results.latencies("standby promoted after detection", promoted);
     cluster.stop();
 }
 
@@ -139,7 +139,7 @@ pub(crate) async fn freezes(rounds: u64, results: &Results) {
         signal(pid, "CONT");
         next(&mut events, |it| matches!(it, NodeUp { node, .. } if *node == victim)).await;
     }
-    results.latencies("frozen node suspected", suspected, "< 1,000");
+    results.latencies("frozen node suspected", suspected);
     cluster.stop();
 }
 
@@ -179,8 +179,8 @@ pub(crate) async fn partitions(rounds: u64, results: &Results) {
             next(events, |it| matches!(it, PartitionHealed { .. })).await;
         }
     }
-    results.latencies("partition reported by all five nodes", reported, "< 2,000");
-    results.latencies("write accepted by all five nodes after healing", writable, "< 1,000");
+    results.latencies("partition reported by all five nodes", reported);
+    results.latencies("write accepted by all five nodes after healing", writable);
 }
 
 /// Starts a write at each interval until one is acknowledged, so that no retry delay is measured.

@@ -49,28 +49,22 @@ const PARTS: [&str; 5] = ["kills", "freezes", "partitions", "throughput", "faili
 struct Results(Table);
 
 impl Results {
-    fn latencies(&self, name: &str, mut samples: Vec<Duration>, target: &str) {
+    fn latencies(&self, name: &str, mut samples: Vec<Duration>) {
         samples.sort_unstable();
         let ms = |percent| percentile(&samples, percent).expect("a sample").as_secs_f64() * 1e3;
         let name = format!("{name}, ms");
-        self.0.row([
-            name.into(),
-            samples.len().into(),
-            ms(50).into(),
-            ms(99).into(),
-            target.into(),
-        ]);
+        self.0.row([name.into(), samples.len().into(), ms(50).into(), ms(99).into()]);
     }
 
-    fn figure(&self, name: &str, samples: u64, value: f64, target: &str) {
-        self.0.row([name.into(), samples.into(), value.into(), Value::Null, target.into()]);
+    fn figure(&self, name: &str, samples: u64, value: f64) {
+        self.0.row([name.into(), samples.into(), value.into(), Value::Null]);
     }
 }
 
 fn main() {
     let size = |flag, once, full| number(flag, if runs_once() { once } else { full });
     let parts: Vec<String> = list("--only").unwrap_or_else(|| PARTS.map(str::to_owned).into());
-    let headers = ["measurement", "samples", "value or p50", "p99", "target"];
+    let headers = ["measurement", "samples", "value or p50", "p99"];
     let results = Results(Table::start("failures", &headers));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {

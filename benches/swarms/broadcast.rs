@@ -167,17 +167,17 @@ pub(crate) async fn run(time: Duration, results: &Results) {
     }
     for (at, window) in WINDOWS.into_iter().enumerate() {
         let nats = nats.as_ref().map(|rates| rates[at]);
-        let figure = |what: String, value: f64, target: &str| {
-            results.figure(&format!("{what}, window {window}"), MEMBERS, value, target);
+        let figure = |what: String, value: f64| {
+            results.figure(&format!("{what}, window {window}"), MEMBERS, value);
         };
-        nats.into_iter().for_each(|rate| figure("NATS deliveries/s".to_owned(), rate, "-"));
+        nats.into_iter().for_each(|rate| figure("NATS deliveries/s".to_owned(), rate));
         for to @ (swarm, _gather) in [("external", Gather::Nothing), ("hosted", Gather::All)] {
             swarm_rate((&client, &deliveries), to, window, time / 10).await;
             let rate = swarm_rate((&client, &deliveries), to, window, time).await;
-            figure(format!("{swarm} members: broadcasts/s"), rate / MEMBERS as f64, "-");
-            figure(format!("{swarm} members: deliveries/s"), rate, "-");
+            figure(format!("{swarm} members: broadcasts/s"), rate / MEMBERS as f64);
+            figure(format!("{swarm} members: deliveries/s"), rate);
             if let Some(nats) = nats {
-                figure(format!("{swarm} members: × NATS"), rate / nats, "≥ 1");
+                figure(format!("{swarm} members: × NATS"), rate / nats);
             }
         }
     }

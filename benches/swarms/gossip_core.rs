@@ -50,11 +50,9 @@ pub(crate) fn spreading(nodes: usize, updates: u64, results: &Results) {
         let GossipConfig { fanout, ttl, interval, .. } = config;
         let name =
             format!("fanout {fanout}, ttl {ttl}, {interval:?}, {} % loss", loss_ppm / 10_000);
-        let is_default = config == default && loss_ppm == 0;
         assert_eq!(times.len() as u64, updates, "{name}: an update did not reach every node");
-        let target = if is_default { "≤ 10, all reached" } else { "" };
-        results.latencies(&format!("simulated, {name}: to 99 % of {nodes}"), times, target);
-        results.figure(&format!("simulated, {name}: KB/s a node"), updates, rate / 1e3, "");
+        results.latencies(&format!("simulated, {name}: to 99 % of {nodes}"), times);
+        results.figure(&format!("simulated, {name}: KB/s a node"), updates, rate / 1e3);
     }
 }
 
@@ -93,5 +91,5 @@ pub(crate) fn merging(batches: u64, results: &Results) {
     let merged = receiver.counts().merged;
     assert_eq!((merged, receiver.usage()), (batches * BATCH, writer.usage()));
     let rate = merged as f64 / elapsed.as_secs_f64();
-    results.figure("updates merged/s on one core, 100,000 keys", merged, rate, "≥ 1,000,000");
+    results.figure("updates merged/s on one core, 100,000 keys", merged, rate);
 }

@@ -43,7 +43,7 @@ pub(crate) async fn batches(duration: Duration, results: &Results) {
         accepted += task.await.unwrap();
     }
     let rate = accepted as f64 / started.elapsed().as_secs_f64();
-    results.figure("updates accepted/s by 3 nodes, batches of 1,000", accepted, rate, "≥ 100,000");
+    results.figure("updates accepted/s by 3 nodes, batches of 1,000", accepted, rate);
     until_async("the nodes agree", async || {
         let first = everything(&clients[0]).await;
         (first == everything(&clients[1]).await && first == everything(&clients[2]).await)
@@ -51,12 +51,12 @@ pub(crate) async fn batches(duration: Duration, results: &Results) {
     })
     .await;
     let rate = accepted as f64 / started.elapsed().as_secs_f64();
-    results.figure("the same, until a listing of all nodes agrees", accepted, rate, "");
+    results.figure("the same, until a listing of all nodes agrees", accepted, rate);
     let mut suspicions = 0;
     while timeout(UPDATE_PAUSE, events.next()).await.is_ok_and(|event| event.is_some()) {
         suspicions += 1;
     }
-    results.figure("failure events under that load", 1, f64::from(suspicions), "0");
+    results.figure("failure events under that load", 1, f64::from(suspicions));
     cluster.stop();
 }
 
@@ -115,13 +115,9 @@ pub(crate) async fn spreading(nodes: usize, updates: u64, results: &Results) {
     let seconds = began.elapsed().as_secs_f64();
     let [gossip, all] = bytes_sent(&cluster).await;
     let rate = |bytes: f64| bytes / 1e3 / nodes as f64 / seconds;
-    results.latencies(
-        &format!("processes: PUT to watches on 99 % of {nodes}"),
-        times,
-        "all reached",
-    );
-    results.figure("processes: KB/s a node, gossip keys", updates, rate(gossip - before[0]), "");
-    results.figure("processes: KB/s a node, all frames", updates, rate(all - before[1]), "");
+    results.latencies(&format!("processes: PUT to watches on 99 % of {nodes}"), times);
+    results.figure("processes: KB/s a node, gossip keys", updates, rate(gossip - before[0]));
+    results.figure("processes: KB/s a node, all frames", updates, rate(all - before[1]));
     drop(watches);
     cluster.stop(Duration::from_secs(10));
 }

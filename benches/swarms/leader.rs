@@ -46,7 +46,7 @@ async fn hosted(cluster: &mut BenchCluster, kills: u64, results: &Results) {
     }
     let names = ["a Raft follower", "the Raft leader"];
     for (name, samples) in names.into_iter().zip(samples).filter(|(_, all)| !all.is_empty()) {
-        results.latencies(&format!("new swarm leader after killing {name}"), samples, "< 50");
+        results.latencies(&format!("new swarm leader after killing {name}"), samples);
     }
 }
 
@@ -75,7 +75,7 @@ async fn external(cluster: &BenchCluster, kills: u64, results: &Results) {
         samples.push(killed.elapsed());
     }
     leading.abort();
-    results.latencies("new swarm leader after an external worker's death", samples, "< 50");
+    results.latencies("new swarm leader after an external worker's death", samples);
 }
 
 pub(crate) async fn run(kills: u64, results: &Results) {

@@ -37,15 +37,15 @@ const PARTS: [&str; 6] = ["simulated", "merge", "batches", "processes", "broadca
 struct Results(Table);
 
 impl Results {
-    fn latencies(&self, name: &str, mut samples: Vec<Duration>, target: &str) {
+    fn latencies(&self, name: &str, mut samples: Vec<Duration>) {
         samples.sort_unstable();
         let ms = |percent| percentile(&samples, percent).expect("a sample").as_secs_f64() * 1e3;
         let (name, count) = (format!("{name}, ms"), samples.len());
-        self.0.row([name.into(), count.into(), ms(50).into(), ms(99).into(), target.into()]);
+        self.0.row([name.into(), count.into(), ms(50).into(), ms(99).into()]);
     }
 
-    fn figure(&self, name: &str, samples: u64, value: f64, target: &str) {
-        self.0.row([name.into(), samples.into(), value.into(), Value::Null, target.into()]);
+    fn figure(&self, name: &str, samples: u64, value: f64) {
+        self.0.row([name.into(), samples.into(), value.into(), Value::Null]);
     }
 }
 
@@ -56,7 +56,7 @@ fn size(flag: &str, once: u64, full: u64) -> u64 {
 
 fn main() {
     let parts: Vec<String> = list("--only").unwrap_or_else(|| PARTS.map(str::to_owned).into());
-    let headers = ["measurement", "samples", "value or p50", "p99", "target"];
+    let headers = ["measurement", "samples", "value or p50", "p99"];
     let results = Results(Table::start("swarms", &headers));
     let nodes = usize::try_from(size("--nodes", 5, 60)).unwrap();
     let (updates, seconds) = (size("--updates", 3, 200), size("--seconds", 1, 3));
