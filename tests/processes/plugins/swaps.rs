@@ -193,7 +193,7 @@ async fn rollout_is_controlled_manually() {
     run("policy apply least-used --canary 5%,25% --soak 10m", "least-used canary at 5%");
     env.client.call(&CallRequest::new("dig", "x")).await.expect("an answer");
     run("policy diff", "least-used");
-    run("policy promote", "soaking");
+    run("policy promote", "active and monitored");
     run("policy history", "activated");
     run("policy rollback", "round-robin");
     assert_eq!(balancer_slot(&env).await.name, "round-robin");

@@ -93,7 +93,7 @@ impl Session<'_> {
         }
         if let Some(ReplyEnd { agent, attempts, .. }) = parts.end().filter(|_end| !is_bare) {
             let unit = if attempts == 1 { "attempt" } else { "attempts" };
-            notice(&format!("answered by {agent} in {attempts} {unit}"));
+            notice(&format!("answered by agent {agent} in {attempts} {unit}"));
         }
         Ok(outcome?)
     }

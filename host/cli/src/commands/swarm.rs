@@ -128,7 +128,7 @@ impl Session<'_> {
             raw(b"\n")?;
         }
         let fenced = token.map(|token| format!(" with fencing token {token}"));
-        notice(&format!("answered by {agent}{}", fenced.unwrap_or_default()));
+        notice(&format!("answered by agent {agent}{}", fenced.unwrap_or_default()));
         Ok(())
     }
 }

@@ -69,10 +69,7 @@ impl Session<'_> {
             return self.output.item(&record, |_| Table::fields());
         }
         raw(&record.value.0)?;
-        notice_lines([
-            String::new(),
-            format!("version {}, revision {}", record.version, record.modified),
-        ]);
+        notice_lines([String::new(), format!("version {}", record.version)]);
         Ok(())
     }
 
@@ -244,10 +241,7 @@ fn op_fields(table: &mut Table, done: &OpResult) {
     match done {
         OpResult::Got(None) => table.field("found", "no"),
         OpResult::Got(Some(record)) => table.field(&record.key, value_text(&record.value)),
-        OpResult::Put { revision, version } => {
-            table.field("revision", revision);
-            table.field("version", version);
-        }
+        OpResult::Put { version, .. } => table.field("version", version),
         OpResult::Deleted { count, .. } => table.field("deleted", count),
     }
 }

@@ -232,7 +232,8 @@ impl Session<'_> {
             let own: Vec<&Step> =
                 policy.history.iter().filter(|step| step.epoch == epoch).collect();
             for step in own.iter().skip(printed) {
-                self.output.emit(*step, |step| format!("{} {}", step_text(step), step.note))?;
+                let line = |step: &Step| format!("{} {} {}", step.name, step_text(step), step.note);
+                self.output.emit(*step, line)?;
             }
             printed = own.len();
             let is_final = own.iter().any(|step| step.turn == RolloutEvent::Kept);
@@ -314,28 +315,25 @@ fn missing_text([before, new]: [u64; 2]) -> String {
     }
 }
 
-fn step_text(step: &Step) -> String {
-    let turn = match step.turn {
+const fn step_text(step: &Step) -> &'static str {
+    match step.turn {
         RolloutEvent::OnTrial => "staged",
         RolloutEvent::Activated => "activated",
         RolloutEvent::Kept => "kept",
         RolloutEvent::RolledBack => "rolled back",
         RolloutEvent::Withdrawn => "withdrawn",
-    };
-    format!("{} (epoch {}) {turn}", step.name, step.epoch)
+    }
 }
 
 fn steps(history: &[Step], versions: &Versions) -> Table {
     let mut table = Table::new(&["INDEX", "EPOCH", "POLICY", "DIGEST", "STEP", "TIME", "NOTE"]);
     for step in history {
-        let turn = step_text(step);
-        let turn = turn.rsplit(") ").next().unwrap_or_default().to_owned();
         table.row([
             step.index.to_string(),
             step.epoch.to_string(),
             versions.label(&step.name, step.digest),
             step.digest.short(),
-            turn,
+            step_text(step).to_owned(),
             super::time_text(step.at),
             step.note.clone(),
         ]);
@@ -393,7 +391,7 @@ fn stage_text(slot: &str, rollout: &RolloutView) -> String {
     let status = match stage_of(rollout) {
         Some(stage) if stage.share_ppm == 0 => format!("{} in shadow", rollout.name),
         Some(stage) => format!("{} canary at {}", rollout.name, share_text(stage.share_ppm)),
-        None => "soaking".to_owned(),
+        None => "active and monitored".to_owned(),
     };
     if !is_overdue(rollout) {
         status
@@ -439,28 +437,12 @@ fn source(policy: &str, name: Option<&str>) -> anyhow::Result<PolicySource> {
 }
 
 fn rows(policies: &[PolicyView], versions: &Versions) -> Table {
-    let mut table = Table::new(&[
-        "SLOT",
-        "POLICY",
-        "EPOCH",
-        "INDEX",
-        "DIGEST",
-        "TASKS",
-        "ADOPTED",
-        "NODES READY",
-        "ROLLOUT",
-    ]);
+    let mut table = Table::new(&["SLOT", "POLICY", "NODES READY", "ROLLOUT"]);
     for policy in policies {
-        let adopted = policy.adopted.iter().map(|(group, index)| format!("{group}@{index}"));
         let ready = policy.nodes.values().filter(|state| *state == "ready").count();
         table.row([
             policy.slot.clone(),
             versions.label(&policy.name, policy.digest),
-            policy.epoch.to_string(),
-            policy.index.to_string(),
-            policy.digest.short(),
-            policy.decisions.get(&policy.epoch).copied().unwrap_or(0).to_string(),
-            adopted.collect::<Vec<_>>().join(","),
             match policy.nodes.len() {
                 // The current leader has not polled the nodes.
                 0 => "-".to_owned(),

@@ -98,7 +98,7 @@ fn check_completed(task: &TaskView) -> anyhow::Result<()> {
 fn line(task: &TaskView) -> String {
     let mut parts = vec![task.id.to_string(), task.state.to_string()];
     if let Some(lease) = &task.lease {
-        parts.push(format!("by {} in attempt {}", lease.agent, lease.attempt));
+        parts.push(format!("by agent {} in attempt {}", lease.agent, lease.attempt));
     }
     // The error stays in the record while later attempts run and succeed.
     let is_superseded = matches!(task.state, TaskState::Leased | TaskState::Completed);
