@@ -173,6 +173,18 @@ pub(crate) fn is_terminal() -> bool {
     io::stdout().is_terminal()
 }
 
+/// Ends a line that [`raw`] left open, so that a notice starts its own. Only a terminal gets the
+/// line break: standard output may reach it through a pipe, whose bytes must not change.
+pub(crate) fn end_line() -> anyhow::Result<()> {
+    if is_terminal() {
+        return raw(b"\n");
+    }
+    if io::stderr().is_terminal() {
+        pass_on(b"\n");
+    }
+    Ok(())
+}
+
 /// Joins items for one cell: `1,3,5`.
 pub(crate) fn comma_list(items: impl IntoIterator<Item = impl ToString>) -> String {
     items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(",")

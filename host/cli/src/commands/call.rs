@@ -88,8 +88,8 @@ impl Session<'_> {
                 std::process::exit(EXIT_CLOSED_PIPE);
             }
         };
-        if !is_bare && !ends_line && output::is_terminal() {
-            raw(b"\n")?;
+        if !is_bare && !ends_line {
+            output::end_line()?;
         }
         if let Some(ReplyEnd { agent, attempts, .. }) = parts.end().filter(|_end| !is_bare) {
             let unit = if attempts == 1 { "attempt" } else { "attempts" };

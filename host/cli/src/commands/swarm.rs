@@ -124,8 +124,8 @@ impl Session<'_> {
             return self.output.item(&reply, |_| Table::fields());
         }
         raw(&body)?;
-        if output::is_terminal() && !body.ends_with(b"\n") {
-            raw(b"\n")?;
+        if !body.ends_with(b"\n") {
+            output::end_line()?;
         }
         let fenced = token.map(|token| format!(" with fencing token {token}"));
         notice(&format!("answered by agent {agent}{}", fenced.unwrap_or_default()));
