@@ -71,7 +71,8 @@ fn report_usage(mut error: clap::Error) -> ExitCode {
 }
 
 fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
-    logging::init(matches!(cli.command, Command::Node(_)) && !cli.command.uses_cluster())?;
+    let output = Output::new(cli.global.output);
+    logging::init(cli, output)?;
     cli.unused_flags().iter().for_each(warn);
     if let Some(name) = cli.global.given_namespace().filter(|name| name.trim() != *name) {
         warn(format!(
@@ -86,7 +87,6 @@ fn run(cli: &Cli, launch: &Launch) -> anyhow::Result<()> {
     if let Some(limit) = cli.time_limit() {
         deadline::start(limit, &cli.command)?;
     }
-    let output = Output::new(cli.global.output);
     // Servers log to the terminal, and the demo draws on it.
     if !output.is_json() && cli.command.scope() != Scope::Server {
         progress::enable();

@@ -9,11 +9,15 @@ use tracing_subscriber::field::MakeExt as _;
 use tracing_subscriber::fmt::FormatFields;
 use tracing_subscriber::fmt::format::{Writer, debug_fn};
 
+use crate::args::run::NodeCommand;
+use crate::args::{Cli, Command};
 use crate::exit::{Exit, fatal};
-use crate::output::escape;
+use crate::output::{self, Output, escape};
 
 /// A node's default log filter; libraries log only problems.
 const NODE_LOG: &str = "info,libp2p=warn,libp2p_swarm=warn";
+/// The default of an interactive `node start`: problems, and what a join is waiting for.
+const INTERACTIVE_LOG: &str = "warn,quorate_cli::commands::node::start=info";
 /// openraft logs each clean stop as an error, and each message to a stopped peer as a warning. The
 /// `raft` crate reports its real failures, with their causes.
 const SILENT_LIBRARIES: &str = "openraft=off";
@@ -24,8 +28,14 @@ const LOG_VARIABLE: &str = "QUORATE_LOG";
 const RENAMED_LOG_TARGETS: [(&str, &str); 2] =
     [("quorate_crank", "quorate_runtime"), ("quorate_council", "quorate_bft_runtime")];
 
+/// Whether a person reads both output streams, and has asked for neither JSON nor a log filter.
+pub(crate) fn is_interactive(output: Output) -> bool {
+    let has_filter = std::env::var_os(LOG_VARIABLE).is_some_and(|filter| !filter.is_empty());
+    output::is_terminal() && std::io::stderr().is_terminal() && !output.is_json() && !has_filter
+}
+
 /// Sends logs to standard error. Nodes log at `info`, other commands at `warn`.
-pub(crate) fn init(is_node: bool) -> anyhow::Result<()> {
+pub(crate) fn init(cli: &Cli, output: Output) -> anyhow::Result<()> {
     let mut directives = std::env::var(LOG_VARIABLE).unwrap_or_default();
     for (released, renamed) in RENAMED_LOG_TARGETS {
         directives = directives.replace(released, renamed);
@@ -33,7 +43,10 @@ pub(crate) fn init(is_node: bool) -> anyhow::Result<()> {
     // The per-library defaults would override a global `off` or `error`.
     let silences = |text: &str| ["off", "error"].iter().any(|it| text.eq_ignore_ascii_case(it));
     let is_quiet = directives.split(',').any(silences);
+    let is_node = matches!(cli.command, Command::Node(_)) && !cli.command.uses_cluster();
     let default = if is_node && !is_quiet { NODE_LOG } else { "warn" };
+    let is_start = matches!(cli.command, Command::Node(NodeCommand::Start(_)));
+    let default = if is_start && is_interactive(output) { INTERACTIVE_LOG } else { default };
     let filter = EnvFilter::try_new(format!("{default},{SILENT_LIBRARIES},{directives}")).map_err(
         |error| {
             let message = format!("invalid log filter {LOG_VARIABLE}=`{directives}`: {error}");

@@ -1,6 +1,9 @@
 //! Colour and progress bars on a terminal, shell completion and man pages.
 
+use quorate_cli::ports;
+
 use super::shared::{Ran, Shell};
+use crate::harness::until;
 
 /// Runs a command with a pseudo-terminal as its standard output and error.
 fn on_terminal(shell: &Shell, variables: &str, command: &str) -> Ran {
@@ -34,6 +37,25 @@ fn progress_appears_only_on_a_terminal_without_json() {
     assert_eq!(json.json()["seeds"], 1);
     let piped = shell.run(&format!("TERM=xterm {simulate} 2>&1")).is(0);
     assert!(!piped.out.contains("simulating") && !piped.out.contains('\x1b'), "{piped:?}");
+}
+
+#[test]
+fn node_start_on_a_terminal_logs_only_on_request() {
+    let shell = Shell::open("start");
+    let [peer, api] = [(); 2].map(|()| ports::free().expect("a free port"));
+    // The time limit stops the node if the test fails.
+    let start = format!(
+        "exec quorate node start --dir node --timeout 120 --listen {peer} --advertise {peer} \
+         --api-listen {api}"
+    );
+    for (filter, is_brief) in [("", true), ("info", false)] {
+        let mut node =
+            shell.start(&format!("QUORATE_LOG={filter} script -qec '{start}' /dev/null"));
+        until("the node serves", || node.printed("out").contains("is serving on").then_some(()));
+        node.types("\x03");
+        let out = node.end().is(0).out;
+        assert_eq!((out.contains("next:"), out.contains("INFO")), (is_brief, !is_brief), "{out}");
+    }
 }
 
 #[test]

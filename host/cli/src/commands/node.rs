@@ -26,7 +26,8 @@ use crate::args::node::{NodeCheckArgs, NodeStartArgs};
 use crate::args::run::NodeRunArgs;
 use crate::exit::{Exit, fatal, with_details};
 use crate::launch::Launch;
-use crate::output::Output;
+use crate::logging;
+use crate::output::{Output, notice};
 use crate::signals::{Signals, hangups};
 
 const RESOURCES_INTERVAL: Duration = Duration::from_secs(2);
@@ -222,6 +223,7 @@ async fn serve(
             return Ok(());
         }
     };
+    let is_interactive = dir.is_some() && logging::is_interactive(output);
     let is_new = dir.as_ref().is_some_and(|dir| !dir.has_started());
     match (dir, ca_pem) {
         (Some(dir), _) => dir.mark_started()?,
@@ -241,6 +243,11 @@ async fn serve(
     let line = format!("{} is serving on {}", serving.node, serving.api);
     notify(&format!("READY=1\nSTATUS={line}\n"));
     output.emit(&serving, |_serving| line.clone())?;
+    if is_interactive {
+        // A worker has no admin token, so it saves no CLI context.
+        let place = if config.is_worker() { "on a server" } else { "in another terminal" };
+        notice(&format!("next: {place}, run: quorate cluster status"));
+    }
 
     let interval = if config.is_worker() { WORKER_CHECK_INTERVAL } else { CHECK_INTERVAL };
     let (reason, removed) = tokio::select! {
