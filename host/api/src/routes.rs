@@ -1,45 +1,17 @@
-//! The handlers, by resource, and the router that serves the rows of the route table.
+//! The handlers, by subject, and the router that serves the rows of the route table.
 
-mod agent_search;
 mod agents;
-mod attempts;
-mod backup;
 mod blobs;
-mod calls;
-mod council;
-mod dead_letters;
-mod deployments;
+mod cluster;
 mod direct;
-mod doctor;
-mod events;
-mod exchange;
-mod gossip;
 mod kv;
-mod kv_conditions;
-mod kv_watch;
-mod leases;
-mod locks;
 mod mcp;
-mod membership;
-mod node;
 mod openapi;
 mod parameters;
 mod plugins;
-mod policies;
-mod queues;
-mod schedules;
 mod stream;
-mod stream_access;
-mod stream_fallback;
-mod stream_work;
-mod submit;
-mod swarms;
 mod table;
-mod task_output;
-mod task_watch;
 mod tasks;
-mod tokens;
-mod whoami;
 
 use std::sync::Arc;
 
@@ -49,8 +21,8 @@ use axum::middleware::from_fn_with_state;
 use axum::routing::on;
 use quorate_types::problem::{Problem, ProblemKind};
 
+pub(crate) use self::cluster::node::Health;
 pub(crate) use self::direct::Direct;
-pub(crate) use self::node::Health;
 use crate::server::input::dispatch;
 use crate::server::middleware::middleware;
 use crate::server::{ApiError, Shared};

@@ -1,5 +1,12 @@
 //! `/v1/agents`: status, standby promotion, and the protocol of external workers.
 
+pub(super) mod agent_search;
+pub(super) mod attempts;
+pub(super) mod calls;
+pub(super) mod deployments;
+pub(super) mod exchange;
+pub(super) mod swarms;
+
 use quorate_types::agent::{self, AgentOptions, Promote, Promoted};
 use quorate_types::http::{
     AgentResponse, DEADLINE_MS_MAX, Heartbeat, Leases, Registered, Registration, Take,

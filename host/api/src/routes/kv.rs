@@ -1,5 +1,11 @@
 //! `/v1/kv`: the key-value store. Values are raw bodies, and a key's ETag is its last revision.
 
+pub(super) mod gossip;
+pub(super) mod kv_conditions;
+pub(super) mod kv_watch;
+pub(super) mod leases;
+pub(super) mod locks;
+
 use quorate_types::http::{
     KvBatch, KvGetResponse, KvOutcome, KvOutcomes, KvPage, TxnResponse, key_warning,
 };
@@ -11,7 +17,7 @@ use quorate_types::limits::{KV_OPERATIONS_MAX, KV_VALUE_BYTES_MAX};
 use quorate_types::service::op;
 use quorate_types::{RequestError, ShardLayout};
 
-use super::kv_conditions::{self, query_condition};
+use self::kv_conditions::query_condition;
 use crate::server::answer::{Json, Tagged};
 use crate::server::preconditions::Conditional;
 use crate::server::request_id::RequestIdGuard;

@@ -1,5 +1,7 @@
 //! `/v1/plugins`: trusted publishers and the plugin registry. `/v1/audit`: changes and denials.
 
+pub(super) mod policies;
+
 use quorate_types::access::{ADMIN_ACTOR, AuditRecord, Role};
 use quorate_types::plugin::{Manifest, PluginRegistry, RegistryChange, Release};
 use quorate_types::service::op;
@@ -7,7 +9,7 @@ use quorate_types::{Request, RequestError};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::council;
+use crate::routes::cluster::council;
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiResult, Input};
 

@@ -5,6 +5,10 @@
 //! replies. At either limit the server stops reading, which blocks the client. However a stream
 //! ends, its bound leases are revoked and its watches stop.
 
+pub(super) mod stream_access;
+pub(super) mod stream_fallback;
+pub(super) mod stream_work;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
@@ -29,8 +33,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 
-use super::stream_access;
-use super::stream_work::InFlight;
+use self::stream_work::InFlight;
 use crate::server::access::Access;
 use crate::server::admission::NewWork;
 use crate::server::answer::raw_answer;

@@ -13,13 +13,14 @@ use quorate_types::{Digest, NodeId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::agents::{self, agent_search, attempts, calls, deployments, exchange, swarms};
+use super::cluster::{backup, council, doctor, events, membership, node, tokens, whoami};
+use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
-use super::{
-    agent_search, agents, attempts, backup, blobs, calls, council, dead_letters, deployments,
-    doctor, events, exchange, gossip, kv, kv_watch, leases, locks, membership, node, openapi,
-    plugins, policies, queues, schedules, stream, stream_fallback, submit, swarms, task_output,
-    task_watch, tasks, tokens, whoami,
-};
+use super::plugins::{self, policies};
+use super::stream::{self, stream_fallback};
+use super::tasks::{self, dead_letters, queues, schedules, submit, task_output, task_watch};
+use super::{blobs, openapi};
 use crate::server::admission::NewWork;
 use crate::server::answer::{describe, describe_with_body};
 use crate::server::middleware::{HEALTH_PATH, READY_PATH};

@@ -1,5 +1,12 @@
 //! `/v1/tasks`: inspect and cancel tasks, and report on leased ones.
 
+pub(super) mod dead_letters;
+pub(super) mod queues;
+pub(super) mod schedules;
+pub(super) mod submit;
+pub(super) mod task_output;
+pub(super) mod task_watch;
+
 use quorate_types::http::{
     Complete, ExplanationResponse, Fail, ProgressResponse, Renew, Renewed, TaskResponse,
     label_warning,

@@ -15,7 +15,7 @@ const BATCH: u32 = 1000;
 /// Time for which a call waits for the leader to confirm that no agent exists, milliseconds.
 const CONFIRM_MS: u64 = 1000;
 /// The least such time, so that a very short deadline does not turn a 404 into a timeout.
-pub(super) const CONFIRM_MS_MIN: u64 = 250;
+pub(crate) const CONFIRM_MS_MIN: u64 = 250;
 
 /// Lists one page if `limit` or `cursor` is given, and otherwise all matching agents.
 pub(crate) async fn list(input: &Input) -> ApiResult<Json<Warned<AgentDetails>>> {

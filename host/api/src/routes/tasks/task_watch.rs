@@ -15,7 +15,7 @@ use quorate_types::service::{Consistency, Source};
 use quorate_types::{Event, EventKind, RequestError, TaskId, TaskState};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::tasks::read;
+use crate::routes::tasks::read;
 use crate::server::sse::{EventData, Events, Item, sse};
 use crate::server::{ApiError, ApiResult, Closing, Input, Shared};
 

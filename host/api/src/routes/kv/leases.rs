@@ -4,7 +4,7 @@ use quorate_types::http::{Grant, KvLeases, Renewed};
 use quorate_types::kv::{KvOperation, KvRead, KvReadResult, LeaseInfo, OperationResult};
 use quorate_types::service::{Consistency, op};
 
-use super::kv::{write, write_all};
+use crate::routes::kv::{write, write_all};
 use crate::server::answer::{Created, Json, NoContent};
 use crate::server::ownership::Resource;
 use crate::server::{ApiError, ApiResult, Input, only};

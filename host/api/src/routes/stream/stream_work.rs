@@ -19,8 +19,8 @@ use quorate_types::{AgentId, RequestError};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 
-use super::calls::joined;
-use super::stream::bounded;
+use crate::routes::agents::calls::joined;
+use crate::routes::stream::bounded;
 use crate::server::access::Access;
 use crate::server::outbox::{Outbox, put};
 use crate::server::state::GRACE;
@@ -64,7 +64,14 @@ impl InFlight {
     ) {
         let (this, deadline_ms) = (Arc::clone(self), bounded(timeout_ms));
         let answer = async move {
-            super::exchange::run(&this.api, &this.access, agent, exchange, deadline_ms).await
+            crate::routes::agents::exchange::run(
+                &this.api,
+                &this.access,
+                agent,
+                exchange,
+                deadline_ms,
+            )
+            .await
         };
         self.spawn(tasks, (id, weight), answer, ServerFrame::Exchanged).await;
     }

@@ -5,8 +5,8 @@ use quorate_types::queue::ScopedName;
 use quorate_types::schedule::{NewSchedule, SchedulePage, ScheduleRequest, ScheduleView};
 use quorate_types::service::{Consistency, op};
 
-use super::blobs::check_payload;
 use super::queues::{listing, named};
+use crate::routes::blobs::check_payload;
 use crate::server::answer::{Created, Json, NoContent};
 use crate::server::{ApiResult, Input, only};
 

@@ -31,7 +31,7 @@ use serde::Serialize;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::task_output::split_event;
+use crate::routes::tasks::task_output::split_event;
 use crate::server::answer::raw_answer;
 use crate::server::connection::CallInProgress;
 use crate::server::input::deadline;
@@ -204,7 +204,7 @@ async fn buffered(mut source: Events, first: CallEvent) -> ApiResult {
 }
 
 /// Appends a chunk to a reply. Most replies are one chunk, which is not copied.
-pub(super) fn joined(reply: Bytes, chunk: Bytes) -> Bytes {
+pub(crate) fn joined(reply: Bytes, chunk: Bytes) -> Bytes {
     if reply.is_empty() {
         return chunk;
     }

@@ -10,7 +10,7 @@ use quorate_types::kv::{
 };
 use quorate_types::service::Consistency;
 
-use super::kv::write_all;
+use crate::routes::kv::write_all;
 use crate::server::params::Params;
 use crate::server::preconditions::{Preconditions, Tags, failed};
 use crate::server::{ApiError, Input, only};

@@ -39,7 +39,7 @@ pub(crate) async fn call_output(input: &Input, body: CallOutput) -> ApiResult<No
     send(input, WorkerRequest::CallOutput { call, part, is_last: false }).await
 }
 
-pub(super) async fn finish_reply(
+pub(crate) async fn finish_reply(
     input: &Input,
     offset: u64,
     rest: Payload,

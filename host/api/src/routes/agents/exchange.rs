@@ -22,7 +22,7 @@ use quorate_types::worker::{
 };
 use quorate_types::{AgentId, Payload, Reply, Request, RequestError, ShardLayout};
 
-use super::blobs::check_payload_within;
+use crate::routes::blobs::check_payload_within;
 use crate::server::access::Access;
 use crate::server::answer::{Json, NoContent};
 use crate::server::ownership::Resource;
@@ -50,7 +50,7 @@ pub(crate) async fn exchange(input: &Input, exchange: Exchange) -> ApiResult<Jso
 }
 
 /// Runs an exchange. The reports and the poll each get `deadline_ms`, the poll after its wait.
-pub(super) async fn run(
+pub(crate) async fn run(
     api: &Api,
     access: &Access,
     agent: AgentId,

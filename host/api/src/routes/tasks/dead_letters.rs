@@ -6,7 +6,7 @@ use quorate_types::problem::Problem;
 use quorate_types::recovery::{TaskSelector, TasksChanged};
 use quorate_types::service::{TypedRequest, op};
 
-use super::tasks;
+use crate::routes::tasks;
 use crate::server::answer::{Json, NoContent};
 use crate::server::{ApiError, ApiResult, Input, idempotency};
 

@@ -15,7 +15,7 @@ use quorate_types::limits::FRAME_BYTES_MAX;
 use quorate_types::stream_protocol::{ClientFrame, HEARTBEAT, read_frame, take_frame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
 
-use super::stream;
+use crate::routes::stream;
 use crate::server::answer::raw_answer;
 use crate::server::connection::{Slot, over_budget};
 use crate::server::operation::OCTET_STREAM;

@@ -7,8 +7,8 @@ use quorate_types::metrics::Page;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::openapi::STABILITY;
-use super::table::{ROUTES, STREAM_REQUESTS, StreamRequest};
+use crate::routes::openapi::STABILITY;
+use crate::routes::table::{ROUTES, STREAM_REQUESTS, StreamRequest};
 use crate::server::access::Access;
 use crate::server::answer::{Json, raw_answer};
 use crate::server::route::{Param, Route};

@@ -133,7 +133,7 @@ impl Follower {
 }
 
 /// Takes the content of one event, which stays small even if JSON escapes every byte.
-pub(super) fn split_event(bytes: &mut Bytes) -> Bytes {
+pub(crate) fn split_event(bytes: &mut Bytes) -> Bytes {
     bytes.split_to(bytes.len().min(INLINE_BYTES_MAX))
 }
 

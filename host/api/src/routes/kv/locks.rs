@@ -17,8 +17,8 @@ use quorate_types::service::Consistency;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::kv::{execute, write};
 use super::kv_watch::{self, KeyEvent};
+use crate::routes::kv::{execute, write};
 use crate::server::answer::{Either, Json, NoContent};
 use crate::server::sse::Events;
 use crate::server::{ApiError, ApiResult, Input, Shared};

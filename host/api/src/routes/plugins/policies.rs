@@ -12,7 +12,7 @@ use quorate_types::{Digest, Request};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::blobs;
+use crate::routes::blobs;
 use crate::server::answer::{Either, Json, NoContent};
 use crate::server::params::unknown;
 use crate::server::{ApiError, ApiResult, Input, body};

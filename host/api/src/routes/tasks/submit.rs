@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-use super::blobs::check_payload;
+use crate::routes::blobs::check_payload;
 use crate::server::answer::{Created, CreatedOrFound, Either, Json};
 use crate::server::idempotency::agreed_key;
 use crate::server::input::Warned;

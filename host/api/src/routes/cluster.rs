@@ -1,0 +1,10 @@
+//! Routes about the cluster itself: its members, health, events, tokens, backups and council.
+
+pub(super) mod backup;
+pub(super) mod council;
+pub(super) mod doctor;
+pub(super) mod events;
+pub(super) mod membership;
+pub(super) mod node;
+pub(super) mod tokens;
+pub(super) mod whoami;
