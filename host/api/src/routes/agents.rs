@@ -91,7 +91,7 @@ pub(crate) async fn take(input: &Input, body: Take) -> ApiResult<Either<Json<Wor
             format!("set max to at least 1 and wait_ms to at most {DEADLINE_MS_MAX}"),
         ));
     }
-    let request = op::poll(Request::Take { agent, incarnation, max, wait_ms, holding });
+    let request = op::untyped(Request::Take { agent, incarnation, max, wait_ms, holding });
     // The request deadline starts after the long poll's wait.
     let deadline_ms = wait_ms + input.deadline();
     let mut closing = input.api.closing();

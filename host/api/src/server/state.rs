@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_types::service::TypedRequest;
+use quorate_types::service::{TypedRequest, op};
 use quorate_types::{NodeService, Request, RequestError};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
@@ -71,7 +71,9 @@ impl Api {
         request: impl Into<TypedRequest<T>>,
         deadline_ms: u64,
     ) -> Result<T, ApiError> {
-        Ok(self.request_raw(request, deadline_ms).await?)
+        let TypedRequest { request, unwrap_reply } = request.into();
+        let reply = self.request_raw(op::untyped(request), deadline_ms).await?;
+        unwrap_reply(reply).map_err(|_mismatch| ApiError::unexpected(std::any::type_name::<T>()))
     }
 
     /// Like [`Self::request`], but returns the node's error unconverted.

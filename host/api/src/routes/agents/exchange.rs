@@ -129,7 +129,7 @@ pub(crate) async fn run(
 async fn take_work(api: &Api, poll: WorkPoll, deadline_ms: u64) -> Result<Work, RequestError> {
     let (deadline_ms, mut closing) = (poll.wait_ms + deadline_ms, api.closing());
     let reply = tokio::select! {
-        reply = api.request_raw(op::poll(Request::Worker(WorkerRequest::Poll(poll))), deadline_ms) => reply?,
+        reply = api.request_raw(op::untyped(Request::Worker(WorkerRequest::Poll(poll))), deadline_ms) => reply?,
         () = closing.wait() => Reply::Leases(Vec::new()),
     };
     if let Reply::Leases(leases) = reply {

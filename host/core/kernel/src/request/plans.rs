@@ -1,8 +1,8 @@
 //! The plan of every request. A family with an enum of its own plans its requests in its own file.
 
 use quorate_ledger::{
-    ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CAPABILITIES,
-    Ledger, Reservation, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
+    ClusterCommand, ClusterMember, Command, FEATURE_LEVEL_CAPABILITIES, Ledger, Reservation,
+    RetireAgent, SetCapabilities, ShardCommand, SystemCommand,
 };
 use quorate_types::access::Joiner;
 use quorate_types::deployment::DeploymentRequest;
@@ -52,14 +52,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
         }
 
         // Tasks.
-        Request::Submit(batch) => {
-            if batch.iter().any(|one| one.spec.is_compared())
-                && !cx.supports(FEATURE_LEVEL_ATTESTATION)
-            {
-                return Err(needs_upgrade("comparing results"));
-            }
-            tasks::submit(cx, batch)
-        }
+        Request::Submit(batch) => tasks::submit(tasks::only_group(cx, &batch)?, batch),
         Request::Task(task, consistency) => {
             Plan::read(consistency, [shard_of(task)?], move |cx, stale| {
                 tasks::read(cx, task, stale)

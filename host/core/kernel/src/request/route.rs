@@ -5,8 +5,8 @@ use quorate_types::member::NodeRequest;
 use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{Request, RequestError};
 
-use super::kv;
 use super::plans::plan;
+use super::{kv, tasks};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::Target;
 
@@ -55,9 +55,13 @@ pub(super) fn admit(cx: &Ctx<'_>, request: &mut Request) -> Result<Target, Reque
 }
 
 pub(super) fn target_of(cx: &Ctx<'_>, request: &Request) -> Result<Target, RequestError> {
-    // KV writes are the hot path, so they skip the clone.
+    // Making a plan takes a copy, which the large and frequent requests avoid.
     let target = if let Request::Kv(requests) = request {
         kv::only_group(cx, requests)?.map(Target::Leader)
+    } else if let Request::Submit(batch) = request {
+        tasks::only_group(cx, batch)?.map(Target::Leader)
+    } else if let Request::Worker(WorkerRequest::Poll(_)) = request {
+        None
     } else {
         plan(cx, request.clone())?.target
     };

@@ -1,11 +1,11 @@
 //! The plans of requests about tasks.
 
-use quorate_ledger::{Ledger, ShardCommand};
+use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, Ledger, ShardCommand};
 use quorate_types::recovery::TaskSelector;
 use quorate_types::{GroupId, Reply, RequestError, Submission, TaskId, Token};
 
 use super::plan::{Answer, Plan, Planned};
-use crate::context::Ctx;
+use crate::context::{Ctx, needs_upgrade};
 use crate::frame::reject;
 use crate::message::{AttemptReport, Target, ToLeader};
 
@@ -26,9 +26,20 @@ pub(super) fn selected(cx: &Ctx<'_>, selector: &TaskSelector) -> Result<GroupId,
     })
 }
 
-pub(super) fn submit(cx: &Ctx<'_>, batch: Vec<Submission>) -> Plan {
+/// Validates submissions, and returns their group if they all have the same one.
+pub(super) fn only_group(
+    cx: &Ctx<'_>,
+    batch: &[Submission],
+) -> Result<Option<GroupId>, RequestError> {
+    if batch.iter().any(|one| one.spec.is_compared()) && !cx.supports(FEATURE_LEVEL_ATTESTATION) {
+        return Err(needs_upgrade("comparing results"));
+    }
     let mut groups = batch.iter().map(|one| cx.config.layout.group_of_submission(one));
-    let Some(group) = groups.next().filter(|first| groups.all(|group| group == *first)) else {
+    Ok(groups.next().filter(|first| groups.all(|group| group == *first)))
+}
+
+pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
+    let Some(group) = group else {
         return Plan::split(|requests, cx, id| requests.fan_out_tasks(cx, id, batch));
     };
     Plan::propose_with(group, move |cx| {

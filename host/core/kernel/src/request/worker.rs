@@ -58,6 +58,8 @@ pub(super) fn plan(cx: &Ctx<'_>, request: WorkerRequest) -> Planned {
 }
 
 fn holder_of(cx: &Ctx<'_>, call: WorkerCallId) -> Result<Target, RequestError> {
-    let node = cx.view.node(call.node).map(|_node| Target::Node(call.node));
+    // A worker node that has just restarted does not know its own record yet.
+    let is_known = call.node == cx.config.node || cx.view.node(call.node).is_some();
+    let node = is_known.then_some(Target::Node(call.node));
     node.ok_or_else(|| RequestError::NotFound(format!("call {call}")))
 }

@@ -176,7 +176,8 @@ table! {
         Request::ChangeAccess(AccessChange::InviteWorkers(invitation)), Reply::Invitation(it) => it;
 }
 
-/// A long poll, whose reply is `Leases` or `Work`, depending on whether the worker takes calls.
-pub fn poll(request: Request) -> TypedRequest<Reply> {
+/// Leaves the reply wrapped. A poll needs this: its reply is `Leases` or `Work`, depending on
+/// whether the worker takes calls.
+pub fn untyped(request: Request) -> TypedRequest<Reply> {
     TypedRequest { request, unwrap_reply: Ok }
 }
