@@ -257,7 +257,7 @@ async fn every_route_with_preconditions_evaluates_them() {
     }
 }
 
-/// `tests/processes/http_api.rs` shows on a real cluster that the recorded answers are returned.
+/// `tests/processes/api/routes.rs` shows on a real cluster that the recorded answers are returned.
 #[tokio::test]
 async fn every_write_passes_its_key_to_the_node() {
     for route in routes(&Server::open().await).await {
