@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_types::{PolicyEpoch, council, http, kv, plugin, service};
+use quorate_types::{PolicyEpoch, council, http, kv, plugin, query, rollout};
 
 use crate::{Client, ClientError, LeaseOptions, StreamSession};
 
@@ -36,9 +36,9 @@ renamed_methods! { Client:
         -> council::CouncilStatus;
     change_library => change_registry(change: &plugin::RegistryChange) -> ();
     library => registry() -> plugin::PluginRegistry;
-    library_as => registry_with(consistency: service::Consistency) -> plugin::PluginRegistry;
+    library_as => registry_with(consistency: query::Consistency) -> plugin::PluginRegistry;
     policy_trial => canary_report(slot: &str) -> http::CanaryReport;
-    steer_policy => control_rollout(slot: &str, epoch: PolicyEpoch, action: service::RolloutAction)
+    steer_policy => control_rollout(slot: &str, epoch: PolicyEpoch, action: rollout::RolloutAction)
         -> ();
 }
 

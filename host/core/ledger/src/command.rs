@@ -10,6 +10,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_types::access::AccessChange;
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_IDEMPOTENCY,
+};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::rollout::Plan;
@@ -19,9 +22,6 @@ use quorate_types::{
 
 pub use self::shard::{AdoptedStatus, AgentAdoption, Assignment, LostAttempt, PolicyAdoption};
 pub use self::table::{CommandKind, ShardCommand, SystemCommand};
-use crate::feature_level::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_IDEMPOTENCY,
-};
 
 /// The slot whose epoch every assignment carries.
 pub const SLOT_BALANCER: &str = "balancer";

@@ -1,6 +1,7 @@
 //! The replicated state of one group: applies log entries and returns outcomes and events. A ledger
 //! contains both state machines, and the group's role decides which accept commands.
 
+use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::idempotency::Idempotency;
 use quorate_types::{
     Digest, Faults, GroupId, GroupRole, Index, RequestError, ShardLayout, Time, cbor,
@@ -10,7 +11,6 @@ use crate::adoptions::Adoptions;
 use crate::clock::ClockOffset;
 use crate::command::{Command, ShardCommand, SystemCommand};
 use crate::entry::ApplyAt;
-use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::Limits;
 use crate::mirror::Journal;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};

@@ -22,7 +22,6 @@ mod agent_set;
 mod clock;
 mod command;
 mod entry;
-mod feature_level;
 mod feeds;
 mod generation_reset;
 mod kv;
@@ -49,14 +48,6 @@ pub use command::{
     PolicyAdoption, Reservation, RetireAgent, Revert, SLOT_BALANCER, SLOT_FAILURE, SetCapabilities,
     ShardCommand, SystemCommand,
 };
-pub use feature_level::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_BATCHES,
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_CLOCK, FEATURE_LEVEL_COUNCIL,
-    FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY, FEATURE_LEVEL_QUEUES,
-    FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_RESERVATIONS, FEATURE_LEVEL_ROLLOUTS,
-    FEATURE_LEVEL_SUPPORTED, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_TASK_LIMITS,
-    FEATURE_LEVEL_WORKERS,
-};
 pub use feeds::{AgentChange, AgentFeed, LeaseFeed};
 pub use generation_reset::GenerationReset;
 pub use ledger::Ledger;
@@ -67,6 +58,7 @@ pub use mirror::TaskRecord;
 pub use outcome::{Applied, ApplyError, AssignError, Outcome, RestoreError};
 pub use query::PlacementInputs;
 pub use query::{AttemptInfo, AttemptTiming, ReadyTask};
+pub use quorate_types::feature_level::*;
 pub use shard::schedules::{Schedule, ScheduleCommand, ScheduleStep};
 pub use shard::spec::SharedSpec;
 pub use snapshot::SnapshotParts;

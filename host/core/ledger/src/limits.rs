@@ -6,6 +6,7 @@
 use serde::{Deserialize, Serialize};
 
 use quorate_types::agent::AgentOptions;
+use quorate_types::feature_level::FEATURE_LEVEL_SLOTS;
 use quorate_types::limits::{
     ATTEMPTS_MAX, BLOB_BYTES_MAX, BYZANTINE_MAX, CAPABILITIES_MAX, INLINE_BYTES_MAX, LABELS_MAX,
     REASON_BYTES_MAX, RETENTION_MS_MAX, SLOTS_PER_AGENT_MAX,
@@ -15,7 +16,6 @@ use quorate_types::text::clipped;
 use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
 
 use crate::command::Activate;
-use crate::feature_level::FEATURE_LEVEL_SLOTS;
 use crate::set_hash::canonical;
 
 /// The maximum number of slots. Each agent plugin that was ever upgraded uses one. A slot with its

@@ -3,6 +3,7 @@
 pub mod address;
 pub mod cbor;
 pub mod error;
+pub mod feature_level;
 pub mod generation;
 pub mod id;
 pub mod limits;

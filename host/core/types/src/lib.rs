@@ -23,7 +23,8 @@ mod protocol;
 mod server;
 
 pub use base::{
-    address, cbor, error, generation, id, limits, parse, rng, span, suggest, text, time,
+    address, cbor, error, feature_level, generation, id, limits, parse, rng, span, suggest, text,
+    time,
 };
 pub use model::*;
 pub use protocol::*;

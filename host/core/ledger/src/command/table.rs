@@ -7,6 +7,7 @@
 
 use quorate_types::agent::{LivenessChange, Promote, Registration};
 use quorate_types::attestation::AttemptResult;
+use quorate_types::feature_level::*;
 use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::RegistryChange;
 use quorate_types::queue::ScopedName;
@@ -20,7 +21,6 @@ use quorate_types::{
 
 use super::*;
 use crate::entry::{read, read_as, read_batch, read_keyed, write};
-use crate::feature_level::*;
 use crate::limits::TaskLimits;
 use crate::outcome::ApplyError;
 use crate::shard::schedules::ScheduleCommand;

@@ -25,6 +25,9 @@ use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
 use quorate_types::agent::AgentOptions;
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST, FEATURE_LEVEL_REGISTRY,
+};
 use quorate_types::recovery::Loss;
 use quorate_types::rollout::Plan;
 use quorate_types::{
@@ -39,9 +42,6 @@ use self::standby::Role;
 use self::tables::Tables;
 use crate::command::{Activate, AuditNote, Offer, SystemCommand};
 use crate::entry::ApplyAt;
-use crate::feature_level::{
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_COUNCIL, FEATURE_LEVEL_FIRST, FEATURE_LEVEL_REGISTRY,
-};
 use crate::limits::{Limits, check_policy, slots_max};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use quorate_types::feature_level::FEATURE_LEVEL_CAPABILITIES;
 use quorate_types::plugin::{PluginOrigin, PublisherKey, RegistryChange, Release, Trust, Version};
 use quorate_types::{Digest, RequestError};
 
 use super::System;
 use crate::entry::ApplyAt;
-use crate::feature_level::FEATURE_LEVEL_CAPABILITIES;
 use crate::limits::check_name;
 use crate::outcome::{Events, Outcome, StepResult};
 

@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use quorate_types::agent::Registration;
+use quorate_types::feature_level::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES};
 use quorate_types::recovery::Loss;
 use quorate_types::{AgentId, AgentSpec, EventKind, Incarnation, NodeId, RequestError};
 
@@ -13,7 +14,6 @@ use super::agent_index::Tag;
 use super::{Agent, Node, Retired, System};
 use crate::command::{AgentMove, NodeDown, NodeUp, RetireAgent, SetCapabilities};
 use crate::entry::ApplyAt;
-use crate::feature_level::{FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_MOVES};
 use crate::limits::{BUSY_RETRY_MS, check_agent, check_name, check_options, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 

@@ -11,6 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use quorate_types::feature_level::{
+    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_STAGE_AUDIT,
+};
 use quorate_types::plugin::PluginOrigin;
 use quorate_types::rollout::{Limits, Plan, RolloutEvent, Stage, Step, share_text};
 use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, RequestError, Time};
@@ -18,9 +21,6 @@ use quorate_types::{Digest, EventKind, GroupId, Index, PolicyEpoch, RequestError
 use super::{Policy, System};
 use crate::command::{Advance, AuditNote, Offer, Revert, SLOT_BALANCER, SLOT_FAILURE};
 use crate::entry::ApplyAt;
-use crate::feature_level::{
-    FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_STAGE_AUDIT,
-};
 use crate::limits::{check_plan, clip};
 use crate::outcome::{Events, Outcome, StepResult};
 use crate::set_hash::{Canonical, HashWriter, canonical};

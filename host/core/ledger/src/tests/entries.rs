@@ -1,6 +1,7 @@
 //! Encoding of entries and snapshots: round trips, and errors for unknown or corrupt data.
 
 use quorate_types::agent::AgentQuery;
+use quorate_types::feature_level::FEATURE_LEVEL_FIRST;
 use quorate_types::kv::{
     ClientId, Compare, Expect, KvOperation, KvRequest, LeaseId, Op, RequestId, Txn,
 };
@@ -10,7 +11,6 @@ use quorate_types::{
 };
 
 use super::fixture::{N1, World, activation, agent, assignment, complete, fail, member, task};
-use crate::feature_level::FEATURE_LEVEL_FIRST;
 use crate::{
     AdoptedStatus, AgentAdoption, ApplyError, Command, Ledger, NodeDown, NodeUp, PolicyAdoption,
     RestoreError, RetireAgent, SetCapabilities, ShardCommand, SystemCommand,

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_types::feature_level::FEATURE_LEVEL_SUPPORTED;
 use quorate_types::{Faults, GroupId, Index, NodeId, RequestError, Time};
 
 use super::fixture::{World, activation, member, task};
-use crate::feature_level::FEATURE_LEVEL_SUPPORTED;
 use crate::limits::Limits;
 use crate::{
     ApplyError, Command, Ledger, Outcome, Reservation, RestoreError, ShardCommand, SystemCommand,

@@ -105,23 +105,9 @@ pub const LEASE_MS_MAX: u64 = 3_600_000;
 /// while the next is prepared. A sender with less in flight never fills the queue by itself.
 pub const LANE_BYTES_MAX: usize = 2 * FRAME_BYTES_MAX;
 
-/// The feature level from which every write honours an idempotency key.
-pub const FEATURE_LEVEL_IDEMPOTENCY: u32 = 10;
-
-/// The feature level that adds failure policies, agent liveness and standbys.
-pub const FEATURE_LEVEL_FAILURE_HANDLING: u32 = 11;
-
-/// The feature level that adds API tokens, invitations, automatic voters and draining.
-pub const FEATURE_LEVEL_ACCESS: u32 = 12;
-
-/// The feature level that adds worker nodes, deployments, and calls and queues for external workers.
-pub const FEATURE_LEVEL_WORKERS: u32 = 13;
-
-/// The feature level that adds swarms and gossip keys.
-pub const FEATURE_LEVEL_SWARMS: u32 = 14;
-
-/// The feature level that adds paused queues, schedules, and submissions with a delay.
-pub const FEATURE_LEVEL_QUEUES: u32 = 15;
-
-/// The feature level from which calls and messages carry their parent span.
-pub const FEATURE_LEVEL_TRACING: u32 = 15;
+// Released paths.
+#[doc(hidden)]
+pub use super::feature_level::{
+    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
+    FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_TRACING, FEATURE_LEVEL_WORKERS,
+};

@@ -179,7 +179,7 @@ pub struct Equivocation {
 }
 
 /// The lowest feature level at which a cluster applies its council's decisions.
-pub const FEATURE_LEVEL: u32 = 8;
+pub const FEATURE_LEVEL: u32 = crate::feature_level::FEATURE_LEVEL_COUNCIL;
 
 /// A council decision that pins a policy slot to one component and configuration.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

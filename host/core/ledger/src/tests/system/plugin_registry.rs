@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use quorate_types::feature_level::FEATURE_LEVEL_STAGE_AUDIT;
 use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChange, Release};
 use quorate_types::rollout::{Plan, Stage};
 use quorate_types::{Digest, Faults, PolicyEpoch, RequestError};
 
 use super::rollouts::advance;
-use crate::feature_level::FEATURE_LEVEL_STAGE_AUDIT;
 use crate::tests::fixture::{World, activation, member};
 use crate::{
     AuditNote, FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_REGISTRY, Ledger, Offer, Outcome,

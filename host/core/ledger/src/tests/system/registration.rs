@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use quorate_types::agent::AgentQuery;
+use quorate_types::feature_level::{FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_SLOTS};
 use quorate_types::{
     Digest, EventKind, Faults, Incarnation, NodeId, PolicyEpoch, RequestError, TaskState,
 };
 
-use crate::feature_level::{FEATURE_LEVEL_REGISTRY, FEATURE_LEVEL_SLOTS};
 use crate::limits::Limits;
 use crate::tests::fixture::{N1, World, agent, complete, member, states, task, worker};
 use crate::{

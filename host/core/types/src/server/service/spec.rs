@@ -5,7 +5,7 @@ use super::Request;
 use crate::access::{AccessChange, Role};
 use crate::deployment::DeploymentRequest;
 use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
-use crate::limits::{
+use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
     FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,

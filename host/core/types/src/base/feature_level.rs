@@ -1,12 +1,7 @@
 //! Feature levels: the versions of the replicated rules that a cluster can agree on.
 
-pub use quorate_types::limits::{
-    FEATURE_LEVEL_ACCESS, FEATURE_LEVEL_FAILURE_HANDLING, FEATURE_LEVEL_IDEMPOTENCY,
-    FEATURE_LEVEL_QUEUES, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS,
-};
-
 /// The feature level of a new cluster.
-pub(crate) const FEATURE_LEVEL_FIRST: u32 = 1;
+pub const FEATURE_LEVEL_FIRST: u32 = 1;
 
 /// The highest feature level that this binary supports.
 ///
@@ -42,22 +37,43 @@ pub const FEATURE_LEVEL_ROLLOUTS: u32 = 3;
 pub const FEATURE_LEVEL_REGISTRY: u32 = 4;
 
 /// The level that raises the slot limit.
-pub(crate) const FEATURE_LEVEL_SLOTS: u32 = 5;
+pub const FEATURE_LEVEL_SLOTS: u32 = 5;
 
 /// The level that lets a running agent change its capabilities.
 pub const FEATURE_LEVEL_CAPABILITIES: u32 = 6;
 
 /// The level that audits rollout stages.
-pub(crate) const FEATURE_LEVEL_STAGE_AUDIT: u32 = 7;
+pub const FEATURE_LEVEL_STAGE_AUDIT: u32 = 7;
 
 /// The level that adds council decisions.
-pub const FEATURE_LEVEL_COUNCIL: u32 = quorate_types::council::FEATURE_LEVEL;
+pub const FEATURE_LEVEL_COUNCIL: u32 = 8;
 
 /// The level that adds comparison of attested results.
 pub const FEATURE_LEVEL_ATTESTATION: u32 = 9;
 
+/// The feature level from which every write honours an idempotency key.
+pub const FEATURE_LEVEL_IDEMPOTENCY: u32 = 10;
+
+/// The feature level that adds failure policies, agent liveness and standbys.
+pub const FEATURE_LEVEL_FAILURE_HANDLING: u32 = 11;
+
+/// The feature level that adds API tokens, invitations, automatic voters and draining.
+pub const FEATURE_LEVEL_ACCESS: u32 = 12;
+
+/// The feature level that adds worker nodes, deployments, and calls and queues for external workers.
+pub const FEATURE_LEVEL_WORKERS: u32 = 13;
+
+/// The feature level that adds swarms and gossip keys.
+pub const FEATURE_LEVEL_SWARMS: u32 = 14;
+
+/// The feature level that adds paused queues, schedules, and submissions with a delay.
+pub const FEATURE_LEVEL_QUEUES: u32 = 15;
+
+/// The feature level from which calls and messages carry their parent span.
+pub const FEATURE_LEVEL_TRACING: u32 = 15;
+
 /// The level from which an external worker outlives its node and moves to another.
-pub(crate) const FEATURE_LEVEL_MOVES: u32 = 17;
+pub const FEATURE_LEVEL_MOVES: u32 = 17;
 
 /// The level that adds entries of several commands.
 pub const FEATURE_LEVEL_BATCHES: u32 = 16;
