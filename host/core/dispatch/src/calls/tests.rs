@@ -4,15 +4,14 @@ mod compat;
 mod retries;
 mod scale;
 
-use std::sync::atomic::{AtomicUsize, Ordering};
-
 use bytes::Bytes;
 use quorate_types::{CapabilitySet, Digest, LoadSample, TraceId};
 
+use self::scale::Metered;
 use super::*;
 use crate::endpoints::Candidate;
 use crate::failure::tests::handler;
-use crate::policy_loader::{GuardedPolicy, NativeSource};
+use crate::policy_loader::NativeSource;
 use crate::pools::OPEN_POOLS_MAX;
 use crate::registry::Entry;
 use crate::versions::is_in_share;
@@ -83,6 +82,25 @@ fn effects(calls: &mut Calls) -> (Vec<Result<CallEvent, RequestError>>, Vec<u32>
     (events, sent)
 }
 
+fn deliver(
+    calls: &mut Calls,
+    registry: &Registry,
+    from: NodeId,
+    attempt: (CallId, u32),
+    response: Delivery,
+) {
+    calls.deliver(NOW, from, attempt, response, &mut ctx(registry, &NativeSource, &mut handler()));
+}
+
+/// Drains the effects, and returns the target of the last attempt that was dispatched.
+fn dispatched(calls: &mut Calls) -> Option<(AgentId, NodeId)> {
+    let target = |effect| match effect {
+        CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
+        CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
+    };
+    std::iter::from_fn(|| calls.poll_effect()).filter_map(target).last()
+}
+
 fn after(
     idempotent: bool,
     responses: Vec<Delivery>,
@@ -90,13 +108,7 @@ fn after(
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(idempotent), &mut ctx(&registry, &NativeSource, &mut handler()));
     for response in responses {
-        calls.deliver(
-            NOW,
-            FIRST,
-            (CALL, 1),
-            response,
-            &mut ctx(&registry, &NativeSource, &mut handler()),
-        );
+        deliver(&mut calls, &registry, FIRST, (CALL, 1), response);
     }
     effects(&mut calls)
 }
@@ -141,24 +153,12 @@ fn responses_from_other_nodes_are_ignored() {
     calls.start(NOW, CALL, spec(true), &mut ctx(&registry, &NativeSource, &mut handler()));
     let forged = Delivery::Failed("forged".into());
     for response in [chunk(), Delivery::Busy, forged, Delivery::Done(0)] {
-        calls.deliver(
-            NOW,
-            NodeId(2),
-            (CALL, 1),
-            response,
-            &mut ctx(&registry, &NativeSource, &mut handler()),
-        );
+        deliver(&mut calls, &registry, NodeId(2), (CALL, 1), response);
     }
     let (events, sent) = effects(&mut calls);
     assert_eq!((events.len(), sent), (0, vec![1]), "other nodes are ignored");
     for response in [chunk(), Delivery::Done(4)] {
-        calls.deliver(
-            NOW,
-            FIRST,
-            (CALL, 1),
-            response,
-            &mut ctx(&registry, &NativeSource, &mut handler()),
-        );
+        deliver(&mut calls, &registry, FIRST, (CALL, 1), response);
     }
     let (events, _sent) = effects(&mut calls);
     assert!(matches!(events.as_slice(), [Ok(CallEvent::Chunk(_)), Ok(CallEvent::Done { .. })]));
@@ -169,13 +169,7 @@ fn timeout_on_busy_agents_counts_against_version() {
     let (mut calls, registry) = calls();
     calls.start(NOW, CALL, spec(true), &mut ctx(&registry, &NativeSource, &mut handler()));
     for (attempt, node) in [(1, FIRST), (2, NodeId(2))] {
-        calls.deliver(
-            NOW,
-            node,
-            (CALL, attempt),
-            Delivery::Busy,
-            &mut ctx(&registry, &NativeSource, &mut handler()),
-        );
+        deliver(&mut calls, &registry, node, (CALL, attempt), Delivery::Busy);
     }
     let passed = Duration::from_millis(spec(true).deadline_ms);
     calls.tick(NOW + passed, &mut ctx(&registry, &NativeSource, &mut handler()));
@@ -188,91 +182,41 @@ fn timeout_on_busy_agents_counts_against_version() {
     assert!(stats.latencies.percentile(500_000) >= Some(caller_waited), "{stats:?}");
 }
 
-#[derive(Default)]
-struct Counted(Arc<AtomicUsize>);
-
-struct Instance(Box<dyn GuardedPolicy>, Arc<AtomicUsize>);
-
-impl PolicySource for Counted {
-    fn open(
-        &self,
-        policy: &PolicyRef,
-        seed: u64,
-        saved: Option<&Snapshot>,
-    ) -> Box<dyn GuardedPolicy> {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        Box::new(Instance(NativeSource.open(policy, seed, saved), Arc::clone(&self.0)))
-    }
-
-    fn ready(&self, _digest: &Digest) -> bool {
-        true
-    }
-}
-
-impl GuardedPolicy for Instance {
-    fn balancer(&mut self) -> &mut dyn quorate_policy::Balancer {
-        self.0.balancer()
-    }
-
-    fn fell_back(&self) -> bool {
-        self.0.fell_back()
-    }
-
-    fn restored_state(&self) -> bool {
-        self.0.restored_state()
-    }
-}
-
-impl Drop for Instance {
-    fn drop(&mut self) {
-        self.1.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-fn wanting(capability: String) -> CallSpec {
-    CallSpec { capabilities: vec![capability], ..spec(true) }
+fn start_for(calls: &mut Calls, registry: &Registry, source: &Metered, id: u64, wanted: String) {
+    let spec = CallSpec { capabilities: vec![wanted], ..spec(true) };
+    calls.start(NOW, CallId(id), spec, &mut ctx(registry, source, &mut handler()));
 }
 
 #[test]
 fn calls_without_eligible_agent_open_no_policy() {
     let (mut calls, mut registry) = calls();
-    let source = Counted::default();
+    let source = Metered::default();
     for number in 0..1_000 {
-        calls.start(
-            NOW,
-            CallId(number),
-            wanting(format!("x{number}")),
-            &mut ctx(&registry, &source, &mut handler()),
-        );
+        start_for(&mut calls, &registry, &source, number, format!("x{number}"));
     }
-    assert_eq!(source.0.load(Ordering::Relaxed), 0);
+    assert_eq!(source.instances(), 0);
 
     let mut entry = registry.get(AgentId(1)).expect("registered").clone();
     entry.capabilities = CapabilitySet::from(vec!["x7".to_owned()]);
     registry.set([(AgentId(1), entry)].into());
     calls.tick(NOW + BUSY_WAIT, &mut ctx(&registry, &source, &mut handler()));
     assert_eq!(effects(&mut calls).1, [1], "the waiting call is routed");
-    assert_eq!(source.0.load(Ordering::Relaxed), 1);
+    assert_eq!(source.instances(), 1);
 }
 
 #[test]
 fn policy_instances_are_bounded() {
     let (mut calls, mut registry) = calls();
-    let source = Counted::default();
+    let source = Metered::default();
     let able: Vec<String> = (0..200).map(|number| format!("x{number}")).collect();
     let mut entry = registry.get(AgentId(1)).expect("registered").clone();
     entry.capabilities = CapabilitySet::from(able.clone());
     registry.set([(AgentId(1), entry)].into());
     for (number, capability) in (0..).zip(able) {
-        calls.start(
-            NOW,
-            CallId(number),
-            wanting(capability),
-            &mut ctx(&registry, &source, &mut handler()),
-        );
+        start_for(&mut calls, &registry, &source, number, capability);
     }
     assert_eq!(effects(&mut calls).1.len(), 200, "every call is routed");
-    assert_eq!(source.0.load(Ordering::Relaxed), OPEN_POOLS_MAX);
+    assert_eq!(source.instances(), OPEN_POOLS_MAX);
 
     for number in 0..200 {
         calls.deliver(
@@ -284,13 +228,8 @@ fn policy_instances_are_bounded() {
         );
     }
     assert_eq!(effects(&mut calls).0.len(), 200, "calls of parked pools also end");
-    calls.start(
-        NOW,
-        CallId(900),
-        wanting("x199".to_owned()),
-        &mut ctx(&registry, &source, &mut handler()),
-    );
-    assert_eq!(source.0.load(Ordering::Relaxed), OPEN_POOLS_MAX, "the latest pool is still open");
+    start_for(&mut calls, &registry, &source, 900, "x199".to_owned());
+    assert_eq!(source.instances(), OPEN_POOLS_MAX, "the latest pool is still open");
 }
 
 #[test]
@@ -322,27 +261,11 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
         let (id, spec) = (CallId(number), CallSpec { trace: TraceId(trace), key, ..spec(true) });
         calls.start(NOW, id, spec, &mut ctx(&registry, &NativeSource, &mut handler()));
         if refused {
-            calls.deliver(
-                NOW,
-                FIRST,
-                (id, 1),
-                Delivery::Busy,
-                &mut ctx(&registry, &NativeSource, &mut handler()),
-            );
+            deliver(calls, &registry, FIRST, (id, 1), Delivery::Busy);
         }
-        let sent = std::iter::from_fn(|| calls.poll_effect()).filter_map(|effect| match effect {
-            CallEffect::Dispatch { agent, .. } => Some(agent),
-            CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
-        });
-        let agent = sent.last().expect("routed");
+        let (agent, _node) = dispatched(calls).expect("routed");
         let attempt = if refused { 2 } else { 1 };
-        calls.deliver(
-            NOW,
-            FIRST,
-            (id, attempt),
-            Delivery::Done(0),
-            &mut ctx(&registry, &NativeSource, &mut handler()),
-        );
+        deliver(calls, &registry, FIRST, (id, attempt), Delivery::Done(0));
         agent
     };
     let owl = || Some("owl".to_owned());
@@ -364,11 +287,7 @@ fn calls_with_same_key_or_trace_stick_to_one_agent() {
 fn next_agents(calls: &mut Calls, registry: &Registry, now: Time, count: u64) -> Vec<u64> {
     let route = |_| {
         calls.start(now, CALL, spec(true), &mut ctx(registry, &NativeSource, &mut handler()));
-        let sent = std::iter::from_fn(|| calls.poll_effect()).filter_map(|effect| match effect {
-            CallEffect::Dispatch { agent, node, .. } => Some((agent, node)),
-            CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
-        });
-        let (agent, node) = sent.last().expect("routed");
+        let (agent, node) = dispatched(calls).expect("routed");
         calls.deliver(
             now,
             node,

@@ -1,8 +1,11 @@
 //! Routing with many agents and many capabilities. The tests count what reaches the policy.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot};
 
 use super::*;
+use crate::policy_loader::GuardedPolicy;
 
 #[derive(Default)]
 struct Counts {
@@ -11,8 +14,15 @@ struct Counts {
     patched_rows: AtomicUsize,
 }
 
+/// Native policies that count their instances and what reaches them.
 #[derive(Default)]
-struct Metered(Arc<Counts>);
+pub(super) struct Metered(Arc<Counts>);
+
+impl Metered {
+    pub(super) fn instances(&self) -> usize {
+        self.0.instances.load(Ordering::Relaxed)
+    }
+}
 
 struct MeteredPolicy(Box<dyn GuardedPolicy>, Arc<Counts>, Descriptor);
 
@@ -111,22 +121,14 @@ impl Node {
         let capabilities = capabilities.iter().map(|name| (*name).to_owned()).collect();
         let cx = &mut ctx(&self.registry, &self.source, &mut self.failures);
         self.calls.start(NOW, CallId(self.last), CallSpec { capabilities, ..spec(true) }, cx);
-        self.dispatched()
+        dispatched(&mut self.calls).map(|(agent, _node)| agent.0)
     }
 
     /// Answers an attempt of the latest call, and returns the agent of the next attempt.
     fn answer(&mut self, attempt: u32, response: Delivery) -> Option<u64> {
         let cx = &mut ctx(&self.registry, &self.source, &mut self.failures);
         self.calls.deliver(NOW, FIRST, (CallId(self.last), attempt), response, cx);
-        self.dispatched()
-    }
-
-    fn dispatched(&mut self) -> Option<u64> {
-        let agent = |effect| match effect {
-            CallEffect::Dispatch { agent, .. } => Some(agent.0),
-            CallEffect::Reply { .. } | CallEffect::Abandon { .. } => None,
-        };
-        std::iter::from_fn(|| self.calls.poll_effect()).filter_map(agent).last()
+        dispatched(&mut self.calls).map(|(agent, _node)| agent.0)
     }
 
     /// Completes a call, after which its agent reports a new load sample.
@@ -164,7 +166,7 @@ fn thousand_capabilities_keep_their_policy_state_in_few_instances() {
     for round in 0..7 {
         for (number, name) in (0..).zip(&names) {
             assert_eq!(node.call(&[name]), 3 * number + round % 3, "{name} continues its rotation");
-            assert!(node.source.0.instances.load(Ordering::Relaxed) <= OPEN_POOLS_MAX);
+            assert!(node.source.instances() <= OPEN_POOLS_MAX);
         }
     }
     let later = NOW + Duration::from_secs(60);
