@@ -14,6 +14,7 @@ mod deployments;
 mod exchange;
 mod external;
 mod failure_slot;
+mod fake_source;
 mod handover;
 mod health;
 mod intake;
@@ -48,7 +49,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_dispatch::NativeSource;
 use quorate_ledger::{
-    ClockOffset, Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, NodeDown, Outcome, SystemCommand,
+    Assignment, ClockOffset, Command, FEATURE_LEVEL_FAILURE_HANDLING, Ledger, NodeDown, Outcome,
+    SystemCommand,
 };
 use quorate_membership::Membership;
 use quorate_signing::council::Signer;
@@ -62,18 +64,19 @@ use quorate_types::replay::{AttemptOutcome, FinishedAttempt, WorkKind};
 use quorate_types::rollout::Plan;
 use quorate_types::service::Consistency;
 use quorate_types::service::{TypedRequest, op};
-use quorate_types::view::{CallEvent, CallSpec, LeaseGrant};
+use quorate_types::view::{CallEvent, CallSpec, LeaseGrant, LeaseView};
 use quorate_types::{
     AgentId, AgentSpec, CallId, CapabilitySet, Digest, Faults, GroupId, Incarnation, Index, Lane,
-    NetworkEvent, NodeId, Payload, Reply, Request, RequestError, ShardLayout, Submission, TaskId,
-    TaskSpec, TaskState, Term, Time, Timeouts, TraceId,
+    LoadSample, NetworkEvent, NodeId, Payload, PolicyEpoch, Reply, Request, RequestError,
+    ShardLayout, Submission, TaskId, TaskSpec, TaskState, Term, Time, Timeouts, TraceId,
 };
 
+use self::fake_source::FakeSource;
 use crate::frame::{self, ControlFrame};
 use crate::io::{
     ApiRequestId, Effect, GroupChange, GroupChangeError, Input, KernelConfig, LocalAgent,
     MemberInfo, Now, Preparation, PreparationError, PreparedComponent, Ticket, WEIGHT_DEFAULT,
-    WorkId, WorkOrder,
+    WorkFailure, WorkId, WorkOrder,
 };
 use crate::kernel::Kernel;
 
@@ -81,6 +84,8 @@ const NODE: NodeId = NodeId(1);
 const SECOND: Duration = Duration::from_secs(1);
 const LEASE_TTL: Duration = Duration::from_secs(10);
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+type Worker = (AgentId, Incarnation);
 
 fn signer(node: NodeId) -> Signer {
     Signer::from_seed(Digest::of(&node.0.to_be_bytes()).0)
@@ -131,9 +136,22 @@ impl Harness {
         Self::with_agents_of(&default)
     }
 
-    fn with_failure_handling(agents: &[&str]) -> Self {
+    fn at_level(level: u32, agents: &[&str]) -> Self {
         let mut env = Self::with_agents(agents);
-        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
+        env.apply(SystemCommand::RaiseFeatureLevel(level));
+        env
+    }
+
+    fn with_failure_handling(agents: &[&str]) -> Self {
+        Self::at_level(FEATURE_LEVEL_FAILURE_HANDLING, agents)
+    }
+
+    /// Creates a single-node leader of this many shards, without agents.
+    fn with_shards(shards: u16, level: u32) -> Self {
+        let layout = ShardLayout::new(shards).expect("a number of shards");
+        let mut env = Self::with_layout(layout, &[], &[NODE]);
+        env.lead(true);
+        env.apply(SystemCommand::RaiseFeatureLevel(level));
         env
     }
 
@@ -416,8 +434,12 @@ impl Harness {
 
     fn submit_spec(&mut self, spec: TaskSpec) -> TaskId {
         let nonce = (1, 1, self.last_id);
-        let each = self.ask(op::submit(vec![Submission::new(spec, nonce)]));
-        each[0].as_ref().expect("accepted").id
+        self.submit_all(vec![Submission::new(spec, nonce)])[0]
+    }
+
+    fn submit_all(&mut self, batch: Vec<Submission>) -> Vec<TaskId> {
+        let each = self.ask(op::submit(batch));
+        each.into_iter().map(|result| result.expect("accepted").id).collect()
     }
 
     fn state(&mut self, task: TaskId) -> TaskState {
@@ -426,7 +448,7 @@ impl Harness {
         view.state
     }
 
-    fn register(&mut self, capability: &str) -> (AgentId, Incarnation) {
+    fn register(&mut self, capability: &str) -> Worker {
         self.register_as("outside", &[capability], None)
     }
 
@@ -435,13 +457,34 @@ impl Harness {
         name: &str,
         capabilities: &[&str],
         standby_for: Option<&str>,
-    ) -> (AgentId, Incarnation) {
+    ) -> Worker {
         let (spec, standby_for) = (worker_spec(name, capabilities), standby_for.map(str::to_owned));
         self.ask(op::register_with_options(Registration { standby_for, ..spec.into() }))
     }
 
-    fn take(&mut self, (agent, incarnation): (AgentId, Incarnation), wait_ms: u64) -> ApiRequestId {
+    fn take(&mut self, (agent, incarnation): Worker, wait_ms: u64) -> ApiRequestId {
         self.request(Request::Take { agent, incarnation, max: 1, wait_ms, holding: None })
+    }
+
+    fn finish_last(&mut self, result: Result<Payload, WorkFailure>) {
+        let (work, _order) = self.work.pop().expect("work was started");
+        self.feed(Input::WorkEnded(work, result));
+    }
+
+    fn finish_all(&mut self, result: &Result<Payload, WorkFailure>) {
+        for (work, _order) in std::mem::take(&mut self.work) {
+            self.feed(Input::WorkEnded(work, result.clone()));
+        }
+    }
+
+    /// The leases of a poll that has been answered. A poll that still waits is cancelled.
+    fn leases_or_cancel(&mut self, id: ApiRequestId) -> Vec<LeaseView> {
+        let Some(reply) = self.response(id) else {
+            self.feed(Input::CancelRequest(id));
+            return Vec::new();
+        };
+        let Ok(Reply::Leases(grants)) = reply else { panic!("{reply:?}") };
+        grants.into_iter().map(|grant| grant.lease).collect()
     }
 
     fn leases(&mut self, id: ApiRequestId) -> Vec<LeaseGrant> {
@@ -466,6 +509,22 @@ fn worker_spec(name: &str, capabilities: &[&str]) -> AgentSpec {
         capabilities: capabilities.iter().copied().map(str::to_owned).collect(),
         slots: 4,
         hosted: false,
+    }
+}
+
+/// An assignment that another leader could have made.
+fn assignment(task: TaskId, (agent, incarnation): Worker) -> Assignment {
+    Assignment {
+        task,
+        agent,
+        incarnation,
+        policy_epoch: PolicyEpoch(0),
+        policy: "round-robin".to_owned(),
+        fallback: false,
+        candidates: 1,
+        load: LoadSample::default(),
+        term_ms: 10_000,
+        attester: None,
     }
 }
 
@@ -504,8 +563,7 @@ fn placement_is_recorded_with_its_outcome() {
     );
     assert_eq!((found.chosen, found.endpoints[0].in_flight, found.ended), (AgentId(1), 0, None));
     env.advance(Duration::from_millis(3));
-    let (work, _order) = env.work.pop().expect("work was started");
-    env.feed(Input::WorkEnded(work, Ok(Payload::default())));
+    env.finish_last(Ok(Payload::default()));
     assert_eq!(
         last(&mut env).ended,
         Some(FinishedAttempt { took_us: 3000, how: AttemptOutcome::Ok })

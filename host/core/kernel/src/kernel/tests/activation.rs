@@ -1,10 +1,9 @@
 //! Activation of policies: overlap, limits, trust, and components that are missing.
 
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::Ordering;
 
-use quorate_dispatch::{GuardedPolicy, OPEN_POOLS_MAX, PolicyRef, PolicySource};
+use quorate_dispatch::OPEN_POOLS_MAX;
 use quorate_ledger::{Activate, FEATURE_LEVEL_REGISTRY, SystemCommand};
-use quorate_policy::Snapshot;
 use quorate_types::{DisconnectReason, NetworkEvent};
 
 use super::*;
@@ -65,8 +64,7 @@ fn activation_is_retried_at_next_leader() {
 
 #[test]
 fn untrusted_component_is_denied_and_audited_despite_force() {
-    let mut env = Harness::with_agents(&["echo"]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_REGISTRY));
+    let mut env = Harness::at_level(FEATURE_LEVEL_REGISTRY, &["echo"]);
     env.prepare_error = Some(PreparationError::Denied("nobody has signed it".to_owned()));
     let apply = env.request(apply_policy("balancer", "stranger", Plan::default(), true));
     let refused = env.response(apply);
@@ -143,32 +141,11 @@ fn unready_member_blocks_activation() {
     assert!(matches!(actual, Ok(Reply::Applied(_))) && in_slot, "{actual:?}");
 }
 
-/// Native policies whose components are never loaded, with a count of opened instances.
-#[derive(Clone, Default)]
-struct Absent(Arc<AtomicU32>);
-
-impl PolicySource for Absent {
-    fn open(
-        &self,
-        policy: &PolicyRef,
-        seed: u64,
-        state: Option<&Snapshot>,
-    ) -> Box<dyn GuardedPolicy> {
-        self.0.fetch_add(1, Ordering::Relaxed);
-        NativeSource.open(policy, seed, state)
-    }
-
-    fn ready(&self, _digest: &Digest) -> bool {
-        false
-    }
-}
-
 #[test]
 fn missing_component_is_fetched_until_loaded() {
     let peer = NodeId(2);
     let mut env = Harness::with_agents(&["echo"]);
-    let source = Absent::default();
-    env.kernel.state.source = Box::new(source.clone());
+    let counts = env.use_source(FakeSource { all_absent: true, ..FakeSource::default() });
     env.prepare_error = Some(PreparationError::NotReady("no peer that is up has it".to_owned()));
     env.apply(activate("least-used"));
     assert_eq!(env.prepared, 1, "the component is missing when the entry is applied");
@@ -182,12 +159,16 @@ fn missing_component_is_fetched_until_loaded() {
     assert_eq!(env.prepared, before + 1, "at once when a peer comes up");
     env.feed(Input::Network(NetworkEvent::PeerDown(peer, DisconnectReason::Closed)));
     env.submit("echo");
-    let opened = source.0.load(Ordering::Relaxed);
+    let opened = counts.opened.load(Ordering::Relaxed);
     env.prepare_error = None;
     env.feed(Input::Network(NetworkEvent::PeerUp(peer)));
     assert_eq!(env.prepared, before + 2);
     env.submit("echo");
-    assert_eq!(source.0.load(Ordering::Relaxed), opened + 1, "the component decides from now on");
+    assert_eq!(
+        counts.opened.load(Ordering::Relaxed),
+        opened + 1,
+        "the component decides from now on"
+    );
 
     env.advance(Duration::from_secs(120));
     assert_eq!(env.prepared, before + 2, "and is not prepared again");
@@ -197,7 +178,7 @@ fn missing_component_is_fetched_until_loaded() {
 fn starting_node_waits_for_active_policy_with_timeout() {
     let behind = |bad| {
         let mut env = Harness::with_members(&[], &[NODE, NodeId(2)]);
-        env.kernel.state.source = Box::new(Absent::default());
+        env.use_source(FakeSource { all_absent: true, ..FakeSource::default() });
         env.prepare_error = Some(bad);
         env.apply(activate("mine"));
         env.lead(true);
@@ -244,56 +225,21 @@ fn resent_prepare_request_compiles_once() {
     assert_eq!(started.count(), 1);
 }
 
-/// Native policies whose open instances each hold a reference, so that they can be counted.
-struct Held(Arc<()>);
-
-struct Holding(Box<dyn GuardedPolicy>, #[expect(dead_code, reason = "counted")] Arc<()>);
-
-impl GuardedPolicy for Holding {
-    fn balancer(&mut self) -> &mut dyn quorate_policy::Balancer {
-        self.0.balancer()
-    }
-
-    fn fell_back(&self) -> bool {
-        self.0.fell_back()
-    }
-
-    fn restored_state(&self) -> bool {
-        self.0.restored_state()
-    }
-}
-
-impl PolicySource for Held {
-    fn open(
-        &self,
-        policy: &PolicyRef,
-        seed: u64,
-        state: Option<&Snapshot>,
-    ) -> Box<dyn GuardedPolicy> {
-        Box::new(Holding(NativeSource.open(policy, seed, state), Arc::clone(&self.0)))
-    }
-
-    fn ready(&self, _digest: &Digest) -> bool {
-        true
-    }
-}
-
 #[test]
 fn task_pools_are_bounded() {
     let kinds: Vec<String> =
         (0..2 * OPEN_POOLS_MAX).map(|number| format!("kind{number}")).collect();
     let agents: Vec<&str> = kinds.iter().map(String::as_str).collect();
     let mut env = Harness::with_agents(&agents);
-    let held = Arc::new(());
-    env.kernel.state.source = Box::new(Held(Arc::clone(&held)));
+    let counts = env.use_source(FakeSource::default());
     for kind in &agents {
         env.submit(kind);
     }
     assert_eq!(env.work.len(), kinds.len(), "every task is placed");
-    let open = Arc::strong_count(&held) - 2;
+    let open = counts.open.load(Ordering::Relaxed);
     assert_eq!(open, OPEN_POOLS_MAX, "the oldest pools were parked");
     while let Some((work, _order)) = env.work.pop() {
         env.feed(Input::WorkEnded(work, Ok(Payload::default())));
     }
-    assert_eq!(Arc::strong_count(&held) - 2, OPEN_POOLS_MAX, "a completion opens no pool");
+    assert_eq!(counts.open.load(Ordering::Relaxed), OPEN_POOLS_MAX, "a completion opens no pool");
 }

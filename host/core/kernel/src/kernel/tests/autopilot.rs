@@ -9,8 +9,7 @@ use quorate_types::member::{MemberRequest, NewVoters};
 use super::*;
 
 fn cluster(agents: &[&str]) -> Harness {
-    let mut env = Harness::with_agents(agents);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ACCESS));
+    let mut env = Harness::at_level(FEATURE_LEVEL_ACCESS, agents);
     env.group(&[1], &[]);
     env
 }

@@ -3,25 +3,17 @@
 use quorate_ledger::{
     Assignment, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_QUEUES, SLOT_BALANCER, ShardCommand,
 };
+use quorate_types::Token;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::queue::ScopedName;
 use quorate_types::view::LeaseView;
 use quorate_types::worker::{AttemptEnd, WorkPoll, WorkerRequest};
-use quorate_types::{LoadSample, Token};
 
 use super::*;
 use crate::io::LogFailure;
 
-type Worker = (AgentId, Incarnation);
-
 const LOG: GroupId = GroupId::SYSTEM;
 const LONG_WAIT_MS: u64 = 4_000;
-
-fn cluster(level: u32, agents: &[&str]) -> Harness {
-    let mut env = Harness::with_agents(agents);
-    env.apply(SystemCommand::RaiseFeatureLevel(level));
-    env
-}
 
 /// The number of entries that `work` commits, and its result.
 fn count<T>(env: &mut Harness, work: impl FnOnce(&mut Harness) -> T) -> (u64, T) {
@@ -83,7 +75,7 @@ fn exchange((agent, incarnation): Worker, leases: &[LeaseView], wait_ms: u64) ->
 #[test]
 fn writes_during_a_commit_share_the_next_entry_and_keep_their_answers() {
     for (level, expected) in [(FEATURE_LEVEL_QUEUES, 53), (FEATURE_LEVEL_BATCHES, 2)] {
-        let mut env = cluster(level, &[]);
+        let mut env = Harness::at_level(level, &[]);
         let (_worker, leases) = busy_worker(&mut env);
         let complete = |token| Request::Complete(leases[0].task, token, Payload::default());
         let (entries, (submissions, stale, current)) = count(&mut env, |env| {
@@ -106,7 +98,7 @@ fn writes_during_a_commit_share_the_next_entry_and_keep_their_answers() {
 
 #[test]
 fn queued_writes_leave_when_they_are_old_or_large_or_precede_a_pause() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     env.held = Some(Vec::new());
     (0..3).for_each(|number| _ = env.request(submission(number, task("sing"))));
     assert_eq!(held(&env), 1);
@@ -134,7 +126,7 @@ fn queued_writes_leave_when_they_are_old_or_large_or_precede_a_pause() {
 
 #[test]
 fn every_write_of_a_failed_entry_is_retried() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &["echo"]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &["echo"]);
     env.held = Some(Vec::new());
     let ids = together(&mut env, [0, 1].map(|number| submission(number, task("echo"))));
     let held = env.held.take().expect("held");
@@ -149,7 +141,7 @@ fn every_write_of_a_failed_entry_is_retried() {
 #[test]
 fn submission_and_lease_take_one_entry_if_a_worker_waits() {
     for (level, expected) in [(FEATURE_LEVEL_QUEUES, 2), (FEATURE_LEVEL_BATCHES, 1)] {
-        let mut env = cluster(level, &[]);
+        let mut env = Harness::at_level(level, &[]);
         let worker = env.register("echo");
         let poll = env.take(worker, LONG_WAIT_MS);
         let (entries, task) = count(&mut env, |env| env.submit("echo"));
@@ -160,7 +152,7 @@ fn submission_and_lease_take_one_entry_if_a_worker_waits() {
 
 #[test]
 fn lease_in_the_submitting_entry_respects_priority_delay_and_pause() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     env.apply(ShardCommand::PauseQueue(ScopedName::new("default", "paused"), true));
     let worker = env.register("echo");
     let poll = env.take(worker, LONG_WAIT_MS);
@@ -180,7 +172,7 @@ fn lease_in_the_submitting_entry_respects_priority_delay_and_pause() {
 
 #[test]
 fn wrong_prediction_leases_no_other_task() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let worker = env.register("echo");
     let poll = env.take(worker, LONG_WAIT_MS);
     env.held = Some(Vec::new());
@@ -196,7 +188,7 @@ fn wrong_prediction_leases_no_other_task() {
 
 #[test]
 fn result_of_a_hosted_agent_and_its_next_lease_take_one_entry() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &["echo"]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &["echo"]);
     let tasks = [(); 4].map(|()| env.submit("echo"));
     let (work, _order) = env.work.remove(0);
     let (entries, ()) =
@@ -207,7 +199,7 @@ fn result_of_a_hosted_agent_and_its_next_lease_take_one_entry() {
 
 #[test]
 fn results_of_an_exchange_and_its_next_leases_take_one_entry() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let (worker, leases) = busy_worker(&mut env);
     let requests = exchange(worker, &leases[..3], LONG_WAIT_MS);
     let (entries, [results, poll]) = count(&mut env, |env| together(env, requests));
@@ -217,7 +209,7 @@ fn results_of_an_exchange_and_its_next_leases_take_one_entry() {
 
 #[test]
 fn exchange_without_wait_stays_open_until_its_results_commit() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let (worker, leases) = busy_worker(&mut env);
     env.held = Some(Vec::new());
     let [_results, poll] = together(&mut env, exchange(worker, &leases, 0));
@@ -231,7 +223,7 @@ fn exchange_without_wait_stays_open_until_its_results_commit() {
 
 #[test]
 fn refused_result_ends_only_the_wait_of_its_exchange() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let (worker, leases) = busy_worker(&mut env);
     let stale = LeaseView { token: Token(99), ..leases[0].clone() };
     let [_results, poll] = together(&mut env, exchange(worker, &[stale], LONG_WAIT_MS));
@@ -244,7 +236,7 @@ fn refused_result_ends_only_the_wait_of_its_exchange() {
 
 #[test]
 fn one_step_assigns_more_than_one_command_holds() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let spec = AgentSpec { slots: 600, ..worker_spec("wide", &["echo"]) };
     let (agent, incarnation) = env.ask(op::register(spec));
     let batch = (0..600).map(|number| Submission::new(task("echo"), (2, 1, number)));
@@ -256,7 +248,7 @@ fn one_step_assigns_more_than_one_command_holds() {
 
 #[test]
 fn short_poll_needs_a_barrier_only_if_it_gets_no_work() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let worker = env.register("echo");
     env.submit("echo");
     env.barriers = 0;
@@ -274,7 +266,7 @@ fn short_poll_needs_a_barrier_only_if_it_gets_no_work() {
 
 #[test]
 fn short_poll_at_a_lagging_node_gets_no_finished_lease() {
-    let mut env = cluster(FEATURE_LEVEL_BATCHES, &[]);
+    let mut env = Harness::at_level(FEATURE_LEVEL_BATCHES, &[]);
     let (worker, leases) = busy_worker(&mut env);
     // Behave like a node that has neither delivered the leases nor applied the first result.
     env.kernel.subsystems.agents.external.forget_polls();
@@ -292,23 +284,13 @@ fn short_poll_at_a_lagging_node_gets_no_finished_lease() {
 fn follower_withdraws_only_an_offer_that_is_not_used_up() {
     let (leader, mut env) = (NodeId(2), Harness::with_members(&[], &[NODE, NodeId(2)]));
     env.lead(true);
-    let worker @ (agent, incarnation) = env.register("echo");
+    let worker = env.register("echo");
     let task = env.submit("echo");
     env.feed(Input::Network(NetworkEvent::PeerUp(leader)));
     env.feed(Input::Leadership { group: LOG, leader: Some(leader), term: Term(2) });
     let poll = env.take(worker, LONG_WAIT_MS);
-    env.apply(ShardCommand::Assign(vec![Assignment {
-        task,
-        agent,
-        incarnation,
-        policy_epoch: env.ledger().adopted_epoch(SLOT_BALANCER),
-        policy: "any".to_owned(),
-        fallback: false,
-        candidates: 1,
-        load: LoadSample::default(),
-        term_ms: 10_000,
-        attester: None,
-    }]));
+    let policy_epoch = env.ledger().adopted_epoch(SLOT_BALANCER);
+    env.apply(ShardCommand::Assign(vec![Assignment { policy_epoch, ..assignment(task, worker) }]));
     assert_eq!(env.leases(poll).len(), 1);
     let poll = env.take(worker, LONG_WAIT_MS);
     env.feed(Input::CancelRequest(poll));

@@ -41,8 +41,7 @@ fn blobs_are_dropped_after_task_record_expires() {
     let mut env = Harness::with_agents(&["echo"]);
     let spec = TaskSpec { input: content("input"), retention_ms: 1_000, ..task("echo") };
     let task = env.submit_spec(spec);
-    let (work, _order) = env.work.pop().expect("work was started");
-    env.feed(Input::WorkEnded(work, Ok(content("result"))));
+    env.finish_last(Ok(content("result")));
     assert_eq!(env.drop_of(&["input", "result"]), [], "kept as long as the record");
     env.advance(Duration::from_secs(2));
     assert!(env.ledger().was_purged(task));

@@ -46,8 +46,7 @@ fn errors(env: &Harness) -> Vec<&RequestError> {
 
 impl Pool {
     fn new(call_times_ms: &[u64]) -> Self {
-        let mut env = Harness::with_agents(&[]);
-        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
         let register = |(nth, ms): (usize, &u64)| {
             let options = AgentOptions { calls: true, ..AgentOptions::default() };
             let spec = worker_spec(&format!("w{nth}"), &["echo"]);

@@ -9,8 +9,7 @@ use crate::frame::{CallFrame, CallUpdate, FEATURE_LEVEL_COMPACT_CALLS};
 const PEER: NodeId = NodeId(2);
 
 fn at_level(level: u32) -> Harness {
-    let mut env = Harness::with_agents(&["echo"]);
-    env.apply(SystemCommand::RaiseFeatureLevel(level));
+    let env = Harness::at_level(level, &["echo"]);
     assert_eq!(env.ledger().feature_level(), level);
     env
 }
@@ -52,8 +51,7 @@ fn last_chunk_carries_the_end_of_a_reply_only_from_its_level() {
 fn last_chunk_reaches_the_caller_as_a_chunk_and_an_end() {
     let mut env = at_level(FEATURE_LEVEL_COMPACT_CALLS);
     env.feed(Input::Call { id: CallId(1), spec: Box::new(call("echo")) });
-    let (work, _order) = env.work.pop().expect("work was started");
-    env.feed(Input::WorkEnded(work, Ok(Payload::Inline("reply".into()))));
+    env.finish_last(Ok(Payload::Inline("reply".into())));
     let [Ok(CallEvent::Chunk(chunk)), Ok(CallEvent::Done { attempts: 1, .. })] = &env.events[..]
     else {
         panic!("{:?}", env.events)

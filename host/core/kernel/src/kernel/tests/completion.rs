@@ -74,11 +74,6 @@ impl Harness {
         let frame = frame::encode(&begin);
         self.feed(Input::Network(NetworkEvent::Frame { from: NodeId(2), lane: Lane::Call, frame }));
     }
-
-    fn finish_last(&mut self, result: Result<Payload, WorkFailure>) {
-        let (work, _order) = self.work.pop().expect("work was started");
-        self.feed(Input::WorkEnded(work, result));
-    }
 }
 
 #[test]

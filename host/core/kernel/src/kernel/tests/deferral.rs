@@ -7,11 +7,8 @@ use quorate_types::worker::{Deferral, FEATURE_LEVEL_HANDLERS, WorkPoll, WorkerRe
 
 use super::*;
 
-type Worker = (AgentId, Incarnation);
-
 fn cluster(level: u32) -> (Harness, Worker) {
-    let mut env = Harness::with_agents(&[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(level));
+    let mut env = Harness::at_level(level, &[]);
     let worker = env.register("echo");
     (env, worker)
 }

@@ -25,8 +25,7 @@ fn count(replicas: u32) -> DeploymentSpec {
 
 /// A node with the configured agent `echo`.
 fn node() -> Harness {
-    let mut env = Harness::with_agents(&["echo"]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &["echo"]);
     env.group(&[1], &[]);
     env
 }
@@ -48,12 +47,6 @@ impl Harness {
     fn live_agents(&self) -> Vec<(String, u64)> {
         self.ledger().agents().map(|it| (it.spec.name.clone(), it.incarnation.0)).collect()
     }
-
-    fn end_work(&mut self, result: &Result<Payload, WorkFailure>) {
-        for (work, _order) in std::mem::take(&mut self.work) {
-            self.feed(Input::WorkEnded(work, result.clone()));
-        }
-    }
 }
 
 fn agents(all: &[(&str, u64)]) -> Vec<(String, u64)> {
@@ -73,7 +66,7 @@ fn replicas_come_and_go_without_disturbing_other_work() {
     assert_eq!(env.deployed().state, DeploymentState::Stopping);
     assert_eq!(env.work.len(), 3, "running work goes on");
     let late = env.submit("cry");
-    env.end_work(&Ok(Payload::default()));
+    env.finish_all(&Ok(Payload::default()));
     env.advance(SECOND);
     for task in [echoed, cried[0], cried[1]] {
         let view = env.ledger().task(task).expect("a task");
@@ -107,7 +100,7 @@ fn work_that_outlasts_the_grace_period_is_requeued() {
     assert!(env.work.is_empty() && env.deployed().replicas.is_empty());
     env.scale(1);
     env.advance(10 * SECOND);
-    env.end_work(&Ok(Payload::default()));
+    env.finish_all(&Ok(Payload::default()));
     assert_eq!(env.state(task), TaskState::Completed);
 }
 
@@ -122,7 +115,7 @@ fn upgrade_and_new_settings_apply_in_place() {
     let versions: Vec<Digest> = env.work.iter().map(|(_work, order)| order.version).collect();
     assert_eq!(versions, [Digest::of(b"first"), Digest::of(b"second")]);
     assert_eq!(env.live_agents(), agents(&[("echo-agent", 1), ("cry.1", 1)]));
-    env.end_work(&Ok(Payload::default()));
+    env.finish_all(&Ok(Payload::default()));
 
     let mut spec = count(1);
     (spec.slots, spec.swarms) = (3, ["town".to_owned()].into());
@@ -157,7 +150,7 @@ fn crashing_replica_pauses_on_its_node_until_it_is_deployed_again() {
     for number in 0..20 {
         let spec = CallSpec { trace: TraceId(number.into()), idempotent: false, ..call("cry") };
         env.feed(Input::Call { id: CallId(number), spec: Box::new(spec) });
-        env.end_work(&crash);
+        env.finish_all(&crash);
         env.advance(if number % 5 == 4 { 5 * SECOND } else { Duration::ZERO });
     }
     let view = env.deployed();

@@ -9,14 +9,14 @@ use crate::frame::{Operation, OperationError};
 
 fn poll_holding(
     env: &mut Harness,
-    (agent, incarnation): (AgentId, Incarnation),
+    (agent, incarnation): Worker,
     holding: &[Token],
 ) -> ApiRequestId {
     let holding = Some(holding.to_vec());
     env.request(Request::Take { agent, incarnation, max: 1, wait_ms: 4_000, holding })
 }
 
-fn beat(env: &mut Harness, worker: (AgentId, Incarnation)) {
+fn beat(env: &mut Harness, worker: Worker) {
     let reply = env.reply(Request::Heartbeat(worker.0, worker.1, None));
     assert_eq!(reply, Reply::Done);
 }
@@ -109,16 +109,10 @@ fn polls_never_exceed_worker_slots() {
 fn oversized_response_becomes_an_error() {
     let mut env = Harness::with_agents(&[]);
     let capabilities: Vec<String> = (0..64).map(|at| format!("{at:0>128}")).collect();
+    let capabilities: Vec<&str> = capabilities.iter().map(String::as_str).collect();
     for at in 0..FRAME_BYTES_MAX / (64 * 128) + 1 {
-        let spec = AgentSpec {
-            namespace: "default".to_owned(),
-            name: format!("outside-{at}"),
-            node: NODE,
-            node_incarnation: Incarnation(0),
-            capabilities: CapabilitySet::from(capabilities.clone()),
-            slots: 1,
-            hosted: false,
-        };
+        let spec = worker_spec(&format!("outside-{at}"), &capabilities);
+        let spec = AgentSpec { node: NODE, slots: 1, ..spec };
         let reply = env.reply(Request::Register(spec));
         assert!(matches!(reply, Reply::Registered(..)), "{reply:?}");
     }

@@ -1,64 +1,15 @@
 //! Rollouts in the failure slot, and the policy's effect on calls.
 
-use quorate_dispatch::{GuardedFailure, GuardedPolicy, PolicyRef, PolicySource};
 use quorate_ledger::FEATURE_LEVEL_FAILURE_HANDLING;
-use quorate_policy::Snapshot;
-use quorate_policy::failure::FailurePolicy;
 use quorate_types::rollout::{RolloutEvent, Stage};
 use quorate_types::view::PolicyView;
 
 use super::*;
 use crate::io::WorkFailure;
 
-/// Native policies, of which `bad` always falls back, and `quitter` never retries.
-struct Source;
-
-struct Trapping(Box<dyn GuardedFailure>);
-
-impl GuardedFailure for Trapping {
-    fn policy(&mut self) -> &mut dyn FailurePolicy {
-        self.0.policy()
-    }
-
-    fn fell_back(&self) -> bool {
-        true
-    }
-
-    fn failed(&self) -> bool {
-        true
-    }
-}
-
-impl PolicySource for Source {
-    fn open(&self, of: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
-        NativeSource.open(of, seed, state)
-    }
-
-    fn open_failure(
-        &self,
-        of: &PolicyRef,
-        seed: u64,
-        state: Option<&Snapshot>,
-    ) -> Box<dyn GuardedFailure> {
-        let open = |name: &str, config: &str| {
-            let policy = PolicyRef { name: name.to_owned(), config: config.into(), ..of.clone() };
-            NativeSource.open_failure(&policy, seed, state)
-        };
-        match of.name.as_str() {
-            "bad" => Box::new(Trapping(open("standard", ""))),
-            "quitter" => open("standard", r#"{"call-attempts": 1}"#),
-            name => open(name, ""),
-        }
-    }
-
-    fn ready(&self, _digest: &Digest) -> bool {
-        true
-    }
-}
-
 fn node() -> Harness {
     let mut env = Harness::with_agents(&["echo"]);
-    env.kernel.state.source = Box::new(Source);
+    env.use_source(FakeSource::default());
     env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_FAILURE_HANDLING));
     env
 }

@@ -12,7 +12,7 @@ const GROUP: GroupId = GroupId::SYSTEM;
 /// A leader with a task lease and a key lease, each of which has three of ten seconds left.
 struct Leases {
     env: Harness,
-    worker: (AgentId, Incarnation),
+    worker: Worker,
     task: TaskId,
     key: LeaseId,
 }

@@ -34,7 +34,7 @@ struct Shard {
     completed: u64,
 }
 
-fn poll(env: &mut Harness, (agent, incarnation): (AgentId, Incarnation)) -> ApiRequestId {
+fn poll(env: &mut Harness, (agent, incarnation): Worker) -> ApiRequestId {
     env.request(Request::Take { agent, incarnation, max: 32, wait_ms: 3_000, holding: None })
 }
 
@@ -46,8 +46,7 @@ impl Shard {
         };
         let capabilities: Vec<_> = (0..kinds.max(1)).map(|nth| format!("kind-{nth}")).collect();
         let hosted: Vec<_> = capabilities[..kinds].iter().map(String::as_str).collect();
-        let mut env = Harness::with_agents(&hosted);
-        env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
+        let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &hosted);
         let register = |name: &&str| {
             let spec = AgentSpec { slots: 32, ..worker_spec(name, &["kind-0"]) };
             let (agent, incarnation) = env.ask(op::register_with_options(spec.into()));

@@ -6,14 +6,6 @@ use quorate_types::view::LeaseView;
 
 use super::*;
 
-type Worker = (AgentId, Incarnation);
-
-fn cluster() -> Harness {
-    let mut env = Harness::with_agents(&[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_SUPPORTED));
-    env
-}
-
 /// Registers a worker with 100 slots. A second registration counts as a crash.
 fn start(env: &mut Harness) -> Worker {
     let spec = AgentSpec { slots: 100, ..worker_spec("big", &["echo"]) };
@@ -25,12 +17,7 @@ fn poll(env: &mut Harness, (agent, incarnation): Worker) -> Vec<LeaseView> {
     env.reply(Request::Heartbeat(agent, incarnation, None));
     let id = env.request(Request::Take { agent, incarnation, max: 100, wait_ms: 0, holding: None });
     env.advance(SECOND);
-    let Some(reply) = env.response(id) else {
-        env.feed(Input::CancelRequest(id));
-        return Vec::new();
-    };
-    let Ok(Reply::Leases(grants)) = reply else { panic!("{reply:?}") };
-    grants.into_iter().map(|grant| grant.lease).collect()
+    env.leases_or_cancel(id)
 }
 
 /// Lets a worker crash with all waiting tasks. Returns its next incarnation, after their backoff.
@@ -60,7 +47,7 @@ fn waits(env: &mut Harness, task: TaskId) -> String {
 
 #[test]
 fn child_of_a_retried_task_runs_beside_it_after_one_crash() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     let parent = env.submit("echo");
     let worker = crash(&mut env, 1);
     assert_eq!(poll(&mut env, worker)[0].task, parent);
@@ -70,7 +57,7 @@ fn child_of_a_retried_task_runs_beside_it_after_one_crash() {
 
 #[test]
 fn one_crash_with_many_tasks_does_not_eject_the_worker() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     env.register_as("other", &["echo"], None);
     for _task in 0..100 {
         env.submit("echo");
@@ -84,7 +71,7 @@ fn one_crash_with_many_tasks_does_not_eject_the_worker() {
 
 #[test]
 fn isolation_ends_in_time_and_is_named_as_the_blocker() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     let parent = env.submit("echo");
     let worker = crash(&mut env, 2);
     assert_eq!(poll(&mut env, worker)[0].task, parent);
@@ -96,7 +83,7 @@ fn isolation_ends_in_time_and_is_named_as_the_blocker() {
 
 #[test]
 fn many_suspects_share_one_period_of_isolation() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     for _task in 0..100 {
         env.submit("echo");
     }
@@ -106,7 +93,7 @@ fn many_suspects_share_one_period_of_isolation() {
 
 #[test]
 fn task_behind_a_suspect_names_the_agent_that_drains_for_it() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     let suspect = env.submit("echo");
     let worker = crash(&mut env, 1);
     assert_eq!(poll(&mut env, worker).len(), 1);
@@ -125,7 +112,7 @@ fn task_behind_a_suspect_names_the_agent_that_drains_for_it() {
 
 #[test]
 fn only_a_task_that_ran_alone_is_dead_lettered_for_a_crash() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_SUPPORTED, &[]);
     let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let one = |nth| Submission { counts_lost: true, ..Submission::new(spec.clone(), (1, 1, nth)) };
     env.reply(Request::Submit((0..3).map(one).collect()));

@@ -5,13 +5,6 @@ use quorate_types::idempotency::Idempotency;
 
 use super::*;
 
-fn sharded(level: u32) -> Harness {
-    let mut env = Harness::with_layout(ShardLayout::new(3).expect("three shards"), &[], &[NODE]);
-    env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(level));
-    env
-}
-
 fn keyed(key: &str, request: Request) -> Request {
     let digest = Digest::of(format!("{request:?}").as_bytes());
     Request::Keyed(Idempotency::new("default", key, digest), Box::new(request))
@@ -19,7 +12,7 @@ fn keyed(key: &str, request: Request) -> Request {
 
 #[test]
 fn repeated_registration_starts_one_incarnation() {
-    let mut env = sharded(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
     let register = |key| keyed(key, Request::Register(worker_spec("w", &["echo"])));
     let replies = ["k", "k", "other"].map(|key| env.reply(register(key)));
     assert_eq!(replies, [1, 1, 2].map(|nth| Reply::Registered(AgentId(1), Incarnation(nth))));
@@ -27,7 +20,7 @@ fn repeated_registration_starts_one_incarnation() {
 
 #[test]
 fn reused_key_conflicts_in_any_group() {
-    let mut env = sharded(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
     let tasks: Vec<_> = (0..12)
         .map(|at| env.submit_spec(TaskSpec { idempotency_key: Some(at.to_string()), ..task("a") }))
         .collect();
@@ -41,7 +34,7 @@ fn reused_key_conflicts_in_any_group() {
 
 #[test]
 fn request_of_several_steps_gets_its_recorded_reply() {
-    let mut env = sharded(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
     let apply = |name| apply_policy("balancer", name, Plan::default(), false);
     let first = env.reply(keyed("k", apply("round-robin")));
     env.reply(apply("least-used"));
@@ -51,7 +44,7 @@ fn request_of_several_steps_gets_its_recorded_reply() {
 
 #[test]
 fn key_is_dropped_below_its_feature_level() {
-    let mut env = sharded(FEATURE_LEVEL_IDEMPOTENCY - 1);
+    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY - 1);
     let register = keyed("k", Request::Register(worker_spec("w", &["echo"])));
     let replies = [(); 2].map(|()| env.reply(register.clone()));
     assert_eq!(replies, [1, 2].map(|nth| Reply::Registered(AgentId(1), Incarnation(nth))));
@@ -61,7 +54,7 @@ fn key_is_dropped_below_its_feature_level() {
 
 #[test]
 fn reply_is_recorded_although_the_client_has_gone() {
-    let mut env = sharded(FEATURE_LEVEL_IDEMPOTENCY);
+    let mut env = Harness::with_shards(3, FEATURE_LEVEL_IDEMPOTENCY);
     let apply = |name| apply_policy("balancer", name, Plan::default(), false);
     env.held = Some(Vec::new());
     let abandoned = env.request(keyed("k", apply("round-robin")));

@@ -42,12 +42,6 @@ impl Harness {
         versions.for_capability(&self.kernel.state.config, 0, Some(&capability.to_owned()))
     }
 
-    fn finish_all(&mut self, result: &Result<Payload, WorkFailure>) {
-        for (work, _order) in std::mem::take(&mut self.work) {
-            self.feed(Input::WorkEnded(work, result.clone()));
-        }
-    }
-
     /// Each agent's incarnation and retirement reason in the ledger.
     fn incarnations(&self) -> Vec<(u64, Option<String>)> {
         let agents = (1..).map_while(|id| self.ledger().agent(AgentId(id)));
@@ -320,8 +314,7 @@ fn upgrade_changes_capabilities_by_registering_again() {
 
 #[test]
 fn capability_change_keeps_incarnation_and_running_work() {
-    let mut env = Harness::with_agents(&["echo"]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_CAPABILITIES));
+    let mut env = Harness::at_level(FEATURE_LEVEL_CAPABILITIES, &["echo"]);
     let echoed = env.submit("echo");
     env.extra_capability = Some("whisper".to_owned());
     env.apply(activate("second"));

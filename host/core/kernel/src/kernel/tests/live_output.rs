@@ -8,8 +8,7 @@ use quorate_types::worker::{FEATURE_LEVEL_HANDLERS, OutputPart, OutputPosition, 
 use super::*;
 
 fn leased() -> (Harness, (AgentId, Incarnation), (TaskId, Token)) {
-    let mut env = Harness::with_agents(&[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_HANDLERS));
+    let mut env = Harness::at_level(FEATURE_LEVEL_HANDLERS, &[]);
     let (worker, task) = (env.register("echo"), env.submit("echo"));
     let poll = env.take(worker, 0);
     let token = env.leases(poll)[0].lease.token;

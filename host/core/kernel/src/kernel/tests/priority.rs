@@ -1,7 +1,6 @@
 //! The order in which agents get tasks, across capability sets, shards and leaders.
 
-use quorate_ledger::{Assignment, ShardCommand};
-use quorate_types::PolicyEpoch;
+use quorate_ledger::ShardCommand;
 
 use super::*;
 
@@ -105,19 +104,8 @@ fn finish_one(env: &mut Harness) {
 }
 
 fn assign_as_peer(env: &mut Harness, task: TaskId) {
-    let assignment = Assignment {
-        task,
-        agent: AgentId(1),
-        incarnation: Incarnation(1),
-        policy_epoch: PolicyEpoch(0),
-        policy: "any".to_owned(),
-        fallback: false,
-        candidates: 1,
-        load: quorate_types::LoadSample::default(),
-        term_ms: 10_000,
-        attester: None,
-    };
-    let outcome = env.apply_in(S2, ShardCommand::Assign(vec![assignment]));
+    let outcome = env
+        .apply_in(S2, ShardCommand::Assign(vec![assignment(task, (AgentId(1), Incarnation(1)))]));
     assert!(matches!(&outcome, Outcome::Assigned(each) if each[0].is_ok()), "{outcome:?}");
 }
 

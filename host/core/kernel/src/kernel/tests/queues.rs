@@ -5,15 +5,7 @@ use quorate_types::agent::AgentOptions;
 
 use super::*;
 
-fn cluster(shards: u16) -> Harness {
-    let layout = ShardLayout::new(shards).expect("a number of shards");
-    let mut env = Harness::with_layout(layout, &[], &[NODE]);
-    env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_WORKERS));
-    env
-}
-
-fn worker(env: &mut Harness, name: &str, queues: &[&str]) -> (AgentId, Incarnation) {
+fn worker(env: &mut Harness, name: &str, queues: &[&str]) -> Worker {
     let queues = queues.iter().map(|name| (*name).to_owned()).collect();
     let options = AgentOptions { queues, ..AgentOptions::default() };
     let registration = Registration { options, ..worker_spec(name, &["work"]).into() };
@@ -26,12 +18,10 @@ fn submit(env: &mut Harness, tasks: &[(&str, u8)]) -> Vec<TaskId> {
         let spec = TaskSpec { queue: queue.to_owned(), priority, ..task("work") };
         Submission::new(spec, (2, env.last_id, nth))
     });
-    let request = Request::Submit(batch.collect());
-    let Reply::Submitted(each) = env.reply(request) else { panic!("expected the tasks") };
-    each.into_iter().map(|result| result.expect("accepted").id).collect()
+    env.submit_all(batch.collect())
 }
 
-fn next(env: &mut Harness, worker: (AgentId, Incarnation)) -> Option<TaskId> {
+fn next(env: &mut Harness, worker: Worker) -> Option<TaskId> {
     let poll = env.take(worker, 0);
     env.advance(Duration::from_millis(20));
     env.leases(poll).pop().map(|grant| grant.lease.task)
@@ -40,7 +30,7 @@ fn next(env: &mut Harness, worker: (AgentId, Incarnation)) -> Option<TaskId> {
 #[test]
 fn named_queues_are_served_in_order_behind_a_backlog_of_others() {
     for shards in [1, 2] {
-        let mut env = cluster(shards);
+        let mut env = Harness::with_shards(shards, FEATURE_LEVEL_WORKERS);
         let backlog = submit(&mut env, &[("unserved", 9); 1_000]);
         let tasks = [("a", 1), ("b", 1), ("b", 5)].map(|task| {
             env.advance(Duration::from_millis(1));
@@ -59,7 +49,7 @@ fn named_queues_are_served_in_order_behind_a_backlog_of_others() {
 
 #[test]
 fn task_of_a_named_queue_goes_to_one_worker_of_either_kind() {
-    let mut env = cluster(1);
+    let mut env = Harness::with_shards(1, FEATURE_LEVEL_WORKERS);
     let workers = [worker(&mut env, "named", &["a"]), worker(&mut env, "general", &[])];
     let idle = worker(&mut env, "idle", &["b"]);
     let polls = [workers[0], workers[1], idle].map(|worker| env.take(worker, 1_000));

@@ -1,72 +1,18 @@
 //! The failure policy's effect on tasks, poison tasks, and the retry and removal of dead letters.
 
-use quorate_dispatch::{GuardedFailure, GuardedPolicy, PolicyRef, PolicySource};
-use quorate_ledger::{Assignment, NodeUp, ShardCommand};
-use quorate_policy::failure::{Action, Failure, FailurePolicy, HeartbeatStats, Successes};
-use quorate_policy::{Fault, Snapshot};
+use quorate_ledger::{NodeUp, ShardCommand};
+use quorate_policy::failure::Action;
+use quorate_types::Retry;
 use quorate_types::agent::AgentStatus;
 use quorate_types::recovery::TaskSelector;
 use quorate_types::view::LeaseView;
-use quorate_types::{LoadSample, PolicyEpoch, Retry};
 
 use super::*;
 use crate::io::WorkFailure;
 
-type Worker = (AgentId, Incarnation);
-
-/// A failure policy with one plan for everything, which suspects nobody.
-#[derive(Clone)]
-struct Scripted(Vec<Action>);
-
-impl FailurePolicy for Scripted {
-    fn assess(&mut self, peers: &[HeartbeatStats]) -> Result<Vec<u32>, Fault> {
-        Ok(vec![0; peers.len()])
-    }
-
-    fn plan(&mut self, _failure: &Failure) -> Result<Vec<Action>, Fault> {
-        Ok(self.0.clone())
-    }
-
-    fn succeeded(&mut self, _now_ms: u64, _batch: &[Successes]) -> Result<(), Fault> {
-        Ok(())
-    }
-
-    fn save(&mut self) -> Result<Snapshot, Fault> {
-        quorate_policy::failure::fallback("fixed-retry", &[], 0).save()
-    }
-}
-
-impl GuardedFailure for Scripted {
-    fn policy(&mut self) -> &mut dyn FailurePolicy {
-        self
-    }
-
-    fn fell_back(&self) -> bool {
-        false
-    }
-
-    fn failed(&self) -> bool {
-        false
-    }
-}
-
-impl PolicySource for Scripted {
-    fn open(&self, of: &PolicyRef, seed: u64, state: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
-        NativeSource.open(of, seed, state)
-    }
-
-    fn open_failure(&self, _: &PolicyRef, _: u64, _: Option<&Snapshot>) -> Box<dyn GuardedFailure> {
-        Box::new(self.clone())
-    }
-
-    fn ready(&self, _digest: &Digest) -> bool {
-        true
-    }
-}
-
 fn scripted(actions: &[Action]) -> Harness {
     let mut env = Harness::with_failure_handling(&[]);
-    env.kernel.state.source = Box::new(Scripted(actions.to_vec()));
+    env.use_source(FakeSource { plan: Some(actions.to_vec()), ..FakeSource::default() });
     env.reply(apply_policy("failure", "scripted", Plan::default(), false));
     env
 }
@@ -74,12 +20,7 @@ fn scripted(actions: &[Action]) -> Harness {
 /// The leases that a worker gets without waiting for any timer.
 fn poll(env: &mut Harness, (agent, incarnation): Worker) -> Vec<LeaseView> {
     let id = env.request(Request::Take { agent, incarnation, max: 4, wait_ms: 0, holding: None });
-    let Some(reply) = env.response(id) else {
-        env.feed(Input::CancelRequest(id));
-        return Vec::new();
-    };
-    let Ok(Reply::Leases(grants)) = reply else { panic!("{reply:?}") };
-    grants.into_iter().map(|grant| grant.lease).collect()
+    env.leases_or_cancel(id)
 }
 
 fn fail(env: &mut Harness, lease: &LeaseView) {
@@ -290,20 +231,8 @@ fn worker_that_leaves_an_unreachable_node_has_not_crashed() {
     };
     let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
-    let each = env.ask(op::submit(vec![submission]));
-    let task = each[0].as_ref().expect("accepted").id;
-    env.apply(ShardCommand::Assign(vec![Assignment {
-        task,
-        agent,
-        incarnation,
-        policy_epoch: PolicyEpoch(0),
-        policy: "round-robin".to_owned(),
-        fallback: false,
-        candidates: 1,
-        load: LoadSample::default(),
-        term_ms: 10_000,
-        attester: None,
-    }]));
+    let task = env.submit_all(vec![submission])[0];
+    env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
     assert_eq!(env.state(task), TaskState::Leased);
 
     let worker = env.register("echo");

@@ -1,7 +1,7 @@
 //! Registration of a follower and its agents with a slow or faulty leader.
 
-use quorate_ledger::{Assignment, NodeUp, ShardCommand, SystemCommand};
-use quorate_types::{LoadSample, NetworkEvent, PolicyEpoch};
+use quorate_ledger::{NodeUp, ShardCommand, SystemCommand};
+use quorate_types::NetworkEvent;
 
 use super::*;
 use crate::frame::{Operation, OperationError, Response};
@@ -74,19 +74,8 @@ impl Harness {
             panic!("a submission is answered with its tasks")
         };
         let task = each[0].as_ref().expect("accepted").id;
-        let assignment = Assignment {
-            task,
-            agent,
-            incarnation,
-            policy_epoch: PolicyEpoch(0),
-            policy: "round-robin".to_owned(),
-            fallback: false,
-            candidates: 1,
-            load: LoadSample::default(),
-            term_ms: 10_000,
-            attester: None,
-        };
-        let outcome = self.apply(ShardCommand::Assign(vec![assignment]));
+        let outcome =
+            self.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
         assert!(matches!(&outcome, Outcome::Assigned(tokens) if tokens[0].is_ok()), "{outcome:?}");
         task
     }

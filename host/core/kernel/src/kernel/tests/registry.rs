@@ -1,86 +1,18 @@
 //! Placement among many agents. The tests count the agents examined and the tables built.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
-
-use quorate_dispatch::{GuardedPolicy, PolicyRef, PolicySource};
-use quorate_policy::{Balancer, Descriptor, Fault, Feature, Observation, Slot, Snapshot};
+use std::sync::atomic::Ordering;
 
 use super::*;
 
-/// Native policies that count the whole tables that they receive.
-struct Metered(Arc<AtomicUsize>);
-
-struct MeteredPolicy(Box<dyn Balancer>, Arc<AtomicUsize>);
-
-impl PolicySource for Metered {
-    fn open(&self, _: &PolicyRef, seed: u64, _: Option<&Snapshot>) -> Box<dyn GuardedPolicy> {
-        let native = quorate_policy::by_name("round-robin", &[], seed).expect("built in");
-        Box::new(MeteredPolicy(native, Arc::clone(&self.0)))
-    }
-
-    fn ready(&self, _digest: &Digest) -> bool {
-        true
-    }
-}
-
-impl GuardedPolicy for MeteredPolicy {
-    fn balancer(&mut self) -> &mut dyn Balancer {
-        self
-    }
-
-    fn fell_back(&self) -> bool {
-        false
-    }
-
-    fn restored_state(&self) -> bool {
-        false
-    }
-}
-
-impl Balancer for MeteredPolicy {
-    fn describe(&self) -> &Descriptor {
-        self.0.describe()
-    }
-
-    fn replace(&mut self, revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.1.fetch_add(usize::from(!slots.is_empty()), Ordering::Relaxed);
-        self.0.replace(revision, slots, columns)
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.0.patch(feature, slots, values)
-    }
-
-    fn pick(&mut self, key: u64, cost: u32) -> Result<Option<Slot>, Fault> {
-        self.0.pick(key, cost)
-    }
-
-    fn observe(&mut self, ended: &[Observation]) -> Result<(), Fault> {
-        self.0.observe(ended)
-    }
-
-    fn save(&mut self) -> Result<Snapshot, Fault> {
-        self.0.save()
-    }
-}
-
 impl Harness {
-    /// Makes every pool rotate, and returns the counter of the tables that the pools receive.
-    fn count_tables(&mut self) -> Arc<AtomicUsize> {
-        let tables = Arc::new(AtomicUsize::new(0));
-        self.kernel.state.source = Box::new(Metered(Arc::clone(&tables)));
-        tables
-    }
-
     fn register_many(&mut self, count: usize) -> Vec<(AgentId, Incarnation)> {
         (0..count).map(|number| self.register_as(&format!("w{number}"), &["work"], None)).collect()
     }
 
     fn submit_many(&mut self, count: u64) -> Vec<TaskId> {
         let batch = (0..count).map(|nth| Submission::new(task("work"), (2, self.last_id, nth)));
-        let each = self.ask(op::submit(batch.collect()));
-        each.into_iter().map(|result| result.expect("accepted").id).collect()
+        self.submit_all(batch.collect())
     }
 
     fn holders(&self, tasks: &[TaskId]) -> BTreeSet<AgentId> {
@@ -110,7 +42,7 @@ fn agents_without_a_free_slot_are_examined_once() {
 #[test]
 fn large_pool_is_placed_in_windows_that_reach_every_agent() {
     let mut env = Harness::with_failure_handling(&[]);
-    env.count_tables();
+    env.use_source(FakeSource { rotates: true, ..FakeSource::default() });
     let workers = env.register_many(1_000);
     workers.iter().for_each(|worker| _ = env.take(*worker, 4_000));
     let mut used = BTreeSet::new();
@@ -130,12 +62,11 @@ fn large_pool_is_placed_in_windows_that_reach_every_agent() {
 #[test]
 fn table_is_rebuilt_only_when_its_agents_change() {
     let mut env = Harness::with_failure_handling(&["echo"]);
-    let tables = env.count_tables();
+    let tables = &env.use_source(FakeSource { rotates: true, ..FakeSource::default() }).tables;
     for _task in 0..100 {
         env.submit("echo");
         env.advance(Duration::from_millis(1));
-        let (work, _order) = env.work.pop().expect("work was started");
-        env.feed(Input::WorkEnded(work, Ok(Payload::default())));
+        env.finish_last(Ok(Payload::default()));
     }
     assert_eq!(tables.swap(0, Ordering::Relaxed), 1, "load samples do not rebuild the table");
 

@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use quorate_dispatch::{GuardedPolicy, PolicyRef, PolicySource};
 use quorate_ledger::{FEATURE_LEVEL_CAPABILITIES, FEATURE_LEVEL_ROLLOUTS, Offer, SystemCommand};
-use quorate_policy::{Balancer, Snapshot};
 use quorate_types::PolicyEpoch;
 use quorate_types::plugin::{PluginOrigin, Publisher, PublisherKey, RegistryChange};
 use quorate_types::rollout::{Plan, RolloutEvent, Stage, WHOLE_PPM};
@@ -14,44 +12,9 @@ use quorate_types::view::PolicyView;
 use super::*;
 use crate::io::WorkFailure;
 
-/// Native policies, of which `bad` always falls back and `absent` is never loaded.
-struct Source;
-
-struct Trapping(Box<dyn GuardedPolicy>);
-
-impl GuardedPolicy for Trapping {
-    fn balancer(&mut self) -> &mut dyn Balancer {
-        self.0.balancer()
-    }
-
-    fn fell_back(&self) -> bool {
-        true
-    }
-
-    fn restored_state(&self) -> bool {
-        self.0.restored_state()
-    }
-}
-
-impl PolicySource for Source {
-    fn open(
-        &self,
-        policy: &PolicyRef,
-        seed: u64,
-        state: Option<&Snapshot>,
-    ) -> Box<dyn GuardedPolicy> {
-        let native = NativeSource.open(policy, seed, state);
-        if policy.name == "bad" { Box::new(Trapping(native)) } else { native }
-    }
-
-    fn ready(&self, digest: &Digest) -> bool {
-        *digest != Digest::of(b"absent")
-    }
-}
-
 fn node() -> Harness {
     let mut env = Harness::with_agents(&["echo"]);
-    env.kernel.state.source = Box::new(Source);
+    env.use_source(FakeSource::default());
     env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_ROLLOUTS));
     let first = env.apply_by("round-robin", Plan::default(), false);
     assert!(matches!(first, Ok(Reply::Applied(_))), "{first:?}");

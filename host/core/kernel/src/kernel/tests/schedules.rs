@@ -14,10 +14,7 @@ const READ: Consistency = Consistency::Linearizable;
 
 /// A cluster whose clock is at second 1.
 fn cluster() -> Harness {
-    let mut env = Harness::with_layout(ShardLayout::new(3).expect("three shards"), &[], &[NODE]);
-    env.lead(true);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_QUEUES));
-    env
+    Harness::with_shards(3, FEATURE_LEVEL_QUEUES)
 }
 
 fn named(name: &str) -> ScopedName {

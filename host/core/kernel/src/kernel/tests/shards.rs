@@ -25,7 +25,7 @@ impl Harness {
     }
 
     /// Polls until an external worker has a lease for each of its slots.
-    fn take_four(&mut self, (agent, incarnation): (AgentId, Incarnation)) -> Vec<TaskId> {
+    fn take_four(&mut self, (agent, incarnation): Worker) -> Vec<TaskId> {
         let mut held = Vec::new();
         for _poll in 0..4 {
             let max = 4;
@@ -44,8 +44,7 @@ impl Harness {
             Submission::new(spec, (0, 0, 0))
         };
         let batch: Vec<_> = keys.iter().map(submission).collect();
-        let each = self.ask(op::submit(batch));
-        each.into_iter().map(|result| result.expect("accepted").id).collect()
+        self.submit_all(batch)
     }
 }
 

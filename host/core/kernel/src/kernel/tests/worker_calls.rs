@@ -13,14 +13,6 @@ use crate::frame::{CallFrame, CallUpdate, Pull, RelayFrame};
 
 const PEER: NodeId = NodeId(2);
 
-type Worker = (AgentId, Incarnation);
-
-fn cluster() -> Harness {
-    let mut env = Harness::with_agents(&[]);
-    env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_WORKERS));
-    env
-}
-
 fn register(env: &mut Harness, name: &str, slots: u32) -> Worker {
     let spec = AgentSpec { slots, ..worker_spec(name, &["echo"]) };
     let options = AgentOptions { calls: true, ..AgentOptions::default() };
@@ -73,7 +65,7 @@ fn from_peer(env: &mut Harness, frame: &CallFrame) -> Vec<CallFrame> {
 
 #[test]
 fn reply_reaches_the_caller_once_and_without_the_log() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 1);
     let before = env.index(GroupId::SYSTEM);
     start(&mut env, 1, false);
@@ -94,7 +86,7 @@ fn reply_reaches_the_caller_once_and_without_the_log() {
 
 #[test]
 fn slots_limit_the_running_and_the_queued_calls() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 2);
     let start = |env: &mut Harness, id| {
         let (spec, (agent, incarnation)) = (Box::new(call("echo")), worker);
@@ -114,7 +106,7 @@ fn slots_limit_the_running_and_the_queued_calls() {
 
 #[test]
 fn cancelled_and_expired_calls_end_the_poll_and_refuse_replies() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 1);
     start(&mut env, 1, false);
     start(&mut env, 2, false);
@@ -139,7 +131,7 @@ fn failure_policy_retries_only_what_is_safe_and_retryable() {
     for (idempotent, retry, is_retried) in
         [(true, true, true), (true, false, false), (false, true, false)]
     {
-        let mut env = cluster();
+        let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
         let worker = register(&mut env, "w", 1);
         start(&mut env, 1, idempotent);
         let first = take_one(&mut env, worker).id;
@@ -168,7 +160,7 @@ fn serve(env: &mut Harness, worker: Worker, seconds: u32) -> Vec<WorkerCall> {
 
 #[test]
 fn calls_leave_a_dead_worker_unless_they_may_have_run() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let dead = register(&mut env, "dead", 2);
     for (id, idempotent) in [(1, false), (2, true), (3, false)] {
         start(&mut env, id, idempotent);
@@ -193,7 +185,7 @@ fn calls_leave_a_dead_worker_unless_they_may_have_run() {
 
 #[test]
 fn worker_that_does_not_poll_is_passed_over() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     register(&mut env, "absent", 4);
     start(&mut env, 1, false);
     let live = register(&mut env, "live", 4);
@@ -202,7 +194,7 @@ fn worker_that_does_not_poll_is_passed_over() {
 
 #[test]
 fn another_node_pulls_calls_and_returns_those_that_missed_their_poll() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 1);
     let pull = Pull { poll: 7, worker, max: 1, running: Vec::new(), confirm: true };
     let handed = |frames: Vec<CallFrame>| match &frames[..] {
@@ -225,7 +217,7 @@ fn another_node_pulls_calls_and_returns_those_that_missed_their_poll() {
 
 #[test]
 fn steady_calls_do_not_starve_tasks() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 1);
     env.submit("echo");
     (1..=3).for_each(|id| start(&mut env, id, false));
@@ -244,7 +236,7 @@ fn steady_calls_do_not_starve_tasks() {
 
 #[test]
 fn load_is_measured_unless_the_worker_reports_it() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let worker = register(&mut env, "w", 2);
     let load_after_call = |env: &mut Harness, id| {
         start(env, id, false);
@@ -259,7 +251,7 @@ fn load_is_measured_unless_the_worker_reports_it() {
 }
 
 fn newest_with_call() -> (Harness, Worker, WorkerCallId) {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     env.apply(SystemCommand::RaiseFeatureLevel(FEATURE_LEVEL_HANDLERS));
     let worker = register(&mut env, "w", 1);
     start(&mut env, 1, false);
@@ -346,7 +338,7 @@ fn call_that_cannot_be_deferred_ends_at_once() {
 
 #[test]
 fn calls_pass_over_a_worker_that_polls_only_for_leases() {
-    let mut env = cluster();
+    let mut env = Harness::at_level(FEATURE_LEVEL_WORKERS, &[]);
     let (stuck, free) = (register(&mut env, "stuck", 1), register(&mut env, "free", 4));
     let only_leases = WorkPoll { max_calls: Some(0), ..WorkPoll::new(stuck.0, stuck.1, 1, 3_000) };
     let only_leases = env.request(Request::Worker(WorkerRequest::Poll(only_leases)));

@@ -1,17 +1,15 @@
 //! External workers whose node restarts or goes down.
 
-use quorate_ledger::{Assignment, NodeUp, ShardCommand};
+use quorate_ledger::{NodeUp, ShardCommand};
+use quorate_types::Retry;
 use quorate_types::agent::AgentStatus;
 use quorate_types::recovery::Loss;
-use quorate_types::{LoadSample, PolicyEpoch, Retry};
 
 use super::*;
 use crate::frame::Sighting;
 
 const HOME: NodeId = NodeId(2);
 const PEER: NodeId = NodeId(3);
-
-type Worker = (AgentId, Incarnation);
 
 fn start(env: &mut Harness, node: NodeId, boot: u64) {
     let up = NodeUp { node, name: format!("node-{}", node.0), api: None, shards: 1, boot };
@@ -29,20 +27,8 @@ fn with_lease() -> (Harness, Worker, TaskId) {
     let Outcome::Registered(agent, incarnation) = registered else { panic!("{registered:?}") };
     let spec = TaskSpec { retry: Retry { attempts_max: 1, ..Retry::default() }, ..task("echo") };
     let submission = Submission { counts_lost: true, ..Submission::new(spec, (1, 1, 1)) };
-    let each = env.ask(op::submit(vec![submission]));
-    let task = each[0].as_ref().expect("accepted").id;
-    env.apply(ShardCommand::Assign(vec![Assignment {
-        task,
-        agent,
-        incarnation,
-        policy_epoch: PolicyEpoch(0),
-        policy: "round-robin".to_owned(),
-        fallback: false,
-        candidates: 1,
-        load: LoadSample::default(),
-        term_ms: 10_000,
-        attester: None,
-    }]));
+    let task = env.submit_all(vec![submission])[0];
+    env.apply(ShardCommand::Assign(vec![assignment(task, (agent, incarnation))]));
     assert_eq!(env.state(task), TaskState::Leased);
     (env, (agent, incarnation), task)
 }

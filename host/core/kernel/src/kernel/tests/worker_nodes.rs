@@ -254,7 +254,7 @@ impl Nodes {
         self.settle();
     }
 
-    fn register(&mut self, node: NodeId, name: &str) -> (AgentId, Incarnation) {
+    fn register(&mut self, node: NodeId, name: &str) -> Worker {
         let reply = self.reply(node, Request::Register(worker_spec(name, &["outside"])));
         let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
         (agent, incarnation)
@@ -263,7 +263,7 @@ impl Nodes {
     fn take(
         &mut self,
         node: NodeId,
-        (agent, incarnation): (AgentId, Incarnation),
+        (agent, incarnation): Worker,
         holding: Option<Vec<quorate_types::Token>>,
     ) -> Vec<LeaseGrant> {
         let reply =
@@ -430,7 +430,7 @@ fn worker_node_moves_a_call_once_its_external_worker_is_suspect() {
         let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
         (agent, incarnation)
     };
-    let gets_call = |nodes: &mut Nodes, (agent, incarnation): (AgentId, Incarnation)| {
+    let gets_call = |nodes: &mut Nodes, (agent, incarnation): Worker| {
         let poll = Request::Take { agent, incarnation, max: 1, wait_ms: 1_000, holding: None };
         let reply = nodes.reply(PLAIN, poll);
         let Reply::Work(work) = reply else { panic!("{reply:?}") };
