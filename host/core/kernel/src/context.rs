@@ -15,6 +15,7 @@ use quorate_ledger::{
     ClockOffset, Command, FEATURE_LEVEL_BATCHES, FEATURE_LEVEL_REGISTRY, Ledger, Views,
 };
 use quorate_types::plugin::Trust;
+use quorate_types::worker::{WorkPoll, WorkerRequest};
 use quorate_types::{
     AgentId, GroupId, Incarnation, Index, Lane, NodeId, Reply, Request, RequestError, Term, Time,
 };
@@ -312,4 +313,15 @@ pub(crate) fn registration_ended(agent: AgentId, incarnation: Incarnation) -> Re
         "agent {agent} (incarnation {incarnation}) was retired or replaced by a newer registration \
          of its name; register it again, and give each replica its own name"
     ))
+}
+
+/// The worker that sent `request`, if it is a poll in either encoding. A take becomes a poll only
+/// on admission, because the two need different feature levels.
+pub(crate) fn poller_of(request: &Request) -> Option<(AgentId, Incarnation)> {
+    let (Request::Take { agent, incarnation, .. }
+    | Request::Worker(WorkerRequest::Poll(WorkPoll { agent, incarnation, .. }))) = *request
+    else {
+        return None;
+    };
+    Some((agent, incarnation))
 }

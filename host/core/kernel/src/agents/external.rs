@@ -11,7 +11,7 @@ use quorate_types::agent::{AgentDetail, AgentOptions, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
-use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkPoll, WorkerCallId, WorkerRequest};
+use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkerCallId, WorkerRequest};
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, Time};
 
 use self::call_polls::CallPolls;
@@ -21,7 +21,7 @@ use self::polls::Worker;
 use super::calls::{CallAttempt, CallKey};
 use super::{Starts, attested, unsigned};
 use crate::cluster::Cluster;
-use crate::context::Ctx;
+use crate::context::{Ctx, poller_of};
 use crate::frame::{CallUpdate, RelayFrame, Sighting};
 use crate::message::{CallReport, PendingId};
 
@@ -204,12 +204,7 @@ impl ExternalWorkers {
 #[expect(clippy::wildcard_enum_match_arm, reason = "workers send only these requests")]
 fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> {
     match *request {
-        Request::Heartbeat(agent, incarnation, _) | Request::Take { agent, incarnation, .. } => {
-            Some((agent, incarnation))
-        }
-        Request::Worker(WorkerRequest::Poll(WorkPoll { agent, incarnation, .. })) => {
-            Some((agent, incarnation))
-        }
+        Request::Heartbeat(agent, incarnation, _) => Some((agent, incarnation)),
         Request::Renew(task, token)
         | Request::Worker(
             WorkerRequest::Progress(task, token, _)
@@ -221,6 +216,6 @@ fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> 
             let lease = cx.view.lease(task).filter(|lease| lease.token == token)?;
             Some((lease.agent, lease.incarnation))
         }
-        _ => None,
+        _ => poller_of(request),
     }
 }

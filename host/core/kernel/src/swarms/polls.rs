@@ -9,10 +9,9 @@ use std::time::Duration;
 
 use quorate_types::deadlines::Deadlines;
 use quorate_types::swarm::SwarmChange;
-use quorate_types::worker::WorkerRequest;
 use quorate_types::{AgentId, Incarnation, Request, Time};
 
-use crate::context::{Ctx, INTERNAL_TIMEOUT};
+use crate::context::{Ctx, INTERNAL_TIMEOUT, poller_of};
 use crate::io::ApiRequestId;
 use crate::message::{Purpose, Target};
 
@@ -36,13 +35,7 @@ impl LeaderPolls {
     }
 
     pub(super) fn on_request(&mut self, cx: &Ctx<'_>, id: ApiRequestId, request: &Request) {
-        let (agent, incarnation) = if let Request::Take { agent, incarnation, .. } = request {
-            (*agent, *incarnation)
-        } else if let Request::Worker(WorkerRequest::Poll(poll)) = request {
-            (poll.agent, poll.incarnation)
-        } else {
-            return;
-        };
+        let Some((agent, incarnation)) = poller_of(request) else { return };
         // This node may not have applied a registration yet when its first poll arrives.
         let is_new = |known: Incarnation| known < incarnation;
         let record = cx.view.agent(agent);
