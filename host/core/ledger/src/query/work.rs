@@ -80,22 +80,8 @@ impl Ledger {
         }
     }
 
-    /// Returns up to `limit` (task, priority) pairs with exactly these requirements that are ready
-    /// at `now`, by priority and then by age.
-    pub fn ready_tasks(&self, wanted: &Requirements, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
-        self.ready(wanted, now).take(limit).map(|task| (task.id, task.priority)).collect()
-    }
-
-    /// The tasks with exactly these requirements that are ready at `now`, in dispatch order.
-    pub fn ready(
-        &self,
-        wanted: &Requirements,
-        now: Time,
-    ) -> impl Iterator<Item = ReadyTask> + use<'_> {
-        self.ready_in(wanted, None, now)
-    }
-
-    /// Like [`Self::ready`], but only the tasks of `queue` if one is named.
+    /// The tasks with exactly these requirements that are ready at `now`, in dispatch order. If
+    /// `queue` names one, only the tasks of that queue.
     pub fn ready_in(
         &self,
         wanted: &Requirements,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_types::access::Joiner;
 use quorate_types::view::{Submitted, TaskView};
 use quorate_types::{
     AgentId, AgentSpec, EventKind, Faults, GroupId, Incarnation, Index, LoadSample, NodeId,
@@ -141,7 +142,10 @@ impl World {
         spec: TaskSpec,
         nonce: u64,
     ) -> Result<Submitted, RequestError> {
-        let submission = Submission::new(spec, (1, 1, nonce));
+        self.try_submit(Submission::new(spec, (1, 1, nonce)))
+    }
+
+    pub(super) fn try_submit(&mut self, submission: Submission) -> Result<Submitted, RequestError> {
         let outcome = self.outcome(ShardCommand::Submit(vec![submission]));
         let Outcome::Submitted(mut responses) = outcome else { panic!("{outcome:?}") };
         responses.remove(0)
@@ -186,6 +190,11 @@ pub(super) fn member(id: u64) -> ClusterMember {
         peer: format!("peer-{id}"),
         address: format!("127.0.0.1:{}", 7000 + id),
     }
+}
+
+pub(super) fn joiner(id: u64) -> Joiner {
+    let known = member(id);
+    Joiner { name: known.name, peer: known.peer, address: known.address }
 }
 
 pub(super) fn activation(name: &str) -> SystemCommand {

@@ -1,11 +1,13 @@
 //! Worker nodes: their place in the member list, and their copy of the state.
 
-use quorate_types::access::{AccessChange, Joiner, NewInvitation};
+use quorate_types::access::{AccessChange, NewInvitation};
 use quorate_types::idempotency::Idempotency;
 use quorate_types::member::{Labels, NodeRole};
 use quorate_types::{Digest, Faults, GroupId, Index, NodeId, RequestError, TaskState, cbor};
 
-use crate::tests::fixture::{N1, World, activation, complete, member, states, task, worker};
+use crate::tests::fixture::{
+    N1, World, activation, complete, joiner, member, states, task, worker,
+};
 use crate::{
     ApplyError, ClusterCommand, Command, FEATURE_LEVEL_ACCESS, Ledger, Outcome, Reservation,
     SystemCommand,
@@ -22,11 +24,6 @@ fn with_worker() -> World {
     world.apply(SystemCommand::SeedMembers(vec![member(1)]));
     assert_eq!(world.outcome(admit(2)), Outcome::Done);
     world
-}
-
-fn joiner(id: u64) -> Joiner {
-    let known = member(id);
-    Joiner { name: known.name, peer: known.peer, address: known.address }
 }
 
 fn copy_of(server: &Ledger) -> Ledger {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_types::{Faults, Index, Submission, TaskId, TaskSpec, TaskState, Time};
 
 use crate::tests::fixture::{World, complete, fail, task};
-use crate::{Command, Ledger, Outcome, ShardCommand, SystemCommand};
+use crate::{Command, Ledger, ShardCommand, SystemCommand};
 
 const MOMENT: Duration = Duration::from_micros(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -32,9 +32,7 @@ fn next_start(world: &World) -> Option<Duration> {
 fn submit_delayed(world: &mut World) -> TaskId {
     let spec = TaskSpec { idempotency_key: Some("once".to_owned()), ..task(&[]) };
     let submission = Submission { delay_ms: 3_600_000, ..Submission::new(spec, (1, 1, 0)) };
-    let outcome = world.outcome(ShardCommand::Submit(vec![submission]));
-    let Outcome::Submitted(mut each) = outcome else { panic!("{outcome:?}") };
-    each.remove(0).expect("accepted").id
+    world.try_submit(submission).expect("accepted").id
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{
-    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Retry, TaskSpec, TaskState,
-    Token,
+    AgentSpec, EventKind, Faults, Payload, PolicyEpoch, RequestError, Requirements, Retry, TaskId,
+    TaskSpec, TaskState, Time, Token,
 };
 
 use crate::limits::{EPOCHS_MAX, LOST_MAX, Limits};
@@ -13,6 +13,12 @@ use crate::tests::fixture::{
     N1, World, activation, agent, assignment, complete, fail, states, task, text,
 };
 use crate::{AssignError, Outcome, SLOT_BALANCER, ShardCommand, SystemCommand};
+
+/// The first `limit` tasks that are ready at `now`, with their priorities.
+fn ready(world: &World, wanted: &Requirements, now: Time, limit: usize) -> Vec<(TaskId, u8)> {
+    let tasks = world.ledger.ready_in(wanted, None, now);
+    tasks.take(limit).map(|task| (task.id, task.priority)).collect()
+}
 
 #[test]
 fn task_is_submitted_leased_and_completed() {
@@ -24,7 +30,7 @@ fn task_is_submitted_leased_and_completed() {
     let waiting: Vec<_> =
         world.ledger.ready_queues(world.now).map(|wanted| (**wanted).clone()).collect();
     assert_eq!(waiting, std::slice::from_ref(&wanted));
-    assert_eq!(world.ledger.ready_tasks(&wanted, world.now, 8), [(id, 5)]);
+    assert_eq!(ready(&world, &wanted, world.now, 8), [(id, 5)]);
 
     let token = world.assign(id, worker);
     assert_eq!(world.ledger.ready_queues(world.now).count(), 0);
@@ -123,7 +129,7 @@ fn tasks_are_queued_per_namespace() {
     let [mine, foreign] = ["ours", "theirs"].map(|namespace| world.submit(of(namespace)));
 
     for (namespace, id) in [("ours", mine), ("theirs", foreign)] {
-        let ready = world.ledger.ready_tasks(&of(namespace).requirements(), world.now, 9);
+        let ready = ready(&world, &of(namespace).requirements(), world.now, 9);
         assert_eq!(ready, [(id, 5)], "each namespace has a queue of its own");
     }
     let able = |namespace: &str| -> Vec<_> {
@@ -171,8 +177,8 @@ fn failures_back_off_then_dead_letter() {
         assert!(wait <= longest && wait >= longest / 2, "{wait:?} of {longest:?}");
         let early = world.try_assign(assignment(id, worker, PolicyEpoch(0)));
         assert_eq!(early, Err(AssignError::TooEarly(next)));
-        assert_eq!(world.ledger.ready_tasks(&none, world.now, 1), []);
-        assert_eq!(world.ledger.ready_tasks(&none, next, 1), [(id, 5)], "ready for a later clock");
+        assert_eq!(ready(&world, &none, world.now, 1), []);
+        assert_eq!(ready(&world, &none, next, 1), [(id, 5)], "ready for a later clock");
         world.wait(wait);
     }
     let token = world.assign(id, worker);
@@ -310,7 +316,7 @@ fn tasks_are_ordered_by_priority_then_age() {
     let later = world.submit(later);
     let wanted = task(&["x"]).requirements();
     let order = |world: &World, now| -> Vec<_> {
-        let ready = world.ledger.ready_tasks(&wanted, now, 9);
+        let ready = ready(world, &wanted, now, 9);
         ready.into_iter().map(|(id, _priority)| id).collect()
     };
     assert_eq!(order(&world, world.now), [high, first, second, low]);

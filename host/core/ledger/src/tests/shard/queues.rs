@@ -26,7 +26,7 @@ fn in_queue(queue: &str) -> TaskSpec {
 
 fn ready(world: &World) -> Vec<TaskId> {
     let wanted = task(&["work"]).requirements();
-    world.ledger.ready(&wanted, world.now).map(|task| task.id).collect()
+    world.ledger.ready_in(&wanted, None, world.now).map(|task| task.id).collect()
 }
 
 fn queue(world: &World, name: &str) -> QueueView {

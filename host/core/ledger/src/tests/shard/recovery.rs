@@ -9,7 +9,7 @@ use quorate_types::{
 
 use crate::limits::LOST_MAX;
 use crate::tests::fixture::{N1, World, agent, complete, task, worker};
-use crate::{LostAttempt, Outcome, ReadyTask, ShardCommand};
+use crate::{LostAttempt, ReadyTask, ShardCommand};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// After a short backoff, and within the first isolation.
@@ -36,10 +36,7 @@ fn retrying(attempts_max: u32, backoff_ms: u64) -> TaskSpec {
 fn submit_counting(world: &mut World, spec: TaskSpec) -> TaskId {
     let submission =
         Submission { counts_lost: true, ..Submission::new(spec, (9, 9, world.ledger.index().0)) };
-    let Outcome::Submitted(each) = world.outcome(ShardCommand::Submit(vec![submission])) else {
-        panic!("not submitted")
-    };
-    each[0].as_ref().expect("a valid task").id
+    world.try_submit(submission).expect("a valid task").id
 }
 
 fn plan(next: NextAttempt) -> RecoveryPlan {
@@ -73,12 +70,12 @@ fn delay_ms(world: &World, id: TaskId) -> Option<u128> {
 }
 
 fn ready(world: &World) -> Vec<ReadyTask> {
-    world.ledger.ready(&task(&["work"]).requirements(), world.now + HOUR).collect()
+    world.ledger.ready_in(&task(&["work"]).requirements(), None, world.now + HOUR).collect()
 }
 
 /// Whether each task that is ready soon then waits for an idle agent.
 fn alone(world: &World) -> Vec<bool> {
-    let ready = world.ledger.ready(&task(&["work"]).requirements(), world.now + SOON);
+    let ready = world.ledger.ready_in(&task(&["work"]).requirements(), None, world.now + SOON);
     ready.map(|task| task.alone).collect()
 }
 

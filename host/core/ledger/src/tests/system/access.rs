@@ -6,7 +6,7 @@ use quorate_types::access::{AccessChange, Joiner, NewInvitation, NewToken, Role,
 use quorate_types::agent::Registration;
 use quorate_types::{Digest, GroupId, Incarnation, NodeId, RequestError, Time};
 
-use crate::tests::fixture::{N1, World, agent, member, task, worker};
+use crate::tests::fixture::{N1, World, agent, joiner, member, task, worker};
 use crate::{ClusterCommand, Command, GenerationReset, Outcome, Reservation, SystemCommand};
 
 fn world() -> World {
@@ -40,11 +40,6 @@ fn create(name: &str, secret: &str, ttl_ms: Option<u64>) -> SystemCommand {
 
 fn invite(secret: &str, uses: u32) -> SystemCommand {
     access(AccessChange::Invite(NewInvitation { hash: hash(secret), uses, ttl_ms: 60_000 }))
-}
-
-fn joiner(number: u64) -> Joiner {
-    let known = member(number);
-    Joiner { name: known.name, peer: known.peer, address: known.address }
 }
 
 /// Joins as a leader does: checks the request, and applies the resulting command.
