@@ -34,7 +34,6 @@ pub use agents::{AgentSection, RestartName, SupervisorSection};
 pub use api::ApiSection;
 pub use environment::environment_overrides;
 pub use gossip::GossipSection;
-pub use paths::expand_path;
 pub use telemetry::TelemetrySection;
 
 /// The largest agent weight that policies accept.

@@ -38,7 +38,7 @@ pub mod toml_file;
 mod trace_export;
 
 pub use certificates::{Certificates, PemPair};
-pub use config::{ConfigError, NodeConfig, environment_overrides, expand_path};
+pub use config::{ConfigError, NodeConfig, environment_overrides};
 pub use credentials::Credentials;
 pub use directory::{NodeDirectory, SetupError};
 pub use disk::{FileDisk, FileDiskError, sync_name};

@@ -16,14 +16,6 @@ pub(super) fn process_environment(name: &str) -> Option<String> {
     std::env::var(name).ok().or_else(home)
 }
 
-/// Expands `~` and variables in a path that no shell has seen, unless it exists as written.
-///
-/// # Errors
-/// The path uses an unset variable or other shell syntax, which the message names.
-pub fn expand_path(path: &Path) -> Result<PathBuf, String> {
-    if path.exists() { Ok(path.to_owned()) } else { expand(path, &process_environment) }
-}
-
 fn expand(path: &Path, environment: Environment<'_>) -> Result<PathBuf, String> {
     let Some(text) = path.to_str() else { return Ok(path.to_owned()) };
     let bad = |cause: &str| format!("the path {text:?} {cause}");
