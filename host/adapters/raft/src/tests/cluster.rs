@@ -90,6 +90,14 @@ impl<RT: AsyncRuntime> Cluster<RT> {
         Self::start(count, seed, Settings::default()).await
     }
 
+    /// Starts `count` nodes, submits this many tasks, and lets the cluster settle.
+    pub(super) async fn settled(count: u64, tasks: usize) -> Self {
+        let mut cluster = Self::raft(count, 1).await;
+        cluster.submit(tasks).await;
+        cluster.settle().await;
+        cluster
+    }
+
     pub(super) fn ids(&self) -> Vec<NodeId> {
         self.nodes.keys().copied().collect()
     }

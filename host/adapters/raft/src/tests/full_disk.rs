@@ -13,9 +13,7 @@ use crate::raft::propose::ProposeError;
 const INPUT_BYTES: usize = 60_000;
 
 async fn cluster() -> Cluster<SimRuntime> {
-    let mut cluster = Cluster::raft(3, 1).await;
-    cluster.submit(5).await;
-    cluster.settle().await;
+    let mut cluster = Cluster::settled(3, 5).await;
     cluster.input_bytes = INPUT_BYTES;
     cluster
 }

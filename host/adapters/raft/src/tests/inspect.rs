@@ -17,9 +17,7 @@ use crate::{
 #[test]
 fn decodes_log_of_stopped_node() {
     SimRuntime::with_seed(7).block_on(async {
-        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
-        cluster.submit(2).await;
-        cluster.settle().await;
+        let mut cluster = Cluster::<SimRuntime>::settled(3, 2).await;
         let leader = cluster.leader().await;
         let status = cluster.status(leader);
         cluster.kill(leader, None);

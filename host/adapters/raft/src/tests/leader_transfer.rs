@@ -11,10 +11,7 @@ use super::mesh::Conditions;
 use crate::raft::transfer::TransferError;
 
 async fn cluster(count: u64) -> Cluster<SimRuntime> {
-    let mut cluster = Cluster::raft(count, 1).await;
-    cluster.submit(5).await;
-    cluster.settle().await;
-    cluster
+    Cluster::settled(count, 5).await
 }
 
 fn third(cluster: &Cluster<SimRuntime>, two: [NodeId; 2]) -> NodeId {

@@ -312,9 +312,7 @@ async fn unlisted_voter_is_rejected_by_leader_and_follower<RT: AsyncRuntime>() {
 }
 
 async fn frame_for_another_group_is_dropped<RT: AsyncRuntime>() {
-    let mut cluster = Cluster::<RT>::raft(3, 1).await;
-    cluster.submit(3).await;
-    cluster.settle().await;
+    let mut cluster = Cluster::<RT>::settled(3, 3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let before = cluster.status(follower);
     let vote = Vote::new_committed(before.term.0 + 7, leader.0);

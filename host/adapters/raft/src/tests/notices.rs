@@ -14,9 +14,7 @@ use super::mesh::Conditions;
 #[test]
 fn replies_sent_before_a_read_do_not_confirm_it() {
     SimRuntime::with_seed(1).block_on(async {
-        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
-        cluster.submit(1).await;
-        cluster.settle().await;
+        let mut cluster = Cluster::<SimRuntime>::settled(3, 1).await;
         let leader = cluster.leader().await;
         cluster.set_conditions(Conditions { loss_ppm: 0, delay_us: (20_000, 24_000) });
         let (raft, command) = (cluster.handle(leader), cluster.submission());
@@ -34,9 +32,7 @@ fn replies_sent_before_a_read_do_not_confirm_it() {
 #[test]
 fn commit_notice_gets_no_reply() {
     SimRuntime::with_seed(1).block_on(async {
-        let mut cluster = Cluster::<SimRuntime>::raft(3, 1).await;
-        cluster.submit(1).await;
-        cluster.settle().await;
+        let mut cluster = Cluster::<SimRuntime>::settled(3, 1).await;
         let ends = [cluster.follower().await, cluster.leader().await];
         cluster.handle(ends[1]).read_barrier().await.expect("the read succeeds");
         let [sent, answers] = ends.map(|to| cluster.carried(to, Lane::Append).0);

@@ -68,9 +68,7 @@ on_both_runtimes!(
 );
 
 async fn three_nodes_elect_commit_and_agree<RT: AsyncRuntime>() {
-    let mut cluster = Cluster::<RT>::raft(3, 1).await;
-    cluster.submit(20).await;
-    cluster.settle().await;
+    let cluster = Cluster::<RT>::settled(3, 20).await;
     let leader = cluster.leader().await;
     for id in cluster.ids() {
         let status = cluster.status(id);
@@ -139,9 +137,7 @@ async fn time_without_leader<RT: AsyncRuntime>(gone: DisconnectReason) -> Durati
 }
 
 async fn all_nodes_restart_from_their_disks<RT: AsyncRuntime>() {
-    let mut cluster = Cluster::<RT>::raft(3, 1).await;
-    cluster.submit(30).await;
-    cluster.settle().await;
+    let mut cluster = Cluster::<RT>::settled(3, 30).await;
     let leader = cluster.leader().await;
     let before = cluster.status(leader);
     for id in cluster.ids() {
@@ -237,9 +233,7 @@ async fn leadership_moves_on_request<RT: AsyncRuntime>() {
 }
 
 async fn transfer_to_unresponsive_voter_does_not_block_writes<RT: AsyncRuntime>() {
-    let mut cluster = Cluster::<RT>::raft(5, 1).await;
-    cluster.submit(5).await;
-    cluster.settle().await;
+    let mut cluster = Cluster::<RT>::settled(5, 5).await;
     let leader = cluster.leader().await;
     let others: Vec<NodeId> = cluster.ids().into_iter().filter(|id| *id != leader).collect();
     let (dead, silent, raft) = (others[0], others[1], cluster.handle(leader));
@@ -294,9 +288,7 @@ async fn leader_transfers_leadership_on_shutdown<RT: AsyncRuntime>() {
 }
 
 async fn unknown_command_stops_group_and_is_never_skipped<RT: AsyncRuntime>() {
-    let mut cluster = Cluster::<RT>::raft(3, 1).await;
-    cluster.submit(5).await;
-    cluster.settle().await;
+    let cluster = Cluster::<RT>::settled(3, 5).await;
     let leader = cluster.leader().await;
     let (raft, before) = (cluster.handle(leader), cluster.applied(leader));
     let unknown = Bytes::from_static(b"a command of kind 0x6120, unknown");

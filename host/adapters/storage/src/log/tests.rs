@@ -40,7 +40,11 @@ async fn open_with<RT: AsyncRuntime>(
 
 /// Opens a log with 4 KiB segments and no injected bugs.
 async fn open(disk: &MemoryDisk) -> SimLog {
-    open_with(disk, 4096, &Faults::none()).await.expect("opens").0
+    open_sized(disk, 4096).await
+}
+
+async fn open_sized(disk: &MemoryDisk, segment_bytes: u32) -> SimLog {
+    open_with(disk, segment_bytes, &Faults::none()).await.expect("opens").0
 }
 
 async fn open_error(disk: &MemoryDisk) -> OpenError {
@@ -63,6 +67,16 @@ async fn complete<RT: AsyncRuntime>(
 
 async fn append(log: &SimLog, group: GroupId, record: Record) {
     complete::<SimRuntime>(|done| log.append(group, vec![record], done)).await.expect("durable");
+}
+
+/// Returns a disk after `count` separate writes of `body` and a power loss.
+async fn written(count: u64, body: &str) -> MemoryDisk {
+    let disk = MemoryDisk::new();
+    let log = open(&disk).await;
+    for index in 1..=count {
+        append(&log, A, record(index, 1, body)).await;
+    }
+    disk.crash()
 }
 
 async fn vote(log: &SimLog, group: GroupId, text: &'static str) {

@@ -92,7 +92,7 @@ fn start(limits: AgentLimits, component: &[u8]) -> (AgentInstance, Arc<Node>) {
     (agent.start(env, 7), node)
 }
 
-fn work(input: impl Into<Bytes>) -> Work {
+pub(crate) fn work(input: impl Into<Bytes>) -> Work {
     Work {
         kind: WorkKind::Call,
         id: "w1".to_owned(),

@@ -17,7 +17,7 @@ use quorate_wasm::builtin::testing::CLUSTER_PROBE;
 use quorate_wasm::conformance::check_agent;
 use quorate_wasm::{
     AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, AgentMessage, ClusterEnv, Grant,
-    Grants, Work, WorkKind,
+    Grants, Work,
 };
 
 const TRACE: TraceId = TraceId(77);
@@ -104,16 +104,8 @@ impl ClusterEnv for Node {
 }
 
 async fn run(agent: &mut AgentInstance, input: &str) -> Result<String, AgentFault> {
-    let work = Work {
-        kind: WorkKind::Call,
-        id: "w1".to_owned(),
-        attempt: 1,
-        capability: "cluster-probe".to_owned(),
-        content_type: "text/plain".to_owned(),
-        input: Payload::Inline(input.to_owned().into()),
-        trace: TRACE,
-        deadline_ms: 60_000,
-    };
+    let capability = "cluster-probe".to_owned();
+    let work = Work { capability, trace: TRACE, ..crate::agents::work(input.to_owned()) };
     let Payload::Inline(reply) = agent.handle(work).await? else { panic!("a blob") };
     Ok(String::from_utf8(reply.into()).unwrap())
 }

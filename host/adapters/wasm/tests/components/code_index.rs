@@ -10,10 +10,9 @@ use code_index_format::{Input, Query, Shard, decode_answer, encode_task, merge, 
 use parking_lot::Mutex;
 use quorate_types::rng::Rng;
 use quorate_types::service::ReplyFuture;
-use quorate_types::{Digest, Payload, RequestError, TraceId};
+use quorate_types::{Digest, Payload, RequestError};
 use quorate_wasm::{
-    AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Work, WorkKind,
-    builtin,
+    AgentEnv, AgentFault, AgentHost, AgentInstance, AgentLimits, Grant, Grants, Work, builtin,
 };
 
 const SHARDS: u32 = 5;
@@ -84,16 +83,8 @@ fn start(name: &str, store: &Arc<Store>) -> AgentInstance {
 }
 
 fn work(capability: &str, input: Vec<u8>) -> Work {
-    Work {
-        kind: WorkKind::Call,
-        id: "w1".to_owned(),
-        attempt: 1,
-        capability: capability.to_owned(),
-        content_type: "application/octet-stream".to_owned(),
-        input: Payload::Inline(input.into()),
-        trace: TraceId(1),
-        deadline_ms: 60_000,
-    }
+    let content_type = "application/octet-stream".to_owned();
+    Work { capability: capability.to_owned(), content_type, ..crate::agents::work(input) }
 }
 
 /// Generates deterministic files of repeated words, mixed with tokens that are not words.

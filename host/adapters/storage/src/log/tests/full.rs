@@ -9,7 +9,7 @@ use super::*;
 const SEGMENT_BYTES: u32 = 16 << 10;
 
 async fn reopen(disk: &MemoryDisk) -> SimLog {
-    open_with(disk, SEGMENT_BYTES, &Faults::none()).await.expect("opens").0
+    open_sized(disk, SEGMENT_BYTES).await
 }
 
 /// Appends until the log reports a full disk. Returns the last accepted index.

@@ -12,16 +12,6 @@ async fn inspect(disk: &MemoryDisk) -> LogReport {
     report
 }
 
-/// Returns a disk after separate writes of entries 1 to 100 and a power loss.
-async fn hundred() -> MemoryDisk {
-    let disk = MemoryDisk::new();
-    let log = open(&disk).await;
-    for index in 1..=100 {
-        append(&log, A, record(index, 1, BODY)).await;
-    }
-    disk.crash()
-}
-
 fn entries(count: u64, first: u64, last: u64) -> BTreeMap<GroupId, (u64, Index, Index)> {
     BTreeMap::from([(A, (count, Index(first), Index(last)))])
 }
@@ -29,7 +19,7 @@ fn entries(count: u64, first: u64, last: u64) -> BTreeMap<GroupId, (u64, Index, 
 #[test]
 fn inspect_reports_segment_contents() {
     sim(async {
-        let disk = hundred().await;
+        let disk = written(100, BODY).await;
         let found = inspect(&disk).await;
         let of = |number, used, frames, entries| SegmentReport {
             file: super::segments::path_of(number),
@@ -68,7 +58,7 @@ fn inspect_reports_segment_contents() {
 #[test]
 fn inspect_predicts_recovery() {
     sim(async {
-        let disk = hundred().await;
+        let disk = written(100, BODY).await;
         let log = open(&disk).await;
         vote(&log, B, "for b").await;
         log.save_committed(A, Bytes::from_static(b"100")).expect("accepted");
@@ -96,7 +86,7 @@ fn inspect_predicts_recovery() {
 #[test]
 fn inspect_reports_corruption_and_readable_entries() {
     sim(async {
-        let disk = hundred().await;
+        let disk = written(100, BODY).await;
         disk.tamper(&super::segments::path_of(2), |bytes| bytes[64 + 112 + 50] ^= 1);
         let found = inspect(&disk).await;
         assert!(matches!(found.recovered, Err(OpenError::Corrupt { .. })), "{:?}", found.recovered);

@@ -12,16 +12,6 @@ const FIRST: &str = "log/00000000000000000001.wal";
 /// The length is a multiple of eight, so the frame has no padding.
 const BODY: &str = "sixteen bytes...";
 
-/// Returns a disk after `count` separate writes of [`BODY`] and a power loss.
-async fn written(count: u64) -> MemoryDisk {
-    let disk = MemoryDisk::new();
-    let log = open(&disk).await;
-    for index in 1..=count {
-        append(&log, A, record(index, 1, BODY)).await;
-    }
-    disk.crash()
-}
-
 fn start_of(index: usize) -> usize {
     SEGMENT_FRAME_BYTES + (index - 1) * framed_bytes(BODY.len())
 }
@@ -45,7 +35,7 @@ fn crash_loses_only_unacknowledged_writes() {
 fn tail_torn_at_any_byte_is_dropped() {
     sim(async {
         // A 13-byte body leaves three bytes of padding, which are never read.
-        let disk = written(2).await;
+        let disk = written(2, BODY).await;
         append(&open(&disk).await, A, record(3, 1, "thirteen byte")).await;
         let (start, frame) = (start_of(3), framed_bytes(13));
         for torn in 0..frame {
@@ -109,7 +99,7 @@ fn write_torn_by_sector_leaves_prefix() {
 #[test]
 fn bit_flip_in_durable_data_is_reported_with_offset() {
     sim(async {
-        let disk = written(8).await;
+        let disk = written(8, BODY).await;
         for at in 0..start_of(8) {
             let corrupted = disk.fork();
             corrupted.tamper(FIRST, |bytes| bytes[at] ^= 1 << (at % 8));
@@ -200,7 +190,7 @@ fn missing_or_truncated_segment_is_rejected() {
 #[test]
 fn segments_of_other_directory_are_rejected() {
     sim(async {
-        let disk = written(3).await;
+        let disk = written(3, BODY).await;
         let before = dump(&disk);
         let foreign = LogOptions { directory: DirectoryId([2; 16]), ..options(4096) };
         let rejected = SimLog::open(disk.clone(), foreign, &Faults::none()).await;
@@ -212,7 +202,7 @@ fn segments_of_other_directory_are_rejected() {
 #[test]
 fn newer_log_format_is_rejected() {
     sim(async {
-        let disk = written(1).await;
+        let disk = written(1, BODY).await;
         let framing = Framing::new(DirectoryId([0x1d; 16]), 1);
         let newer = disk.fork();
         newer.tamper(FIRST, |bytes| {

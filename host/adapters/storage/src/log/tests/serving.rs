@@ -74,8 +74,7 @@ fn concurrent_tasks_share_syncs() {
     const ROUNDS: u64 = 5;
     sim(async {
         let disk = MemoryDisk::new();
-        let opened = open_with::<SimRuntime>(&disk, 1 << 20, &Faults::none()).await;
-        let log = opened.expect("opens").0;
+        let log = open_sized(&disk, 1 << 20).await;
         let before = disk.syncs();
         let task = |group: u32| {
             let log = log.clone();
@@ -160,8 +159,7 @@ fn body_size_is_limited_by_segment_size() {
 fn full_queue_returns_busy_until_drained() {
     sim(async {
         let disk = MemoryDisk::new();
-        let opened = open_with::<SimRuntime>(&disk, 16 << 20, &Faults::none()).await;
-        let log = opened.expect("opens").0;
+        let log = open_sized(&disk, 16 << 20).await;
         let payload = Bytes::from(vec![0; 4 << 20]);
         let big = |index| {
             let payload = payload.clone();
@@ -211,8 +209,7 @@ fn failed_sync_is_fatal() {
 fn operations_after_failed_batch_also_fail() {
     sim(async {
         let disk = MemoryDisk::new();
-        let opened = open_with::<SimRuntime>(&disk, 16 << 20, &Faults::none()).await;
-        let log = opened.expect("opens").0;
+        let log = open_sized(&disk, 16 << 20).await;
         disk.fail_syncs_after(0);
         let results = Arc::new(Mutex::new(Vec::new()));
         for index in 1..=3 {
@@ -234,8 +231,7 @@ fn operations_after_failed_batch_also_fail() {
 fn committed_mark_is_never_ahead_of_entries() {
     sim(async {
         let disk = MemoryDisk::new();
-        let opened = open_with::<SimRuntime>(&disk, 16 << 20, &Faults::none()).await;
-        let log = opened.expect("opens").0;
+        let log = open_sized(&disk, 16 << 20).await;
         for index in 1..=2 {
             let payload = Bytes::from(vec![0; 5 << 20]);
             let a_batch_of_its_own = Record { index: Index(index), term: Term(1), payload };
@@ -244,8 +240,7 @@ fn committed_mark_is_never_ahead_of_entries() {
         log.save_committed(A, Bytes::from_static(b"2")).expect("accepted");
         disk.fail_syncs_after(1);
         assert!(log.close().await.is_err());
-        let opened = open_with::<SimRuntime>(&disk.crash(), 16 << 20, &Faults::none()).await;
-        let log = opened.expect("opens").0;
+        let log = open_sized(&disk.crash(), 16 << 20).await;
         assert_eq!((indices(&log, A), log.committed(A)), (vec![1], None));
     });
 }
