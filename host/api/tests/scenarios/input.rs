@@ -158,8 +158,7 @@ async fn suspicious_capability_gets_a_warning() {
     let submitted = body_of(submitted, 201).await;
     assert_eq!(submitted["warnings"].as_array().map(Vec::len), Some(1));
     serde_json::from_value::<Submitted>(submitted).expect("clients ignore the field");
-    let worker = json!({ "name": "w", "capabilities": [" a "], "slots": 1 });
-    let registered = body_of(server.post("/v1/agents", &worker).await, 201).await;
+    let registered = server.register("w", &[" a "], 1).await;
     assert!(registered["warnings"][0].as_str().is_some_and(|text| text.contains("whitespace")));
     serde_json::from_value::<Registered>(registered).expect("clients ignore the field");
     let call = server.send("POST /v1/call/x,y", &[], "").await;

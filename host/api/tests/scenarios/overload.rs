@@ -41,8 +41,7 @@ async fn full_node_refuses_writes_but_serves_probes_and_workers() {
     assert_eq!(server.send("GET /readyz", &[], "").await.status(), 200);
     let session = link(&server).await;
     session.grant(NAMESPACE, "app", Duration::from_secs(600)).await.expect("leases pass");
-    let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 1 });
-    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    server.register("w", &["echo"], 1).await;
     let id = session.submit(vec![task("echo", "x")]).await.expect("answered").remove(0);
     let poll = json!({ "incarnation": 1, "max": 1 });
     body_of(server.post("/v1/agents/1/leases", &poll).await, 200).await;

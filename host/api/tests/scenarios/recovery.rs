@@ -9,8 +9,7 @@ use crate::server::{Server, SseReader, json as body_of, problem};
 #[tokio::test]
 async fn agent_has_a_status_alone_and_in_lists() {
     let server = Server::open().await;
-    let worker = json!({ "name": "w", "capabilities": ["a"], "slots": 1 });
-    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    server.register("w", &["a"], 1).await;
     for agent in
         [server.get("/v1/agents/a1").await, server.get("/v1/agents").await["agents"][0].take()]
     {

@@ -58,6 +58,13 @@ impl Server {
         self.auth(Method::POST, path).json(body).send().await.expect("response")
     }
 
+    /// Registers an external worker.
+    pub(crate) async fn register(&self, name: &str, capabilities: &[&str], slots: u32) -> Value {
+        let worker =
+            serde_json::json!({ "name": name, "capabilities": capabilities, "slots": slots });
+        json(self.post("/v1/agents", &worker).await, 201).await
+    }
+
     /// Sends `METHOD PATH` with these headers and this body.
     pub(crate) async fn send(&self, line: &str, headers: &[(&str, &str)], body: &str) -> Response {
         self.send_as(TOKEN, line, headers, body).await

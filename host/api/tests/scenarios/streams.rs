@@ -79,8 +79,7 @@ async fn stream_limit_is_enforced_and_released() {
 #[tokio::test]
 async fn shutdown_ends_streams_and_long_polls() {
     let server = Server::open().await;
-    let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 1 });
-    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    server.register("w", &["echo"], 1).await;
     let mut live = SseReader::of(events(&server, "", None).await);
     submit(&server, "a").await;
     assert!(live.next().await.is_some());

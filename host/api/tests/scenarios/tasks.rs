@@ -130,8 +130,7 @@ async fn missing_blob_is_rejected() {
     let id = answer["tasks"][1]["submitted"]["id"].as_str().expect("an id").to_owned();
     assert_eq!(server.toy.inside().tasks.len(), 1, "nothing else was proposed");
 
-    let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 1 });
-    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    server.register("w", &["echo"], 1).await;
     let take = json!({ "incarnation": 1 });
     let leases = body_of(server.post("/v1/agents/1/leases", &take).await, 200).await;
     let token = &leases["leases"][0]["lease"]["token"];
@@ -145,8 +144,7 @@ async fn missing_blob_is_rejected() {
 #[tokio::test]
 async fn idle_poll_returns_empty_and_wait_is_bounded() {
     let server = Server::open().await;
-    let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 1 });
-    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    server.register("w", &["echo"], 1).await;
     let take = json!({ "incarnation": 1, "wait_ms": 1 });
     let empty = body_of(server.post("/v1/agents/1/leases", &take).await, 200).await;
     assert_eq!(empty, json!({ "leases": [] }));
@@ -192,8 +190,7 @@ async fn task_list_is_paginated_and_marks_staleness() {
 #[tokio::test]
 async fn task_watch_runs_from_current_state_to_end() {
     let server = Server::open().await;
-    let worker = json!({ "name": "w", "capabilities": ["echo"], "slots": 1 });
-    body_of(server.post("/v1/agents", &worker).await, 201).await;
+    server.register("w", &["echo"], 1).await;
     let task = json!({ "capabilities": ["echo"] });
     let id = body_of(server.post("/v1/tasks", &task).await, 201).await["id"].clone();
     let id = id.as_str().expect("an id");
