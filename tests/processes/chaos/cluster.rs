@@ -8,17 +8,19 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use quorate_cli::local::LocalCluster;
-use quorate_client::{Client, ClientOptions};
+use quorate_client::Client;
 use quorate_node::NodeConfig;
 use quorate_types::NodeId;
 use quorate_types::view::NodeView;
 
-use crate::harness::{QUORATE, TIMEOUT, cluster_spec, create_cluster_of, quorate, start_all};
+use crate::harness::{
+    QUORATE, TIMEOUT, client_with_timeout, cluster_spec, create_cluster_of, quorate, start_all,
+};
 use crate::mounts::{Mount, text};
 use crate::netns::Netns;
 use crate::plan::Plan;
 use crate::proxy::Proxies;
-use crate::switch::{Network, address};
+use crate::switch::{Network, assign_addresses};
 
 /// Enough for a log, two snapshots and temporary files.
 const IMAGE_MEBIBYTES: u64 = 600;
@@ -58,9 +60,7 @@ impl ChaosCluster {
         move_data(&files[nodes - 1], &small.point);
         let proxies = Proxies::open(network.namespaces(), &served).expect("the ports are free");
         start_all(&mut cluster).await;
-        let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
-        options.timeout = REQUEST_TIMEOUT;
-        let client = Client::new(options).expect("a client");
+        let client = client_with_timeout(cluster.urls(), cluster.token(), REQUEST_TIMEOUT);
         let ids = (1..).take(nodes).map(NodeId).collect();
         Ok(Self { cluster, _proxies: proxies, network, client, nodes, ids, files, image, small })
     }
@@ -150,22 +150,6 @@ fn inside(dir: &Path, fault: Option<&str>) -> PathBuf {
     let mode = std::fs::Permissions::from_mode(0o700);
     std::fs::set_permissions(&program, mode).expect("I/O");
     program
-}
-
-/// Moves each peer address from loopback to the node's own IP. Returns the API addresses.
-fn assign_addresses(files: &[PathBuf]) -> Vec<SocketAddr> {
-    let configs: Vec<NodeConfig> =
-        files.iter().map(|file| NodeConfig::read(file).expect("a config")).collect();
-    for file in files {
-        let mut text = std::fs::read_to_string(file).expect("a config");
-        for (node, config) in configs.iter().enumerate() {
-            let old = config.node.listen;
-            let new = SocketAddr::new(address(node).into(), old.port());
-            text = text.replace(&format!("\"{old}\""), &format!("\"{new}\""));
-        }
-        std::fs::write(file, text).expect("writable");
-    }
-    configs.iter().map(|config| config.api.listen).collect()
 }
 
 fn move_data(file: &Path, mount: &Path) {

@@ -168,9 +168,7 @@ async fn transports(chaos: &ChaosCluster, count: u32) -> Vec<Transport> {
         transports.push(if number % 3 == 2 {
             let mut urls = urls.clone();
             urls.rotate_left(number % chaos.nodes);
-            let mut options = ClientOptions::new(urls, Some(token.to_owned()));
-            options.timeout = REQUEST_TIMEOUT;
-            let client = Client::new(options).expect("a client");
+            let client = harness::client_with_timeout(urls, token, REQUEST_TIMEOUT);
             Transport::Stream(client.connect_stream().await.expect("all nodes serve"))
         } else {
             Transport::Http(Caller::new(&urls, token, number, REQUEST_TIMEOUT))

@@ -5,12 +5,14 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::fs::File;
 use std::io::{Read as _, Write as _};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use quorate_node::NodeConfig;
 use quorate_types::rng::Rng;
 use rustix::ioctl::{Setter, ioctl};
 
@@ -67,6 +69,22 @@ pub(crate) struct Network {
 /// The IP address of the node at this zero-based index.
 pub(crate) fn address(node: usize) -> Ipv4Addr {
     Ipv4Addr::new(10, 66, 0, number(node))
+}
+
+/// Moves each peer address from loopback to the node's own IP. Returns the API addresses.
+pub(crate) fn assign_addresses(files: &[PathBuf]) -> Vec<SocketAddr> {
+    let configs: Vec<NodeConfig> =
+        files.iter().map(|file| NodeConfig::read(file).expect("a config")).collect();
+    for file in files {
+        let mut text = std::fs::read_to_string(file).expect("a config");
+        for (node, config) in configs.iter().enumerate() {
+            let old = config.node.listen;
+            let new = SocketAddr::new(address(node).into(), old.port());
+            text = text.replace(&format!("\"{old}\""), &format!("\"{new}\""));
+        }
+        std::fs::write(file, text).expect("writable");
+    }
+    configs.iter().map(|config| config.api.listen).collect()
 }
 
 fn number(node: usize) -> u8 {

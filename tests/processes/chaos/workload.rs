@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
-use quorate_client::{Client, ClientOptions, EventStream, StreamEvent};
-use quorate_types::http::Register;
+use quorate_client::{Client, EventStream, StreamEvent};
 use quorate_types::rng::Rng;
 use quorate_types::{EventKind, Payload, TaskId, TaskSpec, TaskState, Token};
 use tokio::time::MissedTickBehavior;
 
+use crate::harness::{client_with_timeout, external_worker};
 use crate::history::meter::Meter;
 use crate::plan::shuffle;
 
@@ -179,15 +179,8 @@ pub(crate) async fn worker(number: &str) {
     });
     let variable = |name| std::env::var(name).expect("the parent sets this variable");
     let urls: Vec<String> = variable("QUORATE_URL").split(',').map(str::to_owned).collect();
-    let mut options = ClientOptions::new(urls, Some(variable("QUORATE_TOKEN")));
-    options.timeout = REQUEST_TIMEOUT;
-    let client = Client::new(options).expect("a client");
-    let agent = Register {
-        namespace: "default".to_owned(),
-        name: format!("worker-{number}"),
-        capabilities: vec!["echo".to_owned()],
-        slots: SLOTS,
-    };
+    let client = client_with_timeout(urls, &variable("QUORATE_TOKEN"), REQUEST_TIMEOUT);
+    let agent = external_worker(&format!("worker-{number}"), &["echo"], SLOTS);
     loop {
         let Ok(registered) = client.register(&agent).await else { continue };
         loop {

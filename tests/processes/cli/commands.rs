@@ -13,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_api::{ApiOptions, serve};
 use quorate_client::{Client, ClientOptions};
-use quorate_types::http::Register;
 use quorate_types::limits::INLINE_BYTES_MAX;
 use quorate_types::{AgentId, Digest, Payload, Request, RequestError, TaskState};
 use serde_json::{Value, json};
@@ -99,12 +98,7 @@ impl Shell {
     async fn start_worker(&self, capability: &str) {
         let options = ClientOptions::new([self.url.clone()], Some(TOKEN.to_owned()));
         let client = Client::new(options).expect("a valid address");
-        let register = Register {
-            namespace: "default".to_owned(),
-            name: "echo".to_owned(),
-            capabilities: vec![capability.to_owned()],
-            slots: 4,
-        };
+        let register = crate::harness::external_worker("echo", &[capability], 4);
         let me = client.register(&register).await.expect("registered");
         tokio::spawn(async move {
             loop {

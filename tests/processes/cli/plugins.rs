@@ -16,7 +16,7 @@ use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
 
-use crate::harness::create_cluster;
+use crate::harness::{self, KillOnDrop, create_cluster};
 
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
@@ -130,13 +130,7 @@ fn serves(lang: &str) {
         ("healthy", "dev-echo".to_owned()),
         ("broken", always_fails.display().to_string()),
     ];
-    let agents = agents.map(|(name, plugin)| LocalAgent {
-        name: name.to_owned(),
-        plugin,
-        slots: 2,
-        http: Vec::new(),
-        swarms: Vec::new(),
-    });
+    let agents = agents.map(|(name, plugin)| harness::agent(name, &plugin, 2));
     let runtime = tokio::runtime::Runtime::new().expect("threads");
     runtime.block_on(works(lang, agents.into(), read("balancer"), [retrying, read("failure")]));
 }
@@ -229,9 +223,7 @@ async fn works(
     let mut cluster = create_cluster(dir.path(), 1, vec![agents]);
     cluster.start().expect("started");
     cluster.wait_all_ready(TIMEOUT).await.expect("a reply");
-    let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
-    options.timeout = TIMEOUT;
-    let client = Client::new(options).expect("valid addresses");
+    let client = harness::client_with_timeout(cluster.urls(), cluster.token(), TIMEOUT);
 
     let source = || PolicySource::Component(balancer.clone().into(), lang.to_owned());
     let plan = Plan { soak_ms: 0, ..Plan::default() };
@@ -266,17 +258,6 @@ async fn works(
     assert!((5..=15).contains(&failed), "about half of the calls fail without retries: {failed}");
 }
 
-/// A child process, killed on drop.
-struct Child(std::process::Child);
-
-impl Drop for Child {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        self.0.kill().ok();
-        self.0.wait().ok();
-    }
-}
-
 /// A balancer is applied, and applied again when its source changes.
 #[test]
 #[ignore = "soak suite: toolchains"]
@@ -290,7 +271,7 @@ fn balancer_reloads_when_source_changes() {
         program(folder.path(), &["dev", "--nodes", "1", "--port", "0", "--plugin", "mine"]);
     let dev = dev.env("HOME", folder.path()).env("XDG_CONFIG_HOME", folder.path());
     let dev = dev.stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut dev = Child(dev.spawn().expect("spawned"));
+    let mut dev = KillOnDrop(dev.spawn().expect("spawned"));
     let mut remarks = dev.0.stderr.take().expect("piped");
     let reported = BufReader::new(dev.0.stdout.take().expect("piped")).lines();
     let mut applied = reported

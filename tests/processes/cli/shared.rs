@@ -3,7 +3,7 @@
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
@@ -12,7 +12,7 @@ use quorate_client::Client;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::harness::{self, QUORATE, TIMEOUT, until};
+use crate::harness::{self, KillOnDrop, QUORATE, TIMEOUT, until};
 
 struct Node {
     cluster: LocalCluster,
@@ -67,18 +67,18 @@ impl Ran {
 
 /// A script that runs in the background, and is killed on drop.
 pub(super) struct Job {
-    child: Child,
+    child: KillOnDrop,
     script: String,
     output: TempDir,
 }
 
 impl Job {
     pub(super) fn pid(&self) -> String {
-        self.child.id().to_string()
+        self.child.0.id().to_string()
     }
 
     pub(super) fn types(&mut self, text: &str) {
-        self.child.stdin.as_mut().expect("piped").write_all(text.as_bytes()).expect("written");
+        self.child.0.stdin.as_mut().expect("piped").write_all(text.as_bytes()).expect("written");
     }
 
     pub(super) fn printed(&self, stream: &str) -> String {
@@ -87,17 +87,9 @@ impl Job {
     }
 
     pub(super) fn end(mut self) -> Ran {
-        let status = until(&self.script, || self.child.try_wait().expect("a child"));
+        let status = until(&self.script, || self.child.0.try_wait().expect("a child"));
         let (out, err) = (self.printed("out"), self.printed("err"));
         Ran { script: self.script.clone(), code: status.code(), out, err }
-    }
-}
-
-impl Drop for Job {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        self.child.kill().ok();
-        self.child.wait().ok();
     }
 }
 
@@ -154,11 +146,8 @@ impl Shell {
             .stdout(file("out"))
             .stderr(file("err"))
             .spawn();
-        Job {
-            child: child.expect("bash and setsid are installed"),
-            script: script.to_owned(),
-            output,
-        }
+        let child = KillOnDrop(child.expect("bash and setsid are installed"));
+        Job { child, script: script.to_owned(), output }
     }
 
     pub(super) fn run(&self, script: &str) -> Ran {

@@ -7,14 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_cli::local::LocalCluster;
-use quorate_client::{Client, ClientOptions};
-use quorate_types::http::Register;
+use quorate_client::Client;
 use quorate_types::rng::Rng;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::{NodeId, Payload, TaskId, TaskSpec, TaskState, Token};
 use tokio::sync::watch;
 
-use crate::harness::{TIMEOUT, TestCluster, until_async};
+use crate::harness::{TIMEOUT, TestCluster, client_with_timeout, external_worker, until_async};
 
 const KILLS: usize = 10;
 const LEADER_KILLS_MIN: usize = 3;
@@ -44,9 +43,7 @@ async fn wait_for(shared: &Shared, is_so: impl FnMut(&Record) -> bool) {
 }
 
 fn client(cluster: &LocalCluster) -> Client {
-    let mut options = ClientOptions::new(cluster.urls(), Some(cluster.token().to_owned()));
-    options.timeout = Duration::from_secs(30);
-    Client::new(options).expect("a client")
+    client_with_timeout(cluster.urls(), cluster.token(), Duration::from_secs(30))
 }
 
 /// Submits tasks, keeping somewhat more in flight than a kill requires.
@@ -73,12 +70,7 @@ fn spec(number: u64) -> TaskSpec {
 
 /// An external worker, which registers again when its node dies.
 async fn work(client: Client, shared: Shared, stop: Arc<AtomicBool>) {
-    let agent = Register {
-        namespace: "default".to_owned(),
-        name: "worker".to_owned(),
-        capabilities: vec!["echo".to_owned()],
-        slots: 32,
-    };
+    let agent = external_worker("worker", &["echo"], 32);
     while !stop.load(Ordering::Relaxed) {
         let Ok(registered) = client.register(&agent).await else { continue };
         while !stop.load(Ordering::Relaxed) {

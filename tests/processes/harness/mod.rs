@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 
 use quorate_cli::local::{LocalAgent, LocalWorker};
 use quorate_client::{Client, ClientOptions};
+use quorate_types::http::Register;
 use quorate_types::service::Consistency;
 use quorate_types::view::TaskView;
 use quorate_types::{TaskId, Term};
@@ -86,6 +87,12 @@ pub(crate) fn agent(name: &str, plugin: &str, slots: u32) -> LocalAgent {
 pub(crate) fn worker(labels: &[(&str, &str)], agents: Vec<LocalAgent>) -> LocalWorker {
     let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
     LocalWorker { labels: labels.collect(), agents }
+}
+
+/// The registration of an external worker in the default namespace.
+pub(crate) fn external_worker(name: &str, capabilities: &[&str], slots: u32) -> Register {
+    let capabilities = capabilities.iter().copied().map(str::to_owned).collect();
+    Register { namespace: "default".to_owned(), name: name.to_owned(), capabilities, slots }
 }
 
 /// A client of these nodes. Its timeout outlasts a stalled machine and leaves a poll time to retry.
@@ -161,8 +168,19 @@ fn json_of(line: Result<String, RecvTimeoutError>, log: &Path) -> Value {
 }
 
 /// A child process, killed on drop.
+pub(crate) struct KillOnDrop(pub(crate) Child);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        // Both calls fail only if the process has already exited.
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+/// A child process with a log file, killed on drop.
 pub(crate) struct Program {
-    child: Child,
+    child: KillOnDrop,
     /// The file that receives its standard error.
     pub(crate) log: PathBuf,
 }
@@ -188,13 +206,13 @@ impl Program {
             .stderr(errors)
             .spawn()
             .expect("spawned");
-        Self { child, log }
+        Self { child: KillOnDrop(child), log }
     }
 
     /// The first line of standard output.
     pub(crate) fn first_line(&mut self) -> String {
         let mut line = String::new();
-        let out = self.child.stdout.take().expect("piped, and read once");
+        let out = self.child.0.stdout.take().expect("piped, and read once");
         BufReader::new(out).read_line(&mut line).expect("readable");
         line
     }
@@ -206,7 +224,7 @@ impl Program {
 
     /// Returns a function that reads the next JSON line of output, with a timeout.
     pub(crate) fn json_lines(&mut self) -> impl FnMut() -> Value + use<> {
-        let out = self.child.stdout.take().expect("piped, and read once");
+        let out = self.child.0.stdout.take().expect("piped, and read once");
         let ((sender, lines), log) = (channel(), self.log.clone());
         std::thread::spawn(move || {
             BufReader::new(out).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
@@ -215,7 +233,7 @@ impl Program {
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.child.0.id()
     }
 
     /// Sends a signal, by its name without `SIG`.
@@ -224,15 +242,7 @@ impl Program {
     }
 
     pub(crate) fn end(&mut self) -> ExitStatus {
-        until("the program ends", || self.child.try_wait().expect("a child"))
-    }
-}
-
-impl Drop for Program {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        self.child.kill().ok();
-        self.child.wait().ok();
+        until("the program ends", || self.child.0.try_wait().expect("a child"))
     }
 }
 

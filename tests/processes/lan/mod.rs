@@ -10,13 +10,13 @@ use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use tempfile::TempDir;
 
-use crate::harness::QUORATE;
+use crate::harness::{KillOnDrop, QUORATE};
 use crate::mounts::{need, run};
 
 /// Runs in a new mount and UTS namespace. The arguments are the LAN's folder, the host's name and
@@ -192,7 +192,7 @@ impl Lan {
         let open = || File::options().create(true).append(true).open(&log).expect("writable");
         let mut command = self.command(host, QUORATE);
         command.args(arguments).envs(variables.iter().copied()).stdout(open()).stderr(open());
-        Process { child: command.spawn().expect("spawned"), log }
+        Process { child: KillOnDrop(command.spawn().expect("spawned")), log }
     }
 }
 
@@ -212,7 +212,7 @@ impl Drop for Lan {
 
 /// A process on a host, killed on drop.
 pub(crate) struct Process {
-    child: Child,
+    child: KillOnDrop,
     log: PathBuf,
 }
 
@@ -223,14 +223,6 @@ impl Process {
     }
 
     pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("a child")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Both calls fail only if the process has already exited.
-        self.child.kill().ok();
-        self.child.wait().ok();
+        self.child.0.try_wait().expect("a child")
     }
 }

@@ -15,10 +15,7 @@ use serde_json::Value;
 use crate::harness::{
     Program, QUORATE, TIMEOUT, create_cluster, http, https, log_lines_with, until,
 };
-
-fn text(path: &Path) -> &str {
-    path.to_str().expect("UTF-8")
-}
+use crate::mounts::text;
 
 fn run_node(dir: &Path, node: u8, variables: &[(&str, &str)]) -> Program {
     let file = dir.join(format!("node-{node}/node.toml"));

@@ -11,18 +11,16 @@ mod proxy;
 mod switch;
 
 use std::fs;
-use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use quorate_cli::Launch;
 use quorate_cli::local::{LocalCluster, LocalClusterSpec, LocalWorker};
-use quorate_node::NodeConfig;
 
 use self::netns::Netns;
 use self::proxy::Proxies;
-use self::switch::{LinkState, Network, address};
+use self::switch::{LinkState, Network, assign_addresses};
 use crate::harness::{QUORATE, cluster_spec, start_all};
 use crate::mounts::need;
 
@@ -58,7 +56,9 @@ impl SwitchedCluster {
         };
         // The first cluster only writes the files, and the second reads the new addresses.
         drop(create());
-        let served = assign_addresses(dir, nodes);
+        let files: Vec<_> =
+            (1..=nodes).map(|id| dir.join(format!("node-{id}/node.toml"))).collect();
+        let served = assign_addresses(&files);
         let proxies = Proxies::open(network.namespaces(), &served).expect("the ports are free");
         let mut switched = Self { cluster: create(), _proxies: proxies, network };
         start_all(&mut switched.cluster).await;
@@ -90,21 +90,4 @@ fn write_launcher(dir: &Path, label: &str) -> PathBuf {
     fs::write(&program, script).expect("writable");
     fs::set_permissions(&program, fs::Permissions::from_mode(0o700)).expect("an own file");
     program
-}
-
-/// Moves each peer address from loopback to the node's own IP. Returns the API addresses.
-fn assign_addresses(dir: &Path, nodes: usize) -> Vec<SocketAddr> {
-    let files: Vec<_> = (1..=nodes).map(|id| dir.join(format!("node-{id}/node.toml"))).collect();
-    let configs: Vec<_> =
-        files.iter().map(|file| NodeConfig::read(file).expect("a config")).collect();
-    for file in &files {
-        let mut text = fs::read_to_string(file).expect("a config");
-        for (node, config) in configs.iter().enumerate() {
-            let old = config.node.listen;
-            let new = SocketAddr::new(address(node).into(), old.port());
-            text = text.replace(&format!("\"{old}\""), &format!("\"{new}\""));
-        }
-        fs::write(file, text).expect("writable");
-    }
-    configs.iter().map(|config| config.api.listen).collect()
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use quorate_cli::local::LocalAgent;
 use quorate_client::Client;
 use quorate_types::agent::{AgentDetail, AgentStatus};
-use quorate_types::http::{Register, Registered};
+use quorate_types::http::Registered;
 use quorate_types::service::{Consistency, TaskFilter};
 use quorate_types::view::LeaseView;
 use quorate_types::{Payload, TaskId, TaskSpec, TaskState, Timeouts, Token};
@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 
 use crate::guests;
 use crate::harness::{
-    TIMEOUT, TestCluster, advances, agent, checks_timing, create_sharded_cluster, finished, http,
-    metric, read_task, send_signal, until_async, write_file,
+    TIMEOUT, TestCluster, advances, agent, checks_timing, create_sharded_cluster, external_worker,
+    finished, http, metric, read_task, send_signal, until_async, write_file,
 };
 
 const POLL: Duration = Duration::from_millis(50);
@@ -51,11 +51,6 @@ async fn transfer(env: &TestCluster, group: u32, node: usize) {
 
 fn spec(capability: &str) -> TaskSpec {
     TaskSpec { capabilities: vec![capability.to_owned()], ..TaskSpec::default() }
-}
-
-fn worker(name: &str, capabilities: &[&str], slots: u32) -> Register {
-    let capabilities = capabilities.iter().copied().map(str::to_owned).collect();
-    Register { namespace: "default".to_owned(), name: name.to_owned(), capabilities, slots }
 }
 
 async fn take(client: &Client, worker: &Registered, max: u32, wait: Duration) -> Vec<LeaseView> {
@@ -116,7 +111,8 @@ async fn priority_holds_across_shards_with_different_leaders() {
     for (group, node) in [(1, 0), (2, 1), (3, 2)] {
         transfer(&env, group, node).await;
     }
-    let both = env.client.register(&worker("both", &["bulk", "urgent"], 4)).await.expect("new");
+    let both =
+        env.client.register(&external_worker("both", &["bulk", "urgent"], 4)).await.expect("new");
     for max in [1, 4] {
         let (mut leases, mut expected) = drain_mixed_backlog(&env, &both, max).await;
         let tasks = |leases: &[LeaseView]| leases.iter().map(|it| it.task).collect::<Vec<_>>();
@@ -152,7 +148,7 @@ impl Unrenewed {
         let (client, granted_after) = (env.at(0), Instant::now());
         let timeouts = Timeouts { heartbeat_ms: Some(ttl_ms), ..Timeouts::default() };
         client.submit(TaskSpec { timeouts, ..spec(name) }).await.expect("accepted");
-        let holder = client.register(&worker(name, &[name], 1)).await.expect("new");
+        let holder = client.register(&external_worker(name, &[name], 1)).await.expect("new");
         let task = take_one(&client, &holder).await.task;
         let body = Some(json!({"segment": "app", "ttl_ms": ttl_ms}));
         let (_status, lease) = api(env, 0, Method::POST, "/v1/leases", body).await;
@@ -202,13 +198,13 @@ async fn killed_worker_goes_down_on_every_node_and_its_standby_takes_over() {
     let env = TestCluster::sharded(3, 1).await;
     env.run(r#"policy apply standard --slot failure --config {"agent-down-ms":5000}"#);
     let (first, second) = (env.at(1), env.at(2));
-    let lone = first.register(&worker("lone", &["sing"], 1)).await.expect("new");
-    let primary = first.register(&worker("primary", &["dig"], 1)).await.expect("new");
-    let spare = worker("standby", &["dig"], 1);
+    let lone = first.register(&external_worker("lone", &["sing"], 1)).await.expect("new");
+    let primary = first.register(&external_worker("primary", &["dig"], 1)).await.expect("new");
+    let spare = external_worker("standby", &["dig"], 1);
     let unknown = second.register_standby(&spare, "nobody").await.expect_err("refused");
     assert!(unknown.to_string().contains("nobody"), "{unknown}");
     let standby = second.register_standby(&spare, "primary").await.expect("new");
-    let cycle = first.register_standby(&worker("primary", &["dig"], 1), "standby").await;
+    let cycle = first.register_standby(&external_worker("primary", &["dig"], 1), "standby").await;
     assert!(cycle.expect_err("refused").to_string().contains("cycle"));
 
     // Both workers die: one in its poll, and the other while it holds a task.
@@ -221,7 +217,7 @@ async fn killed_worker_goes_down_on_every_node_and_its_standby_takes_over() {
     assert!(first.complete(task, stale.token, Payload::default()).await.is_err(), "fenced");
     complete(&second, &lease).await;
     assert!(first.heartbeat(primary.id, primary.incarnation, None).await.is_err(), "fenced");
-    first.register(&worker("primary", &["dig"], 1)).await.expect("it returns");
+    first.register(&external_worker("primary", &["dig"], 1)).await.expect("it returns");
     has_status(&env.client, "primary", AgentStatus::Standby).await;
 
     let mut last_seen = BTreeSet::new();
@@ -300,7 +296,8 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
         tasks.push(body["id"].as_str().expect("an id").parse::<TaskId>().expect("an id"));
     }
     let (client, poison) = (env.at(0), tasks.remove(0));
-    let restart = async || client.register(&worker("crashy", &["work"], 8)).await.expect("new");
+    let restart =
+        async || client.register(&external_worker("crashy", &["work"], 8)).await.expect("new");
     let (mut process, mut deliveries) = (restart().await, Vec::new());
     until_async("the poison task is a dead letter", async || {
         let leases = take(&client, &process, 8, POLL).await;
@@ -344,7 +341,8 @@ async fn poison_task_dies_alone_and_can_be_retried_or_removed() {
 async fn restarted_worker_runs_a_retried_task_and_its_child_together() {
     let env = TestCluster::sharded(3, 1).await;
     let client = env.at(0);
-    let start = async || client.register(&worker("big", &["work"], 100)).await.expect("new");
+    let start =
+        async || client.register(&external_worker("big", &["work"], 100)).await.expect("new");
     let submit = async || {
         let task = json!({"capabilities": ["work"], "timeouts": {"heartbeat_ms": 600_000}});
         let (_status, body) = api(&env, 0, Method::POST, "/v1/tasks", Some(task)).await;
@@ -372,7 +370,7 @@ type Acknowledged = Arc<(tokio::sync::Mutex<BTreeMap<TaskId, BTreeSet<Token>>>, 
 
 /// Registers and works until it is aborted. Each result is the token of its attempt.
 async fn work(client: Client, name: String, acknowledged: Acknowledged) {
-    let process = client.register(&worker(&name, &["work"], 16)).await.expect("accepted");
+    let process = client.register(&external_worker(&name, &["work"], 16)).await.expect("accepted");
     loop {
         let wait = Duration::from_secs(5);
         // A registration that was sent just before a kill can replace this one.
