@@ -249,47 +249,6 @@ Examples:
     Man(manual::ManArgs),
 }
 
-impl Command {
-    /// The commands to suggest after a not-found or conflict error.
-    pub(crate) const fn list_hint(&self) -> &'static str {
-        match self {
-            Self::Task(_) | Self::Blob(_) => "`quorate task ls`",
-            Self::Queue(_) => "`quorate queue ls`",
-            Self::Schedule(_) => "`quorate schedule ls`",
-            Self::Kv(_) => "`quorate kv ls`, `quorate kv lease ls`",
-            Self::Gossip(_) => "`quorate gossip ls`",
-            Self::Lock(_) => "`quorate lock ls`",
-            Self::Swarm(_) | Self::Call(CallArgs { leader: Some(_), .. }) => {
-                "`quorate swarm ls`, `quorate agent ls`"
-            }
-            Self::Elect(_) => "`quorate elect ls`",
-            Self::Agent(AgentCommand::Deployment(_)) => {
-                "`quorate agent deployments`, `quorate plugin ls`"
-            }
-            Self::Agent(_) | Self::Call(_) | Self::Bench(_) => "`quorate agent ls`",
-            Self::Policy(_) => "`quorate policy ls`, `quorate policy history`, `quorate plugin ls`",
-            Self::Plugin(_) => "`quorate plugin ls`",
-            Self::Decide(_) | Self::Bft(_) => "`quorate bft status`, `quorate bft ls`",
-            Self::Token(_) => "`quorate token ls`",
-            Self::Context(_) => "`quorate context ls`",
-            Self::Cluster(ClusterCommand::Invite(_)) => "`quorate cluster invite ls`",
-            Self::Cluster(_)
-            | Self::Doctor
-            | Self::Member(_)
-            | Self::Events(_)
-            | Self::Audit(_)
-            | Self::Node(_)
-            | Self::Dev(_)
-            | Self::Demo(_)
-            | Self::Sim(_)
-            | Self::Mcp
-            | Self::Completion(_)
-            | Self::Man(_)
-            | Self::Storage(_) => "`quorate cluster status`",
-        }
-    }
-}
-
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Examples:

@@ -1,15 +1,16 @@
-//! The scope of each command, which decides the global flags that apply to it.
+//! The rules of each command: the global flags that apply to it, and what its errors suggest.
 
 use std::time::Duration;
 
 use super::access::{ContextCommand, TokenCommand};
 use super::bft::BftCommand;
 use super::cluster::ClusterCommand;
+use super::gossip::GossipCommand;
 use super::kv::{ElectCommand, KvCommand, LeaseCommand, LockCommand};
 use super::plugin::PluginCommand;
 use super::run::NodeCommand;
 use super::swarm::SwarmCommand;
-use super::{AgentCommand, Cli, Command};
+use super::{AgentCommand, CallArgs, Cli, Command};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
@@ -23,24 +24,69 @@ pub(crate) enum Scope {
     Stream,
 }
 
+struct Rules {
+    scope: Scope,
+    has_namespace: bool,
+    /// The commands to suggest after a not-found or conflict error.
+    hint: &'static str,
+}
+
+const STATUS: &str = "`quorate cluster status`";
+const AGENTS: &str = "`quorate agent ls`";
+const SWARMS: &str = "`quorate swarm ls`, `quorate agent ls`";
+const POLICIES: &str = "`quorate policy ls`, `quorate policy history`, `quorate plugin ls`";
+const COUNCIL: &str = "`quorate bft status`, `quorate bft ls`";
+const DEPLOYMENTS: &str = "`quorate agent deployments`, `quorate plugin ls`";
+
 impl Command {
-    pub(crate) fn scope(&self) -> Scope {
+    fn rules(&self) -> Rules {
+        use Scope::{Local, Request, Server, Stream};
+        let namespaced = |scope, hint| Rules { scope, has_namespace: true, hint };
+        let global = |scope, hint| Rules { scope, has_namespace: false, hint };
+        let stream_if = |is_stream| if is_stream { Stream } else { Request };
         match self {
-            Self::Node(NodeCommand::Run(_) | NodeCommand::Start(_))
-            | Self::Dev(_)
-            | Self::Demo(_) => Scope::Server,
-            Self::Node(NodeCommand::Drain(_)) | Self::Token(_) => Scope::Request,
-            Self::Node(_)
-            | Self::Context(_)
-            | Self::Completion(_)
-            | Self::Man(_)
-            | Self::Sim(_)
-            | Self::Storage(_)
-            | Self::Cluster(ClusterCommand::Restore(_) | ClusterCommand::Recover(_))
-            | Self::Bft(
-                BftCommand::Key { .. } | BftCommand::Init { .. } | BftCommand::Verify { .. },
-            )
-            | Self::Plugin(
+            Self::Task(_) => namespaced(Request, "`quorate task ls`"),
+            Self::Blob(_) => global(Request, "`quorate task ls`"),
+            Self::Queue(_) => namespaced(Request, "`quorate queue ls`"),
+            Self::Schedule(_) => namespaced(Request, "`quorate schedule ls`"),
+            Self::Call(CallArgs { deadline_ms, leader, .. }) => namespaced(
+                stream_if(deadline_ms.is_some()),
+                if leader.is_some() { SWARMS } else { AGENTS },
+            ),
+            Self::Bench(_) => namespaced(Stream, AGENTS),
+            Self::Agent(AgentCommand::Deployment(cmd)) => {
+                namespaced(stream_if(cmd.follows()), DEPLOYMENTS)
+            }
+            Self::Agent(AgentCommand::Apply { .. } | AgentCommand::Rollback { .. }) => {
+                global(Request, AGENTS)
+            }
+            Self::Agent(_) => namespaced(Request, AGENTS),
+            Self::Swarm(SwarmCommand::Broadcast(args)) => {
+                namespaced(stream_if(args.deadline_ms.is_some()), SWARMS)
+            }
+            Self::Swarm(SwarmCommand::Leader { watch: true, .. }) => namespaced(Stream, SWARMS),
+            Self::Swarm(_) => namespaced(Request, SWARMS),
+            Self::Gossip(cmd) => namespaced(
+                stream_if(matches!(cmd, GossipCommand::Watch { .. })),
+                "`quorate gossip ls`",
+            ),
+            Self::Kv(cmd) => {
+                let holds =
+                    matches!(cmd, KvCommand::Lease(LeaseCommand::KeepAlive { once: false, .. }));
+                let scope = stream_if(holds || matches!(cmd, KvCommand::Watch { .. }));
+                namespaced(scope, "`quorate kv ls`, `quorate kv lease ls`")
+            }
+            Self::Lock(args) => {
+                let lists = matches!(args.subcommand, Some(LockCommand::Ls));
+                namespaced(stream_if(!lists), "`quorate lock ls`")
+            }
+            Self::Elect(args) => {
+                let lists = matches!(args.subcommand, Some(ElectCommand::Ls));
+                namespaced(stream_if(!lists), "`quorate elect ls`")
+            }
+            Self::Events(_) | Self::Mcp => namespaced(Stream, STATUS),
+            Self::Policy(_) => global(Request, POLICIES),
+            Self::Plugin(
                 PluginCommand::New(_)
                 | PluginCommand::Build(_)
                 | PluginCommand::Test(_)
@@ -48,84 +94,44 @@ impl Command {
                 | PluginCommand::Bench(_)
                 | PluginCommand::Sign(_)
                 | PluginCommand::Inspect(_),
-            ) => Scope::Local,
-            Self::Lock(args) if matches!(args.subcommand, Some(LockCommand::Ls)) => Scope::Request,
-            Self::Elect(args) if matches!(args.subcommand, Some(ElectCommand::Ls)) => {
-                Scope::Request
+            ) => global(Local, "`quorate plugin ls`"),
+            Self::Plugin(_) => global(Request, "`quorate plugin ls`"),
+            Self::Bft(
+                BftCommand::Key { .. } | BftCommand::Init { .. } | BftCommand::Verify { .. },
+            ) => global(Local, COUNCIL),
+            Self::Bft(BftCommand::Watch { .. }) => global(Stream, COUNCIL),
+            Self::Bft(_) | Self::Decide(_) => global(Request, COUNCIL),
+            Self::Token(TokenCommand::Create(_) | TokenCommand::Ls) => {
+                namespaced(Request, "`quorate token ls`")
             }
-            Self::Call(args) if args.deadline_ms.is_some() => Scope::Stream,
-            Self::Gossip(super::gossip::GossipCommand::Watch { .. }) => Scope::Stream,
-            Self::Gossip(_) => Scope::Request,
-            Self::Swarm(SwarmCommand::Broadcast(args)) if args.deadline_ms.is_some() => {
-                Scope::Stream
+            Self::Token(_) => global(Request, "`quorate token ls`"),
+            Self::Context(_) => global(Local, "`quorate context ls`"),
+            Self::Cluster(ClusterCommand::Invite(_)) => {
+                global(Request, "`quorate cluster invite ls`")
             }
-            Self::Swarm(SwarmCommand::Leader { watch: true, .. }) => Scope::Stream,
-            Self::Swarm(_) => Scope::Request,
-            Self::Agent(AgentCommand::Deployment(cmd)) if cmd.follows() => Scope::Stream,
-            Self::Lock(_)
-            | Self::Elect(_)
-            | Self::Events(_)
-            | Self::Mcp
-            | Self::Bench(_)
-            | Self::Cluster(ClusterCommand::Events { .. })
-            | Self::Bft(BftCommand::Watch { .. })
-            | Self::Kv(
-                KvCommand::Watch { .. }
-                | KvCommand::Lease(LeaseCommand::KeepAlive { once: false, .. }),
-            ) => Scope::Stream,
-            Self::Task(_)
-            | Self::Call(_)
-            | Self::Kv(_)
-            | Self::Agent(_)
-            | Self::Policy(_)
-            | Self::Plugin(_)
-            | Self::Cluster(_)
-            | Self::Doctor
-            | Self::Member(_)
-            | Self::Audit(_)
-            | Self::Decide(_)
-            | Self::Queue(_)
-            | Self::Schedule(_)
-            | Self::Blob(_)
-            | Self::Bft(_) => Scope::Request,
+            Self::Cluster(ClusterCommand::Events { .. }) => global(Stream, STATUS),
+            Self::Node(NodeCommand::Run(_) | NodeCommand::Start(_))
+            | Self::Dev(_)
+            | Self::Demo(_) => global(Server, STATUS),
+            Self::Node(NodeCommand::Drain(_)) => global(Request, STATUS),
+            Self::Cluster(ClusterCommand::Restore(_) | ClusterCommand::Recover(_))
+            | Self::Node(_)
+            | Self::Completion(_)
+            | Self::Man(_)
+            | Self::Sim(_)
+            | Self::Storage(_) => global(Local, STATUS),
+            Self::Cluster(_) | Self::Doctor | Self::Member(_) | Self::Audit(_) => {
+                global(Request, STATUS)
+            }
         }
     }
 
-    fn has_namespace(&self) -> bool {
-        match self {
-            Self::Token(cmd) => matches!(cmd, TokenCommand::Create(_) | TokenCommand::Ls),
-            Self::Context(_)
-            | Self::Agent(AgentCommand::Apply { .. } | AgentCommand::Rollback { .. })
-            | Self::Policy(_)
-            | Self::Plugin(_)
-            | Self::Cluster(_)
-            | Self::Doctor
-            | Self::Member(_)
-            | Self::Audit(_)
-            | Self::Decide(_)
-            | Self::Bft(_)
-            | Self::Node(_)
-            | Self::Dev(_)
-            | Self::Demo(_)
-            | Self::Sim(_)
-            | Self::Blob(_)
-            | Self::Completion(_)
-            | Self::Man(_)
-            | Self::Storage(_) => false,
-            Self::Task(_)
-            | Self::Call(_)
-            | Self::Kv(_)
-            | Self::Lock(_)
-            | Self::Elect(_)
-            | Self::Agent(_)
-            | Self::Swarm(_)
-            | Self::Gossip(_)
-            | Self::Queue(_)
-            | Self::Schedule(_)
-            | Self::Mcp
-            | Self::Bench(_)
-            | Self::Events(_) => true,
-        }
+    pub(crate) fn scope(&self) -> Scope {
+        self.rules().scope
+    }
+
+    pub(crate) fn list_hint(&self) -> &'static str {
+        self.rules().hint
     }
 
     pub(crate) fn uses_cluster(&self) -> bool {
@@ -149,7 +155,7 @@ impl Cli {
             || matches!(self.command, Command::Context(ContextCommand::Add { .. }));
         let offline = "this command does not connect to a cluster";
         [
-            ("namespace", self.command.has_namespace(), "this command has no namespace"),
+            ("namespace", self.command.rules().has_namespace, "this command has no namespace"),
             ("url", takes_cluster, offline),
             ("token", takes_cluster, offline),
             ("ca_cert", takes_cluster, offline),
