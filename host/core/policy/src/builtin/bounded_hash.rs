@@ -91,17 +91,7 @@ impl BoundedHash {
 }
 
 impl Balancer for BoundedHash {
-    fn describe(&self) -> &Descriptor {
-        &self.descriptor
-    }
-
-    fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.table.replace(&self.descriptor, slots, columns, |_| InFlight::default())
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.table.patch(&self.descriptor, feature, slots, values)
-    }
+    delegate_to_table!(|_| InFlight::default());
 
     fn pick(&mut self, key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         let rows = self.table.rows();

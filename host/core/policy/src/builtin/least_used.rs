@@ -58,17 +58,7 @@ impl LeastUsed {
 }
 
 impl Balancer for LeastUsed {
-    fn describe(&self) -> &Descriptor {
-        &self.descriptor
-    }
-
-    fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.table.replace(&self.descriptor, slots, columns, |_| 0)
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.table.patch(&self.descriptor, feature, slots, values)
-    }
+    delegate_to_table!(|_| 0);
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         Ok(self.table.start_pick(self.table.cheapest(|in_flight| *in_flight)))

@@ -69,17 +69,7 @@ impl LoadAware {
 }
 
 impl Balancer for LoadAware {
-    fn describe(&self) -> &Descriptor {
-        &self.descriptor
-    }
-
-    fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.table.replace(&self.descriptor, slots, columns, |_| LoadRow::default())
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.table.patch(&self.descriptor, feature, slots, values)
-    }
+    delegate_to_table!(|_| LoadRow::default());
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         let Some(index) = self.table.cheapest(LoadRow::score) else { return Ok(None) };

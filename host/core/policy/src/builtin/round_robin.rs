@@ -33,17 +33,7 @@ impl RoundRobin {
 }
 
 impl Balancer for RoundRobin {
-    fn describe(&self) -> &Descriptor {
-        &self.descriptor
-    }
-
-    fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.table.replace(&self.descriptor, slots, columns, |_| ())
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.table.patch(&self.descriptor, feature, slots, values)
-    }
+    delegate_to_table!(|_| ());
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         let rows = self.table.rows();

@@ -108,17 +108,7 @@ fn weight(deficit: u64, temperature: u64) -> u64 {
 }
 
 impl Balancer for Softmax {
-    fn describe(&self) -> &Descriptor {
-        &self.descriptor
-    }
-
-    fn replace(&mut self, _revision: u64, slots: &[Slot], columns: &[i64]) -> Result<(), Fault> {
-        self.table.replace(&self.descriptor, slots, columns, Option::unwrap_or_default)
-    }
-
-    fn patch(&mut self, feature: Feature, slots: &[Slot], values: &[i64]) -> Result<(), Fault> {
-        self.table.patch(&self.descriptor, feature, slots, values)
-    }
+    delegate_to_table!(Option::unwrap_or_default);
 
     fn pick(&mut self, _key: u64, _cost: u32) -> Result<Option<Slot>, Fault> {
         let weights = self.weights();
