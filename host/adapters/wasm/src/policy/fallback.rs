@@ -117,11 +117,6 @@ impl<W: World> Guarded<W> {
         self.last_was_fallback || self.failed_before_decision
     }
 
-    /// Returns the component instance, if a healthy one exists.
-    pub fn live(&self) -> Option<&PolicyInstance<W>> {
-        self.live.as_ref()
-    }
-
     /// Returns the component's latest failure, even if a new instance has recovered from it.
     pub fn last_fault(&self) -> Option<&Fault> {
         self.last_fault.as_ref()
