@@ -26,9 +26,7 @@ fn add(name: &str, cron: &str) -> Request {
 }
 
 fn schedule(env: &mut Harness, name: &str) -> ScheduleView {
-    let reply = env.reply(Request::Schedule(ScheduleRequest::Get(named(name), READ)));
-    let Reply::Schedules(mut page) = reply else { panic!("{reply:?}") };
-    page.schedules.remove(0)
+    env.ask(op::schedule(named(name), READ)).schedules.remove(0)
 }
 
 /// All tasks that match, read in pages of two.
@@ -36,8 +34,7 @@ fn find(env: &mut Harness, query: TaskQuery) -> Vec<TaskView> {
     let filter = TaskFilter { limit: 2, ..TaskFilter::default() };
     let (mut query, mut tasks) = (TaskQuery { filter, ..query }, Vec::new());
     loop {
-        let reply = env.reply(Request::Queue(QueueRequest::Tasks(query.clone(), READ)));
-        let Reply::Tasks(page) = reply else { panic!("{reply:?}") };
+        let page = env.ask(op::find_tasks(query.clone(), READ));
         tasks.extend(page.tasks);
         query.filter.cursor = page.cursor;
         if query.filter.cursor.is_none() {
@@ -90,8 +87,7 @@ fn short_outage_is_caught_up_and_long_one_fires_only_the_latest() {
     let (mut cursor, mut listed) = (None, Vec::new());
     for _page in 0..2 {
         let listing = Listing { namespace: "default".to_owned(), cursor, limit: 3 };
-        let reply = env.reply(Request::Schedule(ScheduleRequest::List(listing, READ)));
-        let Reply::Schedules(page) = reply else { panic!("{reply:?}") };
+        let page = env.ask(op::schedules(listing, READ));
         listed.extend(page.schedules.into_iter().map(|schedule| schedule.name));
         cursor = page.cursor;
     }
@@ -201,8 +197,7 @@ fn pause_holds_a_queue_in_every_shard() {
     let poll = env.take(worker, 4_000);
     env.advance(SECOND);
     assert_eq!(env.response(poll), None);
-    let reply = env.reply(Request::Queue(QueueRequest::Get(named("default"), READ)));
-    let Reply::Queues(page) = reply else { panic!("{reply:?}") };
+    let page = env.ask(op::queue(named("default"), READ));
     let queue = &page.queues[0];
     assert_eq!((queue.paused, queue.depth, queue.oldest_age_ms), (true, 12, Some(1_011)));
     env.reply(pause(false));

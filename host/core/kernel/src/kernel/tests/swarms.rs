@@ -115,10 +115,8 @@ fn finish(env: &mut Harness, capability: &str, result: Result<&'static str, &str
 }
 
 fn leader(env: &mut Harness) -> SwarmLeader {
-    let request = SwarmRequest::Leader("default".to_owned(), "s".to_owned());
-    let reply = env.reply(Request::Swarm(request, Consistency::Linearizable));
-    let Reply::Swarm(SwarmReply::Leader(Some(leader))) = reply else { panic!("{reply:?}") };
-    leader
+    let request = op::swarm_leader("default".to_owned(), "s".to_owned(), Consistency::Linearizable);
+    env.ask(request).expect("a leader")
 }
 
 fn from_peer(env: &mut Harness, frame: SwarmFrame) {

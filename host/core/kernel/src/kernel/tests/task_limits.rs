@@ -7,8 +7,7 @@ use super::*;
 /// Submits this many tasks in one request, and returns how many were accepted.
 fn accepted(env: &mut Harness, count: u64) -> usize {
     let batch = (0..count).map(|nth| Submission::new(task("work"), (2, env.last_id, nth)));
-    let request = Request::Submit(batch.collect());
-    let Reply::Submitted(each) = env.reply(request) else { panic!("expected the tasks") };
+    let each = env.ask(op::submit(batch.collect()));
     let is_busy = |error: &RequestError| matches!(error, RequestError::Busy { .. });
     assert!(each.iter().filter_map(|result| result.as_ref().err()).all(is_busy));
     each.iter().flatten().count()

@@ -43,9 +43,7 @@ fn take_one(env: &mut Harness, worker: Worker) -> WorkerCall {
 }
 
 fn answer(env: &mut Harness, id: WorkerCallId, result: AttemptResult) -> Result<(), RequestError> {
-    let reply = env.reply(Request::Worker(WorkerRequest::Reply(vec![(id, result)])));
-    let Reply::Reported(mut each) = reply else { panic!("{reply:?}") };
-    each.remove(0)
+    env.ask(op::report(WorkerRequest::Reply(vec![(id, result)]))).remove(0)
 }
 
 fn is_refused(env: &mut Harness, id: WorkerCallId) -> bool {

@@ -234,17 +234,18 @@ impl Nodes {
         self.result(node, request).expect("not refused")
     }
 
+    fn ask<T>(&mut self, node: NodeId, request: TypedRequest<T>) -> T {
+        (request.unwrap_reply)(self.reply(node, request.request))
+            .expect("the reply that the table names")
+    }
+
     fn submit(&mut self, node: NodeId, capability: &str) -> TaskId {
         let submission = Submission::new(task(capability), (node.0, 1, self.last_id));
-        let reply = self.reply(node, Request::Submit(vec![submission]));
-        let Reply::Submitted(each) = reply else { panic!("{reply:?}") };
-        each[0].as_ref().expect("accepted").id
+        self.ask(node, op::submit(vec![submission]))[0].as_ref().expect("accepted").id
     }
 
     fn state(&mut self, node: NodeId, task: TaskId, consistency: Consistency) -> TaskState {
-        let reply = self.reply(node, Request::Task(task, consistency));
-        let Reply::Task(view, _stale) = reply else { panic!("{reply:?}") };
-        view.state
+        self.ask(node, op::task(task, consistency)).0.state
     }
 
     fn finish_work(&mut self) {
@@ -255,9 +256,7 @@ impl Nodes {
     }
 
     fn register(&mut self, node: NodeId, name: &str) -> Worker {
-        let reply = self.reply(node, Request::Register(worker_spec(name, &["outside"])));
-        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-        (agent, incarnation)
+        self.ask(node, op::register(worker_spec(name, &["outside"])))
     }
 
     fn take(
@@ -426,9 +425,7 @@ fn worker_node_moves_a_call_once_its_external_worker_is_suspect() {
     let register = |nodes: &mut Nodes, name| {
         let options = quorate_types::agent::AgentOptions { calls: true, ..Default::default() };
         let registration = Registration { options, ..worker_spec(name, &["outside"]).into() };
-        let reply = nodes.reply(PLAIN, Request::RegisterAgent(registration));
-        let Reply::Registered(agent, incarnation) = reply else { panic!("{reply:?}") };
-        (agent, incarnation)
+        nodes.ask(PLAIN, op::register_with_options(registration))
     };
     let gets_call = |nodes: &mut Nodes, (agent, incarnation): Worker| {
         let poll = Request::Take { agent, incarnation, max: 1, wait_ms: 1_000, holding: None };
@@ -473,10 +470,7 @@ fn absent_worker_blocks_nothing_and_is_removed_in_time() {
 #[test]
 fn worker_is_listed_and_drained_but_never_votes() {
     let mut nodes = Nodes::new(ShardLayout::ONE);
-    let Reply::MemberDetails(members) = nodes.reply(PLAIN, Request::Nodes(NodeRequest::List))
-    else {
-        panic!("expected members")
-    };
+    let members = nodes.ask(PLAIN, op::member_details());
     let listed: Vec<_> = members
         .iter()
         .map(|one| (one.role.is_worker(), one.labels.len(), one.member.status.as_str()))
@@ -485,9 +479,7 @@ fn worker_is_listed_and_drained_but_never_votes() {
         listed,
         [(false, 0, "alive"), (false, 0, "alive"), (true, 1, "alive"), (true, 1, "alive")]
     );
-    let Reply::Cluster(views) = nodes.reply(PLAIN, Request::Cluster) else {
-        panic!("expected nodes")
-    };
+    let views = nodes.ask(PLAIN, op::cluster());
     assert_eq!(views.iter().map(|view| view.groups.len()).collect::<Vec<_>>(), [1, 1, 0, 0]);
     assert_eq!(nodes.reply(PLAIN, Request::Nodes(NodeRequest::Sync)), Reply::Done);
 
@@ -551,9 +543,7 @@ fn idle_workers_exchange_few_frames_whatever_the_servers_commit() {
     // The servers' accusations make a worker probe a silent one.
     nodes.cut.insert(HOST);
     nodes.advance(5 * SECOND);
-    let Reply::Members(members) = nodes.reply(PLAIN, Request::Members) else {
-        panic!("expected members")
-    };
+    let members = nodes.ask(PLAIN, op::members());
     assert!(
         members.iter().all(|member| (member.status == "alive") == (member.node != HOST)),
         "{members:?}"
