@@ -27,6 +27,7 @@ use crate::{Fault, invalid};
 
 pub use crate::bindings::agent::exports::quorate::agent::working as contract;
 pub use crate::bindings::agent::exports::quorate::agent::working::{Kind, Payload, Work};
+pub use crate::bindings::agent::quorate::actions::{council, locks, membership, messages, tasks};
 pub use crate::bindings::agent::quorate::cluster::{gossip, registry, swarms};
 pub use crate::bindings::agent::quorate::host::{calls, clock, http, keys, log, output, random};
 
@@ -68,6 +69,43 @@ pub trait Agent: Sized + 'static {
 
     /// Executes one work item.
     fn handle(&mut self, work: Work) -> Result<Payload, Fault>;
+}
+
+impl tasks::Spec {
+    /// Creates a task for one capability, with an inline input and the default options.
+    pub fn new(capability: &str, input: impl Into<Vec<u8>>) -> Self {
+        Self {
+            capabilities: vec![capability.into()],
+            input: tasks::Content::Inline(input.into()),
+            content_type: None,
+            queue: None,
+            priority: None,
+            delay_ms: None,
+            attempts_max: None,
+            run_timeout_ms: None,
+            heartbeat_timeout_ms: None,
+            idempotency_key: None,
+            labels: Vec::new(),
+        }
+    }
+}
+
+impl From<Payload> for tasks::Content {
+    fn from(payload: Payload) -> Self {
+        match payload {
+            Payload::Inline(bytes) => Self::Inline(bytes),
+            Payload::Blob(blob) => Self::Blob(blob),
+        }
+    }
+}
+
+impl From<tasks::Content> for Payload {
+    fn from(content: tasks::Content) -> Self {
+        match content {
+            tasks::Content::Inline(bytes) => Self::Inline(bytes),
+            tasks::Content::Blob(blob) => Self::Blob(blob),
+        }
+    }
 }
 
 /// Returns a payload's bytes. Fails if the payload is a blob larger than `bytes_max`.

@@ -16,8 +16,11 @@ pub mod policy {
 
 pub mod agent {
     wit_bindgen::generate!({
-        path: ["../../wit/common", "../../wit/host", "../../wit/agent", "../../wit/cluster"],
-        world: "quorate:cluster/agent",
+        path: [
+            "../../wit/common", "../../wit/host", "../../wit/agent", "../../wit/cluster",
+            "../../wit/actions",
+        ],
+        world: "quorate:actions/agent",
         generate_all,
         with: { "quorate:common/types@0.1.0": crate::bindings::policy::quorate::common::types },
         pub_export_macro: true,

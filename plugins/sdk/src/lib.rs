@@ -17,6 +17,7 @@ pub mod choices;
 pub mod config;
 pub mod failure;
 pub mod failure_handling;
+pub mod leadership;
 pub mod reward;
 pub mod splitmix;
 pub mod tournament;

@@ -15,8 +15,10 @@ use std::fmt::Debug;
 use quorate_sdk::agent::{
     self, Agent, calls, clock, gossip, http, keys, log, output, random, registry, swarms,
 };
+use quorate_sdk::agent::{council, locks, membership, messages, tasks};
 use quorate_sdk::balancer::{self, Balancer, Columns};
 use quorate_sdk::failure::{self, Action, Failure, FailurePolicy, Heard};
+use quorate_sdk::leadership;
 use quorate_sdk::{
     Choices, Config, Fault, Outcome, Slot, Snapshot, SplitMix64, Tournament, choices, config,
     failure_handling, reward, splitmix, tournament,
@@ -66,6 +68,52 @@ variants! {
     keys::Expected { Anything {}, Absent {}, Unchanged { 0: String } }
     log::Level { Debug {}, Info {}, Warn {}, Error {} }
 }
+
+structs! {
+    council::Decision { height: u64, value: Vec<u8>, key: String }
+    council::Page { decisions: Vec<council::Decision>, after: u64 }
+    leadership::Change { is_leader: bool, swarm: String, token: u64 }
+    messages::Message {
+        capability: Option<String>, content_type: String, body: Vec<u8>, timeout_ms: u32
+    }
+    tasks::Spec {
+        capabilities: Vec<String>, input: tasks::Content, content_type: Option<String>,
+        queue: Option<String>, priority: Option<u8>, delay_ms: Option<u64>,
+        attempts_max: Option<u32>, run_timeout_ms: Option<u64>, heartbeat_timeout_ms: Option<u64>,
+        idempotency_key: Option<String>, labels: Vec<(String, String)>
+    }
+    tasks::Task {
+        id: String, state: tasks::State, attempts: u32, agent: Option<String>,
+        output: Option<tasks::Content>, error: Option<String>
+    }
+}
+
+enums! {
+    tasks::Content { Inline { 0: Vec<u8> }, Blob { 0: (String, u64) } }
+    tasks::State { Queued {}, Leased {}, Retrying {}, Completed {}, DeadLetter {}, Cancelled {} }
+}
+
+functions! {
+    fn council::decisions(&str, u64, u32, u32) -> Result<council::Page, Fault>;
+    fn council::propose(&str, &[u8], Option<&str>, u32) -> Result<council::Decision, Fault>;
+    fn leadership::Change::of(&agent::Work) -> Option<leadership::Change>;
+    fn locks::Lock::is_held(&locks::Lock) -> Result<bool, Fault>;
+    fn locks::Lock::release(&locks::Lock) -> Result<(), Fault>;
+    fn locks::Lock::token(&locks::Lock) -> u64;
+    fn locks::acquire(&str, u32) -> Result<Option<locks::Lock>, Fault>;
+    fn membership::join(&str) -> Result<(), Fault>;
+    fn membership::leave(&str) -> Result<(), Fault>;
+    fn messages::send(&str, &messages::Message) -> Result<(), Fault>;
+    fn agent::Payload::from(tasks::Content) -> agent::Payload;
+    fn tasks::Content::from(agent::Payload) -> tasks::Content;
+    fn tasks::Spec::new(&str, Vec<u8>) -> tasks::Spec;
+    fn tasks::cancel(&str) -> Result<(), Fault>;
+    fn tasks::get(&str) -> Result<tasks::Task, Fault>;
+    fn tasks::submit(&tasks::Spec) -> Result<String, Fault>;
+    fn tasks::wait(&str, u32) -> Result<tasks::Task, Fault>;
+}
+
+const _: [&str; 2] = [leadership::STARTED, leadership::STOPPED];
 
 structs! {
     failure_handling::Ejection { duration_ms: u32, probes: u32, successes: u32 }
