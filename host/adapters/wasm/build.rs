@@ -18,7 +18,7 @@ use std::process::{Command, ExitCode};
 const GUEST_TARGET: &str = "wasm32-unknown-unknown";
 
 /// Folders in `plugins/`, each named after its package. Each becomes `OUT_DIR/<package>.wasm`.
-const PLUGINS: [&str; 20] = [
+const PLUGINS: [&str; 21] = [
     "round-robin",
     "least-used",
     "load-aware",
@@ -36,6 +36,7 @@ const PLUGINS: [&str; 20] = [
     "code-indexer",
     "code-searcher",
     "dev-echo",
+    "testing/actions-probe",
     "testing/always-fails",
     "testing/cluster-probe",
     "testing/misbehaving",

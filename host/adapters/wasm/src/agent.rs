@@ -5,6 +5,8 @@
 //! Cancellation, a missed deadline or a trap drops the store, because its memory is then in an
 //! unknown state. The next work item gets a new instance.
 
+mod action_calls;
+pub mod actions;
 mod bindings;
 pub(crate) mod blobs;
 mod cluster_calls;

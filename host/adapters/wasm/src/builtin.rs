@@ -69,6 +69,9 @@ pub mod testing {
     pub const MISBEHAVING: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/misbehaving.wasm"));
     /// The agent `always-fails`, which has the capability `echo` and fails all work.
     pub const FAILING_AGENT: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/always-fails.wasm"));
+    /// The agent `actions-probe`, which calls the function of `quorate:actions` that its input names.
+    pub const ACTIONS_PROBE: &[u8] =
+        include_bytes!(concat!(env!("OUT_DIR"), "/actions-probe.wasm"));
     /// The agent `cluster-probe`, which calls the function of `quorate:cluster` that its input names.
     pub const CLUSTER_PROBE: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/cluster-probe.wasm"));

@@ -8,6 +8,7 @@ mod agent;
 mod balancer;
 pub mod benchmark;
 mod failure;
+mod lone_actions;
 mod lone_cluster;
 mod nodes;
 mod policy;

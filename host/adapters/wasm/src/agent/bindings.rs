@@ -1,9 +1,12 @@
-//! Bindings for `quorate:cluster/agent`, which also serve components of `quorate:agent/agent`.
+//! Bindings for `quorate:actions/agent`, which also serve components of the smaller agent worlds.
 //! Async imports suspend the fiber; any import may trap.
 
 wasmtime::component::bindgen!({
-    world: "quorate:cluster/agent",
-    path: ["../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster"],
+    world: "quorate:actions/agent",
+    path: [
+        "../../../wit/common", "../../../wit/host", "../../../wit/agent", "../../../wit/cluster",
+        "../../../wit/actions",
+    ],
     imports: {
         "quorate:host/clock.sleep-ms": async | trappable,
         "quorate:host/blobs.[static]reader.open": async | trappable,
@@ -13,10 +16,17 @@ wasmtime::component::bindgen!({
         "quorate:host/http": async | trappable,
         "quorate:cluster/swarms": async | trappable,
         "quorate:cluster/registry.find": async | trappable,
+        "quorate:actions/tasks": async | trappable,
+        "quorate:actions/locks.acquire": async | trappable,
+        "quorate:actions/locks.[method]lock.is-held": async | trappable,
+        "quorate:actions/locks.[method]lock.release": async | trappable,
+        "quorate:actions/membership": async | trappable,
+        "quorate:actions/council": async | trappable,
         default: trappable,
     },
     exports: { default: async },
     with: {
+        "quorate:actions/locks.lock": crate::agent::action_calls::Lock,
         "quorate:host/blobs.reader": crate::agent::blobs::Reader,
         "quorate:host/blobs.writer": crate::agent::blobs::Writer,
     },

@@ -28,8 +28,9 @@ macro_rules! or_fault {
         }
     };
 }
+pub(super) use or_fault;
 
-fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, Fault> {
+pub(super) fn parse<T: FromStr<Err: Display>>(text: &str) -> Result<T, Fault> {
     text.parse().map_err(|error: T::Err| Fault::Invalid(error.to_string()))
 }
 

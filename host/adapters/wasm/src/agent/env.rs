@@ -9,6 +9,8 @@ use quorate_types::service::ReplyFuture;
 use quorate_types::swarm::{Recipients, SwarmLeader, SwarmMember, SwarmReply};
 use quorate_types::{AgentId, Digest, Incarnation, RequestError, TraceId};
 
+use super::actions::ActionsEnv;
+
 /// Severity of an agent's log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Level {
@@ -60,6 +62,11 @@ pub struct AgentMessage {
 pub trait ClusterEnv: Send + Sync {
     /// Returns the name and the incarnation under which the agent is registered.
     fn identity(&self) -> (&str, Incarnation);
+
+    /// Returns the services behind the interfaces of `quorate:actions`, if there are any.
+    fn actions(&self) -> Option<&dyn ActionsEnv> {
+        None
+    }
 
     /// Delivers a message at most once.
     fn send(&self, message: AgentMessage) -> ReplyFuture<Result<SwarmReply, RequestError>>;

@@ -5,14 +5,14 @@ use std::str::FromStr;
 use wasmtime::component::{HasSelf, Linker};
 
 use super::host::AgentState;
-use crate::agent::bindings::quorate::{cluster, host};
+use crate::agent::bindings::quorate::{actions, cluster, host};
 use crate::contract::{InterfaceName, same_contract};
 use crate::error::AdmitError;
 
 pub(crate) const WORLD: &str = "quorate:agent/agent@0.1.0";
 const TYPES: &str = "quorate:common/types@0.1.0";
 
-/// An interface of `quorate:host` or `quorate:cluster`.
+/// An interface of `quorate:host`, `quorate:cluster` or `quorate:actions`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Grant {
     /// Write to the node's log.
@@ -37,11 +37,21 @@ pub enum Grant {
     Registry,
     /// Read and write gossip keys.
     Gossip,
+    /// Submit, inspect and cancel tasks.
+    Tasks,
+    /// Take locks.
+    Locks,
+    /// Join and leave swarms.
+    Membership,
+    /// Send messages to agents without waiting.
+    Messages,
+    /// Propose and read council decisions.
+    Council,
 }
 
 impl Grant {
     /// Every grant.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 16] = [
         Self::Log,
         Self::Clock,
         Self::Random,
@@ -53,6 +63,11 @@ impl Grant {
         Self::Swarms,
         Self::Registry,
         Self::Gossip,
+        Self::Tasks,
+        Self::Locks,
+        Self::Membership,
+        Self::Messages,
+        Self::Council,
     ];
 
     /// Returns the grant that allows an import such as `quorate:host/log@0.1.0`.
@@ -74,6 +89,11 @@ impl Grant {
             Self::Swarms => "swarms",
             Self::Registry => "registry",
             Self::Gossip => "gossip",
+            Self::Tasks => "tasks",
+            Self::Locks => "locks",
+            Self::Membership => "membership",
+            Self::Messages => "messages",
+            Self::Council => "council",
         }
     }
 
@@ -90,11 +110,16 @@ impl Grant {
             Self::Swarms => "quorate:cluster/swarms@0.1.0",
             Self::Registry => "quorate:cluster/registry@0.1.0",
             Self::Gossip => "quorate:cluster/gossip@0.1.0",
+            Self::Tasks => "quorate:actions/tasks@0.1.0",
+            Self::Locks => "quorate:actions/locks@0.1.0",
+            Self::Membership => "quorate:actions/membership@0.1.0",
+            Self::Messages => "quorate:actions/messages@0.1.0",
+            Self::Council => "quorate:actions/council@0.1.0",
         }
     }
 
-    const fn bit(self) -> u16 {
-        1 << self as u16
+    const fn bit(self) -> u32 {
+        1 << self as u32
     }
 }
 
@@ -114,21 +139,21 @@ impl FromStr for Grant {
 
 /// The set of host interfaces that an agent may import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Grants(u16);
+pub struct Grants(u32);
 
 impl Grants {
     /// No grants: the agent can only compute.
     pub const NONE: Self = Self(0);
 
     /// Every grant.
-    pub const ALL: Self = Self(u16::MAX);
+    pub const ALL: Self = Self(u32::MAX);
 
     /// Returns the intersection of both sets.
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 & other.0)
     }
 
-    const fn has(self, grant: Grant) -> bool {
+    pub(crate) const fn has(self, grant: Grant) -> bool {
         self.0 & grant.bit() != 0
     }
 
@@ -171,6 +196,13 @@ impl Grants {
             Grant::Swarms => cluster::swarms::add_to_linker::<_, Own>(linker, |state| state),
             Grant::Registry => cluster::registry::add_to_linker::<_, Own>(linker, |state| state),
             Grant::Gossip => cluster::gossip::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Tasks => actions::tasks::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Locks => actions::locks::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Membership => {
+                actions::membership::add_to_linker::<_, Own>(linker, |state| state)
+            }
+            Grant::Messages => actions::messages::add_to_linker::<_, Own>(linker, |state| state),
+            Grant::Council => actions::council::add_to_linker::<_, Own>(linker, |state| state),
         })
     }
 }

@@ -37,7 +37,8 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
     let size = Check::of("size", size);
     let descriptor = agent.descriptor();
     let world = Check::of("world", Ok(describes(descriptor, component)));
-    let Some(capability) = descriptor.capabilities.names().first() else {
+    let capabilities = crate::agent::actions::routable(&descriptor.capabilities);
+    let Some(capability) = capabilities.names().first() else {
         let nothing = "the agent declares no capability, so no work can be routed to it";
         return Ok(vec![world, size, Check::of("work", Err(nothing.to_owned()))]);
     };

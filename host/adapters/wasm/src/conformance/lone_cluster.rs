@@ -14,13 +14,18 @@ use quorate_types::service::ReplyFuture;
 use quorate_types::swarm::{Recipients, SwarmLeader, SwarmMember, SwarmReply};
 use quorate_types::{AgentId, Incarnation, NodeId, RequestError};
 
+use super::lone_actions::LoneActions;
+use crate::agent::actions::ActionsEnv;
 use crate::agent::{AgentMessage, ClusterEnv};
 
 const WRITER: Writer = Writer { boot: 1, node: NodeId(1) };
 
 /// The clock is frozen during a check, so no gossip key expires.
 #[derive(Default)]
-pub(super) struct LoneCluster(Mutex<BTreeMap<String, Siblings>>);
+pub(super) struct LoneCluster {
+    gossip: Mutex<BTreeMap<String, Siblings>>,
+    actions: LoneActions,
+}
 
 #[derive(Default)]
 struct Siblings {
@@ -47,6 +52,10 @@ impl Siblings {
 impl ClusterEnv for LoneCluster {
     fn identity(&self) -> (&str, Incarnation) {
         ("check", Incarnation(1))
+    }
+
+    fn actions(&self) -> Option<&dyn ActionsEnv> {
+        Some(&self.actions)
     }
 
     fn send(&self, message: AgentMessage) -> ReplyFuture<Result<SwarmReply, RequestError>> {
@@ -79,12 +88,12 @@ impl ClusterEnv for LoneCluster {
     }
 
     fn read_gossip(&self, key: &str) -> Result<Option<GossipEntry>, RequestError> {
-        Ok(self.0.lock().get(key).and_then(|siblings| siblings.entry(key)))
+        Ok(self.gossip.lock().get(key).and_then(|siblings| siblings.entry(key)))
     }
 
     fn write_gossip(&self, write: GossipWrite) -> Result<GossipWritten, RequestError> {
         write.check()?;
-        let mut keys = self.0.lock();
+        let mut keys = self.gossip.lock();
         let key = keys.entry(write.key).or_default();
         let seen = match write.clock {
             Some(clock) => clock.get(WRITER),
@@ -105,7 +114,7 @@ impl ClusterEnv for LoneCluster {
         cursor: Option<&str>,
         limit: usize,
     ) -> Result<GossipPage, RequestError> {
-        let keys = self.0.lock();
+        let keys = self.gossip.lock();
         let entries: Vec<GossipEntry> = keys
             .iter()
             .filter(|(key, _)| key.starts_with(prefix) && Some(key.as_str()) > cursor)

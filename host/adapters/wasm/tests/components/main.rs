@@ -7,6 +7,7 @@
 #[path = "../guests/mod.rs"]
 mod guests;
 
+mod actions;
 mod agents;
 mod agreement;
 mod builtins;

@@ -1,0 +1,215 @@
+//! The host interfaces of `quorate:actions`. Validates arguments, and converts between the guest's
+//! types and those of the agent's [`ActionsEnv`].
+
+use std::sync::Arc;
+
+use quorate_types::council::{Decided, Proposal, VALUE_BYTES_MAX};
+use quorate_types::error::check_size;
+use quorate_types::kv::{Value, check_key};
+use quorate_types::limits::INLINE_BYTES_MAX;
+use quorate_types::swarm::{Recipients, check_swarm_name};
+use quorate_types::view::TaskView;
+use quorate_types::{Payload, RequestError, Submission, TaskSpec, TaskState, TraceId};
+use wasmtime::component::Resource;
+
+use super::actions::{ActionsEnv, HeldLock};
+use super::cluster_calls::{or_fault, parse};
+use super::env::{AgentEnv, AgentMessage, ClusterEnv};
+use super::host::AgentState;
+use super::host_calls::{self, CALL_MS_MAX, HostResult};
+use crate::agent::bindings::quorate::actions::{council, locks, membership, messages, tasks};
+use crate::agent::bindings::quorate::common::types::Fault;
+
+/// Decisions in a page, which then has about the size of the largest reply to a call.
+const DECISIONS_MAX: u32 = 100;
+
+/// A lock in an instance's resource table, so that dropping the instance releases it.
+#[expect(unreachable_pub, reason = "the generated bindings re-export it")]
+pub struct Lock(Box<dyn HeldLock>);
+
+/// The conflicts of actions, such as a reused key, are permanent.
+fn permanent(error: RequestError) -> RequestError {
+    if let RequestError::Conflict(reason) = error { RequestError::Invalid(reason) } else { error }
+}
+
+fn fault(error: RequestError) -> Fault {
+    host_calls::fault(permanent(error))
+}
+
+fn capped(wait_ms: u32) -> u64 {
+    wait_ms.min(CALL_MS_MAX).into()
+}
+
+fn actions_of(env: &dyn AgentEnv) -> Result<&dyn ActionsEnv, RequestError> {
+    let absent = || RequestError::Invalid("this environment has no cluster".to_owned());
+    env.cluster().and_then(ClusterEnv::actions).ok_or_else(absent)
+}
+
+impl AgentState {
+    fn actions(&self) -> Result<&dyn ActionsEnv, Fault> {
+        actions_of(&*self.env).map_err(fault)
+    }
+
+    async fn set_membership(&mut self, swarm: String, is_member: bool) -> Result<(), Fault> {
+        check_swarm_name(&swarm).map_err(fault)?;
+        self.actions()?.set_membership(swarm, is_member).await.map_err(host_calls::fault)
+    }
+}
+
+fn submission(given: tasks::Spec, trace: TraceId) -> Result<Submission, Fault> {
+    let input = match given.input {
+        tasks::Content::Inline(bytes) => {
+            check_size("the input", bytes.len(), INLINE_BYTES_MAX).map_err(fault)?;
+            Payload::Inline(bytes.into())
+        }
+        tasks::Content::Blob((digest, size)) => Payload::Blob { digest: parse(&digest)?, size },
+    };
+    let default = TaskSpec::default();
+    let mut spec = TaskSpec {
+        queue: given.queue.unwrap_or(default.queue),
+        capabilities: given.capabilities,
+        content_type: given.content_type.unwrap_or(default.content_type),
+        input,
+        priority: given.priority.unwrap_or(default.priority),
+        idempotency_key: given.idempotency_key,
+        labels: given.labels.into_iter().collect(),
+        trace,
+        ..default
+    };
+    spec.timeouts.run_ms = given.run_timeout_ms;
+    spec.timeouts.heartbeat_ms = given.heartbeat_timeout_ms;
+    spec.retry.attempts_max = given.attempts_max.unwrap_or(spec.retry.attempts_max);
+    let (counts_lost, delay_ms) = (given.attempts_max.is_some(), given.delay_ms.unwrap_or(0));
+    Ok(Submission { spec, nonce: Default::default(), counts_lost, delay_ms })
+}
+
+fn task(view: TaskView) -> tasks::Task {
+    tasks::Task {
+        id: view.id.to_string(),
+        state: match view.state {
+            TaskState::Queued => tasks::State::Queued,
+            TaskState::Leased => tasks::State::Leased,
+            TaskState::Retrying => tasks::State::Retrying,
+            TaskState::Completed => tasks::State::Completed,
+            TaskState::DeadLetter => tasks::State::DeadLetter,
+            TaskState::Cancelled => tasks::State::Cancelled,
+        },
+        attempts: view.attempts,
+        agent: view.lease.map(|lease| lease.agent.to_string()),
+        output: view.result.map(|result| match result {
+            Payload::Inline(bytes) => tasks::Content::Inline(bytes.into()),
+            Payload::Blob { digest, size } => tasks::Content::Blob((digest.to_string(), size)),
+        }),
+        error: view.error,
+    }
+}
+
+impl tasks::Host for AgentState {
+    async fn submit(&mut self, spec: tasks::Spec) -> HostResult<String> {
+        let submission = or_fault!(submission(spec, self.trace));
+        let id = or_fault!(self.actions()).submit(submission).await;
+        Ok(id.map(|id| id.to_string()).map_err(fault))
+    }
+
+    async fn get(&mut self, id: String) -> HostResult<tasks::Task> {
+        tasks::Host::wait(self, id, 0).await
+    }
+
+    async fn wait(&mut self, id: String, timeout_ms: u32) -> HostResult<tasks::Task> {
+        let id = or_fault!(parse(&id));
+        Ok(or_fault!(self.actions()).task(id, capped(timeout_ms)).await.map(task).map_err(fault))
+    }
+
+    async fn cancel(&mut self, id: String) -> HostResult<()> {
+        let id = or_fault!(parse(&id));
+        Ok(or_fault!(self.actions()).cancel(id).await.map_err(fault))
+    }
+}
+
+impl locks::Host for AgentState {
+    async fn acquire(&mut self, name: String, wait_ms: u32) -> HostResult<Option<Resource<Lock>>> {
+        or_fault!(check_key(&name).map_err(fault));
+        let lock = or_fault!(self.actions()).lock(name, capped(wait_ms)).await;
+        let lock = or_fault!(lock.map_err(host_calls::fault));
+        Ok(Ok(lock.map(|lock| self.table.push(Lock(lock))).transpose()?))
+    }
+}
+
+impl locks::HostLock for AgentState {
+    fn token(&mut self, lock: Resource<Lock>) -> wasmtime::Result<u64> {
+        Ok(self.table.get(&lock)?.0.token().0)
+    }
+
+    async fn is_held(&mut self, lock: Resource<Lock>) -> HostResult<bool> {
+        Ok(self.table.get(&lock)?.0.is_held().await.map_err(host_calls::fault))
+    }
+
+    async fn release(&mut self, lock: Resource<Lock>) -> HostResult<()> {
+        Ok(self.table.get(&lock)?.0.release().await.map_err(host_calls::fault))
+    }
+
+    fn drop(&mut self, lock: Resource<Lock>) -> wasmtime::Result<()> {
+        self.table.delete(lock)?;
+        Ok(())
+    }
+}
+
+impl membership::Host for AgentState {
+    async fn join(&mut self, swarm: String) -> HostResult<()> {
+        Ok(self.set_membership(swarm, true).await)
+    }
+
+    async fn leave(&mut self, swarm: String) -> HostResult<()> {
+        Ok(self.set_membership(swarm, false).await)
+    }
+}
+
+impl messages::Host for AgentState {
+    fn send(&mut self, agent: String, message: messages::Message) -> HostResult<()> {
+        let message = AgentMessage {
+            to: Recipients::Agent(agent),
+            capability: message.capability,
+            content_type: message.content_type,
+            body: message.body.into(),
+            timeout_ms: capped(message.timeout_ms.max(1)),
+            trace: self.trace,
+        };
+        Ok(or_fault!(self.actions()).post(message).map_err(fault))
+    }
+}
+
+fn decision(Decided { height, motion, .. }: Decided) -> council::Decision {
+    council::Decision { height, value: motion.value.0.into(), key: motion.key }
+}
+
+impl council::Host for AgentState {
+    async fn propose(
+        &mut self,
+        topic: String,
+        value: Vec<u8>,
+        key: Option<String>,
+        timeout_ms: u32,
+    ) -> HostResult<council::Decision> {
+        let proposal = Proposal { topic, value: Value(value.into()), key: key.unwrap_or_default() };
+        or_fault!(proposal.check().map_err(fault));
+        let decided = or_fault!(self.actions()).propose(proposal, capped(timeout_ms.max(1))).await;
+        Ok(decided.map(decision).map_err(fault))
+    }
+
+    async fn decisions(
+        &mut self,
+        topic: String,
+        after: u64,
+        limit: u32,
+        wait_ms: u32,
+    ) -> HostResult<council::Page> {
+        let (env, limit) = (Arc::clone(&self.env), limit.clamp(1, DECISIONS_MAX));
+        let page = Box::pin(async move {
+            let page = actions_of(&*env)?.decisions(topic, after, limit, capped(wait_ms));
+            page.await.map_err(permanent)
+        });
+        let page = or_fault!(self.held(limit as usize * VALUE_BYTES_MAX, page).await);
+        let decisions = page.decisions.into_iter().map(decision).collect();
+        Ok(Ok(council::Page { decisions, after: page.after }))
+    }
+}
