@@ -90,7 +90,7 @@ pub(crate) struct DeployArgs {
     #[arg(short, long = "capability", value_name = "NAME")]
     pub(crate) capabilities: Vec<String>,
     /// Host interface that the component may import. Repeatable. Defaults to all that its
-    /// signature allows.
+    /// signature allows, but calls to `council` fail unless it is named.
     #[arg(long = "grant", alias = "grants", value_name = "NAME", value_delimiter = ',')]
     pub(crate) grants: Vec<String>,
     /// Let the component import no host interface.

@@ -196,6 +196,7 @@ impl NodeParts {
         let mut components =
             components(config, engines, (&shared_env, faults.injected().forges_results), &threads)?;
         components.tracer.clone_from(&spans);
+        components.threads.spawn(components.agents.watch_leadership(config));
         let signer = Signer::from_seed(*key);
         let kernel_config = kernel_config(config, &components, signer, faults.clone());
 

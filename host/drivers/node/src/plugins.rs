@@ -6,6 +6,7 @@ pub(crate) mod agent_logs;
 mod component_cache;
 mod deployed;
 mod hosted_agent;
+mod leadership;
 pub(crate) mod local_agents;
 pub(crate) mod policies;
 pub(crate) mod trust;
@@ -26,6 +27,7 @@ use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::progress::Listener;
 use quorate_types::service::ReplyFuture;
 use quorate_types::span::{self, ActiveSpan, Span, SpanContext, SpanKind, Tracer};
+use quorate_wasm::agent::actions::routable;
 
 use crate::state_file::StateFile;
 use local_agents::LocalAgents;
@@ -125,7 +127,10 @@ impl PluginHost for Components {
                 Ok(PreparedComponent { origin, ..PreparedComponent::default() })
             }
         });
-        Box::pin(async move { work.await.map_err(lost)? })
+        Box::pin(async move {
+            let prepared = work.await.map_err(lost)??;
+            Ok(PreparedComponent { capabilities: routable(&prepared.capabilities), ..prepared })
+        })
     }
 
     fn host(&self, change: Hosting) {

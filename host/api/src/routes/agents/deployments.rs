@@ -97,6 +97,7 @@ pub(crate) async fn deploy(input: &Input) -> ApiResult<Json<DeploymentView>> {
     let DeployBody { source, spec } = DeployBody::parse(input, &input.json_bytes().await?)?;
     let Source { namespace, plugin, digest } = source;
     agreed_namespace(Some(&input.namespace()), namespace)?;
+    check_council_grant(input, &spec)?;
     input.warn_of_capabilities(spec.capabilities.as_ref().map_or(&[], |set| set.names()));
     let digest = match (plugin, digest) {
         (None, Some(digest)) => digest,
@@ -110,6 +111,17 @@ pub(crate) async fn deploy(input: &Input) -> ApiResult<Json<DeploymentView>> {
     };
     let request = DeploymentRequest::Deploy(name_of(input), digest, Box::new(spec));
     change(input, request, input.deadline_or(DEPLOY_MS_DEFAULT)).await
+}
+
+/// A token that is limited to namespaces cannot use the council, so its agents must not either.
+/// Nodes let a deployment use the council only if it names the grant.
+fn check_council_grant(input: &Input, spec: &DeploymentSpec) -> Result<(), RequestError> {
+    let is_council = |name: &String| name.trim().eq_ignore_ascii_case("council");
+    if input.access.is_limited() && spec.grants.iter().flatten().any(is_council) {
+        let reason = "the grant `council` concerns the whole cluster";
+        return Err(input.access.outside_namespaces(reason));
+    }
+    Ok(())
 }
 
 /// Looks up the component of `NAME@VERSION` in the plugin registry.

@@ -1,6 +1,8 @@
 //! The host environment of agents: blobs, their own keys, calls to other agents and outbound HTTP.
 
+mod actions;
 mod cluster;
+mod locks;
 
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -21,6 +23,7 @@ use quorate_types::{AgentId, Digest, Incarnation, NodeService, RequestError};
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 
 use crate::secrets::entropy;
+pub(crate) use actions::ActionLimits;
 
 /// Timeout of key operations, which outlasts an election. The agent's work blocks meanwhile.
 const KV_TIMEOUT_MS: u64 = 10_000;
@@ -61,7 +64,7 @@ impl SharedEnv {
         assert!(is_first, "the service is attached only once");
     }
 
-    fn service(&self) -> Result<Arc<dyn NodeService>, RequestError> {
+    pub(super) fn service(&self) -> Result<Arc<dyn NodeService>, RequestError> {
         let away = |what: &str| RequestError::Unavailable(format!("the node {what}"));
         let service = self.service.get().ok_or_else(|| away("is starting"))?;
         service.upgrade().ok_or_else(|| away("has stopped"))
@@ -79,25 +82,32 @@ impl SharedEnv {
         op: Op,
         writer: Option<(AgentId, Incarnation)>,
     ) -> Result<OpResult, RequestError> {
-        let service = self.service()?;
         if let Op::Put { key, value, .. } = &op {
-            service.check_agents_key(&namespace, key, value.0.len())?;
+            self.service()?.check_agents_key(&namespace, key, value.0.len())?;
         }
+        let result = self.apply(namespace, KvOperation::Op(op), writer).await?;
+        let OperationResult::Op(done) = result else { return Err(unexpected_reply()) };
+        Ok(done)
+    }
+
+    async fn apply(
+        &self,
+        namespace: String,
+        operation: KvOperation,
+        writer: Option<(AgentId, Incarnation)>,
+    ) -> Result<OperationResult, RequestError> {
+        let service = self.service()?;
         let guard = RequestIdGuard::next(&self.request_ids);
         let request = KvRequest {
             namespace,
             request_id: Some(guard.request_id),
-            operations: vec![KvOperation::Op(op)],
+            operations: vec![operation],
         };
         let mut answers = match writer {
             Some(writer) => write_fenced(&*service, writer, request).await?,
             None => service.send(op::kv(vec![request]), KV_TIMEOUT_MS).await?,
         };
-        match answers.pop().and_then(|mut each| each.pop()) {
-            Some(Ok(OperationResult::Op(done))) => Ok(done),
-            Some(Err(error)) => Err(error),
-            Some(Ok(_)) | None => Err(unexpected_reply()),
-        }
+        answers.pop().and_then(|mut each| each.pop()).ok_or_else(unexpected_reply)?
     }
 }
 
@@ -151,6 +161,7 @@ pub(crate) struct AgentEnvironment {
     /// The hosts allowed for outbound HTTP.
     pub(crate) hosts: Arc<[String]>,
     pub(crate) role: Option<Role>,
+    pub(crate) action_limits: ActionLimits,
 }
 
 impl AgentEnvironment {

@@ -24,6 +24,10 @@ impl<T> ComponentCache<T> {
         found.map(|(_digest, component)| Arc::clone(component))
     }
 
+    pub(crate) fn any(&self, matches: impl Fn(&T) -> bool) -> bool {
+        self.lock().iter().any(|(_digest, component)| matches(component))
+    }
+
     /// Adds a version, and evicts those that are neither in use nor recent. Running work finishes
     /// on its own version. The zero digest, the node's initial component, is never evicted.
     pub(crate) fn put(&self, digest: Digest, component: Arc<T>, in_use: &BTreeSet<Digest>) {

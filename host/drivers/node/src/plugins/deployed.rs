@@ -14,6 +14,7 @@ use quorate_wasm::{AgentComponent, AgentFault, Grants};
 
 use super::component_cache::ComponentCache;
 use super::hosted_agent::{AgentServices, HostedAgent, check_slots, evict_idle};
+use super::leadership::{Subscribers, component_subscribes, subscribes};
 use crate::config::parse_grants;
 
 /// A deployment whose component is ready.
@@ -41,6 +42,16 @@ impl Deployed {
 
     pub(crate) fn replica(&self, index: usize) -> Option<Arc<HostedAgent>> {
         self.replicas.lock().get(&index).cloned()
+    }
+
+    /// The deployments that want to be notified of their leadership of swarms.
+    pub(super) fn subscribers(&self) -> Subscribers {
+        let deployments = self.deployments.lock();
+        let found = deployments.values().filter(|Loaded { load, versions, .. }| {
+            load.spec.capabilities.as_ref().is_some_and(subscribes)
+                || versions.any(component_subscribes)
+        });
+        found.map(|it| (it.load.id.namespace.clone(), it.load.id.name.clone())).collect()
     }
 
     pub(crate) fn evict_idle(&self, component: &AgentComponent) -> bool {

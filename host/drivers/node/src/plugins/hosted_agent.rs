@@ -14,6 +14,7 @@ use quorate_kernel::{DeploymentLoad, PreparationError, WorkFailure, WorkOrder};
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus, Trust};
 use quorate_types::progress::{AgentUpdate, Listener};
 use quorate_types::{CapabilitySet, Digest, Incarnation, Payload};
+use quorate_wasm::agent::actions::routable;
 use quorate_wasm::{
     AgentComponent, AgentFault, AgentHosts, AgentInstance, Grant, Grants, Level, LogLimit, Work,
     WorkKind, builtin,
@@ -21,7 +22,7 @@ use quorate_wasm::{
 use tokio::sync::Semaphore;
 
 use crate::config::AgentSection;
-use crate::plugins::agent_env::{AgentEnvironment, Role, SharedEnv};
+use crate::plugins::agent_env::{ActionLimits, AgentEnvironment, Role, SharedEnv};
 use crate::plugins::agent_logs::AgentLogs;
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::TrustPolicy;
@@ -54,6 +55,7 @@ impl AgentServices {
             plugin: plugin.to_owned(),
             hosts: http.into(),
             role: None,
+            action_limits: ActionLimits::default(),
             name: name.to_owned(),
             incarnation: Incarnation::default(),
             log: self.logs.writer(namespace, source, name),
@@ -178,7 +180,9 @@ impl HostedAgent {
         (plugin, name): (&str, &str),
         versions: Arc<ComponentCache<AgentComponent>>,
     ) -> Self {
-        let env = services.env((&id.namespace, &id.name, name), plugin, &spec.http);
+        let mut env = services.env((&id.namespace, &id.name, name), plugin, &spec.http);
+        let is_council = |name: &String| name.trim().eq_ignore_ascii_case(Grant::Council.name());
+        env.action_limits.may_use_council = spec.grants.iter().flatten().any(is_council);
         Self { versions, ..Self::without_component(env, spec.slots, spec.fresh) }
     }
 
@@ -207,7 +211,11 @@ impl HostedAgent {
     }
 
     pub(crate) fn capabilities(&self) -> CapabilitySet {
-        self.own.as_ref().map(|own| own.descriptor().capabilities.clone()).unwrap_or_default()
+        self.own.as_ref().map(|own| routable(&own.descriptor().capabilities)).unwrap_or_default()
+    }
+
+    pub(crate) fn any_version(&self, matches: fn(&AgentComponent) -> bool) -> bool {
+        self.own.as_deref().is_some_and(matches) || self.versions.any(matches)
     }
 
     /// Checks that a new version comes from the configured component's publisher. An agent's keys

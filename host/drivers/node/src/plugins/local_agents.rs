@@ -17,6 +17,7 @@ use super::agent_env::SharedEnv;
 use super::agent_logs::AgentLogs;
 use super::deployed::Deployed;
 use super::hosted_agent::{AgentServices, HostedAgent, check_name, evict_idle, fault_of, granted};
+use super::leadership::{Leadership, component_subscribes, subscribes};
 use super::trust::{Provenance, TrustPolicy};
 use crate::config::NodeConfig;
 use crate::error::StartError;
@@ -26,6 +27,7 @@ pub(crate) struct LocalAgents {
     pub(super) deployed: Deployed,
     pub(super) services: AgentServices,
     trust_policy: TrustPolicy,
+    leadership: Arc<Leadership>,
 }
 
 impl LocalAgents {
@@ -44,7 +46,27 @@ impl LocalAgents {
             configured.push(Arc::new(hosted.map_err(bad)?));
         }
         let deployed = Deployed::new(services.clone(), config.plugins.http.clone());
-        Ok(Self { configured, deployed, services, trust_policy: trust_policy.clone() })
+        let (shared_env, logs) = (Arc::clone(&services.shared_env), services.logs.clone());
+        let leadership = Arc::new(Leadership::new(config.id(), shared_env, logs));
+        Ok(Self { configured, deployed, services, trust_policy: trust_policy.clone(), leadership })
+    }
+
+    /// Returns the task that notifies these agents of their leadership of swarms.
+    pub(crate) fn watch_leadership(
+        self: &Arc<Self>,
+        config: &NodeConfig,
+    ) -> impl Future<Output = ()> + use<> {
+        let (agents, described) = (Arc::downgrade(self), self.configured(config));
+        Arc::clone(&self.leadership).watch(move || {
+            let agents = agents.upgrade()?;
+            let mut subscribers = agents.deployed.subscribers();
+            for (agent, hosted) in described.iter().zip(&agents.configured) {
+                if subscribes(&agent.capabilities) || hosted.any_version(component_subscribes) {
+                    subscribers.insert((agent.namespace.clone(), agent.name.clone()));
+                }
+            }
+            Some(subscribers)
+        })
     }
 
     pub(crate) fn hosts(&self) -> Arc<AgentHosts> {
@@ -74,7 +96,7 @@ impl LocalAgents {
     /// Looks up the order's agent and version now, and returns the work.
     pub(super) fn work(
         self: Arc<Self>,
-        order: WorkOrder,
+        mut order: WorkOrder,
         listener: Listener,
     ) -> impl Future<Output = Result<Payload, WorkFailure>> + Send + 'static {
         let (index, is_replica) = (order.agent, order.agent >= self.configured.len());
@@ -85,6 +107,9 @@ impl LocalAgents {
                 let reason = format!("agent {index} does not run that version here");
                 return Err(WorkFailure::retryable(reason));
             };
+            if !self.leadership.admit(&mut order, &component).map_err(|fault| fault_of(&fault))? {
+                return Ok(Payload::default());
+            }
             let evict = |component: &AgentComponent| {
                 if is_replica {
                     self.deployed.evict_idle(component)

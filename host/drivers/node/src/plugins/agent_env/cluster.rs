@@ -9,6 +9,7 @@ use quorate_types::service::{Consistency, ReplyFuture};
 use quorate_types::service::{TypedRequest, op};
 use quorate_types::swarm::{Envelope, SwarmLeader, SwarmMember, SwarmReply};
 use quorate_types::{AgentId, Incarnation, RequestError};
+use quorate_wasm::agent::actions::ActionsEnv;
 use quorate_wasm::{AgentMessage, ClusterEnv};
 
 use super::AgentEnvironment;
@@ -17,6 +18,12 @@ use super::AgentEnvironment;
 const READ_TIMEOUT_MS: u64 = 10_000;
 
 impl AgentEnvironment {
+    pub(super) fn envelope(&self, message: AgentMessage) -> Envelope {
+        let AgentMessage { to, capability, content_type, body, trace, .. } = message;
+        let namespace = self.namespace.clone();
+        Envelope { namespace, to, capability, content_type, body, trace, parent: None }
+    }
+
     /// Sends a request, and maps its reply.
     fn ask<T: 'static, U: 'static>(
         &self,
@@ -34,11 +41,12 @@ impl ClusterEnv for AgentEnvironment {
         (&self.name, self.incarnation)
     }
 
+    fn actions(&self) -> Option<&dyn ActionsEnv> {
+        Some(self)
+    }
+
     fn send(&self, message: AgentMessage) -> ReplyFuture<Result<SwarmReply, RequestError>> {
-        let AgentMessage { to, capability, content_type, body, timeout_ms, trace } = message;
-        let namespace = self.namespace.clone();
-        let envelope =
-            Envelope { namespace, to, capability, content_type, body, trace, parent: None };
+        let (timeout_ms, envelope) = (message.timeout_ms, self.envelope(message));
         self.ask(op::send(envelope, Consistency::Linearizable), timeout_ms, identity)
     }
 
