@@ -1,5 +1,6 @@
 //! Hosted agents, their deployments, the registry and swarms.
 
+mod actions;
 mod deployments;
 mod hosted;
 mod interfaces;
