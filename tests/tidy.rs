@@ -79,6 +79,8 @@ const EXTERNAL: &[(&str, &[&str])] = &[
     ("libp2p", &["transport"]),
     ("libp2p-stream", &["transport"]),
     ("wasmtime", &["wasm"]),
+    ("wasmtime-wasi", &["wasm"]),
+    ("wasmtime-wasi-http", &["wasm"]),
     ("wasm-pkg-common", &["registry"]),
     ("ureq", &["registry"]),
     ("wasmparser", &["wasm"]),
