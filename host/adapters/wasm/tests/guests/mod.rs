@@ -5,6 +5,7 @@
 #![allow(clippy::unwrap_used, reason = "a guest that cannot be made is a failed test")]
 
 pub(crate) mod corpus;
+pub(crate) mod wasi;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,0 +1,55 @@
+//! The guests in `plugins/testing/wasi-probe`, built by Rust's own WASI targets at first use.
+
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::LazyLock;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Probe {
+    Module,
+    Command,
+    Handler,
+    Agent,
+    Policy,
+}
+
+impl Probe {
+    pub(crate) fn path(self) -> PathBuf {
+        static P1: LazyLock<PathBuf> =
+            LazyLock::new(|| build("wasm32-wasip1", "--example=command"));
+        static P2: LazyLock<PathBuf> = LazyLock::new(|| build("wasm32-wasip2", "--examples"));
+        match self {
+            Self::Module => P1.join("command.wasm"),
+            Self::Command => P2.join("command.wasm"),
+            Self::Handler => P2.join("handler.wasm"),
+            Self::Agent => P2.join("agent.wasm"),
+            Self::Policy => P2.join("policy.wasm"),
+        }
+    }
+
+    pub(crate) fn bytes(self) -> Vec<u8> {
+        std::fs::read(self.path()).unwrap()
+    }
+}
+
+/// Shares the directory of the built-in plugins, which has the binding generator compiled.
+fn build(target: &str, selection: &str) -> PathBuf {
+    let dir = super::wit().with_file_name("target/plugins");
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args([
+        "build",
+        "--release",
+        "--locked",
+        "-p",
+        "wasi-probe",
+        selection,
+        "--target",
+        target,
+    ]);
+    cargo.arg("--target-dir").arg(&dir).current_dir(super::wit().with_file_name("plugins"));
+    // Coverage flags of the outer build do not work for WebAssembly.
+    cargo.env("CARGO_ENCODED_RUSTFLAGS", "").env_remove("RUSTC_WRAPPER");
+    let output = cargo.output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    dir.join(target).join("release/examples")
+}
