@@ -7,6 +7,7 @@
 //! optimized later (`tiered_code`).
 
 pub(crate) mod cache;
+pub(crate) mod code;
 pub(crate) mod subprocess;
 pub(crate) mod tiered_code;
 
@@ -20,11 +21,11 @@ use parking_lot::Mutex;
 use quorate_types::Digest;
 use quorate_types::limits::PREPARE_TIMEOUT;
 use wasmtime::Engine;
-use wasmtime::component::Component;
 
 use crate::compile::cache::{CompileCache, EngineKey};
+use crate::compile::code::Code;
 use crate::compile::subprocess::{CompileError, CompileRequest, CompilerCommand, STACK_BYTES};
-use crate::engine::Metering;
+use crate::engine::{self, Metering};
 use crate::error::AdmitError;
 use crate::limits::COMPILE_TIME_MAX;
 use crate::trap::reason;
@@ -54,7 +55,7 @@ const _: () = assert!(
 /// Compile cost in bytes² (a few seconds) above which unoptimized code is produced first.
 const QUICK_ABOVE: u64 = 1 << 32;
 
-type CompileResult = Result<Component, CompileError>;
+type CompileResult = Result<Code, CompileError>;
 
 struct Job {
     digest: Digest,
@@ -96,7 +97,7 @@ pub(crate) struct Compiler {
 
 struct CachedComponent {
     digest: Digest,
-    component: Component,
+    component: Code,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,6 +113,8 @@ pub(crate) struct CompileState {
     key: EngineKey,
     /// When set, compilation runs in a subprocess.
     program: OnceLock<CompilerCommand>,
+    /// When set, a large component is compiled in this process and never optimized.
+    quick_only: OnceLock<()>,
     time_max: Duration,
     disk: Option<Arc<CompileCache>>,
     cached: Mutex<VecDeque<CachedComponent>>,
@@ -131,6 +134,7 @@ impl Compiler {
             metering,
             key: EngineKey::of(engine),
             program: OnceLock::new(),
+            quick_only: OnceLock::new(),
             time_max,
             disk,
             cached: Mutex::default(),
@@ -147,12 +151,16 @@ impl Compiler {
         }
     }
 
+    pub(crate) fn set_quick_only(&self) {
+        self.state.quick_only.get_or_init(|| ());
+    }
+
     /// Loads the component from memory or disk, or compiles it. `cost` is `ComponentInfo::compile_cost`.
     pub(crate) fn compile(
         &self,
         (digest, wasm): (Digest, &[u8]),
         cost: u64,
-    ) -> Result<Component, AdmitError> {
+    ) -> Result<Code, AdmitError> {
         if let Some(component) = self.state.lookup(digest) {
             self.count(|counts| &mut counts.from_memory);
             return Ok(component);
@@ -186,7 +194,7 @@ impl Compiler {
         digest: Digest,
         wasm: &[u8],
         quick: bool,
-    ) -> Result<Component, AdmitError> {
+    ) -> Result<Code, AdmitError> {
         let (answer, answered) = sync_channel(1);
         self.submit(digest, wasm, quick, answer)?;
         let time_max = self.state.time_max;
@@ -251,29 +259,46 @@ impl CompileState {
     /// Runs jobs until the compiler is dropped. Unoptimized components are requeued on `optimizer`.
     fn run_jobs(&self, jobs: &Receiver<Job>, optimizer: Option<SyncSender<Job>>) {
         while let Ok(Job { digest, wasm, quick }) = jobs.recv() {
-            let quick = quick && self.program.get().is_some();
-            let result = self.compile_uncached(&wasm, quick);
+            let is_final = self.quick_only.get().is_some();
+            let quick = quick && (is_final || self.program.get().is_some());
+            let result = self.compile_shared(digest, &wasm, quick);
             if let Ok(component) = &result {
                 self.insert(digest, component);
-                // Unoptimized code on disk would never be replaced.
-                if let Some(disk) = self.disk.as_ref().filter(|_disk| !quick) {
-                    disk.store(&self.key, digest, component);
-                }
             }
+            let will_optimize = quick && !is_final && result.is_ok();
             // Update the flag after caching, so that readers who see it find the new code.
-            self.set_optimization_pending(digest, quick && result.is_ok());
+            self.set_optimization_pending(digest, will_optimize);
             let waiting = self.waiters.lock().remove(&digest).unwrap_or_default();
             for answer in waiting {
                 // A caller that timed out finds the result in the cache on its next request.
                 answer.try_send(result.clone()).ok();
             }
-            if let (true, Ok(_component), Some(optimizer)) = (quick, &result, &optimizer)
+            if will_optimize
+                && let Some(optimizer) = &optimizer
                 && optimizer.try_send(Job { digest, wasm, quick: false }).is_err()
             {
                 tracing::debug!(%digest, "optimizer queue is full; keeping unoptimized code");
                 self.set_optimization_pending(digest, false);
             }
         }
+    }
+
+    /// Compiles through the disk cache. Of the nodes that share it, one compiles and the rest wait.
+    fn compile_shared(&self, digest: Digest, wasm: &[u8], quick: bool) -> CompileResult {
+        let Some(disk) = &self.disk else { return self.compile_uncached(wasm, quick) };
+        // Unoptimized code has its own entry, or it would never be replaced.
+        let quick_entry = Digest::of(&[b"unoptimized", &digest.0[..]].concat());
+        let entry = if quick { quick_entry } else { digest };
+        let _turn = disk.lock(&self.key, entry, self.time_max * WALL_TIME_FACTOR);
+        if let Some(component) = disk.load(&self.engine, &self.key, entry) {
+            return Ok(component);
+        }
+        let component = self.compile_uncached(wasm, quick)?;
+        disk.store(&self.key, entry, &component);
+        if !quick {
+            disk.remove(&self.key, quick_entry);
+        }
+        Ok(component)
     }
 
     fn compile_uncached(&self, wasm: &[u8], quick: bool) -> CompileResult {
@@ -284,13 +309,20 @@ impl CompileState {
             let code = program.compile(&request, wasm, self.time_max * WALL_TIME_FACTOR)?;
             return cache::trusted(&self.engine, &code).map_err(refused);
         }
-        match catch_unwind(AssertUnwindSafe(|| Component::new(&self.engine, wasm))) {
+        let compile = || {
+            if !quick {
+                return Code::new(&self.engine, wasm);
+            }
+            let code = Code::precompile(&engine::compiling(self.metering, true)?, wasm)?;
+            cache::trusted(&self.engine, &code)
+        };
+        match catch_unwind(AssertUnwindSafe(compile)) {
             Ok(result) => result.map_err(refused),
             Err(_panic) => Err(CompileError::Rejected("the compiler panicked on it".to_owned())),
         }
     }
 
-    fn load(&self, digest: Digest) -> Option<Component> {
+    fn load(&self, digest: Digest) -> Option<Code> {
         let component = self.disk.as_ref()?.load(&self.engine, &self.key, digest)?;
         self.insert(digest, &component);
         Some(component)
@@ -300,7 +332,7 @@ impl CompileState {
         self.quick.lock().contains(&digest)
     }
 
-    pub(crate) fn optimized(&self, digest: Digest) -> Result<Component, NotOptimized> {
+    pub(crate) fn optimized(&self, digest: Digest) -> Result<Code, NotOptimized> {
         if self.is_unoptimized(digest) {
             return Err(NotOptimized::Pending);
         }
@@ -318,7 +350,7 @@ impl CompileState {
         };
     }
 
-    fn lookup(&self, digest: Digest) -> Option<Component> {
+    fn lookup(&self, digest: Digest) -> Option<Code> {
         let mut cached = self.cached.lock();
         let index = cached.iter().position(|cached| cached.digest == digest)?;
         let entry = cached.remove(index)?;
@@ -327,18 +359,13 @@ impl CompileState {
         Some(component)
     }
 
-    pub(crate) fn insert(&self, digest: Digest, component: &Component) {
+    pub(crate) fn insert(&self, digest: Digest, component: &Code) {
         let mut cached = self.cached.lock();
         cached.retain(|one| one.digest != digest);
         cached.push_back(CachedComponent { digest, component: component.clone() });
-        let sizes: Vec<usize> = cached.iter().map(|one| code_bytes(&one.component)).collect();
+        let sizes: Vec<usize> = cached.iter().map(|one| one.component.bytes()).collect();
         cached.drain(..surplus(&sizes));
     }
-}
-
-fn code_bytes(component: &Component) -> usize {
-    let code = component.image_range();
-    code.end.addr() - code.start.addr()
 }
 
 /// Returns how many of the oldest entries to evict to meet both limits. The newest always stays.
@@ -359,7 +386,6 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::engine;
 
     #[test]
     fn large_component_is_optimized_in_second_pass() {
@@ -388,9 +414,14 @@ mod tests {
         state.run_jobs(&receiver, Some(optimizer));
         assert!(state.lookup(digest).is_some(), "unoptimized code is available");
         assert_eq!(state.optimized(digest).err(), Some(NotOptimized::Pending));
-        assert!(!cached(), "unoptimized code must not be persisted");
+        assert!(!cached(), "unoptimized code must not pass for optimized code");
+        // Another node with the same cache directory compiles neither tier.
+        let shared = CompileCache::open(&at("cache")).ok().map(Arc::new);
+        let other = Compiler::new((&engine, metering), Duration::from_secs(60), shared);
+        assert!(other.state.compile_shared(digest, b"not compiled", true).is_ok());
         state.run_jobs(&optimizer_jobs, None);
         assert!(state.optimized(digest).is_ok() && cached());
+        assert!(other.state.compile_shared(digest, b"not compiled", false).is_ok());
         let orders = fs::read_to_string(at("orders")).expect("read the requests");
         assert_eq!(orders, "1001-60\n1000-60\n");
     }

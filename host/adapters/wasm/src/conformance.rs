@@ -12,16 +12,19 @@ mod lone_actions;
 mod lone_cluster;
 mod nodes;
 mod policy;
+mod run;
 
 use serde::Serialize;
 
 use quorate_types::text::error_chain;
 
+use crate::agent::Shape;
 use crate::builtin::World;
 use crate::contract::same_contract;
 use crate::error::AdmitError;
 use crate::inspect::ComponentInfo;
 use crate::limits::{Class, ShapeLimits};
+use crate::policy::balancer::BalancerWorld;
 use crate::policy::failure::FailureWorld;
 use crate::policy::world::World as _;
 
@@ -32,6 +35,7 @@ pub(crate) use balancer::{fill, slots_of};
 pub use failure::{check_failure, smoke_test_failure};
 pub use nodes::{answers, check_nodes};
 pub use policy::SmokeTestError;
+pub use run::{Machine, run_agent};
 
 /// The result of one conformance check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -54,15 +58,26 @@ impl Check {
 
 /// Infers a component's world from its exports, defaulting to the balancer world.
 pub fn world_of(component: &[u8]) -> Result<World, AdmitError> {
+    match exported_world(component) {
+        Err(AdmitError::NoShape { .. } | AdmitError::OtherVersion { .. }) => Ok(World::Balancer),
+        found => found,
+    }
+}
+
+/// Returns the world that a component's exports belong to. The error lists an agent's shapes.
+pub fn exported_world(component: &[u8]) -> Result<World, AdmitError> {
     let outline = ComponentInfo::read(component)?;
     let exports = |name| outline.exports.iter().any(|export| same_contract(export, name));
-    Ok(match () {
-        () if exports(crate::agent::EXPORT) => World::Agent,
-        () if FailureWorld::VERSIONS.iter().any(|version| exports(version.export)) => {
-            World::Failure
+    match Shape::of(&outline) {
+        Ok(Shape::Working) => Ok(World::Agent),
+        _ if FailureWorld::VERSIONS.iter().any(|version| exports(version.export)) => {
+            Ok(World::Failure)
         }
-        () => World::Balancer,
-    })
+        _ if BalancerWorld::VERSIONS.iter().any(|version| exports(version.export)) => {
+            Ok(World::Balancer)
+        }
+        shape => shape.map(|_program| World::Agent),
+    }
 }
 
 /// Reports the component's limit class, or every size limit that it exceeds. `needs` is the result

@@ -8,6 +8,18 @@
 #[cfg(test)]
 mod frozen;
 
+/// The module from which a WASI preview 1 command imports, and the function that it exports.
+pub(crate) const PREVIEW_1: &str = "wasi_snapshot_preview1";
+pub(crate) const START: &str = "_start";
+
+/// Whether an import belongs to one of the packages of WASI 0.2.
+pub(crate) fn is_wasi(import: &str) -> bool {
+    const PACKAGES: [&str; 7] = ["cli", "clocks", "filesystem", "http", "io", "random", "sockets"];
+    let name = InterfaceName::of(import);
+    let package = name.interface.strip_prefix("wasi:").and_then(|rest| rest.split('/').next());
+    package.is_some_and(|it| PACKAGES.contains(&it)) && name.generation() == Some([0, 2, 0])
+}
+
 /// A versioned interface or world name, such as `quorate:host/log@0.1.0`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InterfaceName<'a> {

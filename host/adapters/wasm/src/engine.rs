@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use wasmtime::component::Component;
 use wasmtime::{
     Config, Engine, InstanceAllocationStrategy, OptLevel, PoolingAllocationConfig,
     RegallocAlgorithm, WasmFeatures,
 };
 
+use crate::compile::code::Code;
 use crate::error::{AdmitError, HostError};
 use crate::inspect::Needs;
 use crate::limits::{AgentLimits, PolicyLimits, ShapeLimits, Slice};
@@ -70,7 +70,9 @@ pub(crate) fn agent(limits: &AgentLimits) -> Result<(Engine, Metering), HostErro
 pub(crate) fn compiling(metering: Metering, quick: bool) -> wasmtime::Result<Engine> {
     let mut config = base(metering);
     if quick {
+        // Somebody waits for this code. A node's compiler has low priority, so it may use more cores.
         config
+            .parallel_compilation(true)
             .cranelift_opt_level(OptLevel::None)
             .cranelift_regalloc_algorithm(RegallocAlgorithm::SinglePass);
     }
@@ -166,8 +168,13 @@ fn pool(shape: &ShapeLimits) -> PoolingAllocationConfig {
     pool
 }
 
-pub(crate) fn check_needs(component: &Component, shape: &ShapeLimits) -> Result<(), AdmitError> {
-    let required = component.resources_required().ok_or(AdmitError::NeedsUnknown)?;
+pub(crate) fn check_needs(code: &Code, shape: &ShapeLimits) -> Result<(), AdmitError> {
+    let required = match code {
+        Code::Component(component) => {
+            component.resources_required().ok_or(AdmitError::NeedsUnknown)?
+        }
+        Code::Module(module) => module.resources_required(),
+    };
     let needs = Needs {
         memories: u64::from(required.num_memories),
         memory_pages: required.max_initial_memory_size.unwrap_or(0),

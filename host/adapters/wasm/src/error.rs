@@ -23,10 +23,10 @@ pub enum AdmitError {
          the `.wasm` component it was made from and each node compiles for itself"
     )]
     Precompiled,
-    /// The input is a core module.
+    /// The input is a core module, and not a WASI command.
     #[error(
-        "this is a core WebAssembly module, not a component; wrap it with \
-         `wasm-tools component new`"
+        "this is a core WebAssembly module, not a component, and it exports no `_start` as a WASI \
+         command does; build a command, or wrap the module with `wasm-tools component new`"
     )]
     CoreModule,
     /// The input is not valid WebAssembly.
@@ -64,7 +64,7 @@ pub enum AdmitError {
     /// The component imports an interface that no host provides.
     #[error(
         "the component imports `{import}`, which the world `{world}` does not have; it may import \
-         {allowed}, so build it for that world and without WASI"
+         {allowed}, so build it for that world"
     )]
     UnknownImport {
         /// Name of the import.
@@ -106,6 +106,16 @@ pub enum AdmitError {
         export: &'static str,
         /// The expected world.
         world: &'static str,
+        /// The actual exports.
+        found: String,
+    },
+    /// The component has none of the exports by which an agent is invoked.
+    #[error(
+        "the component does not export `quorate:agent/working@0.1`, `wasi:cli/run@0.2` or \
+         `wasi:http/incoming-handler@0.2` (it exports {found}); build it as a Quorate agent, a \
+         WASI command (a component or a preview 1 module) or a `wasi:http` handler"
+    )]
+    NoShape {
         /// The actual exports.
         found: String,
     },

@@ -4,7 +4,7 @@
 
 use wasmparser::{Encoding, Parser, Payload};
 
-use crate::contract::{InterfaceName, same_contract};
+use crate::contract::{InterfaceName, START, same_contract};
 use crate::error::AdmitError;
 use crate::limits::ShapeLimits;
 
@@ -13,7 +13,9 @@ const PAGE_BYTES: u64 = 64 << 10;
 /// The imports, exports and sizes of a component.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ComponentInfo {
-    /// Top-level import names, in order.
+    /// Whether this is a WASI preview 1 command, which is a core module.
+    pub is_module: bool,
+    /// Top-level import names, in order. For a module, the modules that it imports from.
     pub imports: Vec<String>,
     /// Top-level export names, in order.
     pub exports: Vec<String>,
@@ -26,7 +28,7 @@ pub struct ComponentInfo {
 }
 
 impl ComponentInfo {
-    /// Parses a component.
+    /// Parses a component or a WASI preview 1 command.
     pub fn read(bytes: &[u8]) -> Result<Self, AdmitError> {
         if !bytes.starts_with(b"\0asm") {
             let reason = "bad magic number".to_owned();
@@ -42,9 +44,7 @@ impl ComponentInfo {
             )]
             match payload {
                 Payload::Version { encoding, .. } => {
-                    if depth == 0 && encoding == Encoding::Module {
-                        return Err(AdmitError::CoreModule);
-                    }
+                    outline.is_module |= depth == 0 && encoding == Encoding::Module;
                     depth += 1;
                 }
                 Payload::End(_) => depth = depth.saturating_sub(1),
@@ -73,8 +73,25 @@ impl ComponentInfo {
                         outline.exports.push(export.name.name.to_owned());
                     }
                 }
+                Payload::ImportSection(section) if depth == 1 => {
+                    for import in section.into_imports() {
+                        let module = import.map_err(|source| not_component(&source))?.module;
+                        if outline.imports.last().is_none_or(|last| last != module) {
+                            outline.imports.push(module.to_owned());
+                        }
+                    }
+                }
+                Payload::ExportSection(section) if depth == 1 => {
+                    for export in section {
+                        let export = export.map_err(|source| not_component(&source))?;
+                        outline.exports.push(export.name.to_owned());
+                    }
+                }
                 _ => {}
             }
+        }
+        if outline.is_module && !outline.exports.iter().any(|export| export == START) {
+            return Err(AdmitError::CoreModule);
         }
         Ok(outline)
     }

@@ -1,6 +1,6 @@
 //! Runs WebAssembly components: policies and agents. The only crate that uses wasmtime.
 //!
-//! A [`PolicyHost`] runs policies synchronously. Policies import only types and are limited by
+//! A [`PolicyHost`] runs policies synchronously. Policies get an inert WASI and are limited by
 //! fuel, so equal calls give equal results on every machine. An [`AgentHost`] runs each agent on a
 //! fiber in its own store. Waiting suspends the fiber, and cancelling drops the store.
 //!
@@ -24,6 +24,7 @@ pub mod conformance;
 mod contract;
 mod engine;
 mod error;
+mod excerpt;
 mod inspect;
 mod limit_classes;
 pub mod limits;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::agent::{AgentComponent, AgentHost, Grants};
+use crate::agent::{AgentComponent, AgentHost, Grants, PROGRAM_NAME};
 use crate::compile::CompileCounts;
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
@@ -176,15 +176,25 @@ impl AgentHosts {
         Ok(Self { hot, interpreted, resources, deployed: parking_lot::Mutex::default() })
     }
 
-    /// Calls [`AgentHost::admit`] on the host for the component's class.
+    /// Like [`Self::admit_named`], where the name of a program does not matter.
     pub fn admit(
         &self,
         component: &[u8],
         grants: Grants,
     ) -> Result<Arc<AgentComponent>, AdmitError> {
+        self.admit_named(component, grants, PROGRAM_NAME)
+    }
+
+    /// Calls [`AgentHost::admit_named`] on the host for the component's class.
+    pub fn admit_named(
+        &self,
+        component: &[u8],
+        grants: Grants,
+        name: &str,
+    ) -> Result<Arc<AgentComponent>, AdmitError> {
         match Class::of_agent(component)? {
-            Class::Hot => self.hot.admit(component, grants),
-            Class::Interpreted => self.interpreted.admit(component, grants),
+            Class::Hot => self.hot.admit_named(component, grants, name),
+            Class::Interpreted => self.interpreted.admit_named(component, grants, name),
         }
     }
 

@@ -60,7 +60,8 @@ impl ShapeLimits {
         self.function_bytes_max = 640 << 10;
         self.compile_cost_max = 360_000_000_000;
         self.memory_bytes_max = memory_bytes_max;
-        self.table_elements_max = 16_384;
+        // Go has a table element for each function.
+        self.table_elements_max = 65_536;
         self.tables_max = 16;
         self.core_instances_max = 128;
         self.instances_max = 64;
@@ -336,6 +337,18 @@ const TRIALS_MAX: u32 = 8;
 
 /// Maximum number of bytes returned by one blob `read`.
 pub const READ_BYTES_MAX: usize = 1 << 20;
+
+/// WASI resources that an instance may have open. An HTTP request takes about eight.
+pub(crate) const WASI_HANDLES_MAX: usize = 1_024;
+
+/// Lock handles per instance. A garbage-collected guest keeps the handles of released locks for long.
+pub(crate) const LOCK_HANDLES_MAX: usize = 16_384;
+
+/// Random bytes in one WASI call, during which the guest cannot be preempted.
+pub(crate) const RANDOM_BYTES_MAX: u64 = 1 << 20;
+
+/// The reading of a monotonic clock that stands still. Go refuses to start at zero.
+pub(crate) const STOPPED_CLOCK_NS: u64 = 1_000_000_000;
 
 /// Longer sleeps requested by an agent are clamped to this.
 pub const SLEEP_MS_MAX: u64 = 60_000;

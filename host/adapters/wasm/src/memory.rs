@@ -2,4 +2,5 @@
 
 pub(crate) mod allocation;
 pub(crate) mod budget;
+pub(crate) mod buffer;
 pub(crate) mod limiter;

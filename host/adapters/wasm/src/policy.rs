@@ -12,4 +12,6 @@ pub(crate) mod fallback;
 pub(crate) mod host;
 pub(crate) mod instance;
 mod slot_set;
+mod state;
+mod wasi;
 pub(crate) mod world;

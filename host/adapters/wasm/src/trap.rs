@@ -2,6 +2,7 @@
 
 use quorate_types::text::clipped;
 use wasmtime::{Trap, WasmBacktrace};
+use wasmtime_wasi::I32Exit;
 
 /// Length limit for error text, part of which the guest controls.
 const REASON_BYTES_MAX: usize = 512;
@@ -15,6 +16,9 @@ pub(crate) enum Abort {
 
 impl Abort {
     pub(crate) fn of(error: &wasmtime::Error) -> Self {
+        if let Some(I32Exit(status)) = error.downcast_ref() {
+            return Self::Trap(format!("exit status {status}"));
+        }
         match error.downcast_ref::<Trap>() {
             Some(&(Trap::OutOfFuel | Trap::Interrupt)) => Self::OverBudget,
             Some(trap) => Self::Trap(trap.to_string()),

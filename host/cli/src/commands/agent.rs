@@ -1,6 +1,6 @@
 //! `quorate agent`: lists, inspects, deploys, promotes, upgrades, rolls back and removes agents.
 
-mod deploy;
+pub(super) mod deploy;
 mod logs;
 
 use quorate_types::agent::{AgentDetail, Promoted};
@@ -16,7 +16,8 @@ use crate::exit::{Exit, fatal};
 use crate::output::progress::Progress;
 use crate::output::{Table, comma_list, notice, quote};
 use quorate_client::{PolicyOptions, PolicySource};
-use quorate_node::conformance::{agent_name, world_of};
+use quorate_node::conformance::{agent_name, exported_world, world_of};
+use quorate_node::program_name;
 use quorate_types::plugin::agent_slot;
 
 #[derive(Serialize)]
@@ -110,7 +111,8 @@ impl Session<'_> {
         if !is_deployed && !is_hosted {
             notice(&format!(
                 "note: no node hosts an agent of `{plugin}`; run `quorate agent deploy {}`, or add \
-                 an [[agent]] to a node's config file",
+                 an [[agent]] to a node's config file. To upgrade a program that runs under another \
+                 name, pass `--plugin NAME`",
                 quote(component)
             ));
         }
@@ -165,17 +167,21 @@ impl Session<'_> {
     }
 }
 
-fn check_is_agent(component: &str, bytes: &[u8]) -> anyhow::Result<()> {
+pub(super) fn check_is_agent(component: &str, bytes: &[u8]) -> anyhow::Result<()> {
     if !world_of(bytes).is_ok_and(|world| world.name() != "agent") {
         return Ok(());
     }
+    exported_world(bytes)
+        .map_err(|error| fatal(Exit::Usage, format!("{component}: {error}"), ""))?;
     let next = format!("quorate policy apply {}", quote(component));
     Err(fatal(Exit::Usage, format!("{component} is a policy, not an agent"), next))
 }
 
 fn declared_name(component: &str, bytes: &[u8]) -> anyhow::Result<String> {
     let next = format!("quorate plugin check {}", quote(component));
-    agent_name(bytes).map_err(|reason| fatal(Exit::CheckFailed, reason, next))
+    let name = agent_name(bytes).map_err(|reason| fatal(Exit::CheckFailed, reason, next))?;
+    let file = crate::plugin::project::try_component_of(component.into())?;
+    Ok(name.unwrap_or_else(|| program_name(bytes, &file)))
 }
 
 fn not_a_component(name: &str) -> anyhow::Error {

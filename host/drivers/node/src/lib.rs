@@ -49,6 +49,7 @@ pub use network::{
     check_in_by_token, join, resolve, watch_membership,
 };
 pub use node::{Node, builtin_balancers, builtin_policies};
+pub use plugins::trust::program_name;
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{

@@ -19,6 +19,7 @@ use super::host::AgentState;
 use super::host_calls::{self, CALL_MS_MAX, HostResult};
 use crate::agent::bindings::quorate::actions::{council, locks, membership, messages, tasks};
 use crate::agent::bindings::quorate::common::types::Fault;
+use crate::limits::LOCK_HANDLES_MAX;
 
 /// Decisions in a page, which then has about the size of the largest reply to a call.
 const DECISIONS_MAX: u32 = 100;
@@ -131,25 +132,29 @@ impl locks::Host for AgentState {
         or_fault!(check_key(&name).map_err(fault));
         let lock = or_fault!(self.actions()).lock(name, capped(wait_ms)).await;
         let lock = or_fault!(lock.map_err(host_calls::fault));
-        Ok(Ok(lock.map(|lock| self.table.push(Lock(lock))).transpose()?))
+        Ok(lock.map(|lock| self.locks.push(Lock(lock))).transpose().map_err(|_full| {
+            Fault::Internal(format!(
+                "the instance has {LOCK_HANDLES_MAX} lock handles; drop those that are released"
+            ))
+        }))
     }
 }
 
 impl locks::HostLock for AgentState {
     fn token(&mut self, lock: Resource<Lock>) -> wasmtime::Result<u64> {
-        Ok(self.table.get(&lock)?.0.token().0)
+        Ok(self.locks.get(&lock)?.0.token().0)
     }
 
     async fn is_held(&mut self, lock: Resource<Lock>) -> HostResult<bool> {
-        Ok(self.table.get(&lock)?.0.is_held().await.map_err(host_calls::fault))
+        Ok(self.locks.get(&lock)?.0.is_held().await.map_err(host_calls::fault))
     }
 
     async fn release(&mut self, lock: Resource<Lock>) -> HostResult<()> {
-        Ok(self.table.get(&lock)?.0.release().await.map_err(host_calls::fault))
+        Ok(self.locks.get(&lock)?.0.release().await.map_err(host_calls::fault))
     }
 
     fn drop(&mut self, lock: Resource<Lock>) -> wasmtime::Result<()> {
-        self.table.delete(lock)?;
+        self.locks.delete(lock)?;
         Ok(())
     }
 }

@@ -126,6 +126,16 @@ pub trait AgentEnv: Send + Sync + 'static {
         }
     }
 
+    /// Returns the environment variables of a new instance: the agent's settings and secrets.
+    fn variables(&self) -> Vec<(String, String)> {
+        Vec::new()
+    }
+
+    /// Returns the values that must not appear in the agent's log lines and errors.
+    fn secret_values(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Returns a blob's unverified size in bytes, so that memory can be reserved before the fetch.
     /// The default implementation reads the whole blob.
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {

@@ -175,7 +175,8 @@ impl Grants {
                     return Err(AdmitError::OtherVersion { found: import, known });
                 }
                 let names = Grant::ALL.map(Grant::interface);
-                let allowed = format!("`{TYPES}` and, where granted, `{}`", names.join("`, `"));
+                let allowed =
+                    format!("WASI 0.2, `{TYPES}` and, where granted, `{}`", names.join("`, `"));
                 Err(AdmitError::UnknownImport { import, world: WORLD, allowed })
             }
         }

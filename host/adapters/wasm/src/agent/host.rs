@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use futures::FutureExt as _;
-use parking_lot::Mutex;
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
-use quorate_types::text::clipped;
 use quorate_types::{CapabilitySet, Digest, TraceId};
-use wasmtime::component::{Component, Linker, ResourceTable};
+use wasmtime::component::ResourceTable;
 use wasmtime::{Engine, Store};
 
+use super::console::{Console, LogLimit, SharedConsole};
 use super::env::{AgentEnv, Level, NoEnv};
-use super::grants::{Grants, WORLD};
-use super::instance::{AgentInstance, WorkLabel};
+use super::grants::{Grant, Grants};
+use super::instance::{AgentInstance, Work, WorkKind};
+use super::rate::RateLimiter;
+use super::shape::{Entry, Linked, Shape};
+use super::wasi::Wasi;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::agent::bindings::quorate::host::{clock, log, random};
-use crate::agent::bindings::{Agent, AgentPre};
 use crate::compile::cache::CompileCache;
 use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
@@ -24,13 +25,19 @@ use crate::compile::{CompileCounts, Compiler};
 use crate::engine;
 use crate::error::{AdmitError, HostError};
 use crate::inspect::ComponentInfo;
-use crate::limits::{AgentLimits, SLEEP_MS_MAX, ShapeLimits, Slice};
+use crate::limits::{
+    AgentLimits, LOCK_HANDLES_MAX, SLEEP_MS_MAX, ShapeLimits, Slice, WASI_HANDLES_MAX,
+};
 use crate::memory::budget::{MemoryBudget, Reservation};
+use crate::memory::buffer::Buffers;
 use crate::memory::limiter::MemoryLimiter;
 use crate::ticker::{TickGuard, Ticker};
 use crate::trap::{Abort, reason};
 
 pub(crate) const EXPORT: &str = "quorate:agent/working@0.1.0";
+
+/// The name of a WASI program that was given none.
+pub(crate) const PROGRAM_NAME: &str = "program";
 
 /// Limit on reply parts and progress reports per second. Each is an input to the event loop.
 const OUTPUTS_PER_SECOND_MAX: u32 = 1_000;
@@ -58,8 +65,9 @@ pub(crate) struct AgentRuntime {
 /// An admitted agent.
 pub struct AgentComponent {
     pub(crate) shared: Arc<AgentRuntime>,
-    code: TieredCode<AgentPre<AgentState>>,
-    grants: Grants,
+    code: TieredCode<Linked>,
+    shape: Shape,
+    pub(super) grants: Grants,
     digest: Digest,
     descriptor: AgentDescriptor,
 }
@@ -77,28 +85,23 @@ pub(crate) struct AgentState {
     pub(crate) env: Arc<dyn AgentEnv>,
     pub(crate) limits: AgentLimits,
     pub(crate) table: ResourceTable,
+    pub(super) locks: ResourceTable,
     /// Bytes in open readers and writers.
     pub(crate) held_bytes: u64,
     pub(crate) limiter: MemoryLimiter,
     rng: Rng,
-    log: LogLimit,
+    pub(super) grants: Grants,
+    pub(super) console: SharedConsole,
+    pub(super) wasi: Option<Box<Wasi>>,
+    /// Holds HTTP bodies and the input and output of a program.
+    pub(super) buffers: Buffers,
     pub(crate) listener: Option<Listener>,
     pub(crate) is_call: bool,
     pub(crate) trace: TraceId,
-    pub(crate) label: WorkLabel,
+    /// False until the first work item starts.
+    pub(super) has_worked: bool,
     pub(crate) streamed_bytes: u64,
     output_rate: RateLimiter,
-}
-
-/// A log rate limit shared by all instances of one agent, across restarts. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub struct LogLimit(Arc<Mutex<RateLimiter>>);
-
-#[derive(Debug, Default)]
-struct RateLimiter {
-    second: u64,
-    written: u32,
-    dropped: u64,
 }
 
 impl AgentHost {
@@ -134,21 +137,40 @@ impl AgentHost {
         self.compiler.counts()
     }
 
-    /// Validates, compiles and trial-instantiates a component. Blocks for up to about the class's
-    /// compile timeout while another thread compiles.
+    /// Compiles on all cores and without optimization, for a tool that runs a component once.
+    pub(crate) fn with_quick_compiler(self) -> Self {
+        self.compiler.set_quick_only();
+        self
+    }
+
+    /// Like [`Self::admit_named`], where the name of a program does not matter.
     pub fn admit(&self, bytes: &[u8], grants: Grants) -> Result<Arc<AgentComponent>, AdmitError> {
-        let shape = &self.shared.limits.shape;
-        let outline = ComponentInfo::read_within(bytes, shape)?;
-        outline.check_world(WORLD, &[EXPORT], |import| grants.check(import))?;
+        self.admit_named(bytes, grants, PROGRAM_NAME)
+    }
+
+    /// Validates, compiles and trial-instantiates a component. Blocks for up to about the class's
+    /// compile timeout while another thread compiles. A WASI program does not describe itself, and
+    /// gets `name` as its name and its capability.
+    pub fn admit_named(
+        &self,
+        bytes: &[u8],
+        grants: Grants,
+        name: &str,
+    ) -> Result<Arc<AgentComponent>, AdmitError> {
+        let limits = &self.shared.limits.shape;
+        let outline = ComponentInfo::read_within(bytes, limits)?;
+        let shape = Shape::within(&outline, grants)?;
         let digest = Digest::of(bytes);
         let component = self.compiler.compile((digest, bytes), outline.compile_cost())?;
-        engine::check_needs(&component, shape)?;
-        let differs = |error| AdmitError::WorldDiffers { world: WORLD, reason: reason(&error) };
-        let pre = self.shared.link(grants, &component).map_err(differs)?;
-        let descriptor = descriptor(self.shared.trial_describe(&pre)?)?;
+        engine::check_needs(&component, limits)?;
+        let differs =
+            |error| AdmitError::WorldDiffers { world: shape.world(), reason: reason(&error) };
+        let linked = shape.link(&component, grants).map_err(differs)?;
+        let named = || working::Descriptor { name: name.into(), capabilities: vec![name.into()] };
+        let descriptor = descriptor(self.shared.trial(&linked, grants)?.unwrap_or_else(named))?;
         let shared = Arc::clone(&self.shared);
-        let code = TieredCode::new(&self.compiler, digest, pre);
-        Ok(Arc::new(AgentComponent { shared, code, grants, digest, descriptor }))
+        let code = TieredCode::new(&self.compiler, digest, linked);
+        Ok(Arc::new(AgentComponent { shared, code, shape, grants, digest, descriptor }))
     }
 }
 
@@ -156,6 +178,11 @@ impl AgentComponent {
     /// Returns the agent's self-description.
     pub fn descriptor(&self) -> &AgentDescriptor {
         &self.descriptor
+    }
+
+    /// Whether this is a WASI program, which was named when it was admitted.
+    pub fn is_program(&self) -> bool {
+        self.shape != Shape::Working
     }
 
     /// Returns the component's SHA-256 digest.
@@ -179,17 +206,17 @@ impl AgentComponent {
     }
 
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
-        engine::check_needs(self.newest().0.instance_pre().component(), shape)
+        engine::check_needs(&self.newest().0.code, shape)
     }
 
     /// Returns the code for new instances and its version, which increases when it is optimized.
-    pub(crate) fn newest(&self) -> (AgentPre<AgentState>, u32) {
-        self.code.newest(|component| self.shared.link(self.grants, component))
+    pub(super) fn newest(&self) -> (Linked, u32) {
+        self.code.newest(|component| self.shape.link(component, self.grants))
     }
 
     /// Returns the version of the code that [`Self::newest`] would return.
     pub(crate) fn code_version(&self) -> u32 {
-        self.code.version(|component| self.shared.link(self.grants, component))
+        self.code.version(|component| self.shape.link(component, self.grants))
     }
 
     /// Creates an agent. Instantiation is deferred until its first work item.
@@ -199,16 +226,6 @@ impl AgentComponent {
 }
 
 impl AgentRuntime {
-    fn link(
-        &self,
-        grants: Grants,
-        component: &Component,
-    ) -> wasmtime::Result<AgentPre<AgentState>> {
-        let mut linker = Linker::new(&self.engine);
-        grants.link(&mut linker)?;
-        AgentPre::new(linker.instantiate_pre(component)?)
-    }
-
     pub(crate) fn hold(&self) -> Option<TickGuard> {
         self.ticker.as_ref().map(Ticker::hold)
     }
@@ -217,68 +234,80 @@ impl AgentRuntime {
         let mut store = Store::new(&self.engine, state);
         store.limiter(|state| &mut state.limiter);
         store.set_hostcall_fuel(self.limits.call_bytes_max);
-        store.set_max_component_handles(self.limits.resources_max);
+        store.set_max_component_handles(
+            self.limits.resources_max + LOCK_HANDLES_MAX + WASI_HANDLES_MAX,
+        );
         store
     }
 
-    /// Calls `describe` on a new instance. `NoEnv` never blocks, so the fiber either finishes
-    /// within one poll or is interrupted.
-    fn trial_describe(
+    /// Creates an instance, and calls `describe` unless it is a program. `NoEnv` never blocks, so
+    /// the fiber either finishes within one poll or is interrupted.
+    fn trial(
         &self,
-        pre: &AgentPre<AgentState>,
-    ) -> Result<working::Descriptor, AdmitError> {
-        let failed = |step| {
-            move |error: wasmtime::Error| AdmitError::TrialFailed {
-                step,
-                reason: Abort::of(&error).to_string(),
-            }
-        };
+        linked: &Linked,
+        grants: Grants,
+    ) -> Result<Option<working::Descriptor>, AdmitError> {
         let _hold = self.hold();
-        let state = AgentState::new(Arc::new(NoEnv), self, 0, LogLimit::default());
-        let mut store = self.store(state);
-        match self.limits.slice {
-            Slice::Time(_) => store.set_epoch_deadline(TRIAL_SLICES),
-            Slice::Fuel(units) => {
-                store.set_fuel(units.saturating_mul(TRIAL_SLICES)).map_err(failed("instantiate"))?
+        let state = AgentState::new(Arc::new(NoEnv), self, grants, 0, LogLimit::default());
+        let (mut store, mut step) = (self.store(state), "instantiate");
+        let described = poll_once(async {
+            match self.limits.slice {
+                Slice::Time(_) => store.set_epoch_deadline(TRIAL_SLICES),
+                Slice::Fuel(units) => store.set_fuel(units.saturating_mul(TRIAL_SLICES))?,
             }
-        }
-        let instance = async {
-            let agent: Agent =
-                pre.instantiate_async(&mut store).await.map_err(failed("instantiate"))?;
-            let working = agent.quorate_agent_working();
-            working.call_describe(&mut store).await.map_err(failed("describe"))
-        };
-        instance.now_or_never().unwrap_or_else(|| {
-            let reason = "the call blocked on a host function".to_owned();
-            Err(AdmitError::TrialFailed { step: "describe", reason })
-        })
+            let Entry::Working(agent) = linked.instantiate(&mut store).await? else {
+                return Ok(None);
+            };
+            step = "describe";
+            agent.quorate_agent_working().call_describe(&mut store).await.map(Some)
+        });
+        described
+            .map_err(|error| AdmitError::TrialFailed { step, reason: store.data().explain(&error) })
     }
+}
+
+/// Polls a guest call once. A WASI timer panics outside a tokio runtime, so the call gets one that
+/// never runs.
+fn poll_once<T>(call: impl Future<Output = wasmtime::Result<T>>) -> wasmtime::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
+    let entered = runtime.enter();
+    let ended = tokio::task::coop::unconstrained(call).now_or_never();
+    drop(entered);
+    runtime.shutdown_background();
+    ended.unwrap_or_else(|| wasmtime::bail!("the call blocked on a host function"))
 }
 
 impl AgentState {
     pub(crate) fn new(
         env: Arc<dyn AgentEnv>,
         shared: &AgentRuntime,
+        grants: Grants,
         seed: u64,
         log: LogLimit,
     ) -> Self {
         let limits = shared.limits.clone();
         let mut table = ResourceTable::new();
         table.set_max_capacity(limits.resources_max);
+        let mut locks = ResourceTable::new();
+        locks.set_max_capacity(LOCK_HANDLES_MAX);
         let reservation = Reservation::of(&shared.memory);
         let limiter = MemoryLimiter::within(&limits.shape).sharing(reservation);
         Self {
+            console: Console::new(Arc::clone(&env), &limits, log, grants.has(Grant::Log)),
+            buffers: Buffers::new(limits.held_bytes_max, &shared.memory),
             env,
             limits,
             table,
+            locks,
             held_bytes: 0,
             limiter,
             rng: Rng::new(seed),
-            log,
+            grants,
+            wasi: None,
             listener: None,
             is_call: false,
             trace: TraceId::default(),
-            label: WorkLabel::default(),
+            has_worked: false,
             streamed_bytes: 0,
             output_rate: RateLimiter::default(),
         }
@@ -291,9 +320,22 @@ impl AgentState {
         if may { Ok(()) } else { Err(1_000 - now_ms % 1_000) }
     }
 
-    pub(crate) fn start_work(&mut self, is_call: bool, trace: TraceId, listener: Option<Listener>) {
+    /// Returns the message for a trap or an exit, with what the guest said about it.
+    pub(super) fn explain(&self, error: &wasmtime::Error) -> String {
+        let mut cause = Abort::of(error).to_string();
+        if self.limiter.reached_limit {
+            let mib = self.limits.shape.memory_bytes_max >> 20;
+            cause += &format!(", after the instance reached its memory limit of {mib} MiB");
+        }
+        self.console.lock().explain(&cause)
+    }
+
+    pub(crate) fn start_work(&mut self, agent: &str, work: &Work, listener: Option<Listener>) {
+        self.console.lock().start_work(agent, work);
         (self.is_call, self.trace, self.listener, self.streamed_bytes) =
-            (is_call, trace, listener, 0);
+            (work.kind == WorkKind::Call, work.trace, listener, 0);
+        self.has_worked = true;
+        self.limiter.reached_limit = false;
         if let Some(reservation) = &mut self.limiter.reservation {
             // The instance survived the denied allocation, so a later trap is its own fault.
             reservation.was_denied = false;
@@ -301,49 +343,15 @@ impl AgentState {
     }
 }
 
-impl RateLimiter {
-    /// Returns whether another line is allowed now, and the number of lines dropped in an earlier
-    /// window that have not been reported yet.
-    fn admit(&mut self, now_ms: u64, lines_max: u32) -> (bool, u64) {
-        let second = now_ms / 1000;
-        let unreported = if second == self.second {
-            0
-        } else {
-            self.second = second;
-            self.written = 0;
-            std::mem::take(&mut self.dropped)
-        };
-        let may = self.written < lines_max;
-        if may {
-            self.written += 1;
-        } else {
-            self.dropped += 1;
-        }
-        (may, unreported)
-    }
-}
-
 impl log::Host for AgentState {
     fn write(&mut self, level: log::Level, text: String) -> wasmtime::Result<()> {
-        let (may, unreported) = {
-            let mut lines = self.log.0.lock();
-            lines.admit(self.env.now_ms(), self.limits.log_lines_max)
+        let level = match level {
+            log::Level::Debug => Level::Debug,
+            log::Level::Info => Level::Info,
+            log::Level::Warn => Level::Warn,
+            log::Level::Error => Level::Error,
         };
-        let _span = (may || unreported > 0).then(|| self.label.span(self.trace).entered());
-        if unreported > 0 {
-            self.env
-                .log(Level::Warn, &format!("{unreported} log lines dropped: rate limit exceeded"));
-        }
-        if may {
-            let text = clipped(text, self.limits.log_line_bytes_max);
-            let level = match level {
-                log::Level::Debug => Level::Debug,
-                log::Level::Info => Level::Info,
-                log::Level::Warn => Level::Warn,
-                log::Level::Error => Level::Error,
-            };
-            self.env.log(level, &text);
-        }
+        self.console.lock().log(level, &text);
         Ok(())
     }
 }
@@ -381,18 +389,4 @@ fn descriptor(reported: working::Descriptor) -> Result<AgentDescriptor, AdmitErr
         return Err(AdmitError::BadDescription { what, expected });
     }
     Ok(AgentDescriptor { name: reported.name, capabilities: reported.capabilities.into() })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn rate_limiter_drops_lines_and_reports_once() {
-        let mut lines = RateLimiter::default();
-        let admitted = (0..5).filter(|ms| lines.admit(7_000 + ms, 3).0).count();
-        assert_eq!(admitted, 3);
-        assert_eq!(lines.admit(8_000, 3), (true, 2), "a new second, and the two that were dropped");
-        assert_eq!(lines.admit(9_000, 3), (true, 0));
-    }
 }

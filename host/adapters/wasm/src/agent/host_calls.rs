@@ -21,7 +21,7 @@ use crate::agent::bindings::quorate::host::{calls, http, keys, output};
 const KEY_BYTES_MAX: usize = 512;
 pub(super) const KEYS_MAX: u32 = 1_000;
 pub(super) const CALL_MS_MAX: u32 = 300_000;
-const EGRESS_MS_MAX: u32 = 60_000;
+pub(super) const EGRESS_MS_MAX: u32 = 60_000;
 
 pub(super) type HostResult<T> = wasmtime::Result<Result<T, Fault>>;
 
@@ -183,6 +183,7 @@ impl output::Host for AgentState {
     }
 
     fn progress(&mut self, done_ppm: u32, note: String) -> wasmtime::Result<()> {
+        let note = self.console.lock().redact(&note);
         let (done_ppm, note) = (done_ppm.min(1_000_000), clipped(note, NOTE_BYTES_MAX));
         let listener = self.listener.clone().filter(|_listener| !self.is_call);
         if let Some(listener) = listener

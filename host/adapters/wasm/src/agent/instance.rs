@@ -5,20 +5,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX, REASON_BYTES_MAX};
+use quorate_types::limits::{BLOB_BYTES_MAX, CALL_BYTES_MAX, INLINE_BYTES_MAX};
 use quorate_types::progress::Listener;
 use quorate_types::rng::Rng;
-use quorate_types::text::clipped;
 use quorate_types::{Digest, Payload, TraceId};
-use tracing::Span;
 use wasmtime::{PoolConcurrencyLimitError, Store};
 
+use super::console::{Console, LogLimit, WorkLabel};
 use super::env::AgentEnv;
-use super::host::{AgentComponent, AgentState, LogLimit};
-use crate::agent::bindings::Agent;
+use super::host::{AgentComponent, AgentState};
+use super::shape::Entry;
 use crate::agent::bindings::exports::quorate::agent::working;
 use crate::limits::Slice;
-use crate::trap::{Abort, reason};
+use crate::trap::reason;
 
 /// The kind of a work item, which determines its result size limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,10 +62,7 @@ pub enum AgentFault {
     #[error("the agent failed: {0}")]
     Failed(String),
     /// The agent trapped, and its instance was dropped.
-    #[error(
-        "the agent trapped and was stopped: {0}; see the backtrace in its node's log (standard \
-         error, or `log.jsonl` in the node's directory under `quorate dev`)"
-    )]
+    #[error("the agent trapped and was stopped: {0}")]
     Trapped(String),
     /// The deadline passed, and the instance was dropped.
     #[error("the agent timed out after {0} ms and was stopped")]
@@ -122,32 +118,9 @@ pub struct AgentInstance {
 
 struct LiveInstance {
     store: Store<AgentState>,
-    agent: Agent,
+    entry: Entry,
     /// Version of the compiled code that this instance runs.
     code: u32,
-}
-
-/// The work that an instance runs, as log lines name it. Creating a span formats its fields, which
-/// takes longer than a short call, so the span exists only while a line is written.
-#[derive(Default)]
-pub(crate) struct WorkLabel {
-    agent: String,
-    id: String,
-    /// `None` before the instance's first work item.
-    attempt: Option<u32>,
-}
-
-impl WorkLabel {
-    fn set(&mut self, component: &AgentComponent, work: &Work) {
-        self.agent.clone_from(&component.descriptor().name);
-        self.id.clone_from(&work.id);
-        self.attempt = Some(work.attempt);
-    }
-
-    pub(crate) fn span(&self, trace: TraceId) -> Span {
-        let Some(attempt) = self.attempt else { return Span::none() };
-        tracing::info_span!("agent", name = self.agent, work = self.id, attempt, trace = %trace)
-    }
 }
 
 impl AgentInstance {
@@ -204,13 +177,13 @@ impl AgentInstance {
         let _hold = self.component.shared.hold();
         let span = tracing::enabled!(tracing::Level::DEBUG).then(|| {
             let mut label = WorkLabel::default();
-            label.set(&self.component, &work);
-            label.span(work.trace)
+            label.set(&self.component.descriptor().name, &work);
+            label.span()
         });
         if let Some(span) = &span {
             span.in_scope(|| tracing::debug!("work begins"));
         }
-        let (kind, deadline_ms) = (work.kind, work.deadline_ms);
+        let deadline_ms = work.deadline_ms;
         let deadline = match deadline_ms {
             u64::MAX => Either::Left(std::future::pending()),
             ms => Either::Right(self.env.sleep(ms)),
@@ -218,7 +191,7 @@ impl AgentInstance {
         // Move the instance into the future, so that cancellation drops the store.
         let instance = self.take_instance();
         let ended = match select(pin!(self.work(instance, work, listener)), deadline).await {
-            Either::Left((answer, _deadline)) => answer.and_then(|answer| payload(kind, answer)),
+            Either::Left((answer, _deadline)) => answer,
             Either::Right(((), _work)) => Err(AgentFault::Deadline(deadline_ms)),
         };
         if let Some(span) = &span {
@@ -230,13 +203,13 @@ impl AgentInstance {
         ended
     }
 
-    /// Runs the work item, and retains the instance unless it traps.
+    /// Runs the work item, and retains the instance if it can run another.
     async fn work(
         &mut self,
         instance: Option<LiveInstance>,
         work: Work,
         listener: Option<Listener>,
-    ) -> Result<working::Payload, AgentFault> {
+    ) -> Result<Payload, AgentFault> {
         let mut instance = match instance {
             Some(instance) => instance,
             // Boxed, so that the rare instantiation does not enlarge every work item's future.
@@ -246,26 +219,32 @@ impl AgentInstance {
             // The previous slice may have ended while the instance was idle.
             instance.store.set_epoch_deadline(1);
         }
+        let (name, kind) = (&self.component.descriptor().name, work.kind);
+        instance.store.data_mut().start_work(name, &work, listener);
+        let working = match instance.entry {
+            Entry::Working(ref agent) => agent.quorate_agent_working(),
+            Entry::Program(program) => {
+                return Box::pin(program.run(instance.store, name, work)).await;
+            }
+        };
+        let ended = working.call_handle(&mut instance.store, &to_guest(work)).await;
         let state = instance.store.data_mut();
-        state.start_work(work.kind == WorkKind::Call, work.trace, listener);
-        state.label.set(&self.component, &work);
-        let work = to_guest(work);
-        let working = instance.agent.quorate_agent_working();
-        match working.call_handle(&mut instance.store, &work).await {
+        match ended {
             Ok(answer) => {
                 // Drop the listener so that its receiver sees the end of the stream.
-                instance.store.data_mut().listener = None;
-                self.instance = Some(instance);
-                answer.map_err(fault)
+                state.listener = None;
+                state.console.lock().flush();
+                let answer = answer.map_err(|reported| fault(reported, &state.console.lock()));
+                self.instance = (!state.is_leaking()).then_some(instance);
+                payload(kind, answer?)
             }
-            Err(_trap) if instance.store.data().limiter.was_denied() => {
-                Err(AgentFault::OutOfMemory)
-            }
+            Err(_trap) if state.limiter.was_denied() => Err(AgentFault::OutOfMemory),
             Err(error) => {
-                let state = instance.store.data();
-                let _span = state.label.span(state.trace).entered();
-                tracing::warn!(reason = reason(&error), "agent trapped; dropping its instance");
-                Err(AgentFault::Trapped(Abort::of(&error).to_string()))
+                let message = state.explain(&error);
+                let console = state.console.lock();
+                let (_span, reason) = (console.span().entered(), console.redact(&reason(&error)));
+                tracing::warn!(reason, "agent trapped; dropping its instance");
+                Err(AgentFault::Trapped(message))
             }
         }
     }
@@ -278,8 +257,8 @@ impl AgentInstance {
     async fn start_instance(&mut self) -> Result<LiveInstance, AgentFault> {
         let failed = |error: wasmtime::Error| AgentFault::Start(reason(&error));
         let shared = &self.component.shared;
-        let state =
-            AgentState::new(Arc::clone(&self.env), shared, self.seeds.next_u64(), self.log.clone());
+        let (grants, seed) = (self.component.grants, self.seeds.next_u64());
+        let state = AgentState::new(Arc::clone(&self.env), shared, grants, seed, self.log.clone());
         let mut store = shared.store(state);
         match shared.limits.slice {
             Slice::Time(_) => {
@@ -292,21 +271,23 @@ impl AgentInstance {
             }
         }
         self.instantiations += 1;
-        let (pre, code) = self.component.newest();
+        let (linked, code) = self.component.newest();
         let started = async {
-            let agent = pre.instantiate_async(&mut store).await?;
+            let entry = linked.instantiate(&mut store).await?;
             // The world requires `describe` to be called first. Admission validated its result.
-            agent.quorate_agent_working().call_describe(&mut store).await?;
-            Ok::<_, wasmtime::Error>(agent)
+            if let Entry::Working(agent) = &entry {
+                agent.quorate_agent_working().call_describe(&mut store).await?;
+            }
+            Ok::<_, wasmtime::Error>(entry)
         };
         match started.await {
-            Ok(agent) => Ok(LiveInstance { store, agent, code }),
+            Ok(entry) => Ok(LiveInstance { store, entry, code }),
             Err(error)
                 if error.is::<PoolConcurrencyLimitError>() || store.data().limiter.was_denied() =>
             {
                 Err(AgentFault::Full)
             }
-            Err(error) => Err(failed(error)),
+            Err(error) => Err(AgentFault::Start(store.data().explain(&error))),
         }
     }
 }
@@ -355,14 +336,14 @@ fn payload(kind: WorkKind, answer: working::Payload) -> Result<Payload, AgentFau
     }
 }
 
-fn fault(reported: working::Fault) -> AgentFault {
+fn fault(reported: working::Fault, console: &Console) -> AgentFault {
     match reported {
-        working::Fault::Invalid(reason) => AgentFault::Invalid(clipped(reason, REASON_BYTES_MAX)),
+        working::Fault::Invalid(reason) => AgentFault::Invalid(console.redact(&reason)),
         working::Fault::UnsupportedSchema(schema) => {
             AgentFault::Failed(format!("unsupported snapshot schema {schema}"))
         }
         working::Fault::OverBudget => AgentFault::Failed("budget exceeded".to_owned()),
         working::Fault::Unavailable(ms) => AgentFault::Unavailable(ms),
-        working::Fault::Internal(reason) => AgentFault::Failed(clipped(reason, REASON_BYTES_MAX)),
+        working::Fault::Internal(reason) => AgentFault::Failed(console.redact(&reason)),
     }
 }

@@ -6,21 +6,24 @@
 //! directory: anyone who can write the key can already run as this user. A copied, renamed,
 //! truncated or corrupt file is deleted. Cache errors are only logged, and cause a recompile.
 //! A key that is missing, corrupt or readable by others is replaced, which voids every file.
+//!
+//! Nodes on one machine may share the directory. File locks only save them duplicate work.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::hash::{Hash, Hasher};
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use quorate_types::Digest;
 use sha2::{Digest as _, Sha256};
-use wasmtime::Engine;
 use wasmtime::component::Component;
+use wasmtime::{Engine, Module, Precompiled};
 
+use crate::compile::code::Code;
 use crate::error::CacheError;
 use crate::trap::reason;
 
@@ -43,6 +46,23 @@ const BYTES_MAX: u64 = 2 << 30;
 
 /// Limit on one file. Native code is a few times larger than its component (at most 32 MiB).
 const FILE_BYTES_MAX: u64 = 256 << 20;
+
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Another node holds the directory's lock only while it reads or writes the key.
+const KEY_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The right to compile one entry. Dropping it lets the waiting nodes look for the result.
+pub(crate) struct EntryLock {
+    path: PathBuf,
+    _file: File,
+}
+
+impl Drop for EntryLock {
+    fn drop(&mut self) {
+        // An earlier holder may have removed the file.
+        std::fs::remove_file(&self.path).ok();
+    }
+}
 
 /// A directory of authenticated native code, shared by all engines in a process.
 pub struct CompileCache {
@@ -88,16 +108,22 @@ impl CompileCache {
         let failed = |source| CacheError::Directory { path: directory.to_owned(), source };
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(failed)?;
         check_mode(directory, 0o700).map_err(failed)??;
+        let _lock = lock_within(File::open(directory).map_err(failed)?, KEY_LOCK_TIMEOUT);
         for (_age, _bytes, path) in files(directory, UNFINISHED).map_err(failed)? {
             // Left by a killed writer. A writer that is still running only loses a cache entry.
-            discard(&path);
+            // A locked file marks a compilation in progress.
+            if !File::open(&path)
+                .is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
+            {
+                discard(&path);
+            }
         }
         let key = read_or_make_key(&directory.join(KEY_NAME))?;
         Ok(Self { directory: directory.to_owned(), key, temporaries: AtomicU64::new(0) })
     }
 
     /// Returns the cached component if its authentication tag is valid.
-    pub(crate) fn load(&self, engine: &Engine, key: &EngineKey, wasm: Digest) -> Option<Component> {
+    pub(crate) fn load(&self, engine: &Engine, key: &EngineKey, wasm: Digest) -> Option<Code> {
         let path = self.path(key, wasm);
         let contents = match read_bounded(&path) {
             Ok(contents) => contents,
@@ -128,7 +154,7 @@ impl CompileCache {
     }
 
     /// Caches a compiled component. Failures are only logged.
-    pub(crate) fn store(&self, key: &EngineKey, wasm: Digest, component: &Component) {
+    pub(crate) fn store(&self, key: &EngineKey, wasm: Digest, component: &Code) {
         let kept = component
             .serialize()
             .map_err(|error| io::Error::other(reason(&error)))
@@ -137,6 +163,23 @@ impl CompileCache {
         if let Err(error) = kept {
             tracing::warn!(%error, directory = %self.directory.display(), "a compiled component was not cached");
         }
+    }
+
+    /// Waits until no other node compiles this entry. Gives up on a holder that is stuck.
+    pub(crate) fn lock(
+        &self,
+        key: &EngineKey,
+        wasm: Digest,
+        timeout: Duration,
+    ) -> Option<EntryLock> {
+        let path = self.path(key, wasm).with_extension(UNFINISHED);
+        let file = OpenOptions::new().append(true).create(true).mode(0o600).open(&path).ok()?;
+        Some(EntryLock { _file: lock_within(file, timeout)?, path })
+    }
+
+    /// Removes an entry, if it exists.
+    pub(crate) fn remove(&self, key: &EngineKey, wasm: Digest) {
+        std::fs::remove_file(self.path(key, wasm)).ok();
     }
 
     fn write(&self, key: &EngineKey, wasm: Digest, code: &[u8]) -> io::Result<()> {
@@ -175,6 +218,19 @@ impl CompileCache {
     }
 }
 
+fn lock_within(file: File, timeout: Duration) -> Option<File> {
+    let started = Instant::now();
+    loop {
+        match file.try_lock() {
+            Ok(()) => return Some(file),
+            Err(TryLockError::WouldBlock) if started.elapsed() < timeout => {
+                std::thread::sleep(LOCK_POLL_INTERVAL)
+            }
+            Err(_) => return None,
+        }
+    }
+}
+
 fn files(directory: &Path, suffix: &str) -> io::Result<Vec<(SystemTime, u64, PathBuf)>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -188,12 +244,18 @@ fn files(directory: &Path, suffix: &str) -> io::Result<Vec<(SystemTime, u64, Pat
 }
 
 /// Loads native code that this binary produced: either an authenticated cache entry or the output
-/// of its own compiler subprocess. Code from any other source must never reach this function.
+/// of its own compiler. Code from any other source must never reach this function.
 #[expect(unsafe_code, reason = "to deserialise native code is to trust it")]
-pub(crate) fn trusted(engine: &Engine, code: &[u8]) -> wasmtime::Result<Component> {
-    // SAFETY: both callers guarantee that `code` is output of this binary's wasmtime compiler.
+pub(crate) fn trusted(engine: &Engine, code: &[u8]) -> wasmtime::Result<Code> {
+    // SAFETY: all callers guarantee that `code` is output of this binary's wasmtime compiler.
     // `deserialize` checks that it is compatible with the engine.
-    unsafe { Component::deserialize(engine, code) }
+    unsafe {
+        if Engine::detect_precompiled(code) == Some(Precompiled::Module) {
+            Module::deserialize(engine, code).map(Code::Module)
+        } else {
+            Component::deserialize(engine, code).map(Code::Component)
+        }
+    }
 }
 
 /// Writes a private file under a temporary name and renames it. There is no fsync: after a power

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, Signal, getrlimit, nice, setrlimit};
 
+use crate::compile::code::Code;
 use crate::engine::{self, Metering};
 use crate::error::AdmitError;
 use crate::trap::reason;
@@ -33,6 +34,9 @@ const NICENESS: i32 = 10;
 
 /// Stack size of the compiling thread. The compiler recurses on deeply nested blocks.
 pub(crate) const STACK_BYTES: usize = 16 << 20;
+
+/// Threads that produce unoptimized code. They share the memory limit of the subprocess.
+const THREADS_MAX: usize = 4;
 
 /// The first output byte, which says whether code or an error message follows.
 const CODE: u8 = 0;
@@ -113,7 +117,7 @@ pub fn run_compile_subprocess(request: &str) -> Result<(), String> {
     io::stdin().lock().read_to_end(&mut component).map_err(|error| error.to_string())?;
     let compile = move || {
         let engine = engine::compiling(request.metering, request.quick)?;
-        engine.precompile_component(&component)
+        Code::precompile(&engine, &component)
     };
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(compile);
     let thread = thread.map_err(|error| error.to_string())?;
@@ -158,6 +162,9 @@ impl CompilerCommand {
     ) -> Result<Vec<u8>, CompileError> {
         let mut command = Command::new(&self.path);
         command.args(&self.arguments).arg(request.to_string()).env_clear();
+        let threads = std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX);
+        command.env("RAYON_NUM_THREADS", threads.to_string());
+        command.env("RUST_MIN_STACK", STACK_BYTES.to_string());
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::null());
         let mut child = command.spawn().map_err(|error| {
             CompileError::Aborted(format!("cannot start the compiler ({error})"))

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use parking_lot::Mutex;
 use quorate_types::Digest;
-use wasmtime::component::Component;
 
+use crate::compile::code::Code;
 use crate::compile::{CompileState, Compiler, NotOptimized};
 
 pub(crate) struct TieredCode<F> {
@@ -28,14 +28,14 @@ impl<F: Clone> TieredCode<F> {
     }
 
     /// Returns the latest version. Lock-free once no optimized code is expected.
-    pub(crate) fn version(&self, link: impl FnOnce(&Component) -> wasmtime::Result<F>) -> u32 {
+    pub(crate) fn version(&self, link: impl FnOnce(&Code) -> wasmtime::Result<F>) -> u32 {
         if self.optimization_pending.load(Ordering::Acquire) {
             return self.newest(link).1;
         }
         self.version.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn newest(&self, link: impl FnOnce(&Component) -> wasmtime::Result<F>) -> (F, u32) {
+    pub(crate) fn newest(&self, link: impl FnOnce(&Code) -> wasmtime::Result<F>) -> (F, u32) {
         let mut linked = self.linked.lock();
         if self.optimization_pending.load(Ordering::Relaxed) {
             match self.state.optimized(self.digest).map(|optimized| link(&optimized)) {

@@ -5,15 +5,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_types::http_egress::{EgressRequest, EgressResponse};
 use quorate_types::kv::{Expect, Revision};
 use quorate_types::service::ReplyFuture;
 use quorate_types::text::{clipped, error_chain};
 use quorate_types::{Digest, Index, Payload, RequestError, TraceId};
 
 use super::lone_cluster::LoneCluster;
-use super::{Check, check_size};
+use super::{Check, Machine, check_size};
+use crate::agent::Shape;
 use crate::agent::{
-    AgentDescriptor, AgentEnv, AgentFault, AgentHost, ClusterEnv, Grant, Grants, Level, Work,
+    AgentComponent, AgentEnv, AgentFault, AgentHost, ClusterEnv, Grant, Grants, Level, Work,
     WorkKind,
 };
 use crate::error::HostError;
@@ -26,7 +28,8 @@ const SHOWN_BYTES_MAX: usize = 60;
 
 /// Checks an agent by sending `input` to its first capability. Needs a tokio runtime with timers.
 pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, HostError> {
-    let agent = match AgentHost::new(AgentLimits::trial(), None)?.admit(component, Grants::ALL) {
+    let host = AgentHost::new(AgentLimits::trial(), None)?;
+    let agent = match host.admit(component, Grants::ALL) {
         Ok(agent) => agent,
         Err(error) => return Ok(vec![Check::of("world", Err(error_chain(&error)))]),
     };
@@ -36,7 +39,7 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
     let size = check_size(component, &classify, &shape, agent.check_needs(&shape));
     let size = Check::of("size", size);
     let descriptor = agent.descriptor();
-    let world = Check::of("world", Ok(describes(descriptor, component)));
+    let world = Check::of("world", Ok(describes(&agent, component)));
     let capabilities = crate::agent::actions::routable(&descriptor.capabilities);
     let Some(capability) = capabilities.names().first() else {
         let nothing = "the agent declares no capability, so no work can be routed to it";
@@ -67,18 +70,33 @@ pub async fn check_agent(component: &[u8], input: Bytes) -> Result<Vec<Check>, H
     ])
 }
 
-/// Returns the name from an agent's descriptor, or a human-readable error.
-pub fn agent_name(component: &[u8]) -> Result<String, String> {
+/// Returns the name from an agent's descriptor, or a human-readable error. A WASI program has none.
+pub fn agent_name(component: &[u8]) -> Result<Option<String>, String> {
+    let shape = ComponentInfo::read(component).and_then(|outline| Shape::of(&outline));
+    if shape.map_err(|error| error_chain(&error))? != Shape::Working {
+        return Ok(None);
+    }
     let host = AgentHost::new(AgentLimits::trial(), None).map_err(|error| error_chain(&error))?;
-    let agent = host.admit(component, Grants::ALL).map_err(|error| error_chain(&error))?;
-    Ok(agent.descriptor().name.clone())
+    let agent = host
+        .with_quick_compiler()
+        .admit(component, Grants::ALL)
+        .map_err(|error| error_chain(&error))?;
+    Ok(Some(agent.descriptor().name.clone()))
 }
 
-fn describes(descriptor: &AgentDescriptor, component: &[u8]) -> String {
+fn describes(agent: &AgentComponent, component: &[u8]) -> String {
     let imports = ComponentInfo::read(component).map_or(Vec::new(), |outline| outline.imports);
-    let granted: Vec<&str> =
-        imports.iter().filter_map(|import| Grant::of_import(import)).map(Grant::name).collect();
+    let uses = |grant: &Grant| {
+        imports.iter().any(|it| {
+            Grant::of_import(it) == Some(*grant) || Grant::of_wasi_import(it).contains(grant)
+        })
+    };
+    let granted: Vec<&str> = Grant::ALL.into_iter().filter(uses).map(Grant::name).collect();
     let granted = if granted.is_empty() { "nothing".to_owned() } else { granted.join(", ") };
+    if agent.is_program() {
+        return format!("a WASI program that imports {granted}");
+    }
+    let descriptor = agent.descriptor();
     let capabilities = descriptor.capabilities.names().join(", ");
     format!("an agent, `{}`, that can {capabilities} and imports {granted}", descriptor.name)
 }
@@ -105,19 +123,44 @@ pub(crate) struct InMemoryEnv {
     lines: Mutex<Vec<String>>,
     keys: Mutex<BTreeMap<String, (Bytes, Revision)>>,
     cluster: LoneCluster,
+    /// Replaces the clock and the log, and adds variables and HTTP.
+    machine: Option<Box<dyn Machine>>,
+}
+
+impl InMemoryEnv {
+    pub(super) fn on(machine: Box<dyn Machine>) -> Self {
+        Self { machine: Some(machine), ..Self::default() }
+    }
 }
 
 impl AgentEnv for InMemoryEnv {
     fn now_ms(&self) -> u64 {
-        1_767_225_600_000
+        self.machine.as_ref().map_or(1_767_225_600_000, |machine| machine.now_ms())
+    }
+
+    fn variables(&self) -> Vec<(String, String)> {
+        self.machine.as_ref().map_or(Vec::new(), |machine| machine.variables())
+    }
+
+    fn send_http(
+        &self,
+        request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
+        match &self.machine {
+            Some(machine) => machine.send_http(request),
+            None => crate::agent::NoEnv.send_http(request),
+        }
     }
 
     fn cluster(&self) -> Option<&dyn ClusterEnv> {
         Some(&self.cluster)
     }
 
-    fn log(&self, _level: Level, text: &str) {
-        self.lines.lock().push(text.to_owned());
+    fn log(&self, level: Level, text: &str) {
+        match &self.machine {
+            Some(machine) => machine.log(level, text),
+            None => self.lines.lock().push(text.to_owned()),
+        }
     }
 
     fn get_key(&self, key: String) -> ReplyFuture<Result<Option<(Bytes, Revision)>, RequestError>> {

@@ -14,8 +14,8 @@ pub(crate) struct MemoryLimiter {
     core_instances_max: usize,
     /// Set when the instance also draws on a shared budget.
     pub(crate) reservation: Option<Reservation>,
-    /// The thread's CPU time, in nanoseconds, when the current call passed its timeout.
-    pub(crate) late_since: Option<u64>,
+    /// Whether the instance has asked for more than its own limit.
+    pub(crate) reached_limit: bool,
 }
 
 impl MemoryLimiter {
@@ -26,7 +26,7 @@ impl MemoryLimiter {
             table_elements_max: shape.table_elements_max as usize,
             core_instances_max: shape.core_instances_max as usize,
             reservation: None,
-            late_since: None,
+            reached_limit: false,
         }
     }
 
@@ -53,8 +53,10 @@ impl ResourceLimiter for MemoryLimiter {
     ) -> wasmtime::Result<bool> {
         let limit = maximum.unwrap_or(usize::MAX).min(self.memory_bytes_max);
         let more = desired.saturating_sub(current);
+        let is_within_limit = self.memory_bytes + more <= self.memory_bytes_max;
+        self.reached_limit |= !is_within_limit;
         let fits = desired <= limit
-            && self.memory_bytes + more <= self.memory_bytes_max
+            && is_within_limit
             && self.reservation.as_mut().is_none_or(|reservation| reservation.take(more));
         if fits {
             self.memory_bytes += more;

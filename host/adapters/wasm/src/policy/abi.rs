@@ -12,7 +12,7 @@ use quorate_policy::{Fault, Observation, Slot, Snapshot};
 use wasmtime::Store;
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
-use crate::memory::limiter::MemoryLimiter;
+use crate::policy::state::PolicyState;
 
 pub(crate) struct RawDescriptor {
     pub(crate) name: String,
@@ -22,7 +22,7 @@ pub(crate) struct RawDescriptor {
     pub(crate) max_batch: u32,
 }
 
-pub(crate) type GuestStore = Store<MemoryLimiter>;
+pub(crate) type GuestStore = Store<PolicyState>;
 
 /// The outer error is a trap, and the inner one is a fault that the policy returned.
 pub(crate) type GuestResult<T> = wasmtime::Result<Result<T, Fault>>;
@@ -116,7 +116,7 @@ pub(crate) type Fitted<A> = wasmtime::Result<Box<dyn PolicyFactory<A>>>;
 
 pub(crate) struct AbiVersion<A: ?Sized> {
     pub(crate) export: &'static str,
-    pub(crate) fit: fn(InstancePre<MemoryLimiter>) -> Fitted<A>,
+    pub(crate) fit: fn(InstancePre<PolicyState>) -> Fitted<A>,
 }
 
 pub(crate) const BALANCER_VERSIONS: &[AbiVersion<dyn BalancerAbi>] = &[
@@ -148,11 +148,11 @@ use fault;
 /// wraps the generated `FailurePolicy`, and has a method `resource` for the guest's resource.
 macro_rules! failure_lifecycle {
     ($adapter:ident, $bindings:ident, $interface:ident) => {
-        pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> Fitted<dyn FailureAbi> {
+        pub(super) fn fit(pre: InstancePre<PolicyState>) -> Fitted<dyn FailureAbi> {
             Ok(Box::new(FailurePolicyPre::new(pre)?))
         }
 
-        impl PolicyFactory<dyn FailureAbi> for FailurePolicyPre<MemoryLimiter> {
+        impl PolicyFactory<dyn FailureAbi> for FailurePolicyPre<PolicyState> {
             fn instantiate(&self, store: &mut GuestStore) -> wasmtime::Result<Box<dyn FailureAbi>> {
                 Ok(Box::new($adapter(FailurePolicyPre::instantiate(self, store)?)))
             }

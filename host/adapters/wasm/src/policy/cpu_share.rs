@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use wasmtime::{StoreContextMut, Trap, UpdateDeadline};
 
 use crate::engine::POLICY_TICK;
-use crate::memory::limiter::MemoryLimiter;
+use crate::policy::state::PolicyState;
 
 /// Length of the sampling window, which is shorter than an election timeout.
 const WINDOW_TICKS: u64 = 10;
@@ -48,7 +48,7 @@ impl CpuShare {
 
 /// Runs when a call times out and on each later tick. Interrupts the call if it is using the CPU.
 pub(crate) fn on_epoch_deadline(
-    mut store: StoreContextMut<'_, MemoryLimiter>,
+    mut store: StoreContextMut<'_, PolicyState>,
 ) -> wasmtime::Result<UpdateDeadline> {
     let Some(now) = thread_cpu_ns() else { return Err(Trap::Interrupt.into()) };
     let late_since = *store.data_mut().late_since.get_or_insert(now);

@@ -46,6 +46,7 @@ pub struct Guarded<W: World> {
     fallback: W::Fallback,
     backoff: Backoff,
     counters: Arc<GuardCounters>,
+    report: Box<dyn Fn(&Fault) + Send>,
     last_fault: Option<Fault>,
     last_was_fallback: bool,
     failed_since_decision: bool,
@@ -89,6 +90,7 @@ impl<W: World> Guarded<W> {
             fallback: W::Fallback::default(),
             backoff: Backoff::default(),
             counters: Arc::default(),
+            report: Box::new(|_fault| {}),
             last_fault: None,
             last_was_fallback: false,
             failed_since_decision: false,
@@ -99,6 +101,12 @@ impl<W: World> Guarded<W> {
     /// Uses these counters, which other instances may share.
     pub fn counting(mut self, counters: Arc<GuardCounters>) -> Self {
         self.counters = counters;
+        self
+    }
+
+    /// Passes each failure of the component to `report`.
+    pub fn reporting(mut self, report: impl Fn(&Fault) + Send + 'static) -> Self {
+        self.report = Box::new(report);
         self
     }
 
@@ -178,6 +186,7 @@ impl<W: World> Guarded<W> {
         let failure = self.live.take().and_then(|live| live.failure());
         self.counters.failed(failure);
         W::component_failed(&mut self.fallback);
+        (self.report)(fault);
         self.last_fault = Some(fault.clone());
         self.backoff.record_failure();
         tracing::warn!(

@@ -5,24 +5,26 @@ use std::time::Duration;
 
 use quorate_policy::{Descriptor, Feature, Snapshot};
 use quorate_types::Digest;
-use wasmtime::component::{Component, InstancePre, Linker};
+use wasmtime::component::InstancePre;
 use wasmtime::{Engine, Store};
 
 use crate::compile::cache::CompileCache;
+use crate::compile::code::Code;
 use crate::compile::subprocess::CompilerCommand;
 use crate::compile::tiered_code::TieredCode;
 use crate::compile::{CompileCounts, Compiler};
-use crate::contract::same_contract;
+use crate::contract::{is_wasi, same_contract};
 use crate::engine;
 use crate::error::{AdmitError, HostError, OpenError};
 use crate::inspect::ComponentInfo;
-use crate::limits::{PolicyLimits, ShapeLimits};
-use crate::memory::limiter::MemoryLimiter;
+use crate::limits::{PolicyLimits, ShapeLimits, WASI_HANDLES_MAX};
 use crate::policy::abi::{Lifecycle, PolicyFactory, RawDescriptor};
 use crate::policy::balancer::BalancerWorld;
 use crate::policy::cpu_share::{self, CpuShare};
 use crate::policy::failure::FailureComponent;
 use crate::policy::instance::{PolicyInstance, Sandbox, abort_fault};
+use crate::policy::state::PolicyState;
+use crate::policy::wasi;
 use crate::policy::world::{PolicyWorld, World};
 use crate::ticker::Ticker;
 use crate::trap::{Abort, reason};
@@ -38,7 +40,6 @@ const BATCH_MAX: u32 = 4096;
 pub struct PolicyHost {
     shared: Arc<PolicyRuntime>,
     compiler: Compiler,
-    linker: Linker<MemoryLimiter>,
 }
 
 struct PolicyRuntime {
@@ -68,8 +69,6 @@ impl PolicyHost {
         let ticker = engine::ticker(&engine, limits.net.map(|_timeout| engine::POLICY_TICK));
         Ok(Self {
             compiler: Compiler::new((&engine, metering), limits.shape.compile_time_max, cache),
-            // The linker stays empty: policies import only types, which need no definition.
-            linker: Linker::new(&engine),
             shared: Arc::new(PolicyRuntime { engine, limits, ticker }),
         })
     }
@@ -108,7 +107,7 @@ impl PolicyHost {
             .into();
         let failed =
             |(step, abort): (_, Abort)| AdmitError::TrialFailed { step, reason: abort.to_string() };
-        let (_instance, raw) = self.shared.instantiate(factory.as_ref()).map_err(failed)?;
+        let (_instance, raw) = self.shared.instantiate(factory.as_ref(), 0).map_err(failed)?;
         let descriptor = Arc::new(descriptor(raw)?);
         let shared = Arc::clone(&self.shared);
         let code = TieredCode::new(&self.compiler, digest, factory);
@@ -116,26 +115,26 @@ impl PolicyHost {
         Ok(Arc::new(PolicyComponent { shared, digest, descriptor, code, abi_version, share }))
     }
 
-    /// Compiles a component that implements a known version of the world and imports only types.
+    /// Compiles a component that implements a known version of the world.
     fn compiled(
         &self,
         bytes: &[u8],
         world: &'static str,
         known: &[&'static str],
-    ) -> Result<(Digest, usize, InstancePre<MemoryLimiter>), AdmitError> {
+    ) -> Result<(Digest, usize, InstancePre<PolicyState>), AdmitError> {
         let shape = &self.shared.limits.shape;
         let outline = ComponentInfo::read_within(bytes, shape)?;
         let version = outline.check_world(world, known, |import| {
-            if same_contract(import, TYPES) {
+            if same_contract(import, TYPES) || is_wasi(import) {
                 return Ok(());
             }
-            let allowed = format!("`{TYPES}` alone");
+            let allowed = format!("only `{TYPES}` and WASI 0.2");
             Err(AdmitError::UnknownImport { import: import.to_owned(), world, allowed })
         })?;
         let digest = Digest::of(bytes);
         let component = self.compiler.compile((digest, bytes), outline.compile_cost())?;
         engine::check_needs(&component, shape)?;
-        let pre = self.linker.instantiate_pre(&component);
+        let pre = wasi::link(&component);
         let pre =
             pre.map_err(|error| AdmitError::WorldDiffers { world, reason: reason(&error) })?;
         Ok((digest, version, pre))
@@ -154,7 +153,7 @@ impl<W: World> PolicyComponent<W> {
     }
 
     pub(crate) fn check_needs(&self, shape: &ShapeLimits) -> Result<(), AdmitError> {
-        engine::check_needs(self.newest().0.component(), shape)
+        engine::check_needs(&Code::Component(self.newest().0.component().clone()), shape)
     }
 
     /// Returns the version of the compiled code, which increases when it is optimized.
@@ -166,8 +165,8 @@ impl<W: World> PolicyComponent<W> {
         self.code.newest(|component| self.fit(component))
     }
 
-    fn fit(&self, component: &Component) -> wasmtime::Result<Factory<W>> {
-        let pre = Linker::new(&self.shared.engine).instantiate_pre(component)?;
+    fn fit(&self, code: &Code) -> wasmtime::Result<Factory<W>> {
+        let pre = wasi::link(code)?;
         Ok((W::VERSIONS[self.abi_version].fit)(pre)?.into())
     }
 
@@ -198,9 +197,12 @@ impl<W: World> PolicyComponent<W> {
     ) -> Result<PolicyInstance<W>, OpenError> {
         let (factory, _version) = self.newest();
         let failed = |(step, abort)| OpenError::Instantiate(format!("`{step}` failed: {abort}"));
-        let (mut sandbox, _raw) = self.shared.instantiate(factory.as_ref()).map_err(failed)?;
+        let (mut sandbox, _raw) =
+            self.shared.instantiate(factory.as_ref(), seed).map_err(failed)?;
         let opened = sandbox.abi.open(&mut sandbox.store, config, seed, prior);
-        let opened = opened.unwrap_or_else(|error| Err(abort_fault(&Abort::of(&error))));
+        let opened =
+            opened.unwrap_or_else(|error| Err(abort_fault(&sandbox.store.data().abort(&error))));
+        let opened = opened.and_then(|resource| sandbox.repay_fuel().map(|()| resource));
         Ok(PolicyInstance::new(
             sandbox,
             opened.map_err(OpenError::Open)?,
@@ -220,21 +222,23 @@ impl PolicyRuntime {
     fn instantiate<A: Lifecycle + ?Sized>(
         &self,
         factory: &dyn PolicyFactory<A>,
+        seed: u64,
     ) -> Result<(Sandbox<A>, RawDescriptor), FailedStep> {
-        let failed = |step| move |error: wasmtime::Error| (step, Abort::of(&error));
         let hold = self.ticker.as_ref().map(Ticker::hold);
         let timeout_ticks = self.limits.net.map(ticks);
-        let limiter = MemoryLimiter::within(&self.limits.shape);
-        let mut store = Store::new(&self.engine, limiter);
-        store.limiter(|limiter| limiter);
+        let mut store = Store::new(&self.engine, PolicyState::new(&self.limits, seed));
+        store.limiter(|state| &mut state.limiter);
+        store.set_max_component_handles(WASI_HANDLES_MAX);
         store.set_hostcall_fuel(self.limits.snapshot_bytes_max.saturating_mul(2));
-        store.set_fuel(self.limits.open_fuel).map_err(failed("instantiate"))?;
         if let Some(ticks) = timeout_ticks {
             store.epoch_deadline_callback(cpu_share::on_epoch_deadline);
             store.set_epoch_deadline(ticks);
         }
-        let mut abi = factory.instantiate(&mut store).map_err(failed("instantiate"))?;
-        let raw = abi.describe(&mut store).map_err(failed("describe"))?;
+        let abi =
+            store.set_fuel(self.limits.open_fuel).and_then(|()| factory.instantiate(&mut store));
+        let mut abi = abi.map_err(|error| ("instantiate", store.data().abort(&error)))?;
+        let raw =
+            abi.describe(&mut store).map_err(|error| ("describe", store.data().abort(&error)))?;
         Ok((Sandbox { store, abi, timeout_ticks, hold }, raw))
     }
 }

@@ -11,9 +11,9 @@ use wasmtime::Store;
 use wasmtime::component::ResourceAny;
 
 use crate::limits::PolicyLimits;
-use crate::memory::limiter::MemoryLimiter;
 use crate::policy::abi::Lifecycle as _;
 use crate::policy::cpu_share::CpuShare;
+use crate::policy::state::PolicyState;
 use crate::policy::world::World;
 use crate::ticker::TickGuard;
 use crate::trap::Abort;
@@ -33,11 +33,24 @@ pub enum Failure {
 
 /// A store and its instance, after `describe` and before `open`.
 pub(super) struct Sandbox<A: ?Sized> {
-    pub(super) store: Store<MemoryLimiter>,
+    pub(super) store: Store<PolicyState>,
     pub(super) abi: Box<A>,
     pub(super) timeout_ticks: Option<u64>,
     /// Keeps the epoch ticker running as long as the instance exists.
     pub(super) hold: Option<TickGuard>,
+}
+
+impl<A: ?Sized> Sandbox<A> {
+    /// Takes back the fuel that a call borrowed by writing to standard error, since it did not trap.
+    #[inline]
+    pub(super) fn repay_fuel(&mut self) -> Result<(), Fault> {
+        if self.store.data().stderr.is_empty() {
+            return Ok(());
+        }
+        self.store.data_mut().stderr.clear();
+        let left = self.store.get_fuel().unwrap_or(0).checked_sub(self.store.data().report_fuel);
+        left.and_then(|left| self.store.set_fuel(left).ok()).ok_or(Fault::OverBudget)
+    }
 }
 
 /// One instance of an admitted policy.
@@ -80,7 +93,7 @@ impl<W: World> PolicyInstance<W> {
 
     /// Returns the total size of the instance's linear memories.
     pub fn memory_bytes(&self) -> usize {
-        self.sandbox.store.data().memory_bytes()
+        self.sandbox.store.data().limiter.memory_bytes()
     }
 
     /// Returns extra fuel for the first decision, because interpreters initialize lazily.
@@ -105,7 +118,7 @@ impl<W: World> PolicyInstance<W> {
     pub(super) fn enter<R>(
         &mut self,
         fuel: u64,
-        call: impl FnOnce(&mut W::Abi, &mut Store<MemoryLimiter>, ResourceAny) -> wasmtime::Result<R>,
+        call: impl FnOnce(&mut W::Abi, &mut Store<PolicyState>, ResourceAny) -> wasmtime::Result<R>,
     ) -> Result<R, Fault> {
         if self.failure.is_some() {
             return Err(Fault::Internal("the instance has failed before".to_owned()));
@@ -122,6 +135,7 @@ impl<W: World> PolicyInstance<W> {
             Ok(answer) => answer,
             Err(error) => return Err(self.abort(&error)),
         };
+        self.sandbox.repay_fuel().inspect_err(|_fault| self.failure = Some(Failure::OverBudget))?;
         let ended = self.ticks();
         if ended != started
             && let Some(share) = &self.share
@@ -141,7 +155,7 @@ impl<W: World> PolicyInstance<W> {
 
     #[cold]
     fn abort(&mut self, error: &wasmtime::Error) -> Fault {
-        let abort = Abort::of(error);
+        let abort = self.sandbox.store.data().abort(error);
         self.failure = Some(match abort {
             Abort::OverBudget => Failure::OverBudget,
             Abort::Trap(_) => Failure::Trap,

@@ -90,9 +90,10 @@ fn wrong_world_is_rejected() {
 
 #[test]
 fn policy_with_imports_is_rejected() {
-    let error = admit_error(&text(r#"(component (import "wasi:io/streams@0.2.3" (instance)))"#));
+    let error =
+        admit_error(&text(r#"(component (import "wasi:keyvalue/store@0.2.0" (instance)))"#));
     assert!(matches!(error, AdmitError::UnknownImport { .. }), "{error:?}");
-    assert_mentions(&error, &["`wasi:io/streams@0.2.3`", "without WASI"]);
+    assert_mentions(&error, &["`wasi:keyvalue/store@0.2.0`", "WASI 0.2"]);
 
     let error = admit_error(&text(r#"(component (import "quorate:host/clock@0.1.0" (instance)))"#));
     assert_mentions(&error, &["`quorate:host/clock@0.1.0`", "quorate:common/types"]);

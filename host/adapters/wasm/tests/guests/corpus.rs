@@ -149,7 +149,7 @@ pub(crate) fn hostile() -> Vec<(&'static str, Vec<u8>)> {
         ("is a script", b"#!/bin/sh\nrm -rf /\n".to_vec()),
         ("is a core module", text("(module (func (export \"pick\")))")),
         ("exports nothing", text("(component)")),
-        ("wants the system's streams", import("wasi:io/streams@0.2.3")),
+        ("wants a database", import("wasi:keyvalue/store@0.2.0")),
         ("wants a clock", import("quorate:host/clock@0.1.0")),
     ];
     policies.into_iter().chain(others).collect()

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use notify::{EventKind, RecommendedWatcher, RecursiveMode, Watcher as _};
 use quorate_client::{Client, PolicySource};
 use quorate_node::conformance::{agent_name, pick_fuel};
+use quorate_node::program_name;
 use quorate_types::Digest;
 use quorate_types::plugin::agent_slot;
 use quorate_types::rollout::Plan;
@@ -49,6 +50,11 @@ pub(crate) struct LivePlugin {
 
 impl LivePlugin {
     pub(crate) fn build(dir: &Path) -> anyhow::Result<Self> {
+        Self::build_for(dir, None)
+    }
+
+    /// With a `known_slot`, an agent is not compiled just to learn its name. The nodes check it.
+    fn build_for(dir: &Path, known_slot: Option<String>) -> anyhow::Result<Self> {
         let dir = dir.canonicalize().map_err(|_gone| {
             let is_inside = Project::read(Path::new(".")).is_ok();
             let next = if is_inside { "quorate dev --plugin ." } else { "quorate plugin new NAME" };
@@ -62,7 +68,13 @@ impl LivePlugin {
             fatal(Exit::Failed, message, format!("quorate plugin test {}", quote(dir.display())))
         };
         let (slot, fuel) = match project.world {
-            World::Agent => (agent_slot(&agent_name(&component).map_err(failed)?), None),
+            World::Agent => match known_slot {
+                Some(slot) => (slot, None),
+                None => {
+                    let name = agent_name(&component).map_err(failed)?;
+                    (agent_slot(&name.unwrap_or_else(|| program_name(&component, &file))), None)
+                }
+            },
             World::Failure => ("failure".to_owned(), None),
             World::Balancer => {
                 ("balancer".to_owned(), Some(pick_fuel(&component).map_err(failed)?))
@@ -85,8 +97,8 @@ impl LivePlugin {
 
     /// Rebuilds the plugin. Returns whether the result still has to be applied.
     async fn rebuild(&mut self) -> anyhow::Result<bool> {
-        let dir = self.dir.clone();
-        let next = tokio::task::spawn_blocking(move || Self::build(&dir)).await??;
+        let (dir, slot) = (self.dir.clone(), Some(self.slot.clone()));
+        let next = tokio::task::spawn_blocking(move || Self::build_for(&dir, slot)).await??;
         let (before, applied) = (self.fuel, self.applied);
         let is_new = next.digest != self.digest;
         *self = Self { applied, ..next };

@@ -41,13 +41,21 @@ fn world_name(component: &[u8], file: &Path) -> anyhow::Result<&'static str> {
 pub(super) fn default_plugin_name(component: &[u8], file: &Path) -> Option<String> {
     let stem = file.file_stem().map(|stem| stem.to_string_lossy().into_owned());
     let is_agent = world_of(component).is_ok_and(|world| world.name() == "agent");
-    let own = if is_agent { agent_name(component).ok() } else { None };
+    let own = if is_agent { agent_name(component).ok().flatten() } else { None };
     own.or(stem)
 }
 
 fn required_grants(component: &[u8]) -> BTreeSet<String> {
     let imports = ComponentInfo::read(component).map(|outline| outline.imports).unwrap_or_default();
     let grants = imports.iter().filter_map(|import| Grant::of_import(import));
+    grants.map(|grant| grant.name().to_owned()).collect()
+}
+
+/// The grants that an agent's WASI imports can use. The agent also starts without them.
+fn optional_grants(component: &[u8], world: &str) -> BTreeSet<String> {
+    let outline = ComponentInfo::read(component).ok().filter(|_outline| world == "agent");
+    let imports = outline.map(|outline| outline.imports).unwrap_or_default();
+    let grants = imports.iter().flat_map(|import| Grant::of_wasi_import(import));
     grants.map(|grant| grant.name().to_owned()).collect()
 }
 
@@ -80,7 +88,11 @@ pub(super) fn sign(args: &SignArgs, output: Output) -> anyhow::Result<()> {
         name: name.clone().or_else(own).context("cannot infer the plugin name; pass --name")?,
         version: *version,
         world: world.to_owned(),
-        grants: if grants.is_empty() { required } else { grants },
+        grants: if grants.is_empty() {
+            &required | &optional_grants(&component, world)
+        } else {
+            grants
+        },
         publisher: quorate_signing::publisher_of(&seed),
     };
     let signed = quorate_signing::sign_plugin(&component, manifest.clone(), &seed);

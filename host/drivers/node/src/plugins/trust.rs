@@ -7,7 +7,7 @@ use quorate_kernel::{Preparation, PreparationError};
 use quorate_types::Digest;
 use quorate_types::plugin::{Manifest, PluginOrigin, SignatureStatus};
 use quorate_wasm::builtin::{self, World};
-use quorate_wasm::conformance::world_of;
+use quorate_wasm::conformance::exported_world;
 
 use crate::state_file::StateFile;
 
@@ -83,7 +83,7 @@ impl TrustPolicy {
         component: &[u8],
     ) -> Result<Provenance, PreparationError> {
         let denied = |reason: String| Err(PreparationError::Denied(reason));
-        if let Ok(found) = world_of(component)
+        if let Ok(found) = exported_world(component)
             && found.name() != world
         {
             let next = match found {
@@ -143,6 +143,17 @@ impl TrustPolicy {
             quorate_signing::verify_plugin(component).map_err(|error| error.to_string())?;
         Ok(manifest.map(Box::new).map_or(SignatureStatus::Missing, SignatureStatus::Signed))
     }
+}
+
+/// Returns the name in a component's signature, whether or not its publisher is trusted.
+pub(crate) fn signed_name(component: &[u8]) -> Option<String> {
+    Some(quorate_signing::verify_plugin(component).ok()??.name)
+}
+
+/// Names a WASI program, which does not name itself: as it was signed, or else after its file.
+pub fn program_name(component: &[u8], file: &std::path::Path) -> String {
+    let stem = || file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+    signed_name(component).unwrap_or_else(stem)
 }
 
 #[cfg(test)]

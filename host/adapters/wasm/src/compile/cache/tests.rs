@@ -26,8 +26,7 @@ impl Fixture {
 
     fn filled(&self, name: &str) -> (CompileCache, PathBuf) {
         let cache = CompileCache::open(&self.path(name)).unwrap();
-        let component =
-            Component::new(&self.engine, wat::parse_str("(component)").unwrap()).unwrap();
+        let component = Code::new(&self.engine, &wat::parse_str("(component)").unwrap()).unwrap();
         cache.store(&self.key, WASM, &component);
         let file = cache.path(&self.key, WASM);
         assert!(file.exists());

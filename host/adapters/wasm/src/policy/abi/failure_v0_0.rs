@@ -5,9 +5,9 @@ use quorate_policy::{Fault, Snapshot};
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
 use super::{FailureAbi, Fitted, GuestResult, GuestStore, Lifecycle, PolicyFactory, RawDescriptor};
-use crate::memory::limiter::MemoryLimiter;
 use crate::policy::bindings::failure_v0_0::exports::quorate::failure::judging;
 use crate::policy::bindings::failure_v0_0::{FailurePolicy, FailurePolicyPre};
+use crate::policy::state::PolicyState;
 
 /// Successes reported per agent and batch, because each one costs a call into the guest.
 const SUCCESSES_MAX: usize = 16;

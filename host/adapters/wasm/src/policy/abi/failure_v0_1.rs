@@ -7,9 +7,9 @@ use quorate_policy::{Fault, Snapshot};
 use wasmtime::component::{Component, InstancePre, ResourceAny};
 
 use super::{FailureAbi, Fitted, GuestResult, GuestStore, Lifecycle, PolicyFactory, RawDescriptor};
-use crate::memory::limiter::MemoryLimiter;
 use crate::policy::bindings::failure::exports::quorate::failure::handling;
 use crate::policy::bindings::failure::{FailurePolicy, FailurePolicyPre};
+use crate::policy::state::PolicyState;
 
 struct Adapter(FailurePolicy);
 

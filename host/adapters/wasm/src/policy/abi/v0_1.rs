@@ -7,13 +7,13 @@ use super::{
     BalancerAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory, RawDescriptor,
     fault,
 };
-use crate::memory::limiter::MemoryLimiter;
 use crate::policy::bindings::policy::exports::quorate::balancer::balancing::{self, GuestPool};
 use crate::policy::bindings::policy::{Policy, PolicyPre};
+use crate::policy::state::PolicyState;
 
-struct FactoryV1(PolicyPre<MemoryLimiter>);
+struct FactoryV1(PolicyPre<PolicyState>);
 
-pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> Fitted<dyn BalancerAbi> {
+pub(super) fn fit(pre: InstancePre<PolicyState>) -> Fitted<dyn BalancerAbi> {
     Ok(Box::new(FactoryV1(PolicyPre::new(pre)?)))
 }
 

@@ -6,7 +6,7 @@ use wasmtime::component::{Component, InstancePre, ResourceAny};
 use super::{
     BalancerAbi, Fitted, GuestResult, GuestStore, Lifecycle, Patch, PolicyFactory, RawDescriptor,
 };
-use crate::memory::limiter::MemoryLimiter;
+use crate::policy::state::PolicyState;
 
 mod bindings {
     wasmtime::component::bindgen!({
@@ -18,9 +18,9 @@ mod bindings {
 use bindings::exports::quorate::balancer::balancing::{self, GuestPool};
 use bindings::{Policy, PolicyPre};
 
-struct FactoryV2(PolicyPre<MemoryLimiter>);
+struct FactoryV2(PolicyPre<PolicyState>);
 
-pub(super) fn fit(pre: InstancePre<MemoryLimiter>) -> Fitted<dyn BalancerAbi> {
+pub(super) fn fit(pre: InstancePre<PolicyState>) -> Fitted<dyn BalancerAbi> {
     Ok(Box::new(FactoryV2(PolicyPre::new(pre)?)))
 }
 

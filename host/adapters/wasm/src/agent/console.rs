@@ -1,0 +1,167 @@
+//! All text that an instance writes: log lines, standard output and standard error. The console
+//! hides secrets, applies the log's limits, and keeps an excerpt that explains a failure.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use quorate_types::TraceId;
+use quorate_types::limits::REASON_BYTES_MAX;
+use tracing::Span;
+
+use super::env::{AgentEnv, Level};
+use super::instance::Work;
+use super::rate::RateLimiter;
+use super::redact::Redactor;
+use crate::excerpt::Excerpt;
+use crate::limits::AgentLimits;
+
+/// A log rate limit shared by all instances of one agent, across restarts. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct LogLimit(Arc<Mutex<RateLimiter>>);
+
+/// The work that an instance runs, as log lines name it. Creating a span formats its fields, which
+/// takes longer than a short call, so the span exists only while a line is written.
+#[derive(Default)]
+pub(super) struct WorkLabel {
+    agent: String,
+    id: String,
+    trace: TraceId,
+    /// `None` before the instance's first work item.
+    attempt: Option<u32>,
+}
+
+impl WorkLabel {
+    pub(super) fn set(&mut self, agent: &str, work: &Work) {
+        agent.clone_into(&mut self.agent);
+        self.id.clone_from(&work.id);
+        (self.trace, self.attempt) = (work.trace, Some(work.attempt));
+    }
+
+    pub(super) fn span(&self) -> Span {
+        let Self { agent, id, trace, attempt: Some(attempt) } = self else { return Span::none() };
+        tracing::info_span!("agent", name = agent, work = id, attempt, trace = %trace)
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stream {
+    Stdout,
+    Stderr,
+}
+
+/// The store shares its console with the guest's streams and outgoing requests.
+pub(super) type SharedConsole = Arc<Mutex<Console>>;
+
+pub(super) struct Console {
+    env: Arc<dyn AgentEnv>,
+    limit: LogLimit,
+    lines_max: u32,
+    line_bytes_max: usize,
+    /// Whether the standard streams reach the log, which needs the `log` grant.
+    logs_streams: bool,
+    redactor: Redactor,
+    label: WorkLabel,
+    /// The unfinished line of each stream. The end of an overlong line is dropped.
+    partial: [Vec<u8>; 2],
+    excerpt: Excerpt,
+}
+
+impl Console {
+    pub(super) fn new(
+        env: Arc<dyn AgentEnv>,
+        limits: &AgentLimits,
+        limit: LogLimit,
+        logs_streams: bool,
+    ) -> SharedConsole {
+        Arc::new(Mutex::new(Self {
+            redactor: Redactor::new(&env.secret_values()),
+            env,
+            limit,
+            lines_max: limits.log_lines_max,
+            line_bytes_max: limits.log_line_bytes_max,
+            logs_streams,
+            label: WorkLabel::default(),
+            partial: Default::default(),
+            excerpt: Excerpt::default(),
+        }))
+    }
+
+    pub(super) fn start_work(&mut self, agent: &str, work: &Work) {
+        self.flush();
+        self.label.set(agent, work);
+        self.excerpt = Excerpt::default();
+    }
+
+    pub(super) fn span(&self) -> Span {
+        self.label.span()
+    }
+
+    pub(super) fn log(&self, level: Level, text: &str) {
+        let (may, unreported) = self.limit.0.lock().admit(self.env.now_ms(), self.lines_max);
+        let _span = (may || unreported > 0).then(|| self.span().entered());
+        if unreported > 0 {
+            self.env
+                .log(Level::Warn, &format!("{unreported} log lines dropped: rate limit exceeded"));
+        }
+        if may {
+            self.env.log(level, &self.redactor.apply(text, self.line_bytes_max));
+        }
+    }
+
+    /// Adds a line to the message of this work item, in case it fails.
+    pub(super) fn remember(&mut self, text: &str) {
+        self.excerpt.push(&self.redactor.apply(text, self.line_bytes_max));
+    }
+
+    pub(super) fn write(&mut self, stream: Stream, bytes: &[u8]) {
+        let bytes_max = self.line_bytes_max + self.redactor.lookahead();
+        for part in bytes.split_inclusive(|byte| *byte == b'\n') {
+            let line = &mut self.partial[stream as usize];
+            line.extend_from_slice(&part[..part.len().min(bytes_max - line.len())]);
+            if part.ends_with(b"\n") {
+                self.end_line(stream);
+            }
+        }
+    }
+
+    /// Ends the unfinished lines.
+    pub(super) fn flush(&mut self) {
+        for stream in [Stream::Stdout, Stream::Stderr] {
+            if !self.partial[stream as usize].is_empty() {
+                self.end_line(stream);
+            }
+        }
+    }
+
+    fn end_line(&mut self, stream: Stream) {
+        let line = std::mem::take(&mut self.partial[stream as usize]);
+        let line = String::from_utf8_lossy(line.trim_ascii_end());
+        if line.is_empty() {
+            return;
+        }
+        if stream == Stream::Stderr {
+            self.remember(&line);
+        }
+        if self.logs_streams {
+            self.log(if stream == Stream::Stderr { Level::Warn } else { Level::Info }, &line);
+        }
+    }
+
+    /// Makes the guest's text fit for an error message.
+    pub(super) fn redact(&self, text: &str) -> String {
+        self.redactor.apply(text, REASON_BYTES_MAX)
+    }
+
+    /// Returns the message of a failure: what the guest wrote to standard error, and the `cause`.
+    pub(super) fn explain(&mut self, cause: &str) -> String {
+        self.flush();
+        self.excerpt.explain(&self.redact(cause))
+    }
+}
+
+/// A cancelled guest's last words may show where it was stuck.
+impl Drop for Console {
+    fn drop(&mut self) {
+        self.flush();
+    }
+}

@@ -1,0 +1,138 @@
+//! The shapes of an agent, which its exports tell apart, and how each is linked and instantiated.
+
+use wasmtime::component::Linker;
+use wasmtime::{InstancePre, Store};
+use wasmtime_wasi::p2::bindings::CommandPre;
+use wasmtime_wasi_http::p2::bindings::ProxyPre;
+
+use super::bindings::{Agent, AgentPre};
+use super::grants::{Grants, WORLD};
+use super::host::{AgentState, EXPORT};
+use super::program::Program;
+use super::wasi;
+use crate::compile::code::Code;
+use crate::contract::{PREVIEW_1, START, is_wasi};
+use crate::error::AdmitError;
+use crate::inspect::ComponentInfo;
+
+const HANDLER: &str = "wasi:http/incoming-handler@0.2.0";
+const COMMAND: &str = "wasi:cli/run@0.2.0";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
+    /// A component with Quorate's own `working` interface.
+    Working,
+    /// A `wasi:http` handler.
+    Handler,
+    /// A `wasi:cli` command.
+    Command,
+    /// A preview 1 command. It runs as a core module, because Go's allocator overwrites the memory
+    /// that the standard adapter takes for its state.
+    Module,
+}
+
+impl Shape {
+    pub(crate) fn of(outline: &ComponentInfo) -> Result<Self, AdmitError> {
+        if outline.is_module {
+            return Ok(Self::Module);
+        }
+        // Some toolchains add `run` to every component, so it comes last.
+        match outline.check_world(WORLD, &[EXPORT, HANDLER, COMMAND], |_import| Ok(())) {
+            Ok(index) => Ok([Self::Working, Self::Handler, Self::Command][index]),
+            Err(AdmitError::LacksWorld { found, .. }) => Err(AdmitError::NoShape { found }),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Returns the shape of an agent, if it imports only WASI and what `grants` allow.
+    pub(super) fn within(outline: &ComponentInfo, grants: Grants) -> Result<Self, AdmitError> {
+        for import in &outline.imports {
+            if outline.is_module && import != PREVIEW_1 {
+                let (import, allowed) = (import.clone(), format!("only `{PREVIEW_1}`"));
+                return Err(AdmitError::UnknownImport {
+                    import,
+                    world: Self::Module.world(),
+                    allowed,
+                });
+            }
+            if !outline.is_module && !is_wasi(import) {
+                grants.check(import)?;
+            }
+        }
+        Self::of(outline)
+    }
+
+    pub(super) const fn world(self) -> &'static str {
+        match self {
+            Self::Working => WORLD,
+            Self::Handler => "wasi:http/proxy@0.2",
+            Self::Command => "wasi:cli/command@0.2",
+            Self::Module => "wasip1",
+        }
+    }
+
+    pub(super) fn link(self, code: &Code, grants: Grants) -> wasmtime::Result<Linked> {
+        let entry = match code {
+            Code::Module(module) => {
+                let mut linker = wasmtime::Linker::new(module.engine());
+                wasi::link_preview_1(&mut linker, grants)?;
+                EntryPre::Module(linker.instantiate_pre(module)?)
+            }
+            Code::Component(component) => {
+                let engine = component.engine();
+                let mut linker = Linker::new(engine);
+                grants.link(&mut linker)?;
+                if component.component_type().imports(engine).any(|(name, _item)| is_wasi(name)) {
+                    wasi::link(&mut linker, grants)?;
+                }
+                let pre = linker.instantiate_pre(component)?;
+                match self {
+                    Self::Working => EntryPre::Working(AgentPre::new(pre)?),
+                    Self::Handler => EntryPre::Handler(ProxyPre::new(pre)?),
+                    Self::Command | Self::Module => EntryPre::Command(CommandPre::new(pre)?),
+                }
+            }
+        };
+        Ok(Linked { code: code.clone(), entry })
+    }
+}
+
+/// Compiled code whose imports are resolved.
+#[derive(Clone)]
+pub(super) struct Linked {
+    pub(super) code: Code,
+    entry: EntryPre,
+}
+
+#[derive(Clone)]
+enum EntryPre {
+    Working(AgentPre<AgentState>),
+    Handler(ProxyPre<AgentState>),
+    Command(CommandPre<AgentState>),
+    Module(InstancePre<AgentState>),
+}
+
+/// The exports of an instance.
+pub(super) enum Entry {
+    Working(Agent),
+    Program(Program),
+}
+
+impl Linked {
+    pub(super) async fn instantiate(
+        &self,
+        store: &mut Store<AgentState>,
+    ) -> wasmtime::Result<Entry> {
+        Ok(Entry::Program(match &self.entry {
+            EntryPre::Working(pre) => {
+                return pre.instantiate_async(store).await.map(Entry::Working);
+            }
+            EntryPre::Handler(pre) => Program::Handler(pre.instantiate_async(store).await?),
+            EntryPre::Command(pre) => Program::Command(pre.instantiate_async(store).await?),
+            EntryPre::Module(pre) => {
+                let instance = pre.instantiate_async(&mut *store).await?;
+                Program::Module(instance.get_typed_func(store, START)?)
+            }
+        }))
+    }
+}

@@ -1,0 +1,71 @@
+//! Runs an agent once without a cluster, under a node's limits.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::progress::{AgentUpdate, Listener};
+use quorate_types::service::ReplyFuture;
+use quorate_types::text::error_chain;
+use quorate_types::{Payload, RequestError};
+
+use super::InMemoryEnv;
+use crate::agent::actions::routable;
+use crate::agent::{AgentEnv, AgentHost, Grants, Level, Work};
+use crate::limits::{AgentLimits, Class};
+
+/// The real parts of a local run. Keys, blobs and the cluster exist only in memory.
+pub trait Machine: Send + Sync {
+    /// Returns the agent's environment variables.
+    fn variables(&self) -> Vec<(String, String)>;
+    /// Milliseconds since 1970-01-01 UTC.
+    fn now_ms(&self) -> u64;
+    /// Shows a log line.
+    fn log(&self, level: Level, text: &str);
+    /// Sends an outbound HTTP request.
+    fn send_http(
+        &self,
+        request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, RequestError>>;
+}
+
+/// Returns the agent's whole reply, or a human-readable error. Work without a capability goes to
+/// the agent's first. `name` names a WASI program. Needs a tokio runtime with timers.
+pub async fn run_agent(
+    component: &[u8],
+    name: &str,
+    grants: Grants,
+    mut work: Work,
+    machine: Box<dyn Machine>,
+) -> Result<Bytes, String> {
+    let class = Class::of_agent(component).map_err(|error| error_chain(&error))?;
+    let host = AgentHost::new(AgentLimits::of(class).for_slots(1), None);
+    let host = host.map_err(|error| error_chain(&error))?.with_quick_compiler();
+    let agent = host.admit_named(component, grants, name).map_err(|error| error_chain(&error))?;
+    if work.capability.is_empty() {
+        let first = routable(&agent.descriptor().capabilities).names().first().cloned();
+        work.capability = first.ok_or("the agent declares no capability")?;
+    }
+    let env: Arc<dyn AgentEnv> = Arc::new(InMemoryEnv::on(machine));
+    let parts = Arc::new(Mutex::new(Vec::new()));
+    let streamed = Arc::clone(&parts);
+    let listener: Listener = Arc::new(move |update| {
+        if let AgentUpdate::Chunk(part) = update {
+            streamed.lock().push(part);
+        }
+        Ok(())
+    });
+    let seed = getrandom::u64().map_err(|error| error.to_string())?;
+    let result =
+        agent.start(Arc::clone(&env), seed).handle_with_listener(work, Some(listener)).await;
+    let last = match result.map_err(|fault| fault.to_string())? {
+        Payload::Inline(bytes) => bytes,
+        Payload::Blob { digest, .. } => {
+            env.read_blob(digest).await.map_err(|error| error.to_string())?
+        }
+    };
+    let mut parts = parts.lock();
+    parts.push(last);
+    Ok(parts.concat().into())
+}
