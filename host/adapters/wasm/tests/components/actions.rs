@@ -18,6 +18,7 @@ fn each_interface_needs_its_own_grant() {
 async fn check_keeps_tasks_locks_and_decisions_in_memory() {
     for (input, expected) in [
         ("submit echo hi\ncancel $\nwait $ 10", r"\nCancelled 0"),
+        (&*["lock a 0\nrelease"; 300].join("\n").leak(), r#""1\ndone\n2\ndone"#),
         ("submit echo hi\nwait $ 10", "not available in this environment"),
         (
             "lock a 0\nlock a 0\nrelease\nheld\nlock a 0\njoin s\nsend b hi\n\

@@ -244,3 +244,36 @@ fn policy_of_the_other_world_is_rejected() {
     assert!(HOST.admit_failure(builtin::find("round-robin").unwrap().bytes).is_err());
     assert!(HOST.admit(builtin::find("standard").unwrap().bytes).is_err());
 }
+
+fn wasi_probe() -> Arc<FailureComponent> {
+    HOST.admit_failure(&crate::guests::wasi::Probe::Policy.bytes()).unwrap()
+}
+
+#[test]
+fn wasi_of_a_policy_depends_only_on_the_seed() {
+    let seen = |seed| match wasi_probe().open(br#"{"report": 1}"#, seed).err() {
+        Some(OpenError::Open(Fault::Invalid(seen))) => seen,
+        other => panic!("{other:?}"),
+    };
+    assert!(seen(1).starts_with("0,unset,error,awake,,"), "{}", seen(1));
+    assert_eq!(seen(1), seen(1));
+    assert_ne!(seen(1), seen(2));
+}
+
+#[test]
+fn panic_of_a_policy_has_its_message_and_line() {
+    let mut policy = wasi_probe().open(br#"{"after": 1}"#, 1).unwrap();
+    let fault = policy.plan(&FAILURE).unwrap_err().to_string();
+    assert!(fault.contains("out of plans") && fault.contains("policy.rs:"), "{fault}");
+}
+
+#[test]
+fn printing_buys_a_policy_no_fuel() {
+    let mut policy = wasi_probe().open(b"", 1).unwrap();
+    let steps = |silent_ms| [HeartbeatStats { silent_ms, ..SILENT }];
+    for _call in 0..2 {
+        assert_eq!(policy.assess(&steps(1_000)), Ok(vec![0]));
+        assert!((1_000..100_000).contains(&policy.fuel_used()));
+    }
+    assert_eq!(policy.assess(&steps(1_000_000)), Err(Fault::OverBudget));
+}

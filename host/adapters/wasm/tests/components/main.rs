@@ -17,6 +17,7 @@ mod conformance;
 mod failure;
 mod fallback;
 mod hostile;
+mod wasi;
 
 /// Whether to assert wall-clock speed, which needs an idle machine. `.ci/soak timing` sets the variable.
 fn checks_timing() -> bool {
