@@ -63,10 +63,10 @@ fn replicas() -> clap::builder::RangedI64ValueParser<u32> {
 
 #[derive(Debug, Args)]
 pub(crate) struct DeployArgs {
-    /// Component file, a plugin stored in the cluster, or a built-in agent.
+    /// Component file, WASI program, a plugin stored in the cluster, or a built-in agent.
     #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
     pub(crate) component: String,
-    /// Deployment name. Defaults to the name that the component declares.
+    /// Deployment name. Defaults to the name that the component declares, or a program's file name.
     #[arg(long)]
     pub(crate) name: Option<String>,
     /// Number of replicas, spread over the matching nodes.

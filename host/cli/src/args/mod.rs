@@ -351,7 +351,7 @@ Examples:
         /// Component file, or a plugin stored in the cluster.
         #[arg(value_name = "FILE|NAME@VERSION", value_parser = value::path_or_name)]
         component: String,
-        /// Plugin name. Defaults to the name that the component declares.
+        /// Plugin name. Defaults to the name that the component declares, or a program's file name.
         #[arg(long)]
         plugin: Option<String>,
         /// Apply even if a live member cannot run it. That member keeps the previous version.

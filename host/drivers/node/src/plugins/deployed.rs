@@ -92,6 +92,7 @@ impl Deployed {
     pub(crate) fn admit(
         &self,
         load: &DeploymentLoad,
+        plugin: &str,
         (component, limit): (&[u8], Grants),
     ) -> Result<Arc<AgentComponent>, PreparationError> {
         let grants = load.spec.grants.as_ref().map_or(Ok(Grants::ALL), parse_grants);
@@ -99,14 +100,17 @@ impl Deployed {
         let (digest, mut admitted) = (Digest::of(component), self.admitted.lock());
         admitted.retain(|(_grants, other)| other.strong_count() > 0);
         let same = admitted.iter().filter(|(other, _component)| *other == grants);
-        let found = same.filter_map(|(_, other)| other.upgrade()).find(|it| it.digest() == digest);
+        let found = same.filter_map(|(_, other)| other.upgrade()).find(|it| {
+            it.digest() == digest && (!it.is_program() || it.descriptor().name == plugin)
+        });
         let component = if let Some(found) = found {
             found
         } else {
             let not_ready =
                 |error: &dyn std::error::Error| PreparationError::NotReady(error.to_string());
             let hosts = self.services.hosts.for_deployments().map_err(|error| not_ready(&error))?;
-            let new = hosts.admit(component, grants).map_err(|error| not_ready(&error))?;
+            let new =
+                hosts.admit_named(component, grants, plugin).map_err(|error| not_ready(&error))?;
             admitted.push((grants, Arc::downgrade(&new)));
             new
         };
@@ -119,11 +123,12 @@ impl Deployed {
     pub(crate) fn check_upgrade(
         &self,
         loads: &[DeploymentLoad],
+        plugin: &str,
         component: (&[u8], Grants),
     ) -> Result<(), PreparationError> {
         // The components are held, so that deployments with equal grants share one compilation.
         let admitted = loads.iter().map(|load| {
-            self.admit(load, component).map_err(|error| {
+            self.admit(load, plugin, component).map_err(|error| {
                 let (PreparationError::Misconfigured(reason)
                 | PreparationError::NotReady(reason)
                 | PreparationError::Absent(reason)

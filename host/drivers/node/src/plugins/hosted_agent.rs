@@ -300,6 +300,12 @@ impl HostedAgent {
         if !self.fresh && instance.component().may_keep_idle() {
             self.idle().give_back(&of, instance);
         }
+        // A program's trap or exit status is no crash of the agent, but belongs in its log.
+        if let Err(fault @ AgentFault::Failed(_)) = &result
+            && component.is_program()
+        {
+            self.env.log.keep(Level::Error, &fault.to_string());
+        }
         result.map_err(|fault| self.noted(fault))
     }
 

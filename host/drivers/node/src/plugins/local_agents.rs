@@ -18,7 +18,7 @@ use super::agent_logs::AgentLogs;
 use super::deployed::Deployed;
 use super::hosted_agent::{AgentServices, HostedAgent, check_name, evict_idle, fault_of, granted};
 use super::leadership::{Leadership, component_subscribes, subscribes};
-use super::trust::{Provenance, TrustPolicy};
+use super::trust::{Provenance, TrustPolicy, signed_name};
 use crate::config::NodeConfig;
 use crate::error::StartError;
 
@@ -155,7 +155,7 @@ impl LocalAgents {
         }
         let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
         let admit = |grants: Grants| {
-            let admitted = self.services.hosts.admit(component, grants.and(limit));
+            let admitted = self.services.hosts.admit_named(component, grants.and(limit), plugin);
             let admitted =
                 admitted.map_err(|error| PreparationError::NotReady(error.to_string()))?;
             let name = &admitted.descriptor().name;
@@ -177,7 +177,7 @@ impl LocalAgents {
             Some(capabilities) => capabilities,
             None => admit(Grants::ALL)?.descriptor().capabilities.clone(),
         };
-        self.deployed.check_upgrade(&preparation.upgrades, (component, limit))?;
+        self.deployed.check_upgrade(&preparation.upgrades, plugin, (component, limit))?;
         Ok(PreparedComponent { origin: provenance.origin, name: plugin.to_owned(), capabilities })
     }
 
@@ -195,7 +195,11 @@ impl LocalAgents {
             provenance.check_publisher(preparation)?;
         }
         let limit = provenance.manifest.as_ref().map_or(Grants::ALL, granted);
-        let admitted = self.deployed.admit(load, (component, limit))?;
+        // Only a WASI program takes this name. The slot is unknown until the deployment is committed.
+        let plugin = preparation.slot.strip_prefix(AGENT_SLOT_PREFIX).map(str::to_owned);
+        let plugin =
+            plugin.or_else(|| signed_name(component)).unwrap_or_else(|| load.id.name.clone());
+        let admitted = self.deployed.admit(load, &plugin, (component, limit))?;
         let name = &admitted.descriptor().name;
         self.check_identity(name, preparation, &provenance)?;
         match preparation.slot.strip_prefix(AGENT_SLOT_PREFIX) {
