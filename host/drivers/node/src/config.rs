@@ -207,6 +207,8 @@ pub struct PluginsSection {
     pub unsigned: bool,
     /// Whether to keep routing decisions ten minutes for `quorate policy explain` and `replay`.
     pub record: bool,
+    /// The directory for compiled code, which nodes may share. By default in the data directory.
+    pub cache_dir: Option<PathBuf>,
     /// The number of agent threads; 0 means one per processor.
     pub threads: usize,
     /// The memory limit of all agents together.
@@ -216,7 +218,14 @@ pub struct PluginsSection {
 
 impl Default for PluginsSection {
     fn default() -> Self {
-        Self { http: Vec::new(), unsigned: false, record: true, threads: 0, memory_bytes: 4 << 30 }
+        Self {
+            http: Vec::new(),
+            unsigned: false,
+            record: true,
+            cache_dir: None,
+            threads: 0,
+            memory_bytes: 4 << 30,
+        }
     }
 }
 

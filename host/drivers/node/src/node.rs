@@ -375,9 +375,12 @@ fn engines(
     config: &NodeConfig,
     compiler: Option<&CompilerCommand>,
 ) -> Result<(Policies, AgentHosts), StartError> {
-    let cache = CompileCache::open(&config.node.data_dir.join("compiled")).inspect_err(|error| {
-        tracing::warn!(error = error_chain(error), "running without the compile cache");
-    });
+    let own = config.node.data_dir.join("compiled");
+    let cache = CompileCache::open(config.plugins.cache_dir.as_ref().unwrap_or(&own)).inspect_err(
+        |error| {
+            tracing::warn!(error = error_chain(error), "running without the compile cache");
+        },
+    );
     let cache = cache.ok().map(Arc::new);
     let policies = PolicyHosts::new(cache.as_ref(), compiler).map_err(|error| engine(&error))?;
     let slots = config.agents.iter().fold(0, |sum: u32, agent| sum.saturating_add(agent.slots));

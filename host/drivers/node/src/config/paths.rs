@@ -147,6 +147,7 @@ pub(super) fn resolve(
         ("api.credentials_file", config.api.credentials_file.as_mut()),
         ("api.tls_cert", config.api.tls_cert.as_mut()),
         ("api.tls_key", config.api.tls_key.as_mut()),
+        ("plugins.cache_dir", config.plugins.cache_dir.as_mut()),
         ("council.dir", config.council.as_mut().map(|council| &mut council.dir)),
     ];
     for (key, path) in optional.into_iter().filter_map(|(key, path)| Some((key, path?))) {
