@@ -13,6 +13,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_types::agent_log::AgentLogs;
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, Cluster, DEADLINE_MS_MAX, Members, Policies, PolicyDecisions, Stored,
 };
@@ -219,6 +220,12 @@ impl Client {
         }
         let request = HttpRequest::get(&["v1", "policies", "failure", "decisions"]);
         Ok(self.send::<Listed>(request.query("limit", limit)).await?.decisions)
+    }
+
+    /// Lists up to `limit` of the latest traps and other failures of a slot's policies, from all
+    /// nodes. A line's `agent` is the policy's name.
+    pub async fn policy_logs(&self, slot: &str, limit: u32) -> Result<AgentLogs, ClientError> {
+        self.send(HttpRequest::get(&["v1", "policies", slot, "logs"]).query("limit", limit)).await
     }
 
     /// Succeeds if any node is ready. Otherwise, the error gives the reason.

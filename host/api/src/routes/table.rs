@@ -271,6 +271,8 @@ pub(crate) static ROUTES: &[Route] = &[
         "cluster-wide statistics per policy version"),
     route!(Get "/v1/policies/{slot}/decisions", VIEWER, Cluster, policies::decisions(),
         "this node's recent decisions and their inputs").params(&[RECENT]),
+    route!(Get "/v1/policies/{slot}/logs", VIEWER, Cluster, policies::logs(),
+        "the recent traps and other failures of a slot's policies, from all nodes").params(&[LIMIT, AFTER_TIME]),
 
     route!(Get "/v1/plugins", VIEWER, Cluster, plugins::registry(),
         "list trusted publishers and registered plugins").params(&[CONSISTENCY]),

@@ -387,7 +387,7 @@ fn engines(
     let agents =
         AgentHosts::for_slots(slots, config.plugins.memory_bytes, cache.as_ref(), compiler)
             .map_err(|error| engine(&error))?;
-    Ok((Policies::new(policies), agents))
+    Ok((Policies::new(policies, config.id()), agents))
 }
 
 fn components(

@@ -22,7 +22,7 @@ use quorate_kernel::{
 };
 use quorate_runtime::PluginHost;
 use quorate_types::Payload;
-use quorate_types::agent_log::{LogLine, LogQuery};
+use quorate_types::agent_log::{LogLine, LogQuery, POLICY_LOG_NAMESPACE};
 use quorate_types::plugin::AGENT_SLOT_PREFIX;
 use quorate_types::progress::Listener;
 use quorate_types::service::ReplyFuture;
@@ -138,7 +138,8 @@ impl PluginHost for Components {
     }
 
     fn logs(&self, query: &LogQuery) -> Vec<LogLine> {
-        self.agents.services.logs.read(query)
+        let is_policy = query.namespace == POLICY_LOG_NAMESPACE;
+        if is_policy { &self.policies.logs } else { &self.agents.services.logs }.read(query)
     }
 
     fn save_policy_state(&self, policy_state: Bytes) -> ReplyFuture<()> {

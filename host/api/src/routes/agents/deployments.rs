@@ -171,13 +171,13 @@ pub(crate) async fn agent_logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
 }
 
 /// The parameters `after` and `limit`.
-fn window(input: &Input) -> Result<(Time, u32), ApiError> {
+pub(crate) fn window(input: &Input) -> Result<(Time, u32), ApiError> {
     let after = Time(input.params.one("after")?.unwrap_or_default());
     Ok((after, input.params.page_size()?.min(LOG_LINES_MAX)))
 }
 
 /// Asks every member, because a replica leaves its lines behind when it moves.
-async fn gather(
+pub(crate) async fn gather(
     input: &Input,
     (after, limit): (Time, u32),
     namespace: String,

@@ -1,6 +1,7 @@
 //! `/v1/policies`: the slots, their rollouts, and the decisions of their policies.
 
 use axum::http::header::CONTENT_TYPE;
+use quorate_types::agent_log::{AgentLogs, POLICY_LOG_NAMESPACE};
 use quorate_types::http::{
     ApplyPolicy, CanaryReport, DEADLINE_MS_MAX, Policies, PolicyDecisions, VersionStatsView,
 };
@@ -12,6 +13,7 @@ use quorate_types::{Digest, Request};
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use crate::routes::agents::deployments::{gather, window};
 use crate::routes::blobs;
 use crate::server::answer::{Either, Json, NoContent};
 use crate::server::params::unknown;
@@ -114,6 +116,11 @@ pub(crate) async fn decisions(
             Either::Right(Json(FailureDecisions { decisions }))
         }
     })
+}
+
+pub(crate) async fn logs(input: &Input) -> ApiResult<Json<AgentLogs>> {
+    let (window, _known) = (window(input)?, slot(input)?);
+    Ok(Json(gather(input, window, POLICY_LOG_NAMESPACE.to_owned(), input.segment.clone()).await?))
 }
 
 pub(crate) async fn canary(input: &Input) -> ApiResult<Json<CanaryReport>> {

@@ -6,19 +6,24 @@ use std::time::Duration;
 use quorate_balancer_sim::stats::latency;
 use quorate_balancer_sim::{ComparedPolicy, Replay};
 use quorate_client::{Client, ClientError};
+use quorate_types::agent_log::LogLine;
 use quorate_types::replay::{EndpointSnapshot, FailureDecision, RecordedDecision};
 use serde::Serialize;
 
 use super::failures::failures_table;
 use crate::args::policy::{SLOT_BALANCER, SLOT_FAILURE};
-use crate::commands::{Session, resolve_context, sim, timeout};
+use crate::commands::{Session, resolve_context, sim, time_text, timeout};
 use crate::context::Context;
 use crate::exit::{Exit, fatal};
-use crate::output::{Table, notice};
+use crate::output::{Table, notice, warn};
 use crate::plugin::project::{is_component, try_component_of};
 
 /// Request timeout during hot reload. A local node answers much sooner.
 const LOCAL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A little longer than a node waits for the log lines of a member that is down.
+const LOGS_TIMEOUT: Duration = Duration::from_secs(4);
+const FAILURES_SHOWN: u32 = 3;
 
 #[derive(Serialize)]
 struct History<T = RecordedDecision> {
@@ -37,8 +42,23 @@ struct PolicyReplay<'a> {
 }
 
 impl Session<'_> {
-    /// Shows the decisions of one slot, or else those of the balancer and then any on failures.
+    /// Shows recent decisions, and then the latest failures of the policies themselves.
     pub(crate) async fn explain(&self, last: u32, slot: Option<&str>) -> anyhow::Result<()> {
+        self.print_decisions(last, slot).await?;
+        for slot in slot.map_or(vec![SLOT_BALANCER, SLOT_FAILURE], |slot| vec![slot]) {
+            // An older node lacks the route, and decisions can be explained without a leader.
+            let logs =
+                tokio::time::timeout(LOGS_TIMEOUT, self.client.policy_logs(slot, FAILURES_SHOWN));
+            let Ok(Ok(logs)) = logs.await else { continue };
+            for LogLine { at, node, agent, text, .. } in logs.lines {
+                warn(format!("policy `{agent}` failed on {node} at {}: {text}", time_text(at)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Shows the decisions of one slot, or else those of the balancer and then any on failures.
+    async fn print_decisions(&self, last: u32, slot: Option<&str>) -> anyhow::Result<()> {
         let (context, timeout) = (resolve_context(self.global)?, timeout(self.global));
         if slot == Some(SLOT_FAILURE) {
             let read =

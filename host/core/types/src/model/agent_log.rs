@@ -45,3 +45,6 @@ pub struct AgentLogs {
     /// The nodes that did not answer, and whose lines are therefore absent.
     pub missing: Vec<NodeId>,
 }
+
+/// The namespace in a [`LogQuery`] for the failures of a policy slot. No real namespace is empty.
+pub const POLICY_LOG_NAMESPACE: &str = "";

@@ -10,15 +10,17 @@ use quorate_dispatch::{GuardedFailure, GuardedPolicy, NativeSource, PolicyRef, P
 use quorate_kernel::{DryRun, Preparation, PreparationError};
 use quorate_policy::failure::FailurePolicy;
 use quorate_policy::{Balancer, Snapshot};
-use quorate_types::Digest;
+use quorate_types::agent_log::POLICY_LOG_NAMESPACE;
 use quorate_types::plugin::PluginOrigin;
+use quorate_types::{Digest, NodeId};
 use quorate_wasm::builtin::World;
 use quorate_wasm::conformance::{SmokeTestError, smoke_test, smoke_test_failure};
 use quorate_wasm::{
     CompileCounts, FailureComponent, GuardCounters, GuardCounts, Guarded, GuardedBalancer,
-    GuardedFailurePolicy, OpenError, PolicyComponent, PolicyHosts, PolicyWorld,
+    GuardedFailurePolicy, Level, OpenError, PolicyComponent, PolicyHosts, PolicyWorld,
 };
 
+use crate::plugins::agent_logs::AgentLogs;
 use crate::plugins::component_cache::ComponentCache;
 use crate::plugins::trust::TrustPolicy;
 
@@ -34,16 +36,19 @@ pub(crate) struct Policies {
     /// Shared by all instances of a policy name, so that counts outlive their pools.
     counters: Arc<Mutex<BTreeMap<String, Arc<GuardCounters>>>>,
     fallback_pools: Arc<AtomicU64>,
+    /// The recent failures of components, by slot.
+    pub(super) logs: AgentLogs,
 }
 
 impl Policies {
-    pub(crate) fn new(hosts: PolicyHosts) -> Self {
+    pub(crate) fn new(hosts: PolicyHosts, node: NodeId) -> Self {
         Self {
             hosts: Arc::new(hosts),
             balancers: Arc::default(),
             failure_policies: Arc::default(),
             counters: Arc::default(),
             fallback_pools: Arc::default(),
+            logs: AgentLogs::new(node),
         }
     }
 
@@ -117,20 +122,25 @@ impl Policies {
     /// whether the policy is to blame.
     fn guard<W: PolicyWorld>(
         &self,
+        world: World,
         cache: &ComponentCache<PolicyComponent<W>>,
         policy: &PolicyRef,
         seed: u64,
         policy_state: Option<&Snapshot>,
     ) -> Result<(Guarded<W>, bool), bool> {
+        let log = self.logs.writer(POLICY_LOG_NAMESPACE, world.name(), &policy.name);
         let component = cache.get(&policy.digest);
         let failed = match component
             .map(|component| instantiate(component, policy, seed, policy_state))
         {
             Some(Ok((guarded, restored))) => {
+                let guarded =
+                    guarded.reporting(move |fault| log.keep(Level::Error, &fault.to_string()));
                 return Ok((guarded.counting(self.counters_of(&policy.name)), restored));
             }
             Some(Err(error)) => {
                 tracing::warn!(policy = policy.name, %error, "cannot instantiate the policy; using the native fallback");
+                log.keep(Level::Error, &quorate_types::text::error_chain(&error));
                 // Only a failure in the policy's own `open` counts against the policy.
                 matches!(error, OpenError::Open(_))
             }
@@ -151,7 +161,7 @@ impl PolicySource for Policies {
         seed: u64,
         policy_state: Option<&Snapshot>,
     ) -> Box<dyn GuardedPolicy> {
-        match self.guard(&self.balancers, policy, seed, policy_state) {
+        match self.guard(World::Balancer, &self.balancers, policy, seed, policy_state) {
             Ok((guarded, restored)) => Box::new(Component(guarded, restored)),
             Err(failed) => {
                 Box::new(NativeFallback(NativeSource.open(policy, seed, policy_state), failed))
@@ -170,7 +180,7 @@ impl PolicySource for Policies {
         if policy.digest == Digest::default() {
             return native();
         }
-        match self.guard(&self.failure_policies, policy, seed, policy_state) {
+        match self.guard(World::Failure, &self.failure_policies, policy, seed, policy_state) {
             Ok((guarded, _restored)) => Box::new(FailurePlugin(guarded)),
             Err(failed) => Box::new(NativeFallback(native(), failed)),
         }
