@@ -6,6 +6,7 @@
 //! * [`attestation`]: task results signed by the node that produced them.
 //! * [`frame_auth`]: authentication of frames between two validators.
 //! * [`plugin_signature`]: a signed manifest embedded in a component.
+//! * [`secret_cipher`]: encryption of agents' secrets.
 //!
 //! All signatures are ed25519 (RFC 8032). Plugin signatures are verified strictly, which rejects
 //! malleable signatures and small-order keys. The others follow ZIP-215; see [`council`].
@@ -18,4 +19,5 @@ pub mod decision;
 pub mod frame_auth;
 pub mod members;
 pub mod plugin_signature;
+pub mod secret_cipher;
 pub use plugin_signature::{SignatureError, publisher_of, sign_plugin, verify_plugin};

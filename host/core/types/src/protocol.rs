@@ -7,4 +7,5 @@ pub mod http;
 pub mod problem;
 pub mod queue;
 pub mod schedule;
+pub mod secret;
 pub mod stream_protocol;

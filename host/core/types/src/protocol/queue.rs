@@ -11,7 +11,7 @@ use crate::id::GroupId;
 use crate::query::{Consistency, TaskFilter};
 use crate::task::{TaskSpec, TaskState};
 
-/// The name of a queue or a schedule, with its namespace.
+/// The name of a queue, a schedule or a secret, with its namespace.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ScopedName {
