@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_ledger::{Ledger, Outcome};
 use quorate_policy::Snapshot;
 use quorate_signing::council::Signer;
+use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::agent_log::{LogLine, LogQuery};
 use quorate_types::health::ClusterEventKind;
 use quorate_types::member::{Labels, NodeRole};
@@ -181,6 +182,8 @@ pub struct KernelConfig {
     pub records_decisions: bool,
     /// Signs attested results with the key behind this node's peer id.
     pub signer: Signer,
+    /// Encrypts agents' secrets. `None` on a node that lacks the cluster secret.
+    pub secret_cipher: Option<SecretCipher>,
     /// The last `Effect::SavePolicyState` of the previous run, or empty.
     pub policy_state: Vec<u8>,
     /// The ledgers' injected bugs: a node reports its feature level before it applies any entry.

@@ -18,6 +18,7 @@ mod poll;
 mod queues;
 mod read_index;
 mod route;
+mod secrets;
 mod tasks;
 mod worker;
 mod worker_nodes;

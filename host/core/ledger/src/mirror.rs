@@ -2,7 +2,8 @@
 //!
 //! A worker has the whole system state. It starts from a snapshot without tasks and keys, and then
 //! applies the same system commands as the servers, which retain the recent ones in a [`Journal`].
-//! Of a shard it has single tasks, which arrive as whole records.
+//! Of a shard it has single tasks, which arrive as whole records. Neither the snapshot nor the
+//! commands carry the ciphertext of secrets.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -10,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_types::{Digest, EventKind, Faults, GroupId, Index, TaskId, Time};
 
-use crate::command::Command;
+use crate::command::{Command, SystemCommand};
 use crate::ledger::Ledger;
 use crate::limits::Limits;
 use crate::outcome::{ApplyError, RestoreError};
@@ -52,6 +53,16 @@ impl Journal {
     }
 }
 
+/// Encodes a command that has no idempotency key, without the ciphertext of a secret.
+fn encode_for_workers(command: &Command, time: Time) -> Bytes {
+    let Command::System(SystemCommand::SetSecret(id, value)) = command.inner() else {
+        return command.encode(time);
+    };
+    let actor = if let Command::As(actor, _inner) = command { Some(actor.clone()) } else { None };
+    let stripped = SystemCommand::SetSecret(id.clone(), value.without_ciphertext());
+    Command::from(stripped).by(actor).encode(time)
+}
+
 /// A task as it is sent to a worker.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct TaskRecord(Box<Task>);
@@ -81,9 +92,10 @@ impl Ledger {
         }
         // A worker has no idempotency keys, so it gets only the commands that execute.
         let entry = if let Command::Keyed(key, inner) = command {
-            matches!(self.shard.kv.recorded(key), Ok(None)).then(|| inner.encode(self.time))
+            matches!(self.shard.kv.recorded(key), Ok(None))
+                .then(|| encode_for_workers(inner, self.time))
         } else {
-            Some(command.encode(self.time))
+            Some(encode_for_workers(command, self.time))
         };
         if let Some(entry) = entry {
             // The encoder's buffer has spare capacity.
@@ -108,11 +120,12 @@ impl Ledger {
         self.journal.restored_at
     }
 
-    /// A snapshot without tasks and keys.
+    /// A snapshot without tasks, keys and the ciphertext of secrets.
     pub fn system_snapshot(&self) -> Bytes {
         let mut system = self.clone();
         system.shard = Shard::new(self.group(), &Faults::none(), Limits::default());
         system.shard.store_clock(self.shard.clock.clone());
+        system.system.drop_ciphertexts();
         system.snapshot()
     }
 

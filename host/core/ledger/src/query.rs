@@ -5,6 +5,7 @@ mod cluster;
 mod deployments;
 mod kv;
 mod placement;
+mod secrets;
 mod timing;
 mod work;
 

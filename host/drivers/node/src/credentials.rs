@@ -4,6 +4,7 @@ pub(crate) mod worker;
 
 use std::path::Path;
 
+use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::{Digest, parse};
 use zeroize::Zeroizing;
 
@@ -16,7 +17,7 @@ use crate::secrets::{new_key, read_key, read_secret, read_token};
 /// Anyone who sees a certificate can test guesses of the secret, so it must be long.
 const SECRET_BYTES_MIN: usize = 32;
 
-/// The text from which a cluster's CA key, admin token and join secret are derived.
+/// The text from which a cluster's CA key, admin token, join secret and encryption key are derived.
 pub(crate) struct ClusterSecret(Zeroizing<String>);
 
 impl ClusterSecret {
@@ -77,6 +78,18 @@ fn admin_token(config: &NodeConfig, secret: Option<&ClusterSecret>) -> Result<St
         (None, Some(secret)) => Ok(secret.admin_token()),
         (None, None) => Err(StartError::Setup("api.token_file is not set".to_owned())),
     }
+}
+
+/// Returns a server's cipher for agents' secrets. As for the CA, a long admin token stands in for
+/// a missing cluster secret.
+pub(crate) fn secret_cipher(config: &NodeConfig) -> Result<Option<SecretCipher>, StartError> {
+    if config.is_worker() {
+        return Ok(None);
+    }
+    // `Credentials::read` reports an unreadable token. A node without an API needs none.
+    let token = || ClusterSecret::new(&admin_token(config, None).ok()?);
+    let secret = ClusterSecret::of(config)?.or_else(token);
+    Ok(secret.map(|secret| SecretCipher::from_seed(&secret.derive("encryption key").0)))
 }
 
 fn hash_token(token: &str) -> Digest {

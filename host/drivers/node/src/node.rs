@@ -198,7 +198,7 @@ impl NodeParts {
         components.tracer.clone_from(&spans);
         components.threads.spawn(components.agents.watch_leadership(config));
         let signer = Signer::from_seed(*key);
-        let kernel_config = kernel_config(config, &components, signer, faults.clone());
+        let kernel_config = kernel_config(config, &components, signer, faults.clone())?;
 
         let options = raft_options(config, faults);
         let boot = u64::from_le_bytes(entropy());
@@ -422,7 +422,7 @@ fn kernel_config(
     components: &Components,
     signer: Signer,
     faults: Faults,
-) -> KernelConfig {
+) -> Result<KernelConfig, StartError> {
     let members = config.members.iter().map(|member| {
         let info = MemberInfo {
             name: member.name.clone(),
@@ -432,7 +432,7 @@ fn kernel_config(
         (NodeId(member.id), info)
     });
 
-    KernelConfig {
+    Ok(KernelConfig {
         node: config.id(),
         layout: config.layout(),
         members: members.collect(),
@@ -457,9 +457,10 @@ fn kernel_config(
         task_limits: Some(config.task_limits()),
         records_decisions: config.plugins.record,
         signer,
+        secret_cipher: crate::credentials::secret_cipher(config)?,
         policy_state: components.policy_state.read(),
         faults,
-    }
+    })
 }
 
 #[cfg(test)]

@@ -34,6 +34,7 @@ mod registry;
 mod retries;
 mod rollout;
 mod schedules;
+mod secrets;
 mod shards;
 mod swarms;
 mod task_limits;
@@ -54,6 +55,7 @@ use quorate_ledger::{
 };
 use quorate_membership::Membership;
 use quorate_signing::council::Signer;
+use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::agent::Registration;
 use quorate_types::health::ClusterEventKind;
 use quorate_types::member::peer_of_key;
@@ -205,6 +207,7 @@ impl Harness {
             task_limits: None,
             records_decisions: true,
             signer: signer(NODE),
+            secret_cipher: Some(SecretCipher::from_seed(&[1; 32])),
             policy_state: Vec::new(),
             faults: Faults::none(),
         };

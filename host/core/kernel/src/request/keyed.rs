@@ -8,9 +8,9 @@
 use quorate_ledger::FEATURE_LEVEL_IDEMPOTENCY;
 use quorate_types::idempotency::{ANSWER_BYTES_MAX, Idempotency};
 use quorate_types::service::OpKind;
-use quorate_types::{GroupId, Reply, Request, cbor};
+use quorate_types::{GroupId, Reply, Request, RequestError, cbor};
 
-use super::{Requests, into_reply, route};
+use super::{Requests, into_reply, route, secrets};
 use crate::context::Ctx;
 use crate::frame::{OpResult, reject, reply, unexpected};
 use crate::message::{PendingId, Target};
@@ -28,6 +28,12 @@ pub(super) enum Step {
 
 impl Requests {
     pub(super) fn start_keyed(&mut self, cx: &mut Ctx<'_>, id: PendingId) {
+        // The steps run in this node's name, and their reply enters the log.
+        let request = self.pending.get(id).and_then(|pending| pending.operation.as_request());
+        if request.is_some_and(secrets::is_fetch) {
+            let reason = "a fetch of secrets takes no idempotency key".to_owned();
+            return self.finish(cx, id, reject(RequestError::Invalid(reason)));
+        }
         if cx.supports(FEATURE_LEVEL_IDEMPOTENCY) {
             return self.on_keyed_step(cx, id, Step::CatchUp, reply(Reply::Done));
         }

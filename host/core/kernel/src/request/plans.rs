@@ -12,7 +12,7 @@ use quorate_types::view::TaskPage;
 use quorate_types::{GroupId, Reply, Request, RequestError};
 
 use super::plan::{Plan, Planned};
-use super::{access, agents, kv, queues, tasks, worker, worker_nodes};
+use super::{access, agents, kv, queues, secrets, tasks, worker, worker_nodes};
 use crate::context::{Ctx, needs_upgrade};
 use crate::message::{
     ApplySpec, Message, PolicySlot, Target, ToAgents, ToCluster, ToLeader, ToPlugins,
@@ -141,6 +141,7 @@ pub(super) fn plan(cx: &Ctx<'_>, request: Request) -> Planned {
                 | DeploymentRequest::Report(..) => deliver(request).at(Target::SYSTEM),
             }
         }
+        Request::Secret(request) => secrets::plan(request)?,
         Request::Heartbeat(agent, incarnation, load) => agents::heartbeat(agent, incarnation, load),
         Request::Take { .. } => return Err(invalid("only the receiving node serves a poll")),
         Request::Worker(request) => worker::plan(cx, request)?,

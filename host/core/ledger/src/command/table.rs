@@ -12,6 +12,7 @@ use quorate_types::kv::{KvRequest, LeaseId};
 use quorate_types::plugin::RegistryChange;
 use quorate_types::queue::ScopedName;
 use quorate_types::recovery::{RecoveryPlan, TaskSelector};
+use quorate_types::secret::EncryptedSecret;
 use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
 use quorate_types::{
@@ -155,6 +156,10 @@ commands! {
         Swarm(change: SwarmChange) = 26, FEATURE_LEVEL_SWARMS;
         /// Attaches detached external workers to nodes, skipping moves that no longer apply.
         MoveAgents(moves: Vec<AgentMove>) = 30, FEATURE_LEVEL_MOVES;
+        /// Creates or replaces a secret. The deployments that name it get a new revision.
+        SetSecret(id: ScopedName, value: EncryptedSecret) = 31, FEATURE_LEVEL_SECRETS;
+        /// Removes a secret, unless a deployment names it.
+        RemoveSecret(id: ScopedName) = 32, FEATURE_LEVEL_SECRETS;
     }
 
     /// A change to the tasks, leases or keys of one shard.
@@ -305,10 +310,8 @@ fn cluster_level(command: &ClusterCommand) -> u32 {
 fn deployment_level(command: &DeploymentCommand) -> u32 {
     use DeploymentCommand::{Deny, Deploy, Place, Report, Scale, Undeploy};
     match command {
-        Deploy(new) if !new.spec.swarms.is_empty() => FEATURE_LEVEL_SWARMS,
-        Deploy(_) | Deny(..) | Scale(..) | Undeploy(_) | Report(..) | Place(_) => {
-            FEATURE_LEVEL_WORKERS
-        }
+        Deploy(new) => new.spec.level(),
+        Deny(..) | Scale(..) | Undeploy(_) | Report(..) | Place(_) => FEATURE_LEVEL_WORKERS,
     }
 }
 

@@ -91,6 +91,12 @@ pub(super) fn audit_note(system: &System, command: &SystemCommand) -> Option<Aud
         }
         SystemCommand::Cluster(command) => system.describe(command)?,
         SystemCommand::Deployment(command) => command.describe()?,
+        SystemCommand::SetSecret(id, _value) => {
+            ("set secret", format!("{}/{}", id.namespace, id.name))
+        }
+        SystemCommand::RemoveSecret(id) => {
+            ("remove secret", format!("{}/{}", id.namespace, id.name))
+        }
         SystemCommand::RemoveMember(node) => ("remove member", node.to_string()),
         SystemCommand::RaiseFeatureLevel(level) => ("raise feature level", level.to_string()),
         SystemCommand::Promote(Promote::Standby(agent), _) => {

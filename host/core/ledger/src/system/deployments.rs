@@ -16,6 +16,7 @@ use quorate_types::deployment::{
 };
 use quorate_types::member::check_labels;
 use quorate_types::plugin::{AGENT_SLOT_PREFIX, PluginOrigin, Version, agent_slot};
+use quorate_types::secret::check_variables;
 use quorate_types::swarm::check_swarms;
 use quorate_types::text::clipped;
 use quorate_types::{
@@ -200,6 +201,7 @@ pub fn check_deployment(id: &DeploymentName, spec: &DeploymentSpec) -> Result<()
     grants.into_iter().try_for_each(|grant| check_name("a grant", grant))?;
     spec.http.iter().try_for_each(|host| check_name("an HTTP host", host))?;
     check_labels(&spec.on).map_err(RequestError::Invalid)?;
+    check_variables(&spec.env, &spec.secrets)?;
     check_swarms(&spec.swarms)
 }
 
@@ -306,6 +308,7 @@ impl System {
         let NewDeployment { id, plugin, digest, origin, spec } = new;
         check_deployment(&id, &spec)?;
         check_name("plugin", &plugin)?;
+        self.check_secrets_exist(&id.namespace, &spec.secrets)?;
         self.check_capacity(&id, spec.replicas)?;
         let before = self.copy_of(&id).ok();
         if let Some(other) = before.as_ref().filter(|before| before.plugin != plugin) {
@@ -443,8 +446,12 @@ impl System {
         let is_refused = |deployment: &&Arc<Deployment>| {
             deployment.reports.values().any(|it| matches!(it.status, LoadStatus::Refused(_)))
         };
-        let refused: Vec<_> = self.deployments().filter(is_refused).cloned().collect();
-        for old in refused {
+        self.reload_deployments(at, self.deployments().filter(is_refused).cloned().collect());
+    }
+
+    /// Gives each deployment a new revision, which its nodes then load.
+    pub(super) fn reload_deployments(&mut self, at: ApplyAt, deployments: Vec<Arc<Deployment>>) {
+        for old in deployments {
             self.store_deployment(at, Deployment { revision: at.index, ..Deployment::clone(&old) });
         }
     }

@@ -14,6 +14,7 @@ pub(crate) mod members;
 mod plugin_registry;
 mod registration;
 pub(crate) mod rollout;
+mod secrets;
 pub(crate) mod standby;
 mod swarms;
 pub(crate) mod tables;
@@ -237,6 +238,8 @@ impl System {
             SystemCommand::ChangeRegistry(change) => self.change_registry(at, change, events),
             SystemCommand::Cluster(command) => self.change_cluster(at.civil, command),
             SystemCommand::Deployment(command) => self.change_deployments(at, command, events),
+            SystemCommand::SetSecret(id, value) => self.set_secret(at, id, value),
+            SystemCommand::RemoveSecret(id) => self.remove_secret(&id),
             SystemCommand::Audit(note) => {
                 self.audit(at, note);
                 Ok(Outcome::Done)

@@ -1,5 +1,5 @@
-//! The system's small tables: plugins, the audit log, access, drains, swarms and deployments. All
-//! are empty below feature level 4.
+//! The system's small tables: plugins, the audit log, access, drains, swarms, deployments and
+//! secrets. All are empty below feature level 4.
 //!
 //! A snapshot and the digest see each record as an [`Item`]. A snapshot lists the tables in the
 //! order of their declaration, and each table in the order of its keys.
@@ -15,10 +15,12 @@ use quorate_signing::members::Members;
 use quorate_types::access::{InvitationInfo, TokenInfo};
 use quorate_types::deployment::DeploymentName;
 use quorate_types::plugin::{AuditEntry, PluginOrigin, Publisher, PublisherKey, Release, Version};
+use quorate_types::queue::ScopedName;
 use quorate_types::swarm::SwarmLeader;
 use quorate_types::{AgentId, Digest, GroupId, Index, NodeId, cbor};
 
 use super::deployments::Deployment;
+use super::secrets::Secret;
 use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
 
 /// An ordered map that maintains the digest of its records. Reads go to the map.
@@ -126,6 +128,7 @@ tables! {
     /// The swarms that an agent has joined by command.
     swarms_joined: AgentId => Arc<BTreeSet<String>> = Item::SwarmsJoined;
     deployments: DeploymentName => Arc<Deployment> = |_id, deployment| Item::Deployment(deployment);
+    secrets: ScopedName => Arc<Secret> = Item::Secret;
 }
 
 impl Tables {
@@ -165,6 +168,7 @@ impl Tables {
             }
             Item::SwarmsJoined(agent, swarms) => self.swarms_joined.insert(agent, swarms),
             Item::Deployment(it) => self.deployments.insert(it.id.clone(), it),
+            Item::Secret(id, secret) => self.secrets.insert(id, secret),
         }
     }
 }
@@ -185,6 +189,7 @@ pub(crate) enum Item {
     SwarmLeader(String, String, Arc<SwarmLeader>),
     SwarmsJoined(AgentId, Arc<BTreeSet<String>>),
     Deployment(Arc<Deployment>),
+    Secret(ScopedName, Arc<Secret>),
 }
 
 impl Item {
@@ -221,6 +226,9 @@ impl Canonical for Item {
             | Self::SwarmsJoined(..)
             | Self::Chosen(..) => {
                 (5_u8, Digest::of(&cbor::encode(self))).write(out);
+            }
+            Self::Secret(id, secret) => {
+                (6_u8, Digest::of(&cbor::encode(&(id, secret.without_ciphertext())))).write(out);
             }
         }
     }

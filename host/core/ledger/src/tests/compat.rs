@@ -78,6 +78,8 @@ fn system_commands() -> Samples<SystemCommand> {
         }),
         "cluster" => Cluster(ClusterCommand::Drain(NODE, false)),
         "deployment" => Deployment(crate::DeploymentCommand::Place(Vec::new())),
+        "set-secret" => SetSecret(scoped_name(), encrypted_secret()),
+        "remove-secret" => RemoveSecret(scoped_name()),
         "register" => Register(registration()),
         "register-with-options" => Register(quorate_types::agent::Registration {
             options: agent_options(),
@@ -118,6 +120,10 @@ fn system_commands() -> Samples<SystemCommand> {
             digest: DIGEST,
             origin: Some(PluginOrigin { publisher: PUBLISHER, name: "crier".into(), version: version() }),
             spec: deployment_spec(),
+        })),
+        "deploy-with-variables" => Deploy(Box::new(crate::NewDeployment {
+            id: id(), plugin: "crier".into(), digest: DIGEST, origin: None,
+            spec: deployment_spec_with_variables(),
         })),
         "deny" => Deny(id(), "why".into()),
         "scale" => Scale(id(), replicas),

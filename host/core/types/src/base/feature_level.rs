@@ -25,7 +25,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 16 | several task commands in one entry; limits on unfinished tasks come from the log; compact call frames |
 /// | 17 | corrections of civil time; external workers that outlive their node; crashes that a suspected task shares do not end it; removal of a lost voter; relays; health reports |
 /// | 18 | progress, streamed output and deferral for external workers |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 18;
+/// | 19 | secrets, and environment variables of deployments |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 19;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -83,3 +84,6 @@ pub const FEATURE_LEVEL_TASK_LIMITS: u32 = 16;
 
 /// The level that separates civil time from ledger time.
 pub const FEATURE_LEVEL_CLOCK: u32 = 17;
+
+/// The level that adds secrets, and environment variables of deployments.
+pub const FEATURE_LEVEL_SECRETS: u32 = 19;

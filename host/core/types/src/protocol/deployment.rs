@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::CapabilitySet;
 use crate::agent_log::LogQuery;
+use crate::feature_level::{FEATURE_LEVEL_SECRETS, FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::id::{AgentId, Digest, Incarnation, Index, NodeId};
-use crate::limits::{FEATURE_LEVEL_SWARMS, FEATURE_LEVEL_WORKERS};
 use crate::plugin::Version;
 use crate::query::Consistency;
 
@@ -108,6 +108,12 @@ pub struct DeploymentSpec {
     pub standby_for: Option<String>,
     /// The swarms that each replica joins.
     pub swarms: BTreeSet<String>,
+    /// The replicas' environment variables. Every reader of the deployment sees them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// The secrets of the namespace that the replicas get as environment variables.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub secrets: BTreeSet<String>,
 }
 
 impl DeploymentSpec {
@@ -124,6 +130,19 @@ impl DeploymentSpec {
             fresh: false,
             standby_for: None,
             swarms: BTreeSet::new(),
+            env: BTreeMap::new(),
+            secrets: BTreeSet::new(),
+        }
+    }
+
+    /// The feature level that a deployment with these settings needs.
+    pub fn level(&self) -> u32 {
+        if !self.env.is_empty() || !self.secrets.is_empty() {
+            FEATURE_LEVEL_SECRETS
+        } else if !self.swarms.is_empty() {
+            FEATURE_LEVEL_SWARMS
+        } else {
+            FEATURE_LEVEL_WORKERS
         }
     }
 }
@@ -216,12 +235,10 @@ impl DeploymentRequest {
     /// The feature level that the request needs. Below it, reads find no deployments.
     pub fn level(&self) -> u32 {
         match self {
-            Self::Deploy(_name, _digest, spec) if !spec.swarms.is_empty() => FEATURE_LEVEL_SWARMS,
-            Self::Deploy(..)
-            | Self::Scale(..)
-            | Self::Undeploy(_)
-            | Self::Report(..)
-            | Self::Logs(..) => FEATURE_LEVEL_WORKERS,
+            Self::Deploy(_name, _digest, spec) => spec.level(),
+            Self::Scale(..) | Self::Undeploy(_) | Self::Report(..) | Self::Logs(..) => {
+                FEATURE_LEVEL_WORKERS
+            }
             Self::List(..) | Self::Get(..) => 1,
         }
     }

@@ -247,6 +247,7 @@ impl NodeIncarnation {
             task_limits: Some(quorate_ledger::TaskLimits::DEFAULT),
             records_decisions: true,
             signer: signer_of(self.id),
+            secret_cipher: None,
             policy_state: Vec::new(),
             faults: self.faults.clone(),
         }

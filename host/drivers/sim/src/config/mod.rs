@@ -5,7 +5,7 @@ pub(crate) mod bug_names;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_SUPPORTED};
+use quorate_ledger::{FEATURE_LEVEL_ATTESTATION, FEATURE_LEVEL_CLOCK};
 use quorate_raft::{Compaction, LogSize, Profile};
 use quorate_types::rng::Rng;
 use quorate_types::{Faults, ShardLayout};
@@ -171,7 +171,8 @@ impl Knobs {
         let nodes = plan.nodes.unwrap_or(drawn);
         let older = match side_rng.below(16) {
             0 => Some(1),
-            1 => Some(FEATURE_LEVEL_SUPPORTED - 1),
+            // A fixed level, so that a new one does not change what a seed does.
+            1 => Some(FEATURE_LEVEL_CLOCK),
             2 => Some(FEATURE_LEVEL_ATTESTATION),
             _newest => None,
         };

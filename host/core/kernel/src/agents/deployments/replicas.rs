@@ -81,11 +81,16 @@ impl Share {
     fn switch(&mut self, cx: &mut Ctx<'_>, hosted: &mut HostedAgents, loaded: Loaded) {
         let Some(before) = self.loaded.replace(loaded.clone()) else { return };
         let settings = |spec: &DeploymentSpec| {
-            (spec.slots, spec.fresh, spec.grants.clone(), spec.http.clone())
+            let variables = (spec.env.clone(), spec.secrets.clone());
+            (spec.slots, spec.fresh, spec.grants.clone(), spec.http.clone(), variables)
         };
+        // Only the plugin host sees the values of secrets, and any revision may have changed them.
+        let spec = &loaded.record.spec;
+        let has_changed =
+            !spec.secrets.is_empty() || settings(&before.record.spec) != settings(spec);
         for (&number, &(_placed, index)) in &self.replicas {
             if hosted.runs_replica(index) {
-                if settings(&before.record.spec) != settings(&loaded.record.spec) {
+                if has_changed {
                     cx.emit(loaded.hosting(index, number));
                 }
                 hosted.update_replica(cx, index, loaded.agent(number), loaded.record.digest);

@@ -35,6 +35,7 @@ use crate::frame::{
 use quorate_types::deployment::{DeploymentRequest, Replicas};
 use quorate_types::queue::{Listing, QueuePage, QueueRequest, QueueView, TaskQuery};
 use quorate_types::schedule::{SchedulePage, ScheduleRequest, ScheduleView};
+use quorate_types::secret::{SecretRequest, SecretValue, SecretView, Secrets};
 use quorate_types::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use quorate_types::worker::{
     AttemptEnd, Deferral, OutputPart, OutputPosition, Work, WorkPoll, WorkerCall, WorkerCallId,
@@ -156,6 +157,31 @@ fn schedule_requests() -> Samples<ScheduleRequest> {
         "list" => List(listing(), Consistency::Stale),
         "get" => Get(scoped_name(), Consistency::Stale),
     )
+}
+
+fn secret_value() -> SecretValue {
+    SecretValue::new(b"hunter2").expect("valid")
+}
+
+fn secret_requests() -> Samples<SecretRequest> {
+    variants!(SecretRequest;
+        "encrypt" => Encrypt(scoped_name(), secret_value()),
+        "set" => Set(scoped_name(), encrypted_secret()),
+        "remove" => Remove(scoped_name()),
+        "list" => List("team".into(), Consistency::Stale),
+        "fetch" => Fetch(deployment_name()),
+    )
+}
+
+fn secrets() -> Secrets {
+    let secret = SecretView {
+        namespace: "team".into(),
+        name: "API_KEY".into(),
+        updated: TIME,
+        deployments: vec!["criers".into()],
+        decryptable: false,
+    };
+    Secrets { secrets: vec![secret], stale: true }
 }
 
 fn queue_page() -> QueuePage {
@@ -295,6 +321,7 @@ fn requests() -> Samples<Request> {
         "deployment" => Deployment(DeploymentRequest::Get(deployment_name(), stale)),
         "queue" => Queue(QueueRequest::SetPaused(scoped_name(), false)),
         "schedule" => Schedule(ScheduleRequest::SetPaused(scoped_name(), false)),
+        "secret" => Secret(SecretRequest::Remove(scoped_name())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
     );
@@ -311,6 +338,7 @@ fn requests() -> Samples<Request> {
     requests.extend(wrap("membership", membership, Request::Membership));
     requests.extend(wrap("queue", queue_requests(), Request::Queue));
     requests.extend(wrap("schedule", schedule_requests(), Request::Schedule));
+    requests.extend(wrap("secret", secret_requests(), Request::Secret));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
 }
@@ -574,6 +602,9 @@ fn replies() -> Samples<Reply> {
         "deployments" => Deployments(vec![deployment_view()]),
         "queues" => Queues(queue_page()),
         "schedules" => Schedules(schedule_page()),
+        "encrypted-secret" => EncryptedSecret(encrypted_secret()),
+        "secrets" => Secrets(secrets()),
+        "secret-values" => SecretValues([("API_KEY".into(), secret_value())].into()),
         "agent-logs" => AgentLogs(vec![log_line()]),
         "output" => Output(Some((2, output_part()))),
         "done" => Done,

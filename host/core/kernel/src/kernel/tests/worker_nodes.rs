@@ -95,6 +95,7 @@ impl Nodes {
             boot,
             seed: node.0,
             signer: signer(node),
+            secret_cipher: base.secret_cipher.filter(|_cipher| SERVERS.contains(&node)),
             balance_leaders: false,
             ..base
         }
@@ -179,12 +180,11 @@ impl Nodes {
             Effect::CancelWork(gone) => {
                 self.work.retain(|(at, work, _order)| (*at, *work) != (node, gone))
             }
-            Effect::Prepare(ticket, Preparation { digest, .. }) => {
+            Effect::Prepare(ticket, Preparation { digest, deployment, .. }) => {
+                let name = deployment.map(|load| load.id.name).unwrap_or_default();
+                let component = PreparedComponent { name, ..PreparedComponent::default() };
                 self.prepared.insert(node);
-                self.queue.push_back((
-                    node,
-                    Input::Prepared(ticket, digest, Ok(PreparedComponent::default())),
-                ));
+                self.queue.push_back((node, Input::Prepared(ticket, digest, Ok(component))));
             }
             Effect::ChangeGroup(_ticket, _group, change) => self.changes.push(change),
             Effect::Stop(reason) => panic!("{node} stopped: {reason}"),
@@ -548,4 +548,29 @@ fn idle_workers_exchange_few_frames_whatever_the_servers_commit() {
         members.iter().all(|member| (member.status == "alive") == (member.node != HOST)),
         "{members:?}"
     );
+}
+
+#[test]
+fn only_a_node_with_a_replica_gets_the_secrets_that_it_names() {
+    let mut nodes = Nodes::new(ShardLayout::ONE);
+    nodes.raise(FEATURE_LEVEL_SUPPORTED);
+    nodes.advance(SECOND);
+    for name in ["KEY", "OTHER"] {
+        let value = nodes.ask(PLAIN, secrets::encrypt(name, "hunter2"));
+        nodes.reply(PLAIN, secrets::set(name, value));
+    }
+    let deploy = secrets::deploy(|spec| {
+        spec.secrets = ["KEY".to_owned()].into();
+        spec.on = [("zone".to_owned(), HOST.to_string())].into();
+    });
+    nodes.reply(NODE, deploy);
+    nodes.advance(SECOND);
+    let values = nodes.ask(HOST, secrets::fetch());
+    assert_eq!((values.len(), values["KEY"].expose()), (1, "hunter2"));
+    for node in [PLAIN, SERVERS[0], SERVERS[1]] {
+        let refused = nodes.result(node, secrets::fetch().request);
+        assert!(matches!(refused, Err(RequestError::Denied(_))), "{node}: {refused:?}");
+    }
+    let listed = nodes.ask(PLAIN, op::secrets("default".to_owned(), Consistency::Stale)).secrets;
+    assert_eq!(listed.iter().filter(|secret| secret.decryptable).count(), 2);
 }

@@ -7,5 +7,6 @@ mod members;
 mod plugin_registry;
 mod registration;
 mod rollouts;
+mod secrets;
 mod standby;
 mod swarms;

@@ -15,7 +15,7 @@ use crate::agent::{
     AgentDetail, AgentPage, AgentQuery, AgentSpec, Promote, Promoted, Registration,
 };
 use crate::agent_log::{LogLine, LogQuery};
-use crate::deployment::{DeploymentRequest, DeploymentView};
+use crate::deployment::{DeploymentName, DeploymentRequest, DeploymentView};
 use crate::doctor::NodeFacts;
 use crate::error::RequestError;
 use crate::id::{AgentId, Digest, Incarnation, NodeId, PolicyEpoch, TaskId, Token};
@@ -30,6 +30,7 @@ use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
 use crate::rollout::{Plan, VersionStats};
 use crate::schedule::{SchedulePage, ScheduleRequest};
+use crate::secret::{EncryptedSecret, SecretRequest, SecretValue, SecretValues, Secrets};
 use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest, SwarmSummary};
 use crate::task::Submission;
 use crate::view::{MemberView, NodeView, PolicyView, Submitted, TaskPage, TaskView};
@@ -124,7 +125,7 @@ table! {
     promote(standby: Promote, reason: String) -> Promoted = Request::Promote(standby, reason), Reply::Promoted(it) => it;
     deployments(namespace: Option<String>, read: Consistency) -> Vec<DeploymentView> =
         Request::Deployment(DeploymentRequest::List(namespace, read)), Reply::Deployments(it) => it;
-    deployment(name: crate::deployment::DeploymentName, read: Consistency) -> Vec<DeploymentView> =
+    deployment(name: DeploymentName, read: Consistency) -> Vec<DeploymentView> =
         Request::Deployment(DeploymentRequest::Get(name, read)), Reply::Deployments(it) => it;
     agent_logs(node: NodeId, query: LogQuery) -> Vec<LogLine> =
         Request::Deployment(DeploymentRequest::Logs(node, query)), Reply::AgentLogs(it) => it;
@@ -139,6 +140,14 @@ table! {
         Reply::Swarm(SwarmReply::Leader(it)) => it;
     send(message: Envelope, read: Consistency) -> SwarmReply =
         Request::Swarm(SwarmRequest::Send(Box::new(message)), read), Reply::Swarm(it) => it;
+
+    // Secrets.
+    encrypt_secret(name: ScopedName, value: SecretValue) -> EncryptedSecret =
+        Request::Secret(SecretRequest::Encrypt(name, value)), Reply::EncryptedSecret(it) => it;
+    secrets(namespace: String, read: Consistency) -> Secrets =
+        Request::Secret(SecretRequest::List(namespace, read)), Reply::Secrets(it) => it;
+    fetch_secrets(deployment: DeploymentName) -> SecretValues =
+        Request::Secret(SecretRequest::Fetch(deployment)), Reply::SecretValues(it) => it;
 
     // Keys.
     kv(writes: Vec<KvRequest>) -> Vec<KvResponse> = Request::Kv(writes), Reply::Kv(it) => it;

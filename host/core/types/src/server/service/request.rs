@@ -25,6 +25,7 @@ use crate::query::{AgentFilter, Consistency, TaskFilter};
 use crate::recovery::{TaskExplanation, TaskSelector, TasksChanged};
 use crate::replay::{FailureDecision, RecordedDecision};
 use crate::rollout::{Plan, RolloutAction, VersionStats};
+use crate::secret::{EncryptedSecret, SecretRequest, SecretValues, Secrets};
 use crate::swarm::{SwarmChange, SwarmReply, SwarmRequest};
 use crate::task::{Payload, Submission};
 use crate::view::{
@@ -264,6 +265,8 @@ pub enum Request {
     Queue(crate::queue::QueueRequest),
     /// Changes or reads schedules.
     Schedule(crate::schedule::ScheduleRequest),
+    /// Changes, lists or fetches secrets.
+    Secret(SecretRequest),
 }
 
 /// The reply to a [`Request`].
@@ -359,6 +362,12 @@ pub enum Reply {
     Schedules(crate::schedule::SchedulePage),
     /// To a read of a task's output: the attempt and its next part, unless the wait timed out.
     Output(Option<(u32, OutputPart)>),
+    /// To `SecretRequest::Encrypt`.
+    EncryptedSecret(EncryptedSecret),
+    /// To `SecretRequest::List`.
+    Secrets(Secrets),
+    /// To `SecretRequest::Fetch`.
+    SecretValues(SecretValues),
     /// To every other request: success.
     Done,
 }

@@ -8,12 +8,14 @@ use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
 use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
-    FEATURE_LEVEL_SWARMS as SWARMS, FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
+    FEATURE_LEVEL_WORKERS as WORKERS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
 use crate::queue::QueueRequest;
 use crate::schedule::ScheduleRequest;
+use crate::secret::SecretRequest;
 use crate::swarm::SwarmRequest;
 use crate::worker::{FEATURE_LEVEL_HANDLERS as HANDLERS, WorkerRequest};
 use OpKind::{Command, Other, Read, Status};
@@ -57,7 +59,7 @@ pub enum WorkerNodeRead {
     /// A server. A stale read uses the copy while no server is reachable, and then lacks the counts
     /// from the shards.
     ServerOrCopy,
-    /// A server, because the answer is in the shards.
+    /// A server, because the answer is in the shards or needs the cluster secret.
     Server,
 }
 
@@ -160,6 +162,15 @@ impl Request {
                 | SwarmRequest::AwaitLeader(..),
                 _,
             ) => read("reading swarms", OwnCopy),
+
+            // Secrets.
+            Self::Secret(SecretRequest::Encrypt(..)) =>
+                op("a secret", SECRETS, OPERATOR, UNAUDITED, Other),
+            Self::Secret(SecretRequest::Set(..) | SecretRequest::Remove(_)) =>
+                op("a secret", SECRETS, OPERATOR, AUDITED, Command),
+            Self::Secret(SecretRequest::List(..)) =>
+                op("a secret", SECRETS, VIEWER, UNAUDITED, Read(Server)),
+            Self::Secret(SecretRequest::Fetch(_)) => op("a secret", SECRETS, NODE, UNAUDITED, Other),
 
             // External workers.
             Self::Heartbeat(..) | Self::Take { .. } =>

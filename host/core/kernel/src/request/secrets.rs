@@ -1,0 +1,104 @@
+//! Requests about secrets. The system group's leader encrypts and decrypts, so servers and worker
+//! nodes take the same path.
+
+use quorate_ledger::SystemCommand;
+use quorate_signing::secret_cipher::SecretCipher;
+use quorate_types::deployment::DeploymentName;
+use quorate_types::queue::ScopedName;
+use quorate_types::secret::{
+    EncryptedSecret, SecretRequest, SecretValue, Secrets, check_variable_name,
+};
+use quorate_types::service::Consistency;
+use quorate_types::{GroupId, NodeId, Reply, Request, RequestError};
+
+use super::plan::{Answer, Plan, Planned};
+use crate::context::Ctx;
+use crate::frame::{reject, reply};
+use crate::message::Target;
+
+const SYSTEM: GroupId = GroupId::SYSTEM;
+
+/// A malformed name may contain a value, so it is refused before it reaches the log.
+pub(super) fn plan(request: SecretRequest) -> Planned {
+    Ok(match request {
+        SecretRequest::Encrypt(id, value) => {
+            let plan = Plan::read(Consistency::Stale, [], move |cx, _stale| {
+                Ok(Reply::EncryptedSecret(cipher(cx)?.encrypt(&id, &value)))
+            });
+            plan.at(Target::SYSTEM)
+        }
+        SecretRequest::Set(id, value) => {
+            check_variable_name(&id.name)?;
+            // The ledger cannot check the ciphertext, and the leader may have changed.
+            Plan::propose_with(SYSTEM, |cx| {
+                decrypt(cx, &id, &value)?;
+                Ok(SystemCommand::SetSecret(id, value).into())
+            })
+        }
+        SecretRequest::Remove(id) => {
+            check_variable_name(&id.name)?;
+            Plan::propose(SYSTEM, SystemCommand::RemoveSecret(id))
+        }
+        SecretRequest::List(namespace, consistency) => {
+            Plan::read(consistency, [SYSTEM], move |cx, stale| {
+                let key_id = cx.config.secret_cipher.as_ref().map(SecretCipher::key_id);
+                let secrets = cx.view.system().secret_views(&namespace, key_id);
+                Ok(Reply::Secrets(Secrets { secrets, stale }))
+            })
+        }
+        SecretRequest::Fetch(deployment) => {
+            let plan = Plan::run(move |requests, cx, id| {
+                let answer = fetch(cx, &deployment, requests.sender_of(cx, id));
+                requests.finish(cx, id, answer.map_or_else(reject, reply));
+            });
+            // Without the barrier, a node could load a new revision with the old values.
+            plan.at(Target::SYSTEM).after(Consistency::Linearizable, [SYSTEM])
+        }
+    })
+}
+
+/// Whether the request's reply holds plaintext.
+pub(super) fn is_fetch(request: &Request) -> bool {
+    if let Request::Keyed(_, inner) | Request::As(_, inner) = request {
+        return is_fetch(inner);
+    }
+    matches!(request, Request::Secret(SecretRequest::Fetch(_)))
+}
+
+fn fetch(cx: &Ctx<'_>, id: &DeploymentName, node: NodeId) -> Answer {
+    let system = cx.view.system();
+    let hosted = system.deployment(id).filter(|it| it.replicas.values().any(|it| it.node == node));
+    let Some(deployment) = hosted else {
+        return Err(RequestError::Denied(format!("node {node} has no replica of deployment {id}")));
+    };
+    let values = deployment.spec.secrets.iter().map(|name| {
+        let id = ScopedName::new(&id.namespace, name);
+        let absent = || RequestError::NotFound(format!("secret `{name}`"));
+        Ok((name.clone(), decrypt(cx, &id, system.secret(&id).ok_or_else(absent)?)?))
+    });
+    values.collect::<Result<_, _>>().map(Reply::SecretValues)
+}
+
+fn decrypt(
+    cx: &Ctx<'_>,
+    id: &ScopedName,
+    value: &EncryptedSecret,
+) -> Result<SecretValue, RequestError> {
+    cipher(cx)?.decrypt(id, value).map_err(|error| {
+        let (node, name) = (cx.config.node, &id.name);
+        RequestError::Conflict(format!(
+            "node {node} cannot decrypt secret `{name}`: {error}; set it again with `quorate secret \
+             set {name}`"
+        ))
+    })
+}
+
+fn cipher<'a>(cx: &'a Ctx<'_>) -> Result<&'a SecretCipher, RequestError> {
+    cx.config.secret_cipher.as_ref().ok_or_else(|| {
+        RequestError::Conflict(format!(
+            "secrets need a cluster secret, and node {} has none; set cluster.secret_file on every \
+             server",
+            cx.config.node
+        ))
+    })
+}
