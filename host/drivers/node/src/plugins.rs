@@ -10,6 +10,7 @@ mod leadership;
 pub(crate) mod local_agents;
 pub(crate) mod policies;
 pub(crate) mod trust;
+mod variables;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;

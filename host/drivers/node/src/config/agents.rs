@@ -1,6 +1,6 @@
 //! The `[[agent]]` and `[[supervisor]]` tables.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use quorate_kernel::{CRASH_WINDOW, CRASHES_MAX, RestartRule, Supervisor};
 use quorate_types::CapabilitySet;
 use quorate_types::http::capability_warning;
 use quorate_types::plugin::Version;
+use quorate_types::secret::check_variables;
 use quorate_types::swarm::check_swarms;
 use quorate_wasm::{Grant, Grants};
 use serde::Deserialize;
@@ -48,6 +49,9 @@ pub struct AgentSection {
     /// The swarms that the agent joins.
     #[serde(default)]
     pub swarms: BTreeSet<String>,
+    /// The agent's environment variables.
+    #[serde(default)]
+    pub env: BTreeMap<String, String>,
 }
 
 pub(crate) fn parse_grants<'a>(
@@ -145,9 +149,11 @@ impl NodeConfig {
         }
     }
 
-    pub(super) fn check_swarms(&self) -> Result<(), String> {
-        self.agents.iter().try_for_each(|AgentSection { name, swarms, .. }| {
-            check_swarms(swarms).map_err(|error| format!("agent `{name}`: {error}"))
+    pub(super) fn check_swarms_and_variables(&self) -> Result<(), String> {
+        self.agents.iter().try_for_each(|AgentSection { name, swarms, env, .. }| {
+            let checked =
+                check_swarms(swarms).and_then(|()| check_variables(env, &BTreeSet::new()));
+            checked.map_err(|error| format!("agent `{name}`: {error}"))
         })
     }
 

@@ -22,6 +22,7 @@ use quorate_types::view::{CallEvent, CallSpec};
 use quorate_types::{AgentId, Digest, Incarnation, NodeService, RequestError};
 use quorate_wasm::{AgentCall, AgentEnv, ClusterEnv};
 
+use crate::plugins::variables::Variables;
 use crate::secrets::entropy;
 pub(crate) use actions::ActionLimits;
 
@@ -160,6 +161,7 @@ pub(crate) struct AgentEnvironment {
     pub(crate) plugin: String,
     /// The hosts allowed for outbound HTTP.
     pub(crate) hosts: Arc<[String]>,
+    pub(crate) variables: Arc<Variables>,
     pub(crate) role: Option<Role>,
     pub(crate) action_limits: ActionLimits,
 }
@@ -184,6 +186,14 @@ impl AgentEnv for AgentEnvironment {
 
     fn log(&self, level: quorate_wasm::Level, text: &str) {
         self.log.write(level, text);
+    }
+
+    fn variables(&self) -> Vec<(String, String)> {
+        self.variables.all()
+    }
+
+    fn secret_values(&self) -> Vec<String> {
+        self.variables.secret_values()
     }
 
     fn blob_bytes(&self, digest: Digest) -> ReplyFuture<Result<u64, RequestError>> {

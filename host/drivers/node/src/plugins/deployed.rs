@@ -15,6 +15,7 @@ use quorate_wasm::{AgentComponent, AgentFault, Grants};
 use super::component_cache::ComponentCache;
 use super::hosted_agent::{AgentServices, HostedAgent, check_slots, evict_idle};
 use super::leadership::{Subscribers, component_subscribes, subscribes};
+use super::variables::Variables;
 use crate::config::parse_grants;
 
 /// A deployment whose component is ready.
@@ -22,6 +23,7 @@ struct Loaded {
     load: DeploymentLoad,
     plugin: String,
     versions: Arc<ComponentCache<AgentComponent>>,
+    variables: Arc<Variables>,
 }
 
 pub(crate) struct Deployed {
@@ -62,11 +64,12 @@ impl Deployed {
     pub(crate) fn change(&self, change: Hosting) {
         match change {
             Hosting::Add { agent, name, deployment } => {
-                if let Some(Loaded { load, plugin, versions }) =
+                if let Some(Loaded { load, plugin, versions, variables }) =
                     self.deployments.lock().get(&deployment)
                 {
                     let (services, versions) = (&self.services, Arc::clone(versions));
-                    let replica = HostedAgent::replica(services, load, (plugin, &name), versions);
+                    let replica =
+                        HostedAgent::replica(services, load, (plugin, &name), versions, variables);
                     self.replicas.lock().insert(agent, Arc::new(replica));
                 }
             }
@@ -147,9 +150,13 @@ impl Deployed {
         in_use: &BTreeSet<Digest>,
     ) -> Result<(), PreparationError> {
         let Some(key) = load.key else { return Ok(()) };
+        let variables = Variables::fetch(&self.services.shared_env, &load).await;
+        let variables = variables.map(Arc::new).map_err(|error| {
+            PreparationError::NotReady(format!("cannot fetch the secrets: {error}"))
+        })?;
         let plugin = component.descriptor().name.clone();
         let names = (&*plugin, &*load.id.name);
-        let trial = HostedAgent::replica(&self.services, &load, names, Arc::default());
+        let trial = HostedAgent::replica(&self.services, &load, names, Arc::default(), &variables);
         match trial.try_start(&component).await {
             // A full pool is no fault of the component.
             Ok(()) | Err(AgentFault::Full) => {}
@@ -158,7 +165,7 @@ impl Deployed {
         let mut deployments = self.deployments.lock();
         let versions = deployments.remove(&key).map(|old| old.versions).unwrap_or_default();
         versions.replace_unused(component.digest(), component, in_use);
-        deployments.insert(key, Loaded { load, plugin, versions });
+        deployments.insert(key, Loaded { load, plugin, versions, variables });
         Ok(())
     }
 }

@@ -25,7 +25,8 @@ use crate::config::AgentSection;
 use crate::plugins::agent_env::{ActionLimits, AgentEnvironment, Role, SharedEnv};
 use crate::plugins::agent_logs::AgentLogs;
 use crate::plugins::component_cache::ComponentCache;
-use crate::plugins::trust::TrustPolicy;
+use crate::plugins::trust::{TrustPolicy, program_name};
+use crate::plugins::variables::Variables;
 use crate::secrets::entropy;
 
 /// Instantiation takes milliseconds, or tenths of a second with an embedded language runtime, or
@@ -48,12 +49,14 @@ impl AgentServices {
         (namespace, source, name): (&str, &str, &str),
         plugin: &str,
         http: &[String],
+        variables: Arc<Variables>,
     ) -> AgentEnvironment {
         AgentEnvironment {
             shared_env: Arc::clone(&self.shared_env),
             namespace: namespace.to_owned(),
             plugin: plugin.to_owned(),
             hosts: http.into(),
+            variables,
             role: None,
             action_limits: ActionLimits::default(),
             name: name.to_owned(),
@@ -138,7 +141,8 @@ impl HostedAgent {
         let grants = section.grants()?;
         let of_plugin = |plugin: &str| {
             let names = (&*section.namespace, &*section.name, &*section.name);
-            let env = services.env(names, plugin, &section.http);
+            let variables = Arc::new(Variables::from_settings(&section.env));
+            let env = services.env(names, plugin, &section.http, variables);
             Self { grants, ..Self::without_component(env, section.slots, section.fresh) }
         };
         if let Some((plugin, _version)) = section.release() {
@@ -160,9 +164,10 @@ impl HostedAgent {
             SignatureStatus::NotRequired | SignatureStatus::Missing => None,
         };
         let limit = manifest.map_or(Grants::ALL, granted);
+        let name = program_name(&component, section.plugin.as_ref());
         let own = services
             .hosts
-            .admit(&component, grants.and(limit))
+            .admit_named(&component, grants.and(limit), &name)
             .map_err(|error| error.to_string())?;
         check_name(manifest, &own.descriptor().name)?;
         let beside = others.iter().filter(|other| {
@@ -179,8 +184,10 @@ impl HostedAgent {
         DeploymentLoad { id, spec, .. }: &DeploymentLoad,
         (plugin, name): (&str, &str),
         versions: Arc<ComponentCache<AgentComponent>>,
+        variables: &Arc<Variables>,
     ) -> Self {
-        let mut env = services.env((&id.namespace, &id.name, name), plugin, &spec.http);
+        let names = (&*id.namespace, &*id.name, name);
+        let mut env = services.env(names, plugin, &spec.http, Arc::clone(variables));
         let is_council = |name: &String| name.trim().eq_ignore_ascii_case(Grant::Council.name());
         env.action_limits.may_use_council = spec.grants.iter().flatten().any(is_council);
         Self { versions, ..Self::without_component(env, spec.slots, spec.fresh) }
