@@ -36,6 +36,7 @@ SEED = [
     ("POST", "/v1/call/echo", "hello"),
     ("POST", "/v1/decisions", {"topic": "t", "value": "v"}),
     ("POST", "/v1/leases", {"segment": "app", "ttl_ms": 600000}),
+    ("PUT", "/v1/secrets/KEY", "value"),
     ("PUT", "/v1/kv/app/key", "value"),
     ("PUT", "/v1/gossip/app/key", "value"),
 ]

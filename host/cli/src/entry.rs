@@ -132,6 +132,7 @@ fn dispatch(cli: &Cli, launch: &Launch, output: Output) -> anyhow::Result<()> {
         | Command::Lock(_)
         | Command::Elect(_)
         | Command::Agent(_)
+        | Command::Secret(_)
         | Command::Policy(_)
         | Command::Cluster(_)
         | Command::Member(_)

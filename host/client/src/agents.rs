@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 mod deployments;
 mod search;
+mod secrets;
 pub(crate) mod swarms;
 
 use quorate_types::AgentId;

@@ -1,7 +1,7 @@
 //! Client methods to submit, read, cancel, retry and remove tasks.
 
 pub(crate) mod output;
-mod queues;
+pub(crate) mod queues;
 mod schedules;
 pub(crate) mod watch;
 

@@ -87,6 +87,7 @@ impl Walk {
             ("tasks", "tasks", &["id", "state", "failures"][..]),
             ("agents", "agents", &["id", "incarnation"]),
             ("deployments", "deployments", &["name", "desired"]),
+            ("secrets", "secrets", &["name", "updated"]),
             ("swarms", "swarms", &["name"]),
             ("queues", "queues", &["name", "paused"]),
             ("schedules", "schedules", &["name", "paused", "created"]),
@@ -215,6 +216,13 @@ async fn deployments_and_swarms(walk: &mut Walk) {
     walk.plain(&change("join", "x")).await;
     walk.write("POST /v1/swarms/{name}/leave", &change("leave", "x"), ["x", "other"]).await;
     walk.plain(&change("join", "x")).await;
+}
+
+async fn secrets(walk: &mut Walk) {
+    walk.write("PUT /v1/secrets/{name}", "PUT /v1/secrets/X first", ["first", "second"]).await;
+    walk.plain("PUT /v1/secrets/GONE value").await;
+    walk.write("DELETE /v1/secrets/{name}", "DELETE /v1/secrets/GONE", ["GONE", "X"]).await;
+    walk.plain("PUT /v1/secrets/GONE value").await;
 }
 
 async fn queues_and_schedules(walk: &mut Walk) {
@@ -466,6 +474,7 @@ async fn walk_every_route(at_worker: bool) {
     walk.write(raise, &format!("{raise} {{}}"), ["{}", r#"{"to": 1}"#]).await;
     tasks_and_agents(&mut walk).await;
     deployments_and_swarms(&mut walk).await;
+    secrets(&mut walk).await;
     queues_and_schedules(&mut walk).await;
     gossip_keys(&mut walk).await;
     keys_and_locks(&mut walk).await;

@@ -5,6 +5,7 @@ pub(super) mod attempts;
 pub(super) mod calls;
 pub(super) mod deployments;
 pub(super) mod exchange;
+pub(super) mod secrets;
 pub(super) mod swarms;
 
 use quorate_types::agent::{self, AgentOptions, Promote, Promoted};

@@ -13,7 +13,7 @@ use quorate_types::{Digest, NodeId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::agents::{self, agent_search, attempts, calls, deployments, exchange, swarms};
+use super::agents::{self, agent_search, attempts, calls, deployments, exchange, secrets, swarms};
 use super::cluster::{backup, council, doctor, events, membership, node, tokens, whoami};
 use super::kv::{self, gossip, kv_watch, leases, locks};
 use super::parameters::*;
@@ -159,6 +159,13 @@ pub(crate) static ROUTES: &[Route] = &[
         "call an agent with the body")
         .params(&[CAPABILITY, DEADLINE_MS, IDEMPOTENT, STREAM, ROUTING_KEY, WAIT])
         .repeatable(&["capability"]).bytes().effect(Effect::Call),
+
+    route!(Put "/v1/secrets/{name}", OPERATOR, Namespace, secrets::set(),
+        "store the body as a secret, which deployments get as an environment variable").bytes(),
+    route!(Get "/v1/secrets", VIEWER, Namespace, secrets::list(),
+        "list secrets, without their values").params(&[CONSISTENCY]),
+    route!(Delete "/v1/secrets/{name}", OPERATOR, Namespace, secrets::remove(),
+        "remove a secret that no deployment names"),
 
     route!(Get "/v1/deployments", VIEWER, Filter, deployments::list(),
         "list deployments and their state, by default in all namespaces").params(&[CONSISTENCY]),

@@ -22,6 +22,7 @@ mod policies;
 mod proxies;
 mod recovery;
 mod roles;
+mod secrets;
 mod server;
 mod streams;
 mod tasks;

@@ -85,7 +85,7 @@ async fn table_gives_no_role_too_much() {
             Some(Role::Viewer)
         } else if has(&["/members"]) && !has(&["drain"]) {
             Some(Role::Admin)
-        } else if route.scope == "cluster" && !has(&["blobs"]) {
+        } else if route.scope == "cluster" && !has(&["blobs"]) || has(&["secrets"]) {
             Some(Role::Operator)
         } else {
             Some(Role::Worker)

@@ -32,6 +32,7 @@ const SAMPLES: &[(&str, &str, &str)] = &[
     ("POST /v1/agents/{id}/exchange", "", r#"{"incarnation": 1}"#),
     ("PUT /v1/deployments/{name}", "", r#"{"digest": "{sha256}", "replicas": 2}"#),
     ("POST /v1/deployments/{name}/scale", "", r#"{"replicas": 3}"#),
+    ("PUT /v1/secrets/{name}", "", "value"),
     ("POST /v1/swarms/{name}/join", "", r#"{"agent": "a1"}"#),
     ("POST /v1/swarms/{name}/leave", "", r#"{"agent": "a1"}"#),
     ("POST /v1/calls/{id}/reply", "", r#"{"result": "r"}"#),
@@ -100,6 +101,7 @@ impl Route {
         let values = [
             ("tokens/{name}", "tokens/old"),
             ("deployments/{name}", "deployments/d"),
+            ("secrets/{name}", "secrets/S"),
             ("swarms/{name}", "swarms/s"),
             ("queues/{name}", "queues/q"),
             ("schedules/{name}", "schedules/s"),

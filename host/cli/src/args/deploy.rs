@@ -14,6 +14,7 @@ pub(crate) enum DeploymentCommand {
 Examples:
   quorate agent deploy ./crier.wasm --replicas 3
   quorate agent deploy crier@1.2.0 --every-node --on zone=a --concurrency 8
+  quorate agent deploy ./chat.wasm --env MODEL=small --secret API_KEY
   quorate agent deploy ./fetch.wasm --grant log --grant http --http example.org")]
     Deploy(Box<DeployArgs>),
     /// Change a deployment's number of replicas. Surplus replicas finish their work first.
@@ -100,6 +101,13 @@ pub(crate) struct DeployArgs {
     /// Repeatable.
     #[arg(long, value_name = "HOST")]
     pub(crate) http: Vec<String>,
+    /// Environment variable of the replicas, which every reader of the deployment sees. Repeatable.
+    #[arg(short, long, value_name = "NAME=VALUE")]
+    pub(crate) env: Vec<String>,
+    /// Secret from `quorate secret set` that the replicas get as an environment variable.
+    /// Repeatable.
+    #[arg(long = "secret", value_name = "NAME")]
+    pub(crate) secrets: Vec<String>,
     /// Swarm that each replica joins. Repeatable.
     #[arg(long = "swarm", alias = "swarms", value_name = "NAME")]
     pub(crate) swarms: Vec<String>,

@@ -17,6 +17,7 @@ pub(crate) mod queue;
 pub(crate) mod run;
 pub(crate) mod schedule;
 mod scope;
+pub(crate) mod secret;
 pub(crate) mod sim;
 pub(crate) mod swarm;
 pub(crate) mod task;
@@ -182,6 +183,9 @@ pub(crate) enum Command {
     /// Deploy, scale, list, inspect, upgrade and remove agents.
     #[command(subcommand)]
     Agent(AgentCommand),
+    /// Set, list and remove the secrets of deployed agents.
+    #[command(subcommand)]
+    Secret(secret::SecretCommand),
     /// Group agents into swarms, broadcast to them, and find their leader.
     #[command(subcommand)]
     Swarm(swarm::SwarmCommand),

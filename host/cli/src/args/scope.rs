@@ -49,6 +49,7 @@ impl Command {
             Self::Blob(_) => global(Request, "`quorate task ls`"),
             Self::Queue(_) => namespaced(Request, "`quorate queue ls`"),
             Self::Schedule(_) => namespaced(Request, "`quorate schedule ls`"),
+            Self::Secret(_) => namespaced(Request, "`quorate secret ls`"),
             Self::Call(CallArgs { deadline_ms, leader, .. }) => namespaced(
                 stream_if(deadline_ms.is_some()),
                 if leader.is_some() { SWARMS } else { AGENTS },

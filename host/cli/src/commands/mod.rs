@@ -21,6 +21,7 @@ pub(crate) mod plugin;
 mod policy;
 mod queue;
 mod schedule;
+mod secret;
 pub(crate) mod sim;
 pub(crate) mod storage;
 mod swarm;
@@ -104,6 +105,7 @@ impl Session<'_> {
             Command::Task(cmd) => self.task(cmd).await,
             Command::Queue(cmd) => self.queue(cmd).await,
             Command::Schedule(cmd) => self.schedule(cmd).await,
+            Command::Secret(cmd) => self.secret(cmd).await,
             Command::Blob(cmd) => self.blob(cmd).await,
             Command::Call(args) if args.agent.is_some() || args.leader.is_some() => {
                 self.call_one(args).await

@@ -21,7 +21,7 @@ use quorate_types::{
     AgentId, Digest, Incarnation, LoadSample, NodeId, Payload, PolicyEpoch, RequestError, TaskId,
     TaskSpec, TaskState, Time, access, address, agent, agent_log, attestation, council, deployment,
     gossip, health, http, kv, member, plugin, problem, queue, recovery, replay, rollout, schedule,
-    service, swarm, view, worker,
+    secret, service, swarm, view, worker,
 };
 use reqwest::Url;
 
@@ -247,6 +247,7 @@ functions! {
         -> Result<http::TaskCounts, ClientError>;
     async fn Client::revoke_invitation(&Client, &str) -> Result<(), ClientError>;
     async fn Client::revoke_token(&Client, &str) -> Result<(), ClientError>;
+    async fn Client::remove_secret(&Client, &queue::ScopedName) -> Result<(), ClientError>;
     async fn Client::scale(&Client, &deployment::DeploymentName, deployment::Replicas)
         -> Result<deployment::DeploymentView, ClientError>;
     async fn Client::schedule(&Client, &queue::ScopedName, service::Consistency)
@@ -266,6 +267,9 @@ functions! {
     async fn Client::tokens(&Client) -> Result<Vec<access::TokenInfo>, ClientError>;
     async fn Client::try_call(&Client, &CallRequest) -> Result<CallReply, ClientError>;
     async fn Client::try_call_stream(&Client, &CallRequest) -> Result<CallStream, ClientError>;
+    async fn Client::secrets(&Client, &str, service::Consistency)
+        -> Result<secret::Secrets, ClientError>;
+    async fn Client::set_secret(&Client, &queue::ScopedName, &str) -> Result<(), ClientError>;
     async fn Client::undeploy(&Client, &deployment::DeploymentName) -> Result<(), ClientError>;
     async fn Client::undrain(&Client, NodeId) -> Result<(), ClientError>;
     async fn Client::watch_swarm_leader(&Client, &str, &str) -> Result<LeaderStream, ClientError>;

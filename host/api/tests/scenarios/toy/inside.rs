@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use quorate_ledger::{Command, Ledger, Outcome, ShardCommand};
+use quorate_signing::secret_cipher::SecretCipher;
 use quorate_types::access::{AccessChange, NewToken, TokenInfo};
 use quorate_types::agent::{AgentDetail, AgentStatus};
 use quorate_types::progress::Progress;
 use quorate_types::recovery::{TaskExplanation, TaskSelector, TasksChanged};
+use quorate_types::secret::SecretRequest;
 use quorate_types::service::{AgentFilter, Consistency, TaskFilter};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
@@ -198,6 +200,9 @@ impl FakeState {
             Request::ChangeAccess(AccessChange::RevokeToken(name)) => {
                 self.api_tokens.retain(|_hash, token| token.name != name);
                 Ok(Reply::Done)
+            }
+            Request::Secret(SecretRequest::Encrypt(id, value)) => {
+                Ok(Reply::EncryptedSecret(SecretCipher::from_seed(&[1; 32]).encrypt(&id, &value)))
             }
             Request::FailureDecisions { .. } => Ok(Reply::FailureDecisions(Vec::new())),
             _ => Err(RequestError::Conflict("this request is not supported here".to_owned())),

@@ -12,6 +12,7 @@ use quorate_types::deployment::{
     DeploymentName, DeploymentSpec, DeploymentState, DeploymentView, Replicas,
 };
 use quorate_types::problem::ProblemKind;
+use quorate_types::secret::check_variables;
 use quorate_types::service::Consistency;
 use serde_json::json;
 
@@ -83,6 +84,12 @@ impl Session<'_> {
         if let Ok(before) = before {
             print_changes(&before, &view);
         }
+        if view.spec.level() < spec.level() {
+            warn(
+                "the deployment lacks some of these settings, which a node of an earlier release \
+                 ignores; upgrade all nodes, and deploy again",
+            );
+        }
         self.finish(view, args.no_wait).await
     }
 
@@ -123,15 +130,19 @@ impl Session<'_> {
         let mut own = all.deployments;
         own.retain(|deployment| deployment.plugin == plugin);
         for DeploymentView { namespace, name, .. } in &own {
-            let id = DeploymentName::new(namespace, name);
-            // Replicas that no node can host are no part of the upgrade.
-            let is_upgraded = |view: &DeploymentView| {
-                let pending = [DeploymentState::Starting, DeploymentState::Waiting];
-                view.replicas.iter().all(|replica| !pending.contains(&replica.state))
-            };
-            self.wait_until(&id, is_upgraded).await?;
+            self.await_revision(&DeploymentName::new(namespace, name)).await?;
         }
         Ok(own.len())
+    }
+
+    /// Waits until the replicas have the deployment's current component and secrets. Replicas that
+    /// no node can host do not count.
+    pub(crate) async fn await_revision(&self, id: &DeploymentName) -> anyhow::Result<()> {
+        let is_current = |view: &DeploymentView| {
+            let pending = [DeploymentState::Starting, DeploymentState::Waiting];
+            view.replicas.iter().all(|replica| !pending.contains(&replica.state))
+        };
+        self.wait_until(id, is_current).await.map(drop)
     }
 
     async fn settled(&self, id: &DeploymentName) -> anyhow::Result<Option<DeploymentView>> {
@@ -180,6 +191,18 @@ pub(super) fn is_not_found(error: &ClientError) -> bool {
     error.kind() == Some(ProblemKind::NotFound)
 }
 
+/// Parses the values of `--env`.
+pub(crate) fn parse_env(settings: &[String]) -> Result<BTreeMap<String, String>, String> {
+    let mut env = BTreeMap::new();
+    for setting in settings {
+        let (name, value) = setting.split_once('=').ok_or("--env needs NAME=VALUE")?;
+        if env.insert(name.to_owned(), value.to_owned()).is_some_and(|other| other != value) {
+            return Err(format!("--env gives `{name}` two values"));
+        }
+    }
+    Ok(env)
+}
+
 fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     let usage = |message: String| fatal(Exit::Usage, message, "quorate agent deploy --help");
     let mut on = BTreeMap::new();
@@ -205,6 +228,9 @@ fn spec_of(args: &DeployArgs) -> anyhow::Result<DeploymentSpec> {
     spec.http.clone_from(&args.http);
     spec.standby_for.clone_from(&args.standby_for);
     spec.swarms = args.swarms.iter().cloned().collect();
+    spec.env = parse_env(&args.env).map_err(usage)?;
+    spec.secrets = args.secrets.iter().cloned().collect();
+    check_variables(&spec.env, &spec.secrets).map_err(|error| usage(error.to_string()))?;
     Ok(spec)
 }
 
@@ -223,7 +249,7 @@ fn plugin_text(view: &DeploymentView) -> String {
 }
 
 /// Each setting's name, and its value if it has one.
-fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 10] {
+fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 12] {
     let list = |values: Vec<String>| (!values.is_empty()).then(|| comma_list(values));
     [
         ("replicas", Some(spec.replicas.to_string())),
@@ -233,6 +259,8 @@ fn settings(spec: &DeploymentSpec) -> [(&'static str, Option<String>); 10] {
         ("on", list(spec.on.iter().map(|(key, value)| format!("{key}={value}")).collect())),
         ("capabilities", list(spec.capabilities.clone().unwrap_or_default().into())),
         ("http", list(spec.http.clone())),
+        ("env", list(spec.env.iter().map(|(name, value)| format!("{name}={value}")).collect())),
+        ("secrets", list(spec.secrets.iter().cloned().collect())),
         ("swarms", list(spec.swarms.iter().cloned().collect())),
         ("standby for", spec.standby_for.clone()),
         ("fresh", spec.fresh.then(|| "true".to_owned())),
