@@ -57,7 +57,7 @@ impl Fixture {
         }
         let spec = LocalClusterSpec {
             shards: config.cluster.shards,
-            signed: true,
+            signed: !config.plugins.unsigned,
             ..cluster_spec(dir.path(), nodes)
         };
         let cluster = create_cluster_of(program, &spec);
