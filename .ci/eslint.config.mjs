@@ -13,6 +13,10 @@ export default [
     ...config,
     files: ["host/clients/**/*.ts"],
   })),
+  {
+    files: ["plugins/runtime/js/*", "plugins/templates/js/agent/*", "tests/processes/**/*.js"],
+    languageOptions: { globals: require("globals").nodeBuiltin },
+  },
   { files: ["host/api/ui/**"], languageOptions: { globals: require("globals").browser } },
   { files: ["tests/browser/*.mjs"], languageOptions: { globals: require("globals").nodeBuiltin } },
   { files: ["host/clients/**/*.js"], languageOptions: { globals: require("globals").nodeBuiltin } },

@@ -1,0 +1,111 @@
+// Builds a JavaScript plugin. Runs in the project's directory, with the tools on NODE_PATH.
+//
+// usage: node target/runtime/build.mjs WORLD EXPORT OUTPUT
+
+import fs from "node:fs";
+import { createRequire, SourceMap } from "node:module";
+import path from "node:path";
+
+const [world, exported, output] = process.argv.slice(2);
+const nodePaths = process.env.NODE_PATH.split(path.delimiter);
+const read = (file) => fs.readFileSync(file, "utf8");
+// By full path, because the project may have its own version of a tool.
+const tool = (name) => nodePaths.map((dir) => path.join(dir, name)).find((dir) => fs.existsSync(dir));
+const require = createRequire(import.meta.url);
+
+const witFiles = fs.readdirSync("wit").filter((name) => name.endsWith(".wit"));
+const wit = witFiles.map((name) => read(`wit/${name}`)).join("\n").replace(/\/\/.*|\/\*[^]*?\*\//g, "");
+
+// Copies the project's WIT, and adds a world that also imports WASI.
+function writeWit() {
+  fs.rmSync("target/wit", { recursive: true, force: true });
+  fs.cpSync("wit", "target/wit", { recursive: true, dereference: true });
+  const both = `world with-wasi { include ${world}; include system; }\n`;
+  fs.writeFileSync("target/wit/with-wasi.wit", both + read("target/runtime/wasi.wit"));
+}
+
+// Returns the definitions that stack.js reads.
+function sourceTable(code, payload) {
+  const map = new SourceMap(payload);
+  const files = payload.sources.map((source) => path.join("target", source));
+  const isRuntime = (file) => file.startsWith("target/") || file.includes("node_modules/core-js/");
+  const own = files.filter((file) => !isRuntime(file));
+  const indexes = new Map(payload.sources.map((source, at) => [source, own.indexOf(files[at])]));
+  const lines = code.split("\n").map((text, line) => {
+    const parts = [];
+    let previous = "";
+    for (const { index: column } of text.matchAll(/[\w$]+/g)) {
+      const entry = map.findEntry(line, column);
+      const file = indexes.get(entry.originalSource);
+      const origin = file >= 0 ? `${file},${entry.originalLine + 1}` : "";
+      if (origin !== previous) parts.push(`${column},${origin}`);
+      previous = origin;
+    }
+    return parts.join(" ");
+  });
+  return `const SOURCE_FILES = ${JSON.stringify(own)}, SOURCE_LINES = ${JSON.stringify(lines)};`;
+}
+
+const NEEDS_WEB = /\b(async|await|Promise|fetch|Request|Response|Headers|Abort|URL|DOMException|structuredClone|atob|btoa)/;
+
+// An esbuild plugin that turns these imports of the runtime into `null`.
+const omitting = (names) => ({
+  name: "omit",
+  setup(build) {
+    build.onResolve({ filter: /web\.js$|^quorate:/ }, ({ path: name, resolveDir }) =>
+      names.includes(name) && resolveDir === path.resolve("target/runtime") ? { path: name, namespace: "omit" } : null,
+    );
+    build.onLoad({ filter: /./, namespace: "omit" }, () => ({ contents: "export default null" }));
+  },
+});
+
+async function bundle(supported) {
+  const { build } = require(tool("esbuild"));
+  const common = { bundle: true, format: "esm", write: false, external: ["quorate:*", "wasi:*"], logLevel: "silent" };
+  const own = await build({ ...common, entryPoints: ["working.js"] });
+  const omitted = NEEDS_WEB.test(own.outputFiles[0].text) ? [] : ["./web.js"];
+  // `fetch` must not make an agent need a grant that its world does not ask for.
+  if (!/import\s+quorate:host\/http\b|include\s+quorate:/.test(wit)) omitted.push("quorate:host/http@0.1.0");
+  const { outputFiles } = await build({
+    ...common,
+    entryPoints: ["target/runtime/agent.js"],
+    outfile: "target/bundle.js",
+    sourcemap: "external",
+    alias: { "core-js/stable": path.join(tool("core-js"), "stable") },
+    supported,
+    // esbuild would otherwise replace NODE_ENV with a constant.
+    define: { global: "globalThis", "process.env.NODE_ENV": "globalThis.process.env.NODE_ENV" },
+    // Reserves the first line for the source table.
+    banner: { js: "//" },
+    plugins: [omitting(omitted)],
+  });
+  const [map, code] = outputFiles.map((file) => file.text);
+  return sourceTable(code, JSON.parse(map)) + code;
+}
+
+// event-loop.js explains why `async` is compiled away. esbuild cannot do that to a top-level `await`.
+async function bundleAgent() {
+  try {
+    return await bundle({ "async-await": false, "async-generator": false, "for-await": false });
+  } catch (error) {
+    const at = error.errors?.find(({ text }) => text.startsWith("Top-level await"))?.location;
+    if (!at) throw error;
+    console.error(`warning: ${at.file}:${at.line} has a top-level await, so async functions finish only at build time`);
+    return bundle({});
+  }
+}
+
+// A policy is not bundled or wrapped: a pick has too little fuel to translate a stack trace.
+const policy = `import "./runtime/console.js";\nexport * from "../${exported}.js";\n`;
+
+try {
+  writeWit();
+  const [jsPath, jsSource] = ["target/bundle.js", world === "agent" ? await bundleAgent() : policy];
+  fs.writeFileSync(jsPath, jsSource);
+  const { componentize } = await import(path.join(tool("componentize-qjs"), "index.js"));
+  const options = { witPath: "target/wit", world: "with-wasi", moduleRoot: ".", sync: true, optSize: true };
+  fs.writeFileSync(output, (await componentize({ jsPath, jsSource, ...options })).component);
+} catch (error) {
+  console.error(error.message);
+  process.exitCode = 1;
+}
