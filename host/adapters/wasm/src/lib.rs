@@ -44,7 +44,7 @@ pub use agent::{
 pub use compile::CompileCounts;
 pub use compile::cache::CompileCache;
 pub use compile::subprocess::{CompilerCommand, run_compile_subprocess};
-pub use componentize::{ModuleError, componentize};
+pub use componentize::{ModuleError, WitWorld, componentize};
 pub use error::{AdmitError, CacheError, HostError, OpenError};
 pub use inspect::ComponentInfo;
 pub use limit_classes::{AgentHosts, PolicyHosts};

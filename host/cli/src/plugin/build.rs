@@ -1,5 +1,10 @@
 //! Builds and tests a plugin project with the toolchain of its language.
 
+mod c;
+mod go;
+mod js;
+mod python;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -7,11 +12,15 @@ use anyhow::Context as _;
 use quorate_node::componentize;
 
 use super::project::{Lang, Project, World};
-use super::tools::{C_BINDINGS, COMPONENTIZE_JS, COMPONENTIZE_PY, ZIG, program, run};
+use super::templates;
+use super::tools::{program, run};
 use crate::output::progress::Progress;
 
-/// A target without WASI, so that a plugin can import only its WIT interfaces.
-const RUST_TARGET: &str = "wasm32-unknown-unknown";
+/// The linker of this target produces a component.
+const RUST_TARGET: &str = "wasm32-wasip2";
+
+/// The core module that the C and Go compilers produce.
+const MODULE: &str = "target/module.wasm";
 
 impl World {
     const fn wit(self) -> &'static str {
@@ -32,80 +41,26 @@ impl World {
     }
 }
 
-/// Short interface names, so that C code calls `log_write` instead of `quorate_host_log_write`.
-const C_NAMES: [(World, &str); 17] = [
-    (World::Balancer, "quorate:common/types@0.1.0=types"),
-    (World::Balancer, "quorate:balancer/balancing@0.1.0=balancing"),
-    (World::Agent, "quorate:common/types@0.1.0=types"),
-    (World::Agent, "quorate:host/log@0.1.0=log"),
-    (World::Agent, "quorate:host/clock@0.1.0=clock"),
-    (World::Agent, "quorate:host/random@0.1.0=random"),
-    (World::Agent, "quorate:host/blobs@0.1.0=blobs"),
-    (World::Agent, "quorate:host/keys@0.1.0=keys"),
-    (World::Agent, "quorate:host/calls@0.1.0=calls"),
-    (World::Agent, "quorate:host/output@0.1.0=output"),
-    (World::Agent, "quorate:host/http@0.1.0=http"),
-    (World::Agent, "quorate:cluster/swarms@0.1.0=swarms"),
-    (World::Agent, "quorate:cluster/registry@0.1.0=registry"),
-    (World::Agent, "quorate:cluster/gossip@0.1.0=gossip"),
-    (World::Agent, "quorate:agent/working@0.1.0=working"),
-    (World::Failure, "quorate:common/types@0.1.0=types"),
-    (World::Failure, "quorate:failure/handling@0.1.0=handling"),
-];
-
 /// Builds the plugin in `dir` and returns the path of its component.
 pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
     let _progress = Progress::spinner(&format!("building {}", project.name));
     let component = project.component();
+    for (file, text) in templates::runtime(project.lang) {
+        write(&dir.join("target/runtime").join(file), text)?;
+    }
     match project.lang {
         Lang::Rust => {
             run(program("rustup").args(["target", "add", RUST_TARGET]).current_dir(dir))?;
             run(program("cargo")
                 .args(["build", "--release", "--target", RUST_TARGET, "--target-dir", "target"])
                 .current_dir(dir))?;
-            let module = format!("{RUST_TARGET}/release/{}.wasm", project.name.replace('-', "_"));
-            wrap(&dir.join("target").join(module), &dir.join(&component))?;
+            let built = format!("{RUST_TARGET}/release/{}.wasm", project.name.replace('-', "_"));
+            write(&dir.join(&component), read(&dir.join("target").join(built))?)?;
         }
-        Lang::Js => run(program("node")
-            .arg(COMPONENTIZE_JS.install_dir()?.join("node_modules/componentize-qjs/cli.mjs"))
-            .args(["--wit", "wit", "--world", project.world.wit()])
-            .args(["--js", &format!("{}.js", project.world.export())])
-            .args(["--sync", "--opt-size", "--stub-wasi", "--output", &component])
-            .current_dir(dir))?,
-        Lang::Python => {
-            let tool = COMPONENTIZE_PY.install_dir()?;
-            run(program(tool.join("bin/componentize-py"))
-                .args(["--quiet", "--wit-path", "wit", "--world", project.world.wit()])
-                .args(["componentize", "--stub-wasi", project.world.export()])
-                .args(["--output", &component])
-                .env("PYTHONPATH", tool)
-                .current_dir(dir))?;
-        }
-        Lang::C => {
-            let (generator, zig) = (C_BINDINGS.install_dir()?, ZIG.install_dir()?);
-            let world = project.world.wit();
-            let stem = world.replace('-', "_");
-            // The generator warns about a name that the project's WIT does not have.
-            let has_cluster = dir.join("wit/cluster.wit").exists();
-            let names = C_NAMES.iter().filter(|(world, name)| {
-                *world == project.world && (has_cluster || !name.starts_with("quorate:cluster/"))
-            });
-            run(program(generator.join("bin/wit-bindgen"))
-                .args(["c", "wit", "--world", world, "--out-dir", "target"])
-                .args(names.flat_map(|(_world, name)| ["--rename", name]))
-                .current_dir(dir))?;
-            run(program(zig.join("ziglang/zig"))
-                .args(["cc", "-target", "wasm32-wasi", "-mexec-model=reactor", "-O2", "-s"])
-                // Zig's default stack is larger than a policy's memory limit.
-                .arg("-Wl,-z,stack-size=65536")
-                .args(["-Itarget", "-o", "target/module.wasm"])
-                .args([format!("target/{stem}.c"), format!("target/{stem}_component_type.o")])
-                .args(sources(dir, |stem| !stem.starts_with("test_"))?)
-                .env("ZIG_GLOBAL_CACHE_DIR", zig.join("cache"))
-                .env("ZIG_LOCAL_CACHE_DIR", zig.join("cache"))
-                .current_dir(dir))?;
-            wrap(&dir.join("target/module.wasm"), &dir.join(&component))?;
-        }
+        Lang::Js => js::build(dir, project)?,
+        Lang::Python => python::build(dir, project)?,
+        Lang::C => c::build(dir, project)?,
+        Lang::Go => go::build(dir, project)?,
     }
     Ok(dir.strip_prefix(".").unwrap_or(dir).join(component))
 }
@@ -114,35 +69,75 @@ pub(crate) fn build(dir: &Path, project: &Project) -> anyhow::Result<PathBuf> {
 pub(crate) fn test(dir: &Path, project: &Project) -> anyhow::Result<()> {
     match project.lang {
         Lang::Rust => run(program("cargo").arg("test").current_dir(dir)),
-        Lang::Js => run(program("node").arg("--test").current_dir(dir)),
-        Lang::Python => run(program("python3").args(["-m", "unittest"]).current_dir(dir)),
-        Lang::C => {
-            let target = dir.join("target");
-            fs::create_dir_all(&target).context("cannot create the `target` directory")?;
-            // The file with the exports needs a node to link against; the rest runs natively.
-            run(program("cc")
-                .args(["-Wall", "-o", "target/test"])
-                .args(sources(dir, |stem| stem != project.world.export())?)
-                .current_dir(dir))?;
-            run(&mut program(target.canonicalize()?.join("test")))
-        }
+        Lang::Js => js::test(dir),
+        Lang::Python => python::test(dir),
+        Lang::C => c::test(dir, project),
+        Lang::Go => run(program("go").args(["test", "./..."]).current_dir(dir)),
     }
 }
 
-fn wrap(module: &Path, component: &Path) -> anyhow::Result<()> {
-    let bytes = fs::read(module).with_context(|| format!("cannot read {}", module.display()))?;
-    fs::write(component, componentize(&bytes)?)
-        .with_context(|| format!("cannot write {}", component.display()))
+/// Runs `install`, unless it has already filled `packages` from the same `manifests`.
+fn install_if_changed(
+    dir: &Path,
+    manifests: &[&str],
+    packages: &Path,
+    install: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let contents = || -> Vec<u8> {
+        manifests.iter().flat_map(|file| fs::read(dir.join(file)).unwrap_or_default()).collect()
+    };
+    let stamp = packages.join(".quorate-installed");
+    if fs::read(&stamp).is_ok_and(|installed| installed == contents()) {
+        return Ok(());
+    }
+    install()?;
+    write(&stamp, contents())
 }
 
-fn sources(dir: &Path, filter: impl Fn(&str) -> bool) -> anyhow::Result<Vec<String>> {
-    let mut found = Vec::new();
-    for entry in fs::read_dir(dir).with_context(|| format!("cannot read {}", dir.display()))? {
-        let name = entry?.file_name().to_string_lossy().into_owned();
-        if name.strip_suffix(".c").is_some_and(&filter) {
-            found.push(name);
-        }
+fn wrap(module: &[u8], component: &Path) -> anyhow::Result<()> {
+    write(component, componentize(module)?)
+}
+
+fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
+    fs::read(file).with_context(|| format!("cannot read {}", file.display()))
+}
+
+/// Writes a file, and creates its directory if necessary.
+fn write(file: &Path, contents: impl AsRef<[u8]>) -> anyhow::Result<()> {
+    file.parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| fs::write(file, contents))
+        .with_context(|| format!("cannot write {}", file.display()))
+}
+
+fn remove_dir(dir: &Path) -> anyhow::Result<()> {
+    if !dir.exists() {
+        return Ok(());
     }
-    found.sort();
-    Ok(found)
+    fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packages_are_installed_again_only_after_a_change_or_failure() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        let installs = |manifest: &str, succeeds: bool| {
+            write(&dir.path().join("list"), manifest).expect("written");
+            let mut has_run = false;
+            let result = install_if_changed(dir.path(), &["list"], &dir.path().join("out"), || {
+                has_run = true;
+                succeeds.then_some(()).context("offline")
+            });
+            assert_eq!(result.is_ok(), succeeds);
+            has_run
+        };
+        let runs = [("a", false), ("a", true), ("a", true), ("b", true)];
+        assert_eq!(
+            runs.map(|(list, succeeds)| installs(list, succeeds)),
+            [true, true, false, true]
+        );
+    }
 }

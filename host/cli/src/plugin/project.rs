@@ -49,6 +49,8 @@ pub(crate) enum Lang {
     Python,
     /// C.
     C,
+    /// Go.
+    Go,
 }
 
 /// Parses a plugin name, which must also be valid as a directory, crate and package name.

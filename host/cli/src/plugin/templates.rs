@@ -1,11 +1,11 @@
-//! The files of a new plugin project, embedded from `plugins/templates/` and `wit/`.
+//! The files of a new plugin project, and those that a build adds, embedded from `plugins/` and `wit/`.
 
 use super::project::{Lang, World};
 
 /// The placeholder for the plugin's name in the templates.
 pub(super) const NAME: &str = "my-plugin";
 
-pub(super) const GITIGNORE: &str = "/target/\n/*.wasm\n/*.key\n__pycache__/\n";
+pub(super) const GITIGNORE: &str = "/target/\n/*.wasm\n/*.key\n__pycache__/\nnode_modules/\n";
 
 /// A path relative to the project, and the file's contents.
 type TemplateFile = (&'static str, &'static str);
@@ -63,6 +63,31 @@ pub(super) fn files(lang: Lang, world: World) -> &'static [TemplateFile] {
         (Lang::C, World::Failure) => template!(
             "c/failure": "README.md", "handling.c", "retries.h", "retries.c", "test_retries.c"
         ),
+        (Lang::Go, World::Balancer) => template!(
+            "go/balancer": "README.md", "go.mod", "balancing.go", "fewest.go", "fewest_test.go"
+        ),
+        (Lang::Go, World::Agent) => template!(
+            "go/agent": "README.md", "go.mod", "working.go", "shout.go", "shout_test.go"
+        ),
+        (Lang::Go, World::Failure) => template!(
+            "go/failure": "README.md", "go.mod", "handling.go", "retries.go", "retries_test.go"
+        ),
+    }
+}
+
+/// The files that every build writes to `target/runtime`, so that old projects get them too.
+pub(super) fn runtime(lang: Lang) -> &'static [TemplateFile] {
+    match lang {
+        Lang::Rust => &[],
+        Lang::Js => template!(
+            "../runtime/js": "agent.js", "build.mjs", "console.js", "event-loop.js", "fetch.js",
+            "process.js", "random.js", "stack.js", "text.js", "wasi.wit", "web.js"
+        ),
+        Lang::Python => template!("../runtime/python": "quorate_agent.py"),
+        Lang::C => template!("../runtime/c": "start.c"),
+        Lang::Go => {
+            template!("../runtime/go": "go.mod", "wit/runtime/runtime.go", "wit/types/types.go")
+        }
     }
 }
 
@@ -78,7 +103,8 @@ pub(super) fn wit(world: World) -> &'static [TemplateFile] {
             "deps/common/types.wit" from "common/types.wit"
         ),
         World::Agent => contract!(
-            "cluster.wit" from "cluster/cluster.wit",
+            "actions.wit" from "actions/actions.wit",
+            "deps/cluster/cluster.wit" from "cluster/cluster.wit",
             "deps/agent/working.wit" from "agent/working.wit",
             "deps/host/grants.wit" from "host/grants.wit",
             "deps/common/types.wit" from "common/types.wit"

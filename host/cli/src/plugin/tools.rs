@@ -23,7 +23,7 @@ pub(super) struct Tool {
 
 #[derive(Clone, Copy, Debug)]
 enum ToolSource {
-    /// Compiled locally, with only this feature.
+    /// Compiled locally, with only these features.
     Crates(&'static str),
     Npm,
     PyPi,
@@ -32,11 +32,18 @@ enum ToolSource {
 /// Compiles JavaScript to a component that embeds QuickJS.
 pub(super) const COMPONENTIZE_JS: Tool =
     Tool { name: "componentize-qjs", version: "0.4.5", source: ToolSource::Npm };
+/// Bundles a JavaScript agent with its npm packages.
+pub(super) const ESBUILD: Tool =
+    Tool { name: "esbuild", version: "0.28.2", source: ToolSource::Npm };
+/// Standard APIs that QuickJS lacks, such as `URL`.
+pub(super) const CORE_JS: Tool =
+    Tool { name: "core-js", version: "3.52.0", source: ToolSource::Npm };
 /// Compiles Python to a component that embeds CPython.
 pub(super) const COMPONENTIZE_PY: Tool =
     Tool { name: "componentize-py", version: "0.25.1", source: ToolSource::PyPi };
-pub(super) const C_BINDINGS: Tool =
-    Tool { name: "wit-bindgen-cli", version: "0.63.0", source: ToolSource::Crates("c") };
+/// Generates the bindings for C and Go.
+pub(super) const WIT_BINDGEN: Tool =
+    Tool { name: "wit-bindgen-cli", version: "0.63.0", source: ToolSource::Crates("c,go") };
 /// A C compiler with a C library for WebAssembly.
 pub(super) const ZIG: Tool = Tool { name: "ziglang", version: "0.17.1", source: ToolSource::PyPi };
 
@@ -45,7 +52,12 @@ impl Tool {
     pub(super) fn install_dir(self) -> anyhow::Result<PathBuf> {
         let Self { name, version, source } = self;
         let cache = cache()?;
-        let dir = cache.join(format!("{name}-{version}"));
+        let dir = cache.join(match source {
+            ToolSource::Crates(features) => {
+                format!("{name}-{version}-{}", features.replace(',', "-"))
+            }
+            ToolSource::Npm | ToolSource::PyPi => format!("{name}-{version}"),
+        });
         if dir.is_dir() {
             return Ok(dir);
         }
@@ -54,9 +66,9 @@ impl Tool {
         // Install under a temporary name, so that a partial download is never used.
         let staging = tempfile::tempdir_in(&cache).context("cannot create a download directory")?;
         match source {
-            ToolSource::Crates(feature) => run(program("cargo")
+            ToolSource::Crates(features) => run(program("cargo")
                 .args(["install", "--quiet", "--locked", "--debug", name, "--version", version])
-                .args(["--no-default-features", "--features", feature, "--root"])
+                .args(["--no-default-features", "--features", features, "--root"])
                 .arg(staging.path()))?,
             ToolSource::Npm => run(program("npm")
                 .args(["install", "--no-fund", "--no-audit", "--loglevel=error", "--prefix"])
@@ -127,6 +139,7 @@ fn install_hint(name: &str) -> &'static str {
         "cargo" | "rustup" => "install Rust from https://rustup.rs",
         "node" | "npm" => "install Node.js 18 or later with npm; Debian: apt install nodejs npm",
         "python3" => "install Python 3.9 or later with pip; Debian: apt install python3-pip",
+        "go" => "install Go 1.25 or later from https://go.dev/dl",
         "cc" => "install a C compiler; Debian: apt install gcc",
         _ => "",
     }

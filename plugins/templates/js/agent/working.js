@@ -1,7 +1,5 @@
 // An agent that converts text to upper case. Implements wit/deps/agent/working.wit.
 
-import log from "quorate:host/log@0.1.0";
-
 import { shout } from "./shout.js";
 
 export const working = {
@@ -9,7 +7,7 @@ export const working = {
 
   handle({ input }) {
     if (input.tag !== "inline") throw { tag: "invalid", val: "send the text inline" };
-    log.write("info", `shouting ${input.val.length} bytes`);
+    console.log(`shouting ${input.val.length} bytes`);
     return { tag: "inline", val: shout(input.val) };
   },
 };

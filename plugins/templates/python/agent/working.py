@@ -2,7 +2,6 @@
 
 from componentize_py_types import Err
 from wit_world.exports.working import Descriptor, Payload, Payload_Inline, Work
-from wit_world.imports import log
 from wit_world.imports.types import Fault_Invalid
 
 from shout import shout
@@ -16,5 +15,5 @@ class Working:
         if not isinstance(work.input, Payload_Inline):
             raise Err(Fault_Invalid("send the text inline"))
         text = work.input.value.decode()
-        log.write(log.Level.INFO, f"shouting {len(text)} characters")
+        print(f"shouting {len(text)} characters")
         return Payload_Inline(shout(text).encode())

@@ -18,8 +18,6 @@ impl Guest for Plugin {
     }
 
     fn handle(work: Work) -> Result<Payload, Fault> {
-        // Send panic messages to the node's log, which would otherwise show only the location.
-        std::panic::set_hook(Box::new(|panic| log::write(log::Level::Error, &panic.to_string())));
         let Payload::Inline(input) = work.input else {
             return Err(Fault::Invalid("send the text inline".into()));
         };
