@@ -335,7 +335,7 @@ fn every_ignored_test_belongs_to_a_soak_suite() {
         let location = match suite {
             "seeds" => "host/drivers/sim/tests/seeds",
             "processes" => "tests/processes/",
-            "toolchains" => "tests/processes/cli/plugins.rs",
+            "toolchains" => "tests/processes/cli/plugins",
             "upgrade" => "tests/processes/compat/rolling_upgrade.rs",
             _ => return true,
         };

@@ -1,9 +1,13 @@
 //! Creates, builds and runs plugins on a live node with each language's real toolchain.
 
+mod ordinary_code;
+mod policy_errors;
+mod programs;
+
 use std::fs;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +20,7 @@ use quorate_types::PolicyEpoch;
 use quorate_types::rollout::Plan;
 use serde_json::Value;
 
-use crate::harness::{self, KillOnDrop, create_cluster};
+use crate::harness::{self, KillOnDrop, TestCluster, create_cluster};
 
 /// Makes a missing toolchain an error. The binary under test does not read this variable.
 const NO_SKIPS: &str = "QUORATE_CI";
@@ -36,7 +40,11 @@ fn quorate(dir: &Path, arguments: &[&str]) -> Output {
 }
 
 fn program(dir: &Path, arguments: &[&str]) -> Command {
-    let mut program = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    tool(env!("CARGO_BIN_EXE_quorate"), dir, arguments)
+}
+
+fn tool(name: &str, dir: &Path, arguments: &[&str]) -> Command {
+    let mut program = Command::new(name);
     OUTER_BUILD.iter().for_each(|name| {
         program.env_remove(name);
     });
@@ -48,9 +56,13 @@ fn program(dir: &Path, arguments: &[&str]) -> Command {
 }
 
 fn done(dir: &Path, arguments: &[&str]) {
-    let output = quorate(dir, arguments);
+    succeeds(&mut program(dir, arguments));
+}
+
+fn succeeds(command: &mut Command) {
+    let output = command.output().expect("the program starts");
     let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "quorate {}: {printed}", arguments.join(" "));
+    assert!(output.status.success(), "{command:?}: {printed}");
 }
 
 /// Whether these programs are installed. Panics instead if skipping is forbidden.
@@ -78,6 +90,50 @@ fn is_online() -> bool {
         eprintln!("skipped: without the internet the tools of its language cannot be had");
     }
     online
+}
+
+/// Whether plugins in this language can be built. Panics instead if skipping is forbidden.
+fn can_build(lang: &str) -> bool {
+    let pip: &[&str] = &["python3", "-m", "pip", "--version"];
+    is_online()
+        && match lang {
+            "c" => has(&[pip, &["cc", "--version"]]),
+            "go" => has(&[&["go", "version"]]),
+            "js" => has(&[&["node", "--version"], &["npm", "--version"]]),
+            "python" => has(&[pip]),
+            _rust => true,
+        }
+}
+
+/// Returns the folder of a test program's sources.
+fn guest(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../tests/processes/cli/plugins/guests")
+        .join(name)
+}
+
+/// The message of the test programs' exceptions.
+const MESSAGE: &str = "out of biscuits";
+
+/// Returns the file and line that raise [`MESSAGE`], in the language's own notation.
+fn location(dir: &Path, file: &str) -> String {
+    let source = fs::read_to_string(dir.join(file)).expect("a source");
+    let line = 1 + source.lines().position(|line| line.contains(MESSAGE)).expect("an exception");
+    match file.rsplit('.').next() {
+        Some("py") => format!("{file}\", line {line},"),
+        // The function's name stands between the file and the line.
+        Some("c") => format!(": {line})"),
+        _ => format!("{file}:{line}"),
+    }
+}
+
+/// Runs a CLI command that must succeed, with time for the nodes to compile a component.
+fn run_slow(cluster: &TestCluster, dir: &Path, command: &str) {
+    let command = format!("{command} --timeout {}", TIMEOUT.as_secs());
+    let mut program = program(dir, &command.split_whitespace().collect::<Vec<_>>());
+    succeeds(
+        program.env("QUORATE_URL", cluster.urls().join(",")).env("QUORATE_TOKEN", cluster.token()),
+    );
 }
 
 /// Creates, tests and builds a plugin in `folder`, and returns the checks that it fails.
@@ -140,8 +196,9 @@ fn add_gossip_example(dir: &Path, lang: &str) {
     let (file, before, indent) = match lang {
         "rust" => ("src/lib.rs", "        log::write(log::Level::Info", "        "),
         "c" => ("working.c", "    agent_string_t line;", "    "),
-        "js" => ("working.js", "    log.write(", "    "),
-        _python => ("working.py", "        log.write(", "        "),
+        "js" => ("working.js", "    console.log(", "    "),
+        "go" => ("working.go", "\tfmt.Println(", "\t"),
+        _python => ("working.py", "        print(", "        "),
     };
     let readme = fs::read_to_string(dir.join("README.md")).expect("a README");
     let block = readme.rsplit("```").nth(1).and_then(|block| block.split_once('\n'));
@@ -150,7 +207,12 @@ fn add_gossip_example(dir: &Path, lang: &str) {
     let body: String = body.lines().flat_map(|line| [indent, line, "\n"]).collect();
     let source = fs::read_to_string(dir.join(file)).expect("a source");
     assert_eq!(source.matches(before).count(), 1, "{source}");
-    fs::write(dir.join(file), source.replace(before, &(body + before)) + imports).expect("written");
+    let source = source.replace(before, &(body + before));
+    let source = match lang {
+        "go" => source.replace("import (", &format!("{imports}\nimport (")),
+        _ => source + imports,
+    };
+    fs::write(dir.join(file), source).expect("written");
     done(dir, &["plugin", "build"]);
 }
 
@@ -160,6 +222,7 @@ fn edit_to_give_up(dir: &Path, lang: &str) {
         "rust" => ("src/lib.rs", "ONCE: bool = false", "ONCE: bool = true"),
         "c" => ("handling.c", "ONCE = false", "ONCE = true"),
         "js" => ("handling.js", "ONCE = false", "ONCE = true"),
+        "go" => ("handling.go", "Once = false", "Once = true"),
         _python => ("handling.py", "ONCE = False", "ONCE = True"),
     };
     let source = fs::read_to_string(dir.join(file)).expect("a source");
@@ -227,7 +290,7 @@ async fn works(
 
     let source = || PolicySource::Component(balancer.clone().into(), lang.to_owned());
     let plan = Plan { soak_ms: 0, ..Plan::default() };
-    if lang == "python" {
+    if matches!(lang, "python" | "go") {
         let refused = client.apply_policy("balancer", source(), plan.clone()).await;
         let output = refused.expect_err("a slow policy is rejected by default").to_string();
         assert!(output.contains("--allow-slow"), "{output}");
@@ -262,7 +325,7 @@ async fn works(
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn balancer_reloads_when_source_changes() {
-    if !is_online() || !has(&[&["node", "--version"], &["npm", "--version"]]) {
+    if !can_build("js") {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
@@ -316,6 +379,7 @@ fn copy(from: &Path, to: &Path) {
     for file in fs::read_dir(from).expect("an example").map(|file| file.expect("a file").path()) {
         let other = to.join(file.file_name().expect("a name"));
         if file.is_dir() {
+            fs::create_dir_all(&other).expect("created");
             copy(&file, &other);
         } else {
             fs::copy(&file, &other).expect("copied");
@@ -323,7 +387,8 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// Serves these pages with ETags until the test ends, and counts full responses.
+/// Serves these pages with ETags until the test ends, and counts full responses. `/moved` redirects
+/// to the first page.
 fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let (address, sent) = (listener.local_addr().expect("bound"), Arc::new(AtomicUsize::new(0)));
@@ -353,6 +418,10 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
                          close\r\n\r\n"
                     )
                 }
+                None if head.starts_with("GET /moved ") => format!(
+                    "HTTP/1.1 302 Found\r\nlocation: {}\r\nconnection: close\r\n\r\n",
+                    pages[0].0
+                ),
                 None => "HTTP/1.1 404 Not Found\r\nconnection: close\r\n\r\n".to_owned(),
             };
             let body = if answer.contains("200 OK") { body } else { &[] };
@@ -366,9 +435,7 @@ fn serve<const N: usize>(pages: [(String, Vec<u8>); N]) -> (SocketAddr, Arc<Atom
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn retrieval_pipeline_runs_in_three_languages() {
-    let programs: [&[&str]; 3] =
-        [&["python3", "-m", "pip", "--version"], &["node", "--version"], &["npm", "--version"]];
-    if !is_online() || !has(&programs) {
+    if !can_build("js") || !can_build("python") {
         return;
     }
     let folder = tempfile::tempdir().expect("a folder");
@@ -491,15 +558,23 @@ fn rust() {
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn c() {
-    if is_online() && has(&[&["python3", "-m", "pip", "--version"], &["cc", "--version"]]) {
+    if can_build("c") {
         serves("c");
     }
 }
 
 #[test]
 #[ignore = "soak suite: toolchains"]
+fn go() {
+    if can_build("go") {
+        serves("go");
+    }
+}
+
+#[test]
+#[ignore = "soak suite: toolchains"]
 fn javascript() {
-    if is_online() && has(&[&["node", "--version"], &["npm", "--version"]]) {
+    if can_build("js") {
         serves("js");
     }
 }
@@ -507,7 +582,7 @@ fn javascript() {
 #[test]
 #[ignore = "soak suite: toolchains"]
 fn python() {
-    if is_online() && has(&[&["python3", "-m", "pip", "--version"]]) {
+    if can_build("python") {
         serves("python");
     }
 }

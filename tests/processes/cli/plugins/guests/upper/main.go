@@ -1,0 +1,17 @@
+// A WASI command that converts its input to upper case.
+package main
+
+import (
+	"bytes"
+	"io"
+	"log"
+	"os"
+)
+
+func main() {
+	input, err := io.ReadAll(os.Stdin)
+	if err != nil {
+		log.Fatal(err)
+	}
+	os.Stdout.Write(bytes.ToUpper(input))
+}

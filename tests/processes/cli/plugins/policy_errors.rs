@@ -1,0 +1,78 @@
+//! An exception in a policy is reported with its message and source line, in every language.
+
+use std::fs;
+
+use super::{MESSAGE, can_build, done, location, quorate};
+use crate::harness::assert_mentions;
+
+/// Makes `statement` the first of the templates' `pick` and `plan`, whose declarations contain
+/// `functions`, and checks the plugins.
+fn assert_reported(lang: &str, files: [&str; 2], functions: [&str; 2], statement: &str) {
+    if !can_build(lang) {
+        return;
+    }
+    let folder = tempfile::tempdir().expect("a folder");
+    for ((world, file), function) in ["balancer", "failure"].into_iter().zip(files).zip(functions) {
+        done(folder.path(), &["plugin", "new", world, "--lang", lang, "--world", world]);
+        let dir = folder.path().join(world);
+        let mut source = fs::read_to_string(dir.join(file)).expect("a source");
+        let start = source.find(function).expect("the function");
+        let opening = if lang == "python" { ":\n" } else { "{\n" };
+        let body = start + source[start..].find(opening).expect("a body") + opening.len();
+        source.insert_str(body, &format!("        {statement}\n"));
+        if lang == "c" {
+            source.insert_str(0, "#include <assert.h>\n");
+        }
+        fs::write(dir.join(file), source).expect("written");
+        done(&dir, &["plugin", "build"]);
+        let output = quorate(&dir, &["plugin", "check", &format!("{world}.wasm")]);
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(output.status.code(), Some(7), "{output:?}");
+        assert_mentions(&report, &[MESSAGE, file, &location(&dir, file)]);
+    }
+}
+
+#[test]
+#[ignore = "soak suite: toolchains"]
+fn rust_panic_is_located() {
+    let statement = format!("panic!({MESSAGE:?});");
+    assert_reported("rust", ["src/lib.rs"; 2], ["fn pick(", "fn plan("], &statement);
+}
+
+#[test]
+#[ignore = "soak suite: toolchains"]
+fn c_assertion_is_located() {
+    let statement = format!("assert(!{MESSAGE:?});");
+    assert_reported(
+        "c",
+        ["balancing.c", "handling.c"],
+        ["pool_pick(", "handler_plan("],
+        &statement,
+    );
+}
+
+#[test]
+#[ignore = "soak suite: toolchains"]
+fn go_panic_is_located() {
+    let statement = format!("panic({MESSAGE:?})");
+    assert_reported("go", ["balancing.go", "handling.go"], ["Pick(", "Plan("], &statement);
+}
+
+#[test]
+#[ignore = "soak suite: toolchains"]
+fn javascript_exception_is_located() {
+    let statement = format!("throw new Error({MESSAGE:?});");
+    assert_reported("js", ["balancing.js", "handling.js"], ["pick(", "plan("], &statement);
+}
+
+#[test]
+#[ignore = "soak suite: toolchains"]
+fn python_exception_is_located() {
+    let statement = format!("raise ValueError({MESSAGE:?})");
+    assert_reported(
+        "python",
+        ["balancing.py", "handling.py"],
+        ["def pick(", "def plan("],
+        &statement,
+    );
+}
