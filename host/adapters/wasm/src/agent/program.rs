@@ -3,7 +3,7 @@
 //! A program gets a new instance for each work item. So a trap loses no state, and counts as a
 //! failure of that work item and not as a crash of the agent.
 
-mod handler;
+mod proxy;
 
 use std::sync::Arc;
 
@@ -62,7 +62,7 @@ impl Program {
         }
         *state.ctx().ctx = wasi.build();
         let ended = match self {
-            Self::Handler(proxy) => handler::serve(&proxy, store, &work, input, &output).await,
+            Self::Handler(proxy) => proxy::serve(&proxy, store, &work, input, &output).await,
             Self::Command(command) => {
                 let ended = command.wasi_cli_run().call_run(&mut store).await;
                 exited(store, ended.and_then(|status| status.map_err(|()| I32Exit(1).into())))

@@ -21,7 +21,7 @@ impl Probe {
         match self {
             Self::Module => P1.join("command.wasm"),
             Self::Command => P2.join("command.wasm"),
-            Self::Handler => P2.join("handler.wasm"),
+            Self::Handler => P2.join("proxy.wasm"),
             Self::Agent => P2.join("agent.wasm"),
             Self::Policy => P2.join("policy.wasm"),
         }
