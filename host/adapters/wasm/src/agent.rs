@@ -29,4 +29,5 @@ pub use grants::{Grant, Grants, UnknownGrant};
 pub(crate) use host::PROGRAM_NAME;
 pub use host::{AgentComponent, AgentDescriptor, AgentHost};
 pub use instance::{AgentFault, AgentInstance, Work, WorkKind};
+pub use redact::Redactor;
 pub(crate) use shape::Shape;

@@ -5,13 +5,14 @@ const MARK: &str = "[redacted]";
 /// Shorter lines of a multi-line secret, such as `{`, reveal nothing and would match everywhere.
 const LINE_BYTES_MIN: usize = 4;
 
-pub(super) struct Redactor {
+/// Hides a set of secrets.
+pub struct Redactor {
     values: Vec<String>,
 }
 
 impl Redactor {
     /// Output is logged line by line, so each line of a secret is also hidden by itself.
-    pub(super) fn new(secrets: &[String]) -> Self {
+    pub fn new(secrets: &[String]) -> Self {
         let lines = secrets.iter().flat_map(|secret| secret.lines().map(str::trim));
         let lines = lines.filter(|line| line.len() >= LINE_BYTES_MIN);
         let whole = secrets.iter().map(|secret| secret.trim()).filter(|value| !value.is_empty());
@@ -27,7 +28,7 @@ impl Redactor {
     }
 
     /// Returns at most `bytes_max` from the start of `text`, without any part of a secret.
-    pub(super) fn apply(&self, text: &str, bytes_max: usize) -> String {
+    pub fn apply(&self, text: &str, bytes_max: usize) -> String {
         let end = text.floor_char_boundary(bytes_max);
         let searched = &text[..text.floor_char_boundary(end + self.lookahead())];
         let found = self.values.iter().flat_map(|value| searched.match_indices(value.as_str()));

@@ -14,6 +14,7 @@ use quorate_types::service::op::{self, unexpected_reply};
 use quorate_types::swarm::{Recipients, SwarmChange};
 use quorate_types::view::TaskView;
 use quorate_types::{EventKind, Payload, Request, RequestError, Submission, TaskId};
+use quorate_wasm::agent::Redactor;
 use quorate_wasm::agent::actions::{Action, ActionsEnv, HeldLock};
 use quorate_wasm::{AgentMessage, Level};
 use tokio::sync::Semaphore;
@@ -189,9 +190,12 @@ impl ActionsEnv for AgentEnvironment {
             .map_err(|_none| busy("the agent's table of unfinished messages"))?;
         let request = op::send(envelope, Consistency::Linearizable);
         let (reply, log) = (self.shared_env.service()?.send(request, timeout_ms), self.log.clone());
+        let variables = Arc::clone(&self.variables);
         let mut delivery = Box::pin(async move {
             if let Err(error) = reply.await {
-                log.keep(Level::Warn, &format!("a message to `{to}` failed: {error}"));
+                let text = format!("a message to `{to}` failed: {error}");
+                let redactor = Redactor::new(&variables.secret_values());
+                log.keep(Level::Warn, &redactor.apply(&text, usize::MAX));
             }
             drop(permit);
         });
