@@ -250,6 +250,7 @@ mod tests {
                     "swarm.rs",
                     "gossip.rs",
                     "task/follow.rs",
+                    "plugin/run.rs",
                 ],
             ),
         ];

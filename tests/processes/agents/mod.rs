@@ -4,5 +4,7 @@ mod actions;
 mod deployments;
 mod hosted;
 mod interfaces;
+pub(crate) mod programs;
 mod registry;
+pub(crate) mod secrets;
 mod swarms;

@@ -1,13 +1,14 @@
 //! Arguments of `quorate plugin`.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueHint};
 use quorate_node::Grant;
 use quorate_registry::Registry;
 use quorate_types::plugin::{PublisherKey, Version};
 
-use super::value;
+use super::value::{self, MILLISECOND};
 use crate::plugin::PluginRef;
 use crate::plugin::project::{self, Lang, World};
 
@@ -34,6 +35,14 @@ Examples:
     /// Run a plugin's unit tests.
     #[command(after_help = "Example:\n  quorate plugin test my-plugin")]
     Test(DirArgs),
+    /// Run an agent once, without a cluster. Prints its result, and its log to standard error.
+    ///
+    /// Keys and blobs are kept in memory, and no other agent exists.
+    #[command(after_help = "\
+Examples:
+  quorate plugin run my-agent.wasm --input hello
+  quorate plugin run my-agent.wasm --file page.html --env MODE=fast --http example.org")]
+    Run(Box<RunArgs>),
     /// Check a component against its interface contract and the node's limits. Exits 7 on failure.
     #[command(after_help = "\
 Examples:
@@ -104,6 +113,41 @@ Example:
     /// List the publishers that the cluster trusts.
     #[command(after_help = "Example:\n  quorate plugin publishers")]
     Publishers,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct RunArgs {
+    /// Component file, WASI program or plugin directory.
+    #[arg(value_name = "FILE", value_parser = value::component(), value_hint = ValueHint::FilePath)]
+    pub(crate) component: PathBuf,
+    /// Input, as text.
+    #[arg(short, long, group = "content")]
+    pub(crate) input: Option<String>,
+    /// Read the input from a file (`-` for stdin).
+    #[arg(short, long, group = "content", value_name = "FILE")]
+    pub(crate) file: Option<PathBuf>,
+    /// Media type of the input.
+    #[arg(long, default_value = "application/octet-stream")]
+    pub(crate) content_type: String,
+    /// Capability to invoke. Defaults to the agent's first.
+    #[arg(short, long, value_name = "NAME")]
+    pub(crate) capability: Option<String>,
+    /// Give the agent a task instead of a call.
+    #[arg(long)]
+    pub(crate) task: bool,
+    /// Environment variable of the agent. Repeatable.
+    #[arg(long, value_name = "NAME=VALUE")]
+    pub(crate) env: Vec<String>,
+    /// Host to which the agent may send HTTP requests. Repeatable.
+    #[arg(long, value_name = "HOST")]
+    pub(crate) http: Vec<String>,
+    /// Host interface that the agent may use. Repeatable. Defaults to all.
+    #[arg(long = "grant", value_name = "NAME", value_parser = grant, value_delimiter = ',')]
+    pub(crate) grants: Vec<Grant>,
+    /// Deadline for the result. A bare number is milliseconds.
+    #[arg(long = "deadline", value_name = "DURATION", default_value = "1m")]
+    #[arg(value_parser = value::duration(MILLISECOND, MILLISECOND..=Duration::from_hours(24)))]
+    pub(crate) deadline_ms: Duration,
 }
 
 #[derive(Debug, Args)]

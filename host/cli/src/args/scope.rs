@@ -92,6 +92,7 @@ impl Command {
                 | PluginCommand::Build(_)
                 | PluginCommand::Test(_)
                 | PluginCommand::Check(_)
+                | PluginCommand::Run(_)
                 | PluginCommand::Bench(_)
                 | PluginCommand::Sign(_)
                 | PluginCommand::Inspect(_),

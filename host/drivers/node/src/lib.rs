@@ -49,11 +49,13 @@ pub use network::{
     check_in_by_token, join, resolve, watch_membership,
 };
 pub use node::{Node, builtin_balancers, builtin_policies};
+pub use plugins::local_run::LocalMachine;
 pub use plugins::trust::program_name;
 pub use quorate_runtime::AdmissionError;
 pub use quorate_storage::BackupError;
 pub use quorate_wasm::{
-    Class, CompilerCommand, ComponentInfo, Grant, PolicyHost, PolicyLimits,
+    Class, CompilerCommand, ComponentInfo, Grant, Grants, PolicyHost, PolicyLimits, WitWorld, Work,
+    WorkKind,
     builtin::{self, World, testing},
     componentize, conformance, run_compile_subprocess,
 };

@@ -8,6 +8,7 @@ mod deployed;
 mod hosted_agent;
 mod leadership;
 pub(crate) mod local_agents;
+pub(crate) mod local_run;
 pub(crate) mod policies;
 pub(crate) mod trust;
 mod variables;

@@ -3,6 +3,7 @@
 pub(crate) mod catalog;
 mod check;
 mod registry;
+mod run;
 mod sign;
 
 use std::path::{Path, PathBuf};
@@ -73,6 +74,7 @@ pub(crate) fn run(
             warn_of_unused(&args.file, (has_endpoints, "--endpoints"), &args.input);
             bench(args, output)
         }
+        PluginCommand::Run(args) => run::run(args, output),
         PluginCommand::Sign(args) => sign::sign(args, output),
         PluginCommand::Inspect(args) => sign::inspect(args, output),
         PluginCommand::Push(_)
@@ -121,6 +123,7 @@ async fn run_online(cmd: &PluginCommand, client: &Client, output: Output) -> any
         | PluginCommand::Build(_)
         | PluginCommand::Test(_)
         | PluginCommand::Check(_)
+        | PluginCommand::Run(_)
         | PluginCommand::Bench(_)
         | PluginCommand::Sign(_)
         | PluginCommand::Inspect(_) => unreachable!("these subcommands run offline"),

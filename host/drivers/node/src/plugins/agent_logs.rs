@@ -31,6 +31,15 @@ fn size(line: &LogLine) -> usize {
     size_of::<LogLine>() + line.agent.len() + line.text.len()
 }
 
+pub(super) const fn level_name(level: Level) -> &'static str {
+    match level {
+        Level::Debug => "debug",
+        Level::Info => "info",
+        Level::Warn => "warn",
+        Level::Error => "error",
+    }
+}
+
 impl Buffer {
     /// Drops the oldest lines until the rest fits, and returns the bytes freed.
     fn shrink_to(&mut self, bytes_max: usize) -> usize {
@@ -103,12 +112,7 @@ impl AgentLog {
     }
 
     pub(crate) fn keep(&self, level: Level, text: &str) {
-        let level = match level {
-            Level::Debug => "debug",
-            Level::Info => "info",
-            Level::Warn => "warn",
-            Level::Error => "error",
-        };
+        let level = level_name(level);
         let mut text = clipped(text.to_owned(), LINE_BYTES_MAX);
         text.shrink_to_fit();
         let now = Time::ZERO + SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();

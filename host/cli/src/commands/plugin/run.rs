@@ -1,0 +1,52 @@
+//! `quorate plugin run`: runs an agent once, without a cluster.
+
+use anyhow::Context as _;
+use quorate_node::conformance::run_agent;
+use quorate_node::{Grants, LocalMachine, Work, WorkKind, program_name};
+use quorate_types::secret::check_variables;
+use quorate_types::{Payload, TraceId};
+use serde_json::json;
+
+use crate::args::plugin::RunArgs;
+use crate::commands::agent::check_is_agent;
+use crate::commands::agent::deploy::parse_env;
+use crate::commands::content;
+use crate::exit::{Exit, fatal};
+use crate::output::{self, Output, notice, raw};
+use crate::plugin::read;
+
+pub(super) fn run(args: &RunArgs, output: Output) -> anyhow::Result<()> {
+    let component = read(&args.component)?;
+    check_is_agent(&args.component.to_string_lossy(), &component)?;
+    let work = Work {
+        kind: if args.task { WorkKind::Task } else { WorkKind::Call },
+        id: "local".to_owned(),
+        attempt: 1,
+        capability: args.capability.clone().unwrap_or_default(),
+        content_type: args.content_type.clone(),
+        input: Payload::Inline(content(args.input.as_deref(), args.file.as_deref())?),
+        trace: TraceId(1),
+        deadline_ms: u64::try_from(args.deadline_ms.as_millis())?,
+    };
+    let usage = |message| fatal(Exit::Usage, message, "");
+    let env = parse_env(&args.env).map_err(usage)?;
+    check_variables(&env, &Default::default()).map_err(|error| usage(error.to_string()))?;
+    let machine = LocalMachine {
+        variables: env.into_iter().collect(),
+        hosts: args.http.clone().into(),
+        log: |level, text| notice(&format!("{level}: {text}")),
+    };
+    let grants =
+        if args.grants.is_empty() { Grants::ALL } else { args.grants.iter().copied().collect() };
+    let name = program_name(&component, &args.component);
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let reply = runtime
+        .context("cannot start the async runtime")?
+        .block_on(run_agent(&component, &name, grants, work, Box::new(machine)))
+        .map_err(|message| fatal(Exit::Failed, message, ""))?;
+    if output.is_json() {
+        return output.emit(&json!({ "reply": Payload::Inline(reply) }), |_| String::new());
+    }
+    raw(&reply)?;
+    if reply.ends_with(b"\n") { Ok(()) } else { output::end_line() }
+}

@@ -1,0 +1,44 @@
+//! The clock and the network for an agent that runs without a cluster.
+
+use std::sync::Arc;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_http_egress::HttpEgress;
+use quorate_types::RequestError;
+use quorate_types::http_egress::{EgressRequest, EgressResponse};
+use quorate_types::service::ReplyFuture;
+use quorate_wasm::Level;
+use quorate_wasm::conformance::Machine;
+
+/// This machine, as `quorate plugin run` offers it to an agent.
+pub struct LocalMachine {
+    /// The agent's environment variables.
+    pub variables: Vec<(String, String)>,
+    /// The HTTP allowlist.
+    pub hosts: Arc<[String]>,
+    /// Shows a log line, given its level and its text.
+    pub log: fn(&str, &str),
+}
+
+impl Machine for LocalMachine {
+    fn variables(&self) -> Vec<(String, String)> {
+        self.variables.clone()
+    }
+
+    fn now_ms(&self) -> u64 {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
+    }
+
+    fn log(&self, level: Level, text: &str) {
+        (self.log)(super::agent_logs::level_name(level), text);
+    }
+
+    fn send_http(
+        &self,
+        request: EgressRequest,
+    ) -> ReplyFuture<Result<EgressResponse, RequestError>> {
+        let hosts = Arc::clone(&self.hosts);
+        Box::pin(async move { HttpEgress::default().send(&hosts, request).await })
+    }
+}

@@ -1,0 +1,140 @@
+//! WASI programs as agents, on real nodes and under `quorate plugin run`.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use quorate_cli::local::LocalClusterSpec;
+use quorate_types::{Payload, TaskSpec};
+
+use crate::guests::text;
+use crate::guests::wasi::Probe;
+use crate::harness::{
+    QUORATE, TestCluster, agent, assert_mentions, cluster_spec, create_cluster_of, finished, until,
+    write_file,
+};
+
+pub(crate) fn probe() -> PathBuf {
+    Probe::Module.path()
+}
+
+/// Returns the exit code, standard output and standard error of a command that needs no cluster.
+fn offline(arguments: &[&str]) -> (Option<i32>, String, String) {
+    let output = Command::new(QUORATE).args(arguments).output().expect("spawned");
+    let [out, err] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).expect("text"));
+    (output.status.code(), out, err)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn programs_serve_calls_and_tasks_and_are_upgraded() {
+    let [module, handler] = [Probe::Module, Probe::Handler].map(Probe::bytes);
+    let env = TestCluster::of(3).await;
+    for (name, bytes) in [("upper", &module), ("web", &handler)] {
+        let file = write_file(env.dir(), &format!("{name}.wasm"), bytes);
+        env.exits(&format!("agent deploy {file} --replicas 3"), 0, &["3 of 3"]);
+        env.exits(&format!("call {name} --input hello"), 0, &["HELLO"]);
+        let input = write_file(env.dir(), "input", b"repeat 3000000");
+        let reply = env.run(&format!("call {name} --file {input}"));
+        assert_eq!(reply.matches('x').count(), 3_000_000);
+        let (capabilities, input) = (vec![name.into()], Payload::Inline("repeat 100000".into()));
+        let spec = TaskSpec { capabilities, input, ..TaskSpec::default() };
+        let task = env.client.submit(spec).await.expect("submitted").id;
+        let output = finished(&env.client, task).await.result;
+        assert!(matches!(output, Some(Payload::Blob { size: 100_000, .. })), "{output:?}");
+
+        let input = write_file(env.dir(), "input", b"panic out of cheese");
+        let fragments = ["out of cheese", "src/lib.rs:"];
+        env.exits(&format!("call {name} --file {input}"), 1, &fragments);
+        let task = env.run(&format!("task submit -c {name} --file {input} --max-attempts 1"));
+        let task = task.split_whitespace().find_map(|word| word.parse().ok()).expect("an id");
+        finished(&env.client, task).await;
+        env.exits(&format!("task why {task}"), 0, &fragments);
+        env.exits(&format!("agent logs {name}"), 0, &fragments);
+    }
+
+    // One file runs under two names, and a new version may have another shape.
+    env.run(&format!("agent apply {} --plugin upper", env.path("web.wasm").display()));
+    env.exits("call upper --input request", 0, &["/upper"]);
+    env.run("agent rollback upper");
+    env.exits("call upper --input request", 0, &["REQUEST"]);
+
+    let other = text(r#"(component (instance $i) (export "a:b/c" (instance $i)))"#);
+    let other = write_file(env.dir(), "other.wasm", &other);
+    env.exits(&format!("agent deploy {other}"), 2, &["exports `a:b/c`", "wasi:cli/run"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn signed_program_has_the_name_and_grants_of_its_manifest() {
+    let module = Probe::Module.bytes();
+    let agents = vec![vec![agent("configured", "upper@1.0.0", 1)]];
+    let spec = |dir: &Path| LocalClusterSpec { agents, signed: true, ..cluster_spec(dir, 1) };
+    let env = TestCluster::launch(|dir| create_cluster_of(QUORATE, &spec(dir))).await;
+    let file = write_file(env.dir(), "main.wasm", &module);
+    env.exits(&format!("agent deploy {file}"), 5, &["is not signed"]);
+
+    let key = env.path("publisher.key");
+    let sign = format!("plugin sign {file} --name upper --version 1.0.0 --key {}", key.display());
+    let sign = |more: &str| offline(&format!("{sign}{more}").split(' ').collect::<Vec<_>>());
+    assert_mentions(&sign("").1, &["clock, log, random"]);
+    let manifest: serde_json::Value =
+        serde_json::from_str(&sign(" --grant log -o json").1).expect("JSON");
+    let publisher = manifest["publisher"].as_str().expect("a key");
+    env.run(&format!("plugin trust {publisher} --name acme --grant log"));
+    env.run(&format!("plugin push {file}"));
+    env.exits("call upper --input hello", 0, &["HELLO"]);
+    env.exits(&format!("agent deploy {file} --name second -c second"), 0, &["1 of 1"]);
+    env.exits("call second --input hash", 1, &["need the grant `random`"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn panic_of_a_policy_is_explained() {
+    let [policy, program] =
+        [Probe::Policy, Probe::Module].map(|it| it.path().display().to_string());
+    let env = TestCluster::of(1).await;
+    env.run(&format!("agent deploy {program} --name probe"));
+    let apply =
+        |after| format!(r#"policy apply {policy} --slot failure --config {{"after":{after}}}"#);
+    let fragments = ["out of plans", "policy.rs:"];
+    assert_mentions(&env.try_run(&apply(1)).1, &fragments);
+    env.run(&apply(3));
+    for _plan in 0..3 {
+        env.exits("call probe --input panic", 1, &["panicked"]);
+    }
+    let explained = until("the panic is shown", || {
+        Some(env.try_run("policy explain").1).filter(|text| text.contains("failed on n1"))
+    });
+    assert_mentions(&explained, &fragments);
+}
+
+#[test]
+fn agent_runs_once_without_a_cluster() {
+    let run = |probe: Probe, arguments: &[&str]| {
+        offline(&[&["plugin", "run", probe.path().to_str().expect("text")], arguments].concat())
+    };
+    let (code, out, err) = run(Probe::Module, &["--input", "print a"]);
+    assert_eq!((code, &*out, &*err), (Some(0), "out a\n", "warn: err a\n"));
+    assert_eq!(run(Probe::Module, &["-i", "env A", "--env", "A=b=c"]).1.trim_end(), "b=c");
+
+    let server = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let host = server.local_addr().expect("an address").to_string();
+    std::thread::spawn(move || {
+        let (mut stream, mut request) = (server.accept()?.0, Vec::new());
+        while !request.ends_with(b"ping") {
+            let mut byte = [0];
+            stream.read_exact(&mut byte)?;
+            request.extend(byte);
+        }
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\npong")
+    });
+    let post = format!("post {host}");
+    assert_eq!(run(Probe::Agent, &["-i", &post, "--http", &host]).1.trim_end(), "pong");
+    for (probe, arguments, expected, fragment) in [
+        (Probe::Command, &["-i", &post][..], 1, "is not allowed"),
+        (Probe::Module, &["-i", "sleep 3600000", "--deadline", "50"], 1, "timed out after 50 ms"),
+        (Probe::Policy, &[], 2, "is a policy"),
+    ] {
+        let (code, _out, err) = run(probe, arguments);
+        assert!(code == Some(expected) && err.contains(fragment), "{code:?} {err}");
+    }
+}
