@@ -16,4 +16,5 @@ mod plugins;
 mod queues;
 mod recovery;
 mod rolling_upgrade;
+mod secrets;
 mod stream;
