@@ -48,6 +48,17 @@ fn agent_section(LocalAgent { name, plugin, slots, http, swarms }: &LocalAgent) 
     )
 }
 
+/// Points a node at the cluster's compile cache, unless its config file names a cache already.
+pub(super) fn share_compile_cache(file: &Path) -> anyhow::Result<()> {
+    let plugins = quorate_node::NodeConfig::read(file)?.plugins;
+    if plugins.cache_dir.is_none() {
+        let line = format!("\nunsigned = {}\n", plugins.unsigned);
+        let shared = format!("{line}cache_dir = \"../compiled\"\n");
+        fs::write(file, fs::read_to_string(file)?.replacen(&line, &shared, 1))?;
+    }
+    Ok(())
+}
+
 /// Appends the agents that a config file lacks. Existing entries may have been edited, so they are
 /// kept, but they must allow what is requested.
 pub(super) fn add_agents(file: &Path, agents: &[LocalAgent]) -> anyhow::Result<()> {

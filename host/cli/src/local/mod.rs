@@ -75,8 +75,6 @@ struct NodeProcess {
     child: Option<Child>,
 }
 
-const CACHE_SETTING: &str = "QUORATE_PLUGINS_CACHE_DIR";
-
 /// A local cluster. Dropping it kills its nodes and removes a temporary directory.
 #[derive(Debug)]
 pub struct LocalCluster {
@@ -89,8 +87,6 @@ pub struct LocalCluster {
     dir: PathBuf,
     /// The directory lock, held from the first node start.
     dir_lock: Option<File>,
-    /// Whether the nodes share one compile cache, so that each component is compiled once.
-    pub(crate) shares_cache: bool,
     _temporary: Option<tempfile::TempDir>,
 }
 
@@ -125,17 +121,7 @@ impl LocalCluster {
             nodes.push(NodeProcess { file, log, api, join, byzantine: false, child: None });
         }
         let (spec, servers) = (spec.clone(), members);
-        Ok(Self {
-            launch,
-            token,
-            nodes,
-            spec,
-            servers,
-            dir,
-            dir_lock: None,
-            shares_cache: false,
-            _temporary: temporary,
-        })
+        Ok(Self { launch, token, nodes, spec, servers, dir, dir_lock: None, _temporary: temporary })
     }
 
     /// Starts the servers. [`Self::wait_all_ready`] admits the workers and starts them.
@@ -160,6 +146,11 @@ impl LocalCluster {
             )?;
         }
         Ok(())
+    }
+
+    /// Gives the nodes one compile cache from the next start, so that each component is compiled once.
+    pub(crate) fn share_compile_cache(&self) -> anyhow::Result<()> {
+        self.nodes.iter().try_for_each(|node| config_file::share_compile_cache(&node.file))
     }
 
     /// Makes a node Byzantine from its next start.
@@ -189,9 +180,6 @@ impl LocalCluster {
             if setting.is_some_and(|name| OWN_SETTINGS.iter().any(|own| name.starts_with(own))) {
                 command.env_remove(&variable);
             }
-        }
-        if self.shares_cache && std::env::var_os(CACHE_SETTING).is_none() {
-            command.env(CACHE_SETTING, std::path::absolute(self.dir.join("compiled"))?);
         }
         let child = command.spawn().context("cannot start a node process")?;
         node.child = Some(child);

@@ -40,7 +40,7 @@ pub(super) fn count_configs(dir: &Path, first: usize, of_workers: bool) -> usize
 /// of the cost of a start. The arguments are the nodes' config files.
 fn copy_compile_cache(from: &Path, to: &Path) -> std::io::Result<()> {
     let [from, to] = [from, to].map(|file| file.with_file_name("data").join("compiled"));
-    if to.exists() {
+    if to.exists() || !from.exists() {
         return Ok(());
     }
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&to)?;

@@ -70,7 +70,7 @@ async fn run_cluster(args: &DevArgs, launch: &Launch, output: Output) -> anyhow:
     let mut cluster = LocalCluster::create(&spec, launch.clone())?;
     cluster.add_workers(&vec![LocalWorker::default(); args.workers.into()])?;
     cluster.allow_http(&args.http)?;
-    cluster.shares_cache = true;
+    cluster.share_compile_cache()?;
     cluster.start()?;
     let ready = tokio::select! {
         ready = cluster.wait_all_ready(READY_TIMEOUT) => Some(ready?),
