@@ -22,6 +22,7 @@ mod secrets;
 mod tasks;
 mod worker;
 mod worker_nodes;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -83,6 +83,7 @@ impl Shard {
             let lost = self.lose(at, id, token, reason, &mut discarded);
             assert!(lost.is_some(), "the indexed lease of {id} is missing");
         }
+        self.follow_up(at, &mut discarded, 0);
         self.retire_recorded();
         self.kv.reset_generation(at);
     }

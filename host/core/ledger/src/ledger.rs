@@ -12,7 +12,7 @@ use crate::clock::ClockOffset;
 use crate::command::{Command, ShardCommand, SystemCommand};
 use crate::entry::ApplyAt;
 use crate::limits::Limits;
-use crate::mirror::Journal;
+use crate::mirror::RecentCommands;
 use crate::outcome::{Applied, ApplyError, Events, Outcome, StepResult};
 use crate::set_hash::{RecordHash, SetHash};
 use crate::shard::Shard;
@@ -25,7 +25,7 @@ pub struct Ledger {
     pub(crate) time: Time,
     pub(crate) system: System,
     pub(crate) shard: Shard,
-    pub(crate) journal: Journal,
+    pub(crate) recent: RecentCommands,
     role: GroupRole,
     /// The highest feature level that this binary supports. Not part of the replicated state.
     known: u32,
@@ -52,7 +52,7 @@ impl Ledger {
             time: Time::ZERO,
             system: System::new(faults, limits),
             shard: Shard::new(group, faults, limits),
-            journal: Journal::default(),
+            recent: RecentCommands::default(),
             role: GroupRole::Both,
             known: faults.injected().feature_level_known.unwrap_or(FEATURE_LEVEL_SUPPORTED),
         }

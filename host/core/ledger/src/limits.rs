@@ -13,6 +13,7 @@ use quorate_types::limits::{
 };
 use quorate_types::rollout::{Plan, WHOLE_PPM};
 use quorate_types::text::clipped;
+use quorate_types::workflow::TIMER_MS_MAX;
 use quorate_types::{AgentSpec, Payload, RequestError, TaskSpec};
 
 use crate::command::Activate;
@@ -208,6 +209,13 @@ pub fn check_payload(what: &str, payload: &Payload) -> Result<(), RequestError> 
         }),
         Payload::Inline(_) | Payload::Blob { .. } => Ok(()),
     }
+}
+
+pub(crate) fn check_timer(what: &str, ms: u64) -> Result<(), RequestError> {
+    if ms > TIMER_MS_MAX {
+        return invalid(format!("{what} is {ms}; it must be at most {TIMER_MS_MAX} (10 years)"));
+    }
+    Ok(())
 }
 
 pub(crate) fn check_policy(policy: &Activate) -> Result<(), RequestError> {

@@ -1,7 +1,7 @@
 //! The partial copy of the state that a worker node holds, and the changes that update it.
 //!
 //! A worker has the whole system state. It starts from a snapshot without tasks and keys, and then
-//! applies the same system commands as the servers, which retain the recent ones in a [`Journal`].
+//! applies the same system commands as the servers, which retain the recent ones in [`RecentCommands`].
 //! Of a shard it has single tasks, which arrive as whole records. Neither the snapshot nor the
 //! commands carry the ciphertext of secrets.
 
@@ -20,11 +20,11 @@ use crate::shard::task::{Phase, Task};
 
 /// Bytes of retained commands: about 20,000 registrations. A worker that has missed more gets a
 /// snapshot.
-const JOURNAL_BYTES_MAX: usize = 4 << 20;
+const RECENT_BYTES_MAX: usize = 4 << 20;
 
 /// The latest system commands, retained while the cluster has workers. Not replicated state.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Journal {
+pub(crate) struct RecentCommands {
     entries: OrdMap<Index, Bytes>,
     bytes: usize,
     /// Every system command after this index is in `entries`.
@@ -32,7 +32,7 @@ pub(crate) struct Journal {
     restored_at: Index,
 }
 
-impl Journal {
+impl RecentCommands {
     pub(crate) fn restored(index: Index) -> Self {
         Self { start: index, restored_at: index, ..Self::default() }
     }
@@ -40,7 +40,7 @@ impl Journal {
     fn push(&mut self, index: Index, entry: Bytes) {
         self.bytes += entry.len();
         self.entries.insert(index, entry);
-        while self.bytes > JOURNAL_BYTES_MAX
+        while self.bytes > RECENT_BYTES_MAX
             && let Some((oldest, entry)) = self.entries.get_min().cloned()
         {
             self.entries.remove(&oldest);
@@ -88,7 +88,7 @@ impl Ledger {
             return;
         }
         if self.system.member_list.workers().is_empty() {
-            return self.journal.skip_to(self.index);
+            return self.recent.skip_to(self.index);
         }
         // A worker has no idempotency keys, so it gets only the commands that execute.
         let entry = if let Command::Keyed(key, inner) = command {
@@ -99,25 +99,25 @@ impl Ledger {
         };
         if let Some(entry) = entry {
             // The encoder's buffer has spare capacity.
-            self.journal.push(self.index, Bytes::copy_from_slice(&entry));
+            self.recent.push(self.index, Bytes::copy_from_slice(&entry));
         }
     }
 
     /// The system commands after an index, or `None` if some of them are no longer retained.
     pub fn system_entries_after(&self, index: Index) -> Option<Vec<(Index, Bytes)>> {
-        let later = self.journal.entries.range(Index(index.0.saturating_add(1))..);
-        (index >= self.journal.start)
+        let later = self.recent.entries.range(Index(index.0.saturating_add(1))..);
+        (index >= self.recent.start)
             .then(|| later.map(|(at, entry)| (*at, entry.clone())).collect())
     }
 
     /// An index after which the system state has not changed.
     pub fn system_changed_at(&self) -> Index {
-        self.journal.entries.get_max().map_or(self.journal.start, |(index, _entry)| *index)
+        self.recent.entries.get_max().map_or(self.recent.start, |(index, _entry)| *index)
     }
 
     /// The index of the snapshot that this state was restored from, or 0.
     pub const fn restored_at(&self) -> Index {
-        self.journal.restored_at
+        self.recent.restored_at
     }
 
     /// A snapshot without tasks, keys and the ciphertext of secrets.
@@ -167,7 +167,7 @@ impl Ledger {
         entry: &[u8],
     ) -> Result<Vec<EventKind>, ApplyError> {
         let applied = self.apply(index, entry)?;
-        self.journal.skip_to(index);
+        self.recent.skip_to(index);
         Ok(applied.events)
     }
 

@@ -9,6 +9,7 @@ use quorate_types::agent::Promoted;
 use quorate_types::kv::KvResponse;
 use quorate_types::recovery::TasksChanged;
 use quorate_types::view::Submitted;
+use quorate_types::workflow::{GraphSubmitted, JournalWritten};
 use quorate_types::{
     AgentId, EventKind, GroupId, GroupRole, Incarnation, Index, NodeId, PolicyEpoch, RequestError,
     TaskState, Time, Token,
@@ -53,7 +54,7 @@ pub enum Outcome {
     Kv(Vec<KvResponse>),
     /// The first answer under the key, if any, in response to `ClaimKey` and `RecordKey`.
     Recorded(Option<Bytes>),
-    /// The response to `RetryTasks` and `RemoveTasks`.
+    /// The response to `RetryTasks`, `RemoveTasks` and `CancelTasks`.
     TasksChanged(TasksChanged),
     /// One answer per attempt, in response to `Finish`.
     Finished(Vec<Result<(), RequestError>>),
@@ -65,6 +66,10 @@ pub enum Outcome {
     Invitation(InvitationInfo),
     /// The id of the node that joined.
     Joined(NodeId),
+    /// The response to `WriteJournal`.
+    JournalWritten(JournalWritten),
+    /// The response to `SubmitGraph`.
+    GraphSubmitted(GraphSubmitted),
     /// One outcome per command, in response to `Batch`.
     Batch(Vec<Outcome>),
     /// The command was rejected. Only the audit log may have changed.

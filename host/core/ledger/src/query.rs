@@ -8,6 +8,7 @@ mod placement;
 mod secrets;
 mod timing;
 mod work;
+mod workflows;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

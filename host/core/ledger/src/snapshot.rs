@@ -63,6 +63,8 @@ struct Header {
     schedules: u64,
     #[serde(default, skip_serializing_if = "CivilClock::is_unset")]
     clock: CivilClock,
+    #[serde(default, skip_serializing_if = "is_zero")]
+    workflow_records: u64,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
@@ -161,6 +163,7 @@ impl Ledger {
             paused_queues: count(self.shard.indexes.by_queue.paused.len()),
             schedules: count(self.shard.schedules.records.len()),
             clock: self.shard.clock.clone(),
+            workflow_records: count(self.shard.workflows.record_count()),
         };
         bytes.extend_from_slice(&KIND.to_be_bytes());
         bytes.extend_from_slice(&VERSION.to_be_bytes());
@@ -180,6 +183,7 @@ impl Ledger {
         self.shard.policies.values().for_each(|adopted| cbor::append(bytes, adopted));
         self.shard.decided.values().for_each(|decided| cbor::append(bytes, decided));
         self.shard.kv.records().for_each(|record| cbor::append(bytes, &record));
+        self.shard.workflows.records().for_each(|record| cbor::append(bytes, &record));
     }
 
     /// Restores a snapshot into `empty`, a new ledger of the same group.
@@ -215,7 +219,7 @@ impl Ledger {
             return Err(RestoreError::Level { agreed, known });
         }
         ledger.index = head.index;
-        ledger.journal = crate::mirror::Journal::restored(head.index);
+        ledger.recent = crate::mirror::RecentCommands::restored(head.index);
         ledger.advance(head.time);
         ledger.shard.store_clock(head.clock);
         ledger.system.counters = head.system;
@@ -261,6 +265,9 @@ impl Ledger {
             if !ledger.shard.kv.restore(read(rest)?) {
                 return Err(RestoreError::Body("inconsistent key-value record".to_owned()));
             }
+        }
+        for _record in 0..head.workflow_records {
+            ledger.shard.restore_workflow_record(read(rest)?);
         }
         Ok(ledger)
     }

@@ -75,7 +75,8 @@ impl Views {
         self.layout.shards().filter_map(|group| self.group(group))
     }
 
-    fn shard_of(&self, task: TaskId) -> Option<&Arc<Ledger>> {
+    /// The ledger of the shard that a task id names.
+    pub fn shard_of(&self, task: TaskId) -> Option<&Arc<Ledger>> {
         self.group(self.layout.group_of_task(task)?)
     }
 }

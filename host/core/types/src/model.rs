@@ -26,3 +26,4 @@ pub mod swarm;
 pub mod task;
 pub mod view;
 pub mod worker;
+pub mod workflow;

@@ -11,7 +11,9 @@ use quorate_types::agent::{AgentDetail, AgentOptions, Registration};
 use quorate_types::attestation::{AttemptFailure, AttemptResult};
 use quorate_types::deadlines::Deadlines;
 use quorate_types::rng::Rng;
+use quorate_types::service::WorkflowRequest;
 use quorate_types::worker::{AttemptEnd, Deferral, Work, WorkerCallId, WorkerRequest};
+use quorate_types::workflow::JournalWrite;
 use quorate_types::{AgentId, AgentSpec, Incarnation, NodeId, Request, Time};
 
 use self::call_polls::CallPolls;
@@ -211,6 +213,7 @@ fn sender_of(cx: &Ctx<'_>, request: &Request) -> Option<(AgentId, Incarnation)> 
             | WorkerRequest::TaskOutput(task, token, _)
             | WorkerRequest::DeferTask(Deferral { task, token, .. }),
         )
+        | Request::Workflow(WorkflowRequest::Write(JournalWrite { task, token, .. }))
         | Request::Complete(task, token, _)
         | Request::Fail(task, token, ..) => {
             let lease = cx.view.lease(task).filter(|lease| lease.token == token)?;

@@ -249,8 +249,11 @@ impl Placement {
             TaskState::Cancelled => Outcome::Unused,
         };
         if let Some((token, pick, started)) = self.running.remove(&task) {
+            let has_suspended =
+                || cx.view.shard_of(task).is_some_and(|it| it.was_suspended(task, token));
             let outcome = match outcome {
                 _ if attested == Some(token) => Outcome::Ok,
+                Outcome::Timeout if has_suspended() => Outcome::Ok,
                 Outcome::Error if cx.view.was_deferred(task, token) => Outcome::Unused,
                 Outcome::Ok
                 | Outcome::Error

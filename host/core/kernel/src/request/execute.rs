@@ -180,6 +180,8 @@ impl Requests {
             Outcome::Requeued { .. } => reply(Reply::Done),
             Outcome::Recorded(answer) => reply(Reply::Recorded(answer)),
             Outcome::TasksChanged(changed) => reply(Reply::TasksChanged(changed)),
+            Outcome::JournalWritten(written) => reply(Reply::JournalWritten(written)),
+            Outcome::GraphSubmitted(graph) => reply(Reply::GraphSubmitted(graph)),
             Outcome::Promoted(promoted) => reply(Reply::Promoted(promoted)),
             Outcome::Finished(each) => reply(Reply::Reported(each)),
             Outcome::Kv(mut responses) => {

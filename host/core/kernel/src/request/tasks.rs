@@ -52,13 +52,16 @@ pub(super) fn submit(group: Option<GroupId>, batch: Vec<Submission>) -> Plan {
 }
 
 pub(super) fn read(cx: &Ctx<'_>, task: TaskId, stale: bool) -> Answer {
-    match cx.view.task(task) {
-        Some(view) => Ok(Reply::Task(Box::new(view), stale)),
-        None if cx.view.was_purged(task) => {
-            Err(RequestError::NotFound(format!("task {task} (finished, record expired)")))
-        }
-        None => Err(absent(task)),
+    let view = cx.view.task(task).ok_or_else(|| missing(cx, task))?;
+    Ok(Reply::Task(Box::new(view), stale))
+}
+
+/// The error for a task that a read did not find.
+pub(super) fn missing(cx: &Ctx<'_>, task: TaskId) -> RequestError {
+    if cx.view.was_purged(task) {
+        return RequestError::NotFound(format!("task {task} (finished, record expired)"));
     }
+    absent(task)
 }
 
 pub(super) fn explain(cx: &Ctx<'_>, task: TaskId) -> Answer {

@@ -15,6 +15,7 @@ use quorate_types::recovery::{RecoveryPlan, TaskSelector};
 use quorate_types::secret::EncryptedSecret;
 use quorate_types::swarm::SwarmChange;
 use quorate_types::worker::{AttemptEnd, Deferral, FEATURE_LEVEL_HANDLERS};
+use quorate_types::workflow::{GraphTask, JournalWrite, Signal};
 use quorate_types::{
     AgentId, AgentSpec, Digest, Incarnation, Index, NodeId, Payload, Submission, TaskId, Time,
     Token,
@@ -270,6 +271,14 @@ commands! {
         SetLimits(limits: TaskLimits) = 122 in Alone, FEATURE_LEVEL_TASK_LIMITS;
         /// Ends an attempt that counts neither as failed nor as lost.
         Defer(deferral: Deferral) = 123 in Shared, FEATURE_LEVEL_HANDLERS;
+        /// Adds to a leased task's journal, and may suspend it. Returns `Outcome::JournalWritten`.
+        WriteJournal(change: JournalWrite) = 124 in Shared, FEATURE_LEVEL_WORKFLOWS;
+        /// Settles a task's signal.
+        Signal(signal: Signal) = 125 in Shared, FEATURE_LEVEL_WORKFLOWS;
+        /// Submits all of these tasks, or none. Returns `Outcome::GraphSubmitted`.
+        SubmitGraph(tasks: Vec<GraphTask>) = 126 in Shared, FEATURE_LEVEL_WORKFLOWS;
+        /// Cancels tasks, with a grace period in milliseconds. Returns `Outcome::TasksChanged`.
+        CancelTasks(selector: TaskSelector, grace_ms: u64) = 127 in Alone, FEATURE_LEVEL_WORKFLOWS;
     }
 
     // The other variants of `Command`, with their decoders.

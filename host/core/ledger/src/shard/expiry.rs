@@ -1,6 +1,6 @@
 //! Task expiry. A sweep dead-letters tasks past their deadline or queue timeout, and purges
-//! finished tasks after their retention, or sooner if there are too many. The leader proposes the
-//! sweep, and ledger time decides what is due.
+//! finished tasks after their retention, or sooner if there are too many. It also fires the timers of
+//! workflows. The leader proposes the sweep, and ledger time decides what is due.
 
 use quorate_types::{TaskId, Time};
 
@@ -12,19 +12,23 @@ use crate::outcome::{Events, Outcome};
 
 impl Shard {
     pub(super) fn sweep(&mut self, at: ApplyAt, events: &mut Events) -> Outcome {
-        let (mut dead, mut purged) = (0, 0);
-        for _bounded in 0..SWEEP_MAX {
+        let (mut dead, mut purged, mut records) = (0, 0, 0);
+        while records < SWEEP_MAX {
             if let Some(id) = self.overdue(at.now) {
                 self.time_out(at, id, events);
                 dead += 1;
+                records += 1;
+            } else if self.fire_timer(at, events) {
+                records += 1;
             } else if let Some(id) = self.purgeable(at.now) {
-                self.purge(id);
+                records += self.discard(at, id, events);
                 purged += 1;
             } else {
                 break;
             }
         }
-        let more = self.overdue(at.now).or_else(|| self.purgeable(at.now)).is_some();
+        let more = self.overdue(at.now).or_else(|| self.purgeable(at.now)).is_some()
+            || self.workflows.next_due(at.now).is_some_and(|due| due <= at.now);
         Outcome::Swept { dead, purged, more }
     }
 
@@ -32,8 +36,8 @@ impl Shard {
     pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
         let due = self.indexes.due.get_min().map(|(due, _id)| *due);
         let expires = self.indexes.expires.get_min().map(|(expires, _id)| *expires);
-        let over_limit = self.is_over_limit().then_some(now);
-        [due, expires, over_limit].into_iter().flatten().min()
+        let over_limit = (self.is_over_limit() || self.excess_journal().is_some()).then_some(now);
+        [due, expires, over_limit, self.workflows.next_due(now)].into_iter().flatten().min()
     }
 
     fn overdue(&self, now: Time) -> Option<TaskId> {
@@ -43,7 +47,12 @@ impl Shard {
     /// The next task to purge. Over the limit, the task whose retention ends first goes early.
     fn purgeable(&self, now: Time) -> Option<TaskId> {
         let (expires, id) = self.indexes.expires.get_min()?;
-        (*expires <= now || self.is_over_limit()).then_some(*id)
+        (*expires <= now || self.is_over_limit()).then_some(*id).or_else(|| self.excess_journal())
+    }
+
+    /// Journals have a limit of their own, so that a large one does not evict plain tasks.
+    fn excess_journal(&self) -> Option<TaskId> {
+        self.workflows.excess(self.limits.finished_bytes_max)
     }
 
     fn time_out(&mut self, at: ApplyAt, id: TaskId, events: &mut Events) {

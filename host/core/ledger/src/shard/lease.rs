@@ -72,6 +72,8 @@ impl Shard {
         if let Some(recovery) = &mut task.recovery {
             recovery.shared = false;
         }
+        let last = task.progress().decisions.last();
+        let resumes = last.is_some_and(|last| task.was_suspended(last.token));
         task.decided(Decision {
             agent: assignment.agent,
             policy_epoch: assignment.policy_epoch,
@@ -83,7 +85,7 @@ impl Shard {
             at: at.now,
             ended: None,
         });
-        events.push(task.event(Some(&lease), None));
+        events.push(task.event(Some(&lease), resumes.then(|| "resumed".to_owned())));
         self.store(task);
         Ok(token)
     }
@@ -196,7 +198,18 @@ impl Shard {
         (stage, reason): (Phase, String),
         events: &mut Events,
     ) {
-        task.progress_mut().stage = stage;
+        task.progress_mut().stage = match stage {
+            Phase::DeadLetter { at } if self.workflows.is_cancelling(task.id) => {
+                Phase::Cancelled { at }
+            }
+            Phase::DeadLetter { .. }
+            | Phase::Queued
+            | Phase::Suspended
+            | Phase::Retrying { .. }
+            | Phase::Leased(_)
+            | Phase::Completed { .. }
+            | Phase::Cancelled { .. } => stage,
+        };
         if lease.attester.is_some() {
             task.exclude_nodes();
         }
@@ -282,7 +295,7 @@ impl Shard {
                 return Err(RequestError::Conflict(reason));
             }
         }
-        self.end(at, &task, Phase::Cancelled { at: at.now }, "cancelled by its owner", events);
+        self.cancel_within(at, id, 0, events);
         Ok(Outcome::Done)
     }
 
@@ -326,6 +339,7 @@ fn check_token(task: &Task, token: Token, newest: Token) -> Result<&TaskLease, R
         Phase::Leased(lease) => format!("the task is leased under token {}", lease.token),
         Phase::Completed { token, .. } => format!("the task was completed under token {token}"),
         Phase::Queued
+        | Phase::Suspended
         | Phase::Retrying { .. }
         | Phase::DeadLetter { .. }
         | Phase::Cancelled { .. } => {

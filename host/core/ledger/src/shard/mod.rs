@@ -28,6 +28,7 @@ pub(crate) mod stored;
 mod submit;
 pub(crate) mod task;
 mod task_set;
+pub(crate) mod workflows;
 
 use std::sync::Arc;
 
@@ -43,6 +44,7 @@ use self::index::TaskIndex;
 use self::schedules::Schedules;
 use self::spec::SpecCache;
 use self::task::Task;
+use self::workflows::WorkflowTable;
 use crate::clock::CivilClock;
 use crate::command::{AdoptedStatus, ShardCommand};
 use crate::entry::ApplyAt;
@@ -147,6 +149,7 @@ pub(crate) struct Shard {
     pub(crate) decided: OrdMap<PolicyEpoch, EpochCount>,
     pub(crate) kv: Kv,
     pub(crate) schedules: Schedules,
+    pub(crate) workflows: WorkflowTable,
     /// The whole group's clock. It is here because the order of the indexes depends on it.
     pub(crate) clock: CivilClock,
     /// Derived from `tasks`, except for the list of paused queues.
@@ -172,6 +175,7 @@ impl Shard {
             decided: OrdMap::new(),
             kv: Kv::of(number, faults),
             schedules: Schedules::default(),
+            workflows: WorkflowTable::default(),
             clock: CivilClock::default(),
             indexes: TaskIndex::default(),
             sum: SetHash::default(),
@@ -190,6 +194,7 @@ impl Shard {
         command: ShardCommand,
         events: &mut Events,
     ) -> Outcome {
+        let first_event = events.len();
         let step = match command {
             ShardCommand::Submit(submissions) => Ok(self.submit(at, submissions, events)),
             ShardCommand::Assign(assignments) => Ok(self.assign(at, assignments, events)),
@@ -211,7 +216,13 @@ impl Shard {
             ShardCommand::Defer(deferral) => self.defer(at, deferral, events),
             ShardCommand::Lose(attempts) => Ok(self.lose_attempts(at, attempts, events)),
             ShardCommand::RetryTasks(selector) => self.retry_tasks(at, &selector, events),
-            ShardCommand::RemoveTasks(selector) => self.remove_tasks(&selector),
+            ShardCommand::RemoveTasks(selector) => self.remove_tasks(at, &selector, events),
+            ShardCommand::CancelTasks(selector, grace_ms) => {
+                self.cancel_tasks(at, &selector, grace_ms, events)
+            }
+            ShardCommand::WriteJournal(write) => self.write_journal(at, write, events),
+            ShardCommand::Signal(signal) => self.signal(at, signal, events),
+            ShardCommand::SubmitGraph(tasks) => self.submit_graph(at, tasks, events),
             ShardCommand::AgentKv { agent, incarnation, request } => {
                 self.check_primary(agent, incarnation).map(|()| self.kv.apply(at, vec![request]))
             }
@@ -234,6 +245,7 @@ impl Shard {
             ShardCommand::Kv(requests) => Ok(self.kv.apply(at, requests)),
             ShardCommand::KvExpire(leases) => Ok(self.kv.expire(at, &leases)),
         };
+        self.follow_up(at, events, first_event);
         step.unwrap_or_else(Outcome::Rejected)
     }
 
@@ -317,6 +329,7 @@ impl Shard {
         let mut sum = self.sum;
         sum.add(RecordHash::of("shard", &self.counters));
         sum.merge(self.kv.sum());
+        sum.merge(self.workflows.sum());
         sum
     }
 
@@ -324,6 +337,7 @@ impl Shard {
         let mut sum = SetHash::default();
         sum.add(RecordHash::of("shard", &self.counters));
         sum.merge(self.kv.recompute_sum());
+        sum.merge(self.workflows.recompute_sum());
         self.tasks.values().for_each(|task| sum.add(task.hash()));
         self.agents.values().for_each(|adopted| sum.add(RecordHash::of("adopted-agent", adopted)));
         self.policies

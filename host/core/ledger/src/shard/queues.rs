@@ -27,6 +27,8 @@ pub(crate) struct QueueTotals {
     waiting: OrdMap<Time, u64>,
     /// The number of those that may not start at ledger time.
     delayed: u64,
+    /// The number of suspended tasks, which count as queued but wait for no agent.
+    suspended: u64,
 }
 
 impl QueueTotals {
@@ -36,7 +38,8 @@ impl QueueTotals {
 
     pub(crate) fn depth(&self) -> u64 {
         let waits = |state| matches!(state, TaskState::Queued | TaskState::Retrying);
-        self.by_state().filter_map(|(state, count)| waits(state).then_some(count)).sum()
+        let waiting = self.by_state().filter_map(|(state, count)| waits(state).then_some(count));
+        waiting.sum::<u64>().saturating_sub(self.suspended)
     }
 
     /// The number of waiting tasks that may not start at `now`, which may be after ledger time.
@@ -105,6 +108,7 @@ impl QueueTable {
             if let Some(count) = totals.count_of(task.state()) {
                 *count += 1;
             }
+            totals.suspended += u64::from(task.is_suspended());
             if let Some(from) = ready_from {
                 *totals.waiting.entry(waits_from(task, from)).or_default() += 1;
                 totals.delayed += u64::from(from > now);
@@ -117,6 +121,7 @@ impl QueueTable {
             if let Some(count) = totals.count_of(task.state()) {
                 *count = count.saturating_sub(1);
             }
+            totals.suspended = totals.suspended.saturating_sub(u64::from(task.is_suspended()));
             if let Some(from) = ready_from {
                 count_down(&mut totals.waiting, &waits_from(task, from));
                 totals.delayed = totals.delayed.saturating_sub(u64::from(from > now));

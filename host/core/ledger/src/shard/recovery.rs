@@ -50,7 +50,7 @@ pub(crate) struct RecoveryState {
     pub(crate) suspected: bool,
     /// Whether the worker of the current attempt has already lost another task.
     pub(crate) shared: bool,
-    /// The time at which an operator last queued the task again.
+    /// The time at which an operator or the end of a wait last queued the task.
     pub(crate) retried: Option<Time>,
     /// The failure policy's latest decisions, oldest first.
     pub(crate) decisions: Vec<Recovery>,
@@ -92,6 +92,7 @@ impl Task {
             Phase::Retrying { at } => at,
             Phase::Leased(_) => self.progress().decisions.last()?.at,
             Phase::Queued
+            | Phase::Suspended
             | Phase::Completed { .. }
             | Phase::DeadLetter { .. }
             | Phase::Cancelled { .. } => return None,

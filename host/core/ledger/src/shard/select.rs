@@ -1,5 +1,5 @@
-//! An operator's retry and removal of tasks, by id or by filter. A filter is applied in pages, one
-//! entry each, so that it does not hold up other entries.
+//! An operator's retry, cancellation and removal of tasks, by id or by filter. A filter is applied in
+//! pages, one entry each, so that it does not hold up other entries.
 
 use std::sync::Arc;
 
@@ -9,6 +9,7 @@ use quorate_types::{RequestError, TaskId, TaskSpec, TaskState};
 use super::Shard;
 use super::task::{Phase, Task};
 use crate::entry::ApplyAt;
+use crate::limits::check_timer;
 use crate::outcome::{Events, Outcome, StepResult};
 
 /// Tasks examined per entry.
@@ -33,8 +34,33 @@ const RETRY: Accepted = Accepted {
     default: &[TaskState::DeadLetter],
     rule: "only a dead-letter, cancelled or retrying task can be retried",
 };
+const UNFINISHED: &[TaskState] = &[TaskState::Queued, TaskState::Leased, TaskState::Retrying];
+const CANCEL: Accepted = Accepted {
+    states: UNFINISHED,
+    default: UNFINISHED,
+    rule: "only an unfinished task can be cancelled",
+};
 
 impl Shard {
+    pub(super) fn cancel_tasks(
+        &mut self,
+        at: ApplyAt,
+        selector: &TaskSelector,
+        grace_ms: u64,
+        events: &mut Events,
+    ) -> StepResult {
+        check_timer("grace_ms", grace_ms)?;
+        if let TaskSelector::Id(id) = selector
+            && self.find(*id)?.state() == TaskState::Cancelled
+        {
+            return Ok(Outcome::TasksChanged(TasksChanged::default()));
+        }
+        let (tasks, next) = self.select(selector, &CANCEL)?;
+        let tasks: Vec<_> = tasks.iter().map(|task| task.id).collect();
+        tasks.iter().for_each(|id| self.cancel_within(at, *id, grace_ms, events));
+        Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
+    }
+
     pub(super) fn retry_tasks(
         &mut self,
         at: ApplyAt,
@@ -44,11 +70,9 @@ impl Shard {
         let (tasks, next) = self.select(selector, &RETRY)?;
         let mut changed = TasksChanged { next, ..TasksChanged::default() };
         for task in tasks {
-            if task.spec.deadline().is_some_and(|deadline| deadline <= at.civil) {
-                if let TaskSelector::Id(id) = selector {
-                    return Err(RequestError::Conflict(format!(
-                        "the deadline of task {id} has passed; submit it again with a later one"
-                    )));
+            if let Err(error) = self.check_retry(at, &task) {
+                if matches!(selector, TaskSelector::Id(_)) {
+                    return Err(error);
                 }
                 changed.skipped += 1;
                 continue;
@@ -68,10 +92,28 @@ impl Shard {
         Ok(Outcome::TasksChanged(changed))
     }
 
+    pub(super) fn check_retry(&self, at: ApplyAt, task: &Task) -> Result<(), RequestError> {
+        let id = task.id;
+        let parent = self.workflows.parent(id).filter(|parent| !parent.detached);
+        let parent = parent.and_then(|parent| self.task(parent.task));
+        let reason = if task.spec.deadline().is_some_and(|deadline| deadline <= at.civil) {
+            format!("the deadline of task {id} has passed; submit it again with a later one")
+        } else if task.finished().is_some() && self.has_compensated(id) {
+            // Its handler would trust the recorded steps, although they have been undone.
+            format!("task {id} has compensated for its steps after a cancel; submit it again")
+        } else if let Some(parent) = parent.filter(|parent| parent.result().is_some()) {
+            format!("task {id} belongs to task {}, which has completed without it", parent.id)
+        } else {
+            return Ok(());
+        };
+        Err(RequestError::Conflict(reason))
+    }
+
     /// Queues a task with all its attempts. Its history stays, and so does a suspicion.
-    fn requeue(&mut self, at: ApplyAt, mut task: Task, events: &mut Events) {
+    pub(super) fn requeue(&mut self, at: ApplyAt, mut task: Task, events: &mut Events) {
+        let stage = if self.start_retry(task.id) { Phase::Suspended } else { Phase::Queued };
         let progress = task.progress_mut();
-        (progress.stage, progress.error) = (Phase::Queued, None);
+        (progress.stage, progress.error) = (stage, None);
         (progress.failures, progress.lost) = (0, 0);
         progress.attestations.clear();
         progress.blobs.clear();
@@ -83,10 +125,15 @@ impl Shard {
         self.replace(task);
     }
 
-    pub(super) fn remove_tasks(&mut self, selector: &TaskSelector) -> StepResult {
+    pub(super) fn remove_tasks(
+        &mut self,
+        at: ApplyAt,
+        selector: &TaskSelector,
+        events: &mut Events,
+    ) -> StepResult {
         let (tasks, next) = self.select(selector, &REMOVE)?;
         let tasks: Vec<_> = tasks.iter().map(|task| task.id).collect();
-        tasks.iter().for_each(|id| self.purge(*id));
+        tasks.iter().for_each(|id| _ = self.discard(at, *id, events));
         Ok(Outcome::TasksChanged(TasksChanged { tasks, skipped: 0, next }))
     }
 

@@ -7,9 +7,9 @@ use quorate_types::{Digest, RequestError, Submission, TaskId, TaskSpec, Time};
 
 use super::Shard;
 use super::spec::SubmitNonce;
-use super::task::Task;
+use super::task::{Phase, Task};
 use crate::entry::ApplyAt;
-use crate::limits::{BUSY_RETRY_MS, check_task};
+use crate::limits::{BUSY_RETRY_MS, TaskLimits, check_task};
 use crate::outcome::{Events, Outcome};
 use crate::set_hash::digest_of;
 
@@ -58,15 +58,44 @@ impl Shard {
             return Ok(Submitted { id, existed: by_key });
         }
         self.admit(&spec, at.civil)?;
-        let id = TaskId::new(self.number, self.counters.tasks);
-        let mut task = Task::new(id, at.now, self.specs.compact(spec, Some(nonce)), body);
+        let spec = self.specs.compact(spec, Some(nonce));
+        let task = Task::new(self.next_id(), at.now, spec, body);
+        Ok(Submitted { id: self.insert_new(task, counts_lost, events), existed: false })
+    }
+
+    /// Creates a task of a workflow, which the caller has validated and admitted.
+    pub(super) fn create(
+        &mut self,
+        at: ApplyAt,
+        Submission { mut spec, nonce: _, counts_lost, delay_ms }: Submission,
+        nonce: Option<SubmitNonce>,
+        stage: Phase,
+        events: &mut Events,
+    ) -> TaskId {
+        if delay_ms > 0 {
+            spec.not_before = Some(self.clock.display(at.now) + Duration::from_millis(delay_ms));
+        }
+        let body = body_digest(&spec);
+        let mut task = Task::new(self.next_id(), at.now, self.specs.compact(spec, nonce), body);
+        if stage != Phase::Queued {
+            task.progress_mut().stage = stage;
+        }
+        self.insert_new(task, counts_lost, events)
+    }
+
+    pub(super) fn next_id(&self) -> TaskId {
+        TaskId::new(self.number, self.counters.tasks)
+    }
+
+    fn insert_new(&mut self, mut task: Task, counts_lost: bool, events: &mut Events) -> TaskId {
+        let id = task.id;
         if counts_lost {
             task.recovery_mut().counts_lost = true;
         }
         self.counters.tasks += 1;
         events.push(task.event(None, None));
         self.store(task);
-        Ok(Submitted { id, existed: false })
+        id
     }
 
     fn prior(
@@ -93,7 +122,7 @@ impl Shard {
     }
 
     /// Checks that the deadline has not passed and that the queue has capacity.
-    fn admit(&self, spec: &TaskSpec, now: Time) -> Result<(), RequestError> {
+    pub(super) fn admit(&self, spec: &TaskSpec, now: Time) -> Result<(), RequestError> {
         if spec.deadline.is_some_and(|deadline| deadline <= now) {
             return Err(RequestError::Invalid(format!(
                 "the deadline has passed; the time is now {now}"
@@ -103,15 +132,39 @@ impl Shard {
     }
 
     pub(super) fn check_capacity(&self) -> Result<(), RequestError> {
+        self.check_within(self.task_limits(), 1)
+    }
+
+    /// Checks the capacity for children or a signal. Running workflows get twice the limits, because a
+    /// shard that is full of parents empties only if their children are admitted.
+    pub(super) fn check_workflow_capacity(&self, children: u64) -> Result<(), RequestError> {
+        let TaskLimits { open_max, open_bytes_max } = self.task_limits();
+        let [open_max, open_bytes_max] = [open_max, open_bytes_max].map(|it| it.saturating_mul(2));
+        // A write is atomic, so all its children are admitted if one is.
+        self.check_within(TaskLimits { open_max, open_bytes_max }, children)
+    }
+
+    /// Checks the capacity for other entries. Journals shrink only when their tasks end, so waiting
+    /// would not help, and the error is final.
+    pub(super) fn check_journal_capacity(&self) -> Result<(), RequestError> {
+        if self.workflows.open_bytes() < self.task_limits().open_bytes_max.saturating_mul(3) {
+            return Ok(());
+        }
+        Err(RequestError::Full {
+            what: "the shard's memory for journals".to_owned(),
+            next: "cancel unfinished workflows, or raise `cluster.open_tasks_mib`".to_owned(),
+        })
+    }
+
+    fn check_within(&self, limits: TaskLimits, new_tasks: u64) -> Result<(), RequestError> {
         let full = |what: &str| RequestError::Busy {
             what: what.to_owned(),
             retry_after_ms: BUSY_RETRY_MS,
         };
-        let limits = self.task_limits();
-        if self.open_count() >= limits.open_max {
+        if new_tasks > 0 && self.open_count() >= limits.open_max {
             return Err(full("the queue"));
         }
-        if self.indexes.open_bytes >= limits.open_bytes_max {
+        if self.indexes.open_bytes + self.workflows.open_bytes() >= limits.open_bytes_max {
             return Err(full("the queue's inline content"));
         }
         Ok(())

@@ -37,6 +37,8 @@ pub(crate) enum Phase {
     Cancelled {
         at: Time,
     },
+    /// Waiting for entries of its journal. Released clients know no such state, so it shows as queued.
+    Suspended,
 }
 
 /// An agent's exclusive right to run a task.
@@ -143,6 +145,7 @@ impl Canonical for Phase {
             }
             Self::DeadLetter { at } => (4_u8, *at).write(out),
             Self::Cancelled { at } => (5_u8, *at).write(out),
+            Self::Suspended => 6_u8.write(out),
         }
     }
 }
@@ -223,13 +226,17 @@ impl Task {
 
     pub(crate) fn state(&self) -> TaskState {
         match self.progress().stage {
-            Phase::Queued => TaskState::Queued,
+            Phase::Queued | Phase::Suspended => TaskState::Queued,
             Phase::Retrying { .. } => TaskState::Retrying,
             Phase::Leased(_) => TaskState::Leased,
             Phase::Completed { .. } => TaskState::Completed,
             Phase::DeadLetter { .. } => TaskState::DeadLetter,
             Phase::Cancelled { .. } => TaskState::Cancelled,
         }
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.progress().stage == Phase::Suspended
     }
 
     pub(crate) fn lease(&self) -> Option<&TaskLease> {
@@ -241,7 +248,7 @@ impl Task {
             Phase::Completed { at, .. } | Phase::DeadLetter { at } | Phase::Cancelled { at } => {
                 Some(at)
             }
-            Phase::Queued | Phase::Retrying { .. } | Phase::Leased(_) => None,
+            Phase::Queued | Phase::Retrying { .. } | Phase::Leased(_) | Phase::Suspended => None,
         }
     }
 
@@ -251,6 +258,7 @@ impl Task {
             Phase::Queued => Some(self.spec.not_before().map_or(Time::ZERO, |at| offset.undo(at))),
             Phase::Retrying { at } => Some(at),
             Phase::Leased(_)
+            | Phase::Suspended
             | Phase::Completed { .. }
             | Phase::DeadLetter { .. }
             | Phase::Cancelled { .. } => None,
@@ -263,7 +271,8 @@ impl Task {
         if self.finished().is_some() {
             return None;
         }
-        let queue = self.spec.timeouts.queue_ms.filter(|_ms| self.progress().attempts == 0);
+        let is_queued = self.progress().attempts == 0 && !self.is_suspended();
+        let queue = self.spec.timeouts.queue_ms.filter(|_ms| is_queued);
         let queued = self.recovery().retried.unwrap_or(self.created);
         let queue = queue.map(|ms| queued + std::time::Duration::from_millis(ms));
         [self.spec.deadline().map(|at| offset.undo(at)), queue].into_iter().flatten().min()

@@ -4,6 +4,8 @@
 mod samples;
 #[path = "../../../../../tests/fixtures/values.rs"]
 mod values;
+#[path = "../../../../../tests/fixtures/workflow_values.rs"]
+mod workflow_values;
 
 use quorate_types::agent::Promote;
 use quorate_types::kv::KvRequest;
@@ -14,6 +16,7 @@ use quorate_types::{RequestError, Submission, cbor};
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
+use self::workflow_values::*;
 use crate::{
     Activate, AdoptedStatus, Advance, AgentAdoption, Assignment, AuditNote, ClusterCommand,
     ClusterMember, Command, LostAttempt, NodeDown, NodeUp, Offer, Outcome, PolicyAdoption,
@@ -229,6 +232,10 @@ fn shard_commands() -> Samples<ShardCommand> {
             capabilities: vec!["echo".into()],
         }),
         "set-limits" => SetLimits(crate::TaskLimits { open_max: 7, open_bytes_max: 900 }),
+        "write-journal" => WriteJournal(journal_write()),
+        "signal" => Signal(signal()),
+        "submit-graph" => SubmitGraph(graph()),
+        "cancel-tasks" => CancelTasks(TaskSelector::Id(task()), 30_000),
         "defer" => Defer(quorate_types::worker::Deferral {
             task: quorate_types::TaskId(7), token: quorate_types::Token(9),
             delay_ms: 1500, reason: "rate-limited".into(),
@@ -291,6 +298,8 @@ fn outcomes_match_frozen_samples() {
         "recorded" => Recorded(Some("answer".into())),
         "tasks-changed" => TasksChanged(tasks_changed()),
         "promoted" => Promoted(promoted()),
+        "journal-written" => JournalWritten(journal_written()),
+        "graph-submitted" => GraphSubmitted(graph_submitted()),
         "finished" => Finished(vec![Ok(()), Err(RequestError::Conflict("why".into()))]),
         "token" => Token(token_info()),
         "invitation" => Invitation(invitation_info()),

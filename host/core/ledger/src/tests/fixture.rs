@@ -50,6 +50,7 @@ impl World {
         let restored = restored.expect("a valid snapshot");
         assert_eq!(restored.shard.indexes, self.ledger.shard.indexes);
         assert_eq!(restored.shard.schedules, self.ledger.shard.schedules);
+        assert_eq!(restored.shard.workflows, self.ledger.shard.workflows);
         assert_eq!(restored.system.index, self.ledger.system.index);
         assert_eq!(restored.system.fenced, self.ledger.system.fenced);
         assert_eq!(restored.system.promoted, self.ledger.system.promoted);

@@ -152,7 +152,7 @@ fn worker_that_missed_unretained_commands_needs_a_snapshot() {
     for _ in 0..5 {
         world.apply(SystemCommand::RegisterAgent(worker(&"w".repeat(1 << 20))));
     }
-    assert_eq!(world.ledger.system_entries_after(at), None, "the journal is bounded");
+    assert_eq!(world.ledger.system_entries_after(at), None, "the retained commands are bounded");
 }
 
 #[test]

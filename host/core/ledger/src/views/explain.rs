@@ -8,6 +8,7 @@ use super::Views;
 use crate::ReadyTask;
 use crate::ledger::Ledger;
 use crate::shard::task::{Phase, Task};
+use crate::shard::workflows::Entry;
 use crate::system::Agent;
 use crate::system::agent_index::Tag;
 
@@ -44,6 +45,9 @@ impl Views {
         task: &Task,
         now: &dyn Fn(&Ledger) -> Time,
     ) -> Option<String> {
+        if task.is_suspended() {
+            return Some(suspension_reason(shard, task.id, now(shard)));
+        }
         let from = task.ready_from(shard.clock_offset())?;
         if shard.shard.indexes.by_queue.is_paused(&task.spec) {
             return Some(format!("queue `{}` is paused", task.spec.queue));
@@ -140,6 +144,27 @@ impl Views {
         parts.extend(counts.map(|(which, count)| format!("matching agents {which}: {count}")));
         parts.extend(unusual_capabilities(wanted));
         parts.join("; ")
+    }
+}
+
+/// Names the first entries that a suspended task waits for.
+fn suspension_reason(shard: &Ledger, task: TaskId, now: Time) -> String {
+    let describe = |Entry { content, .. }: &Entry| {
+        let detail = match (content.task, content.due) {
+            (Some(task), _) => format!(" (task {task})"),
+            (None, Some(due)) => {
+                format!(" (for at most another {} ms)", due.since(now).as_millis())
+            }
+            (None, None) => String::new(),
+        };
+        format!("{} `{}`{detail}", content.kind, content.name)
+    };
+    let awaited: Vec<_> = shard.shard.awaited(task).map(describe).collect();
+    let missing = shard.shard.workflows.get(task).map_or(0, |workflow| workflow.missing);
+    match awaited.as_slice() {
+        [] => "it is suspended until its failed children are queued again".to_owned(),
+        [only] => format!("it waits for {only}"),
+        all => format!("it waits for {missing} more of its entries, such as {}", all.join(", ")),
     }
 }
 

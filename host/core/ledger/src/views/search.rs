@@ -24,6 +24,7 @@ const SCAN_MAX: usize = 10_000;
 /// A page that is being filled, and what is left of its limits.
 struct Filling<'a> {
     query: &'a TaskQuery,
+    only_roots: bool,
     page: TaskPage,
     tasks: usize,
     bytes: usize,
@@ -37,7 +38,7 @@ impl Filling<'_> {
             return false;
         }
         self.scans -= 1;
-        if self.query.matches(&task.spec.expand()) {
+        if (!self.only_roots || shard.is_root(task.id)) && self.query.matches(&task.spec.expand()) {
             let view = task.view(&shard.clock);
             let bytes = cbor::encode(&view).len();
             if bytes > self.bytes && !self.page.tasks.is_empty() {
@@ -69,10 +70,23 @@ impl Views {
     /// # Errors
     /// `Invalid` for a malformed cursor.
     pub fn find_tasks(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
+        self.page(query, false)
+    }
+
+    /// Like [`Self::find_tasks`], without the children of other tasks.
+    ///
+    /// # Errors
+    /// `Invalid` for a malformed cursor.
+    pub fn find_roots(&self, query: &TaskQuery) -> Result<TaskPage, RequestError> {
+        self.page(query, true)
+    }
+
+    fn page(&self, query: &TaskQuery, only_roots: bool) -> Result<TaskPage, RequestError> {
         let TaskFilter { namespace, limit, .. } = &query.filter;
         let namespace = if namespace.is_empty() { NAMESPACE_DEFAULT } else { namespace.as_str() };
         let mut filling = Filling {
             query,
+            only_roots,
             page: TaskPage { counts: self.counts(namespace), ..TaskPage::default() },
             tasks: usize::try_from(*limit).unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX),
             bytes: PAGE_BYTES_MAX,

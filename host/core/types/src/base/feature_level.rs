@@ -26,7 +26,8 @@ pub const FEATURE_LEVEL_FIRST: u32 = 1;
 /// | 17 | corrections of civil time; external workers that outlive their node; crashes that a suspected task shares do not end it; removal of a lost voter; relays; health reports |
 /// | 18 | progress, streamed output and deferral for external workers |
 /// | 19 | secrets, and environment variables of deployments |
-pub const FEATURE_LEVEL_SUPPORTED: u32 = 19;
+/// | 20 | workflows: journals, children, signals, dependencies, and cancelling by filter or with a grace period |
+pub const FEATURE_LEVEL_SUPPORTED: u32 = 20;
 
 /// The level that adds voter reservations.
 pub const FEATURE_LEVEL_RESERVATIONS: u32 = 2;
@@ -87,3 +88,6 @@ pub const FEATURE_LEVEL_CLOCK: u32 = 17;
 
 /// The level that adds secrets, and environment variables of deployments.
 pub const FEATURE_LEVEL_SECRETS: u32 = 19;
+
+/// The level that adds workflows.
+pub const FEATURE_LEVEL_WORKFLOWS: u32 = 20;

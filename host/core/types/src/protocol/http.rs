@@ -9,6 +9,7 @@ mod names;
 mod recovery;
 mod task_input;
 mod trace;
+mod workflow;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,10 @@ pub use self::recovery::{
 };
 pub use self::task_input::{TaskInput, agreed_namespace};
 pub use self::trace::{TraceParent, trace_of, traceparent};
+pub use self::workflow::{
+    EntryInput, GraphInput, GraphTaskInput, JournalOutcome, JournalOutcomes, SendSignal,
+    WriteJournal, WriteJournals,
+};
 
 use crate::agent::LoadSample;
 use crate::id::{AgentId, Digest, Incarnation, PolicyEpoch, Token};

@@ -81,6 +81,20 @@ pub struct Bugs {
     pub cancel_forgotten: bool,
     /// ledger: a deferred attempt counts as a failure.
     pub deferral_counted: bool,
+    /// ledger: any token writes to the journal of a leased task.
+    pub journal_unfenced: bool,
+    /// ledger: a repeated step replaces the recorded one.
+    pub step_overwritten: bool,
+    /// ledger: a repeated child entry creates another child.
+    pub child_doubled: bool,
+    /// ledger: the end of a child does not wake its parent.
+    pub wake_lost: bool,
+    /// ledger: sleeps and timeouts end up to a second early.
+    pub timer_early: bool,
+    /// ledger: a signal is accepted after its timeout.
+    pub timeout_ignored: bool,
+    /// ledger: attached children outlive their parent.
+    pub children_orphaned: bool,
     /// ledger: the state digest is not updated when a task changes.
     pub digest_stale: bool,
     /// ledger: restoring a snapshot loses the tasks' idempotency keys.

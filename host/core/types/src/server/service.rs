@@ -8,6 +8,7 @@ mod gossip;
 pub mod op;
 mod request;
 mod spec;
+mod workflow;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -19,6 +20,7 @@ pub use self::gossip::{GossipKeys, GossipResults};
 pub use self::op::TypedRequest;
 pub use self::request::{Reply, Request};
 pub use self::spec::{OpKind, OpSpec, WorkerNodeRead};
+pub use self::workflow::WorkflowRequest;
 use crate::access::TokenInfo;
 use crate::council::{CouncilReply, CouncilRequest};
 pub use crate::error::RequestError;

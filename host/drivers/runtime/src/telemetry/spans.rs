@@ -1,10 +1,11 @@
 //! The spans of tasks, calls and messages.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use quorate_ledger::{AttemptTiming, Ledger};
 use quorate_types::schedule::LABEL_SCHEDULED_FOR;
-use quorate_types::service::ReplyFuture;
+use quorate_types::service::{ReplyFuture, WorkflowRequest};
 use quorate_types::span::{self, ActiveSpan, Span, SpanId, SpanKind, Tracer};
 use quorate_types::swarm::{Recipients, SwarmRequest};
 use quorate_types::view::{CallEvent, CallSpec};
@@ -66,6 +67,13 @@ pub(crate) fn request(
         let traces = batch.iter().map(|submission| submission.spec.trace).collect();
         return submit(Arc::clone(tracer), traces, send(request));
     }
+    if let Request::Workflow(WorkflowRequest::SubmitGraph(tasks)) = &request {
+        // The reply lists the tasks by name.
+        let by_name: BTreeMap<_, _> =
+            tasks.iter().map(|task| (&task.name, task.submission.spec.trace)).collect();
+        let traces = by_name.into_values().collect();
+        return submit(Arc::clone(tracer), traces, send(request));
+    }
     let Request::Swarm(SwarmRequest::Send(envelope), _) = &mut request else {
         return send(request);
     };
@@ -98,14 +106,22 @@ fn submit(
     let (context, start) = (span::current(), tracer.now());
     Box::pin(async move {
         let response = response.await;
-        let Ok(Reply::Submitted(outcomes)) = &response else { return response };
-        for (trace, outcome) in traces.into_iter().zip(outcomes) {
+        let created: Vec<Option<TaskId>> = match &response {
+            Ok(Reply::Submitted(all)) => all
+                .iter()
+                .map(|one| one.as_ref().ok().filter(|it| !it.existed).map(|it| it.id))
+                .collect(),
+            Ok(Reply::GraphSubmitted(graph)) if !graph.existed => {
+                graph.tasks.values().copied().map(Some).collect()
+            }
+            Ok(_) | Err(_) => return response,
+        };
+        for (trace, task) in traces.into_iter().zip(created) {
             let parent = context.filter(|it| it.trace == trace).and_then(|it| it.span);
-            if let Ok(task) = outcome
-                && !task.existed
+            if let Some(task) = task
                 && (parent.is_some() || tracer.samples(trace))
             {
-                tracer.export(submission(trace, task.id, parent), start, tracer.now());
+                tracer.export(submission(trace, task, parent), start, tracer.now());
             }
         }
         response
@@ -128,9 +144,10 @@ pub(super) fn export_task_event(
         return;
     };
     let Some(trace) = ledger.trace_of(*task).filter(|trace| tracer.samples(*trace)) else { return };
-    if is_submission(event) && labels.contains_key(LABEL_SCHEDULED_FOR) {
+    let parent = ledger.parent_of(*task).map(SpanId::of_task);
+    if is_submission(event) && (parent.is_some() || labels.contains_key(LABEL_SCHEDULED_FOR)) {
         return tracer.export(
-            submission(trace, *task, None),
+            submission(trace, *task, parent),
             ledger.civil_time(),
             ledger.civil_time(),
         );
@@ -150,7 +167,8 @@ pub(super) fn export_task_event(
             .text("quorate.policy", timing.policy)
             .text("quorate.state", state);
         // A task whose results are compared is queued again after each result.
-        let awaits_more = *state == TaskState::Queued && timing.spec.is_compared();
+        let awaits_more = *state == TaskState::Queued && timing.spec.is_compared()
+            || ledger.was_suspended(*task, *token);
         let error = reason.clone().filter(|_it| *state != TaskState::Completed && !awaits_more);
         tracer.export(
             Span { error, ..span },

@@ -57,10 +57,11 @@ impl TaskCounts {
         timing: Option<AttemptTiming<'_>>,
         now: Time,
     ) {
-        let EventKind::Task { state, attempt, .. } = event else { return };
+        let EventKind::Task { state, attempt, reason, .. } = event else { return };
         match state {
             TaskState::Queued => self.submitted += u64::from(is_submission(event)),
-            TaskState::Leased => self.redelivered += u64::from(*attempt > 1),
+            // A lease has a reason only if it resumes a suspended task.
+            TaskState::Leased => self.redelivered += u64::from(*attempt > 1 && reason.is_none()),
             TaskState::Retrying => {}
             TaskState::Completed => self.completed += 1,
             TaskState::DeadLetter => self.dead += 1,

@@ -4,6 +4,8 @@
 mod samples;
 #[path = "../../../../../../tests/fixtures/values.rs"]
 mod values;
+#[path = "../../../../../../tests/fixtures/workflow_values.rs"]
+mod workflow_values;
 
 use quorate_types::access::{AccessList, AuditRecord};
 use quorate_types::agent::{AgentDetail, AgentStatus, Promote as Promotion};
@@ -18,15 +20,19 @@ use quorate_types::replay::{
     AttemptOutcome, EndpointSnapshot, FinishedAttempt, RecordedDecision, WorkKind,
 };
 use quorate_types::rollout::{LatencyHistogram, RolloutEvent, RolloutView, Step, VersionStats};
-use quorate_types::service::{AgentFilter, Consistency, RolloutAction, TaskFilter};
+use quorate_types::service::{
+    AgentFilter, Consistency, RolloutAction, TaskFilter, WorkflowRequest,
+};
 use quorate_types::view::{
     AgentView, CallSpec, Decision, GroupView, LeaseGrant, LeaseView, MemberView, NodeView,
     PolicyView, RoutingHistory, TaskPage, TaskView,
 };
+use quorate_types::workflow::{JournalPage, TaskTree, TreeTask};
 use quorate_types::{CallId, Digest, Index, NodeId, Reply, Request, TaskState, Term, Time};
 
 use self::samples::{Samples, all, check, variants, wrap};
 use self::values::*;
+use self::workflow_values::*;
 use crate::frame::swarm::{Content, MemberOutcome, Refusal, SwarmFrame};
 use crate::frame::{
     Abort, CallFrame, CallUpdate, ControlFrame, LeaseTimes, MirrorFrame, Operation, OperationError,
@@ -157,6 +163,36 @@ fn schedule_requests() -> Samples<ScheduleRequest> {
         "list" => List(listing(), Consistency::Stale),
         "get" => Get(scoped_name(), Consistency::Stale),
     )
+}
+
+fn workflow_requests() -> Samples<WorkflowRequest> {
+    let consistency = Consistency::Stale;
+    variants!(WorkflowRequest;
+        "write" => Write(journal_write()),
+        "signal" => Signal(signal()),
+        "submit-graph" => SubmitGraph(graph()),
+        "cancel" => Cancel { selector: TaskSelector::Id(task()), grace_ms: 30_000 },
+        "journal" => Journal { task: task(), after: 5, consistency },
+        "tree" => Tree { task: task(), limit: 6, consistency },
+        "fields" => Fields(vec![task()]),
+        "roots" => Roots(TaskQuery::default(), consistency),
+    )
+}
+
+fn task_tree() -> TaskTree {
+    let fields = workflow_fields();
+    let only = TreeTask {
+        id: task(),
+        depth: 1,
+        state: TaskState::Queued,
+        capabilities: vec!["a".into()],
+        created: TIME,
+        finished: Some(Time(TIME.0 + 1)),
+        error: Some("why".into()),
+        workflow: fields.workflow,
+        waiting: fields.waiting,
+    };
+    TaskTree { tasks: vec![only], truncated: true }
 }
 
 fn secret_value() -> SecretValue {
@@ -322,6 +358,7 @@ fn requests() -> Samples<Request> {
         "queue" => Queue(QueueRequest::SetPaused(scoped_name(), false)),
         "schedule" => Schedule(ScheduleRequest::SetPaused(scoped_name(), false)),
         "secret" => Secret(SecretRequest::Remove(scoped_name())),
+        "workflow" => Workflow(WorkflowRequest::Fields(Vec::new())),
         "agent-logs" => Deployment(DeploymentRequest::Logs(NODE, log_query())),
         "reserve-chosen" => ReserveChosen(NewVoters { group: GROUP, voters: [NODE].into() }),
     );
@@ -339,6 +376,7 @@ fn requests() -> Samples<Request> {
     requests.extend(wrap("queue", queue_requests(), Request::Queue));
     requests.extend(wrap("schedule", schedule_requests(), Request::Schedule));
     requests.extend(wrap("secret", secret_requests(), Request::Secret));
+    requests.extend(wrap("workflow", workflow_requests(), Request::Workflow));
     requests.extend(wrap("worker", worker_requests(), Request::Worker));
     requests
 }
@@ -602,6 +640,11 @@ fn replies() -> Samples<Reply> {
         "deployments" => Deployments(vec![deployment_view()]),
         "queues" => Queues(queue_page()),
         "schedules" => Schedules(schedule_page()),
+        "journal-written" => JournalWritten(journal_written()),
+        "graph-submitted" => GraphSubmitted(graph_submitted()),
+        "journal" => Journal(JournalPage { entries: journal_entries(), more: true }),
+        "tree" => Tree(task_tree()),
+        "workflow-fields" => WorkflowFields(vec![workflow_fields()]),
         "encrypted-secret" => EncryptedSecret(encrypted_secret()),
         "secrets" => Secrets(secrets()),
         "secret-values" => SecretValues([("API_KEY".into(), secret_value())].into()),

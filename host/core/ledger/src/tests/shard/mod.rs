@@ -8,3 +8,4 @@ mod queues;
 mod recovery;
 mod select;
 mod time;
+mod workflows;

@@ -103,10 +103,10 @@ pub struct ExplanationResponse {
     pub stale: bool,
 }
 
-/// The response to `POST /v1/tasks:retry` and `POST /v1/tasks:remove`.
+/// The response to `POST /v1/tasks:retry`, `POST /v1/tasks:cancel` and `POST /v1/tasks:remove`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TaskCounts {
-    /// Tasks that were retried or removed.
+    /// Tasks that were retried, cancelled or removed.
     pub count: u64,
     /// Matching tasks that could not be retried, because their deadline has passed.
     pub skipped: u64,

@@ -136,6 +136,13 @@ impl TaskInput {
         self.retry.attempts_max.is_some() && self.retry != serialised_default
     }
 
+    /// Like [`Self::into_spec`], with the parent's namespace, queue and priority as the defaults.
+    pub fn into_child_spec(mut self, parent: &TaskSpec) -> Result<TaskSpec, RequestError> {
+        self.queue.get_or_insert_with(|| parent.queue.clone());
+        self.priority.get_or_insert(parent.priority);
+        self.into_spec(Some(&parent.namespace))
+    }
+
     /// Fills in the defaults. `namespace` is the one that the request or command line names. Fails
     /// with `Invalid` if the input names another.
     pub fn into_spec(self, namespace: Option<&str>) -> Result<TaskSpec, RequestError> {

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Reply, Request};
+use super::{Reply, Request, WorkflowRequest};
 use crate::access::{
     self, AccessChange, AccessList, AuditRecord, InvitationInfo, Joiner, TokenInfo,
 };
@@ -35,6 +35,9 @@ use crate::swarm::{Envelope, SwarmDetail, SwarmLeader, SwarmReply, SwarmRequest,
 use crate::task::Submission;
 use crate::view::{MemberView, NodeView, PolicyView, Submitted, TaskPage, TaskView};
 use crate::worker::{OutputPart, OutputPosition, WorkerRequest};
+use crate::workflow::{
+    GraphSubmitted, GraphTask, JournalPage, JournalWrite, JournalWritten, TaskTree, WorkflowFields,
+};
 
 /// A request whose reply has the type `T`.
 #[derive(Debug)]
@@ -113,6 +116,22 @@ table! {
         Request::Schedule(ScheduleRequest::List(listing, read)), Reply::Schedules(it) => it;
     schedule(name: ScopedName, read: Consistency) -> SchedulePage =
         Request::Schedule(ScheduleRequest::Get(name, read)), Reply::Schedules(it) => it;
+
+    // Workflows.
+    write_journal(write: JournalWrite) -> JournalWritten =
+        Request::Workflow(WorkflowRequest::Write(write)), Reply::JournalWritten(it) => it;
+    submit_graph(tasks: Vec<GraphTask>) -> GraphSubmitted =
+        Request::Workflow(WorkflowRequest::SubmitGraph(tasks)), Reply::GraphSubmitted(it) => it;
+    cancel_tasks(selector: TaskSelector, grace_ms: u64) -> TasksChanged =
+        Request::Workflow(WorkflowRequest::Cancel { selector, grace_ms }), Reply::TasksChanged(it) => it;
+    journal(task: TaskId, after: u64, consistency: Consistency) -> JournalPage =
+        Request::Workflow(WorkflowRequest::Journal { task, after, consistency }), Reply::Journal(it) => it;
+    tree(task: TaskId, limit: u32, consistency: Consistency) -> TaskTree =
+        Request::Workflow(WorkflowRequest::Tree { task, limit, consistency }), Reply::Tree(it) => it;
+    workflow_fields(tasks: Vec<TaskId>) -> Vec<WorkflowFields> =
+        Request::Workflow(WorkflowRequest::Fields(tasks)), Reply::WorkflowFields(it) => it;
+    root_tasks(query: TaskQuery, read: Consistency) -> TaskPage =
+        Request::Workflow(WorkflowRequest::Roots(query, read)), Reply::Tasks(it) => it;
 
     // Agents and swarms.
     register(spec: AgentSpec) -> (AgentId, Incarnation) =

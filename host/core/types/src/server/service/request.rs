@@ -33,6 +33,7 @@ use crate::view::{
     TaskView,
 };
 use crate::worker::{OutputPart, Work, WorkerRequest};
+use crate::workflow::{GraphSubmitted, JournalPage, JournalWritten, TaskTree, WorkflowFields};
 
 /// A request to the cluster. Nodes exchange these in CBOR; the HTTP API has its own JSON bodies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -267,6 +268,8 @@ pub enum Request {
     Schedule(crate::schedule::ScheduleRequest),
     /// Changes, lists or fetches secrets.
     Secret(SecretRequest),
+    /// Changes or reads journals, and the tasks that they connect.
+    Workflow(super::WorkflowRequest),
 }
 
 /// The reply to a [`Request`].
@@ -368,6 +371,16 @@ pub enum Reply {
     Secrets(Secrets),
     /// To `SecretRequest::Fetch`.
     SecretValues(SecretValues),
+    /// To `WorkflowRequest::Write`.
+    JournalWritten(JournalWritten),
+    /// To `WorkflowRequest::SubmitGraph`.
+    GraphSubmitted(GraphSubmitted),
+    /// To `WorkflowRequest::Journal`.
+    Journal(JournalPage),
+    /// To `WorkflowRequest::Tree`.
+    Tree(TaskTree),
+    /// To `WorkflowRequest::Fields`: one item per task, in order.
+    WorkflowFields(Vec<WorkflowFields>),
     /// To every other request: success.
     Done,
 }

@@ -1,7 +1,7 @@
 //! The rules of every request, in one exhaustive table. A new request does not compile until it has
 //! a row.
 
-use super::Request;
+use super::{Request, WorkflowRequest};
 use crate::access::{AccessChange, Role};
 use crate::deployment::DeploymentRequest;
 use crate::doctor::FEATURE_LEVEL_DOCTOR as DOCTOR;
@@ -9,7 +9,7 @@ use crate::feature_level::{
     FEATURE_LEVEL_ACCESS as ACCESS, FEATURE_LEVEL_FAILURE_HANDLING as FAILURES,
     FEATURE_LEVEL_IDEMPOTENCY as IDEMPOTENCY, FEATURE_LEVEL_QUEUES as QUEUES,
     FEATURE_LEVEL_SECRETS as SECRETS, FEATURE_LEVEL_SWARMS as SWARMS,
-    FEATURE_LEVEL_WORKERS as WORKERS,
+    FEATURE_LEVEL_WORKERS as WORKERS, FEATURE_LEVEL_WORKFLOWS as WORKFLOWS,
 };
 use crate::member::{MemberRequest, NodeRequest};
 use crate::plugin::RegistryChange;
@@ -116,6 +116,20 @@ impl Request {
                 op("selecting tasks by label or capability", QUEUES, OPERATOR, UNAUDITED, Command),
             Self::RetryTasks(_) => op("retrying tasks", FAILURES, OPERATOR, UNAUDITED, Command),
             Self::RemoveTasks(_) => op("removing tasks", FAILURES, OPERATOR, UNAUDITED, Command),
+
+            // Workflows.
+            Self::Workflow(WorkflowRequest::Write(_) | WorkflowRequest::Signal(_)) =>
+                op("a workflow", WORKFLOWS, WORKER, UNAUDITED, Command),
+            Self::Workflow(WorkflowRequest::SubmitGraph(_)) =>
+                op("a graph of tasks", WORKFLOWS, WORKER, UNAUDITED, Other),
+            Self::Workflow(WorkflowRequest::Cancel { .. }) =>
+                op("cancelling by filter or gracefully", WORKFLOWS, OPERATOR, UNAUDITED, Command),
+            Self::Workflow(
+                WorkflowRequest::Journal { .. }
+                | WorkflowRequest::Tree { .. }
+                | WorkflowRequest::Fields(_)
+                | WorkflowRequest::Roots(..),
+            ) => op("a workflow", WORKFLOWS, VIEWER, UNAUDITED, Read(Server)),
 
             // Queues and schedules.
             Self::Queue(QueueRequest::Tasks(..) | QueueRequest::List(..) | QueueRequest::Get(..)) =>

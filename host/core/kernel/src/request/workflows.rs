@@ -1,0 +1,67 @@
+//! The plans of requests about workflows. A workflow's tasks and journals are all in one shard.
+
+use quorate_ledger::{Ledger, ShardCommand};
+use quorate_types::error::check_size;
+use quorate_types::service::{Consistency, WorkflowRequest};
+use quorate_types::view::TaskPage;
+use quorate_types::workflow::WRITE_BYTES_MAX;
+use quorate_types::{GroupId, Reply, TaskId, cbor};
+
+use super::plan::{Plan, Planned};
+use super::tasks::{missing, selected, shard_of};
+use crate::context::Ctx;
+
+pub(super) fn plan(cx: &Ctx<'_>, request: WorkflowRequest) -> Planned {
+    let layout = cx.config.layout;
+    Ok(match request {
+        WorkflowRequest::Write(write) => {
+            check_size("the write", cbor::length(&write), WRITE_BYTES_MAX)?;
+            Plan::propose(shard_of(cx, write.task)?, ShardCommand::WriteJournal(write))
+        }
+        WorkflowRequest::Signal(signal) => {
+            Plan::propose(shard_of(cx, signal.task)?, ShardCommand::Signal(signal))
+        }
+        WorkflowRequest::SubmitGraph(tasks) => {
+            check_size("the graph", cbor::length(&tasks), WRITE_BYTES_MAX)?;
+            let home = tasks.first().map(|first| layout.group_of_submission(&first.submission));
+            // Any shard rejects an empty graph.
+            let group = home.or_else(|| layout.shards().next()).unwrap_or(GroupId::SYSTEM);
+            Plan::propose(group, ShardCommand::SubmitGraph(tasks))
+        }
+        WorkflowRequest::Cancel { selector, grace_ms } => {
+            Plan::propose(selected(cx, &selector)?, ShardCommand::CancelTasks(selector, grace_ms))
+        }
+        WorkflowRequest::Journal { task, after, consistency } => {
+            read(cx, task, consistency, move |shard| {
+                shard.journal(task, after).map(Reply::Journal)
+            })?
+        }
+        WorkflowRequest::Tree { task, limit, consistency } => {
+            let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+            read(cx, task, consistency, move |shard| shard.tree(task, limit).map(Reply::Tree))?
+        }
+        WorkflowRequest::Fields(tasks) => {
+            Plan::read(Consistency::Stale, layout.shards(), move |cx, _stale| {
+                let fields = |task| cx.view.shard_of(task)?.workflow_fields(task);
+                let all = tasks.into_iter().map(|task| fields(task).unwrap_or_default());
+                Ok(Reply::WorkflowFields(all.collect()))
+            })
+        }
+        WorkflowRequest::Roots(query, consistency) => {
+            Plan::read(consistency, layout.shards(), move |cx, stale| {
+                Ok(Reply::Tasks(TaskPage { stale, ..cx.view.find_roots(&query)? }))
+            })
+        }
+    })
+}
+
+fn read(
+    cx: &Ctx<'_>,
+    task: TaskId,
+    consistency: Consistency,
+    read: impl FnOnce(&Ledger) -> Option<Reply> + Send + 'static,
+) -> Planned {
+    Ok(Plan::read(consistency, [shard_of(cx, task)?], move |cx, _stale| {
+        cx.view.shard_of(task).and_then(|shard| read(shard)).ok_or_else(|| missing(cx, task))
+    }))
+}

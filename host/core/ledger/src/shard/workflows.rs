@@ -1,0 +1,16 @@
+//! Workflows: tasks with a journal of named entries, each of which settles once.
+//!
+//! A task may suspend until some of its entries have settled. That ends its lease, and the entry
+//! that meets the wait queues it again. Children and dependencies live on the same shard, so the
+//! end of a task settles the entries that refer to it within the same log entry.
+//!
+//! Ending, cancelling or retrying a task continues with its children. Such a *cascade* is recorded
+//! on the parent. Each command runs a bounded number of them, and `Sweep` runs the rest.
+
+mod cascade;
+mod graph;
+mod settle;
+mod table;
+mod write;
+
+pub(crate) use self::table::{Entry, WorkflowTable};

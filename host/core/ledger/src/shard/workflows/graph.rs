@@ -1,0 +1,145 @@
+//! Graphs: tasks that are submitted together, some of which start suspended until others complete.
+//!
+//! The tasks get consecutive ids. So the record of the first one, which has the idempotency key or
+//! the nonce, is enough to answer a repeated submission.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use quorate_types::workflow::{
+    EntryKind, GraphSubmitted, GraphTask, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX,
+};
+use quorate_types::{Digest, RequestError, TaskId, TaskSpec, TraceId};
+
+use super::table::Entry;
+use super::write::check_entry_name;
+use crate::entry::ApplyAt;
+use crate::limits::{check_task, clip};
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::set_hash::digest_of;
+use crate::shard::Shard;
+use crate::shard::submit::body_digest;
+use crate::shard::task::Phase;
+
+/// Validates a graph, and returns its first task.
+fn check_graph(tasks: &[GraphTask]) -> Result<&GraphTask, RequestError> {
+    let invalid = |reason: String| Err(RequestError::Invalid(clip(reason)));
+    let Some(first) = tasks.first().filter(|_first| tasks.len() <= WRITE_ENTRIES_MAX) else {
+        let count = tasks.len();
+        return invalid(format!(
+            "the graph has {count} tasks; it must have 1 to {WRITE_ENTRIES_MAX}"
+        ));
+    };
+    let edges: usize = tasks.iter().map(|task| task.after.len()).sum();
+    if edges > WAIT_NAMES_MAX {
+        return invalid(format!(
+            "the graph has {edges} dependencies; the limit is {WAIT_NAMES_MAX}"
+        ));
+    }
+    let mut by_name = BTreeMap::new();
+    for task in tasks {
+        let (name, spec) = (&task.name, &task.submission.spec);
+        check_entry_name(name)?;
+        check_task(spec)?;
+        if by_name.insert(name.as_str(), task).is_some() {
+            return invalid(format!("two tasks of the graph are named `{name}`"));
+        }
+        if spec.namespace != first.submission.spec.namespace {
+            return invalid(format!("`{name}` and `{}` are in different namespaces", first.name));
+        }
+        if spec.idempotency_key.is_some() && *name != first.name {
+            return invalid(format!("`{name}` has an idempotency key; give the graph one instead"));
+        }
+    }
+    for task in tasks {
+        if let Some(unknown) = task.after.iter().find(|name| !by_name.contains_key(name.as_str())) {
+            return invalid(format!(
+                "`{}` runs after `{unknown}`, which is not in the graph",
+                task.name
+            ));
+        }
+    }
+    match find_cycle(&by_name) {
+        Some(cycle) => invalid(format!("`after` has a cycle: {}", cycle.join(" after "))),
+        None => Ok(first),
+    }
+}
+
+/// Searches depth first, and returns a cycle with its first name repeated at the end.
+fn find_cycle<'a>(tasks: &BTreeMap<&'a str, &'a GraphTask>) -> Option<Vec<&'a str>> {
+    let mut cleared = BTreeSet::new();
+    for (start, task) in tasks {
+        let mut path = vec![(*start, task.after.iter())];
+        while let Some((name, earlier)) = path.last_mut() {
+            let Some(next) = earlier.map(String::as_str).find(|next| !cleared.contains(next))
+            else {
+                cleared.insert(*name);
+                path.pop();
+                continue;
+            };
+            if let Some(at) = path.iter().position(|(name, _earlier)| *name == next) {
+                return Some(
+                    path[at..].iter().map(|(name, _earlier)| *name).chain([next]).collect(),
+                );
+            }
+            path.push((next, tasks.get(next)?.after.iter()));
+        }
+    }
+    None
+}
+
+/// Covers everything but the trace ids and nonces, which differ for every request.
+fn graph_digest(tasks: &[GraphTask]) -> Digest {
+    let part = |GraphTask { name, after, submission }: &GraphTask| {
+        let spec = TaskSpec { trace: TraceId::default(), ..submission.spec.clone() };
+        (name.clone(), after.clone(), (body_digest(&spec), submission.delay_ms))
+    };
+    digest_of("task-graph", &tasks.iter().map(part).collect::<Vec<_>>())
+}
+
+fn ids(tasks: &[GraphTask], first: TaskId) -> BTreeMap<String, TaskId> {
+    tasks.iter().zip(first.0..).map(|(task, id)| (task.name.clone(), TaskId(id))).collect()
+}
+
+impl Shard {
+    pub(in crate::shard) fn submit_graph(
+        &mut self,
+        at: ApplyAt,
+        graph: Vec<GraphTask>,
+        events: &mut Events,
+    ) -> StepResult {
+        let identity = &check_graph(&graph)?.submission;
+        let (digest, key) = (graph_digest(&graph), &identity.spec.idempotency_key);
+        let prior = match key {
+            Some(_) => self.indexes.identities.by_key(&identity.spec),
+            None => self.indexes.identities.by_nonce(identity.nonce),
+        };
+        if let Some(first) = prior {
+            if self.workflows.get(first).and_then(|workflow| workflow.graph) != Some(digest) {
+                return Err(RequestError::Conflict(format!(
+                    "the idempotency key already belongs to task {first} with another body; use \
+                     another key, or resend the original request"
+                )));
+            }
+            let (tasks, existed) = (ids(&graph, first), key.is_some());
+            return Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed }));
+        }
+        graph.iter().try_for_each(|task| self.admit(&task.submission.spec, at.civil))?;
+        let first = TaskId::new(self.number, self.counters.tasks);
+        let (tasks, mut nonce) = (ids(&graph, first), Some(identity.nonce));
+        for GraphTask { name: _, after, submission } in graph {
+            let stage = if after.is_empty() { Phase::Queued } else { Phase::Suspended };
+            let id = self.create(at, submission, nonce.take(), stage, events);
+            let after: BTreeSet<String> = after.into_iter().collect();
+            for name in &after {
+                let mut entry = Entry::new(id, name.clone(), EntryKind::Dependency, at.now);
+                entry.content.task = tasks.get(name).copied();
+                self.append_entry(entry);
+            }
+            if let Ok(missing @ 1..) = u32::try_from(after.len()) {
+                self.start_wait(id, after, missing);
+            }
+        }
+        self.workflows.update(first, |workflow| workflow.graph = Some(digest));
+        Ok(Outcome::GraphSubmitted(GraphSubmitted { tasks, existed: false }))
+    }
+}

@@ -1,0 +1,430 @@
+//! The records of workflows, with their digest and indexes. They are kept apart from the task's
+//! record, so that a change costs the same however long the journal is.
+
+use std::collections::BTreeSet;
+use std::ops::{Bound, Not};
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+use quorate_types::workflow::{EntryKind, JournalEntry};
+use quorate_types::{Digest, Payload, TaskId, Time};
+
+use crate::set_hash::{Canonical, HashWriter, RecordHash, SetHash, canonical};
+
+/// The memory of an entry and its index keys, apart from its name, value and error. It decides
+/// admission and purging, so it can change only with a feature level.
+const ENTRY_OVERHEAD_BYTES: usize = 320;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Parent {
+    pub(crate) task: TaskId,
+    /// The child's name in the parent's journal.
+    pub(crate) name: String,
+    pub(crate) detached: bool,
+    /// The number of the child's ancestors.
+    pub(crate) depth: u32,
+}
+
+/// Work on a task's children that is still to be done.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Cascade {
+    /// The task has ended, so its attached children are cancelled.
+    End,
+    /// Attached children below this id share the task's grace period. Later ones compensate.
+    Grace(TaskId),
+    /// Failed children and dependencies are retried, and then the task is.
+    Retry,
+}
+
+/// The state of a task that has a journal or a parent.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Workflow {
+    pub(crate) task: TaskId,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) parent: Option<Parent>,
+    /// The last `seq` given to an entry.
+    pub(crate) seq: u64,
+    /// The entries of the task's wait that must still settle.
+    pub(crate) missing: u32,
+    /// The time at which the task ended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) finished: Option<Time>,
+    /// The end of the grace period, if the task is being cancelled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cancel_by: Option<Time>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) cascade: Option<Cascade>,
+    /// The digest of the graph whose first task this is, to recognize a repeated submission.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) graph: Option<Digest>,
+}
+
+impl Workflow {
+    const fn new(task: TaskId) -> Self {
+        Self {
+            task,
+            parent: None,
+            seq: 0,
+            missing: 0,
+            finished: None,
+            cancel_by: None,
+            cascade: None,
+            graph: None,
+        }
+    }
+
+    fn grace_key(&self) -> Option<(Time, TaskId)> {
+        self.cancel_by.filter(|_time| self.finished.is_none()).map(|time| (time, self.task))
+    }
+}
+
+/// An entry of the journal of `owner`. Its times are ledger times.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Entry {
+    pub(crate) owner: TaskId,
+    pub(crate) content: JournalEntry,
+    /// Whether the handler has dealt with the entry's failure, so that a retry leaves it alone.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub(crate) handled: bool,
+}
+
+impl Entry {
+    /// Creates a pending entry, which gets its `seq` when it is stored.
+    pub(super) const fn new(owner: TaskId, name: String, kind: EntryKind, created: Time) -> Self {
+        let content = JournalEntry {
+            name,
+            kind,
+            seq: 0,
+            created,
+            settled: None,
+            value: None,
+            error: None,
+            timed_out: false,
+            task: None,
+            due: None,
+        };
+        Self { owner, content, handled: false }
+    }
+
+    pub(crate) const fn is_pending(&self) -> bool {
+        self.content.settled.is_none()
+    }
+
+    pub(crate) fn size(&self) -> JournalSize {
+        let JournalEntry { name, kind, value, error, .. } = &self.content;
+        let content =
+            value.as_ref().map_or(0, inline_bytes) + error.as_ref().map_or(0, String::len);
+        let is_written = matches!(kind, EntryKind::Step | EntryKind::Signal);
+        let wide = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+        JournalSize {
+            entries: 1,
+            settled: u32::from(!self.is_pending()),
+            bytes: wide(ENTRY_OVERHEAD_BYTES + name.len() + content),
+            written_bytes: if is_written { wide(content) } else { 0 },
+        }
+    }
+}
+
+pub(super) const fn inline_bytes(payload: &Payload) -> usize {
+    match payload {
+        Payload::Inline(bytes) => bytes.len(),
+        Payload::Blob { .. } => 0,
+    }
+}
+
+/// The entries that were pending when a task suspended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Wait {
+    pub(crate) task: TaskId,
+    pub(crate) on: BTreeSet<String>,
+}
+
+/// A record in a snapshot. A task's `Workflow` precedes its other records.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Record {
+    Workflow(Arc<Workflow>),
+    Entry(Arc<Entry>),
+    Wait(Arc<Wait>),
+}
+
+canonical!(Parent { task, name, detached, depth });
+canonical!(Workflow { task, parent, seq, missing, finished, cancel_by, cascade, graph });
+canonical!(JournalEntry { name, kind, seq, created, settled, value, error, timed_out, task, due });
+canonical!(Entry { owner, content, handled });
+canonical!(Wait { task, on });
+
+impl Canonical for EntryKind {
+    fn write(&self, out: &mut HashWriter) {
+        self.name().write(out);
+    }
+}
+
+impl Canonical for Cascade {
+    fn write(&self, out: &mut HashWriter) {
+        match self {
+            Self::End => 0_u8.write(out),
+            Self::Grace(before) => (1_u8, *before).write(out),
+            Self::Retry => 2_u8.write(out),
+        }
+    }
+}
+
+impl Record {
+    fn hash(&self) -> RecordHash {
+        match self {
+            Self::Workflow(workflow) => RecordHash::of("workflow", workflow),
+            Self::Entry(entry) => RecordHash::of("journal-entry", entry),
+            Self::Wait(wait) => RecordHash::of("wait", wait),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct JournalSize {
+    pub(crate) entries: u32,
+    pub(crate) settled: u32,
+    /// An estimate of the memory, which counts against the shard's limits.
+    pub(crate) bytes: u64,
+    /// The content of steps and signals. A child's result cannot be refused, so it is not limited.
+    pub(crate) written_bytes: u64,
+}
+
+type EntryKey = (TaskId, Arc<str>);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct WorkflowTable {
+    workflows: OrdMap<TaskId, Arc<Workflow>>,
+    entries: OrdMap<EntryKey, Arc<Entry>>,
+    waits: OrdMap<TaskId, Arc<Wait>>,
+    // The remaining fields are derived.
+    sum: SetHash,
+    by_seq: OrdMap<(TaskId, u64), Arc<Entry>>,
+    sizes: OrdMap<TaskId, JournalSize>,
+    /// Pending entries, by the time at which they are due.
+    timers: OrdSet<(Time, EntryKey)>,
+    /// Pending entries, by the task whose end settles them.
+    watchers: OrdSet<(TaskId, EntryKey)>,
+    /// Parents with their children.
+    children: OrdSet<(TaskId, TaskId)>,
+    graces: OrdSet<(Time, TaskId)>,
+    cascades: OrdSet<TaskId>,
+    /// Finished tasks that have a journal, by the time of their end.
+    finished: OrdSet<(Time, TaskId)>,
+    open_bytes: u64,
+    finished_bytes: u64,
+}
+
+/// Adds a key to a set, or removes it.
+fn toggle<K: Ord + Clone>(set: &mut OrdSet<K>, key: Option<K>, present: bool) {
+    match key {
+        Some(key) if present => _ = set.insert(key),
+        Some(key) => _ = set.remove(&key),
+        None => {}
+    }
+}
+
+/// Reads.
+impl WorkflowTable {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.workflows.is_empty()
+    }
+
+    pub(crate) fn get(&self, task: TaskId) -> Option<&Workflow> {
+        self.workflows.get(&task).map(Arc::as_ref)
+    }
+
+    pub(crate) fn parent(&self, task: TaskId) -> Option<&Parent> {
+        self.get(task)?.parent.as_ref()
+    }
+
+    pub(crate) fn is_cancelling(&self, task: TaskId) -> bool {
+        self.get(task).is_some_and(|workflow| workflow.cancel_by.is_some())
+    }
+
+    pub(crate) fn entry(&self, task: TaskId, name: &str) -> Option<&Entry> {
+        self.entries.get(&(task, Arc::from(name))).map(Arc::as_ref)
+    }
+
+    /// A task's entries with a `seq` above `after`, in that order.
+    pub(crate) fn entries(&self, task: TaskId, after: u64) -> impl Iterator<Item = &Entry> {
+        let later = self.by_seq.range((Bound::Excluded((task, after)), Bound::Unbounded));
+        later.map(|(_key, entry)| &**entry).take_while(move |entry| entry.owner == task)
+    }
+
+    pub(crate) fn size(&self, task: TaskId) -> JournalSize {
+        self.sizes.get(&task).copied().unwrap_or_default()
+    }
+
+    pub(crate) fn wait(&self, task: TaskId) -> Option<&Wait> {
+        self.waits.get(&task).map(Arc::as_ref)
+    }
+
+    /// A task's children that are still stored, in the order of their creation.
+    pub(crate) fn children(&self, task: TaskId) -> impl Iterator<Item = TaskId> {
+        let all = self.children.range((task, TaskId(0))..=(task, TaskId(u64::MAX)));
+        all.map(|(_parent, child)| *child)
+    }
+
+    /// A pending entry that the end of `task` settles.
+    pub(super) fn first_watcher(&self, task: TaskId) -> Option<&Entry> {
+        let (watched, key) = self.watchers.get_next(&(task, (TaskId(0), Arc::from(""))))?;
+        self.entries.get(key).filter(|_entry| *watched == task).map(Arc::as_ref)
+    }
+
+    pub(super) fn due_timer(&self, now: Time) -> Option<&Entry> {
+        let (_due, key) = self.timers.get_min().filter(|(due, _key)| *due <= now)?;
+        self.entries.get(key).map(Arc::as_ref)
+    }
+
+    pub(super) fn ended_grace(&self, now: Time) -> Option<TaskId> {
+        self.graces.get_min().filter(|(end, _task)| *end <= now).map(|(_end, task)| *task)
+    }
+
+    pub(super) fn next_cascade(&self) -> Option<TaskId> {
+        self.cascades.get_min().copied()
+    }
+
+    /// The earliest time at which a sweep has work to do.
+    pub(crate) fn next_due(&self, now: Time) -> Option<Time> {
+        let timer = self.timers.get_min().map(|(due, _key)| *due);
+        let grace = self.graces.get_min().map(|(end, _task)| *end);
+        [timer, grace, self.next_cascade().map(|_task| now)].into_iter().flatten().min()
+    }
+
+    pub(crate) const fn open_bytes(&self) -> u64 {
+        self.open_bytes
+    }
+
+    /// The task to purge early because finished journals take more than `bytes_max`. The latest
+    /// one stays whatever its size, so that its owner can read the result.
+    pub(crate) fn excess(&self, bytes_max: u64) -> Option<TaskId> {
+        let is_over = self.finished_bytes > bytes_max && self.finished.len() > 1;
+        self.finished.get_min().filter(|_first| is_over).map(|(_end, task)| *task)
+    }
+
+    pub(crate) fn record_count(&self) -> usize {
+        self.workflows.len() + self.entries.len() + self.waits.len()
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record> {
+        let workflows = self.workflows.values().cloned().map(Record::Workflow);
+        let entries = self.entries.values().cloned().map(Record::Entry);
+        workflows.chain(entries).chain(self.waits.values().cloned().map(Record::Wait))
+    }
+
+    pub(crate) const fn sum(&self) -> SetHash {
+        self.sum
+    }
+
+    pub(crate) fn recompute_sum(&self) -> SetHash {
+        let mut sum = SetHash::default();
+        self.records().for_each(|record| sum.add(record.hash()));
+        sum
+    }
+}
+
+/// Changes. The shard counts the references to blobs, so only it adds and removes entries.
+impl WorkflowTable {
+    /// Changes a task's record, which this creates if there is none.
+    pub(super) fn update<T>(&mut self, task: TaskId, change: impl FnOnce(&mut Workflow) -> T) -> T {
+        let mut workflow = self.get(task).cloned().unwrap_or_else(|| Workflow::new(task));
+        let result = change(&mut workflow);
+        self.insert_workflow(Arc::new(workflow));
+        result
+    }
+
+    pub(super) fn insert_workflow(&mut self, workflow: Arc<Workflow>) {
+        if let Some(before) = self.workflows.insert(workflow.task, Arc::clone(&workflow)) {
+            self.index_workflow(before, false);
+        }
+        self.index_workflow(workflow, true);
+    }
+
+    /// Removes a task's record, after its entries.
+    pub(super) fn remove_workflow(&mut self, task: TaskId) {
+        if let Some(workflow) = self.workflows.remove(&task) {
+            self.index_workflow(workflow, false);
+        }
+    }
+
+    fn index_workflow(&mut self, workflow: Arc<Workflow>, present: bool) {
+        let Workflow { task, seq, cascade, finished, .. } = *workflow;
+        let child = workflow.parent.as_ref().map(|parent| (parent.task, task));
+        toggle(&mut self.children, child, present);
+        toggle(&mut self.graces, workflow.grace_key(), present);
+        toggle(&mut self.cascades, cascade.map(|_cascade| task), present);
+        toggle(&mut self.finished, finished.filter(|_end| seq > 0).map(|end| (end, task)), present);
+        self.count_bytes(finished.is_some(), self.size(task).bytes, present);
+        self.hash(&Record::Workflow(workflow), present);
+    }
+
+    /// Adds an entry whose name is free.
+    pub(super) fn insert_entry(&mut self, entry: Arc<Entry>) {
+        let key = (entry.owner, Arc::from(entry.content.name.as_str()));
+        self.entries.insert(key.clone(), Arc::clone(&entry));
+        self.by_seq.insert((entry.owner, entry.content.seq), Arc::clone(&entry));
+        self.index_entry(&key, entry, true);
+    }
+
+    pub(super) fn remove_entry(&mut self, task: TaskId, name: &str) -> Option<Arc<Entry>> {
+        let key = (task, Arc::from(name));
+        let entry = self.entries.remove(&key)?;
+        self.by_seq.remove(&(task, entry.content.seq));
+        self.index_entry(&key, Arc::clone(&entry), false);
+        Some(entry)
+    }
+
+    fn index_entry(&mut self, key: &EntryKey, entry: Arc<Entry>, present: bool) {
+        if entry.is_pending() {
+            toggle(&mut self.timers, entry.content.due.map(|due| (due, key.clone())), present);
+            toggle(&mut self.watchers, entry.content.task.map(|task| (task, key.clone())), present);
+        }
+        let (mut all, one) = (self.size(entry.owner), entry.size());
+        if present {
+            all.entries += one.entries;
+            all.settled += one.settled;
+            all.bytes += one.bytes;
+            all.written_bytes += one.written_bytes;
+        } else {
+            all.entries -= one.entries;
+            all.settled -= one.settled;
+            all.bytes -= one.bytes;
+            all.written_bytes -= one.written_bytes;
+        }
+        if all.entries == 0 {
+            self.sizes.remove(&entry.owner);
+        } else {
+            self.sizes.insert(entry.owner, all);
+        }
+        let finished = self.get(entry.owner).is_some_and(|it| it.finished.is_some());
+        self.count_bytes(finished, one.bytes, present);
+        self.hash(&Record::Entry(entry), present);
+    }
+
+    pub(super) fn insert_wait(&mut self, wait: Arc<Wait>) {
+        self.remove_wait(wait.task);
+        self.waits.insert(wait.task, Arc::clone(&wait));
+        self.hash(&Record::Wait(wait), true);
+    }
+
+    pub(super) fn remove_wait(&mut self, task: TaskId) {
+        if let Some(wait) = self.waits.remove(&task) {
+            self.hash(&Record::Wait(wait), false);
+        }
+    }
+
+    const fn count_bytes(&mut self, finished: bool, bytes: u64, present: bool) {
+        let total = if finished { &mut self.finished_bytes } else { &mut self.open_bytes };
+        *total = if present { *total + bytes } else { *total - bytes };
+    }
+
+    fn hash(&mut self, record: &Record, present: bool) {
+        if present { self.sum.add(record.hash()) } else { self.sum.remove(record.hash()) }
+    }
+}

@@ -1,0 +1,355 @@
+//! A lease holder's writes to its journal, and signals. Each is checked whole before it changes
+//! anything.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use quorate_types::error::check_size;
+use quorate_types::workflow::{
+    DEPTH_MAX, ENTRY_CANCEL, ENTRY_INTERRUPTED, ENTRY_NAME_BYTES_MAX, EntryContent, EntryKind,
+    JOURNAL_BYTES_MAX, JOURNAL_ENTRIES_MAX, JournalPage, JournalWrite, JournalWritten, NewEntry,
+    Signal, WAIT_NAMES_MAX, WRITE_ENTRIES_MAX, Wait,
+};
+use quorate_types::{RequestError, Submission, TaskId, Time, Token};
+
+use super::table::{Entry, Parent, inline_bytes};
+use crate::entry::ApplyAt;
+use crate::limits::{check_payload, check_task, check_timer, clip};
+use crate::outcome::{Events, Outcome, StepResult};
+use crate::shard::Shard;
+use crate::shard::task::{Phase, Task, TaskLease};
+
+/// The outcome of an attempt that suspended. It is stored, so it cannot be reworded.
+const SUSPENDED: &str = "suspended";
+
+impl Task {
+    /// Whether the attempt under this lease suspended, if it is among the latest attempts.
+    pub(crate) fn was_suspended(&self, token: Token) -> bool {
+        let mut decisions = self.progress().decisions.iter();
+        decisions.any(|one| one.token == token && one.ended.as_deref() == Some(SUSPENDED))
+    }
+
+    /// Forgets the failed and lost attempts, so that they limit each step and not the whole run.
+    /// Returns whether there were any.
+    fn reset_failures(&mut self) -> bool {
+        let progress = self.progress_mut();
+        let mut had_any = progress.failures > 0 || progress.lost > 0;
+        (progress.failures, progress.lost, progress.error) = (0, 0, None);
+        if let Some(recovery) = &mut self.recovery {
+            had_any |= recovery.losses > 0 || recovery.suspected;
+            (recovery.losses, recovery.suspected) = (0, false);
+        }
+        had_any
+    }
+}
+
+fn invalid<T>(reason: String) -> Result<T, RequestError> {
+    Err(RequestError::Invalid(reason))
+}
+
+pub(super) fn check_entry_name(name: &str) -> Result<(), RequestError> {
+    check_size("a name", name.len(), ENTRY_NAME_BYTES_MAX)?;
+    if name.is_empty() {
+        return invalid("a name must not be empty".to_owned());
+    }
+    if name.starts_with('$') {
+        return invalid(format!("the name `{name}` starts with `$`, which is reserved"));
+    }
+    Ok(())
+}
+
+/// Validates an entry, and returns the bytes that count against [`JOURNAL_BYTES_MAX`].
+fn check_entry(NewEntry { name, content }: &NewEntry) -> Result<usize, RequestError> {
+    if name != ENTRY_INTERRUPTED || content.kind() != EntryKind::Step {
+        check_entry_name(name)?;
+    }
+    match content {
+        EntryContent::Step { result: Ok(value), .. } => {
+            check_payload(&format!("the value of `{name}`"), value)?;
+            return Ok(inline_bytes(value));
+        }
+        EntryContent::Step { result: Err(error), .. } => return Ok(clip(error.clone()).len()),
+        EntryContent::Child { submission, .. } => {
+            check_task(&submission.spec)?;
+            if submission.spec.idempotency_key.is_some() {
+                return invalid(format!(
+                    "the child `{name}` has an idempotency key; remove it, because its name \
+                     already identifies it"
+                ));
+            }
+        }
+        EntryContent::Signal { timeout_ms } => check_timer("timeout_ms", timeout_ms.unwrap_or(0))?,
+        EntryContent::Sleep { sleep_ms } => check_timer("sleep_ms", *sleep_ms)?,
+    }
+    Ok(0)
+}
+
+fn other_kind(entry: &Entry, wanted: EntryKind) -> RequestError {
+    let (task, name, kind) = (entry.owner, &entry.content.name, entry.content.kind);
+    RequestError::Conflict(format!(
+        "`{name}` is a {kind} in the journal of task {task}, not a {wanted}; use another name"
+    ))
+}
+
+impl Shard {
+    pub(in crate::shard) fn write_journal(
+        &mut self,
+        at: ApplyAt,
+        write: JournalWrite,
+        events: &mut Events,
+    ) -> StepResult {
+        let (id, after) = (write.task, write.after);
+        let task = self.find(id)?;
+        let is_stored = |new: &NewEntry| self.workflows.entry(id, &new.name).is_some();
+        let is_repeat = write.suspend.is_some()
+            && task.was_suspended(write.token)
+            && write.entries.iter().all(is_stored);
+        let suspended = if is_repeat {
+            true
+        } else {
+            let unfenced = task.lease().filter(|_lease| self.faults.injected().journal_unfenced);
+            let lease = unfenced.map_or_else(|| self.check_token(&task, write.token), Ok)?;
+            self.check_write(&task, &write)?;
+            self.apply_write(at, &task, lease, write, events)
+        };
+        let JournalPage { entries, more } = self.journal_page(id, after);
+        Ok(Outcome::JournalWritten(JournalWritten { suspended, entries, more }))
+    }
+
+    fn check_write(&self, task: &Task, write: &JournalWrite) -> Result<(), RequestError> {
+        let id = task.id;
+        if task.spec.liars_max > 0 {
+            // One node's entries would decide the results of all the others.
+            return invalid(format!("task {id} compares results, so it cannot have a journal"));
+        }
+        if write.entries.len() > WRITE_ENTRIES_MAX {
+            let count = write.entries.len();
+            return invalid(format!(
+                "{count} entries in one write; the limit is {WRITE_ENTRIES_MAX}"
+            ));
+        }
+        let (mut names, mut added, mut children, mut bytes) = (BTreeSet::new(), 0, 0, 0);
+        for new in &write.entries {
+            let (size, kind) = (check_entry(new)?, new.content.kind());
+            if !names.insert(new.name.as_str()) {
+                return invalid(format!("the name `{}` is used twice in one write", new.name));
+            }
+            match self.workflows.entry(id, &new.name) {
+                Some(stored) if stored.content.kind != kind => {
+                    return Err(other_kind(stored, kind));
+                }
+                Some(_) => {}
+                None => {
+                    added += u32::from(new.name != ENTRY_INTERRUPTED);
+                    children += u64::from(kind == EntryKind::Child);
+                    bytes += size;
+                }
+            }
+        }
+        if children > 0 && self.depth(id) >= DEPTH_MAX {
+            return invalid(format!(
+                "task {id} has {DEPTH_MAX} ancestors, which is the limit, so it cannot have children"
+            ));
+        }
+        let awaited = write.suspend.iter().flat_map(|wait| &wait.on);
+        let is_unknown = |name: &&String| {
+            !names.contains(name.as_str()) && self.workflows.entry(id, name).is_none()
+        };
+        if let Some(name) = awaited.chain(&write.handled).find(is_unknown) {
+            let name = clip(name.clone());
+            return invalid(format!(
+                "the journal of task {id} has no entry `{name}`; add it first"
+            ));
+        }
+        write.suspend.as_ref().map_or(Ok(()), check_wait)?;
+        if added == 0 {
+            return Ok(());
+        }
+        self.check_journal_limits(id, added, bytes)?;
+        if children > 0 {
+            self.check_workflow_capacity(children)
+        } else {
+            self.check_journal_capacity()
+        }
+    }
+
+    fn depth(&self, id: TaskId) -> u32 {
+        self.workflows.parent(id).map_or(0, |parent| parent.depth)
+    }
+
+    fn check_journal_limits(
+        &self,
+        id: TaskId,
+        added: u32,
+        bytes: usize,
+    ) -> Result<(), RequestError> {
+        let size = self.workflows.size(id);
+        if added > 0 && size.entries + added > JOURNAL_ENTRIES_MAX {
+            return invalid(format!(
+                "the journal of task {id} would exceed {JOURNAL_ENTRIES_MAX} entries; move part of \
+                 the work into child tasks"
+            ));
+        }
+        if size.written_bytes + u64::try_from(bytes).unwrap_or(0) > JOURNAL_BYTES_MAX {
+            return invalid(format!(
+                "the journal of task {id} would exceed {JOURNAL_BYTES_MAX} bytes of inline values; \
+                 store them as blobs, or move part of the work into child tasks"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Applies a checked write, and returns whether the task is suspended.
+    fn apply_write(
+        &mut self,
+        at: ApplyAt,
+        task: &Task,
+        lease: &TaskLease,
+        JournalWrite { task: id, token: _, after, entries, handled, suspend }: JournalWrite,
+        events: &mut Events,
+    ) -> bool {
+        let mut has_progressed = false;
+        for new in entries {
+            let is_repeated = match new.content {
+                EntryContent::Step { .. } => self.faults.injected().step_overwritten,
+                EntryContent::Child { .. } => self.faults.injected().child_doubled,
+                EntryContent::Signal { .. } | EntryContent::Sleep { .. } => false,
+            };
+            if is_repeated || self.workflows.entry(id, &new.name).is_none() {
+                has_progressed |= matches!(new.content, EntryContent::Step { result: Ok(_), .. });
+                self.add_entry(at, task, new, events);
+            }
+        }
+        for name in handled {
+            let entry = self.workflows.entry(id, &name);
+            if let Some(entry) = entry.filter(|it| it.content.error.is_some() && !it.handled) {
+                self.store_entry(Entry { handled: true, ..entry.clone() }.into());
+            }
+        }
+        // The writer must learn of a graceful cancel, which has already woken the task once.
+        let cancel = self.workflows.entry(id, ENTRY_CANCEL);
+        let is_informed = cancel.is_none_or(|cancel| cancel.content.seq <= after);
+        let suspends = suspend.filter(|_wait| is_informed).is_some_and(|it| self.suspend(id, it));
+        if suspends || has_progressed {
+            let mut task = task.clone();
+            let had_failures = task.reset_failures();
+            if suspends {
+                task.attempt_ended(lease.token, SUSPENDED.to_owned());
+                self.release(task, lease, (Phase::Suspended, SUSPENDED.to_owned()), events);
+            } else if had_failures {
+                self.replace(task);
+            }
+        }
+        suspends
+    }
+
+    fn add_entry(&mut self, at: ApplyAt, task: &Task, new: NewEntry, events: &mut Events) {
+        let mut entry = Entry::new(task.id, new.name, new.content.kind(), at.now);
+        let (stored, later) = (&mut entry.content, |ms| at.now + Duration::from_millis(ms));
+        match new.content {
+            EntryContent::Step { result, took_ms } => {
+                let started = Time(at.now.0.saturating_sub(took_ms.saturating_mul(1000)));
+                (stored.created, stored.settled) = (started.max(task.created), Some(at.now));
+                match result {
+                    Ok(value) => stored.value = Some(value),
+                    Err(error) => stored.error = Some(clip(error)),
+                }
+            }
+            EntryContent::Child { submission, detached } => {
+                let depth = self.depth(task.id) + 1;
+                let parent = Parent { task: task.id, name: stored.name.clone(), detached, depth };
+                stored.task = Some(self.spawn(at, task, parent, *submission, events));
+            }
+            EntryContent::Signal { timeout_ms } => stored.due = timeout_ms.map(later),
+            EntryContent::Sleep { sleep_ms } => stored.due = Some(later(sleep_ms)),
+        }
+        self.append_entry(entry);
+    }
+
+    fn spawn(
+        &mut self,
+        at: ApplyAt,
+        task: &Task,
+        parent: Parent,
+        mut submission: Submission,
+        events: &mut Events,
+    ) -> TaskId {
+        submission.spec.namespace.clone_from(&task.spec.namespace);
+        submission.spec.trace = task.spec.trace;
+        let child = self.create(at, submission, None, Phase::Queued, events);
+        self.workflows.update(child, |workflow| workflow.parent = Some(parent));
+        child
+    }
+
+    /// Records a wait, unless it is already met. Returns whether it did.
+    fn suspend(&mut self, id: TaskId, Wait { on, need }: Wait) -> bool {
+        let count = |names: &BTreeSet<String>| u32::try_from(names.len()).unwrap_or(u32::MAX);
+        let mut on: BTreeSet<String> = on.into_iter().collect();
+        let all = count(&on);
+        on.retain(|name| self.workflows.entry(id, name).is_some_and(Entry::is_pending));
+        let missing = need.unwrap_or(all).saturating_sub(all - count(&on));
+        if missing > 0 {
+            self.start_wait(id, on, missing);
+        }
+        missing > 0
+    }
+
+    pub(in crate::shard) fn signal(
+        &mut self,
+        at: ApplyAt,
+        Signal { task: id, name, value }: Signal,
+        events: &mut Events,
+    ) -> StepResult {
+        let task = self.find(id)?;
+        check_entry_name(&name)?;
+        check_payload("the signal's value", &value)?;
+        let conflict = |reason| Err(RequestError::Conflict(reason));
+        let stored = self.workflows.entry(id, &name);
+        match stored {
+            Some(entry) if entry.content.kind != EntryKind::Signal => {
+                return Err(other_kind(entry, EntryKind::Signal));
+            }
+            Some(entry)
+                if entry.content.value.as_ref().is_some_and(|it| it.digest() == value.digest()) =>
+            {
+                return Ok(Outcome::Done);
+            }
+            Some(entry) if entry.content.value.is_some() => {
+                return conflict(format!(
+                    "task {id} already has the signal `{name}`, with another value"
+                ));
+            }
+            _ if task.finished().is_some() => {
+                return conflict(format!("task {id} has already ended: {}", task.state()));
+            }
+            Some(entry) if entry.content.timed_out && !self.faults.injected().timeout_ignored => {
+                return conflict(format!(
+                    "the wait of task {id} for the signal `{name}` has timed out"
+                ));
+            }
+            Some(_) | None => {}
+        }
+        self.check_journal_limits(id, u32::from(stored.is_none()), inline_bytes(&value))?;
+        if stored.is_none() {
+            self.check_workflow_capacity(0)?;
+        }
+        let new = || Entry::new(id, name, EntryKind::Signal, at.now);
+        let mut entry = stored.cloned().unwrap_or_else(new);
+        entry.content.value = Some(value);
+        self.settle(at, entry, events);
+        Ok(Outcome::Done)
+    }
+}
+
+fn check_wait(Wait { on, need }: &Wait) -> Result<(), RequestError> {
+    let count = on.iter().collect::<BTreeSet<_>>().len();
+    if !(1..=WAIT_NAMES_MAX).contains(&count) {
+        return invalid(format!("a wait has {count} names; it must have 1 to {WAIT_NAMES_MAX}"));
+    }
+    match need.map(|need| usize::try_from(need).unwrap_or(usize::MAX)) {
+        Some(need) if !(1..=count).contains(&need) => {
+            invalid(format!("`need` is {need}; it must be from 1 to the {count} names of the wait"))
+        }
+        Some(_) | None => Ok(()),
+    }
+}

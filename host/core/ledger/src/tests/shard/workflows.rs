@@ -1,0 +1,137 @@
+//! Tests of workflows, and their fixture.
+
+mod control;
+mod graphs;
+mod journal;
+
+use std::ops::{Deref, DerefMut};
+use std::time::Duration;
+
+use quorate_types::recovery::TaskSelector;
+use quorate_types::workflow::{
+    EntryContent, JournalEntry, JournalWrite, JournalWritten, NewEntry, Signal, Wait,
+};
+use quorate_types::{AgentId, Incarnation, Submission, TaskId, TaskSpec, Token};
+
+use crate::tests::fixture::{World, complete, fail, task, text};
+use crate::{Outcome, ShardCommand};
+
+/// A world with one agent.
+struct Run {
+    world: World,
+    worker: (AgentId, Incarnation),
+}
+
+impl Deref for Run {
+    type Target = World;
+
+    fn deref(&self) -> &World {
+        &self.world
+    }
+}
+
+impl DerefMut for Run {
+    fn deref_mut(&mut self) -> &mut World {
+        &mut self.world
+    }
+}
+
+type Lease = (TaskId, Token);
+
+impl Run {
+    fn new() -> Self {
+        let mut world = World::newest();
+        Self { worker: world.with_agent(&["work"]), world }
+    }
+
+    fn lease(&mut self, id: TaskId) -> Lease {
+        (id, self.world.assign(id, self.worker))
+    }
+
+    /// Submits a task and leases it.
+    fn begin(&mut self) -> Lease {
+        let id = self.submit(task(&["work"]));
+        self.lease(id)
+    }
+
+    fn write(&mut self, write: JournalWrite) -> JournalWritten {
+        let outcome = self.outcome(ShardCommand::WriteJournal(write));
+        let Outcome::JournalWritten(written) = outcome else { panic!("{outcome:?}") };
+        self.restart();
+        written
+    }
+
+    fn refused(&mut self, write: JournalWrite) -> String {
+        self.refusal(ShardCommand::WriteJournal(write)).to_string()
+    }
+
+    fn entry(&self, id: TaskId, name: &str) -> JournalEntry {
+        self.ledger.shard.workflows.entry(id, name).expect("an entry").content.clone()
+    }
+
+    fn child(&self, id: TaskId, name: &str) -> TaskId {
+        self.entry(id, name).task.expect("a task")
+    }
+
+    fn is_suspended(&self, id: TaskId) -> bool {
+        self.ledger.workflow_fields(id).expect("a task").waiting.is_some()
+    }
+
+    /// Runs an attempt that completes with a result, or fails for good.
+    fn finish(&mut self, id: TaskId, result: Option<&str>) {
+        let (id, token) = self.lease(id);
+        self.apply(result.map_or(fail(id, token, false), |result| complete(id, token, result)));
+        self.restart();
+    }
+
+    fn retry(&mut self, id: TaskId) {
+        let outcome = self.outcome(ShardCommand::RetryTasks(TaskSelector::Id(id)));
+        assert!(matches!(outcome, Outcome::TasksChanged(_)), "{outcome:?}");
+        self.restart();
+    }
+
+    fn sweep_after(&mut self, ms: u64) {
+        self.wait(Duration::from_millis(ms)).apply(ShardCommand::Sweep);
+        self.restart();
+    }
+}
+
+fn adds((task, token): Lease, entries: impl IntoIterator<Item = NewEntry>) -> JournalWrite {
+    let entries = entries.into_iter().collect();
+    JournalWrite { task, token, after: 0, entries, handled: Vec::new(), suspend: None }
+}
+
+/// Adds the entries, and waits for all of them.
+fn awaits(lease: Lease, entries: impl IntoIterator<Item = NewEntry>) -> JournalWrite {
+    let write = adds(lease, entries);
+    let on = write.entries.iter().map(|entry| entry.name.clone()).collect();
+    JournalWrite { suspend: Some(Wait { on, need: None }), ..write }
+}
+
+fn step(name: &str, value: &str) -> NewEntry {
+    NewEntry {
+        name: name.into(),
+        content: EntryContent::Step { result: Ok(text(value)), took_ms: 0 },
+    }
+}
+
+fn spawn(name: &str, spec: TaskSpec, detached: bool) -> NewEntry {
+    let submission = Box::new(Submission::new(spec, (0, 0, 0)));
+    NewEntry { name: name.into(), content: EntryContent::Child { submission, detached } }
+}
+
+fn child(name: &str) -> NewEntry {
+    spawn(name, task(&["work"]), false)
+}
+
+fn expect(name: &str, timeout_ms: Option<u64>) -> NewEntry {
+    NewEntry { name: name.into(), content: EntryContent::Signal { timeout_ms } }
+}
+
+fn sleep(name: &str, sleep_ms: u64) -> NewEntry {
+    NewEntry { name: name.into(), content: EntryContent::Sleep { sleep_ms } }
+}
+
+fn signal(task: TaskId, name: &str, value: &str) -> ShardCommand {
+    ShardCommand::Signal(Signal { task, name: name.into(), value: text(value) })
+}

@@ -1,0 +1,119 @@
+//! The bodies of the routes for journals, signals and graphs.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::TaskInput;
+use crate::id::{TaskId, Token};
+use crate::problem::Problem;
+use crate::task::Payload;
+use crate::workflow::{JournalWritten, TIMER_MS_MAX, WRITE_ENTRIES_MAX, Wait};
+
+/// A new entry. It has exactly one of `value`, `error`, `child`, `signal` and `sleep_ms`.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct EntryInput {
+    /// The name, which is unique in the journal.
+    #[schemars(length(min = 1))]
+    pub name: String,
+    /// The result of a step.
+    pub value: Option<Payload>,
+    /// The error of a step, which the handler has caught.
+    pub error: Option<String>,
+    /// The time that the step took, milliseconds.
+    pub took_ms: Option<u64>,
+    /// A task to spawn.
+    pub child: Option<TaskInput>,
+    /// Whether the child outlives its parent.
+    #[serde(default)]
+    pub detached: bool,
+    /// Whether the entry waits for a signal.
+    #[serde(default)]
+    pub signal: bool,
+    /// The time after which the wait for the signal ends, milliseconds.
+    #[schemars(range(max = TIMER_MS_MAX))]
+    pub timeout_ms: Option<u64>,
+    /// The length of a sleep, milliseconds.
+    #[schemars(range(max = TIMER_MS_MAX))]
+    pub sleep_ms: Option<u64>,
+}
+
+/// A write to a journal: `POST /v1/tasks/{id}/journal`.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WriteJournal {
+    /// The task. A write in a batch needs this.
+    pub task: Option<TaskId>,
+    /// The lease's token.
+    pub token: Token,
+    /// The highest `seq` that the writer has read.
+    #[serde(default)]
+    pub after: u64,
+    /// The entries to add. An existing name keeps what is stored.
+    #[serde(default)]
+    #[schemars(length(max = WRITE_ENTRIES_MAX))]
+    pub entries: Vec<EntryInput>,
+    /// Failed children that the handler has dealt with, which a retry of the task leaves alone.
+    #[serde(default)]
+    pub handled: Vec<String>,
+    /// The wait that ends the lease, unless it is already met.
+    pub suspend: Option<Wait>,
+}
+
+/// Independent writes to journals: `POST /v1/tasks:journal`.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WriteJournals {
+    /// The writes.
+    #[schemars(length(max = WRITE_ENTRIES_MAX))]
+    pub writes: Vec<WriteJournal>,
+}
+
+/// The outcome of one write in a batch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum JournalOutcome {
+    /// The write is committed.
+    Written(JournalWritten),
+    /// The write failed.
+    Problem(Problem),
+}
+
+/// The response to [`WriteJournals`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct JournalOutcomes {
+    /// One outcome per write, in request order.
+    pub results: Vec<JournalOutcome>,
+}
+
+/// A signal: `PUT /v1/tasks/{id}/signals/{name}`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SendSignal {
+    /// The value; empty if omitted.
+    #[serde(default)]
+    pub value: Payload,
+}
+
+/// One task of a [`GraphInput`].
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GraphTaskInput {
+    /// The name by which other tasks refer to this one.
+    #[schemars(length(min = 1))]
+    pub name: String,
+    /// The tasks that must complete first.
+    #[serde(default)]
+    pub after: Vec<String>,
+    /// The task.
+    pub task: TaskInput,
+}
+
+/// Tasks that run after each other: `POST /v1/tasks:graph`.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GraphInput {
+    /// The tasks, in any order.
+    #[schemars(length(min = 1, max = WRITE_ENTRIES_MAX))]
+    pub tasks: Vec<GraphTaskInput>,
+}
